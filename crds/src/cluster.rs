@@ -20,10 +20,10 @@ pub use status::{
     StreamClusterStatus,
 };
 
-/// The nodes that keep streams.
+/// Desired state of the cluster.
 ///
-/// Without `external` the operator runs them as pods; every field then has a default, and an empty spec is a cluster of
-/// three.
+/// Unless `external` is set, the operator runs the nodes as pods. Every field has a default: an empty spec gives a
+/// three-node cluster.
 #[derive(CustomResource, KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
 #[kube(
     group = "headwater.dev",
@@ -36,7 +36,7 @@ pub use status::{
     namespaced,
     status = "StreamClusterStatus",
     derive = "PartialEq",
-    doc = "A cluster of Headwater nodes that keeps streams.",
+    doc = "A cluster of Headwater nodes that stores streams.",
     scale(
         spec_replicas_path = ".spec.replicas",
         status_replicas_path = ".status.replicas",
@@ -46,7 +46,7 @@ pub use status::{
         name = "Ready",
         type_ = "string",
         json_path = r#".status.conditions[?(@.type=="Ready")].status"#,
-        description = "Whether a majority of the nodes serves"
+        description = "Whether a quorum of nodes is serving"
     ),
     printcolumn(
         name = "Status",
@@ -58,25 +58,25 @@ pub use status::{
         name = "Replicas",
         type_ = "string",
         json_path = ".status.nodesReady",
-        description = "Nodes that answer, of all"
+        description = "Reachable nodes out of the total"
     ),
     printcolumn(
         name = "Recovered",
         type_ = "integer",
         json_path = ".status.recoveredReplicas",
-        description = "Nodes on which everything has recovered since they started"
+        description = "Nodes whose replicas have all recovered since startup"
     ),
     printcolumn(
         name = "Updated",
         type_ = "integer",
         json_path = ".status.updatedReplicas",
-        description = "Pods that are as the spec says"
+        description = "Pods that match the current spec"
     ),
     printcolumn(
         name = "Operation",
         type_ = "string",
         json_path = ".status.operation.type",
-        description = "What is being done to the pods"
+        description = "Operation in progress"
     ),
     printcolumn(
         name = "Version",
@@ -90,7 +90,7 @@ pub use status::{
         type_ = "string",
         json_path = ".status.operation.pod",
         priority = 1,
-        description = "Pod that the operation is about"
+        description = "Pod that the operation acts on"
     ),
     printcolumn(
         name = "URL",
@@ -119,7 +119,7 @@ pub use status::{
 )]
 #[serde(rename_all = "camelCase")]
 pub struct StreamClusterSpec {
-    /// Nodes that run outside the operator's care. Excludes every other field.
+    /// Connects to nodes that the operator does not run. Excludes every other field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub external: Option<ExternalCluster>,
 
@@ -134,20 +134,20 @@ pub struct StreamClusterSpec {
     #[schemars(length(min = 1, max = 512), regex(pattern = r"^[a-z0-9][A-Za-z0-9._:/@-]*$"))]
     pub image: Option<String>,
 
-    /// When the image is pulled. Default: as Kubernetes chooses.
+    /// Image pull policy. Default: the Kubernetes default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub image_pull_policy: Option<ImagePullPolicy>,
 
-    /// Secrets of the same namespace with which the image is pulled, as in a pod's spec.
+    /// Image pull Secrets in the same namespace, as in a pod spec.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 8))]
     pub image_pull_secrets: Option<Vec<SecretName>>,
 
-    /// The volume of each node.
+    /// Persistent volume of each node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub storage: Option<VolumeSettings>,
 
-    /// What each node asks of its machine, and may use at most.
+    /// Resource requests and limits of each pod.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resources: Option<Resources>,
 
@@ -155,7 +155,7 @@ pub struct StreamClusterSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub affinity: Option<RawObject>,
 
-    /// Labels that a machine must have.
+    /// Labels that a Kubernetes node must have to run the pods.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(extend(
         "maxProperties" = 32,
@@ -163,18 +163,18 @@ pub struct StreamClusterSpec {
     ))]
     pub node_selector: Option<BTreeMap<String, String>>,
 
-    /// Taints that the pods put up with.
+    /// Tolerations of the pods.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 32))]
     pub tolerations: Option<Vec<Toleration>>,
 
-    /// How pods are spread, as in a pod's spec; one without `labelSelector` gets the cluster's. Default: over machines and
-    /// zones, as far as possible.
+    /// Topology spread constraints, as in a pod spec; one without `labelSelector` gets the cluster's selector.
+    /// Default: best-effort spread across Kubernetes nodes and zones.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 16))]
     pub topology_spread_constraints: Option<Vec<RawObject>>,
 
-    /// More labels for the pods.
+    /// Additional pod labels.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(extend(
         "maxProperties" = 32,
@@ -183,7 +183,7 @@ pub struct StreamClusterSpec {
     #[x_kube(validation = Rule::new("self.all(k, !k.startsWith('headwater.dev/') && !k.startsWith('app.kubernetes.io/'))").message("podLabels starting with headwater.dev/ or app.kubernetes.io/ are the operator's"))]
     pub pod_labels: Option<BTreeMap<String, String>>,
 
-    /// More annotations for the pods.
+    /// Additional pod annotations.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(extend(
         "maxProperties" = 32,
@@ -192,7 +192,7 @@ pub struct StreamClusterSpec {
     #[x_kube(validation = Rule::new("self.all(k, !k.startsWith('headwater.dev/'))").message("podAnnotations starting with headwater.dev/ are the operator's"))]
     pub pod_annotations: Option<BTreeMap<String, String>>,
 
-    /// Settings of the nodes.
+    /// Node configuration. A change triggers a rolling restart.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub config: Option<NodeConfig>,
 
@@ -200,15 +200,15 @@ pub struct StreamClusterSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tls: Option<TlsSource>,
 
-    /// Who may connect. Default: everybody who reaches the nodes.
+    /// Client authentication. Default: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub auth: Option<AuthSource>,
 
-    /// How changes reach the pods.
+    /// Rolling restart settings.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rollout: Option<Rollout>,
 
-    /// Who may reach the nodes.
+    /// NetworkPolicy settings.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub network_policy: Option<NetworkPolicySettings>,
 }
@@ -228,15 +228,15 @@ impl StreamClusterSpec {
 /// Nodes of a cluster that does not say how many.
 const DEFAULT_REPLICAS: i32 = 3;
 
-/// Nodes that run outside the operator's care: it manages their streams, never their processes.
+/// Nodes that the operator does not run: it manages only their streams.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct ExternalCluster {
-    /// Where NATS clients connect, for documentation and status.
+    /// URL for NATS clients; informational, and copied to the status.
     #[serde(rename = "clientURL")]
     #[schemars(length(min = 1, max = 1024), regex(pattern = r"^(nats|tls)://[^\s]+$"))]
     pub client_url: String,
-    /// Base URL of the admin API of every node: list each node, because a node that is not asked counts as missing.
+    /// Admin API base URL of every node. A node that is not listed counts as missing.
     #[serde(rename = "adminURLs")]
     #[schemars(length(min = 1, max = 16), inner(length(min = 1, max = 1024), regex(pattern = r"^https?://[^\s]+$")))]
     #[x_kube(merge_strategy = ListMerge::Set)]

@@ -10,22 +10,22 @@ use serde::{Deserialize, Serialize};
 #[derive(Serialize, Deserialize, JsonSchema, Clone, Debug, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct Condition {
-    /// Which question it answers.
+    /// Condition type.
     #[schemars(length(min = 1, max = 316))]
     pub r#type: String,
-    /// The answer.
+    /// Whether the condition holds.
     pub status: ConditionStatus,
-    /// The `metadata.generation` the answer speaks of.
+    /// The `metadata.generation` that the condition was computed from.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0))]
     pub observed_generation: Option<i64>,
-    /// When the answer last changed.
+    /// When the status last changed.
     #[schemars(extend("format" = "date-time"))]
     pub last_transition_time: String,
-    /// Why, in one word.
+    /// Machine-readable reason for the status.
     #[schemars(length(min = 1, max = 1024))]
     pub reason: String,
-    /// Why, for a person; says what is awaited.
+    /// Human-readable explanation, including what the operator is waiting for.
     #[schemars(length(max = 32768))]
     pub message: String,
 }

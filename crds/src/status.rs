@@ -11,11 +11,11 @@ use serde::{Deserialize, Serialize};
 use crate::conditions::Condition;
 use crate::stream::SyncMode;
 
-/// What is known about a stream.
+/// Observed state of the stream.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
 #[serde(rename_all = "camelCase")]
 pub struct StreamStatus {
-    /// The `metadata.generation` this status speaks of.
+    /// The `metadata.generation` that this status was computed from.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub observed_generation: Option<i64>,
     /// Name of the stream in JetStream.
@@ -24,13 +24,13 @@ pub struct StreamStatus {
     /// Node that leads the stream.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub leader: Option<String>,
-    /// What the stream promises now: its weakest voter's durability, not the wish.
+    /// Durability currently guaranteed: that of the weakest voter, which can differ from the spec.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub promise: Option<DurabilityStatus>,
-    /// Whether stores lag behind the log, and how far a change of that has come.
+    /// Whether stores may lag behind the WAL, and the progress of a change to that setting.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub flush: Option<FlushStatus>,
-    /// Highest committed index that was seen.
+    /// Highest committed Raft index observed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0))]
     pub commit_index: Option<i64>,
@@ -43,30 +43,30 @@ pub struct StreamStatus {
     #[schemars(length(max = 16))]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["node".into()]))]
     pub replicas: Vec<ReplicaStatus>,
-    /// The step being taken; written before it is taken.
+    /// The step in progress, recorded before it runs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub operation: Option<OperationStatus>,
     /// The last configuration the server accepted from this object.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_applied: Option<LastApplied>,
-    /// What holds of the stream, by type.
+    /// Conditions of the stream.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 16))]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["type".into()]))]
     pub conditions: Vec<Condition>,
 }
 
-/// A durability setting: when a publish is confirmed, and whether the store may lag behind the log.
+/// Durability settings: when a publish is acknowledged, and whether the store may lag behind the WAL.
 #[derive(Serialize, Deserialize, JsonSchema, Clone, Debug, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct DurabilityStatus {
-    /// When a publish is confirmed.
+    /// When a publish is acknowledged.
     pub sync_mode: SyncMode,
-    /// Time between syncs, with `interval`.
+    /// Time between fsyncs in `interval` mode.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 64))]
     pub sync_interval: Option<String>,
-    /// Whether the store may lag behind the log.
+    /// Whether the store may lag behind the WAL.
     pub allow_async_flush: bool,
 }
 
@@ -91,7 +91,7 @@ pub struct FlushStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0))]
     pub replicas_past_barrier: Option<i32>,
-    /// Replicas that must get there.
+    /// Replicas that must reach the barrier.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0))]
     pub replicas_total: Option<i32>,
@@ -105,48 +105,48 @@ pub enum FlushMode {
     Draining,
 }
 
-/// Where one replica stands.
+/// Observed state of a replica.
 #[derive(Serialize, Deserialize, JsonSchema, Clone, Debug, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct ReplicaStatus {
-    /// Name of the node that keeps the replica.
+    /// Node that hosts the replica.
     #[schemars(length(min = 1, max = 253))]
     pub node: String,
     /// Pod of that node, if it runs in this cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pod: Option<String>,
-    /// Role in the group.
+    /// Role in the Raft group.
     pub role: ReplicaRole,
-    /// Effects up to here are in the store's memory.
+    /// Last Raft index applied to the store in memory.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0))]
     pub applied_index: Option<i64>,
-    /// Effects up to here are in the store's synced files.
+    /// Last Raft index fsynced in the store.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0))]
     pub persisted_index: Option<i64>,
-    /// Log bytes up to here are synced.
+    /// Last Raft index fsynced in the WAL.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0))]
     pub synced_index: Option<i64>,
     /// The newest snapshot.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub snapshot: Option<SnapshotStatus>,
-    /// How far recovery has come since the node started.
+    /// Recovery phase since the node started.
     pub phase: ReplicaPhase,
     /// Why the replica is in that phase, or why nothing is known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub message: Option<String>,
-    /// The durability the group's log wants here.
+    /// Durability that the Raft log prescribes for this replica.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub desired: Option<DurabilityStatus>,
-    /// The durability in force here.
+    /// Durability in effect on this replica.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub effective: Option<DurabilityStatus>,
-    /// Identity of the node's current start.
+    /// ID that changes each time the node starts.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub boot_id: Option<String>,
-    /// When the node answered so. At rest it is not written again.
+    /// When the node reported this state. Not refreshed while the stream is idle.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(extend("format" = "date-time"))]
     pub observed_at: Option<String>,
@@ -156,7 +156,7 @@ pub struct ReplicaStatus {
 #[derive(Serialize, Deserialize, JsonSchema, Clone, Debug, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct SnapshotStatus {
-    /// Index the snapshot stands for.
+    /// Last Raft index covered by the snapshot.
     #[schemars(range(min = 0))]
     pub index: i64,
     /// Whether the snapshot is ahead of the data on disk, so that a start replays the log up to it.
@@ -186,7 +186,7 @@ pub enum ReplicaPhase {
     CatchingUp,
     Persisting,
     Recovered,
-    /// The only copy serves, and some of its messages cannot be read.
+    /// An R1 stream is serving, but some of its messages are unreadable.
     Damaged,
     Repairing,
     Quarantined,
@@ -223,18 +223,18 @@ pub struct OperationStatus {
     /// Name of the step, such as `GrantDurability`.
     #[schemars(length(max = 64))]
     pub r#type: String,
-    /// The node it concerns, if one.
+    /// Node that the step acts on, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<String>,
     /// Generation the step was planned from.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0))]
     pub generation: Option<i64>,
-    /// Fencing number the step carries.
+    /// Fencing token sent with the step.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0))]
     pub fence: Option<i64>,
-    /// When the step was first written here.
+    /// When the step was first recorded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(extend("format" = "date-time"))]
     pub started_at: Option<String>,
@@ -247,10 +247,10 @@ pub struct LastApplied {
     /// Fingerprint of the configuration (16 hex digits).
     #[schemars(length(max = 128))]
     pub config_hash: String,
-    /// When it was first seen in force.
+    /// When the configuration was first observed in effect.
     #[schemars(extend("format" = "date-time"))]
     pub time: String,
-    /// When the server created the stream; a later value means that the stream was made anew.
+    /// When the server created the stream; a later value means that the stream was recreated.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub created: Option<String>,
 }

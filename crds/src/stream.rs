@@ -32,7 +32,7 @@ use crate::status::StreamStatus;
         name = "Ready",
         type_ = "string",
         json_path = r#".status.conditions[?(@.type=="Ready")].status"#,
-        description = "Whether publishes are confirmed under the wanted configuration"
+        description = "Whether publishes are acknowledged under the desired configuration"
     ),
     printcolumn(
         name = "Status",
@@ -44,13 +44,13 @@ use crate::status::StreamStatus;
         name = "Async",
         type_ = "string",
         json_path = ".status.flush.mode",
-        description = "Whether stores lag behind the log: Async, Sync or Draining"
+        description = "Whether stores lag behind the WAL: Async, Sync or Draining"
     ),
     printcolumn(
         name = "Sync",
         type_ = "string",
         json_path = ".status.promise.syncMode",
-        description = "When a publish is confirmed, as the weakest voter keeps it"
+        description = "Sync mode of the weakest voter"
     ),
     printcolumn(
         name = "Leader",
@@ -111,7 +111,7 @@ use crate::status::StreamStatus;
 )]
 #[serde(rename_all = "camelCase")]
 pub struct StreamSpec {
-    /// The StreamCluster, in the same namespace, that keeps this stream. Immutable.
+    /// The StreamCluster, in the same namespace, that hosts this stream. Immutable.
     #[serde(default)]
     #[x_kube(validation = Rule::new("self.name == oldSelf.name").message("clusterRef.name is immutable: data does not move between clusters"))]
     pub cluster_ref: ClusterRef,
@@ -135,67 +135,66 @@ pub struct StreamSpec {
     #[x_kube(merge_strategy = ListMerge::Set)]
     pub subjects: Option<Vec<String>>,
 
-    /// Where messages are kept. Immutable. Default: file.
+    /// Storage backend. Immutable. Default: file.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub storage: Option<Storage>,
 
-    /// When messages are removed; only `limits` for now. Default: limits.
+    /// Retention policy; only `limits` is supported. Default: limits.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retention: Option<Retention>,
 
-    /// Number of copies, 1 to 5; odd numbers tolerate most for their cost. May change while the
-    /// stream is in use. Default: 1.
+    /// Number of replicas; an even number tolerates no more failures than the odd number below it. Can be changed while
+    /// the stream is in use. Default: 1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 5))]
     pub replicas: Option<i32>,
 
-    /// Most messages kept; -1 or 0 is unlimited. Default: -1.
+    /// Maximum number of messages; -1 or 0 is unlimited. Default: -1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = -1))]
     pub max_msgs: Option<i64>,
 
-    /// Most bytes kept; -1 or 0 is unlimited. Default: -1.
+    /// Maximum size of the stream in bytes; -1 or 0 is unlimited. Default: -1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = -1))]
     pub max_bytes: Option<i64>,
 
-    /// Oldest message kept, as a duration such as `72h`; `0s` is unlimited, else at least `100ms`.
-    /// Default: 0s.
+    /// Maximum message age, such as `72h`: at least `100ms`, or `0s` for unlimited. Default: 0s.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 2, max = 32), regex(pattern = r"^([0-9]+(\.[0-9]+)?(ns|us|ms|s|m|h))+$"))]
     #[x_kube(validation = Rule::new("duration(self) == duration('0s') || duration(self) >= duration('100ms')").message("maxAge must be 0s (unlimited) or at least 100ms"))]
     pub max_age: Option<String>,
 
-    /// Largest message in bytes, headers included; -1 or 0 is the server's limit. Default: -1.
+    /// Maximum message size in bytes, including headers; -1 or 0 is the server's limit. Default: -1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = -1, max = 2_147_483_647))]
     pub max_msg_size: Option<i64>,
 
-    /// Most messages kept per subject; -1 or 0 is unlimited. Default: -1.
+    /// Maximum number of messages per subject; -1 or 0 is unlimited. Default: -1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = -1))]
     pub max_msgs_per_subject: Option<i64>,
 
-    /// What gives way at a limit: the oldest message, or the new one. Default: old.
+    /// At a limit, `old` removes the oldest message and `new` rejects the publish. Default: old.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub discard: Option<Discard>,
 
-    /// Refuse, rather than evict, at `maxMsgsPerSubject` too. Default: false.
+    /// Apply `discard: new` to `maxMsgsPerSubject` too. Default: false.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub discard_per_subject: Option<bool>,
 
-    /// How long message ids are remembered, at least `100ms` and at most `maxAge`.
-    /// Default: 2m, or `maxAge` if that is shorter.
+    /// Deduplication window for message IDs: at least `100ms` and at most `maxAge`. Default: 2m, or `maxAge` if that is
+    /// shorter.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 2, max = 32), regex(pattern = r"^([0-9]+(\.[0-9]+)?(ns|us|ms|s|m|h))+$"))]
     #[x_kube(validation = Rule::new("duration(self) >= duration('100ms')").message("duplicateWindow must be at least 100ms"))]
     pub duplicate_window: Option<String>,
 
-    /// Refuse deletion of single messages; cannot be taken back. Default: false.
+    /// Reject deletion of individual messages; cannot be turned off again. Default: false.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub deny_delete: Option<bool>,
 
-    /// Refuse purges; cannot be taken back. Default: false.
+    /// Reject purges; cannot be turned off again. Default: false.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub deny_purge: Option<bool>,
 
@@ -216,42 +215,43 @@ pub struct StreamSpec {
     #[x_kube(validation = Rule::new("self.all(k, !k.startsWith('headwater.') && !k.startsWith('_nats.'))").message("metadata keys starting with headwater. or _nats. are reserved"))]
     pub metadata: Option<BTreeMap<String, String>>,
 
-    /// May the store lag behind the log? `true`: stores are written in large extents behind the
-    /// synced log. `false`: a publish also waits for the leader's store. Effective for file storage
-    /// with more than one replica; status says so where it has no effect. Default: true.
+    /// Whether the store may lag behind the WAL. `true`: the store is written later, in large extents. `false`: a
+    /// publish also waits for the leader's store. Applies to file storage with more than one replica; the status notes
+    /// when it has no effect. Default: true.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub allow_async_flush: Option<bool>,
 
-    /// When a publish is confirmed. `always`: a quorum has synced it. `interval`: a quorum has
-    /// written it, and it is synced every `syncInterval`. `noWait`: a quorum has it in memory.
-    /// Default: always.
+    /// When a publish is acknowledged. `always`: a quorum has fsynced it. `interval`: a quorum has written it, and
+    /// fsync runs every `syncInterval`. `noWait`: a quorum has it in memory. Default: always.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sync_mode: Option<SyncMode>,
 
-    /// Time between syncs with `syncMode: interval`, from `10ms` to `5m`; required then, else absent.
+    /// Time between fsyncs, from `10ms` to `5m`. Required with `syncMode: interval` and not allowed otherwise.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 2, max = 32), regex(pattern = r"^([0-9]+(\.[0-9]+)?(ns|us|ms|s|m|h))+$"))]
     #[x_kube(validation = Rule::new("duration(self) >= duration('10ms') && duration(self) <= duration('5m')").message("syncInterval must be between 10ms and 5m"))]
     pub sync_interval: Option<String>,
 
-    /// What happens to the data when this object is deleted. Default: Retain.
+    /// When this object is deleted, `Retain` keeps the stream and `Delete` deletes it with its messages.
+    /// Default: Retain.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub deletion_policy: Option<DeletionPolicy>,
 
-    /// How far the operator may change the stream. Default: Enforce.
+    /// `Enforce` creates the stream and corrects drift. `CreateOnly` creates it, then only reports drift. `ObserveOnly`
+    /// never writes. Default: Enforce.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub update_policy: Option<UpdatePolicy>,
 
-    /// Whether a stream of that name that this object did not create is taken over. Unset fields
-    /// keep an adopted stream's values. Default: IfUnowned.
+    /// Whether to adopt an existing stream of the same name; `IfUnowned` does so unless another object owns it. Unset
+    /// fields keep an adopted stream's values. Default: IfUnowned.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub adoption_policy: Option<AdoptionPolicy>,
 
-    /// NACK's spelling of `deletionPolicy: Retain`.
+    /// NACK-compatible alias for `deletionPolicy: Retain`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub prevent_delete: Option<bool>,
 
-    /// NACK's spelling of `updatePolicy: CreateOnly`.
+    /// NACK-compatible alias for `updatePolicy: CreateOnly`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub prevent_update: Option<bool>,
 }
@@ -276,7 +276,7 @@ fn default_cluster() -> String {
     crate::DEFAULT_CLUSTER.to_owned()
 }
 
-/// Where messages are kept. Immutable. Default: file.
+/// Storage backend. Immutable. Default: file.
 #[derive(Serialize, Deserialize, JsonSchema, Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[serde(rename_all = "lowercase")]
 pub enum Storage {
@@ -285,7 +285,7 @@ pub enum Storage {
     Memory,
 }
 
-/// When messages are removed; only `limits` for now. Default: limits.
+/// Retention policy; only `limits` is supported. Default: limits.
 #[derive(Serialize, Deserialize, JsonSchema, Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[serde(rename_all = "lowercase")]
 pub enum Retention {
@@ -293,7 +293,7 @@ pub enum Retention {
     Limits,
 }
 
-/// What gives way at a limit: the oldest message, or the new one. Default: old.
+/// At a limit, `old` removes the oldest message and `new` rejects the publish. Default: old.
 #[derive(Serialize, Deserialize, JsonSchema, Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[serde(rename_all = "lowercase")]
 pub enum Discard {
@@ -302,8 +302,8 @@ pub enum Discard {
     New,
 }
 
-/// When a publish is confirmed. `always`: a quorum has synced it. `interval`: a quorum has written
-/// it, and it is synced every `syncInterval`. `noWait`: a quorum has it in memory. Default: always.
+/// When a publish is acknowledged. `always`: a quorum has fsynced it. `interval`: a quorum has written it, and fsync
+/// runs every `syncInterval`. `noWait`: a quorum has it in memory. Default: always.
 #[derive(Serialize, Deserialize, JsonSchema, Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[serde(rename_all = "camelCase")]
 pub enum SyncMode {

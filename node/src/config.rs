@@ -16,73 +16,74 @@ use crate::watched_files::{Watched, WatchedFile};
 /// What `headwater node` takes. A flag wins over its environment variable, that over the file.
 #[derive(Args, Clone, Debug, Default)]
 pub(crate) struct NodeArgs {
-    /// Read settings from this TOML file; keys are the flags' names without the dashes in front
+    /// TOML configuration file; its keys are the flag names without the leading dashes
     #[arg(long, env = "HEADWATER_CONFIG", value_name = "FILE")]
     pub(crate) config: Option<PathBuf>,
-    /// The node's name, unique in the cluster and the same at every start
+    /// Node name (required); must be unique in the cluster and stable across restarts
     #[arg(long, env = "HEADWATER_NAME", value_name = "NAME")]
     pub(crate) name: Option<String>,
-    /// Address for NATS clients [default: 127.0.0.1:4222]
+    /// Listen address for NATS clients [default: 127.0.0.1:4222]
     #[arg(long, env = "HEADWATER_LISTEN", value_name = "HOST:PORT")]
     pub(crate) listen: Option<String>,
-    /// Address of the monitoring and admin HTTP server [default: 127.0.0.1:8222]
+    /// Listen address for the monitoring and admin HTTP API [default: 127.0.0.1:8222]
     #[arg(long, env = "HEADWATER_HTTP", value_name = "HOST:PORT")]
     pub(crate) http: Option<String>,
-    /// Address for the other nodes [default: 127.0.0.1:6222]
+    /// Listen address for traffic between nodes [default: 127.0.0.1:6222]
     #[arg(long, env = "HEADWATER_CLUSTER_LISTEN", value_name = "HOST:PORT")]
     pub(crate) cluster_listen: Option<String>,
-    /// The nodes that found the cluster, as NAME=HOST:PORT, comma separated, and the same on all of them at every start; a
-    /// node that is not among them joins them. Without it: a cluster of one
+    /// Comma-separated NAME=HOST:PORT list of the nodes that bootstrap the cluster; must be identical on all of them at
+    /// every start. A node that is not listed joins the cluster. Omit it for a single-node cluster
     #[arg(long, env = "HEADWATER_PEERS", value_name = "LIST")]
     pub(crate) peers: Option<String>,
-    /// Folder that holds the node's data
+    /// Data directory (required)
     #[arg(long, env = "HEADWATER_STORE_DIR", value_name = "DIR")]
     pub(crate) store_dir: Option<String>,
-    /// HOST:PORT that clients are told to use for this node [default: the listen address]
+    /// Address advertised to clients [default: the listen address]
     #[arg(long, env = "HEADWATER_CLIENT_ADVERTISE", value_name = "HOST:PORT")]
     pub(crate) client_advertise: Option<String>,
-    /// HOST:PORT that other nodes are told to use for this node [default: its address in --peers, or the cluster address]
+    /// Address advertised to other nodes [default: this node's address in --peers, or --cluster-listen]
     #[arg(long, env = "HEADWATER_CLUSTER_ADVERTISE", value_name = "HOST:PORT")]
     pub(crate) cluster_advertise: Option<String>,
-    /// File with the token that changing admin calls must carry; without it they must come from this machine, by a
-    /// loopback name, and not from a web page. It may hold several, one a line. Read again when it changes
+    /// File of bearer tokens for mutating admin requests, one per line; blank lines and # comments are skipped.
+    /// Reloaded on change. Without it, such requests must come from this host, use a loopback name, and not come from a
+    /// web page
     #[arg(long, env = "HEADWATER_ADMIN_TOKEN_FILE", value_name = "FILE")]
     pub(crate) admin_token_file: Option<String>,
-    /// File with the secret that the cluster's nodes prove to each other that they know; a node without it is refused.
-    /// It may hold several, one a line: two nodes need one in common. Read again when it changes
+    /// File of shared secrets that authenticate nodes to each other, one per line; blank lines and # comments are
+    /// skipped. Two nodes connect only if they have a secret in common. Reloaded on change
     #[arg(long, env = "HEADWATER_CLUSTER_SECRET_FILE", value_name = "FILE")]
     pub(crate) cluster_secret_file: Option<String>,
-    /// TOML file that says who may connect as a client: token = "…", or users, each with user and password, plain or bcrypt;
-    /// without it everybody may. Read again when it changes
+    /// TOML file of client credentials: a `token`, or `users` with `user` and `password` (plain text or bcrypt).
+    /// Reloaded on change. Without it, clients are not authenticated
     #[arg(long, env = "HEADWATER_AUTH_FILE", value_name = "FILE")]
     pub(crate) auth_file: Option<String>,
-    /// PEM file with the certificate, and what signed it, that clients are shown; they must then use TLS. Read again when
-    /// it changes, as are the next two
+    /// PEM certificate chain for client connections; makes TLS mandatory for clients. Reloaded on change
     #[arg(long, env = "HEADWATER_TLS_CERT_FILE", value_name = "FILE")]
     pub(crate) tls_cert_file: Option<String>,
-    /// PEM file with that certificate's private key
+    /// PEM private key for --tls-cert-file. Reloaded on change
     #[arg(long, env = "HEADWATER_TLS_KEY_FILE", value_name = "FILE")]
     pub(crate) tls_key_file: Option<String>,
-    /// PEM file with authorities; clients must then show a certificate that one of them has signed
+    /// PEM CA bundle; clients must present a certificate signed by one of these CAs. Reloaded on change
     #[arg(long, env = "HEADWATER_TLS_CA_FILE", value_name = "FILE")]
     pub(crate) tls_ca_file: Option<String>,
-    /// Largest message payload in bytes [default: 1048576]
+    /// Maximum message payload in bytes, up to 32 MiB [default: 1048576]
     // A negative number is no flag, and its refusal comes with those of the others.
     #[arg(long, env = "HEADWATER_MAX_PAYLOAD", value_name = "BYTES", allow_negative_numbers = true)]
     pub(crate) max_payload: Option<String>,
-    /// Bytes that must be free on the store's file system for new messages and streams to be taken in; 0 for no limit
-    /// [default: 167772160, or a fourth of the file system if that is less]
+    /// Reject new messages and streams when the store's file system has fewer free bytes than this; 0 disables the
+    /// check [default: 167772160, or a quarter of the file system if that is less]
     #[arg(long, env = "HEADWATER_MIN_FREE_SPACE", value_name = "BYTES", allow_negative_numbers = true)]
     pub(crate) min_free_space: Option<String>,
-    /// Bytes a second at which stored messages are read again to see whether they are still whole; 0: never
+    /// Bytes per second at which the scrubber checks stored messages for corruption; 0 disables scrubbing
     /// [default: 8388608]
     #[arg(long, env = "HEADWATER_SCRUB_RATE", value_name = "BYTES", allow_negative_numbers = true)]
     pub(crate) scrub_rate: Option<String>,
-    /// Time from the start of one such reading of the whole store to the start of the next, like 12h [default: 24h]
+    /// Interval between the starts of two scrub passes, such as 12h [default: 24h]
     #[arg(long, env = "HEADWATER_SCRUB_EVERY", value_name = "TIME")]
     pub(crate) scrub_every: Option<String>,
-    /// Newest formats on disk and between nodes that this node uses. The cluster uses a level once all of its nodes do,
-    /// and from then on none can go back to a build, or a setting, below it [default: the newest that this build knows]
+    /// Highest disk and wire format level that this node uses. The cluster adopts a level once every node supports it;
+    /// after that no node can be downgraded to a build or setting below it [default: the highest that this build
+    /// supports]
     #[arg(long, env = "HEADWATER_FORMAT_LEVEL", value_name = "LEVEL", allow_negative_numbers = true)]
     pub(crate) format_level: Option<String>,
 }

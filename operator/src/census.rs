@@ -54,11 +54,11 @@ impl std::fmt::Debug for Census {
 
 impl Census {
     pub(crate) fn register(&self, registry: &mut Registry) {
-        registry.register("conditions", "Objects by what their conditions say", self.conditions.clone());
-        registry.register("operations", "Clusters by what is being done to their pods", self.operations.clone());
+        registry.register("conditions", "Objects by condition, status and reason", self.conditions.clone());
+        registry.register("operations", "Clusters by operation in progress and step", self.operations.clone());
         registry.register(
             "pods",
-            "Pods of all clusters: wanted, and of them ready, recovered and up to date",
+            "Pods of all managed clusters by state: wanted, ready, recovered or updated",
             self.pods.clone(),
         );
     }

@@ -28,7 +28,7 @@ pub(crate) struct Cli {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Reconcile Stream and StreamCluster objects until told to stop
+    /// Reconcile Stream and StreamCluster objects
     Run(RunArgs),
     /// Print the CustomResourceDefinitions as YAML
     Crds,
@@ -40,22 +40,22 @@ pub(crate) struct RunArgs {
     /// Namespace to watch, or `all`
     #[arg(long, env = "HEADWATER_NAMESPACE", default_value = "all", value_name = "NS|all")]
     pub(crate) namespace: String,
-    /// Namespace of the leader-election Lease (default: the one the operator runs in); with --namespace NS it is always NS
+    /// Namespace of the leader-election Lease; always NS with --namespace NS (default: the operator's namespace)
     #[arg(long, env = "HEADWATER_LEASE_NAMESPACE", value_name = "NS")]
     pub(crate) lease_namespace: Option<String>,
-    /// Address of /healthz, /readyz and /metrics
+    /// Listen address for /healthz, /readyz and /metrics
     #[arg(long, env = "HEADWATER_HTTP", default_value = "127.0.0.1:9090", value_name = "ADDR")]
     pub(crate) http: String,
     /// Name of this process in the Lease and in events (default: host name, process id and start time)
     #[arg(long, env = "HEADWATER_IDENTITY", value_name = "NAME")]
     pub(crate) identity: Option<String>,
-    /// Image of the nodes of a StreamCluster that names none
+    /// Node image for StreamClusters that do not set spec.image
     #[arg(long, env = "HEADWATER_NODE_IMAGE", default_value = DEFAULT_NODE_IMAGE, value_name = "IMAGE")]
     pub(crate) node_image: String,
-    /// How often an object at rest is compared with its cluster, in seconds (5 to 3600)
+    /// Seconds between reconciles of an idle object (5 to 3600)
     #[arg(long, env = "HEADWATER_RESYNC_SECONDS", default_value = "20", value_name = "SECONDS")]
     pub(crate) resync_seconds: String,
-    /// Log as text or as one JSON object a line
+    /// Log format; json writes one object per line
     #[arg(long, env = "HEADWATER_LOG_FORMAT", default_value = "text")]
     pub(crate) log_format: LogFormat,
 }

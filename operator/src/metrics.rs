@@ -150,7 +150,7 @@ impl Metrics {
         let node_calls = Family::<NodeCallLabels, Counter>::default();
         registry.register("node_calls", "Calls to nodes' admin API", node_calls.clone());
         let steps = Family::<StepLabels, Counter>::default();
-        registry.register("steps", "Steps that were due, by whether they were taken", steps.clone());
+        registry.register("steps", "Planned steps, by whether they were taken", steps.clone());
         for (kind, names) in STEPS {
             for (step, taken) in names.iter().flat_map(|step| [(*step, Answered::Yes), (*step, Answered::No)]) {
                 drop(steps.get_or_create(&StepLabels { kind, step, taken }));
@@ -163,7 +163,7 @@ impl Metrics {
         let lease_transitions = Gauge::default();
         registry.register(
             "lease_transitions",
-            "How often the lease had changed hands when this process took it",
+            "Transition count of the Lease when this process acquired it",
             lease_transitions.clone(),
         );
         Self {

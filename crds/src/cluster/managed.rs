@@ -17,7 +17,7 @@ const DEFAULT_RECOVERY_TIMEOUT_MS: i64 = 15 * 60 * 1000;
 /// How long handing leadership over may take.
 const DEFAULT_TRANSFER_TIMEOUT_MS: i64 = 30 * 1000;
 
-/// When an image is pulled.
+/// Image pull policy.
 #[derive(Serialize, Deserialize, JsonSchema, Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ImagePullPolicy {
     Always,
@@ -40,11 +40,11 @@ impl ImagePullPolicy {
 #[derive(Serialize, Deserialize, JsonSchema, Clone, Debug, Default, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct VolumeSettings {
-    /// Its size; can only grow. Default: 10Gi.
+    /// Volume size; can only grow. Default: 10Gi.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 32), regex(pattern = r"^[0-9]+(\.[0-9]+)?(Ki|Mi|Gi|Ti|Pi|k|M|G|T|P)?$"))]
     pub size: Option<String>,
-    /// Its storage class. Immutable. Default: the default class.
+    /// StorageClass name. Immutable. Default: the default StorageClass.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 253))]
     pub storage_class_name: Option<String>,
@@ -57,7 +57,7 @@ impl VolumeSettings {
     }
 }
 
-/// A Secret of the same namespace, by name.
+/// Reference to a Secret in the same namespace.
 #[derive(Serialize, Deserialize, JsonSchema, Clone, Debug, PartialEq, Eq)]
 pub struct SecretName {
     /// Name of the Secret.
@@ -65,14 +65,14 @@ pub struct SecretName {
     pub name: String,
 }
 
-/// What each node asks of its machine, and may use at most.
+/// Resource requests and limits of each pod.
 #[derive(Serialize, Deserialize, JsonSchema, Clone, Debug, Default, PartialEq, Eq)]
 pub struct Resources {
-    /// Reserved for each node, by resource.
+    /// Resource requests, as in a container spec.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[schemars(extend("maxProperties" = 16))]
     pub requests: BTreeMap<String, Quantity>,
-    /// Most that each node may use, by resource.
+    /// Resource limits, as in a container spec.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[schemars(extend("maxProperties" = 16))]
     pub limits: BTreeMap<String, Quantity>,
@@ -194,7 +194,7 @@ impl JsonSchema for RawObject {
     }
 }
 
-/// A taint that the pods put up with, as in a pod's spec.
+/// A toleration, as in a pod spec.
 #[derive(Serialize, Deserialize, JsonSchema, Clone, Debug, Default, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct Toleration {
@@ -214,7 +214,7 @@ pub struct Toleration {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 32))]
     pub effect: Option<String>,
-    /// How long a pod stays after a `NoExecute` taint appeared (s).
+    /// Seconds for which a pod tolerates a `NoExecute` taint.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0))]
     pub toleration_seconds: Option<i64>,
@@ -224,22 +224,23 @@ pub struct Toleration {
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct NodeConfig {
-    /// Largest message payload, like `8Mi`; at most 32Mi. Default: 1Mi.
+    /// Maximum message payload, such as `8Mi`; at most 32Mi. Default: 1Mi.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[x_kube(validation = Rule::new("quantity(string(self)).compareTo(quantity('1')) >= 0 && quantity(string(self)).compareTo(quantity('32Mi')) <= 0").message("config.maxPayload is a number of bytes from 1 to 32Mi"))]
     pub max_payload: Option<Quantity>,
-    /// What must stay free on a volume; with less, no new messages are taken in. Default: 160Mi, or a fourth of the volume.
+    /// New messages are rejected when a volume has less free space than this. Default: 160Mi, or a quarter of the
+    /// volume if that is less.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub min_free_space: Option<Quantity>,
-    /// Bytes a second at which stored messages are read again to see whether they are whole; 0: never. Default: 8Mi.
+    /// Bytes per second at which the scrubber checks stored messages for corruption; 0 disables it. Default: 8Mi.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scrub_rate: Option<Quantity>,
-    /// Time from the start of one such reading to the start of the next. Default: 24h.
+    /// Interval between the starts of two scrub passes. Default: 24h.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 2, max = 32), regex(pattern = r"^([0-9]+(\.[0-9]+)?(ms|s|m|h))+$"))]
     pub scrub_every: Option<String>,
-    /// Newest formats that the nodes use. While it is below what a new version knows, the former version can come back.
-    /// Default: the newest that every node knows.
+    /// Highest disk and wire format level that the nodes use. Pin it before an upgrade to keep a rollback possible.
+    /// Default: the highest that every node supports.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 65535))]
     pub format_level: Option<i32>,
@@ -249,19 +250,19 @@ pub struct NodeConfig {
 #[derive(Serialize, Deserialize, JsonSchema, Clone, Debug, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct TlsSource {
-    /// Secret with `tls.crt` and `tls.key`. Read again when it changes.
+    /// Secret with `tls.crt` and `tls.key`. Reloaded on change.
     #[schemars(length(min = 1, max = 253))]
     pub secret_name: String,
-    /// Whether clients have to show a certificate that the Secret's `ca.crt` vouches for. Default: false.
+    /// Require client certificates signed by the Secret's `ca.crt` (mutual TLS). Default: false.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub client_certificates: Option<bool>,
 }
 
-/// Where it is said who may connect.
+/// Source of the client credentials.
 #[derive(Serialize, Deserialize, JsonSchema, Clone, Debug, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct AuthSource {
-    /// Secret with the key `auth.toml`: a `token`, or `[[users]]` with `user` and `password`. Read again when it changes.
+    /// Secret with the key `auth.toml`: a `token`, or `[[users]]` with `user` and `password`. Reloaded on change.
     #[schemars(length(min = 1, max = 253))]
     pub secret_name: String,
 }
@@ -270,10 +271,11 @@ pub struct AuthSource {
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct Rollout {
-    /// Start no pod anew, whatever changes. Default: false.
+    /// Pause rolling restarts. Default: false.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub paused: Option<bool>,
-    /// Whether the pod that leads is also restarted without being asked. Default: HealthGated.
+    /// `HealthGated` restarts each pod once that is safe. `Manual` restarts a leader's pod only after an administrator
+    /// has transferred its leadership. Default: HealthGated.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub strategy: Option<RolloutStrategy>,
     /// How long a restarted node may take to recover before the cluster is `Stalled`, like `15m`. Default: 15m.
@@ -281,7 +283,7 @@ pub struct Rollout {
     #[schemars(length(min = 2, max = 32), regex(pattern = r"^([0-9]+(\.[0-9]+)?(ms|s|m|h))+$"))]
     #[x_kube(validation = Rule::new("duration(self) >= duration('10s') && duration(self) <= duration('168h')").message("recoveryTimeout must be between 10s and 168h"))]
     pub recovery_timeout: Option<String>,
-    /// How long handing leadership over may take, like `30s`. Default: 30s.
+    /// Timeout for transferring leadership away from a pod. Default: 30s.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 2, max = 32), regex(pattern = r"^([0-9]+(\.[0-9]+)?(ms|s|m|h))+$"))]
     #[x_kube(validation = Rule::new("duration(self) >= duration('1s') && duration(self) <= duration('1h')").message("leaderTransferTimeout must be between 1s and 1h"))]
@@ -315,13 +317,13 @@ fn milliseconds(text: Option<&str>, default: i64) -> i64 {
     text.and_then(|text| text.parse::<GoDuration>().ok()).map_or(default, |duration| duration.as_nanos() / 1_000_000)
 }
 
-/// Whether the pod that leads is also restarted without being asked.
+/// Whether a leader's pod is restarted automatically.
 #[derive(Serialize, Deserialize, JsonSchema, Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum RolloutStrategy {
     /// Every pod is restarted, each once it is safe.
     #[default]
     HealthGated,
-    /// The operator restarts followers, and leaves a pod that leads until a person hands its leadership over.
+    /// Followers are restarted; a leader's pod waits until an administrator transfers its leadership.
     Manual,
 }
 
@@ -329,8 +331,7 @@ pub enum RolloutStrategy {
 #[derive(Serialize, Deserialize, JsonSchema, Clone, Debug, Default, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct NetworkPolicySettings {
-    /// Whether a NetworkPolicy keeps everybody but nodes and operator away from the ports for peers and administration.
-    /// Default: true.
+    /// Create a NetworkPolicy that restricts the cluster and admin ports to the nodes and the operator. Default: true.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub enabled: Option<bool>,
 }

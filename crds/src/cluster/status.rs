@@ -8,45 +8,45 @@ use serde::{Deserialize, Serialize};
 
 use crate::conditions::Condition;
 
-/// What is known about a cluster.
+/// Observed state of the cluster.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct StreamClusterStatus {
-    /// The `metadata.generation` this status speaks of.
+    /// The `metadata.generation` that this status was computed from.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub observed_generation: Option<i64>,
-    /// The operator that runs it, as the namespace and name of its Lease. Others leave it alone while that one lives.
+    /// Namespace and name of the managing operator's Lease. Other operators ignore the cluster while that one runs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub operator: Option<String>,
-    /// Identity the nodes share; minted once, kept on their disks.
+    /// Cluster ID, generated at bootstrap and stored on every node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cluster_id: Option<String>,
-    /// Where clients connect.
+    /// URL for NATS clients.
     #[serde(rename = "clientURL", default, skip_serializing_if = "Option::is_none")]
     pub client_url: Option<String>,
     /// Version that all nodes run, or several while they differ.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub version: Option<String>,
-    /// Newest formats that the nodes write. No version that does not know them can come back.
+    /// Format level that the nodes write. They cannot be downgraded to a version that does not support it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 65535))]
     pub format_level: Option<i32>,
-    /// Nodes that answer, of all, as `2/3`.
+    /// Reachable nodes out of the total, such as `2/3`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub nodes_ready: Option<String>,
-    /// Pods that exist.
+    /// Number of pods.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0))]
     pub replicas: Option<i32>,
-    /// Pods that serve.
+    /// Number of ready pods.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0))]
     pub ready_replicas: Option<i32>,
-    /// Nodes on which everything has recovered since they started.
+    /// Number of nodes whose replicas have all recovered since startup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0))]
     pub recovered_replicas: Option<i32>,
-    /// Pods that are as the spec says.
+    /// Number of pods that match the current spec.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0))]
     pub updated_replicas: Option<i32>,
@@ -56,7 +56,7 @@ pub struct StreamClusterStatus {
     /// How many more nodes may fail.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub quorum: Option<QuorumStatus>,
-    /// The one disruptive thing that is being done; written before it is done.
+    /// The disruptive operation in progress. Each step is recorded before it runs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub operation: Option<ClusterOperation>,
     /// One entry per pod, by name.
@@ -69,7 +69,7 @@ pub struct StreamClusterStatus {
     #[schemars(length(max = 16))]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["url".into()]))]
     pub nodes: Vec<NodeStatus>,
-    /// What holds of the cluster, by type.
+    /// Conditions of the cluster.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 16))]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["type".into()]))]
@@ -80,57 +80,57 @@ pub struct StreamClusterStatus {
 #[derive(Serialize, Deserialize, JsonSchema, Clone, Copy, Debug, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct QuorumStatus {
-    /// Nodes of the cluster.
+    /// Number of voting nodes.
     #[schemars(range(min = 0))]
     pub voters: i32,
-    /// Of them, those that answer and have recovered.
+    /// Number of voters that are reachable and have recovered.
     #[schemars(range(min = 0))]
     pub healthy: i32,
-    /// Of them, how many may fail before no majority is left; negative when none is.
+    /// Number of further failures that the quorum tolerates; negative once quorum is lost.
     pub margin: i32,
 }
 
-/// The one disruptive thing that is being done to the pods.
+/// The disruptive operation in progress.
 #[derive(Serialize, Deserialize, JsonSchema, Clone, Debug, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct ClusterOperation {
-    /// What it is.
+    /// Kind of operation.
     pub r#type: ClusterOperationType,
-    /// How far it has come.
+    /// Current step.
     pub step: ClusterStep,
-    /// Revision of the StatefulSet that the pod is to get.
+    /// Target StatefulSet revision of the pod.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub revision: Option<String>,
-    /// Pod that it is about.
+    /// Pod that the operation acts on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pod: Option<String>,
-    /// UID of that pod as it was when it was chosen: its successor has another.
+    /// UID of the pod when it was selected, which distinguishes it from its replacement.
     #[serde(rename = "podUID", default, skip_serializing_if = "Option::is_none")]
     pub pod_uid: Option<String>,
-    /// Identity of its node's start before the restart.
+    /// Boot ID of the node before the restart.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub boot_id: Option<String>,
-    /// Fence of the operator that began this step; nodes refuse an older one.
+    /// Fencing token of the operator that began this step; nodes reject older tokens.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0))]
     pub fence: Option<i64>,
-    /// When this pod's turn began.
+    /// When the operation on this pod began.
     #[schemars(extend("format" = "date-time"))]
     pub started_at: String,
     /// When the cluster becomes `Stalled` unless this step is done.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(extend("format" = "date-time"))]
     pub deadline: Option<String>,
-    /// What it waits for.
+    /// What the step is waiting for.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub blocked_by: Option<String>,
-    /// Pods whose turn is yet to come, in order, as it looks now.
+    /// Remaining pods, in the currently planned order.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 16))]
     pub plan: Vec<String>,
 }
 
-/// What is being done to the pods.
+/// Kind of operation.
 #[derive(Serialize, Deserialize, JsonSchema, Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClusterOperationType {
     /// Pods are restarted, one at a time.
@@ -152,7 +152,7 @@ impl ClusterOperationType {
     }
 }
 
-/// How far an operation has come.
+/// Step of an operation.
 #[derive(Serialize, Deserialize, JsonSchema, Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClusterStep {
     /// No pod may go yet.
@@ -195,38 +195,38 @@ impl ClusterStep {
     }
 }
 
-/// One pod, and the node in it as it answered.
+/// Observed state of a pod and its Headwater node.
 #[derive(Serialize, Deserialize, JsonSchema, Clone, Debug, Default, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct PodStatus {
     /// Name of the pod, and of its node.
     #[schemars(length(min = 1, max = 253))]
     pub name: String,
-    /// Whether it serves, as Kubernetes sees it.
+    /// Whether the pod is Ready.
     pub ready: bool,
     /// UID of the pod.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub uid: Option<String>,
-    /// Revision of the StatefulSet that it was made from.
+    /// StatefulSet revision of the pod.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub revision: Option<String>,
-    /// Machine it runs on.
+    /// Kubernetes node that runs the pod.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub machine: Option<String>,
-    /// Its Raft incarnation, as text because it exceeds 2^53.
+    /// Raft ID of the node, as a string because it exceeds 2^53.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node_id: Option<String>,
-    /// Identity of the node's current start.
+    /// ID that changes each time the node starts.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub boot_id: Option<String>,
-    /// Groups it leads.
+    /// Number of Raft groups that the node leads.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0))]
     pub leader_of: Option<i32>,
-    /// Groups it takes part in.
+    /// Raft groups with a replica on the node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub groups: Option<GroupCount>,
-    /// Why it is not ready, or does not answer.
+    /// Why the pod is not ready or not reachable.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub message: Option<String>,
 }
@@ -234,45 +234,45 @@ pub struct PodStatus {
 /// Groups a node takes part in.
 #[derive(Serialize, Deserialize, JsonSchema, Clone, Copy, Debug, PartialEq, Eq)]
 pub struct GroupCount {
-    /// All of them.
+    /// Number of groups.
     #[schemars(range(min = 0))]
     pub total: i32,
-    /// Those that have recovered there since the node started.
+    /// Number of groups that have recovered since the node started.
     #[schemars(range(min = 0))]
     pub recovered: i32,
 }
 
-/// One node of an external cluster, as it answered.
+/// Observed state of a node of an external cluster.
 #[derive(Serialize, Deserialize, JsonSchema, Clone, Debug, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct NodeStatus {
-    /// The admin URL that was asked.
+    /// Admin URL of the node.
     #[schemars(length(min = 1, max = 1024))]
     pub url: String,
-    /// Name the node gave itself.
+    /// Name that the node reports.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
-    /// Whether it answered.
+    /// Whether the node responded.
     pub reachable: bool,
-    /// Its Raft incarnation, as text because it exceeds 2^53.
+    /// Raft ID of the node, as a string because it exceeds 2^53.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node_id: Option<String>,
-    /// Identity of its current start.
+    /// ID that changes each time the node starts.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub boot_id: Option<String>,
-    /// Groups it leads.
+    /// Number of Raft groups that the node leads.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0))]
     pub leader_of: Option<i32>,
-    /// Groups it takes part in.
+    /// Number of Raft groups with a replica on the node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0))]
     pub groups: Option<i32>,
-    /// Groups that have recovered there.
+    /// Number of groups that have recovered since the node started.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0))]
     pub groups_recovered: Option<i32>,
-    /// Why it did not answer, or what it is doing.
+    /// Why the node is unreachable, or what it is doing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub message: Option<String>,
 }

@@ -83,30 +83,30 @@ fn node(admin: &Admin, registry: &mut Registry) {
     let context = &admin.context;
     let build = Family::<Build, Gauge>::default();
     build.get_or_create(&Build { version: env!("CARGO_PKG_VERSION") }).set(1);
-    registry.register("build_info", "The program that runs", build);
+    registry.register("build_info", "Always 1; the label holds the version", build);
     gauge(registry, "uptime_seconds", "Seconds since the node started", context.started.elapsed().as_secs());
     let meta = context.meta.state();
-    gauge(registry, "meta_leader", "1 while this node leads the catalogue", i64::from(context.meta.leads()));
+    gauge(registry, "meta_leader", "1 while this node leads the catalog", i64::from(context.meta.leads()));
     let known = meta.as_ref().is_some_and(|m| m.leader.is_some());
-    gauge(registry, "meta_leader_known", "1 while the catalogue has a leader", i64::from(known));
+    gauge(registry, "meta_leader_known", "1 while the catalog has a leader", i64::from(known));
     let members = context.meta.current_nodes().len();
     gauge(registry, "members", "Nodes that belong to the cluster, this one included", members);
-    gauge(registry, "peers_up", "Nodes that this one is connected to", context.transport.peers().len());
-    gauge(registry, "format_level", "Newest formats that may be written here", context.format_level.get().get());
+    gauge(registry, "peers_up", "Peers this node is connected to", context.transport.peers().len());
+    gauge(registry, "format_level", "Highest format level this node writes", context.format_level.get().get());
     let maintenance = admin.maintenance.remaining().map_or(0, |left| left.as_secs().max(1));
-    gauge(registry, "maintenance_seconds", "Seconds for which this node still keeps from leading", maintenance);
+    gauge(registry, "maintenance_seconds", "Seconds of maintenance mode (no leadership) remaining", maintenance);
 
     if let Some(space) = context.space.report() {
         gauge(registry, "store_free_bytes", "Bytes free on the store's file system", space.free_bytes);
         gauge(registry, "store_min_free_bytes", "Bytes that must be free for new messages", space.min_free_bytes);
-        gauge(registry, "store_low", "1 while there is too little room for new messages", i64::from(space.is_low));
+        gauge(registry, "store_low", "1 while low free space blocks new messages", i64::from(space.is_low));
     }
 
     let read = |count: &AtomicU64| count.load(Ordering::Relaxed);
     let scrub = &context.scrub;
-    counter(registry, "scrub_bytes", "Bytes of stored messages that were read again", read(&scrub.bytes));
-    counter(registry, "scrub_passes", "Times that the whole store was read again", read(&scrub.passes));
-    counter(registry, "scrub_damaged_blocks", "Blocks that were found damaged by that", read(&scrub.damaged));
+    counter(registry, "scrub_bytes", "Bytes of stored messages verified by the scrubber", read(&scrub.bytes));
+    counter(registry, "scrub_passes", "Completed scrub passes over the whole store", read(&scrub.passes));
+    counter(registry, "scrub_damaged_blocks", "Corrupt blocks found by the scrubber", read(&scrub.damaged));
 
     let stats = context.broker.stats();
     gauge(registry, "connections", "Client connections", stats.connections);
@@ -116,7 +116,7 @@ fn node(admin: &Admin, registry: &mut Registry) {
     counter(registry, "in_bytes", "Payload bytes received from clients", stats.in_bytes);
     counter(registry, "out_messages", "Messages sent to clients", stats.out_msgs);
     counter(registry, "out_bytes", "Payload bytes sent to clients", stats.out_bytes);
-    counter(registry, "slow_consumers", "Clients closed because they did not read", stats.slow_consumers);
+    counter(registry, "slow_consumers", "Clients disconnected for reading too slowly", stats.slow_consumers);
     let (requests, errors) = context.api_counts();
     counter(registry, "api_requests", "JetStream API requests", requests);
     counter(registry, "api_errors", "JetStream API requests answered with an error", errors);
@@ -124,18 +124,18 @@ fn node(admin: &Admin, registry: &mut Registry) {
 
 fn wal(admin: &Admin, registry: &mut Registry) {
     let stats = admin.context.wal.stats();
-    gauge(registry, "wal_segments", "Segment files that hold records", stats.segment_count);
-    gauge(registry, "wal_segment_bytes", "Bytes of those files", stats.segment_bytes);
-    gauge(registry, "wal_queued_bytes", "Bytes that wait to be written", stats.queued_bytes);
-    gauge(registry, "wal_unsynced_records", "Records written and not yet synced", stats.unsynced_records);
-    gauge(registry, "wal_failed", "1 once a write or sync has failed", i64::from(stats.failure.is_some()));
-    gauge(registry, "wal_damaged", "1 if damage was found at start", i64::from(stats.damage.is_some()));
-    counter(registry, "wal_writes", "Vectored writes", stats.write_count);
-    counter(registry, "wal_written_bytes", "Bytes written", stats.written_bytes);
-    counter(registry, "wal_syncs", "Syncs", stats.sync_count);
+    gauge(registry, "wal_segments", "WAL segment files that hold records", stats.segment_count);
+    gauge(registry, "wal_segment_bytes", "Size of the WAL segment files that hold records", stats.segment_bytes);
+    gauge(registry, "wal_queued_bytes", "Bytes queued for writing to the WAL", stats.queued_bytes);
+    gauge(registry, "wal_unsynced_records", "WAL records written but not yet fsynced", stats.unsynced_records);
+    gauge(registry, "wal_failed", "1 once a WAL write or fsync has failed", i64::from(stats.failure.is_some()));
+    gauge(registry, "wal_damaged", "1 if WAL corruption was found at startup", i64::from(stats.damage.is_some()));
+    counter(registry, "wal_writes", "Vectored writes to the WAL", stats.write_count);
+    counter(registry, "wal_written_bytes", "Bytes written to the WAL", stats.written_bytes);
+    counter(registry, "wal_syncs", "WAL fsync calls", stats.sync_count);
     let syncing = Counter::<f64, AtomicU64>::default();
     syncing.inc_by(stats.syncing.as_secs_f64());
-    registry.register("wal_sync_seconds", "What the syncs took together", syncing);
+    registry.register("wal_sync_seconds", "Time spent in WAL fsync calls", syncing);
     counter(registry, "wal_rewritten_records", "Live records moved out of old segments", stats.rewritten_record_count);
 }
 
@@ -143,37 +143,37 @@ fn wal(admin: &Admin, registry: &mut Registry) {
 type PerReplica = (&'static str, &'static str, fn(&GroupReport) -> u64);
 
 const PER_REPLICA: [PerReplica; 17] = [
-    ("replica_purged_index", "No longer in the log", |g| g.watermarks.purged),
-    ("replica_persisted_index", "In the store's synced files, under a checkpoint", |g| g.watermarks.persisted),
-    ("replica_stored_index", "Handed to the kernel by the store", |g| g.watermarks.stored),
-    ("replica_applied_index", "In the store's memory", |g| g.watermarks.applied),
-    ("replica_committed_index", "Known to be committed", |g| g.watermarks.committed),
-    ("replica_accepted_index", "In the log's memory", |g| g.watermarks.accepted),
-    ("replica_written_index", "Log entries handed to the kernel", |g| g.watermarks.written),
-    ("replica_synced_index", "Log entries synced", |g| g.watermarks.synced),
+    ("replica_purged_index", "Last index purged from the Raft log", |g| g.watermarks.purged),
+    ("replica_persisted_index", "Last index fsynced and checkpointed in the store", |g| g.watermarks.persisted),
+    ("replica_stored_index", "Last index the store has written to the page cache", |g| g.watermarks.stored),
+    ("replica_applied_index", "Last index applied to the store in memory", |g| g.watermarks.applied),
+    ("replica_committed_index", "Last index known to be committed", |g| g.watermarks.committed),
+    ("replica_accepted_index", "Last index appended to the Raft log in memory", |g| g.watermarks.accepted),
+    ("replica_written_index", "Last index the WAL has written to the page cache", |g| g.watermarks.written),
+    ("replica_synced_index", "Last index fsynced in the WAL", |g| g.watermarks.synced),
     ("replica_persist_lag_entries", "Applied entries not yet persisted", |g| {
         g.watermarks.applied.saturating_sub(g.watermarks.persisted)
     }),
-    ("replica_snapshot_index", "Entry that the newest snapshot stands for", |g| g.snapshot.map_or(0, |s| s.index)),
-    ("replica_snapshot_async", "1 while that snapshot is ahead of the data on disk", |g| {
+    ("replica_snapshot_index", "Last index covered by the latest snapshot", |g| g.snapshot.map_or(0, |s| s.index)),
+    ("replica_snapshot_async", "1 while the latest snapshot is ahead of the data on disk", |g| {
         g.snapshot.map_or(0, |s| u64::from(s.r#async))
     }),
     ("replica_snapshot_missing_entries", "Entries between the data on disk and the snapshot", |g| {
         g.snapshot.map_or(0, |s| s.missing)
     }),
     ("replica_term", "Raft term", |g| g.term),
-    ("replica_leader", "1 at the leader", |g| u64::from(g.role == ReplicaRole::Leader)),
-    ("replica_damaged_messages", "Messages of the only copy that cannot be read, and are not accepted as lost", |g| {
+    ("replica_leader", "1 while this replica is the leader", |g| u64::from(g.role == ReplicaRole::Leader)),
+    ("replica_damaged_messages", "Unreadable messages of an R1 stream whose loss has not been accepted", |g| {
         g.losses
             .iter()
             .filter(|loss| loss.kind == LossKind::Damaged)
             .map(|loss| loss.messages)
             .fold(0, u64::saturating_add)
     }),
-    ("replica_unsynced_losses", "Stops that may have cost confirmed messages, as the sync mode allows", |g| {
+    ("replica_unsynced_losses", "Unclean stops that may have lost messages acknowledged before fsync", |g| {
         g.losses.iter().filter(|loss| loss.kind == LossKind::Unsynced).count() as u64
     }),
-    ("replica_durability_moving", "1 while a voter of the group is on its way to another durability", |g| {
+    ("replica_durability_moving", "1 while a voter of the group is changing its durability settings", |g| {
         u64::from(g.voters.iter().any(|v| v.granted.is_some()))
     }),
 ];
@@ -193,5 +193,5 @@ fn replicas(groups: &[GroupReport], registry: &mut Registry) {
             phases.get_or_create(&labels).set(i64::from(group.phase == phase));
         }
     }
-    registry.register("replica_phase", "1 for the phase of recovery that the replica is in", phases);
+    registry.register("replica_phase", "1 for the replica's current recovery phase, 0 for the others", phases);
 }

@@ -16,10 +16,10 @@ const MESSAGES_LIVE: Duration = Duration::from_secs(600);
 
 /// Arguments of `headwater check`.
 #[derive(clap::Args)]
-#[command(after_help = "It makes a stream of its own, headwater_check_…, and deletes it.\n\n\
-Exit code: 0 if every message was confirmed and came back as it was sent; 1 otherwise.")]
+#[command(after_help = "Creates a temporary stream, headwater_check_…, and deletes it afterwards.\n\n\
+Exit code: 0 if every message was acknowledged and read back unchanged; 1 otherwise.")]
 pub(crate) struct CheckArgs {
-    /// Client addresses, comma separated
+    /// Comma-separated NATS server URLs
     #[arg(
         long,
         env = "HEADWATER_SERVER",
@@ -28,16 +28,16 @@ pub(crate) struct CheckArgs {
         value_delimiter = ','
     )]
     server: Vec<String>,
-    /// How many replicas the messages get
+    /// Replica count of the temporary stream
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=5))]
     replicas: u8,
-    /// How many messages
+    /// Number of messages to publish
     #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     msgs: u32,
-    /// The nodes' own --auth-file: its token, or its first user, whose secret is no hash
+    /// Credentials in the format of the node's --auth-file; uses its token or first user whose secret is not hashed
     #[arg(long, value_name = "FILE")]
     auth_file: Option<PathBuf>,
-    /// Connect with TLS: a folder with ca.crt, and tls.crt and tls.key where servers ask for a certificate
+    /// Connect with TLS, using ca.crt from this directory, and tls.crt and tls.key for mutual TLS
     #[arg(long, value_name = "DIR")]
     tls_dir: Option<PathBuf>,
 }

@@ -47,7 +47,7 @@ const INTERRUPTED: u8 = 130;
 /// Arguments of `headwater demo`.
 #[derive(clap::Args)]
 pub(crate) struct DemoArgs {
-    /// How many messages must be confirmed before the load ends
+    /// Number of acknowledged messages after which publishing stops
     #[arg(long, value_name = "N", default_value_t = 100_000, value_parser = clap::value_parser!(u64).range(1_000..=2_000_000))]
     msgs: u64,
 }

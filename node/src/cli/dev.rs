@@ -32,17 +32,18 @@ const STABLE: Duration = Duration::from_secs(60);
 /// Arguments of `headwater dev`.
 #[derive(clap::Args)]
 pub(crate) struct DevArgs {
-    /// How many nodes
+    /// Number of nodes
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=5))]
     nodes: u16,
-    /// Client port of the first node; HTTP is 4000 above, the cluster's own port 2000 above, further nodes follow
+    /// Client port of the first node; its HTTP port is 4000 higher and its cluster port 2000 higher. Further nodes use
+    /// consecutive ports
     #[arg(long, default_value_t = 4222, value_parser = clap::value_parser!(u16).range(1..=61_000))]
     port: u16,
-    /// Folder for the data [default: headwater/dev in the user's data folder]
+    /// Data directory [default: headwater/dev in the user's data directory]
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
-    /// File with Stream manifests; read again when it changes; may be given several times. One that is wrong holds back
-    /// all others: nothing is started, or, after a change, all streams are kept as they were, until every one is right
+    /// File of Stream manifests, reloaded on change; repeatable. While any manifest is invalid, none is applied: the
+    /// cluster does not start or, if it is running, keeps its streams unchanged
     #[arg(short, long = "file", value_name = "FILE")]
     file: Vec<PathBuf>,
 }

@@ -8,7 +8,7 @@ use std::process::ExitCode;
 #[derive(clap::Args)]
 #[command(after_help = "Exit code: 0 if nothing is damaged, 1 if something is, 2 if there is nothing to show.")]
 pub(crate) struct InspectArgs {
-    /// A node's store folder, or a folder or file inside one
+    /// A node's data directory, or a directory or file inside it
     path: PathBuf,
 }
 

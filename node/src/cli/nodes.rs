@@ -20,9 +20,9 @@ const FENCE_TTL_MS: u64 = 10_000;
 /// Arguments of `headwater nodes`.
 #[derive(clap::Args)]
 #[command(
-    after_help = "A node that leaves gives its replicas and its vote on the catalogue to others, while clients go on; also \
-one that is dead, whose replicas are made anew from the rest. Once `left` is shown it can be stopped and forgotten: if it is \
-started again after that, it empties its disk and is a new node."
+    after_help = "A leaving node moves its replicas and its catalog vote to other nodes while clients continue. A \
+dead node can leave too: its replicas are rebuilt from the others. Once it shows `left`, stop it and forget it. If \
+it is started again after that, it erases its data and joins as a new node."
 )]
 pub(crate) struct NodesArgs {
     #[command(subcommand)]
@@ -30,7 +30,7 @@ pub(crate) struct NodesArgs {
     /// Admin URL of any node
     #[arg(long, value_name = "URL", default_value = "http://127.0.0.1:8222", global = true)]
     url: String,
-    /// File with the nodes' admin token
+    /// File containing the admin token
     #[arg(long, value_name = "FILE", global = true)]
     admin_token_file: Option<String>,
     /// Print JSON
@@ -40,22 +40,22 @@ pub(crate) struct NodesArgs {
 
 #[derive(clap::Subcommand)]
 enum Change {
-    /// Move everything that a node has to others
+    /// Decommission a node: move its replicas and its catalog vote to other nodes
     Leave {
-        /// The node
+        /// Node name
         name: String,
-        /// Return only once nothing needs the node any more
+        /// Wait until the node can be stopped
         #[arg(long)]
         wait: bool,
     },
-    /// Let a node stay after all
+    /// Cancel the decommissioning of a node
     Stay {
-        /// The node
+        /// Node name
         name: String,
     },
-    /// Forget a node that has left and is stopped
+    /// Remove a decommissioned, stopped node from the catalog
     Forget {
-        /// The node
+        /// Node name
         name: String,
     },
 }

@@ -18,36 +18,34 @@ const CATALOGUE: u64 = 0;
 
 /// Arguments of `headwater recover`.
 #[derive(clap::Args)]
-#[command(
-    after_help = "For nodes that never come back. While a majority answers, nothing is done. Without --accept-loss \
-nothing is changed either, and it is said what would be lost. Voters of the catalogue that are not named are shut out for \
-good: they come back with an empty disk only.\n\n\
-Exit code: 0 if it is done, or nothing was to do; 1 otherwise."
-)]
+#[command(after_help = "Use this only when nodes are permanently lost. It does nothing while a quorum is reachable. \
+Without --accept-loss it is a dry run that reports what would be lost. Catalog voters that are not named are \
+removed permanently and can rejoin only with an empty data directory.\n\n\
+Exit code: 0 if recovery succeeded or was not needed; 1 otherwise.")]
 #[command(group(clap::ArgGroup::new("what").required(true).multiple(false)))]
 pub(crate) struct RecoverArgs {
-    /// The stream to go on with
+    /// Stream to recover
     #[arg(value_name = "STREAM", group = "what")]
     stream: Option<String>,
-    /// The catalogue, which every other order needs
+    /// Recover the catalog, which must have a quorum before any stream can be recovered
     #[arg(long, group = "what")]
     catalogue: bool,
-    /// The catalogue, and every stream of which the named nodes have replicas
+    /// Recover the catalog and every stream that has a replica on the named nodes
     #[arg(long, group = "what")]
     all: bool,
-    /// The nodes that are left, comma separated; the one whose log reaches furthest is gone on from
+    /// Comma-separated surviving nodes; recovery continues from the one with the most advanced Raft log
     #[arg(long, value_name = "NAMES", required = true, value_delimiter = ',')]
     voters: Vec<String>,
-    /// Do it, and lose what only the others had
+    /// Perform the recovery, discarding entries that only the lost nodes had
     #[arg(long)]
     accept_loss: bool,
-    /// Go on from the named ones although another that answers has more
+    /// Recover from the named nodes even if another reachable node has more entries
     #[arg(long)]
     force: bool,
-    /// Admin URL of a node that is left
+    /// Admin URL of a surviving node
     #[arg(long, value_name = "URL", default_value = "http://127.0.0.1:8222")]
     url: String,
-    /// File with the nodes' admin token
+    /// File containing the admin token
     #[arg(long, value_name = "FILE")]
     admin_token_file: Option<String>,
 }

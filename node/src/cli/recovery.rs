@@ -20,16 +20,16 @@ const CATALOGUE: &str = "(catalogue)";
 /// Arguments of `headwater recovery`.
 #[derive(clap::Args)]
 pub(crate) struct RecoveryArgs {
-    /// Admin URL of a node; given once, the others are found through it, given more often, exactly these are asked
+    /// Admin URL of a node. Given once, the other nodes are discovered through it; repeated, only these are queried
     #[arg(long, value_name = "URL", default_value = "http://127.0.0.1:8222")]
     url: Vec<String>,
-    /// Look again every second
+    /// Refresh every second
     #[arg(long)]
     watch: bool,
-    /// Show only this stream; fails if no node that answers has it
+    /// Show only this stream; fails if no reachable node has it
     #[arg(long, value_name = "NAME")]
     stream: Option<String>,
-    /// Print JSON: one object per node, and per look one line
+    /// Print JSON: one line per poll, with one object per node
     #[arg(long)]
     json: bool,
 }

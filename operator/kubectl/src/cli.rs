@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Parser, Subcommand};
 
-/// See what Headwater's clusters and streams do, and what they wait for.
+/// Inspect and operate Headwater clusters and streams.
 #[derive(Debug, Parser)]
 #[command(name = "kubectl-headwater", bin_name = "kubectl headwater", version, about, max_term_width = 100)]
 pub(crate) struct Cli {
@@ -20,37 +20,37 @@ pub(crate) struct Place {
     /// Namespace (default: the context's)
     #[arg(short, long, global = true, value_name = "NS")]
     pub(crate) namespace: Option<String>,
-    /// Context of the kubeconfig (default: the current one)
+    /// Kubeconfig context (default: the current one)
     #[arg(long, global = true, value_name = "NAME")]
     pub(crate) context: Option<String>,
 }
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Clusters and streams, a line each, with what they wait for
+    /// List clusters and streams, and what each is waiting for
     Status(Wide),
-    /// Where every replica stands
+    /// Show the recovery progress of every replica
     Recovery(RecoveryArgs),
-    /// Everything that is not as it should be, with the reason
+    /// Explain why clusters or streams are unhealthy or blocked
     WhyBlocked(Wide),
-    /// See, pause or resume the restart of a cluster's pods
+    /// Preview, pause or resume a rolling restart
     Roll(RollArgs),
-    /// Hand the leadership of a stream, or all that a node leads, to others
+    /// Transfer leadership of a stream, or of every group that a node leads
     TransferLeader(TransferArgs),
-    /// Turn NACK's Stream manifests (jetstream.nats.io) into Headwater's
+    /// Convert NACK Stream manifests (jetstream.nats.io) to Headwater manifests
     Convert(ConvertArgs),
 }
 
 #[derive(Args, Clone, Copy, Debug)]
 pub(crate) struct Wide {
-    /// Look into every namespace
+    /// Include all namespaces
     #[arg(short = 'A', long)]
     pub(crate) all_namespaces: bool,
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct RecoveryArgs {
-    /// Only this Stream
+    /// Show only this Stream
     #[arg(value_name = "STREAM")]
     pub(crate) stream: Option<String>,
     #[command(flatten)]
@@ -62,7 +62,7 @@ pub(crate) struct RecoveryArgs {
 
 #[derive(Args, Debug)]
 pub(crate) struct RollArgs {
-    /// The StreamCluster
+    /// StreamCluster name
     #[arg(default_value = headwater_crds::DEFAULT_CLUSTER, value_name = "CLUSTER")]
     pub(crate) cluster: String,
     #[command(flatten)]
@@ -72,42 +72,43 @@ pub(crate) struct RollArgs {
 #[derive(Args, Clone, Copy, Debug)]
 #[group(required = true, multiple = false)]
 pub(crate) struct RollWhat {
-    /// Ask the nodes, and print which pod would go next, what is awaited, and who comes after; changes nothing
+    /// Print the restart order and what the next restart is waiting for; changes nothing
     #[arg(long)]
     pub(crate) dry_run: bool,
     /// Restart no more pods until resumed
     #[arg(long)]
     pub(crate) pause: bool,
-    /// Let a paused roll go on
+    /// Resume a paused rolling restart
     #[arg(long)]
     pub(crate) resume: bool,
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct TransferArgs {
-    /// The Stream
+    /// Stream name
     #[arg(value_name = "STREAM", required_unless_present = "from", conflicts_with = "from")]
     pub(crate) stream: Option<String>,
-    /// Node that shall lead (default: the most caught up)
+    /// New leader (default: the most up-to-date replica)
     #[arg(long, value_name = "NODE", conflicts_with = "from")]
     pub(crate) to: Option<String>,
-    /// Node that hands over everything that it leads, the catalogue too, and leads nothing for a minute
+    /// Move all leadership, including the catalog's, off this node and keep it off for one minute
     #[arg(long, value_name = "NODE")]
     pub(crate) from: Option<String>,
-    /// StreamCluster of that node
+    /// StreamCluster of the --from node
     #[arg(long, value_name = "NAME", default_value = headwater_crds::DEFAULT_CLUSTER)]
     pub(crate) cluster: String,
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct ConvertArgs {
-    /// File with manifests, or `-` for standard input, such as of `kubectl get streams.jetstream.nats.io -A -o yaml`
+    /// Manifest file, or `-` for standard input; accepts the output of
+    /// `kubectl get streams.jetstream.nats.io -A -o yaml`
     #[arg(value_name = "FILE")]
     pub(crate) file: PathBuf,
-    /// The StreamCluster that is to keep the streams
+    /// StreamCluster that the converted streams refer to
     #[arg(long, default_value = headwater_crds::DEFAULT_CLUSTER, value_name = "NAME")]
     pub(crate) cluster: String,
-    /// Convert also streams that would not be the same without a field that has no counterpart
+    /// Convert a stream even if dropping an unsupported field changes its behavior
     #[arg(long)]
     pub(crate) accept_loss: bool,
 }
