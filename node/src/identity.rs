@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::{Context as _, bail, ensure};
-use headwater_core::catalog::CatalogRefusal;
+use headwater_core::ban::Ban;
 use headwater_core::format_level::FormatLevel;
 use headwater_core::ids::LogIndex;
 use headwater_core::recovery::{Doubts, PhaseLatch, RecoveryPlan, Stop};
@@ -143,8 +143,8 @@ impl Identity {
     }
 
     /// The cluster refuses this store for good; it is not started again.
-    pub(crate) fn refuse(&self, why: &str) {
-        if let Err(error) = self.change(|s| s.refused = Some(why.to_owned())) {
+    pub(crate) fn refuse(&self, ban: &Ban) {
+        if let Err(error) = self.change(|s| s.refused = Some(ban.encode())) {
             tracing::error!(%error, "the refusal could not be saved: move the store away before the next start");
         }
     }
@@ -152,9 +152,8 @@ impl Identity {
     /// The node has left, was forgotten, and knows itself that nothing here is needed any more: it ends, and its next start
     /// begins with an empty store.
     pub(crate) fn start_anew(&self) {
-        let why = CatalogRefusal::NodeForgotten.to_string();
-        self.refuse(&why);
-        tracing::warn!(why, "this node ends; at its next start it empties its store, and joins as a new one");
+        self.refuse(&Ban::Forgotten);
+        tracing::warn!(why = %Ban::Forgotten, "this node ends; at its next start it empties its store, and joins as a new one");
         // Whoever runs the process starts it again.
         std::process::exit(70);
     }
@@ -169,11 +168,6 @@ impl Identity {
             tracing::warn!(%error, "the clean stop could not be marked; the next start counts as one after a crash");
         }
     }
-}
-
-/// Whether a store is refused because of [`Identity::start_anew`].
-fn is_forgotten(why: &str) -> bool {
-    why == CatalogRefusal::NodeForgotten.to_string()
 }
 
 /// The next boot's number: later than the last, and not the same in two boots of two copies of one disk.
@@ -203,15 +197,15 @@ pub(crate) fn open_store(config: &NodeConfig, last: &mut Option<LastRunFacts>) -
         .with_context(|| format!("--store-dir {shown}: cannot be locked; is another node using it?"))?;
     let found = HardState::load(&*disk, &store)
         .with_context(|| format!("--store-dir {shown}: the hard state cannot be read"))?;
-    let is_refused = |s: &HardState| s.refused.as_deref().is_some_and(is_forgotten);
-    let found = if found.as_ref().is_some_and(is_refused) {
+    let ban = found.as_ref().and_then(|s| s.refused.as_deref()).map(Ban::decode);
+    let found = if ban == Some(Ban::Forgotten) {
         tracing::warn!(store = shown, "the node had left the cluster and was forgotten: its store is emptied");
         empty_store(&*disk, &store).with_context(|| format!("--store-dir {shown}: the store cannot be emptied"))?;
         None
     } else {
         found
     };
-    if let Some(why) = found.as_ref().and_then(|s| s.refused.as_ref()) {
+    if let Some(Ban::Quarantined(why)) = ban {
         bail!(
             "--store-dir {shown}: the cluster has refused this store: {why}. Put the newest copy back, or move the \
              folder away: then the node comes back empty and gets its data from its peers"

@@ -9,6 +9,7 @@ use std::time::Duration;
 use anyhow::{Context as _, bail};
 use bytes::{BufMut, Bytes, BytesMut};
 use futures::future::join_all;
+use headwater_core::ban::Ban;
 use headwater_core::catalog::{Addresses, CatalogCommand, CatalogResponse, NodeName, NodeState, StreamEntry};
 use headwater_core::ids::{Generation, RaftNodeId, StreamId};
 use headwater_protocol::api::stream::StreamInfo;
@@ -280,8 +281,8 @@ impl Context {
 
     /// The cluster refuses this node's store for good: it is kept out at once, and at every later start.
     pub(crate) async fn is_refused(self: &Arc<Self>, why: &str) {
-        let reason = why.to_owned();
-        tokio::join!(self.quarantine(why), self.aside(move |context| context.identity.refuse(&reason)));
+        let ban = Ban::Quarantined(why.to_owned());
+        tokio::join!(self.quarantine(why), self.aside(move |context| context.identity.refuse(&ban)));
     }
 
     /// Writes acks of a stream that has no replica here.
@@ -764,12 +765,10 @@ pub(crate) async fn register_once(context: &Arc<Context>) -> Result<bool, String
     };
     match context.meta.write(None, command).await {
         Ok(CatalogResponse::Refused(why)) => {
-            let is_final = why.is_final_for_the_disk();
-            let why = why.to_string();
-            if is_final {
-                context.is_refused(&why).await;
+            if why.is_final_for_the_disk() {
+                peers::banned(Arc::clone(context), why.clone().into()).await;
             }
-            Err(why)
+            Err(why.to_string())
         }
         Ok(_) => Ok(true),
         Err(_) => Ok(false),

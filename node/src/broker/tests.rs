@@ -24,7 +24,7 @@ impl PeerHandler for Glue {
     fn on_hello(&self, _: &PeerHello) -> Result<(), Refusal> {
         Ok(())
     }
-    fn on_banned(&self, _: &str) {}
+    fn on_banned(&self, _: &headwater_core::ban::Ban) {}
     fn on_called(&self, _: &PeerHello) {}
     fn on_up(&self, peer: &PeerHello) {
         self.broker.peer_up(peer.node_id);

@@ -4,6 +4,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
+use headwater_core::ban::Ban;
 use headwater_core::catalog::{CatalogRefusal, NodeName, NodeState};
 use headwater_core::format_level::FormatLevel;
 use headwater_core::ids::{Generation, RaftNodeId};
@@ -45,7 +46,7 @@ impl Peers {
         let Local { identity, config, .. } = self.1.get().expect("set before the transport starts");
         // It would vote in groups that have gone on without it.
         if identity.is_lost(peer.node_id) {
-            return Err(Refusal { why: CatalogRefusal::NodeLost.to_string(), for_good: true });
+            return Err(Refusal::Banned(CatalogRefusal::NodeLost.into()));
         }
         if peer.node_name == config.name {
             return Err(format!("two nodes are called {:?}", peer.node_name).into());
@@ -69,8 +70,8 @@ impl Peers {
         let admitted = context.meta.read(|c| c.admits(&name, id, peer.boot_epoch, peer.last_boot_epoch));
         let seen = context.logs_seen.lock().get(&peer.node_id).copied();
         let lost = seen.and_then(|seen| seen.contradicts(peer));
-        let why = admitted.err().map(|refusal| refusal.to_string()).or(lost);
-        why.map_or(Ok(()), |why| Err(Refusal { why, for_good: true }))
+        let ban = admitted.err().map(Ban::from).or(lost.map(Ban::Quarantined));
+        ban.map_or(Ok(()), |ban| Err(Refusal::Banned(ban)))
     }
 }
 
@@ -105,7 +106,7 @@ impl PeerHandler for Peers {
             let is_member = context.meta.read(|c| c.node(&NodeName::new(&*peer.node_name)).is_some());
             match &admitted {
                 Err(refusal) if is_member => {
-                    context.refused.lock().insert(peer.node_name.clone(), refusal.why.clone());
+                    context.refused.lock().insert(peer.node_name.clone(), refusal.to_string());
                 }
                 _ => {
                     context.refused.lock().remove(&peer.node_name);
@@ -115,16 +116,12 @@ impl PeerHandler for Peers {
         admitted
     }
 
-    fn on_banned(&self, why: &str) {
+    fn on_banned(&self, ban: &Ban) {
         let Some(context) = self.context().cloned() else { return };
         if context.meta.replica.failure().is_some() {
             return;
         }
-        if why == CatalogRefusal::NodeForgotten.to_string() {
-            tokio::spawn(forgotten(context));
-        } else {
-            tokio::spawn(refused(context, why.to_owned()));
-        }
+        tokio::spawn(banned(context, ban.clone()));
     }
 
     fn on_called(&self, _peer: &PeerHello) {
@@ -291,6 +288,14 @@ impl LogSeen {
                 at(self.synced)
             )
         })
+    }
+}
+
+/// Acts on a ban of this node's store, whether a peer or the catalog reported it.
+pub(super) async fn banned(context: Arc<Context>, ban: Ban) {
+    match ban {
+        Ban::Forgotten => forgotten(context).await,
+        Ban::Quarantined(why) => refused(context, why).await,
     }
 }
 

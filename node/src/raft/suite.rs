@@ -287,7 +287,7 @@ impl PeerHandler for Host {
     fn on_hello(&self, _: &PeerHello) -> Result<(), Refusal> {
         Ok(())
     }
-    fn on_banned(&self, _: &str) {}
+    fn on_banned(&self, _: &headwater_core::ban::Ban) {}
     fn on_called(&self, _: &PeerHello) {}
     fn on_up(&self, _: &PeerHello) {}
     fn on_down(&self, node: NodeId) {

@@ -11,6 +11,7 @@
 
 use std::io;
 
+use headwater_core::ban::Ban;
 use headwater_core::format_level::FormatLevel;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
@@ -65,16 +66,19 @@ pub(crate) type LocalHello = Hello;
 pub(crate) type PeerHello = Hello;
 
 /// Why a node does not want another as its peer.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Refusal {
-    pub(crate) why: String,
-    /// The refused node's disk must never take part again; without it, dialing again may help.
-    pub(crate) for_good: bool,
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Refusal {
+    /// Dialing again may help.
+    #[error("{0}")]
+    Temporary(String),
+    /// The refused node's store must never take part again.
+    #[error("{0}")]
+    Banned(Ban),
 }
 
 impl From<String> for Refusal {
     fn from(why: String) -> Refusal {
-        Refusal { why, for_good: false }
+        Refusal::Temporary(why)
     }
 }
 
@@ -109,9 +113,9 @@ pub(super) enum HandshakeError {
     TooLong(usize),
     #[error("hello cannot be read")]
     Unreadable(#[from] serde_json::Error),
-    #[error("refused by the peer: {}", .0.why)]
+    #[error("refused by the peer: {0}")]
     RefusedByPeer(Refusal),
-    #[error("refused by this node: {}", .0.why)]
+    #[error("refused by this node: {0}")]
     RefusedHere(Refusal),
     #[error("not needed by the dialer")]
     NotNeeded,
@@ -148,12 +152,11 @@ pub(super) async fn read_part(from: &mut (impl AsyncRead + Unpin)) -> Result<(u8
 }
 
 fn refusal(code: u8, body: &[u8]) -> HandshakeError {
+    let body = String::from_utf8_lossy(body);
     match code {
         STATUS_NOT_NEEDED => HandshakeError::NotNeeded,
-        _ => HandshakeError::RefusedByPeer(Refusal {
-            why: String::from_utf8_lossy(body).into_owned(),
-            for_good: code == STATUS_BANNED,
-        }),
+        STATUS_BANNED => HandshakeError::RefusedByPeer(Refusal::Banned(Ban::decode(&body))),
+        _ => HandshakeError::RefusedByPeer(Refusal::Temporary(body.into_owned())),
     }
 }
 
@@ -194,8 +197,10 @@ pub(super) async fn confirm(stream: &mut (impl AsyncWrite + Unpin)) -> io::Resul
 
 /// Dialer, step 3, or acceptor, step 2: the connection is refused.
 pub(super) async fn refuse(stream: &mut (impl AsyncWrite + Unpin), refusal: &Refusal) -> io::Result<()> {
-    let status = if refusal.for_good { STATUS_BANNED } else { STATUS_REFUSED };
-    write_part(stream, status, refusal.why.as_bytes()).await
+    match refusal {
+        Refusal::Temporary(why) => write_part(stream, STATUS_REFUSED, why.as_bytes()).await,
+        Refusal::Banned(ban) => write_part(stream, STATUS_BANNED, ban.encode().as_bytes()).await,
+    }
 }
 
 /// Dialer, step 3: the connection is not needed.

@@ -26,6 +26,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
+use headwater_core::ban::Ban;
 use parking_lot::Mutex;
 use tokio::net::TcpStream;
 use tokio::runtime::Handle;
@@ -65,7 +66,7 @@ pub(crate) trait PeerHandler: Send + Sync + 'static {
     /// A peer introduces itself, on a connection of either direction. An error refuses it and is logged on both sides.
     fn on_hello(&self, peer: &PeerHello) -> Result<(), Refusal>;
     /// A peer that is part of the cluster wants this node's disk never to take part again.
-    fn on_banned(&self, why: &str);
+    fn on_banned(&self, ban: &Ban);
     /// A peer has opened a link to this node; see [`Transport::callers`].
     fn on_called(&self, peer: &PeerHello);
     /// The outgoing link to `peer` stands; also after a reconnect.
@@ -186,10 +187,8 @@ impl Inner {
 
     /// A handshake was refused, by this node or by the other.
     fn refused(&self, addr: &str, error: &HandshakeError) {
-        if let HandshakeError::RefusedByPeer(refusal) = error
-            && refusal.for_good
-        {
-            self.handler.on_banned(&refusal.why);
+        if let HandshakeError::RefusedByPeer(Refusal::Banned(ban)) = error {
+            self.handler.on_banned(ban);
         }
         self.log_refusal(addr, &error.to_string());
     }

@@ -1,5 +1,6 @@
 use std::net::SocketAddr;
 
+use headwater_core::ban::Ban;
 use headwater_core::format_level::FormatLevel;
 use rand::RngCore as _;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -46,7 +47,7 @@ enum Event {
     Message(NodeId, u8, Bytes),
     TurnEnd(NodeId),
     Bulk(NodeId, Bytes),
-    Banned(String),
+    Banned(Ban),
 }
 
 struct Recorder {
@@ -106,8 +107,8 @@ impl PeerHandler for Recorder {
     fn on_hello(&self, _: &PeerHello) -> Result<(), Refusal> {
         self.refuse.lock().clone().map_or(Ok(()), Err)
     }
-    fn on_banned(&self, why: &str) {
-        self.events.lock().push(Event::Banned(why.to_owned()));
+    fn on_banned(&self, ban: &Ban) {
+        self.events.lock().push(Event::Banned(ban.clone()));
     }
     fn on_called(&self, _: &PeerHello) {}
     fn on_up(&self, peer: &PeerHello) {
@@ -259,17 +260,18 @@ async fn an_idle_link_stays_up() {
 
 #[tokio::test]
 async fn a_refused_peer_is_not_linked_until_it_is_accepted() {
-    for (refusing_side_dials, for_good) in [(true, false), (false, false), (true, true), (false, true)] {
+    let bans = [None, Some(Ban::Forgotten), Some(Ban::Quarantined("stale".to_owned()))];
+    for (refusing_side_dials, ban) in bans.iter().flat_map(|ban| [(true, ban), (false, ban)]) {
         let (one, two) = (node("one", 1), node("two", 2));
-        *one.handler.refuse.lock() = Some(Refusal { why: "stale".to_owned(), for_good });
+        *one.handler.refuse.lock() = Some(ban.clone().map_or_else(|| "busy".to_owned().into(), Refusal::Banned));
         let (from, to) = if refusing_side_dials { (&one, &two) } else { (&two, &one) };
         from.transport.set_targets(vec![target("peer", to.addr)]);
         sleep(Duration::from_millis(150)).await;
+        until("told of the ban", || ban.is_none() || !two.handler.events().is_empty()).await;
         assert!(from.transport.peers().is_empty());
         assert!(one.handler.events().is_empty());
         let banned = two.handler.events();
-        assert_eq!(!banned.is_empty(), for_good, "{banned:?}");
-        assert!(banned.iter().all(|event| *event == Event::Banned("stale".to_owned())), "{banned:?}");
+        assert!(banned.iter().all(|event| Some(event) == ban.clone().map(Event::Banned).as_ref()), "{banned:?}");
         *one.handler.refuse.lock() = None;
         until("accepted", || from.transport.peers().len() == 1).await;
     }
@@ -382,7 +384,7 @@ async fn only_nodes_with_a_common_secret_become_peers() {
         know(&one, dialer);
         know(&two, acceptor);
         // A stranger who could ban a node would take its disk out of the cluster for good.
-        let banned = Refusal { why: "banned".to_owned(), for_good: true };
+        let banned = Refusal::Banned(Ban::Forgotten);
         *two.handler.refuse.lock() = wanted.is_some().then_some(banned);
         match (linked(&one, &two).await, wanted) {
             (Ok(()), None) => {
