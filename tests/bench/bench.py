@@ -19,12 +19,14 @@ import subprocess
 import sys
 import tempfile
 import time
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 
 HERE = Path(__file__).resolve().parent
 sys.path.insert(0, str(HERE.parent / "conformance"))
 sys.dont_write_bytecode = True
+import payload  # noqa: E402
 from servers import Cluster, find_headwater, find_nats_cli, find_nats_server, js_api, stream_leader  # noqa: E402
 
 MAX_BYTES = 8 << 30
@@ -72,11 +74,11 @@ ROWS = [
         ("atomic", 8, 128, 400_000, 300_000, 0, 60_000, 3),
         ("fast", 8, 128, 400_000, 300_000, 0, 0, 3),
         ("sync", 1, 128, 10_000, 4_000, 2_000, 800, 3),
-        ("sync", 16, 128, 50_000, 20_000, 0, 0, 3),
+        ("sync", 16, 128, 40_000, 16_000, 0, 0, 3),
         ("async", 8, 128, 400_000, 60_000, 0, 0, 1),
         ("consume", 1, 128, 200_000, 100_000, 0, 0, 3),
         ("ordered", 1, 128, 300_000, 300_000, 0, 0, 3),
-        ("kv put", 8, 128, 40_000, 20_000, 0, 0, 3),
+        ("kv put", 8, 128, 32_000, 12_000, 0, 0, 3),
         ("kv get", 8, 128, 40_000, 20_000, 0, 0, 3),
     )
     for mode in MODES
@@ -136,10 +138,14 @@ def create_streams(cluster, mode, rows):
 
 def bench(nats, port, row, kind, msgs):
     """Runs the client once. Returns its output and whether it failed."""
-    if kind.startswith("kv"):
-        command = ["kv", kind.split()[1], "--bucket", "bench"]
+    if kind == "kv get":
+        command = ["kv", "get", "--bucket", "bench"]
     elif kind in READS:
         command = ["js", kind, "--stream", row.stream]
+    elif row.kind.startswith("kv"):
+        # `nats bench kv put` can only send zeros. A put is a synchronous publish to the key's subject, and these are its keys.
+        how = "sync" if kind == "kv put" else kind
+        command = ["js", "pub", how, "$KV.bench", "--multisubject", "--multisubjectmax", "0", "--stream", row.stream]
     else:
         command = ["js", "pub", kind, row.subject, "--stream", row.stream]
     command = [
@@ -147,7 +153,9 @@ def bench(nats, port, row, kind, msgs):
         "--clients", str(row.clients), "--msgs", str(msgs), "--size", str(row.size), "--no-progress", "--timeout", "30s",
     ]
     try:
-        done = subprocess.run(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=180)
+        with payload.flags(row.size) as flags:
+            command += [] if kind in READS else flags
+            done = subprocess.run(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=180)
         return done.stdout, done.returncode != 0
     except subprocess.TimeoutExpired:
         return "not done after 180 s", True
@@ -164,7 +172,7 @@ def measure(cluster, nats, row, msgs):
     port = cluster.client_ports[int(leader[1:]) - 1]
     js_api(port, f"STREAM.PURGE.{row.stream}", timeout=30)
     if row.kind in READS:
-        bench(nats, port, row, "kv put" if row.kind == "kv get" else "async", msgs)
+        bench(nats, port, replace(row, clients=8), "async", msgs)
     cpu, written, _ = cluster.usage()
     output, failed = bench(nats, port, row, row.kind, msgs)
     after_cpu, after_written, peak = cluster.usage()
@@ -178,6 +186,8 @@ def measure(cluster, nats, row, msgs):
         problem = "the bench failed: " + (output.strip().splitlines() or ["no output"])[-1][:200]
     elif state.get("messages") != msgs:
         problem = f"{state.get('messages')} of {msgs} messages are in the stream"
+    else:
+        problem = payload.mismatch(partial(js_api, port), row.stream, row.size)
     rate = number((rates or ["0"])[-1])
     return Result(rate, latencies, (after_cpu - cpu) * 1e6 / msgs, (after_written - written) / msgs, peak, leader, problem)
 
@@ -242,6 +252,31 @@ def show(collected, rows, families):
             print(f"{'':40} {'ratio':12} {our_rate / their_rate:8.2f}x {'':4} {'':8} {'':8} {our_cpu / their_cpu if their_cpu else 0:9.2f}x")
 
 
+def markdown(collected, rows, environment):
+    """The environment and the medians, as docs/benchmarks.md shows them."""
+    both = len(collected) == len(FAMILIES)
+    names = ["Headwater" if kind == "headwater" else kind for kind in collected]
+    order = " / ".join(names)
+    head = ["Workload", *(f"{name} msg/s" for name in names), *(["Ratio"] if both else []), f"CPU µs/msg ({order})", f"p99 ms ({order})"]
+    table = [head, ["---"] + ["---:"] * (len(head) - 1)]
+    for row in rows:
+        name = row.name.replace(row.mode, f"`{row.mode}`", 1)
+        runs = [collected[kind][row] for kind in collected]
+        if any(r.problem for results in runs for r in results):
+            table.append([name] + ["failed"] * (len(head) - 1))
+            continue
+        rates = [[r.rate for r in results] for results in runs]
+        p99 = [[r.latencies["P99"] / 1000 for r in results if "P99" in r.latencies] for results in runs]
+        table.append([
+            name,
+            *(f"{median(each):,.0f}" + (f" ± {spread(each):.0f}%" if len(each) > 1 else "") for each in rates),
+            *([f"{median(rates[1]) / median(rates[0]):.2f}"] if both else []),
+            " / ".join(f"{median([r.cpu_us for r in results]):.1f}" for results in runs),
+            " / ".join(f"{median(each):.1f}" for each in p99) if all(p99) else "n/a",
+        ])
+    return "\n".join([*(f"- {line}" for line in environment), "", *(f"| {' | '.join(cells)} |" for cells in table)]) + "\n"
+
+
 def chart(collected, rows):
     """Bars of messages a second, Headwater's over nats-server's, as SVG: each row to its own scale, with the numbers."""
     left, wide, high = 300, 420, 40
@@ -286,20 +321,24 @@ def write_files(path, collected, rows, environment):
                         r.peak, r.leader, r.problem,
                     ])
     (path / "environment.txt").write_text("\n".join(environment) + "\n", encoding="utf-8")
+    (path / "results.md").write_text(markdown(collected, rows, environment), encoding="utf-8")
     if len(collected) == len(FAMILIES):
         (path / "chart.svg").write_text(chart(collected, rows), encoding="utf-8")
 
 
-def describe(binaries, nats, quick, rounds):
+def describe(binaries, nats, quick, rounds, directory=None):
     def first_line(*command):
         done = subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
         return (done.stdout.strip().splitlines() or ["unknown"])[0]
 
     model = next((line.split(":", 1)[1].strip() for line in Path("/proc/cpuinfo").read_text().splitlines() if line.startswith("model name")), "unknown")
+    filesystem = first_line("findmnt", "--noheadings", "--output", "FSTYPE", "--target", directory or tempfile.gettempdir())
     return [
-        f"machine: {os.cpu_count()} cores ({model}), {available_gigabytes()} GiB available, Linux {platform.release()}, load before {os.getloadavg()[0]:.1f}",
+        f"date: {time.strftime('%Y-%m-%d', time.gmtime())}",
+        f"machine: {os.cpu_count()} cores ({model}), {available_gigabytes()} GiB available, Linux {platform.release()}, {filesystem}, load before {os.getloadavg()[0]:.1f}",
         *(f"{kind}: {first_line(binary, '--version')}" for kind, binary in binaries.items()),
         f"client: nats {first_line(nats, '--version')}, all connections to the stream's leader",
+        f"payload: random bytes, seed {payload.SEED}",
         f"{rounds} round{'s' if rounds > 1 else ''}, alternating{', quick: few messages, not for comparison with other runs' if quick else ''}",
     ]
 
@@ -308,11 +347,11 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--quick", action="store_true", help="one round of few messages, under 3 minutes")
     parser.add_argument("--headwater", help="the binary; otherwise HEADWATER_BIN or target/release/headwater")
-    parser.add_argument("--csv", type=Path, help="write runs.csv, environment.txt and chart.svg into this folder")
+    parser.add_argument("--csv", type=Path, help="write results.md, runs.csv, environment.txt and chart.svg into this folder")
     parser.add_argument("--rounds", type=int, help="rounds; 3 unless --quick")
     parser.add_argument("--rows", default="", help="only rows whose name contains this")
     parser.add_argument("--only", choices=FAMILIES, help="only this server")
-    parser.add_argument("--uncompressed", action="store_true", help="Headwater compresses nothing, as with payloads that cannot get shorter")
+    parser.add_argument("--uncompressed", action="store_true", help="run Headwater at format level 1, where it does not attempt compression")
     args = parser.parse_args()
 
     # Compression is the second format level.
@@ -328,6 +367,8 @@ def main():
     if not rows:
         sys.exit(f"no row's name contains {args.rows!r}: {'; '.join(row.name for row in ROWS)}")
     environment = describe(binaries, nats, args.quick, rounds)
+    if flags:
+        environment.append(f"headwater flags: {' '.join(flags)}")
     print("\n".join(environment))
     for mode, meaning in MODES.items():
         print(f"{mode}: {meaning}")
@@ -350,6 +391,7 @@ def main():
     finally:
         shutil.rmtree(directory, ignore_errors=True)
     show(collected, rows, families)
+    print("\n" + markdown(collected, rows, environment), end="")
     print(f"\n{time.monotonic() - started:.0f} s in all")
     if args.csv:
         write_files(args.csv, collected, rows, environment)

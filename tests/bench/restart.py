@@ -21,11 +21,13 @@ import sys
 import tempfile
 import threading
 import time
+from functools import partial
 from pathlib import Path
 
 HERE = Path(__file__).resolve().parent
 sys.path.insert(0, str(HERE.parent / "conformance"))
 sys.dont_write_bytecode = True
+import payload  # noqa: E402
 from servers import Cluster, find_headwater, find_nats_cli, js_api, stream_leader  # noqa: E402
 from bench import describe  # noqa: E402
 
@@ -48,10 +50,11 @@ def create(cluster, name, replicas=3):
         time.sleep(0.2)
 
 
-def bench(nats, cluster, *words):
+def bench(nats, cluster, size, *words):
     port = cluster.client_ports[0]
-    command = [nats, "--no-context", "-s", f"nats://127.0.0.1:{port}", "bench", "js", "pub", *words, "--no-progress", "--timeout", "30s"]
-    done = subprocess.run(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
+    command = [nats, "--no-context", "-s", f"nats://127.0.0.1:{port}", "bench", "js", "pub", *words, "--size", str(size), "--no-progress", "--timeout", "30s"]
+    with payload.flags(size) as flags:
+        done = subprocess.run(command + flags, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
     if done.returncode:
         sys.exit(f"{' '.join(command)}: {done.stdout.strip()[-500:]}")
 
@@ -65,7 +68,9 @@ def fill(cluster, nats, size, until_bytes):
     missing = until_bytes - state["bytes"]
     if missing > 0:
         msgs = -(-missing // (size + 30 + len("BIG.s")))
-        bench(nats, cluster, "async", "BIG.s", "--stream", BIG, "--clients", "4", "--msgs", str(msgs), "--size", str(size), "--batch", "500")
+        bench(nats, cluster, size, "async", "BIG.s", "--stream", BIG, "--clients", "4", "--msgs", str(msgs), "--batch", "500")
+        if problem := payload.mismatch(partial(js_api, cluster.client_ports[0]), BIG, size):
+            sys.exit(problem)
 
 
 def memory(process, field):
@@ -141,7 +146,7 @@ def kill_under_load(cluster, nats):
     """Many entries that no checkpoint covers, and kill -9 of all right behind."""
     each = ENTRIES // len(SMALL)
     loads = [
-        threading.Thread(target=bench, args=(nats, cluster, "sync", f"{name}.s", "--stream", name, "--clients", "1", "--msgs", str(each), "--size", "16"))
+        threading.Thread(target=bench, args=(nats, cluster, 16, "sync", f"{name}.s", "--stream", name, "--clients", "1", "--msgs", str(each)))
         for name in SMALL
     ]
     for load in loads:
@@ -191,7 +196,7 @@ def main():
     args = parser.parse_args()
     binary, nats = args.headwater or find_headwater(("release",)), find_nats_cli()
     directory = Path(tempfile.mkdtemp(prefix="headwater-restart-", dir=args.dir))
-    print("\n".join(describe({"headwater": binary}, nats, False, 1)[:-1]), flush=True)
+    print("\n".join(describe({"headwater": binary}, nats, False, 1, directory)[:-1]), flush=True)
     try:
         with Cluster("headwater", binary, 3, directory) as cluster:
             cluster.wait_ready()
