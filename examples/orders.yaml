@@ -1,4 +1,4 @@
-# Three copies; a publish is confirmed when two of them have synced it, while stores are written behind the log.
+# Three replicas. A publish is acknowledged when two have fsynced it to the WAL; block files are flushed later.
 apiVersion: headwater.dev/v1alpha1
 kind: Stream
 metadata:
@@ -14,10 +14,10 @@ spec:
   storage: file
   replicas: 3
   maxAge: 720h
-  # Any replica may answer reads of single messages, not the leader alone.
+  # Any replica may answer direct gets, so they can be stale.
   allowDirect: true
   allowAsyncFlush: true
   syncMode: always
-  # The data outlives this object; write Delete to have the operator delete it with it. `headwater dev` deletes nothing:
-  # a stream whose manifest is taken out of its file stays.
+  # Keep the messages when this object is deleted. With Delete, the operator erases them.
+  # `headwater dev` never deletes a stream.
   deletionPolicy: Retain

@@ -70,8 +70,8 @@ monitoring:
     labels: {}
     # Names of alerts to leave out.
     disabled: []
-    # Where whoever is paged can read your copy of docs/operations/kubernetes.md, such as
-    # https://git.example.com/headwater/docs/operations/kubernetes.md: each alert then links to its runbook there, by
+    # Where whoever is paged can read your copy of docs/runbooks/alerts.md, such as
+    # https://git.example.com/headwater/docs/runbooks/alerts.md: each alert then links to its runbook there, by
     # #name. Empty: alerts say in words where it is.
     runbookURL: ""
   # A ConfigMap for Grafana's sidecar.

@@ -1,5 +1,5 @@
 # Prometheus rules, as they are: `promtool check rules` reads this file.
-# Each alert has its runbook in docs/operations/kubernetes.md, under its own name; tests/charts compares the two.
+# Each alert has its runbook in docs/runbooks/alerts.md, under its own name; tests/charts compares the two.
 # `stream` is empty for the catalogue, which every node keeps; `streamcluster` comes from the chart's PodMonitor.
 groups:
   - name: headwater-streams

@@ -20,7 +20,7 @@ spec:
         {{- if $alerts.runbookURL }}
         {{- $_ := set .annotations "runbook_url" (printf "%s#%s" $alerts.runbookURL (lower .alert)) }}
         {{- else }}
-        {{- $_ := set .annotations "runbook" (printf "see %s in docs/operations/kubernetes.md of Headwater" .alert) }}
+        {{- $_ := set .annotations "runbook" (printf "see %s in docs/runbooks/alerts.md of Headwater" .alert) }}
         {{- end }}
         {{- toYaml (list .) | nindent 8 }}
         {{- end }}
