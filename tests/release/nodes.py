@@ -1,0 +1,81 @@
+"""Three nodes on the stores under one directory."""
+
+import asyncio
+import contextlib
+import json
+import signal
+import subprocess
+import time
+import urllib.request
+from collections.abc import AsyncIterator, Callable
+from pathlib import Path
+from typing import Any
+
+# A store remembers its peers' addresses, so these are fixed, and no other tier uses them.
+HOSTS = {f"n{number}": f"127.0.64.{number}" for number in (1, 2, 3)}
+CLIENT_PORT, CLUSTER_PORT, HTTP_PORT = 14222, 16222, 18222
+URLS = [f"nats://{host}:{CLIENT_PORT}" for host in HOSTS.values()]
+TIMEOUT = 60
+
+
+def ask_all(path: str) -> list[Any]:
+    opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+    return [json.load(opener.open(f"http://{host}:{HTTP_PORT}{path}", timeout=5)) for host in HOSTS.values()]
+
+
+def replicas() -> list[Any]:
+    return [group for report in ask_all("/v1/recovery") for group in report["groups"]]
+
+
+def has_settled() -> bool:
+    """Whether all replicas have recovered, and those of each group have applied the same entries."""
+    found = replicas()
+    positions = {(replica["stream"], replica["watermarks"]["applied"]) for replica in found}
+    return all(replica["phase"] == "Recovered" for replica in found) and len(positions) == len(dict(positions))
+
+
+async def until(what: str, condition: Callable[[], bool]) -> None:
+    deadline = time.monotonic() + TIMEOUT
+    while time.monotonic() < deadline:
+        with contextlib.suppress(OSError):
+            if condition():
+                return
+        await asyncio.sleep(0.1)
+    raise TimeoutError(f"waited {TIMEOUT} s until {what}")
+
+
+def start(binary: str, root: Path, name: str, level: int | None) -> subprocess.Popen[bytes]:
+    flags = {
+        "name": name,
+        "store-dir": name,
+        "listen": f"{HOSTS[name]}:{CLIENT_PORT}",
+        "http": f"{HOSTS[name]}:{HTTP_PORT}",
+        "cluster-listen": f"{HOSTS[name]}:{CLUSTER_PORT}",
+        "peers": ",".join(f"{peer}={host}:{CLUSTER_PORT}" for peer, host in HOSTS.items()),
+        "format-level": level,
+    }
+    arguments = [f"--{flag}={value}" for flag, value in flags.items() if value]
+    with (root / f"{name}.log").open("a") as log:
+        return subprocess.Popen([Path(binary).resolve(), "node", *arguments], cwd=root, stdout=log, stderr=log)
+
+
+@contextlib.asynccontextmanager
+async def running(binary: str, root: Path, level: int | None, stop: signal.Signals) -> AsyncIterator[None]:
+    """Runs the cluster at a format level, or lets it leave level 1 if none is given, and ends it with `stop`."""
+    processes = [start(binary, root, name, level) for name in HOSTS]
+
+    def is_at_level() -> bool:
+        levels = {report["format_level"] for report in ask_all("/v1/nodes")}
+        return levels == {level} if level else min(levels) > 1
+
+    try:
+        await until("the cluster has recovered at its format level", lambda: is_at_level() and has_settled())
+        yield
+        for process in processes:
+            process.send_signal(stop)
+        for process in processes:
+            process.wait(TIMEOUT)
+    finally:
+        for process in processes:
+            process.kill()
+            process.wait()
