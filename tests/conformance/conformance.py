@@ -22,6 +22,7 @@ def main():
     parser.add_argument("--out", required=True)
     parser.add_argument("--only", default="", help="only cases whose name starts with this")
     parser.add_argument("--print", action="store_true", help="print the transcripts as they come")
+    parser.add_argument("--shard", type=int, nargs=2, default=(0, 1), metavar=("I", "N"), help="every Nth case, from index I")
     args = parser.parse_args()
 
     addresses = []
@@ -29,9 +30,8 @@ def main():
         host, port = server.rsplit(":", 1)
         addresses.append((host, int(port)))
     transcripts, seconds = {}, {}
-    for name, modes, function in CASES:
-        if args.mode not in modes or not name.startswith(args.only):
-            continue
+    selected = [(name, function) for name, modes, function in CASES if args.mode in modes and name.startswith(args.only)]
+    for name, function in selected[args.shard[0]::args.shard[1]]:
         started = time.monotonic()
         transcripts[f"{args.mode}: {name}"] = Transcript(name, addresses, args.mode).run(function)
         seconds[name] = round(time.monotonic() - started, 2)

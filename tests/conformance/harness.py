@@ -13,6 +13,8 @@ import time
 import traceback
 import uuid
 
+from verdict import CLEANUP, EXCEPTION, UNMET
+
 CASES = []
 
 
@@ -21,6 +23,7 @@ def case(name, modes=("single", "cluster")):
 
     def register(function):
         assert all(existing[0] != name for existing in CASES), f"two cases named {name}"
+        assert modes and set(modes) <= {"single", "cluster"}, f"{name} would never run: modes {modes!r}"
         CASES.append((name, modes, function))
         return function
 
@@ -252,6 +255,10 @@ class Transcript:
             text = text.replace(generated, shown)
         self.lines.append(mask_text(text))
 
+    def check(self, what, holds):
+        """A condition that must hold on every server."""
+        self.log(what if holds else UNMET + what)
+
     def hide(self, generated, shown):
         """A generated name, shown by another name from now on."""
         self.names[generated] = shown
@@ -332,6 +339,12 @@ class Transcript:
                 self.json("< ", shown)
         return answer
 
+    def must(self, subject, body=None):
+        """A $JS.API request that must succeed; not logged."""
+        answer = self.api(subject, body, log=False)
+        if not answer or "error" in answer:
+            raise RuntimeError(f"{subject}: {answer}")
+
     def await_answer(self, subject, payload, headers=None):
         """Until somebody answers: a leader was elected, and this node has heard of it."""
         for _ in range(100):
@@ -341,6 +354,7 @@ class Transcript:
             # As in `api`.
             self.c.replies -= 1
             time.sleep(0.05)
+        raise Timeout(f"no responders on {subject}")
 
     def await_stream(self, config):
         """Asks with a publish that every stream refuses."""
@@ -387,12 +401,16 @@ class Transcript:
                 self.show(op)
         return op
 
+    def store(self, subject, payload, headers=None):
+        """A publish that must be acknowledged; not logged."""
+        op = self.publish(subject, payload, headers, log=False)
+        if op[0] != "MSG" or "error" in json.loads(op[5]):
+            raise RuntimeError(f"publishing {subject}: {op}")
+
     def fill(self, subject, count, start=1):
         """`count` messages, their payloads m1, m2, …, not logged one by one."""
         for n in range(start, start + count):
-            answer = json.loads(self.publish(subject.replace("{n}", str(n)), f"m{n}", log=False)[5])
-            if "error" in answer:
-                raise RuntimeError(f"publishing {subject}: {answer}")
+            self.store(subject.replace("{n}", str(n)), f"m{n}")
 
     def state(self, stream, body=None, keys=("messages", "first_seq", "last_seq", "num_subjects", "num_deleted", "deleted", "subjects", "consumer_count")):
         """Logs what the stream reports of itself, once its replicas agree."""
@@ -415,13 +433,15 @@ class Transcript:
                     return
                 last = state
                 time.sleep(0.01)
-            return
+            raise Timeout(f"the state of {stream} keeps changing")
         for _ in range(100):
             info = self.api(f"STREAM.INFO.{stream}", log=False)
             replicas = info.get("cluster", {}).get("replicas") or []
             if "error" in info or all(r.get("current") and not r.get("lag") for r in replicas):
                 break
             time.sleep(0.05)
+        else:
+            raise Timeout(f"the replicas of {stream} do not catch up: {replicas}")
         time.sleep(0.1)
 
     def stable(self, subject, pick, tries=30):
@@ -433,6 +453,8 @@ class Transcript:
                 break
             last = answer
             time.sleep(0.15)
+        else:
+            raise Timeout(f"the answer to {subject} keeps changing")
         self.json(f"{subject}: ", last)
         return last
 
@@ -470,27 +492,32 @@ class Transcript:
     def ack(self, message, payload="+ACK", confirm=True):
         """Acknowledges a delivery, and waits for the confirmation unless told not to."""
         if confirm:
-            self.c.request(message[3], payload)
+            status = self.c.request(message[3], payload)[4]
+            if status:
+                raise RuntimeError(f"{payload} was answered with {status}")
         else:
             self.c.pub(message[3], payload)
 
     def took(self, what, started, low, high):
         """Logs whether something took between `low` and `high` seconds, not how long."""
         seconds = time.monotonic() - started
-        self.log(f"{what}: " + ("in time" if low <= seconds <= high else f"after {seconds:.1f} s, expected {low} to {high}"))
+        self.log(f"{what}: in time" if low <= seconds <= high else f"{UNMET}{what}: after {seconds:.1f} s, expected {low} to {high}")
 
     def run(self, function):
         try:
             function(self)
         except Exception as error:  # the case's own failure is part of its transcript
             where = traceback.extract_tb(error.__traceback__)[-1]
-            self.log(f"EXCEPTION {type(error).__name__}: {error} (in {where.name})")
+            self.log(f"{EXCEPTION}{type(error).__name__}: {error} (in {where.name})")
         finally:
             for name in dict.fromkeys(self.streams):
                 try:
-                    self.connect().request(f"$JS.API.STREAM.DELETE.{name}")
-                except Exception:  # it may be deleted already, or the server gone
-                    pass
+                    error = self.api(f"STREAM.DELETE.{name}", log=False, conn=self.connect()).get("error")
+                    # 10059: the case deleted it.
+                    if error and error["err_code"] != 10059:
+                        raise RuntimeError(error)
+                except Exception as error:
+                    self.log(f"{CLEANUP}deleting {name}: {error!r}")
             for conn in self.conns:
                 conn.close()
         return self.lines

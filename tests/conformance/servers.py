@@ -10,15 +10,13 @@ import signal
 import socket
 import subprocess
 import sys
-import threading
 import time
 import urllib.request
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
 TICKS = os.sysconf("SC_CLK_TCK")
-_given = set()
-_giving = threading.Lock()
+_reservations = {}
 
 
 def tools_path():
@@ -60,20 +58,26 @@ def find_headwater(profiles=("debug", "release")):
     return str(max(found, key=lambda place: place.stat().st_mtime))
 
 
+def reserve_port(port):
+    """Whether the port is free. If so, no other caller, in any process, gets it until its cluster or this process exits."""
+    reservation = socket.socket(socket.AF_UNIX)
+    try:
+        reservation.bind(f"\0headwater-test-port-{port}")
+        with socket.socket() as sock:
+            sock.bind(("127.0.0.1", port))
+    except OSError:
+        reservation.close()
+        return False
+    _reservations[port] = reservation
+    return True
+
+
 def free_port():
     """A port below the range systems take outgoing ports from."""
     start = (os.getpid() * 41) % 2000
-    with _giving:
-        for offset in range(2000):
-            port = 18000 + (start + offset) % 2000
-            if port in _given:
-                continue
-            with socket.socket() as sock:
-                try:
-                    sock.bind(("127.0.0.1", port))
-                except OSError:
-                    continue
-            _given.add(port)
+    for offset in range(2000):
+        port = 18000 + (start + offset) % 2000
+        if reserve_port(port):
             return port
     sys.exit("no free port from 18000 to 19999")
 
@@ -102,6 +106,9 @@ class Cluster:
     def __exit__(self, *_):
         for i in range(len(self.ports)):
             self.kill(i)
+        for port in (port for ports in self.ports for port in ports):
+            if port in _reservations:
+                _reservations.pop(port).close()
 
     def start(self, i):
         client, http, cluster = self.ports[i]

@@ -111,7 +111,7 @@ def _(t):
         t.log(f"> {name if len(name) < 50 else 'N*256'}{suffix} {text if len(text) < 200 else text[:60] + '...'}")
         t.json("< ", answer.get("error", "created"))
         if "error" not in answer:
-            t.api(f"CONSUMER.DELETE.CE.{name}", log=False)
+            t.must(f"CONSUMER.DELETE.CE.{name}")
     create(t, "NOSUCH", "X", X)
 
 
@@ -228,7 +228,7 @@ def _(t):
     t.stream("MB")
     t.consumer("MB", "C")
     for n in range(4):
-        t.publish("MB.x", "x" * 100, log=False)
+        t.store("MB.x", "x" * 100)
     t.settle("MB")
     t.pull("MB", "C", {"batch": 10, "max_bytes": 50, "expires": NS})
     got = t.pull("MB", "C", {"batch": 10, "max_bytes": 400, "expires": NS}, log=False)
@@ -427,7 +427,7 @@ def _(t):
     got = t.pull("AG", "C", {"batch": 2, "expires": NS}, most=2, log=False)
     none = t.pull("AG", "N", {"batch": 1, "expires": NS}, most=1, log=False)
     t.ask(none[0][3], "+ACK")
-    t.api("CONSUMER.DELETE.AG.C", log=False)
+    t.must("CONSUMER.DELETE.AG.C")
     time.sleep(0.5)
     for payload in ("", "+ACK", "-NAK", "+NXT", "nonsense"):
         t.log(f"> {payload!r}")
@@ -504,7 +504,7 @@ def _(t):
     t.fill("LF.x", 2)
     t.consumer("LF", "C")
     got = t.pull("LF", "C", {"batch": 2, "expires": NS}, most=2, log=False)
-    t.api("STREAM.MSG.DELETE.LF", {"seq": 1}, log=False)
+    t.must("STREAM.MSG.DELETE.LF", {"seq": 1})
     t.ack(got[0])
     t.consumer_state("LF", "C")
     foreign = ".".join(got[1][3].split(".")[:4] + ["1", "77", "77", "1600000000000000000", "0"])
@@ -564,13 +564,13 @@ def _(t):
     t.consumer("PFD", "C", max_ack_pending=3)
     t.consumer("PFD", "F", filter_subject="PFD.7")
     t.pull("PFD", "C", {"batch": 3, "expires": NS}, most=3, log=False)
-    t.api("STREAM.MSG.DELETE.PFD", {"seq": 7}, log=False)
+    t.must("STREAM.MSG.DELETE.PFD", {"seq": 7})
     t.consumer_state("PFD", "C")
     t.consumer_state("PFD", "F")
-    t.api("STREAM.PURGE.PFD", {"seq": 6}, log=False)
+    t.must("STREAM.PURGE.PFD", {"seq": 6})
     t.consumer_state("PFD", "C")
     t.pull("PFD", "C", {"batch": 2, "expires": NS}, most=2)
-    t.api("STREAM.PURGE.PFD", log=False)
+    t.must("STREAM.PURGE.PFD")
     t.consumer_state("PFD", "C")
 
 
@@ -578,7 +578,7 @@ def _(t):
 def _(t):
     t.stream("DP")
     for n in range(1, 10):
-        t.publish(f"DP.{'abc'[n % 3]}", f"m{n}", log=False)
+        t.store(f"DP.{'abc'[n % 3]}", f"m{n}")
     time.sleep(0.2)
     when = json.loads(t.c.request("$JS.API.STREAM.MSG.GET.DP", '{"seq":7}')[5])["message"]["time"]
     for name, config in (
@@ -596,7 +596,7 @@ def _(t):
 def _(t):
     t.stream("FI", subjects=["FI.>", "other.*"])
     for n in range(1, 13):
-        t.publish(("FI.a", "FI.b.c", "other.x", "FI.b.d")[n % 4], f"m{n}", log=False)
+        t.store(("FI.a", "FI.b.c", "other.x", "FI.b.d")[n % 4], f"m{n}")
     for name, config in (
         ("ONE", {"filter_subject": "FI.a"}), ("WILD", {"filter_subject": "FI.b.*"}), ("MANY", {"filter_subjects": ["FI.a", "other.>"]}), ("NONE", {"filter_subject": "nothing"}),
     ):
@@ -609,8 +609,8 @@ def _(t):
 @case("consumer/headers-only")
 def _(t):
     t.stream("HO")
-    t.publish("HO.x", "body", headers={"K": "v"}, log=False)
-    t.publish("HO.x", "no headers", log=False)
+    t.store("HO.x", "body", headers={"K": "v"})
+    t.store("HO.x", "no headers")
     t.consumer("HO", "C", ack_policy="none", headers_only=True)
     t.pull("HO", "C", {"batch": 2, "no_wait": True})
 
@@ -680,11 +680,10 @@ def _(t):
 @case("consumer/many-messages")
 def _(t):
     t.stream("MM")
-    inbox = t.c.inbox + ".p"
-    t.c.sub(inbox)
+    inbox = t.c.new_reply()
     for n in range(3000):
         t.c.pub("MM.x", f"m{n}", reply=inbox)
-    t.c.collect(3, most=3000)
+    t.check("3000 acks", len(t.c.collect(3, most=3000)) == 3000)
     t.consumer("MM", "C", max_ack_pending=5000)
     seen = []
     while len(seen) < 3000:
@@ -694,7 +693,7 @@ def _(t):
         seen.extend(int(op[3].split(".")[5]) for op in got)
         for op in got:
             t.ack(op, confirm=False)
-    t.log(f"{len(seen)} deliveries, in order: {seen == list(range(1, 3001))}")
+    t.check(f"{len(seen)} deliveries, in order", seen == list(range(1, 3001)))
     t.consumer_state("MM", "C")
 
 

@@ -14,8 +14,8 @@ def _(t):
         t.log(f"{key}: {info.get(key)}")
     for key in ("server_id", "server_name", "version", "host", "port", "client_id", "client_ip"):
         t.log(f"{key}: {'present' if key in info else 'absent'}")
-    t.log(f"version is semver: {bool(re.fullmatch(r'[0-9]+[.][0-9]+[.][0-9]+(-.*)?', info['version']))}")
-    t.log(f"version at least 2.12: {tuple(int(x) for x in info['version'].split('-')[0].split('.')[:2]) >= (2, 12)}")
+    t.check("version is semver", bool(re.fullmatch(r'[0-9]+[.][0-9]+[.][0-9]+(-.*)?', info['version'])))
+    t.check("version at least 2.12", tuple(int(x) for x in info['version'].split('-')[0].split('.')[:2]) >= (2, 12))
 
 
 @case("protocol/connect-urls", modes=("cluster",))
@@ -26,7 +26,7 @@ def _(t):
         if len(urls) >= 3:
             break
         time.sleep(0.2)
-    t.log(f"connect_urls: {len(urls)}, this one among them: {any(u.endswith(':%d' % t.addresses[0][1]) for u in urls)}")
+    t.check(f"connect_urls: {len(urls)}, this one among them", any(u.endswith(':%d' % t.addresses[0][1]) for u in urls))
 
 
 @case("protocol/pub-sub")
@@ -113,7 +113,7 @@ def _(t):
         plain.append(sum(1 for o in ops if o[2] == "2"))
         grouped.append([o[5] for o in ops if o[2] == "1"])
     t.log(f"plain subscribers got {plain}")
-    t.log(f"group got {len(grouped[0]) + len(grouped[1])}, distinct {len(set(grouped[0] + grouped[1]))}, both members served: {all(grouped)}")
+    t.check(f"group got {len(grouped[0]) + len(grouped[1])}, distinct {len(set(grouped[0] + grouped[1]))}, both members served", all(grouped))
 
 
 @case("protocol/two-groups-each-get-it")
@@ -321,7 +321,7 @@ def _(t):
         op = service.op(2)
         service.pub(op[3], b"re " + op[5])
         answers.append(t.c.op(2)[5])
-    t.log(f"answers in order: {answers == [b're %d' % n for n in range(50)]}")
+    t.check("answers in order", answers == [b're %d' % n for n in range(50)])
 
 
 @case("protocol/across-nodes", modes=("cluster",))
@@ -342,7 +342,7 @@ def _(t):
     t.c.pub("far.q", "grouped")
     t.c.flush()
     ops = there.collect(0.5)
-    t.log(f"in order: {[o[5] for o in ops[:20]] == [str(n).encode() for n in range(20)]}")
+    t.check("in order", [o[5] for o in ops[:20]] == [str(n).encode() for n in range(20)])
     t.show(ops[0])
     t.log(f"far.q: {sum(1 for o in ops if o[1] == 'far.q')} deliveries")
     t.ask("nobody.anywhere", "x")

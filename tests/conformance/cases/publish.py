@@ -66,7 +66,7 @@ def _(t):
         ("ID.a", "5", {ID: ""}),
         ("ID.a", "6", {ID: ""}),
     )
-    t.api("STREAM.PURGE.ID", log=False)
+    t.must("STREAM.PURGE.ID")
     t.publish("ID.a", "7", headers={ID: "x"})
     t.state("ID")
 
@@ -83,7 +83,7 @@ def _(t):
 def _(t):
     t.stream("IDD")
     t.publish("IDD.a", "1", headers={ID: "x"})
-    t.api("STREAM.MSG.DELETE.IDD", {"seq": 1}, log=False)
+    t.must("STREAM.MSG.DELETE.IDD", {"seq": 1})
     t.publish("IDD.a", "2", headers={ID: "x"})
 
 
@@ -105,7 +105,7 @@ def _(t):
     t.stream("ELS")
     for subject, expected in (("a", "0"), ("a", "0"), ("b", "0"), ("a", "1"), ("a", "1"), ("b", "2"), ("c", "7"), ("a", "x")):
         t.publish(f"ELS.{subject}", expected, headers={LAST_OF_SUBJECT: expected})
-    t.api("STREAM.PURGE.ELS", {"filter": "ELS.a"}, log=False)
+    t.must("STREAM.PURGE.ELS", {"filter": "ELS.a"})
     t.publish("ELS.a", "after its purge", headers={LAST_OF_SUBJECT: "0"})
     t.state("ELS")
 
@@ -162,7 +162,7 @@ def _(t):
 @case("publish/refused-takes-no-sequence")
 def _(t):
     t.stream("RS", max_msg_size=20)
-    t.publish("RS.a", "1", log=False)
+    t.store("RS.a", "1")
     publish_each(t, ("RS.a", "x" * 30, None), ("RS.a", "2", {LAST: "7"}), ("RS.a", "2", None))
 
 
@@ -170,7 +170,7 @@ def _(t):
 def _(t):
     t.stream("RO", allow_rollup_hdrs=True)
     for n in range(6):
-        t.publish(f"RO.{n % 2}", f"m{n}", log=False)
+        t.store(f"RO.{n % 2}", f"m{n}")
     t.publish("RO.0", "sub", headers={"Nats-Rollup": "sub"})
     t.state("RO", {"subjects_filter": ">"})
     t.publish("RO.0", "all", headers={"Nats-Rollup": "all"})
@@ -203,7 +203,7 @@ def _(t):
 @case("publish/large-headers")
 def _(t):
     t.stream("LH")
-    t.publish("LH.a", "ok", headers={"A": "x" * 30_000}, log=False)
+    t.store("LH.a", "ok", headers={"A": "x" * 30_000})
     op = t.publish("LH.a", "too large", headers={"A": "x" * 70_000}, log=False)
     t.json("< ", json.loads(op[5]))
     t.state("LH")
@@ -225,21 +225,19 @@ def _(t):
 @case("publish/pipelined")
 def _(t):
     t.stream("PL")
-    inbox = t.c.inbox + ".p"
-    t.c.sub(inbox)
+    inbox = t.c.new_reply()
     for n in range(500):
         t.c.pub("PL.x", f"m{n}", reply=inbox)
     ops = t.c.collect(3, most=500)
     seqs = [json.loads(op[5])["seq"] for op in ops if op[1] == inbox]
-    t.log(f"{len(seqs)} acks, all sequences: {sorted(seqs) == list(range(1, 501))}, in order: {seqs == sorted(seqs)}")
+    t.check(f"{len(seqs)} acks, all sequences in order", seqs == list(range(1, 501)))
     t.state("PL")
 
 
 @case("publish/pipelined-expectations")
 def _(t):
     t.stream("PE")
-    inbox = t.c.inbox + ".p"
-    t.c.sub(inbox)
+    inbox = t.c.new_reply()
     for n in range(50):
         t.c.pub("PE.x", f"m{n}", reply=inbox, headers={LAST: str(n)})
     ops = [json.loads(op[5]) for op in t.c.collect(3, most=50)]
@@ -269,9 +267,9 @@ def _(t):
         winners = [a["seq"] for a in answers if "error" not in a]
         codes = {a["error"]["err_code"] for a in answers if "error" in a}
         if len(winners) != 1 or not codes <= {10071, 10164}:
-            t.log(f"revision {revision}: winners {winners}, codes {sorted(codes)}")
+            raise RuntimeError(f"revision {revision}: winners {winners}, codes {sorted(codes)}")
         won.extend(winners[:1])
-    t.log(f"one winner per revision: {won == list(range(1, 11))}")
+    t.check("one winner per revision", won == list(range(1, 11)))
     t.state("RACE")
 
 
@@ -285,7 +283,7 @@ def _(t):
     t.publish("$KV.b.k", "created twice", headers=cas("0"))
     t.publish("$KV.b.k", "updated", headers=cas("1"))
     for n in range(3):
-        t.publish("$KV.b.k", f"put {n}", log=False)
+        t.store("$KV.b.k", f"put {n}")
     t.publish("$KV.b.k", "", headers={"KV-Operation": "DEL"})
     t.state("KV_b", {"subjects_filter": ">"})
     t.publish("$KV.b.k", "", headers={"KV-Operation": "PURGE", "Nats-Rollup": "sub"})

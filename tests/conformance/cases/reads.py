@@ -10,8 +10,8 @@ def fill(t, name, **config):
     t.stream(name, **config)
     for n in range(1, 10):
         headers = {"N": str(n)} if n % 3 == 0 else None
-        t.publish(f"{name}.{'abc'[n % 3]}", f"m{n}", headers=headers, log=False)
-    t.api(f"STREAM.MSG.DELETE.{name}", {"seq": 5}, log=False)
+        t.store(f"{name}.{'abc'[n % 3]}", f"m{n}", headers=headers)
+    t.must(f"STREAM.MSG.DELETE.{name}", {"seq": 5})
     t.settle(name)
 
 
@@ -60,7 +60,7 @@ def _(t):
 def _(t):
     t.stream("G4", allow_direct=True)
     for n in range(1, 7):
-        t.publish(f"G4.{'ab'[n % 2]}", f"m{n}", log=False)
+        t.store(f"G4.{'ab'[n % 2]}", f"m{n}")
         time.sleep(0.02)
     t.settle("G4")
     third = json.loads(t.c.request("$JS.API.STREAM.MSG.GET.G4", '{"seq":3}')[5])["message"]["time"]
@@ -107,7 +107,7 @@ def _(t):
     fill(t, "D4")
     config = {"name": "D4", "subjects": ["D4.>"], "num_replicas": t.replicas}
     for allow in (True, False):
-        t.api("STREAM.UPDATE.D4", {**config, "allow_direct": allow}, log=False)
+        t.must("STREAM.UPDATE.D4", {**config, "allow_direct": allow})
         time.sleep(0.5)
         t.ask("$JS.API.DIRECT.GET.D4", '{"seq":1}')
 

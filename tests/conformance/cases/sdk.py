@@ -3,9 +3,9 @@
 import asyncio
 
 import nats
-from nats.errors import TimeoutError as NatsTimeout
+from nats.errors import NoRespondersError, TimeoutError as NatsTimeout
 from nats.js.api import AckPolicy, ConsumerConfig, StreamConfig
-from nats.js.errors import APIError, NotFoundError
+from nats.js.errors import APIError, NoStreamResponseError, NotFoundError
 
 from harness import case
 
@@ -63,7 +63,7 @@ def _(t):
                 t.log("no error")
             except (APIError, NotFoundError) as error:
                 t.log(f"{type(error).__name__} {error.code} {error.err_code} {error.description}")
-            except Exception as error:
+            except NoStreamResponseError as error:
                 t.log(f"{type(error).__name__} {error}")
         await add_stream(t, js, "PY2")
         try:
@@ -129,7 +129,7 @@ def _(t):
         t.log((await nc.request("py.svc", b"hello", timeout=3)).data.decode())
         try:
             await nc.request("py.nobody", b"", timeout=3)
-        except Exception as error:
+        except NoRespondersError as error:
             t.log(f"{type(error).__name__}")
 
     run(t, body)

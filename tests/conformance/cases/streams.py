@@ -14,7 +14,8 @@ def _(t):
     t.log(f"keys: {sorted(k for k in info if k not in ('tiers', 'domain', 'ts'))}")
     t.json("limits: ", info.get("limits"))
     t.log(f"type: {info.get('type')}")
-    t.log(f"api level at least 4: {info['api'].get('level', 0) >= 4}, total and errors counted: {'total' in info['api'] and 'errors' in info['api']}")
+    t.check("api level at least 4", info["api"].get("level", 0) >= 4)
+    t.check("total and errors counted", "total" in info["api"] and "errors" in info["api"])
     before = info["streams"]
     t.stream("INFO")
     t.log(f"streams counted: {t.api('INFO', log=False)['streams'] - before}")
@@ -128,7 +129,7 @@ def _(t):
         answer = t.api(subject, body, log=False)
         t.json("< ", answer.get("error", "created"))
         if "error" not in answer:
-            t.api(f"STREAM.DELETE.{name}", log=False)
+            t.must(f"STREAM.DELETE.{name}")
 
 
 @case("stream/create-replicas-on-one-node", modes=("single",))
@@ -232,13 +233,13 @@ def _(t):
 def _(t):
     t.stream("INFO1", subjects=["i.*"])
     for n in range(6):
-        t.publish(f"i.{n % 3}", f"m{n}", log=False)
+        t.store(f"i.{n % 3}", f"m{n}")
     t.settle("INFO1")
     t.api("STREAM.INFO.INFO1", only=("type", "config", "state"))
     t.state("INFO1", {"subjects_filter": ">"})
     t.state("INFO1", {"subjects_filter": "i.1"})
     t.state("INFO1", {"subjects_filter": "none"})
-    t.api("STREAM.MSG.DELETE.INFO1", {"seq": 3}, log=False)
+    t.must("STREAM.MSG.DELETE.INFO1", {"seq": 3})
     t.state("INFO1", {"deleted_details": True})
     t.api("STREAM.INFO.NOSUCH")
     answer = t.api("STREAM.INFO.INFO1", log=False)
@@ -307,7 +308,7 @@ def _(t):
 def _(t):
     t.stream("OVA", subjects=["ov.>"])
     t.json("< ", t.api("STREAM.CREATE.OVB", {"name": "OVB", "subjects": ["ov.a"]}, log=False)["error"])
-    t.api("STREAM.DELETE.OVA", log=False)
+    t.must("STREAM.DELETE.OVA")
     t.stream("OVB", subjects=["ov.a"])
     t.publish("ov.a", "x")
 
@@ -322,12 +323,12 @@ def _(t):
     ]:
         t.stream(name)
         for n in range(10):
-            t.publish(f"{name}.{'abc'[n % 3]}", f"m{n}", log=False)
+            t.store(f"{name}.{'abc'[n % 3]}", f"m{n}")
         if body and "filter" in body:
             body = {**body, "filter": body["filter"].replace("{s}", name)}
         t.api(f"STREAM.PURGE.{name}", body)
         t.state(name, {"subjects_filter": ">", "deleted_details": True})
-        t.publish(f"{name}.a", "after", log=False)
+        t.store(f"{name}.a", "after")
         t.state(name)
     t.api("STREAM.PURGE.NOSUCH")
 
@@ -350,7 +351,7 @@ def _(t):
     t.state("MD", {"deleted_details": True})
     t.publish("MD.x", "next")
     for seq in range(1, 8):
-        t.api("STREAM.MSG.GET.MD", {"seq": seq}, log=False)
+        t.api("STREAM.MSG.GET.MD", {"seq": seq})
     # Before the first one by now, and beyond all.
     for seq in (1, (1 << 64) - 1):
         t.api("STREAM.MSG.DELETE.MD", {"seq": seq})
@@ -407,7 +408,7 @@ def _(t):
     t.stream("LN", max_msgs=3, discard="new")
     t.fill("LN.x", 3)
     t.publish("LN.x", "one too many")
-    t.api("STREAM.MSG.DELETE.LN", {"seq": 2}, log=False)
+    t.must("STREAM.MSG.DELETE.LN", {"seq": 2})
     t.publish("LN.x", "there is room again")
     t.state("LN")
 
@@ -416,9 +417,10 @@ def _(t):
 def _(t):
     t.stream("LB", max_bytes=2000)
     for _ in range(20):
-        t.publish("LB.x", "x" * 200, log=False)
+        t.store("LB.x", "x" * 200)
     info = t.api("STREAM.INFO.LB", log=False)
-    t.log(f"bytes within the limit: {info['state']['bytes'] <= 2000}, last_seq {info['state']['last_seq']}")
+    t.check("bytes within the limit", info["state"]["bytes"] <= 2000)
+    t.log(f"last_seq {info['state']['last_seq']}")
     t.log(f"bytes {info['state']['bytes']}, messages {info['state']['messages']}")
     t.publish("LB.x", "x" * 3000)
 
@@ -440,7 +442,7 @@ def _(t):
 def _(t):
     t.stream("LS", max_msgs_per_subject=2)
     for n in range(10):
-        t.publish(f"LS.{n % 3}", f"m{n}", log=False)
+        t.store(f"LS.{n % 3}", f"m{n}")
     t.state("LS", {"subjects_filter": ">", "deleted_details": True})
 
 
@@ -459,7 +461,7 @@ def _(t):
 def _(t):
     t.stream("KVL", max_msgs_per_subject=2, discard="new", max_msgs=5)
     for n in range(6):
-        t.publish("KVL.a", f"m{n}", log=False)
+        t.store("KVL.a", f"m{n}")
     t.state("KVL", {"subjects_filter": ">"})
     for subject in "bcde":
         t.publish(f"KVL.{subject}", subject)
@@ -488,7 +490,7 @@ def _(t):
     time.sleep(0.3)
     t.fill("AGE.x", 3)
     time.sleep(0.25)
-    t.publish("AGE.x", "later", log=False)
+    t.store("AGE.x", "later")
     t.state("AGE", keys=("messages", "last_seq"))
     wait_until_empty()
     t.state("AGE")
@@ -502,9 +504,9 @@ def _(t):
 def _(t):
     t.stream("LOW")
     t.fill("LOW.x", 10)
-    t.api("STREAM.UPDATE.LOW", {"name": "LOW", "subjects": ["LOW.>"], "num_replicas": t.replicas, "max_msgs": 4}, log=False)
+    t.must("STREAM.UPDATE.LOW", {"name": "LOW", "subjects": ["LOW.>"], "num_replicas": t.replicas, "max_msgs": 4})
     t.state("LOW")
-    t.api("STREAM.UPDATE.LOW", {"name": "LOW", "subjects": ["LOW.>"], "num_replicas": t.replicas, "max_msgs": 4, "max_msgs_per_subject": 1}, log=False)
+    t.must("STREAM.UPDATE.LOW", {"name": "LOW", "subjects": ["LOW.>"], "num_replicas": t.replicas, "max_msgs": 4, "max_msgs_per_subject": 1})
     t.state("LOW")
 
 
