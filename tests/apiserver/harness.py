@@ -3,6 +3,7 @@
 Everything lives in one temporary directory and ends with `World.close()`, also after a failure or Ctrl-C.
 """
 
+import contextlib
 import json
 import os
 import re
@@ -17,8 +18,14 @@ import urllib.error
 import urllib.request
 from pathlib import Path
 
+import kube_api
+from timings import cpu_seconds
+
 HERE = Path(__file__).resolve().parent
 ROOT = HERE.parent.parent
+# Seconds to wait for something that should happen promptly. Generous for a busy machine, yet shorter than the operator's
+# 60 s retry and status periods, so a change that it only notices by those still fails.
+TIMEOUT = 45
 
 
 class Failed(Exception):
@@ -50,17 +57,23 @@ class Ports:
     """Free ports, each handed out once, below the range that the kernel gives to outgoing connections."""
 
     def __init__(self):
-        self.next = 20000 + os.getpid() % 500 * 20
+        # A bound first port reserves a block against other shards and runs. The other tiers stay out of this range.
+        self.reservation = socket.socket()
+        for first in range(20000, 21000, 50):
+            with contextlib.suppress(OSError):
+                self.reservation.bind(("127.0.0.1", first))
+                self.refusing = first  # bound but not listening, so connections are refused
+                self.left = iter(range(first + 1, first + 50))
+                return
+        raise Failed("no free block of ports from 20000 to 20999")
 
     def take(self):
-        while True:
-            self.next += 1
-            with socket.socket() as probe:
-                try:
-                    probe.bind(("127.0.0.1", self.next))
-                    return self.next
-                except OSError:
-                    continue
+        for port in self.left:
+            with socket.socket() as probe, contextlib.suppress(OSError):
+                probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+                probe.bind(("127.0.0.1", port))
+                return port
+        raise Failed(f"no free port is left in the block at {self.refusing}")
 
 
 class Process:
@@ -80,7 +93,7 @@ class Process:
         if self.running():
             self.child.send_signal(number)
 
-    def stop(self, seconds=10):
+    def stop(self, seconds=TIMEOUT):
         """SIGTERM, then SIGKILL when it does not end. Returns the exit code, None if it had to be killed."""
         self.signal(signal.SIGTERM)
         try:
@@ -186,7 +199,8 @@ class World:
     def start_control_plane(self):
         begun = time.monotonic()
         self.control_plane = True
-        up = subprocess.run([HERE / "control-plane", "up", self.dir / "kube"], capture_output=True, text=True)
+        ports = [str(self.ports.take()) for _ in range(3)]
+        up = subprocess.run([HERE / "control-plane", "up", self.dir / "kube", *ports], capture_output=True, text=True)
         if up.returncode:
             raise Failed("the control plane did not start: " + up.stderr)
         os.environ["KUBECONFIG"] = up.stdout.strip()
@@ -197,7 +211,7 @@ class World:
         self.nodes = [Node(self, f"node-{n}") for n in range(count)]
         for node in self.nodes:
             node.start()
-        wait_until(30, "all nodes serve", lambda: all(node.serving() for node in self.nodes))
+        wait_until(TIMEOUT, "all nodes serve", lambda: all(node.serving() for node in self.nodes))
 
     def grant_operator(self):
         """Gives the operator the rights that its chart grants, and no more: a service account's kubeconfig."""
@@ -222,6 +236,12 @@ class World:
         operator.port = port
         self.operators.append(operator)
         return operator
+
+    def cpu_seconds(self):
+        """CPU time so far of this run, its control plane, its nodes and its operators."""
+        children = [*self.operators, *(node.process for node in self.nodes if node.process)]
+        daemons = [int(file.read_text()) for file in self.dir.glob("kube/pid/*")]
+        return cpu_seconds([*daemons, *(process.child.pid for process in children if process.running())])
 
     def signal_api_server(self, number):
         os.kill(int((self.dir / "kube/pid/kube-apiserver").read_text()), number)
@@ -282,7 +302,7 @@ class Watch:
 
     def __enter__(self):
         # The object as it is now comes first; before that, the watch is not in place.
-        wait_until(10, "the watch begins", self.seen)
+        wait_until(TIMEOUT, "the watch begins", self.seen)
         return self
 
     def __exit__(self, *_):
@@ -315,15 +335,12 @@ def apply(manifest, ok=True, server_side=False):
     return kubectl("apply", *flags, "--validate=strict", "-f", "-", stdin=text, ok=ok)
 
 
-def get(kind, name, namespace="default"):
-    """The object, or None."""
-    run = subprocess.run(
-        ["kubectl", "get", kind, name, "-n", namespace, "-o", "json"], capture_output=True, text=True, timeout=60)
-    if run.returncode:
-        if "NotFound" in run.stderr:
-            return None
-        raise Failed(run.stderr.strip())
-    return json.loads(run.stdout)
+def get(kind, name, namespace="default", **query):
+    """The object, or None. With an empty name, the list of those that `query` selects."""
+    try:
+        return kube_api.read(kind, name, namespace, **query)
+    except OSError as error:
+        raise Failed(f"get {kind} {name}: {error}") from error
 
 
 def condition(found, kind):
@@ -342,12 +359,12 @@ def expect(true, text):
 def told(name, reason, type_="Normal", contains=(), namespace="default"):
     """Waits for an event about an object: of that reason, of that type, and with these texts in its message."""
     def probe():
-        out, _ = kubectl("get", "events", "-n", namespace, "-o", "json", "--field-selector", f"involvedObject.name={name},reason={reason}")
-        found = [(event["type"], event["message"]) for event in json.loads(out)["items"]]
+        events = get("event", "", namespace, fieldSelector=f"involvedObject.name={name},reason={reason}")
+        found = [(event["type"], event["message"]) for event in events["items"]]
         if not any(kind == type_ and all(text in message for text in contains) for kind, message in found):
             raise Failed(f"events {reason} of {name}: {found}")
         return True
-    wait_until(15, f"an event {reason} of {name}", probe)
+    wait_until(TIMEOUT, f"an event {reason} of {name}", probe)
 
 
 def with_ports(yaml_text, ports):
@@ -365,7 +382,11 @@ def with_ports(yaml_text, ports):
 def main_guard(body):
     """Runs `body`, turning SIGTERM into an orderly end so that cleaning up always happens."""
     def ended(number, _frame):
+        # A shard is signalled by the terminal and by its parent: the second signal must not interrupt the cleanup.
+        for each in (signal.SIGINT, signal.SIGTERM):
+            signal.signal(each, signal.SIG_IGN)
         raise KeyboardInterrupt(signal.Signals(number).name)
+    signal.signal(signal.SIGINT, ended)
     signal.signal(signal.SIGTERM, ended)
     try:
         return body()

@@ -1,0 +1,48 @@
+"""Runs the shards of a tier as parallel processes and adds up their results."""
+
+import re
+import subprocess
+import sys
+from collections.abc import Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+
+
+def report(tier: str, passed: int, failed: int) -> int:
+    """Prints the totals and returns the exit code. Running no case is a failure."""
+    if not passed and not failed:
+        print("FAILED  no case ran")
+        failed = 1
+    print(f"{tier}: {passed} passed, {failed} failed", flush=True)
+    return 1 if failed else 0
+
+
+def _follow(tier: str, name: str, child: subprocess.Popen[str]) -> tuple[int, int]:
+    """Relays a shard's output and returns how many of its cases passed and failed."""
+    assert child.stdout
+    passed = failed = 0
+    for line in child.stdout:
+        if totals := re.fullmatch(rf"{tier}: (\d+) passed, (\d+) failed\n", line):
+            passed, failed = map(int, totals.groups())
+        else:
+            sys.stdout.write(f"[{name}] {line}")
+            sys.stdout.flush()
+    code = child.wait()
+    if not failed and (code or not passed):
+        print(f"[{name}] FAILED  the shard exited with code {code} after reporting {passed} cases", flush=True)
+        failed = 1
+    return passed, failed
+
+
+def run_shards(tier: str, commands: Mapping[str, Sequence[str]]) -> int:
+    """Runs one command per shard, each of which ends with `report`. Returns the exit code."""
+    children: dict[str, subprocess.Popen[str]] = {}
+    with ThreadPoolExecutor(len(commands) or 1) as pool:
+        try:
+            for name, command in commands.items():
+                children[name] = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
+            results = list(pool.map(lambda name: _follow(tier, name, children[name]), children))
+        finally:
+            # After an interrupt, leaving the pool waits until each shard has cleaned up.
+            for child in children.values():
+                child.terminate()
+    return report(tier, sum(passed for passed, _ in results), sum(failed for _, failed in results))
