@@ -72,8 +72,6 @@ rules:
     resources: [leases]
     resourceNames: [headwater-operator, headwater-operator-local]
     verbs: [get]
-
-
 ---
 # Source: headwater-operator/templates/rbac-cluster.yaml
 apiVersion: rbac.authorization.k8s.io/v1
@@ -96,8 +94,6 @@ subjects:
   - kind: ServiceAccount
     name: headwater-operator
     namespace: headwater-system
-
-
 ---
 # Source: headwater-operator/templates/deployment.yaml
 apiVersion: apps/v1
@@ -186,5 +182,3 @@ spec:
             readOnlyRootFilesystem: true
             capabilities:
               drop: [ALL]
-
-

@@ -52,4 +52,3 @@ spec:
         readOnlyRootFilesystem: true
         capabilities:
           drop: [ALL]
-
