@@ -1,0 +1,90 @@
+"""Subcommands, flags, environment variables and configuration keys, as the binaries report them."""
+
+import re
+import tempfile
+from collections.abc import Iterator
+from dataclasses import dataclass
+
+from common import SurfaceError, execute, output
+
+PROGRAMS = ("headwater", "headwater-operator", "kubectl-headwater")
+
+
+@dataclass
+class Option:
+    syntax: str
+    flags: list[str]  # Empty for a positional argument.
+    help: str
+    env: str
+    default: str
+    values: list[str]
+
+
+@dataclass
+class Command:
+    name: str
+    about: str
+    usage: str
+    options: list[Option]
+    notes: list[str]
+
+
+def option(syntax: str, text: str) -> Option:
+    tag = r" ?\[(env|default|possible values): ([^\]]*)\]"
+    text = re.sub(r"\((default: [^)]*)\)", r"[\1]", text)
+    tags = dict(re.findall(tag, text))
+    return Option(
+        syntax=syntax,
+        flags=re.findall(r"(?<!\S)--?[\w-]+", syntax),
+        help=re.sub(tag, "", text),
+        env=tags.get("env", "").rstrip("="),
+        default=tags.get("default", ""),
+        values=re.findall(r"[^, ]+", tags.get("possible values", "")),
+    )
+
+
+def commands(*words: str) -> Iterator[Command]:
+    """Yields a command and all of its subcommands."""
+    about, usage, *sections = output(*words, "-h").strip().split("\n\n")
+    command = Command(" ".join(words), about, usage.removeprefix("Usage: "), [], [])
+    subcommands = []
+    for section in sections:
+        # Clap indents an entry by up to six spaces and its continuation lines by more.
+        heading, *entries = re.split(r"\n {2,6}(?=\S)", section)
+        if not entries:
+            command.notes.append(section)
+        for entry in entries:
+            syntax, *text = re.split(r"\s{2,}", entry)
+            if heading != "Commands:":
+                command.options.append(option(syntax, " ".join(text)))
+            elif syntax != "help":
+                subcommands.append(syntax)
+    yield command
+    for name in subcommands:
+        yield from commands(*words, name)
+
+
+def config_keys() -> list[str]:
+    """The node lists its configuration keys when it rejects an unknown one."""
+    with tempfile.NamedTemporaryFile(suffix=".toml", buffering=0) as file:
+        file.write(b"no-such-key = 1\n")
+        error = execute("headwater", "node", "--config", file.name).stderr
+    listed = re.search(r"no-such-key.*? ((?:[\w-]+, )+[\w-]+)$", error, re.M)
+    if not listed:
+        raise SurfaceError(f"headwater node did not list its configuration keys: {error}")
+    return listed[1].split(", ")
+
+
+def lines(command: Command) -> Iterator[str]:
+    required = re.findall(r" (--[\w-]+)", command.usage)
+    for position, item in enumerate(command.options, 1):
+        if not item.flags:
+            yield f"flag {command.name} argument-{position}"
+            if item.syntax.startswith("<"):
+                required.append(f"argument-{position}")
+        for flag in item.flags:
+            yield f"flag {command.name} {flag}{' VALUE' if '<' in item.syntax else ''}"
+            yield from (f"flag {command.name} {flag} = {value}" for value in item.values)
+        if item.env:
+            yield f"env {command.name} {item.env}"
+    yield f"command {command.name} requires ({' '.join(sorted(required))})"
