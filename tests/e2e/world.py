@@ -15,7 +15,7 @@ HERE = Path(__file__).resolve().parent
 ROOT = HERE.parent.parent
 sys.path.insert(0, str(ROOT / "tests/apiserver"))
 
-from harness import Failed, Watch, condition, expect, get, kubectl, say, told, wait_until  # noqa: E402
+from harness import TIMEOUT, Failed, Watch, condition, expect, get, kubectl, say, told, wait_until  # noqa: E402
 
 CLUSTER_TOOL = HERE / "cluster"
 CLUSTERS = "streamclusters.headwater.dev"
@@ -64,6 +64,7 @@ def cluster_tool(*args):
     """Does something to our own cluster that nobody can do to somebody else's: see its usage."""
     run = subprocess.run([CLUSTER_TOOL, *map(str, args)], capture_output=True, text=True, timeout=90)
     expect(not run.returncode, f"tests/e2e/cluster {' '.join(map(str, args))}: {run.stderr.strip()}")
+    return run.stdout
 
 
 @contextlib.contextmanager
@@ -127,7 +128,8 @@ class Ledgers:
         machine = json.loads(kubectl("get", "nodes", "-o", "json")[0])["items"][0]["metadata"]["labels"]["kubernetes.io/hostname"]
         labels = {"app": "ledger"}
         server = f"nats://headwater.{SPACE}.svc:4222"
-        containers = [{"name": stream.lower(), "image": AUDIT_IMAGE, "stdin": True, "args": ["keep", "--servers", server, "--stream", stream, *flags]}
+        containers = [{"name": stream.lower(), "image": AUDIT_IMAGE, "imagePullPolicy": "Never", "stdin": True,
+                       "args": ["keep", "--servers", server, "--stream", stream, *flags]}
                       for stream, flags in self.STREAMS.items()]
         kubectl("create", "namespace", LEDGER_SPACE)
         kubectl("apply", "-f", "-", stdin=json.dumps({
@@ -186,10 +188,10 @@ class Ledgers:
 class World:
     """What the cases share."""
 
-    def __init__(self, rounds, seed):
+    def __init__(self, rounds, seed, first_image):
         os.environ["PATH"] += f":{plugin().parent}"
         self.ledger = None
-        self.rounds, self.seed = rounds, seed
+        self.rounds, self.seed, self.first_image = rounds, seed, first_image
 
     @staticmethod
     def cluster():
@@ -199,7 +201,7 @@ class World:
     @staticmethod
     def pods(space=SPACE, selector="headwater.dev/cluster=headwater"):
         """Pods by name."""
-        found = json.loads(kubectl("get", "pods", "-n", space, "-l", selector, "-o", "json")[0])["items"]
+        found = get("pod", "", space, labelSelector=selector)["items"]
         return {pod["metadata"]["name"]: pod for pod in found}
 
     def tell(self):
@@ -224,6 +226,9 @@ class World:
         expect(state["Ready"][0] == "True" and state["Reconciling"][0] == "False", f"{state}; operation {status.get('operation')}")
         counts = {key: status.get(key) for key in ("replicas", "readyReplicas", "recoveredReplicas", "updatedReplicas")}
         expect(set(counts.values()) == {wanted}, f"{wanted} wanted, {counts}")
+        # The status may date from before a pod went away.
+        serving = {name: condition(pod, "Ready")[0] == "True" and "deletionTimestamp" not in pod["metadata"] for name, pod in self.pods().items()}
+        expect(list(serving.values()) == [True] * wanted, f"{wanted} wanted, pods that serve: {serving}")
         return True
 
     def settled(self, seconds=120):
