@@ -3,13 +3,14 @@
 import json
 import os
 import re
+import shutil
 import signal
-import socket
 import subprocess
 import time
+import traceback
 from pathlib import Path
 
-from servers import ROOT, js_api
+from servers import ROOT, js_api, reserve_port
 
 COLUMNS = ["NODE", "STREAM", "ROLE", "PHASE", "APPLIED", "PERSISTED", "BEHIND", "SNAPSHOT", "FLUSH", "SYNC", "PROMISE"]
 MESSAGES = 100
@@ -49,8 +50,20 @@ def attempt(t, name, step, output):
         step()
     except Failed as failed:
         problems.append(str(failed))
+    except Exception:
+        problems.append(traceback.format_exc())
     t.record(name, problems, output() if problems else "")
     return not problems
+
+
+def attempt_in_order(t, steps, output):
+    """Each step depends on the one before, so those after a failure are recorded as failed without running."""
+    held = True
+    for name, step in steps:
+        if held:
+            held = attempt(t, name, step, output)
+        else:
+            t.record(name, ["not run: an earlier step failed"], "")
 
 
 def command(*args, timeout=30, **more):
@@ -141,12 +154,19 @@ def recovery(t):
 
 # ---------------------------------------------------------------- demo
 
+def own_network():
+    """A command prefix for a private loopback, where permitted: the demo picks ports from the cluster tests' range."""
+    user = ["--map-root-user"] if os.geteuid() else []
+    prefix = ["unshare", "--net", *user, "sh", "-c", 'ip link set lo up && exec "$@"', "sh"]
+    return prefix if shutil.which("unshare") and command(*prefix, "true").returncode == 0 else []
+
+
 def demo(t, binary, directory):
     """As `make demo` runs it, but for the build."""
     home = directory / "demo"
     home.mkdir()
     try:
-        done = command(binary, "demo", timeout=150, env={**os.environ, "TMPDIR": str(home)})
+        done = command(*own_network(), binary, "demo", timeout=150, env={**os.environ, "TMPDIR": str(home)})
     except Failed as failed:
         t.record("demo", [str(failed)], "")
         return
@@ -270,25 +290,17 @@ class Dev:
 
 def dev(t, binary, directory):
     with Dev(t.nats, binary, directory / "dev") as running:
-        for name, step in [
+        attempt_in_order(t, [
             ("dev makes the stream of its manifest", running.runs_three_nodes), ("dev follows an edit", running.follows_an_edit),
             ("dev names what is wrong with an edit and changes nothing", running.reports_a_broken_edit),
             ("dev stops on Ctrl-C, with its nodes", running.stops_on_ctrl_c), ("dev has its messages again", running.has_its_messages_again),
-        ]:
-            # Each step stands on the one before.
-            if not attempt(t, name, step, running.said):
-                break
+        ], running.said)
 
 
 def free_base(count):
     """A port from which dev can take its three runs of `count`; below the range systems take outgoing ports from."""
     for step in range(500):
-        base = 21_000 + (os.getpid() * 16 + step * 16) % 7_000
-        try:
-            for port in (base + above + i for above in (0, 2000, 4000) for i in range(count)):
-                with socket.socket() as sock:
-                    sock.bind(("127.0.0.1", port))
-        except OSError:
-            continue
-        return base
-    raise Failed("no free ports from 21000 to 32000")
+        base = 12_000 + (os.getpid() * 16 + step * 16) % 2_000
+        if all(reserve_port(base + above + i) for above in (0, 2000, 4000) for i in range(count)):
+            return base
+    raise Failed("no free ports from 12000 to 17999")

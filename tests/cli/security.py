@@ -9,7 +9,7 @@ import subprocess
 import time
 import urllib.error
 
-from commands import Failed, attempt, command, expect, wait_until
+from commands import Failed, attempt_in_order, command, expect, wait_until
 from servers import Cluster
 
 SECRETS = ["first-secret-0123456789", "other-secret-0123456789"]
@@ -97,7 +97,7 @@ class Closed:
         # A new cluster is founded by all of its nodes.
         expect(not any(self.ready(i) for i in range(3)) and "peer link up" not in self.log(2), "n3 was let in")
         expect(self.log(0).count("peer refused") <= 2, "the refusals fill the log")
-        expect("first-secret" not in self.logs() and "other-secret" not in self.logs(), "a secret is in a log")
+        expect(not any(re.search("first-secret|other-secret", self.log(i)) for i in range(3)), "a secret is in a log")
 
     def takes_it_in_once_the_secret_is_right(self):
         # As a secret is replaced without a gap: two nodes need one in common.
@@ -129,7 +129,10 @@ class Closed:
         finally:
             listener.kill()
             listener.wait(10)
-        expect(self.run("pub", "-J", "closed", "none").returncode != 0, "the old password still opens")
+        for url in self.cluster.urls.split(","):
+            wait_until(10, f"{url} accepts the new password", lambda: self.must("pub", "x", "probe", password="second password", url=url))
+        done = self.run("pub", "-J", "closed", "none")
+        expect(done.returncode != 0 and "authorization violation" in done.stdout.lower(), f"with the old password: {done.stdout}")
         refused = [line for i in range(3) for line in self.log(i).splitlines() if "wrong credentials" in line]
         expect(refused and not any("password" in line for line in refused), f"refusals are logged as {refused}")
 
@@ -171,7 +174,9 @@ class Client:
         plain = socket.create_connection(("127.0.0.1", closed.cluster.client_ports[i]), timeout=10)
         first = b""
         while not first.endswith(b"\n"):
-            first += plain.recv(1)
+            byte = plain.recv(1)
+            expect(byte, f"the connection was closed after {first!r}")
+            first += byte
         info = json.loads(first[5:])
         expect(info.get("tls_required") and info.get("auth_required"), f"INFO is {info}")
         self.socket = ssl.create_default_context(cafile=closed.authority.ca).wrap_socket(plain, server_hostname="127.0.0.1")
@@ -206,13 +211,11 @@ def security(t, binary, directory):
         t.record("security", [str(failed)], "")
         return
     with closed.cluster:
-        for name, step in [
+        attempt_in_order(t, [
             ("a node with another secret is kept out", closed.keeps_out_a_node_with_another_secret),
             ("it is taken in once the secret is right", closed.takes_it_in_once_the_secret_is_right),
             ("clients need TLS and a login", closed.serves_who_may_connect_and_nobody_else),
             ("a change of the passwords is followed", closed.follows_a_change_of_the_passwords),
             ("a new certificate is shown", closed.shows_a_new_certificate),
             ("a node that is told to stop hands over", closed.hands_over_when_told_to_stop),
-        ]:
-            if not attempt(t, name, step, closed.logs):
-                break
+        ], closed.logs)
