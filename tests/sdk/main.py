@@ -1,0 +1,123 @@
+"""Runs the tests of nats.go, unchanged, against Headwater and compares the outcomes with expected-failures.toml.
+
+The server is HEADWATER_BIN, or the newest build under CARGO_TARGET_DIR or target. The oracle is NATS_SERVER_BIN,
+or the one that `tests/tools/install nats` installs. If TEST_TIMES names a file, a line is appended for each test:
+tier, test, wall seconds, and CPU seconds of the test and its servers.
+"""
+
+import argparse
+import os
+import re
+import shutil
+import subprocess
+import sys
+import tempfile
+from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import plan
+import sandbox
+import suite
+from execution import Executor, Result
+from nodes import Headwater, NatsServer
+
+ROOT = suite.HERE.parents[1]
+
+
+def parse_arguments() -> argparse.Namespace:
+    parser = argparse.ArgumentParser(
+        prog="tests/sdk/run", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
+    parser.add_argument("--install", action="store_true", help="build and cache the test binaries, then exit")
+    parser.add_argument("--only", default="", metavar="REGEX", help="tests whose name matches, such as micro.Test")
+    parser.add_argument("--server", choices=plan.SERVERS, default="headwater")
+    parser.add_argument("--jobs", type=int, default=8, help="tests to run at once (default: %(default)s)")
+    parser.add_argument("--keep", action="store_true", help="keep the logs of a successful run too")
+    args = parser.parse_args()
+    if args.jobs < 1:
+        parser.error(f"--jobs must be at least 1, not {args.jobs}")
+    try:
+        args.only = re.compile(args.only)
+    except re.error as error:
+        parser.error(f"--only {args.only!r}: {error}")
+    return args
+
+
+def find_server(oracle: bool) -> Path:
+    variable = "NATS_SERVER_BIN" if oracle else "HEADWATER_BIN"
+    if os.environ.get(variable):
+        places = [Path(os.environ[variable])]
+    elif oracle:
+        tools = subprocess.check_output([ROOT / "tests/tools/install", "path"], text=True)
+        places = [Path(directory, "nats-server") for directory in tools.strip().split(":")]
+    else:
+        target = Path(os.environ.get("CARGO_TARGET_DIR") or ROOT / "target")
+        places = [target / profile / "headwater" for profile in ("debug", "release")]
+    found = [place.resolve() for place in places if place.is_file() and os.access(place, os.X_OK)]
+    if not found:
+        sys.exit(f"sdk: no executable at {', '.join(map(str, places))}; set {variable} to the server")
+    return max(found, key=lambda place: place.stat().st_mtime)
+
+
+def run_all(executor: Executor, entries: list[plan.Entry], jobs: int) -> list[tuple[plan.Entry, Result]]:
+    """Runs the tests that mostly wait, then the CPU-bound ones, which would make the others miss their timeouts."""
+    results: list[tuple[plan.Entry, Result]] = []
+    for cpu_bound, workers in ((False, jobs), (True, min(jobs, len(os.sched_getaffinity(0))))):
+        phase = [entry for entry in entries if entry.cpu_bound == cpu_bound]
+        with ThreadPoolExecutor(workers) as pool:
+            results += pool.map(lambda entry: (entry, executor.run(entry.test, entry.excluded_subtests)), phase)
+    return results
+
+
+def report(results: list[tuple[plan.Entry, Result]]) -> int:
+    """Prints the unexpected outcomes and the totals, and returns the number of unexpected outcomes."""
+    as_expected = Counter(result.outcome for entry, result in results if not entry.mismatch(result))
+    for entry, result in results:
+        if mismatch := entry.mismatch(result):
+            print(f"FAIL {entry.test.name}: {mismatch}")
+            lines = [line for line in result.output.splitlines() if not re.match(r"=== |\s*--- PASS", line)]
+            for line in lines[:12]:
+                print(f"    {line[:300]}")
+    failed = len(results) - as_expected.total()
+    print(f"expected failures: {as_expected['failure']}; skipped by the SDK itself: {as_expected['skip']}")
+    print(f"sdk: {as_expected['pass']} passed, {failed} failed")
+    return failed
+
+
+def main() -> int:
+    args = parse_arguments()
+    installed = suite.install()
+    if args.install:
+        return 0
+    oracle = args.server == "nats-server"
+    binary = find_server(oracle)
+    sandbox.enter()
+    try:
+        entries = plan.load(suite.HERE, suite.discover(installed), args.server)
+    except plan.ListError as error:
+        sys.exit(f"sdk: {error}")
+    entries = [entry for entry in entries if args.only.search(entry.test.name)]
+    if not entries:
+        sys.exit(f"sdk: no test matches {args.only.pattern!r}")
+
+    logs = Path(tempfile.mkdtemp(prefix="headwater-sdk-"))
+    print(f"running {len(entries)} tests against {binary}; logs: {logs}", flush=True)
+    executor = Executor(NatsServer if oracle else Headwater, binary, logs / "stores", logs)
+    sandbox.mount_tmpfs(executor.stores)
+    results = run_all(executor, entries, args.jobs)
+    sandbox.unmount(executor.stores)
+
+    if path := os.environ.get("TEST_TIMES"):
+        with open(path, "a", buffering=1, encoding="utf-8") as times:
+            for entry, result in results:
+                times.write(f"sdk\t{entry.test.name}\t{result.wall:.2f}\t{result.cpu:.2f}\n")
+    if report(results):
+        return 1
+    if not args.keep:
+        shutil.rmtree(logs)
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())
