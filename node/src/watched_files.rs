@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use headwater_admin_client::credential_file;
 use tokio::sync::watch;
 
 /// How often the files are read. A change is taken when it is seen twice.
@@ -25,9 +26,9 @@ impl WatchedFile {
         format!("{} {}: {why}", self.flag, self.path.display())
     }
 
-    #[expect(clippy::disallowed_methods, reason = "a setting, not the store")]
     fn read(&self) -> Result<String, String> {
-        std::fs::read_to_string(&self.path).map_err(|error| self.blame(error))
+        let bytes = std::fs::read(&self.path).map_err(|error| self.blame(error))?;
+        credential_file::decode(&bytes).map_err(|error| self.blame(error))
     }
 }
 
@@ -173,6 +174,14 @@ mod tests {
         changes.changed().await.unwrap();
         assert_eq!(*watched.now(), 4);
         following.abort();
+    }
+
+    #[test]
+    fn a_byte_order_mark_does_not_reach_the_parser() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        write(file.path(), "\u{feff}7");
+        let watched = Watched::open(vec![WatchedFile { flag: "--number-file", path: file.path().into() }], number);
+        assert_eq!(*watched.unwrap().now(), 7);
     }
 
     #[test]

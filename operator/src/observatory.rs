@@ -265,10 +265,7 @@ impl Observatory {
         let key = reference.key();
         let bytes = secret.data.and_then(|mut data| data.remove(key));
         let bytes = bytes.ok_or_else(|| problem(format!("has no key {key:?}")))?;
-        match std::str::from_utf8(&bytes.0) {
-            Ok(text) if !text.trim().is_empty() && !text.trim().contains(char::is_control) => Ok(AdminToken::new(text)),
-            _ => Err(problem(format!("key {key:?} does not hold a token"))),
-        }
+        AdminToken::from_file(&bytes.0).map_err(|why| problem(format!("key {key:?} does not hold a token: {why}")))
     }
 
     /// The catalogue's entry of a stream, from the first node that can say.

@@ -36,7 +36,7 @@ pub(crate) use error::Refusal;
 pub(crate) use leadership::transfer as leadership_transfer;
 pub(crate) use recovery::report as recovery_report;
 pub(crate) use streams::stream_report;
-pub(crate) use token::{AdminTokens, own_token};
+pub(crate) use token::AdminTokens;
 
 use crate::node::Context;
 use crate::transport::NodeId;

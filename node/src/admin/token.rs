@@ -1,5 +1,7 @@
 //! The token that changing calls must carry.
 
+use headwater_admin_client::credential_file::credentials;
+
 /// What the file of `--admin-token-file` holds: a token, or while it is being replaced the old and the new one.
 pub(crate) struct AdminTokens(Vec<String>);
 
@@ -9,8 +11,8 @@ impl AdminTokens {
     /// # Errors
     /// What is wrong with the text.
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
-        let tokens: Vec<String> = tokens(text).map(str::to_owned).collect();
-        if tokens.is_empty() { Err("the file is empty".to_owned()) } else { Ok(Self(tokens)) }
+        let tokens = credentials(text).map_err(|why| why.to_string())?;
+        Ok(Self(tokens.into_iter().map(|(_, token)| token.to_owned()).collect()))
     }
 
     /// Whether a caller who gives this may change things.
@@ -18,15 +20,6 @@ impl AdminTokens {
         // All are compared, so that the time taken does not tell which it is.
         self.0.iter().fold(false, |known, token| known | same(token.as_bytes(), given.as_bytes()))
     }
-}
-
-/// The token that callers on this machine give who have the node's own file.
-pub(crate) fn own_token(text: &str) -> &str {
-    tokens(text).next().unwrap_or_default()
-}
-
-fn tokens(text: &str) -> impl Iterator<Item = &str> {
-    text.lines().map(str::trim).filter(|line| !line.is_empty())
 }
 
 /// Compares without stopping at the first difference, so that the time taken tells nothing but the length.
@@ -40,10 +33,16 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_comment_line_is_not_a_token() {
+        let tokens = AdminTokens::parse("#\n# Admin tokens\ntoken\n").unwrap();
+        assert_eq!(["#", "# Admin tokens", "token"].map(|given| tokens.admit(given)), [false, false, true]);
+    }
+
+    #[test]
     fn while_it_is_replaced_both_tokens_are_taken() {
         let admits = |file: &str, given: &str| AdminTokens::parse(file).unwrap().admit(given);
         for (file, own) in [("old", "old"), (" old \n", "old"), ("\r\nnew\r\n\r\nold\r\n", "new")] {
-            assert!(admits(file, "old") && own_token(file) == own, "{file:?}");
+            assert!(admits(file, "old"), "{file:?}");
             assert_eq!(admits(file, "new"), own == "new", "{file:?}");
             for wrong in ["", "ol", "old2", "olD", "new\r\n\r\nold"] {
                 assert!(!admits(file, wrong), "{file:?} admits {wrong:?}");

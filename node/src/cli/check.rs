@@ -119,9 +119,8 @@ fn options(args: &CheckArgs) -> anyhow::Result<ConnectOptions> {
     Ok(options)
 }
 
-#[expect(clippy::disallowed_methods, reason = "a file of secrets, not a store")]
 fn read(path: &Path) -> anyhow::Result<String> {
-    Ok(std::fs::read_to_string(path)?)
+    Ok(headwater_admin_client::credential_file::decode(&std::fs::read(path)?)?)
 }
 
 /// What the nodes ask of a client.

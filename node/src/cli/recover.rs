@@ -7,7 +7,6 @@ use anyhow::{Context as _, bail};
 use headwater_plan::wire::{GroupRecover, GroupRecovered};
 
 use super::recovery::{base_url, look, members};
-use crate::admin::own_token;
 use crate::planner::{AdminClient, AdminToken, ClientError};
 
 /// Longest wait for a leader of what goes on, and for a catalogue that takes the order.
@@ -73,10 +72,9 @@ pub(crate) async fn run(args: RecoverArgs) -> anyhow::Result<ExitCode> {
     Ok(if done { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-#[expect(clippy::disallowed_methods, reason = "a token file, not a store")]
 pub(super) fn read_token(path: &str) -> anyhow::Result<AdminToken> {
-    let text = std::fs::read_to_string(path).with_context(|| format!("--admin-token-file {path:?}"))?;
-    Ok(AdminToken::new(own_token(&text)))
+    let flag = || format!("--admin-token-file {path:?}");
+    AdminToken::from_file(&std::fs::read(path).with_context(flag)?).with_context(flag)
 }
 
 /// The streams' groups on the nodes that answer.

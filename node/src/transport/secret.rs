@@ -13,6 +13,7 @@
 
 use std::fmt;
 
+use headwater_admin_client::credential_file::{BOM, credentials};
 use ring::hmac;
 use tokio::io::{AsyncRead, AsyncWrite};
 
@@ -53,19 +54,18 @@ impl ClusterSecret {
     /// # Errors
     /// What is wrong with which line.
     pub(crate) fn parse(text: &str) -> Result<ClusterSecret, String> {
-        let mut keys = Vec::new();
-        for (number, line) in (1..).zip(text.lines()).map(|(n, line)| (n, line.trim())).filter(|(_, l)| !l.is_empty()) {
-            if line.len() < SECRET_BYTES_MIN {
-                return Err(format!("line {number}: shorter than {SECRET_BYTES_MIN} characters; use random ones"));
-            }
-            keys.push(hmac::Key::new(hmac::HMAC_SHA256, line.as_bytes()));
+        let secrets = credentials(text).map_err(|why| why.to_string())?;
+        if let Some((number, _)) = secrets.iter().find(|(_, secret)| secret.len() < SECRET_BYTES_MIN) {
+            return Err(format!("line {number}: shorter than {SECRET_BYTES_MIN} characters; use random ones"));
         }
-        if keys.is_empty() {
-            return Err("the file is empty".to_owned());
+        if secrets.len() > SECRETS_MAX {
+            return Err(format!("holds {} secrets, and may hold {SECRETS_MAX}", secrets.len()));
         }
-        if keys.len() > SECRETS_MAX {
-            return Err(format!("holds {} secrets, and may hold {SECRETS_MAX}", keys.len()));
-        }
+        // Release 0.1.0 reads a byte order mark as part of the first secret. Without that key, a rolling upgrade would
+        // split a cluster whose file has one.
+        let with_bom = format!("{BOM}{}", secrets[0].1);
+        let secrets = secrets.iter().map(|(_, secret)| *secret).chain([with_bom.as_str()]);
+        let keys = secrets.map(|secret| hmac::Key::new(hmac::HMAC_SHA256, secret.as_bytes())).collect();
         Ok(ClusterSecret { keys })
     }
 
@@ -176,6 +176,22 @@ pub(super) async fn cannot_prove<T>(stream: &mut (impl AsyncWrite + Unpin)) -> R
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_shared_comment_is_not_a_shared_secret() {
+        let file = |secret| ClusterSecret::parse(&format!("# Headwater cluster secret\n{secret}\n")).unwrap();
+        let proof = file("secret-a-0123456789").prove(b"said");
+        assert!(file("secret-a-0123456789").common(b"said", &proof).is_some());
+        assert!(file("secret-b-0123456789").common(b"said", &proof).is_none());
+    }
+
+    #[test]
+    fn a_released_node_that_read_a_byte_order_mark_stays_a_peer() {
+        let key = hmac::Key::new(hmac::HMAC_SHA256, "\u{feff}0123456789abcdef".as_bytes());
+        let (released, this) = (ClusterSecret { keys: vec![key] }, ClusterSecret::parse("0123456789abcdef").unwrap());
+        assert!(this.common(b"said", &released.prove(b"said")).is_some());
+        assert!(released.common(b"said", &this.prove(b"said")).is_some());
+    }
 
     #[test]
     fn a_secret_is_a_line_that_cannot_be_guessed() {

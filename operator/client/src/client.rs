@@ -11,6 +11,7 @@ use reqwest::{Method, Url};
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde::{Deserialize, Serialize};
 
+use crate::credential_file;
 use crate::error::ClientError;
 
 /// Longest wait for a read.
@@ -31,6 +32,19 @@ impl AdminToken {
     /// White space around it is no part of it.
     pub fn new(text: &str) -> Self {
         Self(text.trim().to_owned())
+    }
+
+    /// The first token in a token file, or in the Secret that is mounted as one.
+    ///
+    /// # Errors
+    /// If there is none, or it cannot be sent.
+    pub fn from_file(bytes: &[u8]) -> Result<Self, credential_file::Error> {
+        let text = credential_file::decode(bytes)?;
+        let (line, token) = credential_file::credentials(&text)?[0];
+        if token.contains(char::is_control) {
+            return Err(credential_file::Error::ControlCharacter(line));
+        }
+        Ok(Self::new(token))
     }
 }
 
@@ -291,6 +305,13 @@ mod tests {
         for bad in ["8222", "mailto:x", ""] {
             assert_eq!(joined(bad, &["v1"]).unwrap_err().to_string(), format!("{bad}: not an http address"));
         }
+    }
+
+    #[test]
+    fn callers_send_the_first_token_of_a_file() {
+        let file = "\u{feff}# tokens\r\nnew\r\nold\r\n";
+        assert_eq!(AdminToken::from_file(file.as_bytes()), Ok(AdminToken::new("new")));
+        assert_eq!(AdminToken::from_file(b"\na\x1bb"), Err(credential_file::Error::ControlCharacter(2)));
     }
 
     #[test]

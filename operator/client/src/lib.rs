@@ -4,6 +4,7 @@
 //! [`FailureClass`].
 
 mod client;
+pub mod credential_file;
 mod error;
 
 pub use client::{AdminClient, AdminToken, Member};

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, bail};
 use futures::future::join_all;
 
-use headwater_admin_client::{AdminClient, AdminToken, FailureClass};
+use headwater_admin_client::{AdminClient, FailureClass};
 use headwater_crds::StreamCluster;
 use headwater_plan::wire::FenceRequest;
 
@@ -97,13 +97,13 @@ fn forwarded(line: &str) -> Option<u16> {
 pub(crate) async fn admin(kubernetes: &Kubernetes, cluster: &StreamCluster) -> anyhow::Result<AdminClient> {
     let name = cluster.metadata.name.as_deref().unwrap_or_default();
     let token = match &cluster.spec.external {
-        None => Some(kubernetes.secret(&format!("{name}-admin"), "token").await?),
+        None => Some(kubernetes.admin_token(&format!("{name}-admin"), "token").await?),
         Some(external) => match &external.admin_token_secret_ref {
-            Some(reference) => Some(kubernetes.secret(&reference.name, reference.key()).await?),
+            Some(reference) => Some(kubernetes.admin_token(&reference.name, reference.key()).await?),
             None => None,
         },
     };
-    Ok(AdminClient::new(token.map(|token| AdminToken::new(&token)))?)
+    Ok(AdminClient::new(token)?)
 }
 
 /// The right to change something, for a moment.

@@ -1,6 +1,7 @@
 //! The API server: reading objects, and pausing a roll.
 
 use anyhow::Context as _;
+use headwater_admin_client::AdminToken;
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{Pod, Secret};
 use kube_client::api::{ListParams, Patch, PatchParams};
@@ -73,13 +74,13 @@ impl Kubernetes {
         Ok((set, pods.list(&ours).await.context("pods cannot be listed")?.items))
     }
 
-    pub(crate) async fn secret(&self, name: &str, key: &str) -> anyhow::Result<String> {
+    pub(crate) async fn admin_token(&self, name: &str, key: &str) -> anyhow::Result<AdminToken> {
         let secrets: Api<Secret> = Api::namespaced(self.client.clone(), &self.namespace);
         let secret =
             secrets.get(name).await.with_context(|| format!("Secret {name} with the admin token cannot be read"))?;
         let value =
             secret.data.unwrap_or_default().remove(key).with_context(|| format!("Secret {name} has no key {key}"))?;
-        String::from_utf8(value.0).with_context(|| format!("key {key} of Secret {name} is not text"))
+        AdminToken::from_file(&value.0).with_context(|| format!("key {key} of Secret {name} does not hold a token"))
     }
 
     pub(crate) async fn pause(&self, cluster: &str, paused: bool) -> anyhow::Result<()> {
