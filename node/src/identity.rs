@@ -181,11 +181,6 @@ fn os_boot_id() -> String {
     id.trim().to_owned()
 }
 
-fn mount_id(store: &std::path::Path) -> String {
-    let stat = rustix::fs::stat(store);
-    stat.map_or_else(|_| String::new(), |s| format!("{}:{}", rustix::fs::major(s.st_dev), rustix::fs::minor(s.st_dev)))
-}
-
 /// Locks the store, finds or makes its identity, and opens its log. `last` is how the node stopped last; filled in by the first
 /// try of this process, whose own traces would look like an unclean stop to the next.
 pub(crate) fn open_store(config: &NodeConfig, last: &mut Option<LastRunFacts>) -> anyhow::Result<OpenedStore> {
@@ -223,10 +218,13 @@ pub(crate) fn open_store(config: &NodeConfig, last: &mut Option<LastRunFacts>) -
     if let Some(why) = &log_failure {
         tracing::warn!(why, "the log had failed: what was written and not synced may be gone");
     }
-    let (boot, mount) = (os_boot_id(), mount_id(&store));
+    let (boot, mount) = (os_boot_id(), crate::mount::identity(&store).unwrap_or_default());
+    if mount.is_empty() {
+        tracing::warn!(store = shown, "cannot identify the store's mount: every crash will count as a power loss");
+    }
     let stop_of = |s: &HardState| Stop {
         clean: s.clean_stop,
-        same_boot_and_mount: !boot.is_empty() && s.os_boot_id == boot && s.mount_id == mount,
+        same_boot_and_mount: !boot.is_empty() && !mount.is_empty() && s.os_boot_id == boot && s.mount_id == mount,
         log_failed: log_failure.is_some(),
     };
     let last_run = *last.get_or_insert_with(|| LastRunFacts {

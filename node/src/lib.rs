@@ -18,6 +18,7 @@ mod jetstream;
 mod join;
 mod log_check;
 mod meta;
+mod mount;
 mod no_sync_mutex;
 mod node;
 mod panics;
