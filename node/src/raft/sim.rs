@@ -99,6 +99,7 @@ fn number(name: &str, default: u64) -> u64 {
 /// Runs one seed after the other, as many as the environment says. The first that fails ends the test.
 fn each_seed<T>(test: &str, run: impl Fn(u64) -> Result<T, String>) -> (Range<u64>, Vec<T>) {
     let (first, count) = (number("HEADWATER_SIM_FIRST", 1), number("HEADWATER_SIM_SEEDS", SEEDS));
+    assert!(count > 0, "HEADWATER_SIM_SEEDS=0 would test nothing");
     let seeds = first..first + count;
     let run = |seed| {
         run(seed).unwrap_or_else(|why| panic!("{test}, seed {seed}: {why}\n  again: make sim FIRST={seed} SEEDS=1"))
@@ -116,6 +117,11 @@ fn seeds_hold() {
     let mut total = world::Report::default();
     reports.iter().for_each(|report| total.add(report));
     let _shown_or_not = writeln!(std::io::stderr(), "sim: seeds {seeds:?}: {total}");
+    // A replay of a few seeds need not meet every fault.
+    if reports.len() as u64 >= SEEDS {
+        let rare = total.too_rare(reports.len());
+        assert!(rare.is_empty(), "the seeds hardly exercised {rare:?}: {total}");
+    }
 }
 
 #[test]

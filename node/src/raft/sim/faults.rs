@@ -12,6 +12,24 @@ use super::world::{Node, World};
 /// the two minutes for which a message's id is remembered.
 const CLOCKS_APART_MS: u64 = 40_000;
 
+/// The faults that a full run must have injected.
+pub(super) const KINDS: [&str; 14] = [
+    "kill",
+    "power",
+    "kill-all",
+    "power-all",
+    "cut-short",
+    "partition",
+    "isolated",
+    "pause",
+    "disk-full",
+    "disk-error",
+    "transfer",
+    "wiped",
+    "clock-jump",
+    "voter-struck",
+];
+
 /// Lets something happen; what, and to which node.
 pub(super) async fn befall(world: &World, rng: &mut Rng) -> Option<(&'static str, usize)> {
     let count = world.nodes.lock().len();

@@ -37,6 +37,14 @@ pub(super) struct Report {
 }
 
 impl Report {
+    /// What so many seeds did too seldom to prove anything.
+    pub(super) fn too_rare(&self, seeds: usize) -> Vec<&'static str> {
+        let recoveries = ["installed", "purged", "rejoined", "resumed"];
+        let is_rare = |what: &&str| self.counts.get(what).copied().unwrap_or(0) < seeds / 10;
+        let idle = (self.confirmed < 10 * seeds).then_some("acknowledged messages");
+        super::faults::KINDS.into_iter().chain(recoveries).filter(is_rare).chain(idle).collect()
+    }
+
     pub(super) fn add(&mut self, other: &Self) {
         self.confirmed += other.confirmed;
         self.leaders += other.leaders;
