@@ -218,7 +218,7 @@ def _(t):
     t.consumer("HB", "C")
     t.fill("HB.x", 1)
     t.settle("HB")
-    t.pull("HB", "C", {"batch": 3, "expires": NS + NS // 4, "idle_heartbeat": NS // 2}, timeout=3)
+    t.pull("HB", "C", {"batch": 3, "expires": 4 * NS, "idle_heartbeat": NS + NS // 2}, timeout=4)
     t.pull("HB", "C", {"batch": 1, "expires": NS, "idle_heartbeat": NS}, timeout=2)
     t.pull("HB", "C", {"batch": 1, "idle_heartbeat": NS}, timeout=2)
 
@@ -444,8 +444,8 @@ def _(t):
     t.consumer_state("NK", "C")
     again = t.pull("NK", "C", {"batch": 1, "expires": NS}, most=1)
     for payload in ('-NAK {"delay": 600000000}', "-NAK 600ms"):
-        t.ack(again[0], payload)
         started = time.monotonic()
+        t.ack(again[0], payload)
         again = t.pull("NK", "C", {"batch": 1, "expires": 3 * NS}, most=1)
         t.took("redelivered", started, 0.4, 2.0)
     t.ack(again[0])
@@ -456,12 +456,12 @@ def _(t):
 def _(t):
     t.stream("AW")
     t.fill("AW.x", 3)
-    t.consumer("AW", "C", ack_wait=NS // 2)
+    t.consumer("AW", "C", ack_wait=2 * NS)
+    started = time.monotonic()
     got = t.pull("AW", "C", {"batch": 3, "expires": NS}, most=3)
     t.ack(got[1])
-    started = time.monotonic()
-    got = t.pull("AW", "C", {"batch": 2, "expires": 3 * NS}, most=2)
-    t.took("redelivered", started, 0.2, 2.0)
+    got = t.pull("AW", "C", {"batch": 2, "expires": 5 * NS}, timeout=6, most=2)
+    t.took("redelivered", started, 1.9, 4.0)
     for op in got:
         t.ack(op)
     t.consumer_state("AW", "C")

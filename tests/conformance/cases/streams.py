@@ -479,7 +479,7 @@ def _(t):
 
 @case("limits/age")
 def _(t):
-    t.stream("AGE", max_age=500_000_000)
+    t.stream("AGE", max_age=2_000_000_000)
 
     def wait_until_empty():
         deadline = time.monotonic() + 5
