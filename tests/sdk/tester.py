@@ -10,7 +10,7 @@ import shutil
 import signal
 import socket
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Any, Self
 
 from nodes import CLUSTER_NAME, Node, RequestError, Settings
@@ -18,6 +18,17 @@ from nodes import CLUSTER_NAME, Node, RequestError, Settings
 INFO = b'INFO {"server_id":"tester","proto":1,"headers":true,"max_payload":1048576}\r\n'
 # Starting servers is most of the CPU time of a run. One start at a time leaves a core to the tests with short timeouts.
 _starting = threading.Lock()
+
+
+@contextlib.contextmanager
+def _turn_to_start() -> Iterator[None]:
+    """Waits for other starts, but not for long: a test gives up on its request after 30 s."""
+    acquired = _starting.acquire(timeout=10)
+    try:
+        yield
+    finally:
+        if acquired:
+            _starting.release()
 
 
 class Tester:
@@ -99,7 +110,7 @@ class Tester:
         for node in cluster:
             self.nodes[node.name] = node
             node.cluster = cluster
-        with _starting:
+        with _turn_to_start():
             for node in cluster:
                 node.start()
                 node.wait_listening()
