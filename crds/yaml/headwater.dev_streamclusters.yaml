@@ -16,7 +16,7 @@ spec:
   scope: Namespaced
   versions:
   - additionalPrinterColumns:
-    - description: Whether a majority of the nodes serves
+    - description: Whether a quorum of nodes is serving
       jsonPath: .status.conditions[?(@.type=="Ready")].status
       name: Ready
       type: string
@@ -24,19 +24,19 @@ spec:
       jsonPath: .status.conditions[?(@.type=="Ready")].reason
       name: Status
       type: string
-    - description: Nodes that answer, of all
+    - description: Reachable nodes out of the total
       jsonPath: .status.nodesReady
       name: Replicas
       type: string
-    - description: Nodes on which everything has recovered since they started
+    - description: Nodes whose replicas have all recovered since startup
       jsonPath: .status.recoveredReplicas
       name: Recovered
       type: integer
-    - description: Pods that are as the spec says
+    - description: Pods that match the current spec
       jsonPath: .status.updatedReplicas
       name: Updated
       type: integer
-    - description: What is being done to the pods
+    - description: Operation in progress
       jsonPath: .status.operation.type
       name: Operation
       type: string
@@ -47,7 +47,7 @@ spec:
     - jsonPath: .metadata.creationTimestamp
       name: Age
       type: date
-    - description: Pod that the operation is about
+    - description: Pod that the operation acts on
       jsonPath: .status.operation.pod
       name: Pod
       priority: 1
@@ -60,25 +60,25 @@ spec:
     name: v1alpha1
     schema:
       openAPIV3Schema:
-        description: A cluster of Headwater nodes that keeps streams.
+        description: A cluster of Headwater nodes that stores streams.
         properties:
           spec:
             default: {}
             description: |-
-              The nodes that keep streams.
+              Desired state of the cluster.
 
-              Without `external` the operator runs them as pods; every field then has a default, and an empty spec is a cluster of
-              three.
+              Unless `external` is set, the operator runs the nodes as pods. Every field has a default: an empty spec gives a
+              three-node cluster.
             properties:
               affinity:
                 description: Affinity of the pods, as in a pod's spec.
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
               auth:
-                description: 'Who may connect. Default: everybody who reaches the nodes.'
+                description: 'Client authentication. Default: none.'
                 properties:
                   secretName:
-                    description: 'Secret with the key `auth.toml`: a `token`, or `[[users]]` with `user` and `password`. Read again when it changes.'
+                    description: 'Secret with the key `auth.toml`: a `token`, or `[[users]]` with `user` and `password`. Reloaded on change.'
                     maxLength: 253
                     minLength: 1
                     type: string
@@ -86,18 +86,18 @@ spec:
                 - secretName
                 type: object
               config:
-                description: Settings of the nodes.
+                description: Node configuration. A change triggers a rolling restart.
                 properties:
                   formatLevel:
                     description: |-
-                      Newest formats that the nodes use. While it is below what a new version knows, the former version can come back.
-                      Default: the newest that every node knows.
+                      Highest disk and wire format level that the nodes use. Pin it before an upgrade to keep a rollback possible.
+                      Default: the highest that every node supports.
                     format: int32
                     maximum: 65535.0
                     minimum: 1.0
                     type: integer
                   maxPayload:
-                    description: 'Largest message payload, like `8Mi`; at most 32Mi. Default: 1Mi.'
+                    description: 'Maximum message payload, such as `8Mi`; at most 32Mi. Default: 1Mi.'
                     maxLength: 32
                     pattern: ^[0-9]+(\.[0-9]+)?(m|k|M|G|T|P|Ki|Mi|Gi|Ti|Pi)?$
                     x-kubernetes-int-or-string: true
@@ -105,24 +105,26 @@ spec:
                     - message: config.maxPayload is a number of bytes from 1 to 32Mi
                       rule: quantity(string(self)).compareTo(quantity('1')) >= 0 && quantity(string(self)).compareTo(quantity('32Mi')) <= 0
                   minFreeSpace:
-                    description: 'What must stay free on a volume; with less, no new messages are taken in. Default: 160Mi, or a fourth of the volume.'
+                    description: |-
+                      New messages are rejected when a volume has less free space than this. Default: 160Mi, or a quarter of the
+                      volume if that is less.
                     maxLength: 32
                     pattern: ^[0-9]+(\.[0-9]+)?(m|k|M|G|T|P|Ki|Mi|Gi|Ti|Pi)?$
                     x-kubernetes-int-or-string: true
                   scrubEvery:
-                    description: 'Time from the start of one such reading to the start of the next. Default: 24h.'
+                    description: 'Interval between the starts of two scrub passes. Default: 24h.'
                     maxLength: 32
                     minLength: 2
                     pattern: ^([0-9]+(\.[0-9]+)?(ms|s|m|h))+$
                     type: string
                   scrubRate:
-                    description: 'Bytes a second at which stored messages are read again to see whether they are whole; 0: never. Default: 8Mi.'
+                    description: 'Bytes per second at which the scrubber checks stored messages for corruption; 0 disables it. Default: 8Mi.'
                     maxLength: 32
                     pattern: ^[0-9]+(\.[0-9]+)?(m|k|M|G|T|P|Ki|Mi|Gi|Ti|Pi)?$
                     x-kubernetes-int-or-string: true
                 type: object
               external:
-                description: Nodes that run outside the operator's care. Excludes every other field.
+                description: Connects to nodes that the operator does not run. Excludes every other field.
                 properties:
                   adminTokenSecretRef:
                     description: Secret, in the same namespace, with the admin token. Without it, calls carry no token.
@@ -141,7 +143,7 @@ spec:
                     - name
                     type: object
                   adminURLs:
-                    description: 'Base URL of the admin API of every node: list each node, because a node that is not asked counts as missing.'
+                    description: Admin API base URL of every node. A node that is not listed counts as missing.
                     items:
                       maxLength: 1024
                       minLength: 1
@@ -152,7 +154,7 @@ spec:
                     type: array
                     x-kubernetes-list-type: set
                   clientURL:
-                    description: Where NATS clients connect, for documentation and status.
+                    description: URL for NATS clients; informational, and copied to the status.
                     maxLength: 1024
                     minLength: 1
                     pattern: ^(nats|tls)://[^\s]+$
@@ -168,16 +170,16 @@ spec:
                 pattern: ^[a-z0-9][A-Za-z0-9._:/@-]*$
                 type: string
               imagePullPolicy:
-                description: 'When the image is pulled. Default: as Kubernetes chooses.'
+                description: 'Image pull policy. Default: the Kubernetes default.'
                 enum:
                 - Always
                 - IfNotPresent
                 - Never
                 type: string
               imagePullSecrets:
-                description: Secrets of the same namespace with which the image is pulled, as in a pod's spec.
+                description: Image pull Secrets in the same namespace, as in a pod spec.
                 items:
-                  description: A Secret of the same namespace, by name.
+                  description: Reference to a Secret in the same namespace.
                   properties:
                     name:
                       description: Name of the Secret.
@@ -190,26 +192,24 @@ spec:
                 maxItems: 8
                 type: array
               networkPolicy:
-                description: Who may reach the nodes.
+                description: NetworkPolicy settings.
                 properties:
                   enabled:
-                    description: |-
-                      Whether a NetworkPolicy keeps everybody but nodes and operator away from the ports for peers and administration.
-                      Default: true.
+                    description: 'Create a NetworkPolicy that restricts the cluster and admin ports to the nodes and the operator. Default: true.'
                     type: boolean
                 type: object
               nodeSelector:
                 additionalProperties:
                   maxLength: 63
                   type: string
-                description: Labels that a machine must have.
+                description: Labels that a Kubernetes node must have to run the pods.
                 maxProperties: 32
                 type: object
               podAnnotations:
                 additionalProperties:
                   maxLength: 4096
                   type: string
-                description: More annotations for the pods.
+                description: Additional pod annotations.
                 maxProperties: 32
                 type: object
                 x-kubernetes-validations:
@@ -219,7 +219,7 @@ spec:
                 additionalProperties:
                   maxLength: 63
                   type: string
-                description: More labels for the pods.
+                description: Additional pod labels.
                 maxProperties: 32
                 type: object
                 x-kubernetes-validations:
@@ -235,14 +235,14 @@ spec:
                 - message: 'replicas must be 1, 3 or 5: an even number tolerates no more failures than the odd one below it'
                   rule: self in [1, 3, 5]
               resources:
-                description: What each node asks of its machine, and may use at most.
+                description: Resource requests and limits of each pod.
                 properties:
                   limits:
                     additionalProperties:
                       maxLength: 32
                       pattern: ^[0-9]+(\.[0-9]+)?(m|k|M|G|T|P|Ki|Mi|Gi|Ti|Pi)?$
                       x-kubernetes-int-or-string: true
-                    description: Most that each node may use, by resource.
+                    description: Resource limits, as in a container spec.
                     maxProperties: 16
                     type: object
                   requests:
@@ -250,15 +250,15 @@ spec:
                       maxLength: 32
                       pattern: ^[0-9]+(\.[0-9]+)?(m|k|M|G|T|P|Ki|Mi|Gi|Ti|Pi)?$
                       x-kubernetes-int-or-string: true
-                    description: Reserved for each node, by resource.
+                    description: Resource requests, as in a container spec.
                     maxProperties: 16
                     type: object
                 type: object
               rollout:
-                description: How changes reach the pods.
+                description: Rolling restart settings.
                 properties:
                   leaderTransferTimeout:
-                    description: 'How long handing leadership over may take, like `30s`. Default: 30s.'
+                    description: 'Timeout for transferring leadership away from a pod. Default: 30s.'
                     maxLength: 32
                     minLength: 2
                     pattern: ^([0-9]+(\.[0-9]+)?(ms|s|m|h))+$
@@ -267,7 +267,7 @@ spec:
                     - message: leaderTransferTimeout must be between 1s and 1h
                       rule: duration(self) >= duration('1s') && duration(self) <= duration('1h')
                   paused:
-                    description: 'Start no pod anew, whatever changes. Default: false.'
+                    description: 'Pause rolling restarts. Default: false.'
                     type: boolean
                   recoveryTimeout:
                     description: 'How long a restarted node may take to recover before the cluster is `Stalled`, like `15m`. Default: 15m.'
@@ -279,23 +279,25 @@ spec:
                     - message: recoveryTimeout must be between 10s and 168h
                       rule: duration(self) >= duration('10s') && duration(self) <= duration('168h')
                   strategy:
-                    description: Whether the pod that leads is also restarted without being asked.
+                    description: |-
+                      `HealthGated` restarts each pod once that is safe. `Manual` restarts a leader's pod only after an administrator has
+                      transferred its leadership. Default: HealthGated.
                     enum:
                     - HealthGated
                     - Manual
                     type: string
                 type: object
               storage:
-                description: The volume of each node.
+                description: Persistent volume of each node.
                 properties:
                   size:
-                    description: 'Its size; can only grow. Default: 10Gi.'
+                    description: 'Volume size; can only grow. Default: 10Gi.'
                     maxLength: 32
                     minLength: 1
                     pattern: ^[0-9]+(\.[0-9]+)?(Ki|Mi|Gi|Ti|Pi|k|M|G|T|P)?$
                     type: string
                   storageClassName:
-                    description: 'Its storage class. Immutable. Default: the default class.'
+                    description: 'StorageClass name. Immutable. Default: the default StorageClass.'
                     maxLength: 253
                     minLength: 1
                     type: string
@@ -304,10 +306,10 @@ spec:
                 description: 'TLS for clients. Default: none.'
                 properties:
                   clientCertificates:
-                    description: 'Whether clients have to show a certificate that the Secret''s `ca.crt` vouches for. Default: false.'
+                    description: 'Require client certificates signed by the Secret''s `ca.crt` (mutual TLS). Default: false.'
                     type: boolean
                   secretName:
-                    description: Secret with `tls.crt` and `tls.key`. Read again when it changes.
+                    description: Secret with `tls.crt` and `tls.key`. Reloaded on change.
                     maxLength: 253
                     minLength: 1
                     type: string
@@ -315,9 +317,9 @@ spec:
                 - secretName
                 type: object
               tolerations:
-                description: Taints that the pods put up with.
+                description: Tolerations of the pods.
                 items:
-                  description: A taint that the pods put up with, as in a pod's spec.
+                  description: A toleration, as in a pod spec.
                   properties:
                     effect:
                       description: '`NoSchedule`, `PreferNoSchedule` or `NoExecute`; without it, every effect.'
@@ -332,7 +334,7 @@ spec:
                       maxLength: 16
                       type: string
                     tolerationSeconds:
-                      description: How long a pod stays after a `NoExecute` taint appeared (s).
+                      description: Seconds for which a pod tolerates a `NoExecute` taint.
                       format: int64
                       minimum: 0.0
                       type: integer
@@ -345,8 +347,8 @@ spec:
                 type: array
               topologySpreadConstraints:
                 description: |-
-                  How pods are spread, as in a pod's spec; one without `labelSelector` gets the cluster's. Default: over machines and
-                  zones, as far as possible.
+                  Topology spread constraints, as in a pod spec; one without `labelSelector` gets the cluster's selector.
+                  Default: best-effort spread across Kubernetes nodes and zones.
                 items:
                   type: object
                   x-kubernetes-preserve-unknown-fields: true
@@ -374,46 +376,46 @@ spec:
                 reason: NotReconciled
                 status: Unknown
                 type: Ready
-            description: What is known about a cluster.
+            description: Observed state of the cluster.
             properties:
               clientURL:
-                description: Where clients connect.
+                description: URL for NATS clients.
                 type: string
               clusterId:
-                description: Identity the nodes share; minted once, kept on their disks.
+                description: Cluster ID, generated at bootstrap and stored on every node.
                 type: string
               conditions:
-                description: What holds of the cluster, by type.
+                description: Conditions of the cluster.
                 items:
                   description: One condition, in the shape of `metav1.Condition`.
                   properties:
                     lastTransitionTime:
-                      description: When the answer last changed.
+                      description: When the status last changed.
                       format: date-time
                       type: string
                     message:
-                      description: Why, for a person; says what is awaited.
+                      description: Human-readable explanation, including what the operator is waiting for.
                       maxLength: 32768
                       type: string
                     observedGeneration:
-                      description: The `metadata.generation` the answer speaks of.
+                      description: The `metadata.generation` that the condition was computed from.
                       format: int64
                       minimum: 0.0
                       type: integer
                     reason:
-                      description: Why, in one word.
+                      description: Machine-readable reason for the status.
                       maxLength: 1024
                       minLength: 1
                       type: string
                     status:
-                      description: The answer.
+                      description: Whether the condition holds.
                       enum:
                       - 'True'
                       - 'False'
                       - Unknown
                       type: string
                     type:
-                      description: Which question it answers.
+                      description: Condition type.
                       maxLength: 316
                       minLength: 1
                       type: string
@@ -430,7 +432,7 @@ spec:
                 - type
                 x-kubernetes-list-type: map
               formatLevel:
-                description: Newest formats that the nodes write. No version that does not know them can come back.
+                description: Format level that the nodes write. They cannot be downgraded to a version that does not support it.
                 format: int32
                 maximum: 65535.0
                 minimum: 1.0
@@ -438,40 +440,40 @@ spec:
               nodes:
                 description: One entry per node of an external cluster, by admin URL.
                 items:
-                  description: One node of an external cluster, as it answered.
+                  description: Observed state of a node of an external cluster.
                   properties:
                     bootId:
-                      description: Identity of its current start.
+                      description: ID that changes each time the node starts.
                       type: string
                     groups:
-                      description: Groups it takes part in.
+                      description: Number of Raft groups with a replica on the node.
                       format: int32
                       minimum: 0.0
                       type: integer
                     groupsRecovered:
-                      description: Groups that have recovered there.
+                      description: Number of groups that have recovered since the node started.
                       format: int32
                       minimum: 0.0
                       type: integer
                     leaderOf:
-                      description: Groups it leads.
+                      description: Number of Raft groups that the node leads.
                       format: int32
                       minimum: 0.0
                       type: integer
                     message:
-                      description: Why it did not answer, or what it is doing.
+                      description: Why the node is unreachable, or what it is doing.
                       type: string
                     name:
-                      description: Name the node gave itself.
+                      description: Name that the node reports.
                       type: string
                     nodeId:
-                      description: Its Raft incarnation, as text because it exceeds 2^53.
+                      description: Raft ID of the node, as a string because it exceeds 2^53.
                       type: string
                     reachable:
-                      description: Whether it answered.
+                      description: Whether the node responded.
                       type: boolean
                     url:
-                      description: The admin URL that was asked.
+                      description: Admin URL of the node.
                       maxLength: 1024
                       minLength: 1
                       type: string
@@ -485,51 +487,51 @@ spec:
                 - url
                 x-kubernetes-list-type: map
               nodesReady:
-                description: Nodes that answer, of all, as `2/3`.
+                description: Reachable nodes out of the total, such as `2/3`.
                 type: string
               observedGeneration:
-                description: The `metadata.generation` this status speaks of.
+                description: The `metadata.generation` that this status was computed from.
                 format: int64
                 type: integer
               operation:
-                description: The one disruptive thing that is being done; written before it is done.
+                description: The disruptive operation in progress. Each step is recorded before it runs.
                 properties:
                   blockedBy:
-                    description: What it waits for.
+                    description: What the step is waiting for.
                     type: string
                   bootId:
-                    description: Identity of its node's start before the restart.
+                    description: Boot ID of the node before the restart.
                     type: string
                   deadline:
                     description: When the cluster becomes `Stalled` unless this step is done.
                     format: date-time
                     type: string
                   fence:
-                    description: Fence of the operator that began this step; nodes refuse an older one.
+                    description: Fencing token of the operator that began this step; nodes reject older tokens.
                     format: int64
                     minimum: 0.0
                     type: integer
                   plan:
-                    description: Pods whose turn is yet to come, in order, as it looks now.
+                    description: Remaining pods, in the currently planned order.
                     items:
                       type: string
                     maxItems: 16
                     type: array
                   pod:
-                    description: Pod that it is about.
+                    description: Pod that the operation acts on.
                     type: string
                   podUID:
-                    description: 'UID of that pod as it was when it was chosen: its successor has another.'
+                    description: UID of the pod when it was selected, which distinguishes it from its replacement.
                     type: string
                   revision:
-                    description: Revision of the StatefulSet that the pod is to get.
+                    description: Target StatefulSet revision of the pod.
                     type: string
                   startedAt:
-                    description: When this pod's turn began.
+                    description: When the operation on this pod began.
                     format: date-time
                     type: string
                   step:
-                    description: How far it has come.
+                    description: Current step.
                     enum:
                     - Choose
                     - TransferLeaders
@@ -543,7 +545,7 @@ spec:
                     - Join
                     type: string
                   type:
-                    description: What it is.
+                    description: Kind of operation.
                     enum:
                     - Roll
                     - ScaleOut
@@ -555,26 +557,26 @@ spec:
                 - type
                 type: object
               operator:
-                description: The operator that runs it, as the namespace and name of its Lease. Others leave it alone while that one lives.
+                description: Namespace and name of the managing operator's Lease. Other operators ignore the cluster while that one runs.
                 type: string
               pods:
                 description: One entry per pod, by name.
                 items:
-                  description: One pod, and the node in it as it answered.
+                  description: Observed state of a pod and its Headwater node.
                   properties:
                     bootId:
-                      description: Identity of the node's current start.
+                      description: ID that changes each time the node starts.
                       type: string
                     groups:
-                      description: Groups it takes part in.
+                      description: Raft groups with a replica on the node.
                       properties:
                         recovered:
-                          description: Those that have recovered there since the node started.
+                          description: Number of groups that have recovered since the node started.
                           format: int32
                           minimum: 0.0
                           type: integer
                         total:
-                          description: All of them.
+                          description: Number of groups.
                           format: int32
                           minimum: 0.0
                           type: integer
@@ -583,15 +585,15 @@ spec:
                       - total
                       type: object
                     leaderOf:
-                      description: Groups it leads.
+                      description: Number of Raft groups that the node leads.
                       format: int32
                       minimum: 0.0
                       type: integer
                     machine:
-                      description: Machine it runs on.
+                      description: Kubernetes node that runs the pod.
                       type: string
                     message:
-                      description: Why it is not ready, or does not answer.
+                      description: Why the pod is not ready or not reachable.
                       type: string
                     name:
                       description: Name of the pod, and of its node.
@@ -599,13 +601,13 @@ spec:
                       minLength: 1
                       type: string
                     nodeId:
-                      description: Its Raft incarnation, as text because it exceeds 2^53.
+                      description: Raft ID of the node, as a string because it exceeds 2^53.
                       type: string
                     ready:
-                      description: Whether it serves, as Kubernetes sees it.
+                      description: Whether the pod is Ready.
                       type: boolean
                     revision:
-                      description: Revision of the StatefulSet that it was made from.
+                      description: StatefulSet revision of the pod.
                       type: string
                     uid:
                       description: UID of the pod.
@@ -623,16 +625,16 @@ spec:
                 description: How many more nodes may fail.
                 properties:
                   healthy:
-                    description: Of them, those that answer and have recovered.
+                    description: Number of voters that are reachable and have recovered.
                     format: int32
                     minimum: 0.0
                     type: integer
                   margin:
-                    description: Of them, how many may fail before no majority is left; negative when none is.
+                    description: Number of further failures that the quorum tolerates; negative once quorum is lost.
                     format: int32
                     type: integer
                   voters:
-                    description: Nodes of the cluster.
+                    description: Number of voting nodes.
                     format: int32
                     minimum: 0.0
                     type: integer
@@ -642,17 +644,17 @@ spec:
                 - voters
                 type: object
               readyReplicas:
-                description: Pods that serve.
+                description: Number of ready pods.
                 format: int32
                 minimum: 0.0
                 type: integer
               recoveredReplicas:
-                description: Nodes on which everything has recovered since they started.
+                description: Number of nodes whose replicas have all recovered since startup.
                 format: int32
                 minimum: 0.0
                 type: integer
               replicas:
-                description: Pods that exist.
+                description: Number of pods.
                 format: int32
                 minimum: 0.0
                 type: integer
@@ -660,7 +662,7 @@ spec:
                 description: Label selector of the pods, for the scale subresource.
                 type: string
               updatedReplicas:
-                description: Pods that are as the spec says.
+                description: Number of pods that match the current spec.
                 format: int32
                 minimum: 0.0
                 type: integer

@@ -16,7 +16,7 @@ spec:
   scope: Namespaced
   versions:
   - additionalPrinterColumns:
-    - description: Whether publishes are confirmed under the wanted configuration
+    - description: Whether publishes are acknowledged under the desired configuration
       jsonPath: .status.conditions[?(@.type=="Ready")].status
       name: Ready
       type: string
@@ -24,11 +24,11 @@ spec:
       jsonPath: .status.conditions[?(@.type=="Ready")].reason
       name: Status
       type: string
-    - description: 'Whether stores lag behind the log: Async, Sync or Draining'
+    - description: 'Whether stores lag behind the WAL: Async, Sync or Draining'
       jsonPath: .status.flush.mode
       name: Async
       type: string
-    - description: When a publish is confirmed, as the weakest voter keeps it
+    - description: Sync mode of the weakest voter
       jsonPath: .status.promise.syncMode
       name: Sync
       type: string
@@ -80,9 +80,9 @@ spec:
                 type: string
               allowAsyncFlush:
                 description: |-
-                  May the store lag behind the log? `true`: stores are written in large extents behind the
-                  synced log. `false`: a publish also waits for the leader's store. Effective for file storage
-                  with more than one replica; status says so where it has no effect. Default: true.
+                  Whether the store may lag behind the WAL. `true`: the store is written later, in large extents. `false`: a
+                  publish also waits for the leader's store. Applies to file storage with more than one replica; the status notes
+                  when it has no effect. Default: true.
                 type: boolean
               allowDirect:
                 description: 'Serve direct gets, from any replica. Default: false.'
@@ -93,7 +93,7 @@ spec:
               clusterRef:
                 default:
                   name: headwater
-                description: The StreamCluster, in the same namespace, that keeps this stream. Immutable.
+                description: The StreamCluster, in the same namespace, that hosts this stream. Immutable.
                 properties:
                   name:
                     default: headwater
@@ -114,28 +114,28 @@ spec:
                 - Delete
                 type: string
               denyDelete:
-                description: 'Refuse deletion of single messages; cannot be taken back. Default: false.'
+                description: 'Reject deletion of individual messages; cannot be turned off again. Default: false.'
                 type: boolean
               denyPurge:
-                description: 'Refuse purges; cannot be taken back. Default: false.'
+                description: 'Reject purges; cannot be turned off again. Default: false.'
                 type: boolean
               description:
                 description: Free text, kept with the stream.
                 maxLength: 4096
                 type: string
               discard:
-                description: 'What gives way at a limit: the oldest message, or the new one. Default: old.'
+                description: 'At a limit, `old` removes the oldest message and `new` rejects the publish. Default: old.'
                 enum:
                 - old
                 - new
                 type: string
               discardPerSubject:
-                description: 'Refuse, rather than evict, at `maxMsgsPerSubject` too. Default: false.'
+                description: 'Apply `discard: new` to `maxMsgsPerSubject` too. Default: false.'
                 type: boolean
               duplicateWindow:
                 description: |-
-                  How long message ids are remembered, at least `100ms` and at most `maxAge`.
-                  Default: 2m, or `maxAge` if that is shorter.
+                  Deduplication window for message IDs: at least `100ms` and at most `maxAge`. Default: 2m, or `maxAge` if that is
+                  shorter.
                 maxLength: 32
                 minLength: 2
                 pattern: ^([0-9]+(\.[0-9]+)?(ns|us|ms|s|m|h))+$
@@ -144,9 +144,7 @@ spec:
                 - message: duplicateWindow must be at least 100ms
                   rule: duration(self) >= duration('100ms')
               maxAge:
-                description: |-
-                  Oldest message kept, as a duration such as `72h`; `0s` is unlimited, else at least `100ms`.
-                  Default: 0s.
+                description: 'Maximum message age, such as `72h`: at least `100ms`, or `0s` for unlimited. Default: 0s.'
                 maxLength: 32
                 minLength: 2
                 pattern: ^([0-9]+(\.[0-9]+)?(ns|us|ms|s|m|h))+$
@@ -155,23 +153,23 @@ spec:
                 - message: maxAge must be 0s (unlimited) or at least 100ms
                   rule: duration(self) == duration('0s') || duration(self) >= duration('100ms')
               maxBytes:
-                description: 'Most bytes kept; -1 or 0 is unlimited. Default: -1.'
+                description: 'Maximum size of the stream in bytes; -1 or 0 is unlimited. Default: -1.'
                 format: int64
                 minimum: -1.0
                 type: integer
               maxMsgSize:
-                description: 'Largest message in bytes, headers included; -1 or 0 is the server''s limit. Default: -1.'
+                description: 'Maximum message size in bytes, including headers; -1 or 0 is the server''s limit. Default: -1.'
                 format: int64
                 maximum: 2147483647.0
                 minimum: -1.0
                 type: integer
               maxMsgs:
-                description: 'Most messages kept; -1 or 0 is unlimited. Default: -1.'
+                description: 'Maximum number of messages; -1 or 0 is unlimited. Default: -1.'
                 format: int64
                 minimum: -1.0
                 type: integer
               maxMsgsPerSubject:
-                description: 'Most messages kept per subject; -1 or 0 is unlimited. Default: -1.'
+                description: 'Maximum number of messages per subject; -1 or 0 is unlimited. Default: -1.'
                 format: int64
                 minimum: -1.0
                 type: integer
@@ -192,26 +190,26 @@ spec:
                 pattern: ^[^\s.*>/\\]+$
                 type: string
               preventDelete:
-                description: 'NACK''s spelling of `deletionPolicy: Retain`.'
+                description: 'NACK-compatible alias for `deletionPolicy: Retain`.'
                 type: boolean
               preventUpdate:
-                description: 'NACK''s spelling of `updatePolicy: CreateOnly`.'
+                description: 'NACK-compatible alias for `updatePolicy: CreateOnly`.'
                 type: boolean
               replicas:
                 description: |-
-                  Number of copies, 1 to 5; odd numbers tolerate most for their cost. May change while the
-                  stream is in use. Default: 1.
+                  Number of replicas; an even number tolerates no more failures than the odd number below it. Can be changed while
+                  the stream is in use. Default: 1.
                 format: int32
                 maximum: 5.0
                 minimum: 1.0
                 type: integer
               retention:
-                description: 'When messages are removed; only `limits` for now. Default: limits.'
+                description: 'Retention policy; only `limits` is supported. Default: limits.'
                 enum:
                 - limits
                 type: string
               storage:
-                description: 'Where messages are kept. Immutable. Default: file.'
+                description: 'Storage backend. Immutable. Default: file.'
                 enum:
                 - file
                 - memory
@@ -228,7 +226,7 @@ spec:
                 type: array
                 x-kubernetes-list-type: set
               syncInterval:
-                description: 'Time between syncs with `syncMode: interval`, from `10ms` to `5m`; required then, else absent.'
+                description: 'Time between fsyncs, from `10ms` to `5m`. Required with `syncMode: interval` and not allowed otherwise.'
                 maxLength: 32
                 minLength: 2
                 pattern: ^([0-9]+(\.[0-9]+)?(ns|us|ms|s|m|h))+$
@@ -238,9 +236,8 @@ spec:
                   rule: duration(self) >= duration('10ms') && duration(self) <= duration('5m')
               syncMode:
                 description: |-
-                  When a publish is confirmed. `always`: a quorum has synced it. `interval`: a quorum has
-                  written it, and it is synced every `syncInterval`. `noWait`: a quorum has it in memory.
-                  Default: always.
+                  When a publish is acknowledged. `always`: a quorum has fsynced it. `interval`: a quorum has written it, and
+                  fsync runs every `syncInterval`. `noWait`: a quorum has it in memory. Default: always.
                 enum:
                 - always
                 - interval
@@ -292,45 +289,45 @@ spec:
                 reason: NotReconciled
                 status: Unknown
                 type: Ready
-            description: What is known about a stream.
+            description: Observed state of the stream.
             properties:
               commitIndex:
-                description: Highest committed index that was seen.
+                description: Highest committed Raft index observed.
                 format: int64
                 minimum: 0.0
                 type: integer
               conditions:
-                description: What holds of the stream, by type.
+                description: Conditions of the stream.
                 items:
                   description: One condition, in the shape of `metav1.Condition`.
                   properties:
                     lastTransitionTime:
-                      description: When the answer last changed.
+                      description: When the status last changed.
                       format: date-time
                       type: string
                     message:
-                      description: Why, for a person; says what is awaited.
+                      description: Human-readable explanation, including what the operator is waiting for.
                       maxLength: 32768
                       type: string
                     observedGeneration:
-                      description: The `metadata.generation` the answer speaks of.
+                      description: The `metadata.generation` that the condition was computed from.
                       format: int64
                       minimum: 0.0
                       type: integer
                     reason:
-                      description: Why, in one word.
+                      description: Machine-readable reason for the status.
                       maxLength: 1024
                       minLength: 1
                       type: string
                     status:
-                      description: The answer.
+                      description: Whether the condition holds.
                       enum:
                       - 'True'
                       - 'False'
                       - Unknown
                       type: string
                     type:
-                      description: Which question it answers.
+                      description: Condition type.
                       maxLength: 316
                       minLength: 1
                       type: string
@@ -347,7 +344,7 @@ spec:
                 - type
                 x-kubernetes-list-type: map
               flush:
-                description: Whether stores lag behind the log, and how far a change of that has come.
+                description: Whether stores may lag behind the WAL, and the progress of a change to that setting.
                 properties:
                   barrierIndex:
                     description: Index up to which every store must be persisted before the change is complete.
@@ -370,7 +367,7 @@ spec:
                     minimum: 0.0
                     type: integer
                   replicasTotal:
-                    description: Replicas that must get there.
+                    description: Replicas that must reach the barrier.
                     format: int32
                     minimum: 0.0
                     type: integer
@@ -389,10 +386,10 @@ spec:
                     maxLength: 128
                     type: string
                   created:
-                    description: When the server created the stream; a later value means that the stream was made anew.
+                    description: When the server created the stream; a later value means that the stream was recreated.
                     type: string
                   time:
-                    description: When it was first seen in force.
+                    description: When the configuration was first observed in effect.
                     format: date-time
                     type: string
                 required:
@@ -411,14 +408,14 @@ spec:
                 description: Name of the stream in JetStream.
                 type: string
               observedGeneration:
-                description: The `metadata.generation` this status speaks of.
+                description: The `metadata.generation` that this status was computed from.
                 format: int64
                 type: integer
               operation:
-                description: The step being taken; written before it is taken.
+                description: The step in progress, recorded before it runs.
                 properties:
                   fence:
-                    description: Fencing number the step carries.
+                    description: Fencing token sent with the step.
                     format: int64
                     minimum: 0.0
                     type: integer
@@ -428,10 +425,10 @@ spec:
                     minimum: 0.0
                     type: integer
                   node:
-                    description: The node it concerns, if one.
+                    description: Node that the step acts on, if any.
                     type: string
                   startedAt:
-                    description: When the step was first written here.
+                    description: When the step was first recorded.
                     format: date-time
                     type: string
                   type:
@@ -442,17 +439,17 @@ spec:
                 - type
                 type: object
               promise:
-                description: 'What the stream promises now: its weakest voter''s durability, not the wish.'
+                description: 'Durability currently guaranteed: that of the weakest voter, which can differ from the spec.'
                 properties:
                   allowAsyncFlush:
-                    description: Whether the store may lag behind the log.
+                    description: Whether the store may lag behind the WAL.
                     type: boolean
                   syncInterval:
-                    description: Time between syncs, with `interval`.
+                    description: Time between fsyncs in `interval` mode.
                     maxLength: 64
                     type: string
                   syncMode:
-                    description: When a publish is confirmed.
+                    description: When a publish is acknowledged.
                     enum:
                     - always
                     - interval
@@ -465,28 +462,28 @@ spec:
               replicas:
                 description: One entry per replica, by node.
                 items:
-                  description: Where one replica stands.
+                  description: Observed state of a replica.
                   properties:
                     appliedIndex:
-                      description: Effects up to here are in the store's memory.
+                      description: Last Raft index applied to the store in memory.
                       format: int64
                       minimum: 0.0
                       type: integer
                     bootId:
-                      description: Identity of the node's current start.
+                      description: ID that changes each time the node starts.
                       type: string
                     desired:
-                      description: The durability the group's log wants here.
+                      description: Durability that the Raft log prescribes for this replica.
                       properties:
                         allowAsyncFlush:
-                          description: Whether the store may lag behind the log.
+                          description: Whether the store may lag behind the WAL.
                           type: boolean
                         syncInterval:
-                          description: Time between syncs, with `interval`.
+                          description: Time between fsyncs in `interval` mode.
                           maxLength: 64
                           type: string
                         syncMode:
-                          description: When a publish is confirmed.
+                          description: When a publish is acknowledged.
                           enum:
                           - always
                           - interval
@@ -497,17 +494,17 @@ spec:
                       - syncMode
                       type: object
                     effective:
-                      description: The durability in force here.
+                      description: Durability in effect on this replica.
                       properties:
                         allowAsyncFlush:
-                          description: Whether the store may lag behind the log.
+                          description: Whether the store may lag behind the WAL.
                           type: boolean
                         syncInterval:
-                          description: Time between syncs, with `interval`.
+                          description: Time between fsyncs in `interval` mode.
                           maxLength: 64
                           type: string
                         syncMode:
-                          description: When a publish is confirmed.
+                          description: When a publish is acknowledged.
                           enum:
                           - always
                           - interval
@@ -521,21 +518,21 @@ spec:
                       description: Why the replica is in that phase, or why nothing is known.
                       type: string
                     node:
-                      description: Name of the node that keeps the replica.
+                      description: Node that hosts the replica.
                       maxLength: 253
                       minLength: 1
                       type: string
                     observedAt:
-                      description: When the node answered so. At rest it is not written again.
+                      description: When the node reported this state. Not refreshed while the stream is idle.
                       format: date-time
                       type: string
                     persistedIndex:
-                      description: Effects up to here are in the store's synced files.
+                      description: Last Raft index fsynced in the store.
                       format: int64
                       minimum: 0.0
                       type: integer
                     phase:
-                      description: How far recovery has come since the node started.
+                      description: Recovery phase since the node started.
                       enum:
                       - Unknown
                       - LoadingSnapshot
@@ -552,7 +549,7 @@ spec:
                       description: Pod of that node, if it runs in this cluster.
                       type: string
                     role:
-                      description: Role in the group.
+                      description: Role in the Raft group.
                       enum:
                       - Leader
                       - Follower
@@ -567,7 +564,7 @@ spec:
                           description: Whether the snapshot is ahead of the data on disk, so that a start replays the log up to it.
                           type: boolean
                         index:
-                          description: Index the snapshot stands for.
+                          description: Last Raft index covered by the snapshot.
                           format: int64
                           minimum: 0.0
                           type: integer
@@ -582,7 +579,7 @@ spec:
                       - index
                       type: object
                     syncedIndex:
-                      description: Log bytes up to here are synced.
+                      description: Last Raft index fsynced in the WAL.
                       format: int64
                       minimum: 0.0
                       type: integer

@@ -35,7 +35,7 @@ use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 
-/// Durable, replicated streams under the NATS protocol and the JetStream API.
+/// A durable, replicated stream store that speaks the NATS protocol and the JetStream API.
 #[derive(Parser)]
 #[command(name = "headwater", version, disable_help_subcommand = true)]
 struct Cli {
@@ -47,19 +47,19 @@ struct Cli {
 enum Command {
     /// Run one node
     Node(Box<config::NodeArgs>),
-    /// Run a cluster on this machine and keep its streams as the given manifests say
+    /// Run a local development cluster and apply Stream manifests to it
     Dev(cli::dev::DevArgs),
-    /// Show every replica: its phase, what is applied and what is safe on disk
+    /// Show the recovery phase and the applied and persisted indexes of every replica
     Recovery(cli::recovery::RecoveryArgs),
-    /// Show the cluster's nodes, or let one leave
+    /// List or decommission nodes
     Nodes(cli::nodes::NodesArgs),
-    /// Go on from the replicas that are left, when the others never come back
+    /// Recover from a permanent loss of quorum, using the surviving replicas
     Recover(cli::recover::RecoverArgs),
-    /// Three nodes, 100 000 messages, two kill -9, one durability change, and a count of what was lost
+    /// Publish to three local nodes through two crashes and a durability change, then count lost messages
     Demo(cli::demo::DemoArgs),
-    /// Publish to a cluster, and read back what it confirmed
+    /// Publish test messages to a cluster and read them back
     Check(cli::check::CheckArgs),
-    /// Print a store folder as text
+    /// Print the contents of a data directory as text
     Inspect(cli::inspect::InspectArgs),
 }
 

@@ -317,7 +317,8 @@ fn milliseconds(text: Option<&str>, default: i64) -> i64 {
     text.and_then(|text| text.parse::<GoDuration>().ok()).map_or(default, |duration| duration.as_nanos() / 1_000_000)
 }
 
-/// Whether a leader's pod is restarted automatically.
+/// `HealthGated` restarts each pod once that is safe. `Manual` restarts a leader's pod only after an administrator has
+/// transferred its leadership. Default: HealthGated.
 #[derive(Serialize, Deserialize, JsonSchema, Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum RolloutStrategy {
     /// Every pod is restarted, each once it is safe.
