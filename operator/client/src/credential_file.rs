@@ -51,11 +51,11 @@ pub fn credentials(text: &str) -> Result<Vec<(usize, &str)>, Error> {
     Ok(found)
 }
 
-/// Whether a line is a comment, a separator or a PEM boundary, all of which are easy to guess. `//`, `;` and `--` count
-/// only as a word of their own, because a random credential can start with them.
+/// Whether a line is a comment, a separator or a PEM boundary, all of which are easy to guess. Markers such as `//` and
+/// `;` count only as a word of their own, because a random credential can start with them.
 fn is_comment(line: &str) -> bool {
     let mut first_word = line.chars().take_while(|c| !c.is_whitespace());
-    line.starts_with('#') || line.starts_with("-----") || first_word.all(|c| "/;-".contains(c))
+    line.starts_with('#') || line.starts_with("-----") || first_word.all(|c| "/*;=-".contains(c))
 }
 
 #[cfg(test)]
@@ -73,7 +73,7 @@ mod tests {
             "\u{feff}new\r\nold",
             "\u{feff}# tokens\r\n new \r\n\r\n\t#revoked\r\nold\r\n",
             "\u{feff}new\n\u{feff}# second file\n\u{feff}old\n",
-            "---\n// current\nnew\n; retired soon\n;\nold\n",
+            "---\n=====\n/* tokens */\n// current\nnew\n; retired soon\n;\nold\n",
             "-----BEGIN KEY-----\nnew\nold\n-----END KEY-----\n",
         ] {
             assert_eq!(read(file).unwrap(), ["new", "old"], "{file:?}");
