@@ -26,8 +26,12 @@ pub(crate) fn identity(store: &Path) -> Option<String> {
 
 fn identity_of(dir: &Path) -> Option<String> {
     let device = fs::metadata(dir).ok()?.dev();
-    let instance = superblock(dir).or_else(|| Some(format!("mount-{}", mount_id(dir, MNT_ID_UNIQUE)?)))?;
-    Some(format!("{}:{}/{instance}", major(device), minor(device)))
+    let device = format!("{}:{}", major(device), minor(device));
+    let instance = superblock(dir, &device).or_else(|| {
+        tracing::info!(dir = %dir.display(), "no superblock in /sys/fs: a container crash will count as a power loss");
+        Some(format!("mount-{}", mount_id(dir, MNT_ID_UNIQUE)?))
+    })?;
+    Some(format!("{device}/{instance}"))
 }
 
 fn mount_id(dir: &Path, kind: StatxFlags) -> Option<u64> {
@@ -35,11 +39,9 @@ fn mount_id(dir: &Path, kind: StatxFlags) -> Option<u64> {
     (found.stx_mask & kind.bits() != 0).then_some(found.stx_mnt_id)
 }
 
-fn superblock(dir: &Path) -> Option<String> {
+fn superblock(dir: &Path, device: &str) -> Option<String> {
     let table = fs::read("/proc/self/mountinfo").ok()?;
     let table = String::from_utf8_lossy(&table);
-    let device = fs::metadata(dir).ok()?.dev();
-    let device = format!("{}:{}", major(device), minor(device));
     // A Btrfs subvolume has a device number that the table does not show, and Linux before 5.8 tells no mount id.
     let id = mount_id(dir, StatxFlags::MNT_ID);
     let mount = table.lines().filter_map(Mount::parse).find(|mount| Some(mount.id) == id || mount.device == device)?;
