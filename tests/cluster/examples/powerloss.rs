@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use async_nats::jetstream::stream::Config;
 use headwater_audit::{Ledger, Verifier};
-use headwater_cluster_tests::{Cluster, DIRECT_VIEWS, Load, LoadOptions, PowerDisk, Server, SmallDisk};
+use headwater_cluster_tests::{Cluster, DIRECT_VIEWS, Load, LoadOptions, Server};
 
 const DISK_BYTES: u64 = 2 << 30;
 const STREAM: &str = "LOSS";
@@ -101,7 +101,6 @@ impl Row {
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> anyhow::Result<()> {
-    ensure!(SmallDisk::is_possible()? && PowerDisk::is_possible()?, "mounting a file system needs root");
     let mut out = std::io::stdout();
     writeln!(out, "{:<36} {:>9} {:>12}", "power of three nodes cut after 12 s", "CONFIRMED", "LOST")?;
     for row in ROWS {

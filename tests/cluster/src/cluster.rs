@@ -6,6 +6,7 @@ use std::io::{self, Write};
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::pin::pin;
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
@@ -20,7 +21,7 @@ use tempfile::TempDir;
 
 use crate::admin::{Member, Recovery, change, transfer};
 use crate::networks::Networks;
-use crate::node::Node;
+use crate::node::{Build, Node};
 use crate::ports::free_port;
 use crate::power_disk::{COMMITS, PowerDisk, SYNCS_ONLY};
 use crate::sampler::Sampler;
@@ -119,7 +120,7 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// Three nodes, each with a network of its own; see [`crate::can_cut_networks`].
+    /// Three nodes, each with a network of its own. Needs root.
     ///
     /// # Errors
     /// As [`Cluster::start`], or if there can't be such networks.
@@ -193,7 +194,7 @@ impl Cluster {
         self.networks.as_mut().context("nodes without networks")?.heal()
     }
 
-    /// Three nodes, each with its store on a file system of `bytes`; see [`SmallDisk::is_possible`].
+    /// Three nodes, each with its store on a file system of `bytes`. Needs root.
     ///
     /// # Errors
     /// As [`Cluster::start`], or if one can't be mounted.
@@ -205,7 +206,7 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// `count` nodes, each with its store on an image of `bytes` whose power can be cut; see [`SmallDisk::is_possible`].
+    /// `count` nodes, each with its store on an image of `bytes` whose power can be cut. Needs root.
     ///
     /// # Errors
     /// As [`Cluster::start`], or if one can't be mounted.
@@ -220,6 +221,22 @@ impl Cluster {
     /// As [`Cluster::on_power_disks`].
     pub async fn beside(server: Server, always: bool, bytes: u64) -> anyhow::Result<Cluster> {
         Cluster::prepare_of(server, always, 3)?.mount_power_disks(bytes, COMMITS).await
+    }
+
+    /// As [`Cluster::on_power_disks`], on three file systems of this kind, with every process in a mount namespace of its
+    /// own, as in a container.
+    ///
+    /// # Errors
+    /// As there.
+    pub async fn in_containers(file_system: &str, bytes: u64) -> anyhow::Result<Cluster> {
+        let mut cluster = Cluster::prepare(3)?;
+        for node in &mut cluster.nodes {
+            node.in_container = true;
+            let mut mkfs = Command::new(format!("mkfs.{file_system}"));
+            cluster.power.push(PowerDisk::format(&node.store(), bytes, &mut mkfs, "noatime".to_owned())?);
+        }
+        cluster.start_all().await?;
+        Ok(cluster)
     }
 
     async fn mount_power_disks(mut self, bytes: u64, commit: u32) -> anyhow::Result<Cluster> {
@@ -347,17 +364,16 @@ impl Cluster {
     }
 
     /// Sets an environment variable of all nodes' next processes.
-    pub fn set_env(&mut self, name: &'static str, value: &'static str) {
+    pub fn set_env(&mut self, name: &'static str, value: &str) {
         for node in &mut self.nodes {
-            node.env.push((name, value));
+            node.env.push((name, value.to_owned()));
         }
     }
 
-    /// Has the next processes of these nodes be the build before (`HEADWATER_FORMER_BIN`, or else this one with the oldest
-    /// formats only), or this one again.
-    pub fn set_former(&mut self, nodes: &[usize], is_former: bool) {
+    /// Chooses what the next processes of these nodes run.
+    pub fn set_build(&mut self, nodes: &[usize], build: &Build) {
         for i in nodes {
-            self.nodes[*i].is_former = is_former;
+            self.nodes[*i].build = build.clone();
         }
     }
 

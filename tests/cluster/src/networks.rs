@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use anyhow::{Context, ensure};
 
 use crate::node::host_name;
+use crate::ports::reserve;
 
 static MADE: AtomicU32 = AtomicU32::new(0);
 
@@ -33,21 +34,13 @@ fn ip(arguments: &[&str]) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Whether networks can be made here, by making them.
-///
-/// # Errors
-/// What failed.
-pub fn can_cut_networks() -> anyhow::Result<()> {
-    let mut networks = Networks::new(2)?;
-    networks.cut(0, 1)?;
-    networks.heal()
-}
-
 impl Networks {
     pub(crate) fn new(count: usize) -> anyhow::Result<Networks> {
         // The kernel takes its time to remove what had another name.
         let (process, nth) = (std::process::id(), MADE.fetch_add(1, Ordering::Relaxed));
-        let subnet = u8::try_from((process + nth) % 251)?;
+        let subnet =
+            (0..251).map(|offset| (process + offset) % 251).find(|subnet| reserve(&format!("subnet-{subnet}")));
+        let subnet = u8::try_from(subnet.context("no free subnet")?)?;
         // Dropped, and with it what there is so far, if a step fails.
         let hosts = (1..).take(count).collect();
         let networks = Networks { bridge: format!("hw{process}x{nth}"), subnet, hosts, cuts: Vec::new() };

@@ -11,6 +11,20 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use crate::server::{Ports, Server};
 
+/// What a node runs. The default is the binary under test with its newest formats.
+#[derive(Debug, Clone, Default)]
+pub struct Build {
+    /// Another `headwater` binary.
+    pub binary: Option<PathBuf>,
+    /// Its `--format-level`.
+    pub format_level: Option<u16>,
+}
+
+/// Does what a container runtime does, in a new mount namespace: of all volumes only the node's own (`$0`) stays, as a
+/// new bind mount.
+const CONTAINER: &str = r#"for volume in "${0%/*/store}"/*/store; do [ "$volume" = "$0" ] || umount "$volume"; done
+mount --bind "$0" "$0" && exec "$@""#;
+
 /// A node of a [`crate::Cluster`]: its place on disk, its ports, and its process if it runs.
 #[derive(Debug)]
 pub struct Node {
@@ -25,10 +39,12 @@ pub struct Node {
     pub(crate) always: bool,
     /// The network namespace that it runs in, if not the test's own.
     pub(crate) namespace: Option<String>,
-    /// Its next processes act as the build before does.
-    pub(crate) is_former: bool,
+    /// Each process gets a mount namespace of its own.
+    pub(crate) in_container: bool,
+    /// What its next processes run.
+    pub(crate) build: Build,
     /// Environment variables of its next processes.
-    pub(crate) env: Vec<(&'static str, &'static str)>,
+    pub(crate) env: Vec<(&'static str, String)>,
     child: Option<Child>,
     paused: bool,
 }
@@ -51,7 +67,8 @@ impl Node {
             by_name: false,
             always,
             namespace: None,
-            is_former: false,
+            in_container: false,
+            build: Build::default(),
             env: Vec::new(),
             child: None,
             paused: false,
@@ -101,8 +118,8 @@ impl Node {
         }
         fs::create_dir_all(&self.dir)?;
         let log = OpenOptions::new().create(true).append(true).open(self.log())?;
-        let former = Server::former().filter(|_| self.is_former);
-        let server = former.as_ref().unwrap_or(server);
+        let other = self.build.binary.clone().map(Server::Headwater);
+        let server = other.as_ref().unwrap_or(server);
         let mut command = server.command(self.index, &self.ports, &self.peers(), &self.dir, self.always)?;
         if let Some(namespace) = &self.namespace {
             // It becomes the server, with the same process id.
@@ -110,10 +127,16 @@ impl Node {
             inside.args(["netns", "exec", namespace]).arg(command.get_program()).args(command.get_args());
             command = inside;
         }
+        if self.in_container {
+            let mut inside = Command::new("unshare");
+            inside.args(["--mount", "sh", "-c", CONTAINER]).arg(self.store());
+            inside.arg(command.get_program()).args(command.get_args());
+            command = inside;
+        }
         command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).env_remove("RUST_BACKTRACE");
-        command.env("HEADWATER_DISK_FAULTS", self.faults()).envs(self.env.iter().copied());
-        if self.is_former && former.is_none() {
-            command.env("HEADWATER_FORMAT_LEVEL", "1");
+        command.env("HEADWATER_DISK_FAULTS", self.faults()).envs(self.env.iter().cloned());
+        if let Some(level) = self.build.format_level {
+            command.env("HEADWATER_FORMAT_LEVEL", level.to_string());
         }
         self.child = Some(command.spawn().with_context(|| format!("starting {}", self.name))?);
         Ok(())

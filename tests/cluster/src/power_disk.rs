@@ -1,13 +1,15 @@
 //! A file system of its own for one node's store, in an image file: what the image holds while the node is stopped in
 //! mid-load is what a power cut leaves.
 
+use std::fs::File;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 
-/// An ext4 image on a loop device, mounted over a directory; unmounted when dropped.
+/// A file system image on a loop device, mounted over a directory; unmounted when dropped.
 ///
 /// With `SYNCS_ONLY` nothing but a sync reaches the image while a test runs, and a copy of it is of one moment.
 #[derive(Debug)]
@@ -15,8 +17,8 @@ pub struct PowerDisk {
     dir: PathBuf,
     image: PathBuf,
     device: String,
-    /// Seconds from one commit to the next.
-    commit: u32,
+    /// Mount options.
+    options: String,
     copies: u32,
     /// What the copy takes the place of, while it is still mounted.
     replaced: Option<PathBuf>,
@@ -40,10 +42,18 @@ fn has_journal() -> bool {
     std::env::var_os("HEADWATER_NO_JOURNAL").is_none()
 }
 
-fn attach(image: &Path, dir: &Path, commit: u32) -> anyhow::Result<String> {
-    let device = run(Command::new("losetup").args(["--find", "--show"]).arg(image))?;
-    let options = if has_journal() { format!("commit={commit}") } else { "noatime".to_owned() };
-    if let Err(error) = run(Command::new("mount").args(["-t", "ext4", "-o", &options, &device]).arg(dir)) {
+/// Keeps other test processes from taking a loop device until the result is dropped.
+fn lock_loop_devices() -> anyhow::Result<File> {
+    let control =
+        File::open("/dev/loop-control").context("/dev/loop-control: power cuts need root and loop devices")?;
+    control.lock()?;
+    Ok(control)
+}
+
+/// Mounts an image on the given loop device, or on a free one.
+fn attach(image: &Path, device: Option<&str>, dir: &Path, options: &str) -> anyhow::Result<String> {
+    let device = run(Command::new("losetup").args(["--show", device.unwrap_or("--find")]).arg(image))?;
+    if let Err(error) = run(Command::new("mount").args(["-o", options, &device]).arg(dir)) {
         let _detached = run(Command::new("losetup").args(["--detach", &device]));
         return Err(error);
     }
@@ -51,23 +61,23 @@ fn attach(image: &Path, dir: &Path, commit: u32) -> anyhow::Result<String> {
 }
 
 impl PowerDisk {
-    /// Whether an image can be made and mounted here, by doing it.
-    ///
-    /// # Errors
-    /// What failed, if it cannot.
-    pub fn is_possible() -> anyhow::Result<bool> {
-        let dir = tempfile::tempdir()?;
-        PowerDisk::mount(&dir.path().join("n"), 16 << 20, SYNCS_ONLY).map(|_| true)
+    pub(crate) fn mount(dir: &Path, bytes: u64, commit: u32) -> anyhow::Result<PowerDisk> {
+        let (journal, options) = match has_journal() {
+            true => ("has_journal", format!("commit={commit}")),
+            false => ("^has_journal", "noatime".to_owned()),
+        };
+        PowerDisk::format(dir, bytes, Command::new("mkfs.ext4").args(["-q", "-F", "-O", journal]), options)
     }
 
-    pub(crate) fn mount(dir: &Path, bytes: u64, commit: u32) -> anyhow::Result<PowerDisk> {
+    /// Makes a file system with `mkfs`, and mounts it with `options`.
+    pub(crate) fn format(dir: &Path, bytes: u64, mkfs: &mut Command, options: String) -> anyhow::Result<PowerDisk> {
         std::fs::create_dir_all(dir)?;
         let image = dir.with_extension("img");
-        std::fs::File::create(&image)?.set_len(bytes)?;
-        let journal = if has_journal() { "has_journal" } else { "^has_journal" };
-        run(Command::new("mkfs.ext4").args(["-q", "-F", "-O", journal]).arg(&image))?;
-        let device = attach(&image, dir, commit)?;
-        Ok(PowerDisk { dir: dir.to_owned(), image, device, commit, copies: 0, replaced: None })
+        File::create(&image)?.set_len(bytes)?;
+        run(mkfs.arg(&image))?;
+        let _devices = lock_loop_devices()?;
+        let device = attach(&image, None, dir, &options)?;
+        Ok(PowerDisk { dir: dir.to_owned(), image, device, options, copies: 0, replaced: None })
     }
 
     /// Copies the image as it is. Whoever writes to the file system must have been stopped.
@@ -83,13 +93,20 @@ impl PowerDisk {
         Ok(())
     }
 
-    /// Puts the copy in the place of what was mounted, on another device: as after a boot, nobody can take what the
-    /// page cache held for kept.
+    /// Mounts the copy under the same device number, as happens to a volume that is attached again. Neither that number
+    /// nor the boot id tells the node that the page cache is gone.
     pub(crate) fn power_on(&mut self) -> anyhow::Result<()> {
-        run(Command::new("umount").arg("-l").arg(&self.dir))?;
-        let device = attach(&self.image, &self.dir, self.commit)?;
-        let before = std::mem::replace(&mut self.device, device);
-        run(Command::new("losetup").args(["--detach", &before]))?;
+        run(Command::new("umount").arg(&self.dir))?;
+        let _devices = lock_loop_devices()?;
+        run(Command::new("losetup").args(["--detach", &self.device]))?;
+        // The kernel detaches the device when its last user, such as udev, has closed it.
+        let attached = Path::new("/sys/block").join(self.device.trim_start_matches("/dev/")).join("loop");
+        let deadline = Instant::now() + Duration::from_secs(30);
+        while attached.exists() {
+            ensure!(Instant::now() < deadline, "{} is still in use, perhaps in another mount namespace", self.device);
+            std::thread::sleep(Duration::from_millis(10));
+        }
+        attach(&self.image, Some(&self.device), &self.dir, &self.options)?;
         if let Some(replaced) = self.replaced.take() {
             std::fs::remove_file(replaced)?;
         }

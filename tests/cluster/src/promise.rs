@@ -1,4 +1,4 @@
-//! What a fault may take of what was acknowledged: the table of `docs/operations/durability.md` as a function.
+//! What a fault may take of what was acknowledged: the table of `docs/durability.md` as a function.
 
 use std::time::Duration;
 
@@ -71,7 +71,7 @@ pub fn promise(stream: Durable, cause: Cause, hit: usize) -> Loss {
 mod tests {
     use super::*;
 
-    const PAGE: &str = include_str!("../../../docs/operations/durability.md");
+    const PAGE: &str = include_str!("../../../docs/durability.md");
 
     /// What a cell of the page's table says.
     fn said(cell: &str) -> Loss {

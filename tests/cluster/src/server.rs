@@ -43,11 +43,6 @@ impl Server {
         Ok(if is_reference { Server::NatsServer(path) } else { Server::Headwater(path) })
     }
 
-    /// An older build to run beside that one, if `HEADWATER_FORMER_BIN` names one.
-    pub(crate) fn former() -> Option<Server> {
-        std::env::var_os("HEADWATER_FORMER_BIN").map(|path| Server::Headwater(path.into()))
-    }
-
     /// The command that runs node `index` of `ports.len()`, keeping everything in `dir`. `founders` are those that a
     /// Headwater cluster begins with, as `--peers` takes them.
     pub(crate) fn command(

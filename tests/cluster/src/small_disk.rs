@@ -12,21 +12,15 @@ use anyhow::{Context, ensure};
 pub struct SmallDisk(PathBuf);
 
 impl SmallDisk {
-    /// Whether file systems can be mounted here. Only root can; CI must.
-    ///
-    /// # Errors
-    /// In CI without root, where this must not be skipped.
-    pub fn is_possible() -> anyhow::Result<bool> {
-        let root = rustix::process::geteuid().is_root();
-        ensure!(root || std::env::var_os("CI").is_none(), "mounting a small disk needs root, which CI must have");
-        Ok(root)
-    }
-
     pub(crate) fn mount(dir: &Path, bytes: u64) -> anyhow::Result<SmallDisk> {
         fs::create_dir_all(dir)?;
         let size = format!("size={bytes}");
         let status = Command::new("mount").args(["-t", "tmpfs", "-o", &size, "tmpfs"]).arg(dir).status();
-        ensure!(status.context("mount")?.success(), "a tmpfs could not be mounted on {}", dir.display());
+        ensure!(
+            status.context("mount")?.success(),
+            "a tmpfs could not be mounted on {}: this needs root",
+            dir.display()
+        );
         Ok(SmallDisk(dir.to_owned()))
     }
 

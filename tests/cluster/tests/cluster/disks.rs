@@ -9,7 +9,7 @@ use anyhow::ensure;
 use headwater_audit::{Ledger, Verifier};
 use headwater_cluster_tests::{Cluster, DIRECT_VIEWS, Load, LoadOptions, Stopwatch};
 
-use crate::{RECOVERED, can_mount, run, run_on, sleep};
+use crate::{RECOVERED, run, run_on, sleep};
 
 const DISK_BYTES: u64 = 420 << 20;
 
@@ -17,9 +17,6 @@ const DISK_BYTES: u64 = 420 << 20;
 /// when there is room.
 #[test]
 fn b49_full_disk_at_the_leader() {
-    if !can_mount() {
-        return;
-    }
     run_on(Cluster::on_small_disks(DISK_BYTES), async |cluster| {
         cluster.create_stream(Cluster::stream_config("FULL", 3)).await?;
         let ledger = Ledger::new();
@@ -64,9 +61,6 @@ fn b49_full_disk_at_the_leader() {
 /// a majority cannot keep, nothing confirmed is lost, and all is well again by itself once there is room.
 #[test]
 fn b49_two_full_disks_and_three() {
-    if !can_mount() {
-        return;
-    }
     run_on(Cluster::on_small_disks(DISK_BYTES), async |cluster| {
         cluster.create_stream(Cluster::stream_config("FULL", 3)).await?;
         let ledger = Ledger::new();

@@ -8,7 +8,7 @@ use headwater_audit::Ledger;
 use headwater_cluster_tests::{Cluster, Load, LoadOptions, api};
 use serde_json::json;
 
-use crate::{RECOVERED, can_mount, run_on, sleep};
+use crate::{RECOVERED, run_on, sleep};
 
 const DISK_BYTES: u64 = 420 << 20;
 /// What is left free: less than the default floor, a fourth of the file system, and enough for the log's next segment.
@@ -42,9 +42,6 @@ async fn health(cluster: &Cluster, i: usize) -> anyhow::Result<(u16, String)> {
 /// reads work and nothing fails. With room again all goes on by itself.
 #[test]
 fn b49_writes_stop_before_the_disk_is_full() {
-    if !can_mount() {
-        return;
-    }
     run_on(Cluster::on_small_disks(DISK_BYTES), async |cluster| {
         if !cluster.is_headwater() {
             return Ok(());

@@ -1,10 +1,9 @@
-//! Three real processes, killed, paused, wiped and reconfigured under load. Each test names the
-//! field report it stands for. They mostly wait, so as many run at a time as there are cores.
+//! Real node processes, killed, paused, wiped and reconfigured under load.
+//!
+//! A test that needs root, loop devices or network namespaces fails without them. `.config/nextest.toml` lists those
+//! tests, and says how many tests run side by side.
 
-use std::io::Write as _;
 use std::time::Duration;
-
-use headwater_cluster_tests::{PowerDisk, SmallDisk};
 
 mod basics;
 mod catch_up;
@@ -19,6 +18,7 @@ mod io_faults;
 mod low_space;
 mod matrix;
 mod membership;
+mod mounts;
 mod operations;
 mod partitions;
 mod power;
@@ -31,6 +31,7 @@ mod rolling;
 mod scale;
 mod sequences;
 mod soak;
+mod upgrade;
 mod versions;
 
 /// Runs one test on a runtime of its own, and panics with its error, so that the cluster's
@@ -71,42 +72,14 @@ fn run_on(
     });
 }
 
-/// openraft's assertions may end the task of a group, which is then opened anew; nothing else may panic.
+/// A node survives a panic in openraft by reopening the group, so only its log shows one.
 fn nobody_panicked(cluster: &headwater_cluster_tests::Cluster) -> anyhow::Result<()> {
     for node in cluster.nodes() {
         let log = node.log_text();
-        let panic = log.lines().find(|line| line.contains("panicked at") && !line.contains("openraft"));
-        anyhow::ensure!(panic.is_none(), "{}: {}", node.name(), panic.unwrap_or_default());
+        let panic: Vec<_> = log.lines().skip_while(|line| !line.contains("panicked at")).take(3).collect();
+        anyhow::ensure!(panic.is_empty(), "{}: {}", node.name(), panic.join("\n"));
     }
     Ok(())
-}
-
-/// Whether file systems can be mounted here, which the tests that begin with this need.
-fn can_mount() -> bool {
-    let can = SmallDisk::is_possible().unwrap_or_else(|error| panic!("{error:#}"));
-    if !can {
-        let _shown_or_not = writeln!(std::io::stderr(), "SKIPPED: mounting a file system needs root");
-    }
-    can
-}
-
-/// As [`can_mount`], for images on loop devices, which not every sandbox has.
-fn can_cut_power() -> bool {
-    can_mount()
-        && PowerDisk::is_possible().unwrap_or_else(|error| {
-            let _shown_or_not = writeln!(std::io::stderr(), "SKIPPED: no loop device or ext4 here: {error:#}");
-            false
-        })
-}
-
-/// As [`can_mount`], for networks between nodes that can be cut.
-fn can_cut_networks() -> bool {
-    let possible = headwater_cluster_tests::can_cut_networks();
-    if let Err(error) = &possible {
-        assert!(std::env::var_os("CI").is_none(), "CI must be able to cut networks: {error:#}");
-        let _shown_or_not = writeln!(std::io::stderr(), "SKIPPED: no network namespaces here: {error:#}");
-    }
-    possible.is_ok()
 }
 
 /// Whether the tests that have a long form are to take it, which `make soak` asks for.

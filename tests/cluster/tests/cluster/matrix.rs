@@ -1,5 +1,5 @@
 //! Every kind of stream under every fault: {always, interval, noWait} × {async on, off} × {R1, R3, R5}, all of them at
-//! once on five nodes, against what `promise` says, which is the table of `docs/operations/durability.md`.
+//! once on five nodes, against what `promise` says, which is the table of `docs/durability.md`.
 
 use std::io::Write as _;
 use std::time::{Duration, Instant};
@@ -9,7 +9,7 @@ use async_nats::jetstream;
 use headwater_audit::{Ledger, Verifier, Way};
 use headwater_cluster_tests::{Cause, Cluster, Durable, Load, LoadOptions, Loss, Mode, Moment, promise};
 
-use crate::{can_cut_power, run_on, sleep};
+use crate::{run_on, sleep};
 
 const NODES: usize = 5;
 const DISK_BYTES: u64 = 1 << 30;
@@ -167,9 +167,6 @@ async fn goes_on(cluster: &mut Cluster, context: &jetstream::Context, name: &str
 }
 
 fn every_mode(fault: Fault) {
-    if !can_cut_power() {
-        return;
-    }
     run_on(Cluster::on_power_disks(NODES, DISK_BYTES), async |cluster| {
         let said = strike(cluster, fault).await?;
         let _shown_or_not = writeln!(std::io::stderr(), "{said}");

@@ -8,7 +8,7 @@ use headwater_audit::{Ledger, Outcome};
 use headwater_cluster_tests::{Cluster, Load, LoadOptions, Stopwatch, api};
 use serde_json::json;
 
-use crate::{RECOVERED, can_cut_networks, resumed, run_on, sleep};
+use crate::{RECOVERED, resumed, run_on, sleep};
 
 const STREAM: &str = "CUT";
 /// A leader answers for this long without its followers, and messages that were on their way arrive.
@@ -70,9 +70,6 @@ fn both_ways(one: usize, other: usize) -> [(usize, usize); 2] {
 /// nothing, and in the end everything confirmed is there, once, on every node.
 #[test]
 fn b11_cuts_between_nodes_that_run() {
-    if !can_cut_networks() {
-        return;
-    }
     run_on(Cluster::on_networks(), async |cluster| {
         cluster.create_stream(Cluster::stream_config(STREAM, 3)).await?;
         let ledger = Ledger::new();
@@ -142,9 +139,6 @@ fn b11_cuts_between_nodes_that_run() {
 /// is looked up again and again: both ways stand a second or two after that, on a busy machine in three.
 #[test]
 fn b94_a_node_that_moves_is_found_by_its_name() {
-    if !can_cut_networks() {
-        return;
-    }
     run_on(Cluster::on_named_networks(), async |cluster| {
         cluster.create_stream(Cluster::stream_config(STREAM, 3)).await?;
         cluster.wait_replicas(STREAM).await?;

@@ -8,7 +8,7 @@ use anyhow::{Context as _, ensure};
 use headwater_audit::{Ledger, Verifier, Way};
 use headwater_cluster_tests::{Cause, Cluster, DIRECT_VIEWS, Durable, Load, LoadOptions, Loss, Mode, Moment, promise};
 
-use crate::{can_cut_power, run_on, sleep};
+use crate::{run_on, sleep};
 
 const DISK_BYTES: u64 = 1 << 30;
 /// All nodes start, replay, and may have to hear of each other first.
@@ -38,9 +38,6 @@ pub(crate) fn rounds() -> u32 {
 /// synced for each message keeps what the others wrote.
 #[test]
 fn b08_power_of_all_cut_behind_a_purged_log() {
-    if !can_cut_power() {
-        return;
-    }
     run_on(Cluster::on_power_disks(3, DISK_BYTES), async |cluster| {
         let turns: [&[Mode]; 2] = [&[Mode::Always], &[Mode::Interval, Mode::NoWait]];
         for (round, modes) in (1..=rounds()).flat_map(|round| turns.map(|modes| (round, modes))) {
@@ -98,9 +95,6 @@ fn b08_power_of_all_cut_behind_a_purged_log() {
 /// synced before.
 #[test]
 fn b03_power_of_all_cut_while_logs_sync_slowly() {
-    if !can_cut_power() {
-        return;
-    }
     run_on(Cluster::on_power_disks(3, DISK_BYTES), async |cluster| {
         cluster.create_stream(config("SLOW", 3, "always")).await?;
         let ledger = Ledger::new();
@@ -133,9 +127,6 @@ fn b03_power_of_all_cut_while_logs_sync_slowly() {
 /// as a new member, and nothing is lost.
 #[test]
 fn b12_power_of_one_cut_in_interval() {
-    if !can_cut_power() {
-        return;
-    }
     run_on(Cluster::on_power_disks(3, DISK_BYTES), async |cluster| {
         cluster.create_stream(config("MINOR", 3, "interval")).await?;
         let ledger = Ledger::new();
@@ -158,9 +149,6 @@ fn b12_power_of_one_cut_in_interval() {
 /// sequence is what it would have been.
 #[test]
 fn b14_power_cut_after_a_purge_of_the_only_copy() {
-    if !can_cut_power() {
-        return;
-    }
     run_on(Cluster::on_power_disks(3, DISK_BYTES), async |cluster| {
         for mode in ["always", "interval", "noWait"] {
             let name = format!("ONE-{mode}");

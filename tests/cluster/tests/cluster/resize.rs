@@ -7,7 +7,7 @@ use async_nats::jetstream::stream::Config;
 use headwater_audit::{Ledger, Verifier};
 use headwater_cluster_tests::{Cluster, DIRECT_VIEWS, Load, LoadOptions};
 
-use crate::{RECOVERED, can_cut_power, run, run_on, sleep};
+use crate::{RECOVERED, run, run_on, sleep};
 
 const STREAM: &str = "SIZE";
 
@@ -197,9 +197,6 @@ fn b20_kill_of_replicas_that_do_not_vote_yet() {
 /// is the only one, and nothing is lost; nor by a kill of all.
 #[test]
 fn b17_the_last_replica_has_everything() {
-    if !can_cut_power() {
-        return;
-    }
     run_on(Cluster::on_power_disks(3, 1 << 30), async |cluster| {
         cluster.create_stream(Cluster::stream_config(STREAM, 3)).await?;
         let ledger = Ledger::new();

@@ -7,7 +7,7 @@ use anyhow::Context as _;
 use headwater_audit::{Ledger, Verifier, Way};
 use headwater_cluster_tests::{Cause, Cluster, DIRECT_VIEWS, Durable, Load, LoadOptions, Mode, Moment, promise};
 
-use crate::{can_cut_power, run_on, sleep};
+use crate::{run_on, sleep};
 
 const DISK_BYTES: u64 = 1 << 30;
 /// After each of them all nodes have recovered within this, from the last start on.
@@ -184,9 +184,6 @@ async fn cycle(
 /// are promised to lose, a new one at each fault; by turns, as all streams share a log.
 #[test]
 fn soak() {
-    if !can_cut_power() {
-        return;
-    }
     let (cycles, seed) = (cycles(), number("HEADWATER_SOAK_SEED", 1));
     run_on(Cluster::on_power_disks(3, DISK_BYTES), async |cluster| {
         let (mut rng, mut done, started) = (Rng(seed), Done::default(), Instant::now());

@@ -1,22 +1,22 @@
-//! Nodes of different builds in one cluster. With `HEADWATER_FORMER_BIN` the older ones are that program, without it they are
-//! this one, held back to the formats that it began with.
+//! Nodes at different format levels in one cluster. `upgrade.rs` runs the same with the released binary.
 
+use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use async_nats::jetstream;
 use headwater_audit::{Ledger, Verifier};
-use headwater_cluster_tests::{Cluster, DIRECT_VIEWS, Load, LoadOptions};
+use headwater_cluster_tests::{Build, Cluster, DIRECT_VIEWS, Load, LoadOptions};
 
 use crate::{RECOVERED, run_on, sleep};
 
 /// The leader looks once a second, and asks everybody twice.
 const RISEN: Duration = Duration::from_secs(15);
 
-async fn change_build(cluster: &mut Cluster, node: usize, is_former: bool) -> anyhow::Result<()> {
+pub(crate) async fn change_build(cluster: &mut Cluster, node: usize, build: &Build) -> anyhow::Result<()> {
     cluster.stop(node)?;
-    cluster.set_former(&[node], is_former);
+    cluster.set_build(&[node], build);
     cluster.restart(node)?;
     cluster.wait_recovered(node, RECOVERED).await?;
     Ok(())
@@ -51,12 +51,17 @@ async fn stays_at_one(cluster: &Cluster, number: usize, when: &str) -> anyhow::R
     Ok(())
 }
 
-/// Newer formats wait for the last node, and until then each can go back; afterwards the former build is refused by name,
-/// with its disk and with an empty one. Under load, and nothing is lost.
 #[test]
 fn newer_formats_wait_for_the_last_node() {
+    roll_from_level_one(None);
+}
+
+/// Newer formats wait for the last node, and until then each can go back; afterwards the former build is refused by name,
+/// with its disk and with an empty one. Under load, and nothing is lost.
+pub(crate) fn roll_from_level_one(old_binary: Option<PathBuf>) {
+    let (old, new) = (&Build { binary: old_binary, format_level: Some(1) }, &Build::default());
     run_on(async { Cluster::prepare(3) }, async |cluster| {
-        cluster.set_former(&[0, 1, 2], true);
+        cluster.set_build(&[0, 1, 2], old);
         cluster.start_all().await?;
         cluster.create_stream(Cluster::stream_config("MIXED", 3)).await?;
         cluster.create_stream(Cluster::stream_config("TEXT", 3)).await?;
@@ -64,14 +69,14 @@ fn newer_formats_wait_for_the_last_node() {
         let ledger = Ledger::new();
         let load = Load::start(cluster, "MIXED", &ledger, LoadOptions::on("MIXED").rate(200.0)).await?;
         stays_at_one(cluster, 1, "with no new node").await?;
-        change_build(cluster, 0, false).await?;
-        change_build(cluster, 1, false).await?;
+        change_build(cluster, 0, new).await?;
+        change_build(cluster, 1, new).await?;
         stays_at_one(cluster, 2, "with one old node").await?;
-        change_build(cluster, 0, true).await?;
+        change_build(cluster, 0, old).await?;
         cluster.lead("MIXED", 0).await?;
         stays_at_one(cluster, 3, "with one that went back").await?;
-        change_build(cluster, 0, false).await?;
-        change_build(cluster, 2, false).await?;
+        change_build(cluster, 0, new).await?;
+        change_build(cluster, 2, new).await?;
         cluster
             .until(RISEN, "the level rises", async |cluster: &mut Cluster| {
                 for node in 0..3 {
@@ -90,7 +95,7 @@ fn newer_formats_wait_for_the_last_node() {
             .await?;
 
         cluster.stop(1)?;
-        cluster.set_former(&[1], true);
+        cluster.set_build(&[1], old);
         cluster.restart(1)?;
         let said = cluster.ended(1, RECOVERED).await?;
         let last = said.lines().last().context("it says nothing")?;
@@ -106,7 +111,7 @@ fn newer_formats_wait_for_the_last_node() {
             })
             .await?;
         cluster.stop(1)?;
-        cluster.set_former(&[1], false);
+        cluster.set_build(&[1], new);
         cluster.restart(1)?;
         cluster.wait_recovered(1, Duration::from_secs(20)).await?;
         let published = load.finish().await?;
