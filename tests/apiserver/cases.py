@@ -11,7 +11,7 @@ import subprocess
 import time
 from concurrent.futures import ThreadPoolExecutor
 
-from harness import ROOT, TIMEOUT, Failed, Node, Watch, apply, condition, expect, get, helm_template, kubectl, told, wait_until, with_ports
+from harness import BEFORE_RESYNC, ROOT, TIMEOUT, Failed, Node, Watch, apply, condition, expect, get, helm_template, kubectl, told, wait_until, with_ports
 from manifests import REFUSED, REFUSED_CHANGES, REFUSED_CLUSTER_CHANGES, cluster, pods, stream
 
 CASES = []
@@ -847,7 +847,7 @@ def the_api_server_goes_away(world):
 def says_why(name, reason, *texts, namespace="default", condition_="Stalled"):
     """Waits until a cluster says what is wrong; the seconds it took."""
     begun = time.monotonic()
-    wait_until(TIMEOUT, f"{reason} in the status of {name}", is_condition(CLUSTERS, name, condition_, "True", reason, namespace, texts))
+    wait_until(BEFORE_RESYNC, f"{reason} in the status of {name}", is_condition(CLUSTERS, name, condition_, "True", reason, namespace, texts))
     expect(condition(get(CLUSTERS, name, namespace), "Ready")[:2] == ("False", reason), f"Ready says {condition(get(CLUSTERS, name, namespace), 'Ready')}")
     return f"{reason} {time.monotonic() - begun:.1f} s"
 

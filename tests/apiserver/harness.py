@@ -23,9 +23,10 @@ from timings import cpu_seconds
 
 HERE = Path(__file__).resolve().parent
 ROOT = HERE.parent.parent
-# Seconds to wait for something that should happen promptly. Generous for a busy machine, yet shorter than the operator's
-# 60 s retry and status periods, so a change that it only notices by those still fails.
+# Seconds to wait for something that should happen promptly; generous for a busy machine.
 TIMEOUT = 45
+# Seconds to wait where the operator must react to an event, and not only at its next resync, which comes every 20 s.
+BEFORE_RESYNC = 15
 
 
 class Failed(Exception):

@@ -1,4 +1,4 @@
-"""Faults known from the field, by their ids in docs/field-reports.md. They run last, and leave nothing behind; the very last
+"""Faults known from the field (docs/fault-coverage.md). They run last, and leave nothing behind; the very last
 takes our kinds away."""
 
 import json
@@ -144,6 +144,7 @@ def b79_dead_nodes_delay_nobody_else(world):
     ready("alive")
     kubectl("delete", STREAMS, "alive", f"--timeout={TIMEOUT}s")
     seconds = time.monotonic() - begun
+    expect(seconds < 25, f"a Stream came and went in {seconds:.1f} s, as if it had waited for the others' reconciles")
     held = len(get(STREAMS, "", "dead")["items"])
     expect(held == 40, f"only {held} of 40 Streams were still waiting for their cluster")
     # Once their cluster's object is gone, too, nobody is waited for.

@@ -3,7 +3,7 @@
 Shards run in parallel, each on its own Kubernetes cluster, and each begins with the first case.
 The first one installs everything. Each of the others does something to the cluster while publishers are at work, and
 passes when the cluster is at rest again, nothing confirmed is lost, and publishing never stood still for long.
-A case that stands for a report from the field is named by its id (docs/field-reports.md).
+docs/fault-coverage.md lists the faults.
 """
 
 import contextlib
