@@ -4,10 +4,11 @@ SHELL := bash
 .DEFAULT_GOAL := help
 
 CARGO ?= cargo
+TARGET_DIR = $(abspath $(or $(CARGO_TARGET_DIR),target))
 TOOLS_PATH = $(shell tests/tools/install path)
 export CARGO_TERM_COLOR ?= auto
 
-.PHONY: help demo test check e2e sim mutants soak sweep powerloss burst fuzz bench bench-quick scale micro restart fix generate tools
+.PHONY: help demo test check upgrade e2e sim mutants soak sweep powerloss burst fuzz bench bench-quick scale micro restart fix generate tools
 
 help: ## list the targets
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## (.*)/  make \1\t\2/' | expand -t 22
@@ -18,14 +19,20 @@ demo: ## three nodes, 100 000 messages, two kill -9, one durability change; coun
 	@$(CARGO) build --profile demo --locked -q -p headwater
 	@$${CARGO_TARGET_DIR:-target}/demo/headwater demo
 
-test: ## everything: Rust, cluster, conformance, CLI, API server (see tests/run for the tiers and their budget)
+test: ## every tier: Rust, cluster, SDK, conformance, Kubernetes (docs/testing.md)
 	@tests/run all
 
 check: ## the quick one: Rust only
 	@tests/run rust
 
+upgrade: ## roll a loaded cluster from release 0.1.0 (built once, cached) to this tree's release build
+	@$(CARGO) build --release --locked -q -p headwater
+	@released=$$(tests/release/build); \
+	  HEADWATER_FORMER_BIN=$$released HEADWATER_BIN=$(TARGET_DIR)/release/headwater \
+	  $(CARGO) test --workspace --locked -q --test cluster -- --nocapture --test-threads=1 upgrade::
+
 # Only a KUBECONFIG that is named here: one of the environment may well be somebody's production.
-e2e: ## both charts on three real Kubernetes nodes, under load and audited, 10 minutes; needs root, or KUBECONFIG=file
+e2e: ## both charts on three real Kubernetes nodes, under load and audited, 6 minutes; needs root, or KUBECONFIG=file
 	@tests/tools/install kube
 	@$(CARGO) build --workspace --bins --locked -q
 	@tests/e2e/run --only "$(ONLY)" --rounds $(or $(ROUNDS),1) --seed $(SEED) $(if $(findstring command,$(origin KUBECONFIG)),--kubeconfig $(KUBECONFIG))
@@ -43,7 +50,7 @@ CYCLES ?= 500
 SEED ?= 1
 soak: ## CYCLES=500 kills and power cuts of real nodes under load, audited (8 s each), `make sweep`, ROUNDS=50 of anything on Kubernetes (30 s each), a Stream deleted and made anew a hundred times, and 1000 Streams at once; needs root
 	@$(CARGO) build --locked -q -p headwater
-	@HEADWATER_BIN=$${CARGO_TARGET_DIR:-target}/debug/headwater HEADWATER_SOAK_CYCLES=$(CYCLES) HEADWATER_SOAK_SEED=$(SEED) \
+	@HEADWATER_BIN=$(TARGET_DIR)/debug/headwater HEADWATER_SOAK_CYCLES=$(CYCLES) HEADWATER_SOAK_SEED=$(SEED) \
 	  $(CARGO) test --locked -q -p headwater-cluster-tests --test cluster -- --nocapture soak
 	@$(MAKE) --no-print-directory sweep
 	@$(MAKE) --no-print-directory e2e ONLY=rounds ROUNDS=$(or $(ROUNDS),50)
@@ -55,7 +62,7 @@ soak: ## CYCLES=500 kills and power cuts of real nodes under load, audited (8 s 
 SWEEPS = b14_kill_at_each_operation b31_requests_happen_once b87_durability_flipped_under_load
 sweep: ## a node ends at each operation of its disk in turn, and at each change of durability; about 12 minutes
 	@$(CARGO) build --locked -q -p headwater
-	@HEADWATER_BIN=$${CARGO_TARGET_DIR:-target}/debug/headwater HEADWATER_LONG=1 \
+	@HEADWATER_BIN=$(TARGET_DIR)/debug/headwater HEADWATER_LONG=1 \
 	  $(CARGO) test --locked -q -p headwater-cluster-tests --test cluster -- --nocapture $(SWEEPS)
 
 powerloss: ## what a power cut of three nodes costs, nats-server beside Headwater; needs root, 3 minutes
@@ -102,12 +109,15 @@ restart: ## how long three nodes take to serve again with GB=1,4,10 stored in me
 	@$(CARGO) build --release --locked -q -p headwater
 	@PATH="$(TOOLS_PATH):$$PATH" python3 tests/bench/restart.py --gigabytes $(GB) --size $(SIZE) --headwater $${CARGO_TARGET_DIR:-target}/release/headwater
 
-fix: ## format and apply what clippy can mend
+fix: ## format and apply what clippy can fix
 	@$(CARGO) fmt --all
 	@$(CARGO) clippy --workspace --all-targets --fix --allow-dirty --allow-staged
 
-generate: ## write the CRDs from their types
-	@$(CARGO) run -q -p headwater-crds --bin crdgen
+generate: ## write the CRDs from their types, docs/reference, and what is new in the interface snapshot
+	@tests/tools/install nats
+	@$(CARGO) build --workspace --bins --locked -q
+	@$(TARGET_DIR)/debug/crdgen
+	@PATH="$(TOOLS_PATH):$$PATH" HEADWATER_BIN=$(TARGET_DIR)/debug/headwater tests/surface/generate
 
 tools: ## install everything that the tests run against
 	@tests/tools/install all
