@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import json
+import os
 import signal
 import subprocess
 import time
@@ -55,8 +56,10 @@ def start(binary: str, root: Path, name: str, level: int | None) -> subprocess.P
         "format-level": level,
     }
     arguments = [f"--{flag}={value}" for flag, value in flags.items() if value]
+    # openraft logs an error for any call that a clean shutdown interrupts. Its panics still reach the log.
+    env = os.environ | {"HEADWATER_LOG": "info,openraft=off"}
     with (root / f"{name}.log").open("a") as log:
-        return subprocess.Popen([Path(binary).resolve(), "node", *arguments], cwd=root, stdout=log, stderr=log)
+        return subprocess.Popen([Path(binary).resolve(), "node", *arguments], cwd=root, env=env, stdout=log, stderr=log)
 
 
 @contextlib.asynccontextmanager

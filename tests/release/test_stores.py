@@ -78,8 +78,12 @@ async def opens_whole(root):
     """At the store's own format level first, then twice at the newest, with new writes in between."""
     fixture = json.loads((root / "ledger.json").read_text())
     ledgers = fixture["streams"]
+    replicas = len(nodes.HOSTS) + sum(ledger["config"]["num_replicas"] for ledger in ledgers.values())
     for level, stop in ((fixture["format_level"], signal.SIGTERM), (None, signal.SIGKILL), (None, signal.SIGKILL)):
         async with nodes.running(os.environ["HEADWATER_BIN"], root, level, stop):
+            await nodes.until(
+                "all replicas are open", lambda: len(nodes.replicas()) == replicas and nodes.has_settled()
+            )
             for url in nodes.URLS:
                 async with await nats.connect(url) as client:
                     js = client.jetstream(timeout=nodes.TIMEOUT)
