@@ -66,8 +66,8 @@ fn authorize(tokens: Option<&AdminTokens>, headers: &HeaderMap, peer: Option<Soc
             ))
         };
     };
-    let given = headers.get(header::AUTHORIZATION).and_then(|v| v.to_str().ok()).and_then(|v| v.split_once(' '));
-    let Some((scheme, given)) = given else {
+    let given = headers.get(header::AUTHORIZATION).and_then(|v| str::from_utf8(v.as_bytes()).ok());
+    let Some((scheme, given)) = given.and_then(|v| v.split_once(' ')) else {
         return Err(Refusal::unauthorized("this call needs the header Authorization: Bearer <admin token>"));
     };
     if scheme.eq_ignore_ascii_case("bearer") && tokens.admit(given.trim()) {
@@ -180,6 +180,12 @@ mod tests {
         }
         let put = r#"{"config":{"name":"S","any":{"thing":[]}},"generation":0,"fence":1}"#;
         assert!(call(put).parse::<StreamPut>().is_ok(), "the configuration is read by rules of its own");
+    }
+
+    #[test]
+    fn a_token_need_not_be_ascii() {
+        let headers = HeaderMap::from_iter([(header::AUTHORIZATION, "Bearer tökén".parse().unwrap())]);
+        assert!(authorize(Some(&AdminTokens::parse("tökén").unwrap()), &headers, None).is_ok());
     }
 
     #[test]

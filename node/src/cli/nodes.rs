@@ -96,7 +96,7 @@ async fn carry_out(client: &AdminClient, url: &str, change: &Change) -> anyhow::
             {
                 tokio::time::sleep(RETRY).await;
             }
-            Err(error) => return Err(error).context("the nodes are managed by somebody else, or have no leader"),
+            Err(error) => return Err(error).context("cannot acquire the fence for this change"),
         }
     };
     let changed = match change {
