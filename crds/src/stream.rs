@@ -12,8 +12,7 @@ use crate::status::StreamStatus;
 
 /// A JetStream stream kept by a Headwater cluster.
 ///
-/// Field names and meanings follow NACK's `Stream` where both have the field, so such a manifest
-/// needs a new `apiVersion` and a `clusterRef` in place of its connection fields.
+/// Field names follow NACK's `Stream`, but some defaults differ: migrate with `kubectl headwater convert`.
 #[derive(CustomResource, KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
 #[kube(
     group = "headwater.dev",
@@ -135,7 +134,7 @@ pub struct StreamSpec {
     #[x_kube(merge_strategy = ListMerge::Set)]
     pub subjects: Option<Vec<String>>,
 
-    /// Storage backend. Immutable. Default: file.
+    /// `memory` is accepted, but messages are always stored in files. Immutable. Default: file.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub storage: Option<Storage>,
 
@@ -276,7 +275,7 @@ fn default_cluster() -> String {
     crate::DEFAULT_CLUSTER.to_owned()
 }
 
-/// Storage backend. Immutable. Default: file.
+/// `memory` is accepted, but messages are always stored in files. Immutable. Default: file.
 #[derive(Serialize, Deserialize, JsonSchema, Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[serde(rename_all = "lowercase")]
 pub enum Storage {

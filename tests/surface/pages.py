@@ -36,16 +36,17 @@ Both programs log to standard error. These settings are environment variables on
 | Operator | `RUST_LOG` | `info` | Log filter. |
 
 A filter is a comma-separated list of `LEVEL` and `MODULE=LEVEL` directives. The levels are `off`, `error`, `warn`,
-`info`, `debug` and `trace`. Your filter replaces the whole default, so include `openraft=error` to keep the Raft
+`info`, `debug` and `trace`; release builds omit the last two.
+Your filter replaces the whole default, so include `openraft=error` to keep the Raft
 library quiet:
 
 ```sh
-HEADWATER_LOG=info,headwater::admin=debug,openraft=error headwater node --config node.toml
+HEADWATER_LOG=warn,headwater::admin=info,openraft=error headwater node --config node.toml
 ```"""
 
 METRIC_SECTIONS = {
     "headwater_": "## Node",
-    "headwater_wal_": "## Write-ahead log\n\nAll replicas on a node share one WAL.",
+    "headwater_wal_": "## Write-ahead log\n\nThe catalog and all replicated streams on a node share one WAL.",
     "headwater_replica_": "## Replicas\n\nA node reports each replica that it hosts. The `stream` label is empty for "
     "the catalog. Indexes are Raft log\nindexes, not message sequences.",
     "headwater_operator_": "## Operator\n\nOnly the operator process that holds the Lease reconciles and counts "

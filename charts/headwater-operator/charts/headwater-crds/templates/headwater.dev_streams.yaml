@@ -79,8 +79,7 @@ spec:
             description: |-
               A JetStream stream kept by a Headwater cluster.
 
-              Field names and meanings follow NACK's `Stream` where both have the field, so such a manifest
-              needs a new `apiVersion` and a `clusterRef` in place of its connection fields.
+              Field names follow NACK's `Stream`, but some defaults differ: migrate with `kubectl headwater convert`.
             properties:
               adoptionPolicy:
                 description: |-
@@ -222,7 +221,7 @@ spec:
                 - limits
                 type: string
               storage:
-                description: 'Storage backend. Immutable. Default: file.'
+                description: '`memory` is accepted, but messages are always stored in files. Immutable. Default: file.'
                 enum:
                 - file
                 - memory
