@@ -83,7 +83,7 @@ TARGET ?=
 fuzz: ## every decoder of disk and network bytes under libFuzzer, SECONDS=600 each, or one: TARGET=name
 	@SECONDS_EACH=$(SECONDS) fuzz/run $(TARGET)
 
-bench: ## side by side with nats-server on this machine, about 12 minutes after the build; a chart in target/bench
+bench: ## side by side with nats-server on this machine, about 10 minutes after the build; a chart in target/bench
 	@tests/tools/install nats
 	@$(CARGO) build --release --locked -q -p headwater
 	@PATH="$(TOOLS_PATH):$$PATH" python3 tests/bench/bench.py --csv $${CARGO_TARGET_DIR:-target}/bench --headwater $${CARGO_TARGET_DIR:-target}/release/headwater
