@@ -83,6 +83,25 @@ pub(crate) async fn follow(context: &Arc<Context>) -> Result<(), String> {
     Ok(())
 }
 
+/// Checks that the cluster may use `feature`, which needs `level`. A cluster that is about to raise its level, as a new
+/// one is, gets a moment to do so.
+pub(crate) async fn require(context: &Context, level: FormatLevel, feature: &str) -> Result<(), String> {
+    let deadline = tokio::time::Instant::now() + Duration::from_secs(3);
+    while !context.format_level.allows(level) {
+        let may_rise = context.config.format_level >= level
+            && context.transport.peers().iter().all(|peer| peer.format_level >= level);
+        if !may_rise || tokio::time::Instant::now() >= deadline {
+            return Err(format!(
+                "{feature} needs format level {level}, and the cluster is at level {}: upgrade and start every node, \
+                 without a lower --format-level",
+                context.format_level.get()
+            ));
+        }
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
+    Ok(())
+}
+
 /// Why a node that uses nothing above `uses` cannot be part of a cluster at `level`.
 pub(crate) fn below(node: &str, uses: FormatLevel, level: FormatLevel) -> String {
     format!(

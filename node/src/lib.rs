@@ -4,6 +4,7 @@
 #![cfg_attr(not(test), warn(clippy::print_stdout))]
 
 mod admin;
+mod advisory;
 mod broker;
 mod cli;
 mod client;

@@ -492,6 +492,7 @@ pub(crate) async fn run(config: NodeConfig) -> anyhow::Result<ExitCode> {
         config,
     });
     broker.set_jetstream(Arc::new(jetstream::Service::new(Arc::clone(&context))));
+    tokio::spawn(broker.clone().store_emitted());
     broker.set_transport(context.transport.clone());
     if peers.0.set(Arc::clone(&context)).is_err() {
         bail!("the node was started twice");

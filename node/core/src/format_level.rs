@@ -16,8 +16,11 @@ impl FormatLevel {
     pub const ONE: Self = Self(1);
     /// Frames may hold messages with a compressed payload.
     pub const COMPRESSED_PAYLOADS: Self = Self(2);
+    /// Streams and consumers may use the features that level 2 rejects: push delivery, retention by consumers, TTLs,
+    /// counters, schedules and the others in `docs/formats/README.md`.
+    pub const STREAM_FEATURES: Self = Self(3);
     /// The highest that this build reads.
-    pub const NEWEST: Self = Self::COMPRESSED_PAYLOADS;
+    pub const NEWEST: Self = Self::STREAM_FEATURES;
 
     /// Wraps a number, as a file, a peer or a person has it.
     pub const fn new(raw: u16) -> Self {

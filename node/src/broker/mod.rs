@@ -6,6 +6,7 @@
 
 pub(crate) mod conn;
 mod decode_any;
+mod emit;
 mod interest;
 mod outbox;
 mod peer_wire;
@@ -171,6 +172,7 @@ struct Inner {
     random: AtomicU64,
     slow_consumers: AtomicU64,
     retired: Retired,
+    emitted: emit::Emitted,
 }
 
 impl Inner {
@@ -238,6 +240,7 @@ impl Broker {
             random: AtomicU64::new(rand::random()),
             slow_consumers: AtomicU64::new(0),
             retired: Retired::default(),
+            emitted: emit::Emitted::default(),
         };
         Broker { inner: Arc::new(inner) }
     }

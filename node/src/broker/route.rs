@@ -294,6 +294,22 @@ impl Broker {
         after.reach
     }
 
+    /// As [`Broker::deliver`], and streams that capture `to` store the message a moment later, at most once. May be
+    /// called under a replica's lock.
+    pub(crate) fn emit(&self, to: &[u8], msg: &Inbound<'_>) -> Reach {
+        let after = self.inner.walk(to, msg, &Scope { from: None, chosen: None });
+        let streams = after.streams().filter(|_| subject::is_valid_literal(msg.subject));
+        match streams.map(|stream| self.inner.emitted.push(stream, msg)).max() {
+            Some(queued) => Reach { any: true, pending_bytes: after.reach.pending_bytes.max(queued) },
+            None => after.reach,
+        }
+    }
+
+    /// Whether any subscriber or stream wants `subject`.
+    pub(crate) fn is_wanted(&self, subject: &[u8]) -> bool {
+        self.inner.interest.lock().index.has_interest(subject)
+    }
+
     /// Whether any subscriber here, or on a node that can be reached, wants `subject`.
     pub(crate) fn has_interest(&self, subject: &[u8]) -> bool {
         let mut guard = self.inner.interest.lock();

@@ -124,6 +124,7 @@ fn stream_of<'r>(route: &'r ApiRoute<'_>) -> Option<&'r str> {
         | R::ConsumerDelete { stream, .. }
         | R::ConsumerPause { stream, .. }
         | R::ConsumerReset { stream, .. }
+        | R::ConsumerUnpin { stream, .. }
         | R::ConsumerLeaderStepdown { stream, .. } => Some(stream),
         _ => None,
     }
@@ -181,23 +182,15 @@ async fn carry_out(context: &Arc<Context>, route: &ApiRoute<'_>, payload: &[u8])
         R::StreamLeaderStepdown { stream } => streams::stepdown(context, route, stream, payload).await,
         R::StreamMsgGet { stream } => messages::get(context, route, stream, payload),
         R::StreamMsgDelete { stream } => messages::delete(context, route, stream, payload).await,
-        R::ConsumerCreate { stream, .. } | R::ConsumerDurableCreate { stream, .. } => {
-            consumers::create(context, route, stream, payload).await
-        }
-        R::ConsumerNames { stream } => consumers::names(context, route, stream, payload),
-        R::ConsumerList { stream } => consumers::list(context, route, stream, payload),
-        R::ConsumerInfo { stream, consumer } => consumers::info(context, route, stream, consumer, payload),
-        R::ConsumerDelete { stream, consumer } => consumers::delete(context, route, stream, consumer, payload).await,
-        R::ConsumerPause { stream, consumer } => consumers::pause(context, route, stream, consumer, payload).await,
         R::ConsumerLeaderStepdown { stream, .. } => streams::stepdown(context, route, stream, payload).await,
         R::MetaLeaderStepdown => account::meta_stepdown(context, route).await,
         R::Unknown => Err(error::BAD_REQUEST),
-        // Endpoints that are known and not served: said plainly, so that nobody takes it for a typing error.
-        _ => Err(not_served(route)),
+        _ => consumers::serve(context, route, payload).await,
     }
 }
 
-fn not_served(route: &ApiRoute<'_>) -> ApiError {
+/// The error for an endpoint that is known and not served, so that nobody takes it for a typing error.
+pub(super) fn not_served(route: &ApiRoute<'_>) -> ApiError {
     let name = format!("{route:?}");
     let name = name.split([' ', '{']).next().unwrap_or_default().to_owned();
     ApiError {

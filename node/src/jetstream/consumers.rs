@@ -27,6 +27,22 @@ use super::streams::{cluster_info, command_error, leader_of};
 use crate::node::Context;
 use crate::stream::{Inner, StreamReplica};
 
+/// Carries out a request about consumers.
+pub(super) async fn serve(context: &Arc<Context>, route: &ApiRoute<'_>, payload: &[u8]) -> Answer {
+    use ApiRoute as R;
+    match route {
+        R::ConsumerCreate { stream, .. } | R::ConsumerDurableCreate { stream, .. } => {
+            create(context, route, stream, payload).await
+        }
+        R::ConsumerNames { stream } => names(context, route, stream, payload),
+        R::ConsumerList { stream } => list(context, route, stream, payload),
+        R::ConsumerInfo { stream, consumer } => info(context, route, stream, consumer, payload),
+        R::ConsumerDelete { stream, consumer } => delete(context, route, stream, consumer, payload).await,
+        R::ConsumerPause { stream, consumer } => pause(context, route, stream, consumer, payload).await,
+        _ => Err(super::api::not_served(route)),
+    }
+}
+
 pub(crate) async fn create(context: &Arc<Context>, route: &ApiRoute<'_>, stream: &str, payload: &[u8]) -> Answer {
     let request = CreateConsumerRequest::parse(payload)?;
     let action = request.action;

@@ -2,7 +2,8 @@
 
 mod account;
 mod api;
-mod consumers;
+mod consumer_input;
+pub(crate) mod consumers;
 pub(crate) mod convert;
 mod direct;
 mod dispatch;

@@ -11,7 +11,6 @@ use headwater_core::ids::Timestamp;
 use headwater_core::stream::{Command, Damaged, Records, Retention, StreamEvent, StreamView};
 use headwater_protocol::ack::AckSubject;
 use headwater_protocol::headers::{HeaderBuilder, name as header_name};
-use headwater_protocol::rfc3339::ApiTime;
 
 use super::replica::{Inner, StreamReplica};
 use crate::broker::Inbound;
@@ -337,24 +336,12 @@ impl StreamReplica {
 
     /// An advisory, for whoever listens.
     pub(super) fn advise(&self, subject: &str, kind: &str, consumer: Option<&str>, mut body: serde_json::Value) {
-        let mut subject = format!("$JS.EVENT.ADVISORY.{subject}.{}", self.spec.name);
+        let mut subject = format!("{subject}.{}", self.spec.name);
         if let Some(consumer) = consumer {
             subject = format!("{subject}.{consumer}");
             body["consumer"] = consumer.into();
         }
-        if !self.context.broker.has_interest(subject.as_bytes()) {
-            return;
-        }
-        body["type"] = format!("io.nats.jetstream.advisory.v1.{kind}").into();
-        body["id"] = self.context.random_name().into();
-        body["timestamp"] = ApiTime::from_ns(crate::clock::now().get()).to_string().into();
         body["stream"] = self.spec.name.clone().into();
-        let payload = body.to_string();
-        self.context.broker.publish(&Inbound {
-            subject: subject.as_bytes(),
-            reply: None,
-            headers: &[],
-            payload: payload.as_bytes(),
-        });
+        crate::advisory::publish(&self.context.broker, &subject, kind, || body);
     }
 }
