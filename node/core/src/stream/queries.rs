@@ -146,6 +146,13 @@ impl StreamState {
         if covers_all(filters) { self.next_live(from) } else { self.subjects.next_matching(filters, from) }
     }
 
+    /// The lowest `max` live messages at or above `from` that any filter covers, ascending; no filters cover all.
+    pub fn matching_from<F: AsRef<[u8]>>(&self, filters: &[F], from: StreamSeq, max: usize) -> Vec<StreamSeq> {
+        std::iter::successors(self.next_matching(filters, from), |seq| self.next_matching(filters, seq.next()))
+            .take(max)
+            .collect()
+    }
+
     /// How many live messages at or above `from` any filter covers; no filters cover all.
     pub fn count_matching<F: AsRef<[u8]>>(&self, filters: &[F], from: StreamSeq) -> u64 {
         if covers_all(filters) { self.live_count_from(from) } else { self.subjects.count_matching(filters, from) }

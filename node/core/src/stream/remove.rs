@@ -31,6 +31,30 @@ impl Source<'_> {
 pub(super) struct Removals {
     pub(super) ranges: Vec<SeqRange>,
     pub(super) count: u64,
+    /// The messages that were removed one by one. Filled only if the stream has consumers.
+    pub(super) subjects: RemovedSubjects,
+    /// Whether the stream was emptied at once. `subjects` does not list those messages.
+    pub(super) all: bool,
+}
+
+/// Sequences and subjects of removed messages, in the order of their removal.
+#[derive(Debug, Default)]
+pub(super) struct RemovedSubjects {
+    text: Vec<u8>,
+    /// Each message, and where its subject ends in `text`.
+    ends: Vec<(StreamSeq, usize)>,
+}
+
+impl RemovedSubjects {
+    fn push(&mut self, seq: StreamSeq, subject: &[u8]) {
+        self.text.extend_from_slice(subject);
+        self.ends.push((seq, self.text.len()));
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = (StreamSeq, &[u8])> {
+        let mut start = 0;
+        self.ends.iter().map(move |&(seq, end)| (seq, &self.text[std::mem::replace(&mut start, end)..end]))
+    }
 }
 
 impl Removals {
@@ -54,14 +78,14 @@ impl StreamState {
         debug_assert!(self.is_live(seq), "{seq} is not live in {}..={}", self.first_seq, self.last_seq);
         let read = source.with(seq, |record| {
             let len = self.len_of(record);
-            self.forget(seq, record.subject(), len, record.crc, headers::deadline(record));
+            self.forget(seq, record.subject(), len, record.crc, headers::deadline(record), removals);
         });
         if let Err(damaged) = read {
             // What cannot be read any more can still be removed, so that the only copy goes on around it.
             let Outline { subject, headers_len, payload_len, crc, deadline } =
                 source.records.outline(seq).ok_or(damaged)?;
             let len = stored_len(self.settings.storage, subject.len(), headers_len, payload_len);
-            self.forget(seq, &subject, len, crc, deadline);
+            self.forget(seq, &subject, len, crc, deadline, removals);
         }
         if seq == self.first_seq {
             self.advance_first();
@@ -72,7 +96,18 @@ impl StreamState {
         Ok(())
     }
 
-    fn forget(&mut self, seq: StreamSeq, subject: &[u8], len: u64, crc: u32, deadline: Option<Timestamp>) {
+    fn forget(
+        &mut self,
+        seq: StreamSeq,
+        subject: &[u8],
+        len: u64,
+        crc: u32,
+        deadline: Option<Timestamp>,
+        removals: &mut Removals,
+    ) {
+        if !self.consumers.is_empty() {
+            removals.subjects.push(seq, subject);
+        }
         self.subjects.remove(subject, seq);
         self.messages -= 1;
         self.bytes = self.bytes.saturating_sub(len);
@@ -94,33 +129,10 @@ impl StreamState {
             return;
         }
         let next = self.first_seq.next();
-        if self.deleted.min() != Some(next.get()) {
-            self.first_seq = next;
-            return;
+        self.first_seq = self.next_live(next).unwrap_or(self.last_seq.next());
+        if self.first_seq > next {
+            self.deleted.remove_range(..self.first_seq.get());
         }
-        // `deleted` starts at `next`: find the end of that run by how many of it lie below a point, so
-        // that a gap of millions costs a few dozen looks.
-        let (mut inside, mut outside) = (next.get(), self.last_seq.get() + 1);
-        let run_reaches = |at: u64| self.deleted.rank(at) == at - next.get() + 1;
-        let mut step = 1;
-        while inside + step < outside {
-            if !run_reaches(inside + step) {
-                outside = inside + step;
-                break;
-            }
-            inside += step;
-            step *= 2;
-        }
-        while outside - inside > 1 {
-            let middle = inside + (outside - inside) / 2;
-            if run_reaches(middle) {
-                inside = middle;
-            } else {
-                outside = middle;
-            }
-        }
-        self.deleted.remove_range(..=inside);
-        self.first_seq = StreamSeq::new(inside + 1);
     }
 
     /// Removes every live message without reading one.
@@ -128,6 +140,7 @@ impl StreamState {
         if self.messages == 0 {
             return;
         }
+        removals.all = true;
         removals.count += self.messages;
         removals.ranges.push(SeqRange { first: self.first_seq, last: self.last_seq });
         self.messages = 0;
