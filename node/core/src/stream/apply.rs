@@ -2,7 +2,7 @@
 //! and entry only (I-10).
 
 use super::command::{BeginBody, Command, ConfigChange, Expire, Purge, decode_command};
-use super::limits::Discard;
+use super::limits::{Discard, Retention};
 use super::remove::{Removals, Source};
 use super::state::StreamState;
 use super::ttl::Ttl;
@@ -473,10 +473,15 @@ impl StreamState {
         if self.generation != Generation::default() {
             settings.storage = self.settings.storage;
         }
+        let becomes_interest =
+            settings.retention == Retention::Interest && self.settings.retention != Retention::Interest;
         self.settings = settings;
         self.config_json = config_json;
         self.generation = generation;
         self.dedup.expire(self.log_time, self.settings.duplicate_window_ns);
+        if becomes_interest {
+            self.drop_what_no_one_needs(source, done)?;
+        }
         if let Some(max) = self.settings.limits.max_msgs_per_subject
             && !(self.settings.discard == Discard::New && self.settings.discard_new_per_subject)
         {

@@ -178,7 +178,7 @@ impl StreamState {
         Ok(Outcome::Done)
     }
 
-    fn drop_what_no_one_needs(&mut self, source: &Source<'_>, done: &mut Done) -> Result<(), Damaged> {
+    pub(super) fn drop_what_no_one_needs(&mut self, source: &Source<'_>, done: &mut Done) -> Result<(), Damaged> {
         let consumers = &self.consumers;
         let mut unwanted: Vec<StreamSeq> = self
             .subjects

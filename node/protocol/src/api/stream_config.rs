@@ -277,6 +277,22 @@ impl StreamConfig {
         if second { 2 } else { u32::from(first) }
     }
 
+    /// The first field in use that needs format level 3.
+    pub fn level_3_field(&self) -> Option<&'static str> {
+        let fields = [
+            ("retention: interest", self.retention == Retention::Interest),
+            ("retention: workqueue", self.retention == Retention::WorkQueue),
+            ("first_seq", self.first_seq > 1),
+            ("subject_transform", self.subject_transform.is_some()),
+            ("republish", self.republish.is_some()),
+            ("subject_delete_marker_ttl", self.subject_delete_marker_ttl != 0),
+            ("allow_msg_ttl", self.allow_msg_ttl),
+            ("allow_msg_counter", self.allow_msg_counter),
+            ("allow_msg_schedules", self.allow_msg_schedules),
+        ];
+        fields.into_iter().find_map(|(field, is_used)| is_used.then_some(field))
+    }
+
     /// A copy with the metadata that only responses show.
     pub fn for_response(&self) -> Self {
         let mut config = self.clone();

@@ -3,7 +3,7 @@
 
 use crate::api::consumer_config::{AckPolicy, ConsumerConfig, PriorityPolicy, ReplayPolicy};
 use crate::api::error::{self, ApiError};
-use crate::api::stream_config::{Retention, StreamConfig};
+use crate::api::stream_config::StreamConfig;
 
 /// A field and whether a configuration uses it beyond what is supported.
 pub struct Unsupported<C> {
@@ -19,11 +19,8 @@ pub const STREAM: &[Unsupported<StreamConfig>] = &[
     Unsupported { field: "mirror_direct", uses: |c| c.mirror_direct },
     Unsupported { field: "republish", uses: |c| c.republish.is_some() },
     Unsupported { field: "subject_transform", uses: |c| c.subject_transform.is_some() },
-    Unsupported { field: "retention: interest", uses: |c| c.retention == Retention::Interest },
-    Unsupported { field: "retention: workqueue", uses: |c| c.retention == Retention::WorkQueue },
     Unsupported { field: "first_seq", uses: |c| c.first_seq > 1 },
     Unsupported { field: "placement", uses: |c| c.placement.as_ref().is_some_and(|p| *p != Default::default()) },
-    Unsupported { field: "allow_msg_ttl", uses: |c| c.allow_msg_ttl },
     Unsupported { field: "subject_delete_marker_ttl", uses: |c| c.subject_delete_marker_ttl != 0 },
     Unsupported { field: "allow_msg_counter", uses: |c| c.allow_msg_counter },
     Unsupported { field: "allow_msg_schedules", uses: |c| c.allow_msg_schedules },

@@ -115,7 +115,6 @@ fn refusals_of_create() {
             "async persist mode is not supported on replicated streams",
         ),
         (r#"{"name":"x","mirror":{"name":"y"}}"#, 10052, "mirror is not supported by this server"),
-        (r#"{"name":"x","retention":"workqueue"}"#, 10052, "retention: workqueue is not supported by this server"),
     ] {
         assert_eq!(refused(json, &ALONE), (code, text.to_owned()), "{json:.80}");
     }
