@@ -63,6 +63,18 @@ impl PullRequest {
     /// # Errors
     /// The `400 Bad Request` status to answer with.
     pub fn parse(body: &[u8]) -> Result<Self, Status> {
+        Self::parse_message(&[], body)
+    }
+
+    /// Like [`Self::parse_message`], but accepts `id`, `min_pending` and `min_ack_pending`: the caller checks the
+    /// priority fields against the consumer. For a `+NXT` body, `headers` is empty.
+    ///
+    /// # Errors
+    /// The `400` or `412` status to answer with.
+    pub fn parse_grouped(headers: &[u8], body: &[u8]) -> Result<Self, Status> {
+        if !level::is_supported(headers) {
+            return Err(REQUIRED_API_LEVEL);
+        }
         let body = body.trim_ascii();
         let mut request = if body.starts_with(b"{") {
             json::from_slice::<Self>(body).map_err(|error| match error.to_string().as_str() {
@@ -83,7 +95,6 @@ impl PullRequest {
         if !(0..=9).contains(&request.priority) {
             return Err(bad_request("Priority must be between 0 and 9"));
         }
-        request.check_policy()?;
         Ok(request)
     }
 
@@ -92,12 +103,12 @@ impl PullRequest {
     /// # Errors
     /// The status to answer with: `412`, or a `400` as from [`Self::parse`].
     pub fn parse_message(headers: &[u8], body: &[u8]) -> Result<Self, Status> {
-        if level::is_supported(headers) { Self::parse(body) } else { Err(REQUIRED_API_LEVEL) }
+        let request = Self::parse_grouped(headers, body)?;
+        request.check_policy()?;
+        Ok(request)
     }
 
-    /// What only a priority policy gives a meaning to. Consumers have none here ([`crate::api::unsupported`]), so
-    /// whoever asks for it would be served in a way that was not asked for. A `group` or `priority` alone asks for
-    /// nothing.
+    /// Rejects what a consumer without a priority policy cannot honor. A `group` or `priority` alone is harmless.
     fn check_policy(&self) -> Result<(), Status> {
         if self.min_pending > 0 || self.min_ack_pending > 0 {
             return Err(bad_request("Not a Overflow Priority consumer"));
@@ -189,6 +200,14 @@ mod tests {
         for served in [r#"{"group":"g"}"#, r#"{"priority":3}"#, r#"{"id":"","min_pending":0,"min_ack_pending":null}"#] {
             assert_eq!(parse(served).batch, 1, "{served}");
         }
+    }
+
+    #[test]
+    fn a_grouped_request_keeps_its_priority_fields() {
+        let body = br#"{"group":"g","id":"x","min_pending":3,"min_ack_pending":4,"priority":5}"#;
+        let pull = PullRequest::parse_grouped(b"", body).unwrap();
+        assert_eq!((pull.group.as_str(), pull.id.as_str()), ("g", "x"));
+        assert_eq!((pull.batch, pull.min_pending, pull.min_ack_pending, pull.priority), (1, 3, 4, 5));
     }
 
     #[test]
