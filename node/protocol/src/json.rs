@@ -1,6 +1,7 @@
 //! JSON as a Go server takes and gives it. What comes from outside is parsed here and nowhere else: an array in place of
-//! an object is an error, at every level.
+//! an object is an error, at every level. Field names match in any case, and an error in a value names its field.
 
+mod any_case;
 mod objects;
 
 use serde::de::DeserializeOwned;
@@ -34,14 +35,37 @@ pub fn from_slice_strict<T: DeserializeOwned>(body: &[u8]) -> Result<T, JsonErro
 /// # Errors
 /// [`JsonError`].
 pub fn from_value<T: DeserializeOwned>(value: serde_json::Value) -> Result<T, JsonError> {
-    objects::read(value, Unknown::Ignored).map_err(|error: serde_json::Error| JsonError(describe(&error)))
+    read_with_path(value, Unknown::Ignored)
 }
 
 fn parse<T: DeserializeOwned>(body: &[u8], unknown: Unknown) -> Result<T, JsonError> {
     let mut json = serde_json::Deserializer::from_slice(body);
-    objects::read(&mut json, unknown)
-        .and_then(|value| json.end().map(|()| value))
-        .map_err(|error| JsonError(describe(&error)))
+    match objects::read(&mut json, unknown).and_then(|value| json.end().map(|()| value)) {
+        Ok(value) => Ok(value),
+        // Tracking the path allocates for every key, so only a body that has failed pays for it.
+        Err(error) if error.is_data() => read_with_path(&mut serde_json::Deserializer::from_slice(body), unknown),
+        Err(error) => Err(JsonError(describe(&error))),
+    }
+}
+
+fn read_with_path<'de, T: Deserialize<'de>>(
+    from: impl Deserializer<'de, Error = serde_json::Error>,
+    unknown: Unknown,
+) -> Result<T, JsonError> {
+    let mut track = serde_path_to_error::Track::new();
+    let read = objects::read(serde_path_to_error::Deserializer::new(from, &mut track), unknown);
+    read.map_err(|error| {
+        let (path, text) = (track.path(), describe(&error));
+        // Unknown fields and enum values keep nats-server's exact text.
+        let is_fixed =
+            ["json: unknown field", "unknown ", "can not unmarshal"].iter().any(|start| text.starts_with(start))
+                && !text.starts_with("unknown variant");
+        if is_fixed || path.iter().len() == 0 {
+            return JsonError(text);
+        }
+        // The path may contain a client's map key, so it is escaped.
+        JsonError(format!("field {:?}: {text}", path.to_string()))
+    })
 }
 
 fn describe(error: &serde_json::Error) -> String {
@@ -55,9 +79,11 @@ fn describe(error: &serde_json::Error) -> String {
     match text.strip_prefix("unknown field `").and_then(|rest| rest.split_once('`')) {
         Some((field, _)) => format!("json: unknown field \"{field}\""),
         // What a type is called in this code is nothing to whoever wrote the body.
-        None => match text.split_once("expected struct ") {
-            Some((found, _)) => format!("{found}expected an object"),
-            None => text.to_owned(),
+        None => match text.rsplit_once(", expected ") {
+            Some((found, "i64")) => format!("{found}, expected a 64-bit integer"),
+            Some((found, "u64")) => format!("{found}, expected an unsigned 64-bit integer"),
+            Some((found, wanted)) if wanted.starts_with("struct ") => format!("{found}, expected an object"),
+            _ => text.to_owned(),
         },
     }
 }
@@ -116,6 +142,11 @@ pub(crate) mod base64_bytes {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::ack::{AckKind, parse_kind};
+    use crate::api::consumer::CreateConsumerRequest;
+    use crate::api::message::parse_msg_get;
+    use crate::api::stream_config::{StreamConfig, StreamConfigRequest};
+    use crate::pull::PullRequest;
 
     #[derive(Debug, Default, PartialEq, Deserialize)]
     #[serde(default, deny_unknown_fields)]
@@ -143,6 +174,46 @@ mod tests {
         assert_eq!(error.to_string(), "invalid type: sequence, expected an object");
         assert_eq!(from_value::<Body>(serde_json::json!({"count": 1})), Ok(Body { count: 1 }));
         assert_eq!(from_slice_strict::<Body>(br#" {"count":1} "#), Ok(Body { count: 1 }));
+    }
+
+    #[test]
+    fn field_names_match_in_any_case_and_map_keys_keep_theirs() {
+        let pull = PullRequest::parse(br#"{"Batch":2,"No_W\u0041it":true}"#).unwrap();
+        assert_eq!((pull.batch, pull.no_wait), (2, true));
+        assert_eq!(parse_kind(br#"-NAK {"Delay":7}"#), AckKind::Nak { delay_ns: Some(7) });
+        assert_eq!(parse_msg_get(br#"{"SEQ":3}"#).unwrap(), parse_msg_get(br#"{"seq":3}"#).unwrap());
+        let body = br#"{"CONFIG":{"Name":"C","MetaData":{"Name":"1","name":"2"}}}"#;
+        let config = CreateConsumerRequest::parse(body).unwrap().config;
+        assert_eq!(config.name, "C");
+        assert_eq!(config.metadata.keys().collect::<Vec<_>>(), ["Name", "name"]);
+        assert_eq!(from_slice::<Body>(br#"{"Bogus":1}"#).unwrap_err().to_string(), "json: unknown field \"Bogus\"");
+    }
+
+    #[test]
+    fn type_errors_name_the_field_at_any_depth() {
+        for (body, path) in [
+            (r#"{"max_age":"1h"}"#, "max_age"),
+            (r#"{"max_msgs":1.5}"#, "max_msgs"),
+            (r#"{"retention":1}"#, "retention"),
+            (r#"{"first_seq":-1}"#, "first_seq"),
+            (r#"{"placement":[]}"#, "placement"),
+            (r#"{"placement":{"tags":["a",1]}}"#, "placement.tags[1]"),
+            (r#"{"metadata":{"a\r\n":1}}"#, r"metadata.a\r\n"),
+        ] {
+            for error in [
+                StreamConfigRequest::parse(body.as_bytes()).unwrap_err().description.to_string(),
+                from_slice_strict::<StreamConfig>(body.as_bytes()).unwrap_err().to_string(),
+                from_value::<StreamConfig>(serde_json::from_str(body).unwrap()).unwrap_err().to_string(),
+            ] {
+                assert!(error.contains(&format!("field \"{path}\": invalid ")), "{error}");
+            }
+        }
+        let time = CreateConsumerRequest::parse(br#"{"config":{"opt_start_time":"soon"}}"#).unwrap_err();
+        assert!(time.description.contains("config.opt_start_time"), "{time:?}");
+        assert_eq!(
+            PullRequest::parse(br#"{"expires":"1s"}"#).unwrap_err().text,
+            r#"Bad Request - field "expires": invalid type: string "1s", expected a 64-bit integer"#
+        );
     }
 
     #[test]

@@ -43,19 +43,6 @@ pub struct MsgSelector {
     pub no_hdr: bool,
 }
 
-const FIELDS: [&str; 10] = [
-    "seq",
-    "last_by_subj",
-    "next_by_subj",
-    "start_time",
-    "batch",
-    "max_bytes",
-    "multi_last",
-    "up_to_seq",
-    "up_to_time",
-    "no_hdr",
-];
-
 /// What `STREAM.MSG.GET` asks for.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MsgGet {
@@ -73,11 +60,8 @@ pub fn parse_msg_get(body: &[u8]) -> Result<MsgGet, ApiError> {
     if is_missing_body(body) {
         return Err(error::BAD_REQUEST);
     }
-    let value: serde_json::Map<String, serde_json::Value> = parse_body(body)?;
-    if let Some(unknown) = value.keys().find(|key| !FIELDS.contains(&key.as_str())) {
-        return Err(error::invalid_json(&format!("json: unknown field {unknown:?}")));
-    }
-    let selector: MsgSelector = parse_body(body)?;
+    let selector: Option<MsgSelector> = json::from_slice_strict(body).map_err(|why| error::invalid_json(&why))?;
+    let selector = selector.unwrap_or_default();
     if selector.batch > 0 || selector.max_bytes != 0 || !selector.multi_last.is_empty() {
         return Err(error::BAD_REQUEST);
     }

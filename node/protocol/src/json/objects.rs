@@ -9,6 +9,8 @@ use std::fmt;
 use serde::de::{DeserializeSeed, EnumAccess, Error, IntoDeserializer, MapAccess, SeqAccess, VariantAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 
+use super::any_case::AnyCase;
+
 /// What becomes of fields that a type does not have, where the type itself says nothing (`deny_unknown_fields`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Unknown {
@@ -55,10 +57,10 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Objects<D> {
     fn deserialize_struct<V: Visitor<'de>>(
         self,
         _name: &'static str,
-        _fields: &'static [&'static str],
+        fields: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, D::Error> {
-        self.deserialize_map(visitor)
+        self.deserialize_map(AnyCase { inner: visitor, fields })
     }
 
     fn deserialize_ignored_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, D::Error> {
@@ -252,10 +254,10 @@ impl<'de, A: VariantAccess<'de>> VariantAccess<'de> for Within<A> {
 
     fn struct_variant<V: Visitor<'de>>(
         self,
-        _fields: &'static [&'static str],
+        fields: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, A::Error> {
-        self.inner.newtype_variant_seed(AsMap { inner: visitor, unknown: self.unknown })
+        self.inner.newtype_variant_seed(AsMap { inner: AnyCase { inner: visitor, fields }, unknown: self.unknown })
     }
 }
 
