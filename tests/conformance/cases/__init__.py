@@ -1,3 +1,3 @@
 """The cases, by topic; importing a module registers its cases."""
 
-from . import batches, consumers, protocol, publish, reads, sdk, streams  # noqa: F401
+from . import advisories, batches, consumers, control, priority, protocol, publish, push, reads, retention, sdk, streams  # noqa: F401
