@@ -15,23 +15,26 @@
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::io;
-use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use headwater_core::frame::{Frame, FrameKind, OwnedRecord, StoredRecord};
+use headwater_core::frame::{Frame, FrameKind};
 use headwater_core::ids::{LogIndex, StreamId, StreamSeq};
-use headwater_core::stream::{BlockIndex, Damaged, FrameEntry, Live, Outline, Records};
+use headwater_core::stream::{BlockIndex, FrameEntry, FrameMessages, Live};
 
 mod cache;
 pub(crate) mod format;
 pub(crate) mod index;
 mod job;
 mod open;
+mod read;
+mod reclaim;
 mod remove;
 mod rewrite;
+mod scans;
 mod scrub;
+mod summary;
 #[cfg(test)]
 mod tests;
 
@@ -43,22 +46,19 @@ pub use open::{BlockScan, ReplayFrame, TornBlock};
 pub use remove::remove_stream;
 pub use scrub::{Pace, Scrubbed, check_block, scrub_block};
 
-use self::cache::{FrameCache, FramePlace};
 use self::format::HEADER_PAGE;
 use self::job::{Extent, SyncMark};
-use self::rewrite::Rewrite;
+use self::read::Caches;
+use self::reclaim::Usage;
 pub use self::rewrite::{Replaced, Rewritten};
+use self::summary::Summary;
 use crate::checkpoint::{BlockExtent, BlockNumber, Checkpoint, CheckpointImage};
-use crate::disk::{Disk, DiskFile};
+use crate::disk::Disk;
 use crate::envelope::FileError;
 use crate::wal::LastStop;
 
 /// Bytes read at once from a block.
 const READ_AHEAD_BYTES: usize = 256 << 10;
-/// Block files kept open for reading.
-const OPEN_FILES_MAX: usize = 8;
-/// A block is written anew if that gives back at least this part of a full one: one of very few bytes stays as it is.
-const REWRITE_GAIN_PART: u64 = 16;
 
 /// What stands behind the store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -76,7 +76,8 @@ pub struct StoreOptions {
     pub log: StoreLog,
     /// A block is ended at this size in bytes; a larger frame gets a block of its own. Default 64 MiB.
     pub block_bytes_max: u64,
-    /// Bytes of written frames kept in memory. Default 1 MiB.
+    /// Bytes of frames kept in memory. Random reads can add as much for offset tables and an eighth for single records.
+    /// Default 1 MiB.
     pub cache_bytes_max: usize,
     /// What is known about the last stop; matters only for [`StoreLog::Own`].
     pub last_stop: LastStop,
@@ -101,25 +102,69 @@ struct IndexedFrame {
     block: u32,
 }
 
-#[derive(Debug, Clone)]
+impl IndexedFrame {
+    fn new(block: u32, entry: &FrameEntry) -> Self {
+        let FrameEntry { offset, len, base_seq, count } = *entry;
+        Self { base_seq, count, len, offset, block }
+    }
+}
+
+/// Where a frame lies.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+struct FramePlace {
+    block: BlockNumber,
+    offset: u32,
+}
+
+#[derive(Debug)]
 struct Block {
     number: BlockNumber,
     /// Bytes assigned.
     len: u64,
     /// Bytes the kernel has.
     written: u64,
-    /// First and last message ever put there.
+    /// First and last message in the file.
     messages: Option<(StreamSeq, StreamSeq)>,
-    /// Messages in the file, removed ones included.
-    held: u64,
+    summary: Summary,
+    usage: Usage,
+    /// Enough of it is removed that one of the next checkpoints compacts it.
+    compaction_due: bool,
     /// No live message: the next checkpoint leaves it out.
     dead: bool,
-    /// Its index was written, or at least tried to.
+    /// A checkpoint lists a newer block, and has written its index if it needs one.
     indexed: bool,
     /// It could not be written anew, and is not tried again.
     stays: bool,
     /// It takes no more frames, however few it has.
     ended: bool,
+}
+
+impl Block {
+    fn new(number: BlockNumber, len: u64, written: u64, summary: Summary) -> Self {
+        Self {
+            number,
+            len,
+            written,
+            messages: None,
+            summary,
+            usage: Usage::default(),
+            compaction_due: false,
+            dead: false,
+            indexed: false,
+            stays: false,
+            ended: false,
+        }
+    }
+
+    fn extent(&self) -> BlockExtent {
+        BlockExtent { block: self.number, valid_bytes: self.len }
+    }
+
+    /// Extends its range of messages by its next frame.
+    fn cover(&mut self, entry: &FrameEntry) {
+        let first = self.messages.map_or(entry.base_seq, |(first, _)| first);
+        self.messages = Some((first, StreamSeq::new(entry.base_seq.get() + u64::from(entry.count) - 1)));
+    }
 }
 
 struct Pending {
@@ -135,9 +180,9 @@ pub struct StreamStore {
     stream: StreamId,
     options: StoreOptions,
     blocks: VecDeque<Block>,
-    /// A block of which little is live may be left.
+    /// Another checkpoint would free space or merge files.
     sparse: bool,
-    /// The file of a block that was written anew, which nobody reads any more.
+    /// Files that a compaction has replaced.
     replaced: Option<Replaced>,
     next_block: BlockNumber,
     frames: VecDeque<IndexedFrame>,
@@ -156,8 +201,9 @@ pub struct StreamStore {
     taken_end: Option<(BlockNumber, u64)>,
     write_file: Option<OpenBlock>,
     failure: Option<FlushError>,
-    cache: RefCell<FrameCache>,
-    files: RefCell<VecDeque<(BlockNumber, Arc<dyn DiskFile>)>>,
+    caches: RefCell<Caches>,
+    /// Whether any block's summary has ever had an outline. Most streams are spared the search for one.
+    has_large_messages: bool,
     damage: RefCell<Option<FileError>>,
     /// The frame that was found damaged last.
     hole: RefCell<Option<(FramePlace, FileError)>>,
@@ -168,7 +214,7 @@ pub struct StreamStore {
 
 impl StreamStore {
     fn empty(disk: Arc<dyn Disk>, dir: &Path, stream: StreamId, options: StoreOptions) -> Self {
-        let cache = RefCell::new(FrameCache::new(options.cache_bytes_max));
+        let caches = RefCell::new(Caches::new(options.cache_bytes_max));
         Self {
             disk,
             dir: dir.to_owned(),
@@ -193,8 +239,8 @@ impl StreamStore {
             taken_end: None,
             write_file: None,
             failure: None,
-            cache,
-            files: RefCell::new(VecDeque::new()),
+            caches,
+            has_large_messages: false,
             damage: RefCell::new(None),
             hole: RefCell::new(None),
             outlines: RefCell::new(None),
@@ -232,15 +278,6 @@ impl StreamStore {
         self.settle();
     }
 
-    /// The stream has no message now: the next one begins a new block, unless this one is small. So the file goes as a
-    /// whole, and neither is its index built nor what comes next written twice.
-    pub fn emptied(&mut self) {
-        let least = self.options.block_bytes_max / REWRITE_GAIN_PART;
-        if let Some(block) = self.blocks.back_mut().filter(|block| block.len >= least) {
-            block.ended = true;
-        }
-    }
-
     /// Operations without bytes are stored as soon as everything before them is.
     fn settle(&mut self) {
         if self.pending.is_empty() && !self.storing {
@@ -265,29 +302,25 @@ impl StreamStore {
     }
 
     fn add_block(&mut self, number: BlockNumber, len: u64, written: u64) {
-        let (held, dead, indexed, stays, ended) = (0, false, false, false, false);
-        self.blocks.push_back(Block { number, len, written, messages: None, held, dead, indexed, stays, ended });
+        self.blocks.push_back(Block::new(number, len, written, Summary::new(self.options.block_bytes_max)));
         self.next_block = number.next();
     }
 
     /// Enters a frame with messages into the index.
     fn index(&mut self, place: FramePlace, frame: &Frame) {
-        let header = frame.header();
-        if header.kind == FrameKind::Messages && header.count > 0 {
-            let (len, base_seq, count) = (header.len, header.base_seq, header.count);
-            self.index_entry(place.block, &FrameEntry { offset: place.offset, len, base_seq, count });
+        if let Some(messages) = FrameMessages::of(place.offset, frame) {
+            self.index_messages(place.block, &messages);
         }
     }
 
-    fn index_entry(&mut self, number: BlockNumber, entry: &FrameEntry) {
-        let FrameEntry { offset, len, base_seq, count } = *entry;
-        let last = StreamSeq::new(base_seq.get() + u64::from(count) - 1);
+    fn index_messages(&mut self, number: BlockNumber, messages: &FrameMessages<'_>) {
+        let entry = messages.entry();
         if let Some(block) = self.block_mut(number) {
-            let first = block.messages.map_or(base_seq, |(first, _)| first);
-            block.messages = Some((first, last));
-            block.held += u64::from(count);
+            block.cover(&entry);
+            block.summary.add(messages);
+            self.has_large_messages |= block.summary.has_large_messages();
         }
-        self.frames.push_back(IndexedFrame { base_seq, count, len, offset, block: number.place() });
+        self.frames.push_back(IndexedFrame::new(number.place(), &entry));
     }
 
     fn block_mut(&mut self, number: BlockNumber) -> Option<&mut Block> {
@@ -302,12 +335,6 @@ impl StreamStore {
     fn block_at(&self, place: u32) -> Option<&Block> {
         let nth = self.blocks.binary_search_by_key(&place, |block| block.number.place()).ok()?;
         self.blocks.get(nth)
-    }
-
-    /// Where a frame lies, by the file its block has now.
-    fn locate(&self, indexed: &IndexedFrame) -> FramePlace {
-        let number = self.block_at(indexed.block).map_or(BlockNumber::new(u64::from(indexed.block)), |b| b.number);
-        FramePlace { block: number, offset: indexed.offset }
     }
 
     /// Last operation given.
@@ -382,39 +409,6 @@ impl StreamStore {
         self.cold_reads.get()
     }
 
-    /// Whether another checkpoint would give room back: one writes at most one block anew, so that other streams'
-    /// checkpoints need not wait for long.
-    #[must_use]
-    pub fn is_sparse(&self) -> bool {
-        self.sparse && self.failure.is_none()
-    }
-
-    /// Asks of every full block how many of its messages are live. The next checkpoint leaves out blocks that have none,
-    /// and their files go when it is durable. Returns what it is to write anew before: of the blocks that have less than
-    /// half of what is in their file, the one with least.
-    fn sweep(&mut self, live: &dyn Live) -> Option<Rewrite> {
-        let full = self.blocks.len().saturating_sub(1);
-        let gain_min = self.options.block_bytes_max / REWRITE_GAIN_PART;
-        let mut sparsest: Option<(u64, BlockExtent, RangeInclusive<StreamSeq>)> = None;
-        for block in self.blocks.iter_mut().take(full).filter(|block| !block.dead) {
-            let Some((first, last)) = block.messages else {
-                block.dead = true;
-                continue;
-            };
-            let left = live.live_count(first..=last);
-            block.dead = left == 0;
-            let kept = u128::from(block.len) * u128::from(left) / u128::from(block.held.max(1));
-            let gain = block.len.saturating_sub(u64::try_from(kept).unwrap_or(u64::MAX));
-            let is_sparse = left < block.held / 2 && gain >= gain_min && block.indexed && !block.stays;
-            if is_sparse && left > 0 && sparsest.as_ref().is_none_or(|(least, ..)| left < *least) {
-                let extent = BlockExtent { block: block.number, valid_bytes: block.len };
-                sparsest = Some((left, extent, first..=last));
-            }
-        }
-        self.sparse = sparsest.is_some();
-        sparsest.map(|(_, extent, seqs)| Rewrite { extent, live: live.live_seqs(seqs) })
-    }
-
     /// Takes what is pending as a job for the flusher. `None` if there is nothing to do, the last job is not
     /// completed, or the store failed. With `want` = [`FlushWant::Checkpoint`], the state after exactly what was
     /// pushed so far must be given: its image, and what is live in it.
@@ -442,12 +436,7 @@ impl StreamStore {
         let checkpoint = image.map(|state| Checkpoint {
             stream: self.stream,
             state,
-            blocks: self
-                .blocks
-                .iter()
-                .filter(|block| !block.dead)
-                .map(|block| BlockExtent { block: block.number, valid_bytes: block.len })
-                .collect(),
+            blocks: self.blocks.iter().filter(|block| !block.dead).map(Block::extent).collect(),
         });
         let mut closed = Vec::new();
         if let Some(Checkpoint { blocks, .. }) = &checkpoint {
@@ -455,7 +444,10 @@ impl StreamStore {
             for block in self.blocks.iter_mut().filter(|block| !block.dead && !block.indexed) {
                 if newest.is_some_and(|newest| block.number < newest) {
                     block.indexed = true;
-                    closed.push(BlockExtent { block: block.number, valid_bytes: block.len });
+                    // Compaction writes its own index.
+                    if !block.compaction_due {
+                        closed.push(block.extent());
+                    }
                 }
             }
         }
@@ -500,6 +492,9 @@ impl StreamStore {
                 }),
             }
         }
+        if let Some(empty) = self.blocks.back().filter(|block| block.written == 0 && block.len == HEADER_PAGE) {
+            extents.push(Extent { block: empty.number, offset: HEADER_PAGE, create: true, parts: Vec::new() });
+        }
         extents
     }
 
@@ -510,10 +505,7 @@ impl StreamStore {
             FlushStage::Persisted { persisted, removed, rewritten } => {
                 self.checkpointing = false;
                 self.persisted = Some(persisted);
-                self.forget(&removed);
-                if let Some(block) = rewritten {
-                    self.replace(block);
-                }
+                self.reclaimed(&removed, rewritten);
             }
             FlushStage::Failed(error) => {
                 self.storing = false;
@@ -530,12 +522,12 @@ impl StreamStore {
         if synced {
             self.synced = stored;
         }
-        let mut cache = self.cache.borrow_mut();
         for Pending { place, frame } in self.pending.drain(..self.taken) {
             self.dirty_bytes -= frame.bytes().len() as u64;
-            cache.insert(place, frame);
+            if frame.header().kind == FrameKind::Messages {
+                self.caches.get_mut().keep_written(place, frame);
+            }
         }
-        drop(cache);
         self.taken = 0;
         if let Some((number, end)) = self.taken_end.take() {
             for block in self.blocks.iter_mut().filter(|block| block.number <= number) {
@@ -547,178 +539,5 @@ impl StreamStore {
             }
         }
         self.settle();
-    }
-
-    /// Forgets blocks whose removal a checkpoint covers.
-    fn forget(&mut self, removed: &[BlockNumber]) {
-        if removed.is_empty() {
-            return;
-        }
-        let gone = |block: BlockNumber| removed.contains(&block);
-        self.blocks.retain(|block| !gone(block.number));
-        self.frames.retain(|frame| !removed.iter().any(|block| block.place() == frame.block));
-        self.cache.borrow_mut().forget(gone);
-        self.files.borrow_mut().retain(|(block, _)| !gone(*block));
-    }
-
-    /// From here on a block's messages are read from the file that a checkpoint has written anew.
-    fn replace(&mut self, Rewritten { old, written }: Rewritten) {
-        let Some(block) = self.block_mut(old) else { return };
-        let (new, frames) = match written {
-            Ok(written) => written,
-            Err(error) => {
-                block.stays = !passes(&error);
-                // What may work later is tried with the next checkpoint that there is a reason for.
-                self.sparse = false;
-                return;
-            }
-        };
-        (block.number, block.len, block.written) = (new.block, new.valid_bytes, new.valid_bytes);
-        block.held = frames.iter().map(|frame| u64::from(frame.count)).sum();
-        let place = old.place();
-        let from = self.frames.partition_point(|frame| frame.block < place);
-        let mut behind = self.frames.split_off(from);
-        behind.drain(..behind.partition_point(|frame| frame.block == place));
-        self.frames.extend(frames.iter().map(|frame| {
-            let FrameEntry { offset, len, base_seq, count } = *frame;
-            IndexedFrame { base_seq, count, len, offset, block: place }
-        }));
-        self.frames.append(&mut behind);
-        self.cache.borrow_mut().forget(|block| block == old);
-        self.files.borrow_mut().retain(|(block, _)| *block != old);
-        self.replaced = Some(Replaced { blocks_dir: self.blocks_dir.clone(), block: old });
-    }
-
-    /// After [`complete`](Self::complete): the file of a block that was written anew, to be removed. Left alone, it goes
-    /// with the next start.
-    pub fn take_replaced(&mut self) -> Option<Replaced> {
-        self.replaced.take()
-    }
-
-    /// First position in the index whose frame reaches `seq`.
-    fn find(&self, seq: StreamSeq) -> usize {
-        self.frames.partition_point(|frame| frame.base_seq.get() + u64::from(frame.count) <= seq.get())
-    }
-
-    /// The frame that has a message, and which of its messages it is.
-    fn place_of(&self, seq: StreamSeq) -> Option<(&IndexedFrame, u32)> {
-        let indexed = self.frames.get(self.find(seq))?;
-        let nth = seq.get().checked_sub(indexed.base_seq.get())?;
-        Some((indexed, u32::try_from(nth).ok()?))
-    }
-
-    /// The bytes of an indexed frame; `None` if they cannot be read.
-    fn load(&self, indexed: &IndexedFrame) -> Option<Frame> {
-        let place = self.locate(indexed);
-        if let Ok(nth) = self.pending.binary_search_by_key(&place, |pending| pending.place) {
-            return Some(self.pending[nth].frame.clone());
-        }
-        if let Some(frame) = self.cache.borrow().get(place) {
-            return Some(frame);
-        }
-        let mut hole = self.hole.borrow_mut();
-        // A frame of thousands of messages is not read again for each of them.
-        let known = hole.as_ref().filter(|(known, _)| *known == place).and_then(|(_, error)| error.again());
-        let error = match known {
-            Some(error) => error,
-            None => match self.read(place, indexed.len) {
-                Ok(frame) => return Some(frame),
-                Err(error) => error,
-            },
-        };
-        *hole = error.again().map(|error| (place, error));
-        self.damage.borrow_mut().get_or_insert(error);
-        None
-    }
-
-    /// Reads a frame from its block, and those behind it while at it.
-    fn read(&self, place: FramePlace, len: u32) -> Result<Frame, FileError> {
-        self.cold_reads.set(self.cold_reads.get() + 1);
-        let path = format::path(&self.blocks_dir, place.block);
-        let written = self.block(place.block).map_or(0, |block| block.written);
-        let left = written.saturating_sub(u64::from(place.offset));
-        let want = (len as usize).max(READ_AHEAD_BYTES.min(usize::try_from(left).unwrap_or(usize::MAX)));
-        let file = self.file(place.block, &path)?;
-        let mut bytes = vec![0; want];
-        let got =
-            file.read_at(u64::from(place.offset), &mut bytes).map_err(|error| FileError::io("read", &path, error))?;
-        bytes.truncate(got);
-        if got < len as usize {
-            let found = format!("{got} bytes");
-            return Err(FileError::damaged(&path, u64::from(place.offset), format!("a frame of {len} bytes"), found));
-        }
-        let mut rest = Bytes::from(bytes);
-        let frame = Frame::parse(rest.split_to(len as usize)).map_err(|error| {
-            FileError::damaged(&path, u64::from(place.offset), "the frame that was written", error.to_string())
-        })?;
-        let mut cache = self.cache.borrow_mut();
-        cache.insert(place, frame.clone());
-        // What does not parse here will be reported when it is asked for.
-        let mut offset = place.offset + len;
-        while let Some(next) = next_frame(&mut rest) {
-            let next_len = next.bytes().len() as u32;
-            cache.insert(FramePlace { block: place.block, offset }, next);
-            offset += next_len;
-        }
-        Ok(frame)
-    }
-
-    fn file(&self, block: BlockNumber, path: &Path) -> Result<Arc<dyn DiskFile>, FileError> {
-        let mut files = self.files.borrow_mut();
-        if let Some((_, file)) = files.iter().find(|(number, _)| *number == block) {
-            return Ok(Arc::clone(file));
-        }
-        let file = self.disk.open_read(path).map_err(|error| FileError::io("open", path, error))?;
-        files.push_back((block, Arc::clone(&file)));
-        if files.len() > OPEN_FILES_MAX {
-            files.pop_front();
-        }
-        Ok(file)
-    }
-}
-
-/// Cuts the next whole, valid frame off `rest`.
-fn next_frame(rest: &mut Bytes) -> Option<Frame> {
-    let len = rest.get(..4).map(|len| u32::from_le_bytes([len[0], len[1], len[2], len[3]]) as usize)?;
-    if len < headwater_core::frame::HEADER_LEN || len > rest.len() {
-        return None;
-    }
-    let frame = Frame::parse(rest.slice(..len)).ok()?;
-    *rest = rest.slice(len..);
-    Some(frame)
-}
-
-impl Records for StreamStore {
-    fn record(&self, seq: StreamSeq) -> Result<Option<OwnedRecord>, Damaged> {
-        let Some(stored) = self.stored_record(seq)? else { return Ok(None) };
-        stored.published().map(Some).ok_or(Damaged { seq })
-    }
-
-    fn stored_record(&self, seq: StreamSeq) -> Result<Option<StoredRecord>, Damaged> {
-        let Some((indexed, nth)) = self.place_of(seq) else { return Ok(None) };
-        let frame = self.load(indexed).ok_or(Damaged { seq })?;
-        frame.stored_record(nth).map(Some).ok_or(Damaged { seq })
-    }
-
-    fn readable_up_to(&self, seq: StreamSeq) -> Result<StreamSeq, Damaged> {
-        let Some((indexed, _)) = self.place_of(seq) else { return Ok(seq) };
-        self.load(indexed).ok_or(Damaged { seq })?;
-        Ok(StreamSeq::new(indexed.base_seq.get() + u64::from(indexed.count) - 1))
-    }
-
-    fn is_damaged(&self, seq: StreamSeq) -> bool {
-        let place = self.place_of(seq).map(|(indexed, _)| self.locate(indexed));
-        place.is_some() && place == self.hole.borrow().as_ref().map(|(place, _)| *place)
-    }
-
-    fn outline(&self, seq: StreamSeq) -> Option<Outline> {
-        let (indexed, _) = self.place_of(seq)?;
-        let mut outlines = self.outlines.borrow_mut();
-        let block = self.locate(indexed).block;
-        if outlines.as_ref().is_none_or(|(known, _)| *known != block) {
-            let index = index::load_any(self.disk.as_ref(), &self.blocks_dir, self.stream, block);
-            *outlines = Some((block, index));
-        }
-        outlines.as_ref()?.1.as_ref()?.outline(seq)
     }
 }

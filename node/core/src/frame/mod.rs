@@ -40,6 +40,7 @@
 
 mod builder;
 mod compress;
+mod layout;
 mod parse;
 mod part;
 mod record;
@@ -47,6 +48,7 @@ mod scan;
 
 pub use builder::{FrameBuilder, FrameFull};
 pub use compress::{COMPRESS_FROM, COMPRESS_UP_TO, Compressor};
+pub use layout::{FrameLayout, RecordsCrc};
 pub use parse::{Frame, FrameError, Records};
 pub use record::{OwnedRecord, Record, RecordFlags, StoredRecord};
 pub use scan::{FrameScan, scan};

@@ -9,6 +9,10 @@ use crate::codec::{DecodeError, Reader, Writer};
 use crate::frame::{Frame, FrameKind, RecordFlags};
 use crate::ids::{StreamId, StreamSeq, Timestamp};
 
+mod messages;
+
+pub use messages::FrameMessages;
+
 const MAGIC: &[u8; 4] = b"HWBI";
 const VERSION: u8 = 1;
 
@@ -170,16 +174,20 @@ impl BlockIndex {
         let nth = self.frames.partition_point(|frame| frame.end() <= seq);
         let within = seq.get().checked_sub(self.frames.get(nth)?.base_seq.get())?;
         let before: u64 = self.frames.iter().take(nth).map(|frame| u64::from(frame.count)).sum();
-        let number = before + within;
-        let record = self.records.get(usize::try_from(number).ok()?)?;
-        let due = self.deadlines.binary_search_by_key(&number, |(of, _)| u64::from(*of)).ok();
-        Some(Outline {
+        let number = usize::try_from(before + within).ok()?;
+        (number < self.records.len()).then(|| self.outline_at(number))
+    }
+
+    fn outline_at(&self, number: usize) -> Outline {
+        let record = &self.records[number];
+        let due = self.deadlines.binary_search_by_key(&number, |(of, _)| *of as usize).ok();
+        Outline {
             subject: self.subjects[record.subject as usize].clone(),
             headers_len: record.headers_len as usize,
             payload_len: record.payload_len as usize,
             crc: record.crc,
             deadline: due.map(|nth| self.deadlines[nth].1),
-        })
+        }
     }
 
     /// Bytes of the block's file that it is about.

@@ -28,7 +28,7 @@ pub use admission::{
     FRAME_COUNT_MAX, HEADERS_LEN_MAX, IN_FLIGHT_BYTES_MAX, Proposed, Publish, Refused,
 };
 pub use apply::{Applied, Damaged, Outcome, Rejection, SeqRange, StreamEvent, Void};
-pub use block_index::{BlockIndex, BlockIndexBuilder, FrameEntry, Rebuild};
+pub use block_index::{BlockIndex, BlockIndexBuilder, FrameEntry, FrameMessages, Rebuild};
 pub use command::{BeginBody, Command, ConfigChange, DeleteMessage, Expire, Purge, Remove, decode_command};
 pub use consumers::StreamView;
 pub use dedup::DedupWindow;
@@ -63,7 +63,7 @@ pub trait Records {
         Ok(self.record(seq)?.map(StoredRecord::from))
     }
 
-    /// As [`record`](Self::record), for several: the last one that was written together with it.
+    /// As [`record`](Self::record), for several: the last one that was read together with it.
     ///
     /// # Errors
     /// [`Damaged`] if it is kept and cannot be read.
@@ -83,8 +83,18 @@ pub trait Records {
         None
     }
 
+    /// The outline of a message, if it is in memory. A store keeps those of large messages, so that removing one does
+    /// not read its payload.
+    fn resident_outline(&self, seq: StreamSeq) -> Option<Outline> {
+        let _ = seq;
+        None
+    }
+
     /// Bytes that a message counts for; 0 if nothing is known of it.
     fn stored_len(&self, storage: StorageKind, seq: StreamSeq) -> u64 {
+        if let Some(outline) = self.resident_outline(seq) {
+            return stored_len(storage, outline.subject.len(), outline.headers_len, outline.payload_len);
+        }
         let lens = |stored: StoredRecord| {
             let record = stored.as_record();
             (record.subject().len(), record.headers().len(), record.payload_len())
@@ -103,6 +113,10 @@ pub trait Live {
     fn live_count(&self, seqs: RangeInclusive<StreamSeq>) -> u64;
     /// Which of them.
     fn live_seqs(&self, seqs: RangeInclusive<StreamSeq>) -> SeqSet;
+    /// Whether this message is live.
+    fn includes(&self, seq: StreamSeq) -> bool {
+        self.live_count(seq..=seq) > 0
+    }
 }
 
 /// A message without its body: enough to remove it.

@@ -1,58 +1,62 @@
-//! Frames kept in memory after they were written or read, oldest out first.
+//! A cache with a byte budget that evicts its oldest entries first.
 
 use std::collections::VecDeque;
+use std::hash::Hash;
 
 use hashbrown::HashMap;
-use headwater_core::frame::Frame;
+use hashbrown::hash_map::Entry;
 
-use crate::checkpoint::BlockNumber;
-
-/// Where a frame lies.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) struct FramePlace {
-    pub(crate) block: BlockNumber,
-    pub(crate) offset: u32,
-}
-
-/// The cache.
-pub(crate) struct FrameCache {
-    frames: HashMap<FramePlace, Frame>,
-    order: VecDeque<FramePlace>,
+pub(super) struct Cache<K, V> {
+    values: HashMap<K, V>,
+    /// Keys in order of insertion, with the bytes charged for each.
+    order: VecDeque<(K, usize)>,
     bytes: usize,
     bytes_max: usize,
 }
 
-impl FrameCache {
-    pub(crate) fn new(bytes_max: usize) -> Self {
-        Self { frames: HashMap::new(), order: VecDeque::new(), bytes: 0, bytes_max }
+impl<K: Copy + Eq + Hash, V> Cache<K, V> {
+    /// The cache's own memory for an entry, with half-empty tables. It exceeds that of a small message.
+    const ENTRY_BYTES: usize = 2 * (size_of::<(K, V)>() + size_of::<(K, usize)>());
+
+    pub(super) fn new(bytes_max: usize) -> Self {
+        Self { values: HashMap::new(), order: VecDeque::new(), bytes: 0, bytes_max }
     }
 
-    pub(crate) fn get(&self, place: FramePlace) -> Option<Frame> {
-        self.frames.get(&place).cloned()
+    pub(super) fn get(&self, key: K) -> Option<&V> {
+        self.values.get(&key)
     }
 
-    pub(crate) fn insert(&mut self, place: FramePlace, frame: Frame) {
-        let len = frame.bytes().len();
-        if len > self.bytes_max || self.frames.contains_key(&place) {
+    /// Whether a value of `len` bytes would be kept.
+    pub(super) fn admits(&self, len: usize) -> bool {
+        len + Self::ENTRY_BYTES <= self.bytes_max
+    }
+
+    /// Keeps a value that holds `len` bytes on the heap.
+    pub(super) fn insert(&mut self, key: K, value: V, len: usize) {
+        if !self.admits(len) {
             return;
         }
-        self.frames.insert(place, frame);
-        self.order.push_back(place);
-        self.bytes += len;
-        while self.bytes > self.bytes_max {
-            let Some(oldest) = self.order.pop_front() else {
-                break;
-            };
-            if let Some(frame) = self.frames.remove(&oldest) {
-                self.bytes -= frame.bytes().len();
-            }
+        let Entry::Vacant(slot) = self.values.entry(key) else { return };
+        slot.insert(value);
+        let charged = len + Self::ENTRY_BYTES;
+        self.order.push_back((key, charged));
+        self.bytes += charged;
+        while self.bytes > self.bytes_max
+            && let Some((oldest, charged)) = self.order.pop_front()
+        {
+            self.values.remove(&oldest);
+            self.bytes -= charged;
         }
     }
 
-    /// Forgets the frames of blocks that are gone.
-    pub(crate) fn forget(&mut self, gone: impl Fn(BlockNumber) -> bool) {
-        self.order.retain(|place| !gone(place.block));
-        self.frames.retain(|place, _| !gone(place.block));
-        self.bytes = self.frames.values().map(|frame| frame.bytes().len()).sum();
+    pub(super) fn forget(&mut self, is_gone: impl Fn(K) -> bool) {
+        self.order.retain(|(key, charged)| {
+            let is_gone = is_gone(*key);
+            if is_gone {
+                self.values.remove(key);
+                self.bytes -= charged;
+            }
+            !is_gone
+        });
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   stage 1  write extents ──▶ sync blocks ──▶ Stored
-//!   stage 2  log synced up to applied ──▶ sparse block written anew ──▶ checkpoint published ──▶ dead blocks removed, closed ones indexed ──▶ Persisted
+//!   stage 2  log synced up to applied ──▶ blocks compacted ──▶ checkpoint published ──▶ dead blocks removed, closed ones indexed ──▶ Persisted
 //! ```
 //!
 //! A block is synced before the next one is created, so only the newest can end torn.
@@ -108,7 +108,7 @@ pub enum FlushStage {
         persisted: LogIndex,
         /// Blocks that are gone.
         removed: Vec<BlockNumber>,
-        /// The block that was to be written anew.
+        /// The result of the compaction, if there was one.
         rewritten: Option<Rewritten>,
     },
     /// Final for the store.
@@ -161,7 +161,7 @@ pub struct FlushJob {
     pub(crate) checkpoint: Option<Checkpoint>,
     /// Blocks that the checkpoint covers, take no more frames, and have no index yet.
     pub(crate) closed: Vec<BlockExtent>,
-    /// A block of which little is live.
+    /// Blocks to compact or merge.
     pub(super) rewrite: Option<Rewrite>,
     pub(crate) dead: Vec<BlockNumber>,
     /// The group whose log must be synced first; `None` for streams without a log.
@@ -222,6 +222,9 @@ impl FlushJob {
             let path = path(&self.blocks_dir, extent.block);
             if extent.create {
                 self.create(disk, extent.block, &path)?;
+            }
+            if extent.parts.is_empty() {
+                continue;
             }
             let file = self.open(disk, extent.block, &path)?;
             let slices: Vec<IoSlice<'_>> = extent.parts.iter().map(|part| IoSlice::new(part)).collect();
@@ -308,8 +311,8 @@ impl FlushJob {
             barrier(group, checkpoint.state.applied.index).map_err(FlushError::Log)?;
         }
         let rewritten = self.rewrite.as_ref().map(|rewrite| rewrite.run(disk, &self.blocks_dir, self.stream));
-        if let Some(Rewritten { old, written: Ok((new, _)) }) = &rewritten {
-            checkpoint.blocks.iter_mut().filter(|extent| extent.block == *old).for_each(|extent| *extent = *new);
+        if let Some(rewritten) = &rewritten {
+            rewritten.update(&mut checkpoint.blocks);
         }
         let file = Checkpoint::path(&self.stream_dir);
         checkpoint.publish(disk, &self.stream_dir).map_err(|error| FlushError::io("publish", &file, &error))?;

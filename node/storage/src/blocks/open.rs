@@ -9,11 +9,10 @@ use headwater_core::frame::{FRAME_LEN_MAX, Frame, HEADER_LEN, VERSION};
 use headwater_core::ids::{LogIndex, StreamId};
 use headwater_core::stream::{BlockIndex, BlockIndexBuilder, Rebuild};
 
-use super::cache::FramePlace;
 use super::format::{HEADER_PAGE, check_header, index_path, marked, parse_index_name, parse_name, path};
 use super::job::SyncMark;
 use super::scrub::scrub_block;
-use super::{StoreLog, StoreOptions, StreamStore};
+use super::{FramePlace, StoreLog, StoreOptions, StreamStore};
 use crate::checkpoint::{BlockExtent, BlockNumber, Checkpoint};
 use crate::disk::{Disk, read_file};
 use crate::envelope::FileError;
@@ -128,8 +127,8 @@ impl StreamStore {
         match index.filter(|index| rebuild.block(index, true)).or_else(|| self.index_of_damaged(extent, rebuild)) {
             Some(index) => {
                 self.add_block(extent.block, extent.valid_bytes, extent.valid_bytes);
-                for entry in index.frames() {
-                    self.index_entry(extent.block, entry);
+                for messages in index.frame_messages() {
+                    self.index_messages(extent.block, &messages);
                 }
             }
             None => {
@@ -360,8 +359,8 @@ impl StreamStore {
 
     fn carry_out(&self, changes: &Changes) -> Result<(), FileError> {
         let Changes { remove, cut } = changes;
-        if !remove.is_empty() {
-            // They are not wanted by the checkpoint that was read, whose name may not be durable yet.
+        if !remove.is_empty() || self.blocks.len() > 1 {
+            // Removing and compacting blocks relies on the checkpoint that was read, whose name may not be durable yet.
             self.disk.sync_dir(&self.dir).map_err(|error| FileError::io("sync", &self.dir, error))?;
         }
         for block in remove {

@@ -1,8 +1,8 @@
-//! Giving back the room of removed messages: a block of which little is live is written anew with just that.
+//! Compaction: copying the live messages of one or more adjacent blocks into one new file.
 //!
-//! The new file has a name of its own. The checkpoint that is published next names it in the old one's stead, so after a
-//! crash one or the other counts, and the next start removes the one that does not. The old file stays until the store
-//! reads from the new one. Whatever goes wrong here costs room and nothing else: the block stays as it was.
+//! The new file has its own name, and the next checkpoint lists it in place of the old ones. After a crash, startup
+//! removes whichever files the checkpoint does not list. The old files stay until the store reads from the new one.
+//! A failure leaves the blocks as they were.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -12,10 +12,11 @@ use bytes::Bytes;
 use headwater_core::frame::{Frame, FrameKind};
 use headwater_core::ids::StreamId;
 use headwater_core::seq_set::SeqSet;
-use headwater_core::stream::{BlockIndexBuilder, FrameEntry};
+use headwater_core::stream::{BlockIndexBuilder, FrameEntry, FrameMessages};
 
 use super::format::{header, index_path, path};
 use super::scrub::read_frames;
+use super::summary::Summary;
 use crate::checkpoint::{BlockExtent, BlockNumber};
 use crate::disk::{Disk, DiskFile};
 use crate::envelope::FileError;
@@ -23,46 +24,77 @@ use crate::envelope::FileError;
 /// Bytes written at once. Few in the unit tests, whose blocks are small, so that they end between two writes as well.
 const WRITE_BYTES: usize = if cfg!(test) { 1 << 10 } else { 1 << 20 };
 
-/// A block to write anew.
-pub(crate) struct Rewrite {
+/// A block to copy from.
+pub(super) struct Source {
     pub(super) extent: BlockExtent,
     /// Its messages that are live in the state of the checkpoint.
     pub(super) live: SeqSet,
 }
 
-/// What became of a block that was to be written anew.
-pub struct Rewritten {
-    pub(super) old: BlockNumber,
-    /// The new file and where its frames lie, or why the block stays as it was.
-    pub(super) written: io::Result<(BlockExtent, Vec<FrameEntry>)>,
+/// A compaction to carry out.
+pub(crate) struct Rewrite {
+    /// At least one; adjacent in the checkpoint and ascending.
+    pub(super) sources: Vec<Source>,
+    pub(super) block_bytes_max: u64,
 }
 
-/// A file that nobody reads any more.
+/// The result of a compaction.
+pub struct Rewritten {
+    pub(super) old: Vec<BlockNumber>,
+    pub(super) written: Result<Box<Compacted>, Failed>,
+}
+
+/// The new file.
+pub(super) struct Compacted {
+    pub(super) extent: BlockExtent,
+    pub(super) frames: Vec<FrameEntry>,
+    pub(super) summary: Summary,
+}
+
+/// Why the blocks stay as they were.
+pub(super) struct Failed {
+    /// The block that was being copied, or else the first.
+    pub(super) block: BlockNumber,
+    pub(super) error: io::Error,
+}
+
+/// Files that nobody reads any more.
 pub struct Replaced {
     pub(super) blocks_dir: PathBuf,
-    pub(super) block: BlockNumber,
+    pub(super) blocks: Vec<BlockNumber>,
 }
 
 impl Replaced {
-    /// Removes it. Blocking.
+    /// Removes them. Blocking.
     pub fn remove(&self, disk: &dyn Disk) {
-        for path in [index_path(&self.blocks_dir, self.block), path(&self.blocks_dir, self.block)] {
-            // The next start tries again.
-            let _best_effort = disk.remove(&path);
+        for block in &self.blocks {
+            for path in [index_path(&self.blocks_dir, *block), path(&self.blocks_dir, *block)] {
+                // The next start tries again.
+                let _best_effort = disk.remove(&path);
+            }
         }
+    }
+}
+
+impl Rewritten {
+    /// Puts the new file, if there is one, in place of the old ones in a checkpoint's list.
+    pub(super) fn update(&self, blocks: &mut Vec<BlockExtent>) {
+        let Ok(new) = &self.written else { return };
+        blocks.retain(|extent| !self.old.contains(&extent.block));
+        blocks.insert(blocks.partition_point(|extent| extent.block < new.extent.block), new.extent);
     }
 }
 
 impl Rewrite {
     /// Writes and syncs the new file, with its index.
     pub(super) fn run(&self, disk: &dyn Disk, blocks_dir: &Path, stream: StreamId) -> Rewritten {
-        let new = self.extent.block.rewritten();
-        let written = self.write(disk, blocks_dir, stream, new);
+        let old: Vec<BlockNumber> = self.sources.iter().map(|source| source.extent.block).collect();
+        let written = self.write(disk, blocks_dir, stream, old[0]).map(Box::new);
         if written.is_err() {
             // Whatever is left of it is removed by the next start.
-            let _best_effort = disk.remove(&path(blocks_dir, new));
+            let _best_effort = disk.remove(&path(blocks_dir, old[0].rewritten()));
         }
-        Rewritten { old: self.extent.block, written }
+        Rewritten { old, written }
     }
 
     fn write(
@@ -70,22 +102,45 @@ impl Rewrite {
         disk: &dyn Disk,
         blocks_dir: &Path,
         stream: StreamId,
-        block: BlockNumber,
-    ) -> io::Result<(BlockExtent, Vec<FrameEntry>)> {
-        let old_path = path(blocks_dir, self.extent.block);
-        let old = disk.open_read(&old_path)?;
+        first: BlockNumber,
+    ) -> Result<Compacted, Failed> {
+        let failed_at = |block| move |error| Failed { block, error };
+        let block = first.rewritten();
         let mut new = NewBlock {
-            file: disk.create(&path(blocks_dir, block))?,
-            bytes_max: self.extent.valid_bytes,
+            block,
+            file: disk.create(&path(blocks_dir, block)).map_err(failed_at(first))?,
             index: BlockIndexBuilder::new(stream, block.get()),
+            summary: Summary::new(self.block_bytes_max),
             gathered: header(stream, block),
             written: 0,
         };
+        for source in &self.sources {
+            new.copy(disk, blocks_dir, stream, source).map_err(failed_at(source.extent.block))?;
+        }
+        new.finish(disk, blocks_dir).map_err(failed_at(first))
+    }
+}
+
+/// The new file while it grows. It is never whole in memory.
+struct NewBlock {
+    block: BlockNumber,
+    file: Arc<dyn DiskFile>,
+    index: BlockIndexBuilder,
+    summary: Summary,
+    /// What is written next.
+    gathered: Vec<u8>,
+    written: u64,
+}
+
+impl NewBlock {
+    /// Appends a block's live messages. Corruption anywhere in the block is an error.
+    fn copy(&mut self, disk: &dyn Disk, blocks_dir: &Path, stream: StreamId, source: &Source) -> io::Result<()> {
+        let path = path(blocks_dir, source.extent.block);
+        let file = disk.open_read(&path)?;
         let mut copied = Ok(());
-        // What is damaged is not copied as if it were sound: it ends the reading.
-        let read = read_frames(old.as_ref(), &old_path, stream, self.extent, &mut |_, frame| {
+        let read = read_frames(file.as_ref(), &path, stream, source.extent, &mut |_, frame| {
             if copied.is_ok() && frame.header().kind == FrameKind::Messages {
-                copied = frame.parts(|seq| self.live.contains(seq)).into_iter().try_for_each(|part| new.push(part));
+                copied = frame.parts(|seq| source.live.contains(seq)).into_iter().try_for_each(|part| self.push(part));
             }
         });
         read.map_err(|error| match error {
@@ -93,39 +148,17 @@ impl Rewrite {
             FileError::Io { source, .. } => source,
             damage => io::Error::other(damage),
         })
-        .and(copied)?;
-        new.write()?;
-        new.file.sync_data()?;
-        disk.sync_dir(blocks_dir)?;
-        let extent = BlockExtent { block, valid_bytes: new.written };
-        let index = new.index.finish(new.written).ok_or_else(|| io::Error::other("sequences that go back"))?;
-        // The next start reads the block instead.
-        let _derived = super::index::write(disk, blocks_dir, extent, &index);
-        Ok((extent, index.frames().to_vec()))
+        .and(copied)
     }
-}
 
-/// The new file while it grows: never whole in memory, which a full block would take 64 MiB of.
-struct NewBlock {
-    file: Arc<dyn DiskFile>,
-    /// The old one's length.
-    bytes_max: u64,
-    index: BlockIndexBuilder,
-    /// What is written next.
-    gathered: Vec<u8>,
-    written: u64,
-}
-
-impl NewBlock {
     fn push(&mut self, frame: Bytes) -> io::Result<()> {
-        let offset = self.written + self.gathered.len() as u64;
-        if offset + frame.len() as u64 >= self.bytes_max {
-            // Of very small messages, each with a frame of its own now.
-            return Err(io::Error::other("nothing to be gained"));
-        }
+        let offset = u32::try_from(self.written + self.gathered.len() as u64).map_err(io::Error::other)?;
         self.gathered.extend_from_slice(&frame);
         let frame = Frame::parse_trusted(frame).map_err(io::Error::other)?;
-        self.index.add(u32::try_from(offset).map_err(io::Error::other)?, &frame);
+        self.index.add(offset, &frame);
+        if let Some(messages) = FrameMessages::of(offset, &frame) {
+            self.summary.add(&messages);
+        }
         if self.gathered.len() < WRITE_BYTES { Ok(()) } else { self.write() }
     }
 
@@ -134,5 +167,16 @@ impl NewBlock {
         self.written += self.gathered.len() as u64;
         self.gathered.clear();
         Ok(())
+    }
+
+    fn finish(mut self, disk: &dyn Disk, blocks_dir: &Path) -> io::Result<Compacted> {
+        self.write()?;
+        self.file.sync_data()?;
+        disk.sync_dir(blocks_dir)?;
+        let extent = BlockExtent { block: self.block, valid_bytes: self.written };
+        let index = self.index.finish(self.written).ok_or_else(|| io::Error::other("sequences that go back"))?;
+        // The next start reads the block instead.
+        let _derived = super::index::write(disk, blocks_dir, extent, &index);
+        Ok(Compacted { extent, frames: index.frames().to_vec(), summary: self.summary })
     }
 }

@@ -19,6 +19,8 @@ mod crash;
 mod damage;
 mod indexes;
 mod model;
+mod reads;
+mod reclaim;
 mod rewrite;
 mod scrub;
 mod threads;

@@ -51,6 +51,7 @@ struct Inner {
     locks: BTreeSet<PathBuf>,
     /// Mutating operations so far.
     ops: u64,
+    bytes_read: u64,
     stop_at: Option<u64>,
     faults: BTreeMap<u64, Fault>,
     full: bool,
@@ -182,6 +183,12 @@ impl SimDisk {
     #[must_use]
     pub fn ops(&self) -> u64 {
         self.inner.lock().ops
+    }
+
+    /// Bytes read from files so far.
+    #[must_use]
+    pub fn bytes_read(&self) -> u64 {
+        self.inner.lock().bytes_read
     }
 
     /// Lets `count` more operations pass; the next one is cut short and everything after it fails, as if the
@@ -596,6 +603,7 @@ impl DiskFile for SimFile {
         };
         let got = rest.len().min(buf.len());
         buf[..got].copy_from_slice(&rest[..got]);
+        inner.bytes_read += got as u64;
         Ok(got)
     }
 

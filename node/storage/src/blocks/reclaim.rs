@@ -1,0 +1,224 @@
+//! Which blocks a checkpoint deletes, compacts or merges, and how the store adopts the result.
+
+use headwater_core::ids::StreamSeq;
+use headwater_core::seq_set::SeqSet;
+use headwater_core::stream::Live;
+
+use super::format::HEADER_PAGE;
+use super::rewrite::{Compacted, Replaced, Rewrite, Rewritten, Source};
+use super::{Block, IndexedFrame, StreamStore, passes};
+use crate::checkpoint::BlockNumber;
+
+/// Compaction must free at least this fraction of a full block.
+const GAIN_PART: u64 = 16;
+/// The same for an idle stream.
+const IDLE_GAIN_PART: u64 = 64;
+/// Adjacent blocks are merged if each would be smaller than this fraction of a full block.
+const SMALL_PART: u64 = 8;
+/// Blocks merged by one checkpoint.
+const MERGED_MAX: usize = 64;
+
+/// What was live in a block when it was last measured.
+#[derive(Debug, Default)]
+pub(super) struct Usage {
+    /// The block's length at that time.
+    measured_len: u64,
+    messages: u64,
+    /// Estimated length of the file after compaction.
+    compacted_len: u64,
+}
+
+impl Block {
+    fn measure(&mut self, live: &dyn Live) {
+        let messages = self.messages.map_or(0, |(first, last)| live.live_count(first..=last));
+        if (self.usage.measured_len, self.usage.messages) != (self.len, messages) {
+            let compacted_len = HEADER_PAGE + self.summary.live_bytes(messages, live);
+            self.usage = Usage { measured_len: self.len, messages, compacted_len };
+        }
+    }
+
+    /// Whether compaction would free more than it copies, and at least `gain_min` bytes.
+    fn is_sparse(&self, gain_min: u64) -> bool {
+        let gain = self.len.saturating_sub(self.usage.compacted_len);
+        gain >= gain_min && gain + HEADER_PAGE > self.usage.compacted_len && !self.stays
+    }
+
+    /// Whether its live messages are all near its end, as when they are removed roughly in order.
+    fn is_draining(&self, live: &dyn Live) -> bool {
+        self.messages.is_some_and(|(first, last)| {
+            let tail = first.max(StreamSeq::new(last.get().saturating_sub(2 * self.usage.messages)));
+            first < tail && live.live_count(tail..=last) == self.usage.messages
+        })
+    }
+
+    /// A durable checkpoint must list a newer block, which `indexed` implies. Otherwise an R1 stream would take the new
+    /// file for part of its log after a crash.
+    fn can_be_rewritten(&self) -> bool {
+        self.indexed && !self.stays
+    }
+}
+
+impl StreamStore {
+    /// The stream has no messages now. Closes the newest block unless it is small, so that it is deleted as a whole.
+    pub fn emptied(&mut self) {
+        let least = self.options.block_bytes_max / GAIN_PART;
+        if let Some(block) = self.blocks.back_mut().filter(|block| block.len >= least) {
+            block.ended = true;
+        }
+    }
+
+    /// Whether another checkpoint would free space or merge files. Each writes at most one file, so that the checkpoints
+    /// of other streams do not wait long.
+    #[must_use]
+    pub fn is_sparse(&self) -> bool {
+        self.sparse && self.failure.is_none()
+    }
+
+    /// The stream is idle, so neither will the newest block fill up nor the oldest drain. Looks for space to free in all
+    /// blocks and sets [`is_sparse`](Self::is_sparse). Does nothing during a checkpoint.
+    pub fn survey_idle(&mut self, live: &dyn Live) {
+        if self.checkpointing {
+            return;
+        }
+        let gain_min = self.options.block_bytes_max / IDLE_GAIN_PART;
+        for (age, block) in self.blocks.iter_mut().rev().enumerate() {
+            block.measure(live);
+            block.compaction_due = block.is_sparse(gain_min);
+            block.ended |= block.compaction_due;
+            self.sparse |= block.compaction_due || (age > 0 && block.usage.messages == 0);
+        }
+        self.sparse |= !self.next_rewrite().is_empty();
+    }
+
+    /// Prepares a checkpoint: marks the blocks that it leaves out, and returns the file that it is to write first.
+    pub(super) fn sweep(&mut self, live: &dyn Live) -> Option<Rewrite> {
+        // An R1 stream's log continues in the last block of the checkpoint, so that block is never left out.
+        if self.blocks.back().is_some_and(|block| block.ended && block.len > HEADER_PAGE) {
+            self.add_block(self.next_block, HEADER_PAGE, 0);
+        }
+        let block_bytes_max = self.options.block_bytes_max;
+        let closed = self.blocks.len().saturating_sub(1);
+        let mut may_drain = true;
+        for block in self.blocks.iter_mut().take(closed).filter(|block| !block.dead) {
+            block.measure(live);
+            block.dead = block.usage.messages == 0;
+            if block.dead || !block.is_sparse(block_bytes_max / GAIN_PART) {
+                continue;
+            }
+            // The head of a queue will soon be deleted without being copied. Only one block gets that benefit.
+            if may_drain && block.is_draining(live) {
+                may_drain = false;
+            } else {
+                block.compaction_due = true;
+            }
+        }
+        let source = |block: &Block| Source { extent: block.extent(), live: self.live_in(block, live) };
+        let sources: Vec<Source> = self.next_rewrite().into_iter().map(source).collect();
+        self.sparse = !sources.is_empty();
+        self.sparse.then_some(Rewrite { sources, block_bytes_max })
+    }
+
+    /// The adjacent blocks to copy into one file next, by their last measurement.
+    fn next_rewrite(&self) -> Vec<&Block> {
+        let full = self.options.block_bytes_max;
+        let small = full / SMALL_PART;
+        let is_small = |block: &Block| {
+            block.can_be_rewritten()
+                && block.usage.compacted_len < small
+                && (block.compaction_due || block.len < 2 * small)
+        };
+        let blocks: Vec<&Block> = self.blocks.iter().filter(|block| !block.dead).collect();
+        let due = (0..blocks.len()).filter(|nth| blocks[*nth].compaction_due && blocks[*nth].can_be_rewritten());
+        let sparsest = due.min_by_key(|nth| blocks[*nth].usage.compacted_len);
+        let small_pair = || blocks.windows(2).position(|pair| is_small(pair[0]) && is_small(pair[1]));
+        let Some(mut first) = sparsest.or_else(small_pair) else { return Vec::new() };
+        let can_merge = |run: &[&Block]| {
+            run.len() <= MERGED_MAX
+                && run.iter().all(|block| is_small(block))
+                && run.iter().map(|block| block.len).sum::<u64>() / 2 <= full
+                && run.iter().map(|block| block.usage.compacted_len).sum::<u64>() <= full / 2
+        };
+        let mut last = first;
+        while first > 0 && can_merge(&blocks[first - 1..=last]) {
+            first -= 1;
+        }
+        while blocks.get(first..=last + 1).is_some_and(can_merge) {
+            last += 1;
+        }
+        blocks[first..=last].to_vec()
+    }
+
+    fn live_in(&self, block: &Block, live: &dyn Live) -> SeqSet {
+        let Some((first, last)) = block.messages else { return SeqSet::Empty };
+        if last.get().saturating_sub(first.get()) < 4 * block.summary.held() {
+            return live.live_seqs(first..=last);
+        }
+        // A merged block can span billions of sequences and hold a few.
+        let place = block.number.place();
+        let frames = self.frames.range(self.frames.partition_point(|frame| frame.block < place)..);
+        let mut seqs = SeqSet::Empty;
+        for frame in frames.take_while(|frame| frame.block == place) {
+            let held = (frame.base_seq.get()..).take(frame.count as usize).map(StreamSeq::new);
+            held.filter(|seq| live.includes(*seq)).for_each(|seq| seqs.push_back(seq));
+        }
+        seqs
+    }
+
+    /// Adopts what a checkpoint has deleted and rewritten.
+    pub(super) fn reclaimed(&mut self, removed: &[BlockNumber], rewritten: Option<Rewritten>) {
+        self.forget(removed);
+        let mut backs_off = false;
+        if let Some(Rewritten { old, written }) = rewritten {
+            match written {
+                Ok(new) => self.replace(old, *new),
+                // A full disk, for one: the next regular checkpoint or survey tries again.
+                Err(failed) if passes(&failed.error) => backs_off = true,
+                Err(failed) => {
+                    if let Some(block) = self.block_mut(failed.block) {
+                        block.stays = true;
+                    }
+                }
+            }
+        }
+        self.sparse = !backs_off && !self.next_rewrite().is_empty();
+    }
+
+    /// Forgets these blocks, given in ascending order.
+    fn forget(&mut self, gone: &[BlockNumber]) {
+        if gone.is_empty() {
+            return;
+        }
+        for place in gone.iter().map(|block| block.place()) {
+            let first = self.frames.partition_point(|frame| frame.block < place);
+            let end = self.frames.partition_point(|frame| frame.block <= place);
+            self.frames.drain(first..end);
+        }
+        self.frames.shrink_to(4 * self.frames.len());
+        self.blocks.retain(|block| gone.binary_search(&block.number).is_err());
+        self.caches.get_mut().forget(gone);
+    }
+
+    /// From now on the messages of the `old` blocks are read from the new file.
+    fn replace(&mut self, old: Vec<BlockNumber>, Compacted { extent, frames, summary }: Compacted) {
+        self.forget(&old);
+        let (len, place) = (extent.valid_bytes, extent.block.place());
+        let usage = Usage { measured_len: len, messages: summary.held(), compacted_len: len };
+        let mut block = Block { usage, indexed: true, ..Block::new(extent.block, len, len, summary) };
+        // Rotation inserts in the middle without a second copy of the index.
+        let later = self.frames.len() - self.frames.partition_point(|frame| frame.block < place);
+        self.frames.rotate_right(later);
+        for entry in &frames {
+            block.cover(entry);
+            self.frames.push_back(IndexedFrame::new(place, entry));
+        }
+        self.frames.rotate_left(later);
+        self.blocks.insert(self.blocks.partition_point(|block| block.number < extent.block), block);
+        self.replaced = Some(Replaced { blocks_dir: self.blocks_dir.clone(), blocks: old });
+    }
+
+    /// After [`complete`](Self::complete): the files that a compaction has replaced, to be removed. If they are left
+    /// alone, the next start removes them.
+    pub fn take_replaced(&mut self) -> Option<Replaced> {
+        self.replaced.take()
+    }
+}
