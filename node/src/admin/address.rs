@@ -3,17 +3,18 @@
 use headwater_core::catalog::NodeEntry;
 
 /// Where others reach a node's admin API.
-///
-/// A node that listens on every address does not know which of them others use: that is the host under which its
-/// peers dial it.
 pub(crate) fn admin_url(node: &NodeEntry) -> String {
-    let http = &node.addresses.http;
+    format!("http://{}", reachable(node, &node.addresses.http))
+}
+
+/// One of a node's addresses. If it listens on every interface, the host is the one that its peers dial.
+pub(super) fn reachable(node: &NodeEntry, address: &str) -> String {
     let unspecified = |host: &str| matches!(host, "0.0.0.0" | "[::]" | "");
-    match (http.rsplit_once(':'), node.addresses.cluster.rsplit_once(':')) {
-        (Some((host, port)), Some((reachable, _))) if unspecified(host) && !unspecified(reachable) => {
-            format!("http://{reachable}:{port}")
+    match (address.rsplit_once(':'), node.addresses.cluster.rsplit_once(':')) {
+        (Some((host, port)), Some((dialed, _))) if unspecified(host) && !unspecified(dialed) => {
+            format!("{dialed}:{port}")
         }
-        _ => format!("http://{http}"),
+        _ => address.to_owned(),
     }
 }
 

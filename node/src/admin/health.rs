@@ -4,15 +4,16 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use axum::Json;
-use axum::extract::State;
+use axum::extract::{Query, State};
 use axum::http::StatusCode;
 use headwater_core::ids::RaftNodeId;
 use headwater_crds::ReplicaPhase;
-use headwater_plan::wire::GroupReport;
+use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::Admin;
-use crate::stream::StreamReplica;
+use super::error::Refusal;
+use super::{Admin, query};
+use crate::node::{ACCOUNT, Context};
 
 type Health = (StatusCode, Json<Value>);
 
@@ -30,34 +31,95 @@ pub(super) async fn livez() -> Health {
     ok()
 }
 
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, rename_all = "kebab-case")]
+pub(super) struct HealthzQuery {
+    account: String,
+    consumer: String,
+    details: String,
+    js_enabled: String,
+    js_enabled_only: String,
+    js_meta_only: String,
+    js_server_only: String,
+    stream: String,
+}
+
 /// Whether the node serves clients, every replica that belongs here works, and their groups have leaders. One that is
 /// still recovering works.
-pub(super) async fn healthz(State(admin): State<Arc<Admin>>) -> Health {
+pub(super) async fn healthz(State(admin): State<Arc<Admin>>, Query(q): Query<HealthzQuery>) -> Result<Health, Refusal> {
+    let context = &admin.context;
+    let server_only = query::flag("js-server-only", &q.js_server_only)?
+        | query::flag("js-enabled-only", &q.js_enabled_only)?
+        | query::flag("js-enabled", &q.js_enabled)?;
+    let meta_only = query::flag("js-meta-only", &q.js_meta_only)?;
+    let details = query::flag("details", &q.details)?;
+    if q.stream.is_empty() && !q.consumer.is_empty() {
+        return Err(query::invalid("stream", "", "the consumer's stream"));
+    }
+    if q.account.is_empty() && !q.stream.is_empty() {
+        return Err(query::invalid("account", "", "the stream's account"));
+    }
     let health = serving(&admin);
-    if health.0 != StatusCode::OK {
-        return health;
+    if health.0 != StatusCode::OK || server_only {
+        return Ok(health);
     }
-    let report = super::recovery::report(&admin.context);
-    let stopped = |g: &&GroupReport| matches!(g.phase, ReplicaPhase::Failed | ReplicaPhase::Quarantined);
-    let mut failed: Vec<String> = report
-        .groups
-        .iter()
-        .filter(stopped)
-        .map(|g| {
-            let of = if g.stream.is_empty() { "the catalogue" } else { &g.stream };
-            format!("{of}: {} ({})", g.phase.as_str(), g.phase_why.as_deref().unwrap_or("see the log"))
-        })
-        .collect();
-    if admin.context.meta.state().is_none_or(|state| !state.has_leader()) {
-        failed.push("the catalogue: no leader that a majority answers".to_owned());
+    let mut failed = failures(context);
+    failed.retain(|(stream, _)| stream.is_empty() || (!meta_only && (q.stream.is_empty() || *stream == q.stream)));
+    failed.extend(context.space.why().filter(|_| !meta_only).map(|why| (String::new(), why)));
+    if failed.is_empty() {
+        let not_found = |error| (StatusCode::NOT_FOUND, Json(json!({"status": "unavailable", "error": error})));
+        return Ok(missing(context, &q).map_or_else(ok, not_found));
     }
-    let of_group = |r: &Arc<StreamReplica>| r.raft_state().is_some_and(|state| !state.has_leader());
-    let leaderless = admin.context.streams.all_local().into_iter().filter(|r| !r.is_stopped()).filter(of_group);
-    failed.extend(leaderless.map(|r| format!("{}: no leader that a majority answers", r.spec.name)));
-    let hole = |r: Arc<StreamReplica>| r.damage().map(|why| format!("{}: {why}", r.spec.name));
-    failed.extend(admin.context.streams.all_local().into_iter().filter_map(hole));
-    failed.extend(admin.context.space.why());
-    if failed.is_empty() { ok() } else { unavailable(&failed.join("; ")) }
+    let (status, mut body) = unavailable(&failed.iter().map(|(_, why)| why.as_str()).collect::<Vec<_>>().join("; "));
+    if details {
+        let errors = failed.iter().map(|(stream, why)| match stream.as_str() {
+            "" => json!({"type": "JETSTREAM", "error": why}),
+            _ => json!({"type": "STREAM", "account": ACCOUNT, "stream": stream, "error": why}),
+        });
+        body.0["errors"] = errors.collect();
+    }
+    Ok((status, body))
+}
+
+/// What the query names but this node does not have.
+fn missing(context: &Context, q: &HealthzQuery) -> Option<String> {
+    if query::is_other_account(&q.account) {
+        return Some(format!("there is no account {:?}", q.account));
+    }
+    let stream = query::text(&q.stream)?;
+    let Some(replica) = context.streams.id_of(stream).and_then(|id| context.streams.local(id)) else {
+        return Some(format!("this node has no replica of stream {stream:?}"));
+    };
+    let consumer = query::text(&q.consumer)?;
+    let id = replica.lock().state.consumers().id_of(consumer);
+    id.is_none().then(|| format!("stream {stream:?} has no consumer {consumer:?}"))
+}
+
+/// The stream (empty for the catalog) and description of every problem with a local replica.
+fn failures(context: &Arc<Context>) -> Vec<(String, String)> {
+    const LEADERLESS: &str = "no leader that a majority answers";
+    let mut failed = Vec::new();
+    let mut add = |stream: &str, why: &str| {
+        failed.push((stream.to_owned(), format!("{}: {why}", query::text(stream).unwrap_or("the catalogue"))));
+    };
+    for group in super::recovery::report(context).groups {
+        if matches!(group.phase, ReplicaPhase::Failed | ReplicaPhase::Quarantined) {
+            let why = group.phase_why.as_deref().unwrap_or("see the log");
+            add(&group.stream, &format!("{} ({why})", group.phase.as_str()));
+        }
+    }
+    if context.meta.state().is_none_or(|state| !state.has_leader()) {
+        add("", LEADERLESS);
+    }
+    for replica in context.streams.all_local() {
+        if !replica.is_stopped() && replica.raft_state().is_some_and(|state| !state.has_leader()) {
+            add(&replica.spec.name, LEADERLESS);
+        }
+        if let Some(why) = replica.damage() {
+            add(&replica.spec.name, &why);
+        }
+    }
+    failed
 }
 
 fn serving(admin: &Admin) -> Health {

@@ -2,6 +2,8 @@
 //!
 //! Every scrape reads what the node knows anyway; nothing is counted twice for it.
 
+mod lag;
+
 use std::fmt::Debug;
 use std::hash::Hash;
 use std::sync::Arc;
@@ -57,10 +59,26 @@ pub(super) async fn get(State(admin): State<Arc<Admin>>) -> Result<Response, Ref
     let mut registry = Registry::with_prefix("headwater");
     node(&admin, &mut registry);
     wal(&admin, &mut registry);
-    replicas(&recovery::report(&admin.context).groups, &mut registry);
-    let mut out = String::new();
-    text::encode(&mut out, &registry).map_err(|e| Refusal::unavailable("metrics", e.to_string()))?;
+    let groups = recovery::report(&admin.context).groups;
+    let lag = lag::collect(&admin.context).await;
+    let encoded = admin.context.aside(move |_| {
+        replicas(&groups, &mut registry);
+        lag::register(lag, &mut registry);
+        let mut out = String::new();
+        text::encode(&mut out, &registry).map(|()| out)
+    });
+    let out = encoded.await.map_err(|e| Refusal::unavailable("metrics", e.to_string()))?;
     Ok(([(CONTENT_TYPE, TEXT)], out).into_response())
+}
+
+/// A name as a label value. The encoder escapes quotes but would pass control characters on to a terminal. Names
+/// cannot contain a backslash, so distinct names stay distinct.
+fn label(name: &str) -> String {
+    let mut out = String::with_capacity(name.len());
+    for c in name.chars() {
+        if c.is_control() { out.extend(c.escape_unicode()) } else { out.push(c) }
+    }
+    out
 }
 
 fn whole(n: impl TryInto<i64>) -> i64 {
@@ -182,14 +200,14 @@ fn replicas(groups: &[GroupReport], registry: &mut Registry) {
     for (name, help, read) in PER_REPLICA {
         let family = Family::<Replica, Gauge>::default();
         for group in groups {
-            family.get_or_create(&Replica { stream: group.stream.clone() }).set(whole(read(group)));
+            family.get_or_create(&Replica { stream: label(&group.stream) }).set(whole(read(group)));
         }
         registry.register(name, help, family);
     }
     let phases = Family::<ReplicaPhaseLabels, Gauge>::default();
     for group in groups {
         for phase in PHASES {
-            let labels = ReplicaPhaseLabels { stream: group.stream.clone(), phase: phase.as_str() };
+            let labels = ReplicaPhaseLabels { stream: label(&group.stream), phase: phase.as_str() };
             phases.get_or_create(&labels).set(i64::from(group.phase == phase));
         }
     }

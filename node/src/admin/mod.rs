@@ -5,10 +5,13 @@
 
 mod address;
 mod call;
+mod clients;
+mod consumers;
 mod durability;
 mod error;
 pub(crate) mod fence;
 mod health;
+mod jsz;
 mod leadership;
 mod losses;
 mod maintenance;
@@ -16,6 +19,8 @@ mod metrics;
 mod monitor;
 mod nodes;
 pub(crate) mod peer;
+mod process;
+mod query;
 mod recover;
 mod recovery;
 mod restart_check;
@@ -53,6 +58,7 @@ pub(crate) fn durability_path(stream: &str) -> String {
 pub(crate) struct Admin {
     context: Arc<Context>,
     maintenance: maintenance::Window,
+    cpu: process::CpuMeter,
 }
 
 /// What became of a call that one particular node must serve.
@@ -66,7 +72,11 @@ pub(crate) enum Taken {
 
 /// Serves until the task is dropped.
 pub(crate) async fn serve(listener: std::net::TcpListener, context: Arc<Context>) {
-    let admin = Arc::new(Admin { context: Arc::clone(&context), maintenance: maintenance::Window::default() });
+    let admin = Arc::new(Admin {
+        context: Arc::clone(&context),
+        maintenance: maintenance::Window::default(),
+        cpu: process::CpuMeter::start(),
+    });
     let router = context.admin.get_or_init(|| router(admin)).clone();
     server::serve(listener, router).await;
 }
@@ -80,8 +90,11 @@ fn router(admin: Arc<Admin>) -> Router {
         .route("/readyz", get(health::readyz))
         .route("/metrics", get(metrics::get))
         .route("/varz", get(monitor::varz))
-        .route("/jsz", get(monitor::jsz))
-        .route("/connz", get(monitor::connz))
+        .route("/jsz", get(jsz::get))
+        .route("/connz", get(clients::connz))
+        .route("/subsz", get(clients::subsz))
+        .route("/accountz", get(clients::accountz))
+        .route("/accstatz", get(clients::accstatz))
         .route("/routez", get(monitor::routez))
         .route("/v1/recovery", get(recovery::get))
         .route("/v1/restart-check", get(restart_check::get))

@@ -1,5 +1,7 @@
 //! A client connection as the rest of the node sees it.
 
+mod activity;
+
 use std::collections::HashMap;
 use std::fmt;
 use std::net::SocketAddr;
@@ -25,11 +27,19 @@ const ASYNC_INFO: u8 = 8;
 /// The first PING was answered, so the client has finished connecting and takes INFO at any time.
 const GREETED: u8 = 16;
 
+const SLOW_PENDING: &str = "Slow Consumer (Pending Bytes)";
+const SLOW_WRITE: &str = "Slow Consumer (Write Deadline)";
+
 /// Shared state of one client connection.
 pub(super) struct Conn {
     pub(super) id: u64,
     pub(super) remote: Option<SocketAddr>,
     pub(super) started: Instant,
+    /// `started` on the wall clock.
+    pub(super) started_ns: u64,
+    /// No other lock is taken while this one is held.
+    pub(super) activity: Mutex<activity::Activity>,
+    pub(super) total_subscriptions: AtomicU64,
     pub(super) out: Outbox,
     flags: AtomicU8,
     pub(super) client: Mutex<ClientNames>,
@@ -70,6 +80,9 @@ impl Conn {
             id,
             remote,
             started: Instant::now(),
+            started_ns: crate::clock::now().get(),
+            activity: Mutex::default(),
+            total_subscriptions: AtomicU64::new(0),
             out: Outbox::new(pending_bytes_max),
             flags: AtomicU8::new(ECHO),
             client: Mutex::default(),
@@ -115,7 +128,7 @@ impl Conn {
             }
             Pushed::Closed => None,
             Pushed::Overflow => {
-                self.slow("too much is waiting");
+                self.slow(SLOW_PENDING);
                 None
             }
         }
@@ -126,6 +139,7 @@ impl Conn {
         if let Some(broker) = self.broker.upgrade() {
             broker.slow_consumers.fetch_add(1, Ordering::Relaxed);
         }
+        self.closing(why);
         tracing::info!(client = self.id, why, "slow consumer closed");
         self.stop.cancel();
     }
@@ -195,12 +209,15 @@ impl ConnHandle {
 
     pub(crate) fn send_control(&self, write: impl FnOnce(&mut Vec<u8>)) {
         if self.0.out.push_control(write) == Pushed::Overflow {
-            self.0.slow("too much is waiting");
+            self.0.slow(SLOW_PENDING);
         }
     }
 
     /// Tells the client what is wrong; the caller closes if the error says so.
     pub(crate) fn send_error(&self, error: &WireError) {
+        if error.closes() {
+            self.closing(activity::close_reason(error));
+        }
         self.send_control(|bytes| encode::err(bytes, error));
     }
 
@@ -215,7 +232,7 @@ impl ConnHandle {
     }
 
     pub(crate) fn close_slow(&self) {
-        self.0.slow("a write took too long");
+        self.0.slow(SLOW_WRITE);
     }
 
     pub(crate) fn stopped(&self) -> &CancellationToken {
@@ -233,6 +250,7 @@ impl ConnHandle {
 
     pub(crate) fn output_written(&self, bytes: usize) {
         self.0.out.written(bytes);
+        self.0.note_write();
     }
 
     pub(crate) async fn output_woken(&self) {

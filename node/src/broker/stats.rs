@@ -1,14 +1,36 @@
-//! Counters of the broker, and the list of its connections.
+//! Counters of the broker, and lists of its connections and subscriptions.
 
-use std::sync::Arc;
+mod connections;
+mod subscriptions;
+
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use headwater_protocol::info::Info;
 use serde::Serialize;
-use serde_json::{Value, json};
 
 use super::Broker;
 use super::conn::Conn;
+pub(crate) use connections::{ConnOrder, ConnSelection, ConnState, Subs};
+
+/// The part of a list that a monitoring page returns.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Paging {
+    pub(crate) offset: usize,
+    pub(crate) limit: usize,
+}
+
+impl Default for Paging {
+    fn default() -> Self {
+        Self { offset: 0, limit: 1024 }
+    }
+}
+
+impl Paging {
+    fn of<T>(self, all: &[T]) -> impl Iterator<Item = &T> {
+        all.iter().skip(self.offset).take(self.limit)
+    }
+}
 
 /// Counts since the start of the node, as of now.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq, Serialize)]
@@ -16,6 +38,7 @@ pub(crate) struct BrokerStats {
     pub(crate) connections: usize,
     pub(crate) total_connections: u64,
     pub(crate) subscriptions: usize,
+    pub(crate) total_subscriptions: u64,
     pub(crate) in_msgs: u64,
     pub(crate) in_bytes: u64,
     pub(crate) out_msgs: u64,
@@ -26,6 +49,8 @@ pub(crate) struct BrokerStats {
 /// What connections that are gone had counted.
 #[derive(Debug, Default)]
 pub(super) struct Retired {
+    closed: connections::Closed,
+    subscriptions: AtomicU64,
     in_messages: AtomicU64,
     in_bytes: AtomicU64,
     out_messages: AtomicU64,
@@ -36,6 +61,7 @@ impl Retired {
     pub(super) fn add(&self, conn: &Conn) {
         let out = conn.out.lock();
         for (total, count) in [
+            (&self.subscriptions, conn.total_subscriptions.load(Ordering::Relaxed)),
             (&self.out_messages, out.messages),
             (&self.out_bytes, out.message_bytes),
             (&self.in_messages, conn.in_messages.load(Ordering::Relaxed)),
@@ -53,6 +79,7 @@ impl Broker {
         let mut stats = BrokerStats {
             total_connections: inner.last_conn.load(Ordering::Relaxed),
             subscriptions: inner.interest.lock().client_count(),
+            total_subscriptions: retired.subscriptions.load(Ordering::Relaxed),
             in_msgs: retired.in_messages.load(Ordering::Relaxed),
             in_bytes: retired.in_bytes.load(Ordering::Relaxed),
             out_msgs: retired.out_messages.load(Ordering::Relaxed),
@@ -64,6 +91,7 @@ impl Broker {
         stats.connections = conns.len();
         for conn in conns.values() {
             let out = conn.out.lock();
+            stats.total_subscriptions += conn.total_subscriptions.load(Ordering::Relaxed);
             stats.out_msgs += out.messages;
             stats.out_bytes += out.message_bytes;
             stats.in_msgs += conn.in_messages.load(Ordering::Relaxed);
@@ -72,46 +100,10 @@ impl Broker {
         stats
     }
 
-    /// The connections as nats-server's `/connz` lists them, without the times of day.
-    pub(crate) fn connz(&self) -> Value {
-        let mut conns: Vec<Arc<Conn>> = self.inner.conns.lock().values().cloned().collect();
-        conns.sort_unstable_by_key(|conn| conn.id);
-        let connections: Vec<Value> = conns.iter().map(|conn| describe(conn)).collect();
-        json!({
-            "server_id": self.inner.info.lock().server_id,
-            "num_connections": connections.len(),
-            "total": connections.len(),
-            "offset": 0,
-            "limit": 1024,
-            "connections": connections,
-        })
+    /// INFO without the fields that describe a connection.
+    pub(crate) fn server_info(&self) -> Info {
+        self.inner.info.lock().clone()
     }
-}
-
-fn describe(conn: &Conn) -> Value {
-    let client = conn.client.lock().clone();
-    let subscriptions = conn.subscriptions.lock().len();
-    let (out_msgs, out_bytes) = {
-        let out = conn.out.lock();
-        (out.messages, out.message_bytes)
-    };
-    json!({
-        "cid": conn.id,
-        "kind": "Client",
-        "type": "nats",
-        "ip": conn.remote.map(|remote| remote.ip().to_string()).unwrap_or_default(),
-        "port": conn.remote.map_or(0, |remote| remote.port()),
-        "uptime": uptime(conn.started.elapsed()),
-        "pending_bytes": conn.out.pending_bytes(),
-        "in_msgs": conn.in_messages.load(Ordering::Relaxed),
-        "in_bytes": conn.in_bytes.load(Ordering::Relaxed),
-        "out_msgs": out_msgs,
-        "out_bytes": out_bytes,
-        "subscriptions": subscriptions,
-        "name": client.name,
-        "lang": client.lang,
-        "version": client.version,
-    })
 }
 
 /// As nats-server writes it: `1d2h3m4s`, from the largest unit that is not zero.

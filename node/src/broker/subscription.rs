@@ -3,6 +3,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
+use serde::Serialize;
+
 use super::conn::Conn;
 
 /// A client's subscription. The connection's table and the interest index share it.
@@ -20,8 +22,28 @@ pub(super) struct Subscription {
     max: AtomicU64,
 }
 
+/// A subscription as the monitoring pages list it.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+pub(crate) struct SubscriptionDetail {
+    pub(super) subject: String,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    qgroup: String,
+    sid: String,
+    msgs: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    max: Option<u64>,
+    cid: u64,
+}
+
+impl SubscriptionDetail {
+    pub(super) fn memory_bytes(&self) -> usize {
+        size_of::<Self>() + self.subject.len() + self.qgroup.len() + self.sid.len()
+    }
+}
+
 impl Subscription {
     pub(super) fn new(conn: Arc<Conn>, filter: &[u8], queue: Option<&[u8]>, sid: &[u8]) -> Subscription {
+        conn.total_subscriptions.fetch_add(1, Ordering::Relaxed);
         Subscription {
             conn,
             sid: sid.into(),
@@ -30,6 +52,18 @@ impl Subscription {
             slot: AtomicU32::new(0),
             delivered: AtomicU64::new(0),
             max: AtomicU64::new(0),
+        }
+    }
+
+    pub(super) fn detail(&self) -> SubscriptionDetail {
+        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+        SubscriptionDetail {
+            subject: text(&self.filter),
+            qgroup: text(self.queue.as_deref().unwrap_or_default()),
+            sid: text(&self.sid),
+            msgs: self.delivered.load(Ordering::Relaxed),
+            max: Some(self.max.load(Ordering::Relaxed)).filter(|max| *max > 0),
+            cid: self.conn.id,
         }
     }
 

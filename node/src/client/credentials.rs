@@ -18,6 +18,12 @@ pub(crate) struct Login {
     token: String,
 }
 
+impl Login {
+    pub(crate) fn user(&self) -> &str {
+        &self.user
+    }
+}
+
 impl From<ConnectOptions> for Login {
     fn from(options: ConnectOptions) -> Login {
         Login { user: options.user, password: options.pass, token: options.auth_token }

@@ -101,15 +101,19 @@ fn accept(
         (None, _) => {
             sessions.spawn(async move {
                 // The client learns why if it still listens.
-                let _ = tokio::time::timeout(ACCEPT_PAUSE, refuse(stream)).await;
+                let _ = tokio::time::timeout(session::LINGER, refuse(stream, &broker)).await;
             });
         }
     }
 }
 
-async fn refuse(mut stream: TcpStream) -> io::Result<()> {
-    let mut line = Vec::new();
-    encode::err(&mut line, &WireError::ConnectionsExceeded);
-    stream.write_all(&line).await?;
-    stream.shutdown().await
+/// SDKs report an error only if it follows INFO, which also tells them of the other nodes.
+async fn refuse(mut stream: TcpStream, broker: &Broker) -> io::Result<()> {
+    let mut lines = Vec::new();
+    encode::info(&mut lines, &broker.server_info());
+    encode::err(&mut lines, &WireError::ConnectionsExceeded);
+    stream.write_all(&lines).await?;
+    stream.shutdown().await?;
+    // Closing with the client's CONNECT unread would reset the connection and could discard the error.
+    tokio::io::copy(&mut stream, &mut tokio::io::sink()).await.map(drop)
 }

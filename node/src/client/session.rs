@@ -21,7 +21,7 @@ use crate::watched_files::Watched;
 /// A publisher pauses at most this long per read for a subscriber that lags.
 const CROWD_PAUSE_MAX: Duration = Duration::from_millis(10);
 /// What a refused client still sends is read and dropped for this long.
-const LINGER: Duration = Duration::from_millis(500);
+pub(super) const LINGER: Duration = Duration::from_millis(500);
 
 struct Session {
     conn: ConnHandle,
@@ -36,6 +36,8 @@ struct Session {
     crowded: Option<ConnHandle>,
     in_messages: u64,
     in_bytes: u64,
+    /// The current read had a SUB or UNSUB.
+    subscriptions_changed: bool,
     /// The client was told of an error that ends the connection.
     refused: bool,
 }
@@ -96,16 +98,18 @@ pub(super) async fn run(
         crowded: None,
         in_messages: 0,
         in_bytes: 0,
+        subscriptions_changed: false,
         refused: false,
         conn: conn.clone(),
         broker: broker.clone(),
     };
     let stopped = conn.stopped().clone();
     tokio::select! {
-        () = session.serve(&mut read, &pool) => {}
-        () = stopped.cancelled() => {}
-        () = shutdown.cancelled() => {}
-    }
+            // Any other reason for ending has been recorded by now.
+    () = session.serve(&mut read, &pool) => conn.closing("Client Closed"),
+            () = stopped.cancelled() => {}
+            () = shutdown.cancelled() => {}
+        }
     // What was queued for the client still leaves, as long as it takes it.
     conn.finish();
     // The writer only fails by a panic, which the runtime has reported.
@@ -114,6 +118,7 @@ pub(super) async fn run(
         // A socket closed over unread bytes resets the connection, and the client may never see why.
         let _ = timeout(LINGER, drain(&mut read, &pool)).await;
     }
+    broker.record_closed(&conn);
     broker.disconnect(&conn);
 }
 
@@ -147,6 +152,7 @@ impl Session {
                 Ok(_) => {}
                 Err(error) => {
                     tracing::debug!(client = self.conn.id(), %error, "client not read from");
+                    self.conn.closing("Read Error");
                     return;
                 }
             }
@@ -171,6 +177,8 @@ impl Session {
             Ok(Err(error)) => return self.refuse(&error),
             Err(_) => return self.refuse(&WireError::AuthenticationTimeout),
         };
+        // Checking a password hash is not part of the round trip.
+        self.conn.note_connect();
         loop {
             let now = credentials.now();
             if !now.admit(&login).await {
@@ -215,13 +223,16 @@ impl Session {
             return ControlFlow::Break(());
         }
         self.pings_unanswered += 1;
-        self.conn.send_control(encode::ping);
+        self.conn.ping();
         ControlFlow::Continue(())
     }
 
     /// Handles every whole operation that was received.
     fn turn(&mut self, buffer: &mut ReadBuffer) -> ControlFlow<()> {
         let flow = self.parse(buffer);
+        if std::mem::take(&mut self.subscriptions_changed) || self.in_messages > 0 {
+            self.conn.note_activity();
+        }
         self.conn.count_in(std::mem::take(&mut self.in_messages), std::mem::take(&mut self.in_bytes));
         if let Some(js) = self.broker.jetstream() {
             js.turn_end();
@@ -267,11 +278,15 @@ impl Session {
                 return Ok(());
             }
             ClientOp::Sub { subject, queue, sid } => {
+                self.subscriptions_changed = true;
                 if let Err(error) = self.broker.subscribe(&self.conn, subject, queue, sid) {
                     return self.tell(error);
                 }
             }
-            ClientOp::Unsub { sid, max } => self.broker.unsubscribe(&self.conn, sid, max),
+            ClientOp::Unsub { sid, max } => {
+                self.subscriptions_changed = true;
+                self.broker.unsubscribe(&self.conn, sid, max);
+            }
             ClientOp::Ping => {
                 self.conn.send_control(encode::pong);
                 if self.conn.greet() {
@@ -281,11 +296,13 @@ impl Session {
                 return Ok(());
             }
             ClientOp::Pong => {
+                self.conn.note_pong();
                 self.pings_unanswered = 0;
                 return Ok(());
             }
             ClientOp::Connect(json) => {
                 let options = ConnectOptions::parse(json)?;
+                self.conn.note_connect();
                 self.verbose = options.verbose;
                 self.pedantic = options.pedantic;
                 self.headers = options.headers;

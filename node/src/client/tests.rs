@@ -421,8 +421,9 @@ async fn limits_on_connections_and_subscriptions_hold() {
     let mut client = Client::new(&server).await;
     client.send("SUB a 1\r\nSUB b 2\r\n").await;
     client.expect("-ERR 'maximum subscriptions exceeded'\r\n").await;
-    let (_, refusal) = Client::raw(&server).await;
-    assert_eq!(refusal, "-ERR 'maximum connections exceeded'\r\n");
+    let (mut refused, info) = Client::raw(&server).await;
+    assert!(info.starts_with("INFO {"), "{info}");
+    refused.expect_end("-ERR 'maximum connections exceeded'\r\n").await;
     client.expect_nothing().await;
 }
 

@@ -31,13 +31,14 @@ async fn write_all(conn: &ConnHandle, to: &mut (impl AsyncWrite + Unpin), limits
         let mut written = 0;
         while written < batch.len() {
             match timeout(limits.write_deadline, to.write(&batch[written..])).await {
-                Ok(Ok(0)) => return,
+                Ok(Ok(0)) => return conn.closing("Write Error"),
                 Ok(Ok(bytes)) => {
                     written += bytes;
                     conn.output_written(bytes);
                 }
                 Ok(Err(error)) => {
                     tracing::debug!(client = conn.id(), %error, "client not written to");
+                    conn.closing("Write Error");
                     return;
                 }
                 Err(_) => {

@@ -1,0 +1,51 @@
+//! Memory and CPU use of this process. Both are 0 where the kernel does not report them.
+
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+
+/// CPU time has a resolution of 10 ms, so a shorter interval gives noise.
+const INTERVAL_MIN: Duration = Duration::from_millis(500);
+
+pub(super) fn resident_bytes() -> u64 {
+    let statm = std::fs::read("/proc/self/statm").unwrap_or_default();
+    let text = String::from_utf8_lossy(&statm);
+    let pages = text.split(' ').nth(1).and_then(|pages| pages.parse::<u64>().ok()).unwrap_or(0);
+    pages.saturating_mul(rustix::param::page_size() as u64)
+}
+
+fn cpu_seconds() -> f64 {
+    let stat = std::fs::read("/proc/self/stat").unwrap_or_default();
+    let text = String::from_utf8_lossy(&stat);
+    // The command name may contain spaces. `utime` and `stime` are the 12th and 13th fields after it.
+    let fields = text.rsplit(')').next().unwrap_or_default().split_whitespace();
+    let ticks: u64 = fields.skip(11).take(2).filter_map(|ticks| ticks.parse::<u64>().ok()).sum();
+    ticks as f64 / rustix::param::clock_ticks_per_second() as f64
+}
+
+struct Sample {
+    at: Instant,
+    cpu_seconds: f64,
+    percent: f64,
+}
+
+/// Samples on demand, so a node that nobody monitors needs no timer.
+pub(super) struct CpuMeter(Mutex<Sample>);
+
+impl CpuMeter {
+    pub(super) fn start() -> Self {
+        Self(Mutex::new(Sample { at: Instant::now(), cpu_seconds: cpu_seconds(), percent: 0.0 }))
+    }
+
+    /// Mean use since the previous sample, in percent of one core.
+    pub(super) fn percent(&self) -> f64 {
+        let mut last = self.0.lock();
+        let elapsed = last.at.elapsed();
+        if elapsed >= INTERVAL_MIN {
+            let cpu_seconds = cpu_seconds();
+            let share = (cpu_seconds - last.cpu_seconds).max(0.0) / elapsed.as_secs_f64();
+            *last = Sample { at: Instant::now(), cpu_seconds, percent: (share * 1000.0).round() / 10.0 };
+        }
+        last.percent
+    }
+}
