@@ -129,6 +129,35 @@ fn nak_delay(options: &[u8]) -> Option<u64> {
     u64::try_from(ns).ok().filter(|ns| *ns > 0)
 }
 
+/// The reply subject of a flow control request: `$JS.FC.<stream>.<consumer>.<id>`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct FlowSubject<'a> {
+    /// The stream's name.
+    pub stream: &'a str,
+    /// The consumer's name.
+    pub consumer: &'a str,
+    /// Tells one request of a consumer from the next.
+    pub id: u64,
+}
+
+impl<'a> FlowSubject<'a> {
+    /// What every such subject starts with.
+    pub const PREFIX: &'static str = "$JS.FC.";
+
+    /// Reads a subject; `None` if it has another form.
+    pub fn parse(subject: &'a [u8]) -> Option<Self> {
+        let (stream, rest) = std::str::from_utf8(subject).ok()?.strip_prefix(Self::PREFIX)?.split_once('.')?;
+        let (consumer, id) = rest.split_once('.')?;
+        Some(Self { stream, consumer, id: id.parse().ok()? })
+    }
+}
+
+impl std::fmt::Display for FlowSubject<'_> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{}{}.{}.{}", Self::PREFIX, self.stream, self.consumer, self.id)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

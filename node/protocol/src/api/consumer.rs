@@ -3,7 +3,8 @@
 use serde::{Deserialize, Serialize};
 
 use crate::api::consumer_config::ConsumerConfig;
-use crate::api::error::ApiError;
+use crate::api::consumer_rules::check_group_name;
+use crate::api::error::{self, ApiError};
 use crate::api::parse_body;
 use crate::api::stream::ClusterInfo;
 use crate::api::wire_enum::wire_enum;
@@ -100,8 +101,66 @@ pub struct ConsumerInfo {
     /// For how much longer, ns.
     #[serde(default, skip_serializing_if = "is_default")]
     pub pause_remaining: i64,
+    /// The state of its priority group.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub priority_groups: Vec<PriorityGroupState>,
     /// When this was written.
     pub ts: ApiTime,
+}
+
+/// A priority group in a consumer's description.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct PriorityGroupState {
+    /// Its name.
+    pub group: String,
+    /// The pin of the pinned client.
+    #[serde(skip_serializing_if = "is_default")]
+    pub pinned_client_id: String,
+    /// When that client was pinned.
+    pub pinned_ts: ApiTime,
+}
+
+/// Body of `CONSUMER.UNPIN`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct UnpinRequest {
+    /// The priority group.
+    #[serde(deserialize_with = "json::nullable")]
+    pub group: String,
+}
+
+impl UnpinRequest {
+    /// Reads a body.
+    ///
+    /// # Errors
+    /// `10025` without a group, `10162` for an invalid name.
+    pub fn parse(body: &[u8]) -> Result<Self, ApiError> {
+        let request: Self = parse_body(body)?;
+        if request.group.is_empty() {
+            return Err(error::invalid_json(&"consumer group not specified"));
+        }
+        check_group_name(&request.group).map(|()| request)
+    }
+}
+
+/// Body of `CONSUMER.RESET`.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct ResetRequest {
+    /// The next sequence to deliver; zero is the one after the ack floor.
+    #[serde(deserialize_with = "json::nullable")]
+    pub seq: u64,
+}
+
+/// Response of `CONSUMER.RESET`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct ResetResponse {
+    /// The consumer after the reset.
+    #[serde(flatten)]
+    pub info: ConsumerInfo,
+    /// The next sequence to deliver.
+    pub reset_seq: u64,
 }
 
 /// Body of `CONSUMER.PAUSE`.

@@ -163,6 +163,22 @@ impl ConsumerConfig {
         }
     }
 
+    /// The share of acknowledgements that are sampled, from 0 to 100.
+    pub fn sample_percent(&self) -> u32 {
+        self.sample_freq.trim_end_matches('%').parse::<u32>().map_or(0, |percent| percent.min(100))
+    }
+
+    /// The first field in use that a leader below format level 3 would ignore.
+    pub fn level_3_field(&self) -> Option<&'static str> {
+        let fields = [
+            ("deliver_subject", self.is_push()),
+            ("replay_policy: original", self.replay_policy == ReplayPolicy::Original),
+            ("sample_freq", self.sample_percent() > 0),
+            ("priority_policy", self.priority_policy != PriorityPolicy::None),
+        ];
+        fields.into_iter().find_map(|(field, is_used)| is_used.then_some(field))
+    }
+
     /// Lowest API level that knows every field in use.
     pub fn required_level(&self) -> u32 {
         let first = self.pause_until.is_some_and(|time| !time.is_zero())

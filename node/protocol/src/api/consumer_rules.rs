@@ -1,6 +1,4 @@
 //! What a consumer configuration must satisfy, which values are put right silently, and which changes are allowed.
-//!
-//! Push consumers have their rules here too, although [`crate::api::unsupported`] still refuses them.
 
 use crate::api::consumer::{ConsumerAction, CreateConsumerRequest};
 use crate::api::consumer_config::{AckPolicy, ConsumerConfig, DeliverPolicy, PriorityPolicy};
@@ -185,6 +183,13 @@ fn check_replicas(config: &ConsumerConfig, stream: &StreamConfig, clustered: boo
     if config.num_replicas > stream.num_replicas {
         return Err(error::CONSUMER_REPLICAS_EXCEEDS_STREAM);
     }
+    if stream.retention != Retention::Limits && ![0, stream.num_replicas].contains(&config.num_replicas) {
+        return Err(ApiError::new(
+            400,
+            10134,
+            "consumer config replicas must match interest retention stream's replicas",
+        ));
+    }
     Ok(())
 }
 
@@ -343,14 +348,16 @@ fn check_priority(config: &ConsumerConfig) -> Result<(), ApiError> {
     if config.priority_groups.is_empty() {
         return Err(error::CONSUMER_PRIORITY_POLICY_WITHOUT_GROUP);
     }
-    for group in &config.priority_groups {
-        if group.is_empty() {
-            return Err(error::CONSUMER_EMPTY_GROUP_NAME);
-        }
-        let allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'/' | b'=');
-        if group.len() > GROUP_NAME_BYTES_MAX || !group.bytes().all(allowed) {
-            return Err(error::CONSUMER_INVALID_GROUP_NAME);
-        }
+    config.priority_groups.iter().try_for_each(|group| check_group_name(group))
+}
+
+pub(super) fn check_group_name(group: &str) -> Result<(), ApiError> {
+    if group.is_empty() {
+        return Err(error::CONSUMER_EMPTY_GROUP_NAME);
+    }
+    let allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'/' | b'=');
+    if group.len() > GROUP_NAME_BYTES_MAX || !group.bytes().all(allowed) {
+        return Err(error::CONSUMER_INVALID_GROUP_NAME);
     }
     Ok(())
 }
@@ -385,15 +392,6 @@ pub fn decide_consumer_change(
 }
 
 fn check_transition(current: &ConsumerConfig, wanted: &ConsumerConfig) -> Result<(), ApiError> {
-    match (current.is_push(), wanted.is_push()) {
-        (false, true) => {
-            return Err(error::consumer_create("can not update pull consumer to push based"));
-        }
-        (true, false) => {
-            return Err(error::consumer_create("can not update push consumer to pull based"));
-        }
-        _ => {}
-    }
     let fixed = [
         (current.deliver_policy != wanted.deliver_policy, "deliver policy"),
         (current.opt_start_seq != wanted.opt_start_seq, "start sequence"),
@@ -402,11 +400,17 @@ fn check_transition(current: &ConsumerConfig, wanted: &ConsumerConfig) -> Result
         (current.replay_policy != wanted.replay_policy, "replay policy"),
         (current.idle_heartbeat != wanted.idle_heartbeat, "heart beats"),
         (current.flow_control != wanted.flow_control, "flow control"),
-        (current.max_waiting != wanted.max_waiting, "max waiting"),
+        (current.is_push() == wanted.is_push() && current.max_waiting != wanted.max_waiting, "max waiting"),
         (current.mem_storage != wanted.mem_storage, "storage type"),
     ];
     match fixed.iter().find(|(differs, _)| *differs) {
         Some((_, what)) => Err(error::consumer_create(format_args!("{what} can not be updated"))),
+        None if !current.is_push() && wanted.is_push() => {
+            Err(error::consumer_create("can not update pull consumer to push based"))
+        }
+        None if current.is_push() && !wanted.is_push() => {
+            Err(error::consumer_create("can not update push consumer to pull based"))
+        }
         None => Ok(()),
     }
 }

@@ -1,7 +1,7 @@
 //! What the API can ask for and Headwater does not do yet: one table per object. A request that uses such a field is
 //! refused by the field's name instead of being half obeyed. When a feature arrives, its line here goes.
 
-use crate::api::consumer_config::{AckPolicy, ConsumerConfig, PriorityPolicy, ReplayPolicy};
+use crate::api::consumer_config::{AckPolicy, ConsumerConfig};
 use crate::api::error::{self, ApiError};
 use crate::api::stream_config::StreamConfig;
 
@@ -28,14 +28,11 @@ pub const STREAM: &[Unsupported<StreamConfig>] = &[
 
 /// Fields of consumers.
 pub const CONSUMER: &[Unsupported<ConsumerConfig>] = &[
-    Unsupported { field: "deliver_subject", uses: |c| !c.deliver_subject.is_empty() },
-    Unsupported { field: "deliver_group", uses: |c| !c.deliver_group.is_empty() },
+    Unsupported {
+        field: "deliver_group without deliver_subject",
+        uses: |c| !c.deliver_group.is_empty() && !c.is_push(),
+    },
     Unsupported { field: "ack_policy: flow_control", uses: |c| c.ack_policy == AckPolicy::FlowControl },
-    Unsupported { field: "replay_policy: original", uses: |c| c.replay_policy == ReplayPolicy::Original },
-    Unsupported { field: "sample_freq", uses: |c| !matches!(c.sample_freq.trim_end_matches('%'), "" | "0") },
-    Unsupported { field: "pause_until", uses: |c| c.pause_until.is_some_and(|time| !time.is_zero()) },
-    Unsupported { field: "priority_groups", uses: |c| !c.priority_groups.is_empty() },
-    Unsupported { field: "priority_policy", uses: |c| c.priority_policy != PriorityPolicy::None },
     Unsupported { field: "direct", uses: |c| c.direct },
     Unsupported { field: "sourcing", uses: |c| c.sourcing },
 ];
@@ -72,11 +69,8 @@ mod tests {
             (error.err_code, error.description.as_ref()),
             (10052, "allow_msg_counter is not supported by this server")
         );
-        let error = check_consumer(&ConsumerConfig { deliver_subject: "q".into(), ..Default::default() }).unwrap_err();
-        assert_eq!(
-            (error.err_code, error.description.as_ref()),
-            (10012, "deliver_subject is not supported by this server")
-        );
+        let error = check_consumer(&ConsumerConfig { sourcing: true, ..Default::default() }).unwrap_err();
+        assert_eq!((error.err_code, error.description.as_ref()), (10012, "sourcing is not supported by this server"));
     }
 
     #[test]
