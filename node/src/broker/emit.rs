@@ -3,11 +3,12 @@
 //! Subscribers get them at once. Streams get them through a queue, because the sender may hold the lock of the very
 //! replica that stores them.
 
-use std::collections::VecDeque;
+use std::collections::{HashMap, VecDeque};
+use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, oneshot};
 
 use super::{Broker, Inbound};
 
@@ -15,6 +16,9 @@ use super::{Broker, Inbound};
 const QUEUE_BYTES_MAX: usize = 64 << 20;
 /// Messages handed to streams before other tasks run.
 const TURN_MAX: usize = 256;
+/// Reply subjects of [`Broker::store`]. No client can name one, as it has a space.
+const ACK_PREFIX: &str = "stored ";
+const ACK_TIMEOUT: Duration = Duration::from_secs(2);
 
 struct Queued {
     stream: u64,
@@ -41,6 +45,8 @@ struct Queue {
 pub(super) struct Emitted {
     queue: Mutex<Queue>,
     wake: Notify,
+    /// Who waits for a publish ack, by reply subject.
+    acks: Mutex<HashMap<Vec<u8>, oneshot::Sender<Bytes>>>,
 }
 
 impl Emitted {
@@ -59,6 +65,16 @@ impl Emitted {
         queue.bytes
     }
 
+    /// Takes a message if it answers [`Broker::store`].
+    pub(super) fn take_ack(&self, msg: &Inbound<'_>) -> bool {
+        let is_ack = msg.subject.starts_with(ACK_PREFIX.as_bytes());
+        // An empty message is a status, such as "no responders".
+        if is_ack && let Some(waiter) = self.acks.lock().remove(msg.subject).filter(|_| !msg.payload.is_empty()) {
+            let _gave_up = waiter.send(Bytes::copy_from_slice(msg.payload));
+        }
+        is_ack
+    }
+
     fn take_turn(&self) -> Vec<Queued> {
         let mut queue = self.queue.lock();
         let dropped = std::mem::take(&mut queue.dropped);
@@ -73,6 +89,22 @@ impl Emitted {
 }
 
 impl Broker {
+    /// Publishes to one stream and returns its publish ack, if one comes.
+    pub(crate) async fn store(&self, stream: u64, msg: &Inbound<'_>) -> Option<Bytes> {
+        let (jetstream, acks) = (self.jetstream()?, &self.inner.emitted.acks);
+        let reply = format!("{ACK_PREFIX}{:x}", rand::random::<u128>()).into_bytes();
+        let (waiter, ack) = oneshot::channel();
+        acks.lock().insert(reply.clone(), waiter);
+        let accepted = jetstream.publish(None, stream, &Inbound { reply: Some(&reply), ..*msg });
+        jetstream.turn_end();
+        if let Some(backpressure) = jetstream.room() {
+            backpressure.await;
+        }
+        let ack = if accepted { tokio::time::timeout(ACK_TIMEOUT, ack).await.ok() } else { None };
+        acks.lock().remove(&reply);
+        ack?.ok()
+    }
+
     /// Hands emitted messages to their streams, in order and at most once. Never returns.
     pub(crate) async fn store_emitted(self) {
         let emitted = &self.inner.emitted;

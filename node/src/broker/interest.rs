@@ -1,5 +1,7 @@
 //! Everybody who wants messages, in one index: clients, peers, streams, and the node itself.
 
+pub(super) mod watch;
+
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -35,6 +37,7 @@ pub(super) struct Interest {
     /// What this node's clients want, counted: peers hear of the first and the last only.
     pub(super) announced: HashMap<InterestKey, u32>,
     singled_out: SingledOut,
+    watches: watch::Watches,
     /// Filters that see requests to the JetStream API beside the API itself.
     pub(super) api_watchers: usize,
 }
@@ -46,6 +49,7 @@ impl Interest {
             return false;
         }
         self.singled_out.add(filter);
+        self.watches.changed(filter);
         self.api_watchers += usize::from(watches_api(filter));
         true
     }
@@ -55,6 +59,7 @@ impl Interest {
             return false;
         }
         self.singled_out.remove(filter);
+        self.watches.changed(filter);
         self.api_watchers -= usize::from(watches_api(filter));
         true
     }

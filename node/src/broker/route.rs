@@ -8,6 +8,7 @@ use headwater_core::interest::QueueGroup;
 use headwater_protocol::{status, subject};
 
 use super::conn::{Conn, ConnHandle};
+pub(crate) use super::interest::watch::Watch;
 use super::interest::{Interest, Taker};
 use super::peer_wire::{self, Routed};
 use super::reply_cache::parent;
@@ -158,6 +159,13 @@ impl Inner {
                 continue;
             }
             let start = self.random(group.members.len());
+            // All of a push consumer's messages start at its leader: preferring local members would starve the others.
+            if let (None, None, Taker::Peer(node)) = (scope.from, scope.chosen, group.members[start])
+                && peers.get(&node).is_some_and(|peer| peer.is_up)
+            {
+                shares.of(node).queues.push(&group.name);
+                continue;
+            }
             let served = locals_from(group, start)
                 .filter_map(|slot| clients[slot as usize].as_ref())
                 .any(|subscription| serve(&mut after, subscription));
@@ -285,7 +293,7 @@ impl Broker {
     /// Routes a message of this node to subscribers here and on other nodes; false when nobody is interested.
     /// Streams do not store it.
     pub(crate) fn publish(&self, msg: &Inbound<'_>) -> bool {
-        self.deliver(msg.subject, msg).any
+        self.inner.emitted.take_ack(msg) || self.deliver(msg.subject, msg).any
     }
 
     /// As [`Broker::publish`], for a message that shows another subject than the one it is sent `to`.
@@ -303,6 +311,12 @@ impl Broker {
             Some(queued) => Reach { any: true, pending_bytes: after.reach.pending_bytes.max(queued) },
             None => after.reach,
         }
+    }
+
+    /// The stream that captures `subject`.
+    pub(crate) fn stream_for(&self, subject: &[u8]) -> Option<u64> {
+        let stream = |taker: &Taker| if let Taker::Stream(stream) = taker { Some(*stream) } else { None };
+        self.inner.interest.lock().index.plain_subscribers(subject).find_map(stream)
     }
 
     /// Whether any subscriber or stream wants `subject`.

@@ -3,24 +3,25 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use headwater_core::consumer::{Ack, AckVerb, PullRequest};
+use headwater_core::consumer::{Ack, AckVerb, GroupRequest, PullRequest};
 use headwater_core::ids::{ConsumerSeq, StreamSeq};
-use headwater_protocol::ack::{AckKind, AckSubject, parse_kind};
+use headwater_protocol::ack::{AckKind, AckSubject, FlowSubject, parse_kind};
 use headwater_protocol::api::route::ApiRoute;
 use headwater_protocol::pull;
+use headwater_protocol::status::Status;
 
 use crate::broker::Inbound;
 use crate::node::Context;
 use crate::stream::StreamReplica;
 
-/// Whether the subject is the reply subject of a delivery.
+/// Whether the subject is the reply subject of a delivery or a flow control request.
 pub(super) fn is_response(subject: &[u8]) -> bool {
-    subject.starts_with(b"$JS.ACK.")
+    subject.starts_with(b"$JS.ACK.") || subject.starts_with(FlowSubject::PREFIX.as_bytes())
 }
 
 /// The stream that such a subject names.
 pub(super) fn stream_of_response(subject: &[u8]) -> Option<&str> {
-    AckSubject::parse(subject).map(|ack| ack.stream)
+    AckSubject::parse(subject).map(|ack| ack.stream).or_else(|| Some(FlowSubject::parse(subject)?.stream))
 }
 
 /// Hands a message to its consumer; false if there is none.
@@ -28,83 +29,84 @@ pub(super) fn take(context: &Arc<Context>, replica: &Arc<StreamReplica>, msg: &I
     if let Some(ack) = AckSubject::parse(msg.subject) {
         return take_ack(context, replica, &ack, msg);
     }
+    if let Some(flow) = FlowSubject::parse(msg.subject) {
+        return replica.with_pump(flow.consumer, |pump, _, _| pump.on_flow_response(flow.id)).is_some();
+    }
     match ApiRoute::parse(msg.subject) {
         Some(ApiRoute::ConsumerMsgNext { consumer, .. }) => take_pull(context, replica, consumer, msg),
         _ => false,
     }
 }
 
-/// Whether somebody takes acks of this consumer. Only the leader's word counts: while there is none, or it has not begun,
-/// an ack gets no answer rather than a wrong one.
-fn takes_acks(replica: &StreamReplica, consumer: &str) -> bool {
-    let inner = replica.lock();
-    inner.leading.is_none()
-        || inner.state.consumers().by_name(consumer).is_some_and(|(_, consumer)| consumer.config().tracks_acks())
-}
-
-/// Takes an ack; false if its consumer is gone, or has none: then nobody listens.
-fn take_ack(context: &Context, replica: &Arc<StreamReplica>, ack: &AckSubject<'_>, msg: &Inbound<'_>) -> bool {
-    if !takes_acks(replica, ack.consumer) {
-        return false;
-    }
-    let answer = |to: &[u8], headers: &[u8]| {
-        context.broker.publish(&Inbound { subject: to, reply: None, headers, payload: &[] });
-    };
-    let mut reply = msg.reply.map(Bytes::copy_from_slice);
-    let verb = match parse_kind(msg.payload) {
-        AckKind::Ack => AckVerb::Ack,
-        AckKind::Nak { delay_ns } => AckVerb::Nak { delay_ns },
-        AckKind::InProgress => AckVerb::Progress,
-        AckKind::Terminate { reason } => AckVerb::Term { reason: reason.map(str::to_owned) },
+/// Takes an ack; false if its consumer is gone or takes none. Only the leader's word counts: without one, an ack gets
+/// no answer rather than a wrong one.
+fn take_ack(context: &Context, replica: &StreamReplica, ack: &AckSubject<'_>, msg: &Inbound<'_>) -> bool {
+    let kind = parse_kind(msg.payload);
+    let (verb, reply) = match kind {
+        AckKind::Ack => (Some(AckVerb::Ack), msg.reply),
+        AckKind::Nak { delay_ns } => (Some(AckVerb::Nak { delay_ns }), msg.reply),
+        AckKind::InProgress => (Some(AckVerb::Progress), msg.reply),
+        AckKind::Terminate { reason } => (Some(AckVerb::Term { reason: reason.map(str::to_owned) }), msg.reply),
         // Its reply subject is where the next messages go: it gets no confirmation beside them.
-        AckKind::Next(body) => match (pull::PullRequest::parse(body), reply.take()) {
-            (Ok(request), Some(to)) => match request.over_before_it_began() {
-                Some(end) => {
-                    answer(&to, &end);
-                    AckVerb::Ack
-                }
-                None => AckVerb::Next(pull_request(to, &request)),
-            },
-            _ => AckVerb::Ack,
-        },
-        AckKind::Unknown => {
-            // It changes nothing, and whoever asks hears that it came, as from nats-server.
-            if let Some(to) = &reply {
-                answer(to, &[]);
-            }
-            return true;
-        }
+        AckKind::Next(_) => (Some(AckVerb::Ack), None),
+        AckKind::Unknown => (None, None),
     };
-    let seqs = (StreamSeq::new(ack.stream_seq), ConsumerSeq::new(ack.consumer_seq));
-    replica.ack(ack.consumer, Ack { seq: seqs.0, cseq: seqs.1, verb, reply });
-    true
-}
-
-fn pull_request(reply: Bytes, request: &pull::PullRequest) -> PullRequest {
-    let positive = |n: i64| u64::try_from(n).ok().filter(|n| *n > 0);
-    PullRequest {
-        reply,
-        batch: u32::try_from(request.batch).unwrap_or(1),
-        no_wait: request.no_wait,
-        expires_ns: positive(request.expires),
-        max_bytes: positive(request.max_bytes),
-        heartbeat_ns: positive(request.idle_heartbeat),
+    let takes_acks = replica.with_pump(ack.consumer, |pump, state, _| {
+        let takes_acks = state.config().tracks_acks();
+        if takes_acks && let Some(verb) = verb {
+            let (seq, cseq) = (StreamSeq::new(ack.stream_seq), ConsumerSeq::new(ack.consumer_seq));
+            pump.on_ack(Ack { seq, cseq, verb, reply: reply.map(Bytes::copy_from_slice) }, crate::clock::now());
+        }
+        takes_acks
+    });
+    match (takes_acks, kind, msg.reply) {
+        (None, ..) => !replica.leads(),
+        (Some(false), ..) => false,
+        (_, AckKind::Next(payload), _) => take_pull(context, replica, ack.consumer, &Inbound { payload, ..*msg }),
+        // It changes nothing, and whoever asks hears that it came, as from nats-server.
+        (_, AckKind::Unknown, Some(reply)) => {
+            context.broker.publish(&Inbound { subject: reply, reply: None, headers: &[], payload: &[] });
+            true
+        }
+        _ => true,
     }
 }
 
-fn take_pull(context: &Arc<Context>, replica: &Arc<StreamReplica>, consumer: &str, msg: &Inbound<'_>) -> bool {
+fn take_pull(context: &Context, replica: &StreamReplica, consumer: &str, msg: &Inbound<'_>) -> bool {
     // A pull without an inbox has nowhere to deliver to.
     let Some(reply) = msg.reply else { return true };
-    let end = match pull::PullRequest::parse_message(msg.headers, msg.payload) {
-        Ok(request) => match request.over_before_it_began() {
-            Some(end) => end,
-            None => return replica.pull(consumer, pull_request(Bytes::copy_from_slice(reply), &request)),
-        },
-        Err(status) => status.block(),
-    };
-    if replica.lock().state.consumers().id_of(consumer).is_none() {
-        return false;
+    let pull = parse_pull(reply, msg);
+    let taken = replica.with_pump(consumer, |pump, _, _| match pump.deliver_subject() {
+        Some(_) => Err(Status::new(409, "Consumer is push based").block()),
+        None => pull.map(|(request, group)| pump.pull_in_group(request, group, crate::clock::now())),
+    });
+    if let Some(Err(status)) = &taken {
+        context.broker.publish(&Inbound { subject: reply, reply: None, headers: status, payload: &[] });
     }
-    context.broker.publish(&Inbound { subject: reply, reply: None, headers: &end, payload: &[] });
-    true
+    taken.is_some()
+}
+
+/// The request and its priority fields, or the status that ends it at once.
+fn parse_pull(reply: &[u8], msg: &Inbound<'_>) -> Result<(PullRequest, Option<GroupRequest>), Vec<u8>> {
+    let parsed = pull::PullRequest::parse_grouped(msg.headers, msg.payload).map_err(|status| status.block())?;
+    if let Some(end) = parsed.over_before_it_began() {
+        return Err(end);
+    }
+    let positive = |n: i64| u64::try_from(n).ok().filter(|n| *n > 0);
+    let request = PullRequest {
+        reply: Bytes::copy_from_slice(reply),
+        batch: u32::try_from(parsed.batch).unwrap_or(u32::MAX),
+        no_wait: parsed.no_wait,
+        expires_ns: positive(parsed.expires),
+        max_bytes: positive(parsed.max_bytes),
+        heartbeat_ns: positive(parsed.idle_heartbeat),
+    };
+    let group = msg.payload.trim_ascii_start().starts_with(b"{").then(|| GroupRequest {
+        group: parsed.group,
+        pin: parsed.id,
+        min_pending: positive(parsed.min_pending).unwrap_or(0),
+        min_ack_pending: positive(parsed.min_ack_pending).unwrap_or(0),
+        priority: u8::try_from(parsed.priority).unwrap_or(u8::MAX),
+    });
+    Ok((request, group))
 }

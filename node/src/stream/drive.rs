@@ -151,7 +151,7 @@ impl StreamReplica {
                     let _gone = waiter.send(CommandFate::Lost);
                 }
                 for (consumer, token) in flight.tokens {
-                    if let Some(pump) = leading.pumps.get_mut(&consumer) {
+                    if let Some(pump) = leading.pumps.set.wake(consumer) {
                         pump.refused(token);
                     }
                 }

@@ -1,14 +1,15 @@
 //! A leader's view of one stream: the sequencer, and everyone who waits for an entry in flight.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
-use headwater_core::consumer::{ConsumerId, ConsumerPump, Token};
+use headwater_core::consumer::{ConsumerId, Token};
 use headwater_core::ids::{Generation, Ordinal, StreamSeq, Term, Timestamp};
 use headwater_core::stream::{Admission, Applied, Rejection, StreamState};
 use tokio::sync::oneshot;
 
 use super::acks::PendingAck;
 use super::fast::FastBatches;
+use super::pumps::Pumps;
 
 /// What became of a command.
 #[derive(Debug)]
@@ -40,7 +41,7 @@ pub(crate) struct Leading {
     /// Frames given to Raft whose fate is open. A sequencer starts over only when there are none: an earlier frame
     /// may be in the log although a later one was refused.
     pub(crate) outstanding: usize,
-    pub(crate) pumps: BTreeMap<ConsumerId, ConsumerPump>,
+    pub(crate) pumps: Pumps,
     pub(crate) fast: FastBatches,
     /// An `Expire` entry is on its way.
     pub(crate) expiring: bool,
@@ -67,7 +68,7 @@ impl Leading {
             admission: Admission::new(state, term),
             in_flight: VecDeque::new(),
             outstanding: 0,
-            pumps: BTreeMap::new(),
+            pumps: Pumps::default(),
             fast: FastBatches::default(),
             expiring: false,
             next_expiry: None,

@@ -110,7 +110,9 @@ pub(crate) struct StreamReplica {
     /// Frames wait to be proposed, leadership may have changed, or a checkpoint was published.
     pub(crate) wake: Notify,
     /// Consumers may have something to do.
-    pub(crate) pump_wake: Notify,
+    pub(crate) pump_wake: Arc<super::pumps::PumpWake>,
+    /// Held from deciding until applying a change of consumers that must not interleave with another.
+    pub(crate) changing_consumers: tokio::sync::Mutex<()>,
     /// Publishers that wait for room in flight.
     pub(crate) room: Notify,
     pub(crate) sync: Arc<EffectiveSync>,
@@ -197,7 +199,8 @@ impl StreamReplica {
                 recovered,
             }),
             wake: Notify::new(),
-            pump_wake: Notify::new(),
+            pump_wake: Arc::default(),
+            changing_consumers: tokio::sync::Mutex::default(),
             room: Notify::new(),
             sync,
             raft: Mutex::new(None),
@@ -523,6 +526,7 @@ impl StreamReplica {
                 return self.stop_with(inner, Failure { why, passes });
             }
         };
+        self.tell_pumps(inner, &frame, &applied);
         if applied.is_void() && self.is_replicated() {
             inner.store.advance(at.index);
         } else {
@@ -549,7 +553,6 @@ impl StreamReplica {
             }
         }
         inner.flushing.applied(StateSample { at, digest: inner.state.digest() });
-        self.consumers_changed(inner, &applied.events);
         self.settle(inner, at.index, header.term, header.ordinal, header.kind, applied);
     }
 
@@ -575,17 +578,12 @@ impl StreamReplica {
         }
         let void = applied.is_void();
         let mut actions = Vec::new();
-        for pump in leading.pumps.values_mut() {
-            for range in &applied.removed {
-                pump.messages_removed(range.first, range.last);
-            }
-        }
         let mut applied = Some(applied);
         for (waited, flight) in leading.take_through(ordinal) {
             let lost = void || waited != ordinal;
             let mut confirmed_acks = Vec::new();
             for (consumer, token) in flight.tokens {
-                let Some(pump) = leading.pumps.get_mut(&consumer) else { continue };
+                let Some(pump) = leading.pumps.set.wake(consumer) else { continue };
                 match state.consumers().get(consumer) {
                     Some(consumer_state) if !lost => {
                         let mut decided = Vec::new();
@@ -720,13 +718,7 @@ impl StreamReplica {
                 let _gone = waiter.send(CommandFate::Lost);
             }
         }
-        let mut actions = Vec::new();
-        for (id, pump) in &mut leading.pumps {
-            let mut ended = Vec::new();
-            pump.end(why, &mut ended);
-            actions.extend(ended.into_iter().map(|action| (*id, action)));
-        }
-        self.perform(inner, actions);
+        self.end_pumps(leading.pumps, why);
         self.room.notify_waiters();
     }
 }
@@ -764,9 +756,9 @@ impl Replica for Arc<StreamReplica> {
         let mut inner = self.lock();
         self.prove_snapshot(&mut inner);
         self.flush_if_due(&mut inner);
-        let has_consumers = inner.leading.as_ref().is_some_and(|leading| !leading.pumps.is_empty());
+        let has_work = inner.leading.as_ref().is_some_and(|leading| leading.pumps.set.has_work());
         drop(inner);
-        if has_consumers {
+        if has_work {
             self.pump_wake.notify_one();
         }
     }

@@ -49,6 +49,7 @@ impl ConsumerSet {
         for _ in 0..from.count("consumer count", 8)? {
             let id = ConsumerId::new(from.u64("consumer id")?);
             let state = read_consumer(&mut from)?;
+            set.lookup.add(id, &state);
             let name_taken = set.names.insert(state.config.name.clone(), id).is_some();
             if name_taken || id.get() > set.ids_given || set.consumers.insert(id, state).is_some() {
                 return Err(from.fail("consumer identity"));

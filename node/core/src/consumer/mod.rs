@@ -1,4 +1,4 @@
-//! Pull consumers: the state every replica keeps, and the pump that the leader alone runs.
+//! Consumers: the state every replica keeps, and the pump that the leader alone runs.
 //!
 //! ```text
 //!  pull, acks ─▶ ConsumerPump (leader) ─ Propose(ops) ─▶ group's log ─▶ ConsumerSet::apply (all replicas)
@@ -13,8 +13,11 @@ mod codec;
 mod config;
 mod from_api;
 mod image;
+mod lookup;
 mod op;
+mod options;
 mod pump;
+mod rules;
 mod set;
 mod state;
 mod status;
@@ -28,8 +31,8 @@ pub use op::{
     ConsumerId, ConsumerOp, CreateConsumer, DeliveredRun, SeqRun, StartAt, UpdateConsumer, decode_ops, encode_ops,
 };
 pub use pump::{
-    Ack, AckVerb, ConsumerEvent, ConsumerInfo, ConsumerPump, Delivery, EndReason, PullRequest, PumpAction,
-    StreamTraits, Token, Tracking,
+    Ack, AckVerb, ConsumerEvent, ConsumerInfo, ConsumerPump, Delivery, EndReason, GroupRequest, Listeners, Notice, Pin,
+    PullRequest, PumpAction, PumpSet, StreamTraits, Token, Tracking, Turn,
 };
 pub use set::{ConsumerEffects, ConsumerSet, CreateOutcome};
 pub use state::{ConsumerState, SequencePair};

@@ -177,6 +177,20 @@ impl ConsumerOp {
         }
     }
 
+    /// The lowest and the highest message that the operation may make pending or settle.
+    pub(super) fn pending_span(&self) -> Option<(StreamSeq, StreamSeq)> {
+        let span = |seq: StreamSeq, len: u64| (seq, StreamSeq::new(seq.get().saturating_add(len)));
+        let join = |a: (StreamSeq, StreamSeq), b: (StreamSeq, StreamSeq)| (a.0.min(b.0), a.1.max(b.1));
+        match self {
+            Self::Delivered { runs, .. } => runs.iter().map(|run| span(run.seq, run.len)).reduce(join),
+            Self::Ack { runs, .. } | Self::Term { runs, .. } | Self::Exhausted { runs, .. } => {
+                runs.iter().map(|run| span(run.seq, run.len)).reduce(join)
+            }
+            Self::AckAll { through, .. } => Some((StreamSeq::ZERO, *through)),
+            _ => None,
+        }
+    }
+
     fn tag(&self) -> u8 {
         match self {
             Self::Create { .. } => CREATE,

@@ -3,10 +3,14 @@
 use std::collections::BTreeMap;
 
 use super::codec::Malformed;
+use super::lookup::Lookup;
 use super::op::{ConsumerId, ConsumerOp, CreateConsumer, SeqRun, decode_ops};
 use super::state::ConsumerState;
 use super::view::LiveMessages;
 use crate::ids::{StreamSeq, Timestamp};
+
+/// Pairs of consumer and removed message that are listed for one entry. Beyond that, recounting is cheaper.
+const REMOVED_MAX: usize = 1 << 16;
 
 /// What became of a create entry.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -54,6 +58,7 @@ pub struct ConsumerSet {
     pub(super) names: BTreeMap<String, ConsumerId>,
     /// Ids given so far.
     pub(super) ids_given: u64,
+    pub(super) lookup: Lookup,
 }
 
 impl ConsumerSet {
@@ -95,7 +100,10 @@ impl ConsumerSet {
 
     /// Whether any consumer still needs the message (interest retention).
     pub fn needs(&self, seq: StreamSeq, subject: &[u8]) -> bool {
-        self.consumers.values().any(|state| state.needs(seq, subject))
+        let needs = |id: &ConsumerId| self.consumers.get(id).is_some_and(|state| state.needs(seq, subject));
+        self.lookup.unfiltered.iter().any(needs)
+            || self.lookup.matching(subject).iter().any(needs)
+            || self.lookup.holding(seq, seq).iter().any(needs)
     }
 
     /// Applies the body of one `Consumers` record. A malformed body changes nothing.
@@ -131,28 +139,57 @@ impl ConsumerSet {
             ConsumerOp::Create { .. } | ConsumerOp::Delete { .. } => {}
             ConsumerOp::Update { update, .. } => {
                 if state.config.name == update.config.name {
+                    self.lookup.remove(id, state);
                     state.set_config(update.config.clone(), update.config_json.clone());
+                    self.lookup.add(id, state);
                     effects.updated.push(id);
                 }
             }
             ConsumerOp::Reset { next, .. } => {
+                self.lookup.remove(id, state);
                 state.apply_reset(*next);
+                self.lookup.add(id, state);
                 effects.reset.push(id);
             }
-            other => state.apply_delta(other, live, &mut effects.settled),
+            other => {
+                let mut apply = |state: &mut ConsumerState| state.apply_delta(other, live, &mut effects.settled);
+                match other.pending_span() {
+                    Some(span) => self.lookup.changing(id, state, span, apply),
+                    None => apply(state),
+                }
+            }
         }
     }
 
     /// Messages `first..=last` left the stream; gaps in that range do not matter.
     pub fn messages_removed(&mut self, first: StreamSeq, last: StreamSeq) {
-        for state in self.consumers.values_mut() {
-            state.messages_removed(first, last);
+        for id in self.lookup.holding(first, last) {
+            if let Some(state) = self.consumers.get_mut(&id) {
+                self.lookup.changing(id, state, (first, last), |state| state.messages_removed(first, last));
+            }
         }
+    }
+
+    /// Notes for the leader's pumps what an entry removed, in so many ranges; `None` if it removed everything.
+    pub(crate) fn list_removed<'a>(
+        &mut self,
+        ranges: usize,
+        removed: Option<impl Iterator<Item = (StreamSeq, &'a [u8])>>,
+    ) {
+        let lookup = &self.lookup;
+        let pairs = removed.filter(|_| ranges * lookup.unfiltered.len() < REMOVED_MAX).map(|removed| {
+            let removed = removed.take_while(|_| lookup.has_filtered());
+            let pairs =
+                removed.flat_map(|(seq, subject)| lookup.matching(subject).into_iter().map(move |id| (id, seq)));
+            pairs.take(REMOVED_MAX).collect::<Vec<_>>()
+        });
+        self.lookup.removed = pairs.filter(|pairs| pairs.len() < REMOVED_MAX);
     }
 
     /// Moves consumers back that are ahead of their stream (one that lost its tail under a relaxed mode); returns
     /// their names, for a warning.
     pub fn clamp(&mut self, next_seq: StreamSeq) -> Vec<String> {
+        self.messages_removed(next_seq, StreamSeq::new(u64::MAX));
         self.consumers
             .values_mut()
             .filter_map(|state| state.clamp(next_seq).then(|| state.config.name.clone()))
@@ -167,12 +204,15 @@ impl ConsumerSet {
         self.ids_given += 1;
         let id = ConsumerId::new(self.ids_given);
         self.names.insert(create.config.name.clone(), id);
-        self.consumers.insert(id, ConsumerState::new(create, ts, live));
+        let state = ConsumerState::new(create, ts, live);
+        self.lookup.add(id, &state);
+        self.consumers.insert(id, state);
         CreateOutcome::Created(id)
     }
 
     fn delete(&mut self, id: ConsumerId, effects: &mut ConsumerEffects) {
         if let Some(state) = self.consumers.remove(&id) {
+            self.lookup.remove(id, &state);
             self.names.remove(&state.config.name);
             effects.deleted.push((id, state.config.name));
         }

@@ -109,6 +109,11 @@ impl ConsumerState {
         self.pending.iter()
     }
 
+    /// The pending and the exhausted messages.
+    pub(crate) fn outstanding(&self) -> Vec<SeqRun> {
+        SeqRun::collect(self.pending.iter().map(|entry| entry.seq).chain(self.exhausted.iter().map(StreamSeq::new)))
+    }
+
     /// Number of pending entries.
     pub fn pending_count(&self) -> usize {
         self.pending.len()
@@ -270,7 +275,6 @@ impl ConsumerState {
         if self.delivered.stream <= last {
             return false;
         }
-        self.messages_removed(next_seq, StreamSeq::new(u64::MAX));
         self.delivered.stream = last;
         true
     }

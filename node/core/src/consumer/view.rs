@@ -41,4 +41,25 @@ pub trait MessageView: LiveMessages {
     fn readable(&self, seq: StreamSeq) -> Readable;
     /// Bytes of the stream's name.
     fn stream_name_len(&self) -> usize;
+
+    /// The lowest `max` stored sequences ≥ `from` whose subject matches, ascending.
+    fn matching_from(&self, filters: &Filters, from: StreamSeq, max: usize) -> Vec<StreamSeq> {
+        let first = self.next_matching(filters, from);
+        std::iter::successors(first, |seq| self.next_matching(filters, seq.next())).take(max).collect()
+    }
+
+    /// Matching messages that are stored and not yet durable enough to be seen.
+    fn count_withheld(&self, _filters: &Filters) -> u64 {
+        0
+    }
+
+    /// When a message was stored, if that is known.
+    fn stored_at(&self, _seq: StreamSeq) -> Option<Timestamp> {
+        None
+    }
+
+    /// The stream's `max_msg_size`.
+    fn message_len_max(&self) -> Option<u64> {
+        None
+    }
 }

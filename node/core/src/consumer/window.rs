@@ -67,6 +67,12 @@ impl Window {
         Some(&self.slots[at]).filter(|slot| slot.deliveries != TOMBSTONE)
     }
 
+    /// The first entry at or after `seq`.
+    pub(super) fn next_from(&self, seq: StreamSeq) -> Option<&Pending> {
+        let (Ok(at) | Err(at)) = self.find(seq);
+        self.slots.range(at..).find(|slot| slot.deliveries != TOMBSTONE)
+    }
+
     /// Adds an entry; one for the same message is replaced.
     pub(super) fn insert(&mut self, entry: Pending) {
         assert!(entry.deliveries != TOMBSTONE, "an entry of {} has no delivery", entry.seq);

@@ -93,7 +93,7 @@ fn take_one<T: PartialEq>(list: &mut Vec<T>, wanted: &T) -> bool {
     true
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Node<T> {
     parent: Option<(NodeIndex, Step)>,
     children: HashMap<Box<[u8]>, NodeIndex>,
@@ -116,7 +116,7 @@ impl<T> Node<T> {
     }
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Merged<T> {
     generation: u64,
     result: MatchResult<T>,
@@ -125,7 +125,7 @@ struct Merged<T> {
 /// The index. `T` is a small handle: a subscription, or a peer node that has interest.
 ///
 /// The same handle may be inserted several times; each insert needs its own remove.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Sublist<T> {
     nodes: Vec<Node<T>>,
     free: Vec<NodeIndex>,
@@ -223,6 +223,21 @@ impl<T: Copy + Eq> Sublist<T> {
             [] => &self.nobody,
             [only] => &self.nodes[*only as usize].subscribers,
             _ => self.merge_of(hits),
+        }
+    }
+
+    /// The subscribers of a subject that are in no queue group, once for each filter that matches.
+    pub fn plain_subscribers(&self, subject: &[u8]) -> impl Iterator<Item = &T> {
+        self.hits(subject).into_iter().flat_map(|node| &self.nodes[node as usize].subscribers.plain)
+    }
+
+    /// The subscribers of exactly this subject, plain or in one queue group.
+    pub fn literal_subscribers(&self, subject: &[u8], queue: Option<&[u8]>) -> &[T] {
+        let Some(node) = self.literals.get(subject) else { return &[] };
+        let all = &self.nodes[*node as usize].subscribers;
+        match queue {
+            None => &all.plain,
+            Some(name) => all.queues.iter().find(|group| *group.name == *name).map_or(&[], |group| &group.members),
         }
     }
 

@@ -5,7 +5,9 @@ use super::apply::{Damaged, Done, Outcome, Rejection, StreamEvent};
 use super::limits::Retention;
 use super::remove::Source;
 use super::state::StreamState;
-use crate::consumer::{ConsumerEffects, Filters, LiveMessages, MessageView, Readable};
+use crate::consumer::{
+    ConsumerEffects, ConsumerOp, ConsumerState, Filters, LiveMessages, MessageView, Readable, decode_ops,
+};
 use crate::ids::{StreamSeq, Timestamp};
 
 use headwater_protocol::headers::{HeaderBuilder, name};
@@ -83,6 +85,24 @@ impl MessageView for StreamView<'_> {
         self.unsettled.is_none_or(|unsettled| next < unsettled).then_some(next)
     }
 
+    fn matching_from(&self, filters: &Filters, from: StreamSeq, max: usize) -> Vec<StreamSeq> {
+        let mut found = self.state.matching_from(filters.as_slice(), from, max);
+        found.truncate(found.partition_point(|seq| *seq < self.next_seq()));
+        found
+    }
+
+    fn count_withheld(&self, filters: &Filters) -> u64 {
+        self.unsettled.map_or(0, |unsettled| self.state.count_matching(filters.as_slice(), unsettled))
+    }
+
+    fn stored_at(&self, seq: StreamSeq) -> Option<Timestamp> {
+        Some(self.state.time_of(seq, self.records))
+    }
+
+    fn message_len_max(&self) -> Option<u64> {
+        self.state.settings.limits.max_msg_size
+    }
+
     fn count_matching(&self, filters: &Filters, from: StreamSeq) -> u64 {
         let count = |from| self.state.count_matching(filters.as_slice(), from);
         count(from) - self.unsettled.map_or(0, |unsettled| count(unsettled.max(from)))
@@ -133,6 +153,22 @@ impl MessageView for StreamView<'_> {
     }
 }
 
+/// The filters under which an operation makes its consumer give up messages that it never got.
+fn released_by<'a>(consumers: &'a ConsumerSet, op: &ConsumerOp) -> Option<&'a Filters> {
+    let state = consumers.get(op.id()?)?;
+    let filters = &state.config().filters;
+    let releases = match op {
+        ConsumerOp::Delete { .. } | ConsumerOp::Reset { .. } => true,
+        ConsumerOp::Update { update, .. } => update.config.filters != *filters,
+        // The end of the "last per subject" part, in which older messages were passed over.
+        ConsumerOp::Delivered { runs, .. } => state.last_per_subject_through().is_some_and(|through| {
+            state.delivered().stream < through && runs.iter().any(|run| run.seq.get() + run.len > through.get())
+        }),
+        _ => false,
+    };
+    releases.then_some(filters)
+}
+
 impl StreamState {
     pub(super) fn apply_consumers(
         &mut self,
@@ -142,8 +178,17 @@ impl StreamState {
     ) -> Result<Outcome, Damaged> {
         let mut effects = ConsumerEffects::default();
         let live = Live { first: self.first_seq, last: self.last_seq, deleted: &self.deleted };
-        if self.consumers.apply_body(ops, &live, &mut effects).is_err() {
-            return Ok(Outcome::Rejected(Rejection::Malformed));
+        let Ok(ops) = decode_ops(ops) else { return Ok(Outcome::Rejected(Rejection::Malformed)) };
+        let mut released = Vec::new();
+        for op in &ops {
+            if self.settings.retention == Retention::Interest {
+                released.extend(released_by(&self.consumers, op).cloned());
+                // What it got under an earlier filter is not covered by the present one.
+                if let ConsumerOp::Delete { id } | ConsumerOp::Reset { id, .. } = op {
+                    effects.settled.extend(self.consumers.get(*id).into_iter().flat_map(ConsumerState::outstanding));
+                }
+            }
+            self.consumers.apply(op, &live, &mut effects);
         }
         match self.settings.retention {
             Retention::Limits => {}
@@ -169,8 +214,8 @@ impl StreamState {
                         self.remove_one(seq, source, &mut done.removals)?;
                     }
                 }
-                if !effects.deleted.is_empty() {
-                    self.drop_what_no_one_needs(source, done)?;
+                for filters in &released {
+                    self.drop_unneeded(filters, source, done)?;
                 }
             }
         }
@@ -179,10 +224,14 @@ impl StreamState {
     }
 
     pub(super) fn drop_what_no_one_needs(&mut self, source: &Source<'_>, done: &mut Done) -> Result<(), Damaged> {
+        self.drop_unneeded(&Filters::default(), source, done)
+    }
+
+    fn drop_unneeded(&mut self, filters: &Filters, source: &Source<'_>, done: &mut Done) -> Result<(), Damaged> {
         let consumers = &self.consumers;
         let mut unwanted: Vec<StreamSeq> = self
             .subjects
-            .iter()
+            .by_filters(filters.as_slice())
             .flat_map(|(subject, seqs)| seqs.iter().filter(move |seq| !consumers.needs(*seq, subject)))
             .collect();
         unwanted.sort_unstable();
@@ -210,9 +259,11 @@ impl StreamState {
 
     /// Tells the consumers what left the stream.
     pub(super) fn tell_consumers(&mut self, done: &Done) {
-        if self.consumers.is_empty() {
+        let removals = &done.removals;
+        if self.consumers.is_empty() || removals.count == 0 {
             return;
         }
+        self.consumers.list_removed(removals.ranges.len(), (!removals.all).then(|| removals.subjects.iter()));
         for range in &done.removals.ranges {
             self.consumers.messages_removed(range.first, range.last);
         }

@@ -3,7 +3,7 @@
 use super::super::state::ConsumerState;
 use super::super::view::MessageView;
 use super::turn::Decided;
-use super::{Ack, AckVerb, ConsumerEvent, ConsumerPump, PumpAction, settles_all};
+use super::{Ack, AckVerb, ConsumerEvent, ConsumerPump, Listeners, Notice, PumpAction, settles_all};
 use crate::ids::{StreamSeq, Timestamp};
 
 impl ConsumerPump {
@@ -12,6 +12,7 @@ impl ConsumerPump {
         &mut self,
         state: &ConsumerState,
         view: &dyn MessageView,
+        listeners: &dyn Listeners,
         now: Timestamp,
         decided: &mut Decided,
         out: &mut Vec<PumpAction>,
@@ -19,7 +20,13 @@ impl ConsumerPump {
         while let Some(ack) = self.acks.pop_front() {
             if let AckVerb::Next(request) = &ack.verb {
                 let request = request.clone();
-                self.arrivals.push_back(request);
+                self.arrivals.push_back((request, None));
+            }
+            if let Some(event) = self.termination(&ack, state)
+                && let Some(waiting) = self.await_dead_letter(ack.seq, &event, state, listeners, now)
+            {
+                waiting.push(ack);
+                continue;
             }
             let takes_effect = self.take_ack(&ack, state, view, now, decided);
             // A former leader may have sent what the log does not know as delivered: it will be sent again, so an ack of
@@ -42,8 +49,31 @@ impl ConsumerPump {
                 }
             }
             if takes_effect {
+                self.sample(&ack, state, now);
                 decided.acks.push(without_pull(ack));
             }
+        }
+    }
+
+    /// The event for an ack that terminates an outstanding message.
+    fn termination(&self, ack: &Ack, state: &ConsumerState) -> Option<ConsumerEvent> {
+        let Ack { seq, cseq, verb: AckVerb::Term { ref reason }, .. } = *ack else { return None };
+        let sent_ahead = seq > state.delivered().stream && seq < self.cursor.position();
+        let deliveries = state.pending(seq).map(|entry| entry.deliveries).or(sent_ahead.then_some(1))?;
+        let is_open = seq > self.ack_all_through && !self.settling.contains(&seq);
+        is_open.then(|| ConsumerEvent::Terminated { seq, cseq, deliveries, reason: reason.clone() })
+    }
+
+    fn sample(&mut self, ack: &Ack, state: &ConsumerState, now: Timestamp) {
+        if !matches!(ack.verb, AckVerb::Ack | AckVerb::Next(_)) {
+            return;
+        }
+        self.sample_credit += self.options.sample_percent;
+        if self.sample_credit >= 100 {
+            self.sample_credit -= 100;
+            let (deliveries, delay_ns) =
+                state.pending(ack.seq).map_or((1, 0), |entry| (entry.deliveries, now.since_ns(entry.delivered_at)));
+            self.notices.push(Notice::AckSample { seq: ack.seq, cseq: ack.cseq, deliveries, delay_ns });
         }
     }
 
@@ -108,7 +138,7 @@ impl ConsumerPump {
             }
             AckVerb::Nak { delay_ns } => {
                 // A message on its way to be sent again needs no further push.
-                if self.redelivering.contains(&seq) {
+                if self.redelivering.contains(&seq) && self.has_unsent() {
                     return false;
                 }
                 let due = now.plus_ns(delay_ns.unwrap_or(0));

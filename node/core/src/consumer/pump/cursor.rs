@@ -2,9 +2,15 @@
 
 use std::collections::VecDeque;
 
+use roaring::RoaringTreemap;
+
 use super::super::state::ConsumerState;
 use super::super::view::MessageView;
 use crate::ids::StreamSeq;
+
+/// Matches that one index query asks for: few at first, and twice as many whenever a query finds all of them.
+const AHEAD_MIN: usize = 64;
+const AHEAD_MAX: usize = 4096;
 
 /// How much of the stream is counted: matching messages in `cursor..through`.
 #[derive(Clone, Copy, Debug)]
@@ -13,14 +19,35 @@ struct Counted {
     through: StreamSeq,
 }
 
+/// The last message of each subject, as far as it is neither delivered nor removed.
+#[derive(Debug)]
+struct Initial {
+    seqs: RoaringTreemap,
+    /// Those of `seqs` at or after the cursor.
+    left: u64,
+}
+
+impl Initial {
+    fn from(&self, seq: StreamSeq) -> impl Iterator<Item = StreamSeq> {
+        let mut seqs = self.seqs.iter();
+        seqs.advance_to(seq.get());
+        seqs.map(StreamSeq::new).skip_while(move |found| *found < seq)
+    }
+}
+
 /// Walks forward over matching messages. While the "last per subject" part lasts, it walks a list instead.
 #[derive(Debug)]
 pub(super) struct Cursor {
     next: StreamSeq,
-    /// Built on first use: sorted sequences of the initial set that are not delivered yet.
-    initial: Option<VecDeque<StreamSeq>>,
+    /// The next matches; some may have been removed since.
+    ahead: VecDeque<StreamSeq>,
+    ahead_max: usize,
+    /// Built on first use.
+    initial: Option<Initial>,
     initial_through: Option<StreamSeq>,
     counted: Option<Counted>,
+    /// The last message reported to [`Self::message_stored`].
+    last_stored: Option<StreamSeq>,
 }
 
 impl Cursor {
@@ -29,9 +56,12 @@ impl Cursor {
         let next = state.delivered().stream.next();
         Self {
             next,
+            ahead: VecDeque::new(),
+            ahead_max: AHEAD_MIN,
             initial: None,
             initial_through: state.last_per_subject_through().filter(|through| next <= *through),
             counted: None,
+            last_stored: None,
         }
     }
 
@@ -42,113 +72,132 @@ impl Cursor {
 
     /// The next message to deliver for the first time.
     pub(super) fn peek(&mut self, state: &ConsumerState, view: &dyn MessageView) -> Option<StreamSeq> {
+        while self.ahead.pop_front_if(|seq| !view.contains(*seq)).is_some() {}
+        if self.ahead.is_empty() {
+            self.look_ahead(state, view);
+        }
+        self.ahead.front().copied()
+    }
+
+    fn look_ahead(&mut self, state: &ConsumerState, view: &dyn MessageView) {
         self.load_initial(state, view);
-        if let Some(initial) = &mut self.initial {
-            while let Some(seq) = initial.front() {
-                if view.contains(*seq) {
-                    return Some(*seq);
-                }
-                initial.pop_front();
+        if self.initial_through.is_some() {
+            let Some(initial) = &self.initial else { return };
+            self.ahead.extend(initial.from(self.next).filter(|seq| view.contains(*seq)).take(AHEAD_MAX));
+            if !self.ahead.is_empty() {
+                return;
             }
             self.end_initial();
         }
-        let found = view.next_matching(&state.config().filters, self.next);
-        if found.is_none() && view.next_seq() > self.next {
-            // All looked at, so the next look starts at what is stored from now on.
-            self.next = view.next_seq();
-            self.counted = Some(Counted { count: 0, through: self.next });
+        // The count saves a search to the end of the stream for matches that do not exist.
+        let left = usize::try_from(self.count_tail(state, view)).unwrap_or(usize::MAX);
+        if left == 0 {
+            self.next = self.next.max(view.next_seq());
+            return;
         }
-        found
+        self.ahead = view.matching_from(&state.config().filters, self.next, left.min(self.ahead_max)).into();
+        self.ahead_max = (self.ahead.len() * 2).clamp(AHEAD_MIN, AHEAD_MAX);
     }
 
-    /// The peeked message is on its way; returns how many are left behind it.
-    pub(super) fn advance(&mut self, seq: StreamSeq, state: &ConsumerState, view: &dyn MessageView) -> u64 {
-        let before = self.pending(state, view);
-        match &mut self.initial {
-            Some(initial) => {
-                initial.pop_front();
-                self.next = seq.next();
-                if initial.is_empty() {
-                    self.end_initial();
-                }
+    /// Moves past the peeked message.
+    pub(super) fn advance(&mut self, seq: StreamSeq) {
+        self.ahead.pop_front();
+        self.next = seq.next();
+        if let Some(initial) = &mut self.initial {
+            initial.left = initial.left.saturating_sub(1);
+            if initial.left == 0 {
+                self.end_initial();
             }
-            None => {
-                self.next = seq.next();
-                if let Some(counted) = &mut self.counted {
-                    counted.count = counted.count.saturating_sub(1);
-                }
-            }
-        }
-        before.saturating_sub(1)
-    }
-
-    /// A peeked message turned out to be gone: step over it.
-    pub(super) fn step_over(&mut self, seq: StreamSeq) {
-        match &mut self.initial {
-            Some(initial) => {
-                initial.pop_front();
-            }
-            None => {
-                self.next = seq.next();
-                self.counted = None;
-            }
+        } else if let Some(counted) = &mut self.counted {
+            counted.count = counted.count.saturating_sub(1);
         }
     }
 
     /// Matching messages never delivered.
     pub(super) fn pending(&mut self, state: &ConsumerState, view: &dyn MessageView) -> u64 {
         self.load_initial(state, view);
-        let filters = &state.config().filters;
-        let from = self.tail_start();
-        let next_seq = view.next_seq();
-        let counted = match self.counted {
-            Some(counted) if counted.through >= next_seq => counted,
-            Some(counted) => {
-                Counted { count: counted.count + view.count_matching(filters, counted.through), through: next_seq }
-            }
-            None => Counted { count: view.count_matching(filters, from), through: next_seq.max(from) },
-        };
-        self.counted = Some(counted);
-        counted.count + self.initial.as_ref().map_or(0, |initial| initial.len() as u64)
+        let pending = self.count_tail(state, view) + self.initial.as_ref().map_or(0, |initial| initial.left);
+        // Zero tells a watcher that it has every key, so a value that replaced another and is not durable yet counts.
+        if pending == 0 && state.last_per_subject_through().is_some() {
+            return view.count_withheld(&state.config().filters);
+        }
+        pending
     }
 
-    /// Messages up to `last` were removed.
-    pub(super) fn messages_removed(&mut self, last: StreamSeq) {
+    fn count_tail(&mut self, state: &ConsumerState, view: &dyn MessageView) -> u64 {
+        let through = self.tail_start();
+        let counted = self.counted.get_or_insert(Counted { count: 0, through });
+        let next_seq = view.next_seq();
+        if counted.through < next_seq {
+            counted.count += view.count_matching(&state.config().filters, counted.through);
+            counted.through = next_seq;
+        }
+        counted.count
+    }
+
+    /// A matching message was stored. If every one is reported, the messages between them are never searched.
+    pub(super) fn message_stored(&mut self, seq: StreamSeq) {
+        if let Some(previous) = self.last_stored.replace(seq)
+            && let Some(counted) = self.counted.as_mut().filter(|counted| previous < counted.through)
+        {
+            counted.through = counted.through.max(seq);
+            if counted.count == 0 && self.initial_through.is_none() {
+                self.next = self.next.max(seq);
+            }
+        }
+    }
+
+    /// A matching message was removed.
+    pub(super) fn message_removed(&mut self, seq: StreamSeq) {
+        if seq < self.tail_start() {
+            self.messages_removed(seq, seq);
+        } else if let Some(counted) = self.counted.as_mut().filter(|counted| seq < counted.through) {
+            counted.count = counted.count.saturating_sub(1);
+        }
+    }
+
+    /// Messages `first..=last` were removed, matching or not.
+    pub(super) fn messages_removed(&mut self, first: StreamSeq, last: StreamSeq) {
         if last >= self.tail_start() {
             self.counted = None;
         }
-        if last >= self.next && self.initial.is_some() {
-            // Rebuilt from what is still there.
-            self.initial = None;
+        if let Some(initial) = self.initial.as_mut().filter(|_| last >= self.next) {
+            initial.left -= initial.seqs.remove_range(first.max(self.next).get()..=last.get());
         }
+    }
+
+    /// Any messages may have been removed.
+    pub(super) fn recount(&mut self) {
+        self.counted = None;
+        self.initial = None;
+        self.ahead.clear();
     }
 
     /// The first message of the "last per subject" part, while it lasts and once it was looked up.
     pub(super) fn first_initial(&self) -> Option<StreamSeq> {
-        self.initial.as_ref()?.front().copied()
+        self.initial.as_ref()?.from(self.next).next()
     }
 
     fn tail_start(&self) -> StreamSeq {
-        match self.initial_through {
-            Some(through) => through.next(),
-            None => self.next,
-        }
+        self.initial_through.map_or(self.next, StreamSeq::next)
     }
 
+    /// Waits until all of the initial part is visible: a subject whose last message is withheld would be missed.
     fn load_initial(&mut self, state: &ConsumerState, view: &dyn MessageView) {
-        let Some(through) = self.initial_through.filter(|_| self.initial.is_none()) else {
+        let Some(through) = self.initial_through.filter(|through| self.initial.is_none() && *through < view.next_seq())
+        else {
             return;
         };
-        let mut initial = view.last_per_subject(&state.config().filters);
-        initial.retain(|seq| *seq >= self.next && *seq <= through);
-        initial.sort_unstable();
-        self.initial = Some(initial.into());
+        let lasts = view.last_per_subject(&state.config().filters).into_iter();
+        let seqs: RoaringTreemap =
+            lasts.filter(|seq| (self.next..=through).contains(seq)).map(StreamSeq::get).collect();
+        self.initial = Some(Initial { left: seqs.len(), seqs });
     }
 
     fn end_initial(&mut self) {
-        if let Some(through) = self.initial_through.take() {
-            self.next = self.next.max(through.next());
-        }
+        self.next = self.next.max(self.tail_start());
+        self.initial_through = None;
         self.initial = None;
+        self.ahead = VecDeque::new();
     }
 }

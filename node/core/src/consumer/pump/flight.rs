@@ -6,7 +6,36 @@ use super::turn::Decided;
 use super::{Assigned, ConsumerPump, Delivery, InFlight, PumpAction, Token, Tracking};
 use crate::ids::{ConsumerSeq, Timestamp};
 
+/// How long a push consumer waits after a delivery failed although its subject has a subscriber.
+const REBIND_PAUSE_NS: u64 = 20_000_000;
+
 impl ConsumerPump {
+    /// The newest proposal that is neither applied nor refused.
+    pub fn newest_in_flight(&self) -> Option<Token> {
+        self.in_flight.back().map(|flight| flight.token)
+    }
+
+    /// Whether a proposal is neither applied nor refused.
+    pub fn is_in_flight(&self, token: Token) -> bool {
+        self.in_flight.iter().any(|flight| flight.token == token)
+    }
+
+    /// A delivery reached nobody: its request is closed, and it does not count as an attempt.
+    pub fn undelivered(&mut self, delivery: &Delivery, now: Timestamp) {
+        if self.is_bound() {
+            self.unbind();
+            self.pause(now.plus_ns(REBIND_PAUSE_NS));
+        }
+        self.retain_requests(now, |inbox| inbox != delivery.to);
+        let Delivery { seq, cseq, deliveries, pending, .. } = *delivery;
+        self.returned.insert(seq, Assigned { request: 0, seq, cseq, deliveries, pending, bytes: 0, is_returned: true });
+    }
+
+    /// Whether deliveries wait for their entry.
+    pub(super) fn has_unsent(&self) -> bool {
+        self.in_flight.iter().any(|flight| !flight.deliveries.is_empty())
+    }
+
     /// The proposal's entry was applied to `state`.
     pub fn applied(&mut self, token: Token, state: &ConsumerState, now: Timestamp, out: &mut Vec<PumpAction>) {
         let local = self.local.take();
@@ -22,6 +51,9 @@ impl ConsumerPump {
         };
         for assigned in &flight.deliveries {
             self.requests.give_back(assigned.request, assigned.bytes);
+            if assigned.is_returned {
+                self.returned.insert(assigned.seq, *assigned);
+            }
         }
         self.refused_acks.extend(flight.acks);
         self.refused = true;
@@ -68,6 +100,7 @@ impl ConsumerPump {
         };
         self.in_flight.push_back(InFlight {
             token,
+            unsent_bytes: deliveries.iter().map(|assigned| assigned.bytes).sum(),
             deliveries,
             new_count,
             acks,
@@ -110,10 +143,14 @@ impl ConsumerPump {
         out.extend(flight.replies.into_iter().map(|to| PumpAction::AckReply { to }));
         for assigned in &flight.deliveries {
             let wanted = !tracked || state.pending(assigned.seq).is_some();
-            if wanted {
+            let overtakes = self.returned.first_key_value().is_some_and(|(seq, _)| *seq < assigned.seq);
+            if wanted && !overtakes {
                 self.send(assigned, now, out);
             } else {
-                // Acknowledged or removed while its entry was on its way.
+                // Unless it was acknowledged or removed while its entry was on its way, it keeps its place in line.
+                if wanted {
+                    self.returned.insert(assigned.seq, *assigned);
+                }
                 self.requests.give_back(assigned.request, assigned.bytes);
                 self.requests.settle(assigned.request, out);
             }
@@ -121,19 +158,22 @@ impl ConsumerPump {
     }
 
     fn send(&mut self, assigned: &Assigned, now: Timestamp, out: &mut Vec<PumpAction>) {
-        let Assigned { request, seq, cseq, deliveries, pending, bytes: _ } = *assigned;
-        // Without the request the message is pending all the same, and comes back after its wait.
-        if let Some(to) = self.requests.sent(request, now) {
-            out.push(PumpAction::Deliver(Delivery { to, seq, cseq, deliveries, pending }));
-            self.requests.settle(request, out);
-        }
+        let Assigned { request, seq, cseq, deliveries, pending, bytes, is_returned: _ } = *assigned;
+        let Some(to) = self.requests.sent(request, now) else {
+            self.returned.insert(seq, *assigned);
+            return;
+        };
+        out.push(PumpAction::Deliver(Delivery { to, seq, cseq, deliveries, pending }));
+        self.last_sent = self.last_sent.max(cseq);
+        self.note_pushed(bytes, now);
+        self.requests.settle(request, out);
     }
 }
 
 /// The assigned messages as the log names them.
 pub(super) fn delivered_runs(deliveries: &[Assigned]) -> Vec<DeliveredRun> {
     let mut runs: Vec<DeliveredRun> = Vec::new();
-    for assigned in deliveries {
+    for assigned in deliveries.iter().filter(|assigned| !assigned.is_returned) {
         let follows = |run: &DeliveredRun| {
             run.seq.get() + run.len == assigned.seq.get() && run.cseq.get() + run.len == assigned.cseq.get()
         };

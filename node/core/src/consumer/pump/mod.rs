@@ -9,184 +9,41 @@
 
 mod acks;
 mod cursor;
+mod dead_letters;
 mod flight;
+mod hand_out;
+mod inactivity;
+mod notice;
+mod pacing;
+mod priority;
+mod push;
 mod requests;
+mod set;
 mod timers;
 mod turn;
+mod types;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use hashbrown::HashSet;
 
 use self::cursor::Cursor;
+pub use self::notice::{Listeners, Notice};
+pub use self::priority::{GroupRequest, Pin};
 use self::requests::Requests;
+pub use self::set::{PumpSet, Turn};
 use self::timers::Timers;
+pub use self::types::{
+    Ack, AckVerb, ConsumerEvent, ConsumerInfo, Delivery, EndReason, PullRequest, PumpAction, StreamTraits, Token,
+    Tracking,
+};
 use super::config::{AckPolicy, ConsumerConfig, DeliverPolicy};
-use super::op::{ConsumerId, ConsumerOp, StartAt};
+use super::op::{ConsumerId, StartAt};
+use super::options::Options;
 use super::state::{ConsumerState, SequencePair};
-use super::status::Status;
 use super::view::MessageView;
 use crate::ids::{ConsumerSeq, StreamSeq, Timestamp};
-
-/// How deliveries and acks relate to the log.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum Tracking {
-    /// A message is sent only when the entry that says so is applied.
-    LoggedFirst,
-    /// Messages are sent at once; the entry follows. After a failover some may be delivered again.
-    LoggedAfter,
-    /// The leader keeps the state in memory; another leader starts at the consumer's beginning.
-    Local,
-}
-
-/// What matters of the stream for [`Tracking::of`].
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub struct StreamTraits {
-    /// More than one replica.
-    pub replicated: bool,
-    /// Messages stay until a limit removes them, whatever consumers do.
-    pub limits_retention: bool,
-}
-
-impl Tracking {
-    /// The rule: consumers decide about removal in interest and work-queue streams, so there everything is logged.
-    /// Elsewhere a consumer that asked for memory, or for one replica of a replicated stream, is local.
-    pub fn of(config: &ConsumerConfig, stream: StreamTraits) -> Self {
-        let modest = config.mem_storage || (stream.replicated && config.replicas == 1);
-        if stream.limits_retention && modest {
-            return Self::Local;
-        }
-        if stream.replicated && config.tracks_acks() {
-            return Self::LoggedFirst;
-        }
-        Self::LoggedAfter
-    }
-}
-
-/// Names one proposal of one pump.
-#[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
-pub struct Token(u64);
-
-/// A pull request, parsed.
-#[derive(Clone, Debug, Eq, PartialEq)]
-pub struct PullRequest {
-    /// Where messages and status go.
-    pub reply: Bytes,
-    /// Messages wanted; 0 counts as 1.
-    pub batch: u32,
-    /// Do not wait for messages that are not there yet.
-    pub no_wait: bool,
-    /// How long the request stays open; `None` is until it is served.
-    pub expires_ns: Option<u64>,
-    /// Bytes at most.
-    pub max_bytes: Option<u64>,
-    /// Send a heartbeat after this much silence.
-    pub heartbeat_ns: Option<u64>,
-}
-
-/// What a client says of a delivery.
-#[derive(Clone, Debug, Eq, PartialEq)]
-pub enum AckVerb {
-    /// Done.
-    Ack,
-    /// Again, now or after this many nanoseconds.
-    Nak { delay_ns: Option<u64> },
-    /// Being worked on.
-    Progress,
-    /// Never again.
-    Term { reason: Option<String> },
-    /// Done, and a pull request (its `reply` is the ack's reply subject).
-    Next(PullRequest),
-}
-
-/// An acknowledgement as it came in.
-#[derive(Clone, Debug, Eq, PartialEq)]
-pub struct Ack {
-    /// The message.
-    pub seq: StreamSeq,
-    /// The delivery.
-    pub cseq: ConsumerSeq,
-    /// What it says.
-    pub verb: AckVerb,
-    /// Where the confirmation goes; not used by [`AckVerb::Next`].
-    pub reply: Option<Bytes>,
-}
-
-/// A message to send now. The ack subject is made of these numbers and the message's stored time.
-#[derive(Clone, Debug, Eq, PartialEq)]
-pub struct Delivery {
-    /// The inbox of the request that it serves.
-    pub to: Bytes,
-    /// The message.
-    pub seq: StreamSeq,
-    /// Its consumer sequence.
-    pub cseq: ConsumerSeq,
-    /// The how manieth delivery of this message, from 1.
-    pub deliveries: u32,
-    /// Matching messages behind this one that were never delivered.
-    pub pending: u64,
-}
-
-/// Something others may want to know (advisories).
-#[derive(Clone, Debug, Eq, PartialEq)]
-pub enum ConsumerEvent {
-    /// A message reached `max_deliver` unacknowledged.
-    MaxDeliveries { seq: StreamSeq, deliveries: u32 },
-    /// A client refused a message for now.
-    Naked { seq: StreamSeq, cseq: ConsumerSeq, deliveries: u32 },
-    /// A client refused a message for good.
-    Terminated { seq: StreamSeq, cseq: ConsumerSeq, deliveries: u32, reason: Option<String> },
-}
-
-/// What the shell has to do.
-#[derive(Clone, Debug, Eq, PartialEq)]
-pub enum PumpAction {
-    /// Put these operations into the log, in order, as one proposal.
-    Propose { token: Token, ops: Vec<ConsumerOp> },
-    /// Send a message.
-    Deliver(Delivery),
-    /// Send a status message.
-    Status { to: Bytes, status: Status },
-    /// Send an empty message: the ack took effect.
-    AckReply { to: Bytes },
-    /// Publish an advisory.
-    Event(ConsumerEvent),
-}
-
-/// Why a pump ends.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum EndReason {
-    /// The consumer (or its stream) is gone.
-    ConsumerDeleted,
-    /// This node does not lead the group any more.
-    LeadershipChange,
-    /// This node stops.
-    ServerShutdown,
-}
-
-/// The consumer as ConsumerInfo shows it.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub struct ConsumerInfo {
-    /// The last delivery.
-    pub delivered: SequencePair,
-    /// When that was.
-    pub last_delivered_at: Option<Timestamp>,
-    /// Everything up to here is settled.
-    pub ack_floor: SequencePair,
-    /// When this leader last saw an ack.
-    pub last_ack_at: Option<Timestamp>,
-    /// Delivered and not settled.
-    pub num_ack_pending: u64,
-    /// Delivered more than once and not settled.
-    pub num_redelivered: u64,
-    /// Open pull requests.
-    pub num_waiting: u64,
-    /// Matching messages never delivered.
-    pub num_pending: u64,
-    /// The pause's end, if deliveries are paused.
-    pub paused_until: Option<Timestamp>,
-}
 
 /// A delivery decided on and not yet sent.
 #[derive(Clone, Copy, Debug)]
@@ -196,13 +53,15 @@ struct Assigned {
     cseq: ConsumerSeq,
     deliveries: u32,
     pending: u64,
-    /// Bytes taken from the request's limit.
+    /// Bytes taken from the request's limit or the flow control window.
     bytes: u64,
+    /// The log already counts this delivery, which reached nobody.
+    is_returned: bool,
 }
 
 impl Assigned {
     fn is_new(&self) -> bool {
-        self.deliveries == 1
+        self.deliveries == 1 && !self.is_returned
     }
 }
 
@@ -212,6 +71,7 @@ struct InFlight {
     token: Token,
     /// Empty when they were sent at once.
     deliveries: Vec<Assigned>,
+    unsent_bytes: u64,
     new_count: usize,
     /// Kept so that a refused proposal can be made again.
     acks: Vec<Ack>,
@@ -234,7 +94,7 @@ pub struct ConsumerPump {
     cursor: Cursor,
     next_cseq: ConsumerSeq,
     requests: Requests,
-    arrivals: VecDeque<PullRequest>,
+    arrivals: VecDeque<(PullRequest, Option<GroupRequest>)>,
     acks: VecDeque<Ack>,
     refused_acks: Vec<Ack>,
     timers: Timers,
@@ -254,6 +114,21 @@ pub struct ConsumerPump {
     turn_max: usize,
     backlog: bool,
     deleting: bool,
+    options: Options,
+    binding: Option<push::Binding>,
+    pacing: pacing::Pacing,
+    paced_until: Option<Timestamp>,
+    pin: Option<Pin>,
+    dead_letters: dead_letters::DeadLetters,
+    /// Deliveries that reached nobody. They go to the next request unchanged, and do not time out meanwhile.
+    returned: BTreeMap<StreamSeq, Assigned>,
+    /// The deliver subject changed: what was sent to the old one is due now.
+    redeliver_all: bool,
+    suspended_until: Option<Timestamp>,
+    last_sent: ConsumerSeq,
+    /// Each ack adds `sample_freq` percent, and each 100 make a sample.
+    sample_credit: u32,
+    notices: Vec<Notice>,
     last_activity: Timestamp,
     last_ack_at: Option<Timestamp>,
 }
@@ -282,9 +157,21 @@ impl ConsumerPump {
             resync: false,
             refused: false,
             hold_until: None,
-            turn_max: turn::TURN_MAX,
+            turn_max: hand_out::TURN_MAX,
             backlog: false,
             deleting: false,
+            options: Options::of(state),
+            binding: None,
+            pacing: pacing::Pacing::default(),
+            paced_until: None,
+            pin: None,
+            dead_letters: dead_letters::DeadLetters::default(),
+            returned: BTreeMap::new(),
+            redeliver_all: false,
+            suspended_until: None,
+            last_sent: ConsumerSeq::default(),
+            sample_credit: 0,
+            notices: Vec::new(),
             last_activity: now,
             last_ack_at: None,
         }
@@ -307,8 +194,33 @@ impl ConsumerPump {
 
     /// Takes a pull request; [`Self::poll`] answers it.
     pub fn pull(&mut self, request: PullRequest, now: Timestamp) {
+        self.pull_in_group(request, None, now);
+    }
+
+    /// As [`Self::pull`], with the priority fields of a request that has a JSON body.
+    pub fn pull_in_group(&mut self, request: PullRequest, group: Option<GroupRequest>, now: Timestamp) {
         self.last_activity = now;
-        self.arrivals.push_back(request);
+        self.arrivals.push_back((request, group));
+    }
+
+    /// What is to be sent after the actions so far.
+    pub fn take_notices(&mut self) -> Vec<Notice> {
+        std::mem::take(&mut self.notices)
+    }
+
+    /// Proposes nothing until then; `None` resumes. A proposal made while a reset is on its way through the log would
+    /// be applied after it, with the old position.
+    pub fn suspend(&mut self, until: Option<Timestamp>) {
+        self.suspended_until = until;
+    }
+
+    /// Closes pull requests without a subscriber, and binds or unbinds a push consumer.
+    pub fn check_subscribers(&mut self, listeners: &dyn Listeners, now: Timestamp) {
+        if self.options.push.is_some() {
+            self.update_binding(listeners, now);
+        } else {
+            self.retain_requests(now, |inbox| listeners.has_subscriber(inbox));
+        }
     }
 
     /// Takes an acknowledgement; [`Self::poll`] acts on it.
@@ -325,15 +237,15 @@ impl ConsumerPump {
 
     /// Hands out at most this many messages in one turn (at least one, and never more than the pump's own limit).
     pub fn limit_turn(&mut self, messages: usize) {
-        self.turn_max = messages.clamp(1, turn::TURN_MAX);
+        self.turn_max = messages.clamp(1, hand_out::TURN_MAX);
     }
 
     /// Closes requests whose inbox nobody listens to any more.
-    pub fn retain_requests(&mut self, now: Timestamp, has_interest: impl FnMut(&[u8]) -> bool) {
+    pub fn retain_requests(&mut self, now: Timestamp, mut has_interest: impl FnMut(&[u8]) -> bool) {
         if !self.requests.is_empty() {
             self.last_activity = now;
         }
-        self.requests.retain(has_interest);
+        self.requests.retain(|waiting| has_interest(&waiting.reply));
     }
 
     /// Messages `first..=last` left the stream; to be called when the replicated state is told.
@@ -341,8 +253,14 @@ impl ConsumerPump {
         if let Some(local) = &mut self.local {
             local.messages_removed(first, last);
         }
-        self.settling.retain(|seq| *seq < first || *seq > last);
-        self.cursor.messages_removed(last);
+        if last.get().saturating_sub(first.get()) < self.settling.len() as u64 {
+            for seq in first.get()..=last.get() {
+                self.settling.remove(&StreamSeq::new(seq));
+            }
+        } else {
+            self.settling.retain(|seq| *seq < first || *seq > last);
+        }
+        self.cursor.messages_removed(first, last);
     }
 
     /// An update entry of this consumer was applied.
@@ -350,6 +268,16 @@ impl ConsumerPump {
         if let Some(local) = &mut self.local {
             local.set_config(state.config().clone(), state.config_json().to_owned());
         }
+        let old = std::mem::replace(&mut self.options, Options::of(state));
+        if old.push.as_ref().map(|push| &*push.subject) != self.deliver_subject() {
+            self.unbind();
+            self.redeliver_all = true;
+        }
+        if (old.priority_policy, &old.priority_groups) != (self.options.priority_policy, &self.options.priority_groups)
+        {
+            self.pin = None;
+        }
+        self.cursor.recount();
         self.resync = true;
     }
 
@@ -359,12 +287,20 @@ impl ConsumerPump {
             *local = state.clone();
         }
         self.ready.clear();
+        self.returned.clear();
+        self.dead_letters = dead_letters::DeadLetters::default();
+        self.pacing = pacing::Pacing::default();
+        self.cursor = Cursor::at(state);
+        self.last_sent = ConsumerSeq::default();
+        self.last_ack_at = None;
         self.resync = true;
     }
 
     /// Ends all requests. The pump is not usable afterwards.
     pub fn end(&mut self, reason: EndReason, out: &mut Vec<PumpAction>) {
-        let arrivals: Vec<PullRequest> = self.arrivals.drain(..).collect();
+        // The subscriber of a push consumer is told nothing: the next leader finds it by itself.
+        self.unbind();
+        let arrivals: Vec<PullRequest> = self.arrivals.drain(..).map(|(request, _)| request).collect();
         self.requests.end_all(&arrivals, reason, out);
     }
 
@@ -375,25 +311,37 @@ impl ConsumerPump {
             return Some(Timestamp::ZERO);
         }
         if self.is_blocked() {
-            let held = self.hold_until;
-            return [self.requests.deadline(), held].into_iter().flatten().min();
+            return [self.requests.deadline(), self.next_heartbeat(), self.hold_until, self.suspended_until]
+                .into_iter()
+                .flatten()
+                .min();
         }
         if self.backlog || self.resync || !self.acks.is_empty() {
             return Some(Timestamp::ZERO);
         }
         let config = state.config();
-        let inactive = turn::inactive_after(state)
-            .filter(|_| self.requests.is_empty() && self.in_flight.is_empty() && !self.deleting)
-            .map(|threshold| self.last_activity.plus_ns(threshold));
         let paused = config.pause_until.filter(|_| !self.requests.is_empty() && self.requests.paused());
-        [self.requests.deadline(), self.timers.next(state), inactive, paused].into_iter().flatten().min()
+        let inactive = self.inactive_at(state);
+        [
+            self.requests.deadline(),
+            self.timers.next(state),
+            inactive,
+            paused,
+            self.next_heartbeat(),
+            self.paced_until,
+            self.pin_expiry(),
+        ]
+        .into_iter()
+        .flatten()
+        .min()
     }
 
     /// The consumer's figures now.
     pub fn info(&mut self, state: &ConsumerState, view: &dyn MessageView, now: Timestamp) -> ConsumerInfo {
         let local = self.local.take();
         let current = local.as_ref().unwrap_or(state);
-        let num_pending = self.cursor.pending(current, view);
+        // A message is either delivered or pending: clients add the two.
+        let num_pending = self.cursor.pending(current, view) + self.new_in_flight as u64;
         // Nothing before the first message that it may get will ever be delivered: that much is behind it already.
         let mut behind = StreamSeq::ZERO;
         if current.delivered().consumer == ConsumerSeq::default()
@@ -409,7 +357,7 @@ impl ConsumerPump {
             last_ack_at: self.last_ack_at,
             num_ack_pending: current.pending_count() as u64,
             num_redelivered: current.redelivered_count() as u64,
-            num_waiting: (self.requests.len() + self.arrivals.len()) as u64,
+            num_waiting: (self.requests.len() + self.arrivals.len() - usize::from(self.is_bound())) as u64,
             num_pending,
             paused_until: current.config().pause_until.filter(|until| *until > now),
         };

@@ -7,7 +7,7 @@ use hashbrown::HashMap;
 
 use super::super::config::ConsumerConfig;
 use super::super::status::{Status, Unserved};
-use super::{EndReason, PullRequest, PumpAction};
+use super::{EndReason, GroupRequest, Listeners, PullRequest, PumpAction};
 use crate::ids::{ConsumerSeq, StreamSeq, Timestamp};
 
 /// One open request. Its limits cover what is assigned, sent or not.
@@ -27,6 +27,11 @@ pub(super) struct Waiting {
     pub(super) sent_any: bool,
     /// The status that ends it once nothing is unsent; nothing more is assigned.
     ending: Option<Ending>,
+    pub(super) group: GroupRequest,
+    /// The subscriptions' generation at which the inbox last had a subscriber.
+    heard_at: Option<u64>,
+    /// It stands for a push consumer's deliver subject.
+    is_endless: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -37,6 +42,14 @@ pub(super) enum Ending {
 }
 
 impl Waiting {
+    /// Whether the inbox has a subscriber. Asks only if subscriptions have changed.
+    pub(super) fn is_heard(&mut self, listeners: &dyn Listeners) -> bool {
+        let generation = listeners.generation();
+        self.is_endless
+            || self.heard_at.replace(generation) == Some(generation)
+            || listeners.has_subscriber(&self.reply)
+    }
+
     fn unserved(&self) -> Unserved {
         Unserved { messages: self.remaining, bytes: self.bytes_left.unwrap_or(0) }
     }
@@ -115,7 +128,16 @@ impl Requests {
         None
     }
 
-    pub(super) fn add(&mut self, request: PullRequest, now: Timestamp) {
+    /// Opens a request that no number of messages completes.
+    pub(super) fn add_endless(&mut self, reply: Bytes, now: Timestamp) -> u64 {
+        let request =
+            PullRequest { reply, batch: 1, no_wait: false, expires_ns: None, max_bytes: None, heartbeat_ns: None };
+        let id = self.add(request, GroupRequest::default(), now);
+        self.open.entry(id).and_modify(|waiting| waiting.is_endless = true);
+        id
+    }
+
+    pub(super) fn add(&mut self, request: PullRequest, group: GroupRequest, now: Timestamp) -> u64 {
         let waiting = Waiting {
             reply: request.reply,
             remaining: request.batch.max(1),
@@ -127,18 +149,42 @@ impl Requests {
             unsent: 0,
             sent_any: false,
             ending: None,
+            group,
+            heard_at: None,
+            is_endless: false,
         };
         self.note_deadline(waiting.deadline());
         let id = self.next_id;
         self.next_id += 1;
         self.open.insert(id, waiting);
         self.order.push_back(id);
+        id
+    }
+
+    /// Gives the turn to the first request of the lowest rank; false if none has a rank.
+    pub(super) fn prefer(&mut self, rank: impl Fn(&GroupRequest) -> Option<u8>) -> bool {
+        let ranked = self.order.iter().enumerate().filter_map(|(at, id)| Some((rank(&self.open.get(id)?.group)?, at)));
+        let Some(id) = ranked.min().and_then(|(_, at)| self.order.remove(at)) else { return false };
+        self.order.push_front(id);
+        true
+    }
+
+    /// Closes the waiting requests that `unwanted` picks, and returns their inboxes.
+    pub(super) fn take_if(&mut self, unwanted: impl Fn(&GroupRequest) -> bool) -> Vec<(Bytes, Unserved)> {
+        let mut taken = Vec::new();
+        self.order.retain(|id| {
+            let Some(waiting) = self.open.get(id).filter(|waiting| unwanted(&waiting.group)) else { return true };
+            taken.push((waiting.reply.clone(), waiting.unserved()));
+            self.open.remove(id);
+            false
+        });
+        taken
     }
 
     /// The request whose turn it is.
-    pub(super) fn front(&self) -> Option<(u64, &Waiting)> {
+    pub(super) fn front(&mut self) -> Option<(u64, &mut Waiting)> {
         let id = *self.order.front()?;
-        Some((id, self.open.get(&id)?))
+        Some((id, self.open.get_mut(&id)?))
     }
 
     /// Gives the front request one message of `bytes` (0 if it has no byte limit), and the turn to the next one.
@@ -149,7 +195,7 @@ impl Requests {
         let Some(waiting) = self.open.get_mut(&id) else {
             return;
         };
-        waiting.remaining -= 1;
+        waiting.remaining -= u32::from(!waiting.is_endless);
         waiting.unsent += 1;
         if let Some(left) = &mut waiting.bytes_left {
             *left -= bytes;
@@ -168,7 +214,7 @@ impl Requests {
             return;
         };
         waiting.unsent -= 1;
-        waiting.remaining += 1;
+        waiting.remaining += u32::from(!waiting.is_endless);
         if let Some(left) = &mut waiting.bytes_left {
             *left += bytes;
         }
@@ -258,8 +304,8 @@ impl Requests {
         self.deadline = self.open.values().filter_map(Waiting::deadline).min();
     }
 
-    pub(super) fn retain(&mut self, mut has_interest: impl FnMut(&[u8]) -> bool) {
-        self.open.retain(|_, waiting| has_interest(&waiting.reply));
+    pub(super) fn retain(&mut self, mut keep: impl FnMut(&mut Waiting) -> bool) {
+        self.open.retain(|_, waiting| waiting.is_endless || keep(waiting));
         let open = &self.open;
         self.order.retain(|id| open.contains_key(id));
     }
@@ -285,7 +331,7 @@ impl Requests {
         self.deadline = None;
     }
 
-    fn remove(&mut self, id: u64) {
+    pub(super) fn remove(&mut self, id: u64) {
         self.open.remove(&id);
         self.order.retain(|have| *have != id);
     }

@@ -5,16 +5,13 @@ use std::collections::BTreeMap;
 use super::super::op::{ConsumerOp, SeqRun};
 use super::super::state::ConsumerState;
 use super::super::status::Status;
-use super::super::view::{MessageView, Readable};
+use super::super::view::MessageView;
 use super::flight::delivered_runs;
+use super::notice::{Everyone, Listeners};
 use super::requests::Ending;
 use super::{Ack, Assigned, ConsumerEvent, ConsumerPump, Cursor, PullRequest, PumpAction, Timers, Tracking};
-use crate::ids::{ConsumerSeq, StreamSeq, Timestamp};
+use crate::ids::{StreamSeq, Timestamp};
 
-/// Messages handed out in one turn; more is left for the next one, so that other work gets its share.
-pub(super) const TURN_MAX: usize = 1024;
-/// Lost messages passed in one turn: each may have been looked for on the disk.
-const LOST_MAX: usize = 64;
 /// Sequences without a match that the cursor may be ahead before the log hears of it: a new leader repeats at most
 /// that much looking.
 const SKIP_AFTER: u64 = 65_536;
@@ -23,12 +20,6 @@ const IN_FLIGHT_MAX: usize = 32;
 
 /// How long to leave the log alone after it refused something: it is full or about to change leaders.
 const REFUSED_PAUSE_NS: u64 = 2_000_000;
-
-/// Until it is looked again whether a message can be read that could not be. Its replica steps aside meanwhile.
-const UNREADABLE_PAUSE_NS: u64 = 100_000_000;
-
-/// A consumer that nobody uses lives this long, however short its `inactive_threshold`. nats-server adds up to that.
-const INACTIVE_LEAST_NS: u64 = 1_000_000_000;
 
 /// What a turn decided, before it becomes a proposal.
 #[derive(Default)]
@@ -72,7 +63,7 @@ impl Decided {
         if !self.progress.is_empty() {
             ops.push(ConsumerOp::Progress { id, ts: now, runs: runs(&self.progress) });
         }
-        if !self.deliveries.is_empty() {
+        if self.deliveries.iter().any(|assigned| !assigned.is_returned) {
             ops.push(ConsumerOp::Delivered { id, ts: now, runs: delivered_runs(&self.deliveries) });
         }
         if let Some(through) = self.skip {
@@ -88,6 +79,22 @@ impl Decided {
 impl ConsumerPump {
     /// Does everything that can be done now and appends the actions to `out`.
     pub fn poll(&mut self, state: &ConsumerState, view: &dyn MessageView, now: Timestamp, out: &mut Vec<PumpAction>) {
+        self.poll_with(state, view, &Everyone, now, out);
+    }
+
+    /// As [`Self::poll`], and hands messages only to subjects that have a subscriber.
+    pub fn poll_with(
+        &mut self,
+        state: &ConsumerState,
+        view: &dyn MessageView,
+        listeners: &dyn Listeners,
+        now: Timestamp,
+        out: &mut Vec<PumpAction>,
+    ) {
+        self.suspended_until = self.suspended_until.filter(|until| *until > now);
+        self.paced_until = None;
+        self.update_binding(listeners, now);
+        self.expire_pin(now);
         let mut local = self.local.take();
         let current = local.as_ref().unwrap_or(state);
         self.backlog = false;
@@ -101,21 +108,23 @@ impl ConsumerPump {
         let may_propose = !self.is_blocked();
         let mut decided = Decided::default();
         if may_propose {
-            self.take_acks(current, view, now, &mut decided, out);
-            self.collect_due(current, now, &mut decided);
+            self.take_acks(current, view, listeners, now, &mut decided, out);
+            self.collect_due(current, listeners, now, &mut decided);
+            self.dead_letters.stored.clear();
         }
-        self.admit(current, view, now, out);
+        self.admit(current, view, listeners, now, out);
         if !self.requests.is_empty() {
             self.last_activity = now;
         }
         let last = (current.delivered().consumer, current.delivered().stream);
         self.requests.tick(now, last, out);
         if may_propose {
-            self.serve(current, view, now, &mut decided, out);
-            self.check_idle(current, now, &mut decided);
+            self.serve(current, view, listeners, now, &mut decided, out);
+            decided.delete = self.is_inactive(current, now);
         }
         let ops = decided.ops(self, now);
         if ops.is_empty() {
+            self.send_control(current, now);
             self.local = local;
             out.extend(decided.replies.into_iter().map(|to| PumpAction::AckReply { to }));
             return;
@@ -138,12 +147,13 @@ impl ConsumerPump {
             }
             None => out.push(PumpAction::Propose { token, ops }),
         }
+        self.send_control(local.as_ref().unwrap_or(state), now);
         self.local = local;
     }
 
     /// Whether a new proposal must wait for one in flight.
     pub(super) fn is_blocked(&self) -> bool {
-        let held = self.refused || self.hold_until.is_some();
+        let held = self.refused || self.hold_until.is_some() || self.suspended_until.is_some();
         held || (self.resync && !self.in_flight.is_empty()) || self.in_flight.len() >= IN_FLIGHT_MAX
     }
 
@@ -151,6 +161,8 @@ impl ConsumerPump {
         self.cursor = Cursor::at(state);
         self.timers = Timers::of(state);
         self.next_cseq = state.delivered().consumer.next();
+        self.last_sent = state.delivered().consumer;
+        self.returned.retain(|seq, _| *seq <= state.delivered().stream);
         self.ready.clear();
         self.settling.clear();
         self.redelivering.clear();
@@ -162,7 +174,10 @@ impl ConsumerPump {
     }
 
     /// Moves due messages to the ready queue, or gives them up.
-    fn collect_due(&mut self, state: &ConsumerState, now: Timestamp, decided: &mut Decided) {
+    fn collect_due(&mut self, state: &ConsumerState, listeners: &dyn Listeners, now: Timestamp, decided: &mut Decided) {
+        if std::mem::take(&mut self.redeliver_all) && state.pending_count() > 0 {
+            decided.naks.entry(now).or_default().extend(state.iter_pending().map(|entry| entry.seq));
+        }
         while let Some(seq) = self.timers.pop_due(state, now) {
             let Some(entry) = state.pending(seq).filter(|_| self.is_free(seq)) else {
                 continue;
@@ -171,25 +186,49 @@ impl ConsumerPump {
                 self.ready.push_back(seq);
                 continue;
             }
+            let event = ConsumerEvent::MaxDeliveries { seq, deliveries: entry.deliveries };
+            if self.await_dead_letter(seq, &event, state, listeners, now).is_some() {
+                continue;
+            }
             decided.exhausted.push(seq);
-            decided.events.push(ConsumerEvent::MaxDeliveries { seq, deliveries: entry.deliveries });
+            decided.events.push(event);
             self.settle_in(seq, decided);
         }
     }
 
     /// Nothing about this message is on its way.
-    fn is_free(&self, seq: StreamSeq) -> bool {
-        seq > self.ack_all_through && !self.settling.contains(&seq) && !self.redelivering.contains(&seq)
+    pub(super) fn is_free(&self, seq: StreamSeq) -> bool {
+        seq > self.ack_all_through
+            && !self.settling.contains(&seq)
+            && !self.redelivering.contains(&seq)
+            && !self.returned.contains_key(&seq)
+            && !self.dead_letters.storing.contains_key(&seq)
     }
 
-    fn admit(&mut self, state: &ConsumerState, view: &dyn MessageView, now: Timestamp, out: &mut Vec<PumpAction>) {
-        while let Some(request) = self.arrivals.pop_front() {
+    fn admit(
+        &mut self,
+        state: &ConsumerState,
+        view: &dyn MessageView,
+        listeners: &dyn Listeners,
+        now: Timestamp,
+        out: &mut Vec<PumpAction>,
+    ) {
+        while let Some((request, group)) = self.arrivals.pop_front() {
+            if group.as_ref().is_some_and(|group| !self.admit_to_group(&request, group, now, out)) {
+                continue;
+            }
+            if request.no_wait || state.config().max_waiting.is_some_and(|most| self.requests.len() >= most as usize) {
+                // Abandoned requests must not be the reason for a rejection.
+                self.requests.retain(|waiting| waiting.is_heard(listeners));
+            }
             let refusal = match self.requests.refusal(&request, state.config()) {
                 Some(refusal) => Some(refusal),
                 None => self.no_wait_refusal(&request, state, view).map(Some),
             };
             match refusal {
-                None => self.requests.add(request, now),
+                None => {
+                    self.requests.add(request, group.unwrap_or_default(), now);
+                }
                 Some(None) => {}
                 Some(Some(status)) => out.push(PumpAction::Status { to: request.reply, status }),
             }
@@ -205,7 +244,7 @@ impl ConsumerPump {
         if !request.no_wait {
             return None;
         }
-        let available = self.cursor.pending(state, view) + self.ready.len() as u64;
+        let available = self.cursor.pending(state, view) + (self.ready.len() + self.returned.len()) as u64;
         if available == 0 {
             let waits = request.expires_ns.is_some_and(|ns| ns > 0);
             return (!waits).then_some(Status::NoMessages);
@@ -217,6 +256,7 @@ impl ConsumerPump {
         &mut self,
         state: &ConsumerState,
         view: &dyn MessageView,
+        listeners: &dyn Listeners,
         now: Timestamp,
         decided: &mut Decided,
         out: &mut Vec<PumpAction>,
@@ -224,7 +264,7 @@ impl ConsumerPump {
         let paused = state.config().pause_until.is_some_and(|until| until > now);
         self.requests.set_paused(paused);
         if !paused {
-            self.hand_out(state, view, now, decided, out);
+            self.hand_out(state, view, listeners, now, decided, out);
         }
         if self.requests.wants() && !self.backlog {
             // The status that nats-server's clients see: it depends on how the consumer's deliveries are logged.
@@ -237,143 +277,6 @@ impl ConsumerPump {
         self.note_skip(state, decided);
     }
 
-    /// Gives messages to requests, until one or the other runs out.
-    fn hand_out(
-        &mut self,
-        state: &ConsumerState,
-        view: &dyn MessageView,
-        now: Timestamp,
-        decided: &mut Decided,
-        out: &mut Vec<PumpAction>,
-    ) {
-        let (mut new_in_turn, mut lost) = (0, 0);
-        // What was written together is looked at together.
-        let mut readable = StreamSeq::ZERO..=StreamSeq::ZERO;
-        loop {
-            let Some((request, waiting)) = self.requests.front() else {
-                return;
-            };
-            if decided.deliveries.len() >= self.turn_max || lost >= LOST_MAX {
-                self.backlog = true;
-                return;
-            }
-            let bytes_left = waiting.bytes_left;
-            let again = self.next_ready(state, now);
-            let candidate = match again {
-                Some(seq) => Some(seq),
-                None if self.has_room(state, new_in_turn) => self.cursor.peek(state, view),
-                None => None,
-            };
-            let Some(seq) = candidate else {
-                return;
-            };
-            if !readable.contains(&seq) {
-                readable = match view.readable(seq) {
-                    Readable::UpTo(last) => seq..=last,
-                    // Handing it out would count as a delivery, which nobody gets.
-                    Readable::Elsewhere => {
-                        self.pause(now.plus_ns(UNREADABLE_PAUSE_NS));
-                        return;
-                    }
-                    Readable::Nowhere => {
-                        lost += 1;
-                        self.pass_lost(seq, again.is_some(), state, decided, out);
-                        continue;
-                    }
-                };
-            }
-            let bytes = match bytes_left {
-                None => 0,
-                Some(_) => match view.message_len(seq, state.config().headers_only) {
-                    Some(len) => len + self.ack_subject_len(state, view, seq, again.is_none()),
-                    None if again.is_some() => {
-                        self.ready.pop_front();
-                        continue;
-                    }
-                    None => {
-                        self.cursor.step_over(seq);
-                        continue;
-                    }
-                },
-            };
-            if bytes_left.is_some_and(|left| bytes > left) {
-                self.requests.end_with(request, Ending::TooLarge, out);
-                continue;
-            }
-            let (pending, deliveries) = if again.is_some() {
-                self.ready.pop_front();
-                self.redelivering.insert(seq);
-                (self.cursor.pending(state, view), deliveries_with_this(state, seq))
-            } else {
-                new_in_turn += 1;
-                (self.cursor.advance(seq, state, view), 1)
-            };
-            self.requests.assign_front(bytes);
-            let cseq = self.next_cseq;
-            self.next_cseq = cseq.next();
-            decided.deliveries.push(Assigned { request, seq, cseq, deliveries, pending, bytes });
-        }
-    }
-
-    /// Goes on behind a message that nobody will ever get, without a request for it.
-    fn pass_lost(
-        &mut self,
-        seq: StreamSeq,
-        is_pending: bool,
-        state: &ConsumerState,
-        decided: &mut Decided,
-        out: &mut Vec<PumpAction>,
-    ) {
-        let deliveries = state.pending(seq).map_or(0, |entry| entry.deliveries);
-        let reason = Some("it cannot be read".to_owned());
-        let event = ConsumerEvent::Terminated { seq, cseq: ConsumerSeq::default(), deliveries, reason };
-        if !is_pending {
-            self.cursor.step_over(seq);
-            out.push(PumpAction::Event(event));
-            return;
-        }
-        self.ready.pop_front();
-        decided.terminated.push(seq);
-        decided.events.push(event);
-        self.settle_in(seq, decided);
-    }
-
-    /// The next message to send again.
-    fn next_ready(&mut self, state: &ConsumerState, now: Timestamp) -> Option<StreamSeq> {
-        while let Some(seq) = self.ready.front().copied() {
-            let due = state.pending(seq).is_some_and(|entry| entry.due <= now);
-            if due && self.is_free(seq) {
-                return Some(seq);
-            }
-            self.ready.pop_front();
-        }
-        None
-    }
-
-    /// Whether `max_ack_pending` allows one more: what is pending once everything in flight is applied.
-    fn has_room(&self, state: &ConsumerState, new_in_turn: usize) -> bool {
-        let config = state.config();
-        let Some(most) = config.max_ack_pending.filter(|_| config.tracks_acks()) else {
-            return true;
-        };
-        let coming = state.pending_count() + self.new_in_flight + new_in_turn;
-        ((coming - self.settling.len().min(coming)) as u64) < u64::from(most)
-    }
-
-    /// Length of the reply subject, which a request's `max_bytes` counts as part of the message, digit by digit:
-    /// `$JS.ACK.<stream>.<consumer>.<deliveries>.<seq>.<cseq>.<time>.<pending>`.
-    fn ack_subject_len(&mut self, state: &ConsumerState, view: &dyn MessageView, seq: StreamSeq, is_new: bool) -> u64 {
-        /// A time has 19 digits until the year 2286.
-        const FIXED: usize = "$JS.ACK.......".len() + 19;
-        let digits = |value: u64| value.checked_ilog10().unwrap_or(0) as usize + 1;
-        let deliveries = if is_new { 1 } else { deliveries_with_this(state, seq) };
-        // A new message is no longer behind itself.
-        let pending = self.cursor.pending(state, view).saturating_sub(u64::from(is_new));
-        let numbers = [u64::from(deliveries), seq.get(), self.next_cseq.get(), pending];
-        let names = view.stream_name_len() + state.config().name.len();
-        (FIXED + names + numbers.map(digits).iter().sum::<usize>()) as u64
-    }
-
     fn note_skip(&self, state: &ConsumerState, decided: &mut Decided) {
         let looked_at = self.cursor.position().get().saturating_sub(1);
         let nothing_new = self.in_flight.is_empty() && !decided.deliveries.iter().any(Assigned::is_new);
@@ -381,24 +284,4 @@ impl ConsumerPump {
             decided.skip = Some(StreamSeq::new(looked_at));
         }
     }
-
-    fn check_idle(&mut self, state: &ConsumerState, now: Timestamp, decided: &mut Decided) {
-        let Some(threshold) = inactive_after(state) else {
-            return;
-        };
-        let idle = self.requests.is_empty() && self.in_flight.is_empty() && decided.deliveries.is_empty();
-        if idle && !self.deleting && now >= self.last_activity.plus_ns(threshold) {
-            decided.delete = true;
-        }
-    }
-}
-
-/// After how long without use the consumer goes, if it does: not before whoever created it could hear of it.
-pub(super) fn inactive_after(state: &ConsumerState) -> Option<u64> {
-    state.config().inactive_threshold_ns.map(|threshold| threshold.max(INACTIVE_LEAST_NS))
-}
-
-/// The how manieth delivery it is if a message is sent again now.
-fn deliveries_with_this(state: &ConsumerState, seq: StreamSeq) -> u32 {
-    state.pending(seq).map_or(0, |entry| entry.deliveries).saturating_add(1).max(2)
 }

@@ -100,12 +100,15 @@ fn tracking_follows_config_and_stream() {
     let single = StreamTraits { replicated: false, ..limits };
     let memory = ConsumerConfig { mem_storage: true, ..explicit() };
     let ack_none = ConsumerConfig { ack_policy: AckPolicy::None, ..explicit() };
+    let ordered = ConsumerConfig { durable: false, mem_storage: true, ..ack_none.clone() };
     let one_replica = ConsumerConfig { replicas: 1, ..explicit() };
     let table = [
         (&explicit(), limits, Tracking::LoggedFirst),
-        (&memory, limits, Tracking::Local),
+        (&memory, limits, Tracking::LoggedFirst),
+        (&ordered, limits, Tracking::Local),
+        (&ordered, work_queue, Tracking::LoggedAfter),
         (&memory, work_queue, Tracking::LoggedFirst),
-        (&one_replica, limits, Tracking::Local),
+        (&one_replica, limits, Tracking::LoggedFirst),
         (&one_replica, single, Tracking::LoggedAfter),
         (&ack_none, limits, Tracking::LoggedAfter),
         (&explicit(), single, Tracking::LoggedAfter),

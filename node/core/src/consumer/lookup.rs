@@ -1,0 +1,120 @@
+//! Which consumers a message concerns, so that storing or removing it costs nothing for the others. Derived from the
+//! consumers' state and never stored.
+
+use std::collections::BTreeSet;
+
+use smallvec::SmallVec;
+
+use super::config::Filters;
+use super::op::ConsumerId;
+use super::state::ConsumerState;
+use crate::ids::StreamSeq;
+use crate::interest::Sublist;
+
+/// Pending messages are indexed in chunks of this many sequences.
+const CHUNK: u64 = 64;
+
+pub(super) type Ids = SmallVec<[ConsumerId; 4]>;
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Lookup {
+    filtered: Sublist<ConsumerId>,
+    pub(super) unfiltered: BTreeSet<ConsumerId>,
+    /// Each chunk with the consumers that have a pending message in it. Filters cannot tell: they may have changed.
+    pending: BTreeSet<(u64, ConsumerId)>,
+    /// Consumers with messages that reached `max_deliver`.
+    exhausted: BTreeSet<ConsumerId>,
+    /// What the last entry removed, for each filtered consumer that it matched; `None` if that is too much to list.
+    pub(super) removed: Option<Vec<(ConsumerId, StreamSeq)>>,
+}
+
+impl Eq for Lookup {}
+
+/// Derived data takes no part in comparing consumer sets.
+impl PartialEq for Lookup {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
+}
+
+impl Lookup {
+    pub(super) fn add(&mut self, id: ConsumerId, state: &ConsumerState) {
+        let filters: &Filters = &state.config.filters;
+        if filters.is_all() {
+            self.unfiltered.insert(id);
+        }
+        for filter in filters.as_slice() {
+            // An invalid filter matches no subject.
+            let _invalid = self.filtered.insert(filter.as_bytes(), None, id);
+        }
+        self.pending.extend(state.iter_pending().map(|entry| (entry.seq.get() / CHUNK, id)));
+        self.note_exhausted(id, state);
+    }
+
+    pub(super) fn remove(&mut self, id: ConsumerId, state: &ConsumerState) {
+        self.unfiltered.remove(&id);
+        for filter in state.config.filters.as_slice() {
+            self.filtered.remove(filter.as_bytes(), None, &id);
+        }
+        for entry in state.iter_pending() {
+            self.pending.remove(&(entry.seq.get() / CHUNK, id));
+        }
+        self.exhausted.remove(&id);
+    }
+
+    pub(super) fn has_filtered(&self) -> bool {
+        !self.filtered.is_empty()
+    }
+
+    /// The filtered consumers that match a subject, each once.
+    pub(super) fn matching(&self, subject: &[u8]) -> Ids {
+        let mut ids: Ids = self.filtered.plain_subscribers(subject).copied().collect();
+        ids.sort_unstable();
+        ids.dedup();
+        ids
+    }
+
+    /// The consumers that may have a pending or exhausted message in `first..=last`, each once.
+    pub(super) fn holding(&self, first: StreamSeq, last: StreamSeq) -> Ids {
+        let pending = self.pending.range((first.get() / CHUNK, ConsumerId::new(0))..);
+        let pending = pending.take_while(|(chunk, _)| *chunk <= last.get() / CHUNK).map(|(_, id)| id);
+        let mut ids: Ids = pending.chain(&self.exhausted).copied().collect();
+        ids.sort_unstable();
+        ids.dedup();
+        ids
+    }
+
+    /// Runs `change`, which may add or remove pending messages in `first..=last`, and keeps the index in step.
+    pub(super) fn changing(
+        &mut self,
+        id: ConsumerId,
+        state: &mut ConsumerState,
+        (first, last): (StreamSeq, StreamSeq),
+        change: impl FnOnce(&mut ConsumerState),
+    ) {
+        let chunks = |state: &ConsumerState| {
+            let from = |chunk: u64| {
+                let entry = state.pending.next_from(StreamSeq::new(chunk.checked_mul(CHUNK)?))?;
+                Some(entry.seq.get() / CHUNK).filter(|chunk| *chunk <= last.get() / CHUNK)
+            };
+            std::iter::successors(from(first.get() / CHUNK), |chunk| from(chunk + 1)).collect::<SmallVec<[u64; 4]>>()
+        };
+        let before = chunks(state);
+        change(state);
+        let after = chunks(state);
+        for chunk in before.iter().filter(|chunk| after.binary_search(chunk).is_err()) {
+            self.pending.remove(&(*chunk, id));
+        }
+        let added = after.iter().filter(|chunk| before.binary_search(chunk).is_err());
+        self.pending.extend(added.map(|chunk| (*chunk, id)));
+        self.note_exhausted(id, state);
+    }
+
+    fn note_exhausted(&mut self, id: ConsumerId, state: &ConsumerState) {
+        if state.exhausted.is_empty() {
+            self.exhausted.remove(&id);
+        } else {
+            self.exhausted.insert(id);
+        }
+    }
+}

@@ -1,0 +1,61 @@
+//! Giving up a message whose advisory a stream captures.
+//!
+//! The advisory is stored first, and the message stays pending until then. A leader that fails in between leaves it
+//! pending for the next one, so a dead-letter stream misses no advisory.
+
+use hashbrown::{HashMap, HashSet};
+
+use super::super::state::ConsumerState;
+use super::{Ack, ConsumerEvent, ConsumerPump, Listeners, Notice};
+use crate::ids::{StreamSeq, Timestamp};
+
+#[derive(Debug, Default)]
+pub(super) struct DeadLetters {
+    /// Messages whose advisory is being stored, with the terminations that wait for it.
+    pub(super) storing: HashMap<StreamSeq, Vec<Ack>>,
+    /// Messages whose advisory was stored since the last turn.
+    pub(super) stored: HashSet<StreamSeq>,
+}
+
+impl ConsumerEvent {
+    /// Whether a stream that captures this event got it by a [`Notice::DeadLetter`] before it took effect. A message
+    /// that is terminated because it cannot be read has no delivery, and takes no such detour.
+    pub fn is_dead_letter(&self) -> bool {
+        match self {
+            Self::MaxDeliveries { .. } => true,
+            Self::Terminated { cseq, .. } => cseq.get() > 0,
+            Self::Naked { .. } => false,
+        }
+    }
+}
+
+impl ConsumerPump {
+    /// The advisory of a [`Notice::DeadLetter`] is stored, or never will be.
+    pub fn dead_letter_stored(&mut self, seq: StreamSeq, state: &ConsumerState) {
+        let Some(terminations) = self.dead_letters.storing.remove(&seq) else { return };
+        self.dead_letters.stored.insert(seq);
+        self.acks.extend(terminations);
+        if let Some(due) = self.state(state).pending(seq).map(|entry| entry.due) {
+            self.timers.push(due, seq);
+        }
+    }
+
+    /// If giving up the message must wait for its advisory: the terminations that wait with it.
+    pub(super) fn await_dead_letter(
+        &mut self,
+        seq: StreamSeq,
+        event: &ConsumerEvent,
+        state: &ConsumerState,
+        listeners: &dyn Listeners,
+        now: Timestamp,
+    ) -> Option<&mut Vec<Ack>> {
+        if self.dead_letters.stored.contains(&seq) || !listeners.is_captured(&state.config().name, event) {
+            return None;
+        }
+        Some(self.dead_letters.storing.entry(seq).or_insert_with(|| {
+            let delivered_at = state.pending(seq).map_or(now, |entry| entry.delivered_at);
+            self.notices.push(Notice::DeadLetter { seq, delivered_at, event: event.clone() });
+            Vec::new()
+        }))
+    }
+}

@@ -1,0 +1,205 @@
+//! Which message goes to which request.
+
+use super::super::state::ConsumerState;
+use super::super::view::{MessageView, Readable};
+use super::requests::Ending;
+use super::turn::Decided;
+use super::{Assigned, ConsumerEvent, ConsumerPump, Listeners, PumpAction};
+use crate::ids::{ConsumerSeq, StreamSeq, Timestamp};
+
+/// Messages handed out in one turn; more is left for the next one, so that other work gets its share.
+pub(super) const TURN_MAX: usize = 1024;
+/// Lost messages passed in one turn: each may have been looked for on the disk.
+const LOST_MAX: usize = 64;
+/// Bytes that a push consumer hands out in one turn.
+const PUSH_TURN_BYTES: u64 = 1 << 20;
+/// What a pushed message counts for besides its content: about its deliver subject and ack subject.
+const PUSH_OVERHEAD: u64 = 80;
+/// Until it is looked again whether a message can be read that could not be. Its replica steps aside meanwhile.
+const UNREADABLE_PAUSE_NS: u64 = 100_000_000;
+
+/// Where the next message comes from, in the order of precedence.
+#[derive(Clone, Copy)]
+enum Source {
+    Returned(Assigned),
+    Redelivery,
+    New,
+}
+
+impl ConsumerPump {
+    /// Gives messages to requests, until one or the other runs out.
+    pub(super) fn hand_out(
+        &mut self,
+        state: &ConsumerState,
+        view: &dyn MessageView,
+        listeners: &dyn Listeners,
+        now: Timestamp,
+        decided: &mut Decided,
+        out: &mut Vec<PumpAction>,
+    ) {
+        if !self.returned.is_empty() && self.has_unsent() {
+            // Those on their way may have to queue behind the returned ones.
+            return;
+        }
+        let (mut new_in_turn, mut lost, mut turn_bytes) = (0, 0, 0);
+        let (is_push, allowance) = (self.is_bound(), self.flow_allowance());
+        // What was written together is looked at together.
+        let mut readable = StreamSeq::ZERO..=StreamSeq::ZERO;
+        while self.requests.wants() && turn_bytes < allowance {
+            if decided.deliveries.len() >= self.turn_max
+                || lost >= LOST_MAX
+                || (is_push && turn_bytes >= PUSH_TURN_BYTES)
+            {
+                self.backlog = true;
+                return;
+            }
+            let ack_pending = self.ack_pending(state, new_in_turn);
+            let Some((seq, source)) = self.next_message(state, view, ack_pending, now) else { return };
+            if !self.choose_request(state, view, ack_pending) {
+                return;
+            }
+            let Some((request, waiting)) = self.requests.front() else { return };
+            if !waiting.is_heard(listeners) {
+                self.requests.remove(request);
+                continue;
+            }
+            let bytes_left = waiting.bytes_left;
+            if !readable.contains(&seq) {
+                readable = match view.readable(seq) {
+                    Readable::UpTo(last) => seq..=last,
+                    // Handing it out would count as a delivery, which nobody gets.
+                    Readable::Elsewhere => return self.pause(now.plus_ns(UNREADABLE_PAUSE_NS)),
+                    Readable::Nowhere => {
+                        lost += 1;
+                        self.pass_lost(seq, source, state, decided, out);
+                        continue;
+                    }
+                };
+            }
+            let is_new = matches!(source, Source::New);
+            let len = || view.message_len(seq, state.config().headers_only);
+            let bytes = match bytes_left {
+                Some(_) => len().map(|len| len + self.ack_subject_len(state, view, seq, is_new)),
+                None if is_push => len().map(|len| len + PUSH_OVERHEAD),
+                None => Some(0),
+            };
+            let Some(bytes) = bytes else {
+                self.take_message(seq, source);
+                continue;
+            };
+            if bytes_left.is_some_and(|left| bytes > left) {
+                self.requests.end_with(request, Ending::TooLarge, out);
+                continue;
+            }
+            if let Err(due) = self.pacing.admit(&self.options, view, is_new.then_some(seq), bytes, now) {
+                self.paced_until = Some(due);
+                return;
+            }
+            self.take_message(seq, source);
+            self.pin_front(now);
+            self.requests.assign_front(bytes);
+            new_in_turn += usize::from(is_new);
+            turn_bytes += bytes;
+            if !is_new {
+                self.redelivering.insert(seq);
+            }
+            let pending = self.cursor.pending(state, view) + self.returned.len() as u64;
+            let assigned = if let Source::Returned(returned) = source {
+                // The log has this delivery already: only its ack wait starts again.
+                decided.progress.push(seq);
+                Assigned { request, pending, bytes, is_returned: true, ..returned }
+            } else {
+                let cseq = self.next_cseq;
+                self.next_cseq = cseq.next();
+                let deliveries = if is_new { 1 } else { deliveries_with_this(state, seq) };
+                Assigned { request, seq, cseq, deliveries, pending, bytes, is_returned: false }
+            };
+            decided.deliveries.push(assigned);
+        }
+    }
+
+    fn next_message(
+        &mut self,
+        state: &ConsumerState,
+        view: &dyn MessageView,
+        ack_pending: u64,
+        now: Timestamp,
+    ) -> Option<(StreamSeq, Source)> {
+        let config = state.config();
+        while let Some((&seq, returned)) = self.returned.first_key_value() {
+            let is_open = !config.tracks_acks() || seq > state.delivered().stream || state.pending(seq).is_some();
+            if is_open && view.contains(seq) && seq > self.ack_all_through && !self.settling.contains(&seq) {
+                return Some((seq, Source::Returned(*returned)));
+            }
+            self.returned.pop_first();
+        }
+        while let Some(&seq) = self.ready.front() {
+            if state.pending(seq).is_some_and(|entry| entry.due <= now) && self.is_free(seq) {
+                return Some((seq, Source::Redelivery));
+            }
+            self.ready.pop_front();
+        }
+        if config.tracks_acks() && config.max_ack_pending.is_some_and(|most| ack_pending >= u64::from(most)) {
+            return None;
+        }
+        Some((self.cursor.peek(state, view)?, Source::New))
+    }
+
+    fn take_message(&mut self, seq: StreamSeq, source: Source) {
+        match source {
+            Source::Returned(_) => {
+                self.returned.remove(&seq);
+            }
+            Source::Redelivery => {
+                self.ready.pop_front();
+            }
+            Source::New => self.cursor.advance(seq),
+        }
+    }
+
+    /// Unacknowledged messages once everything in flight is applied.
+    fn ack_pending(&self, state: &ConsumerState, new_in_turn: usize) -> u64 {
+        (state.pending_count() + self.new_in_flight + new_in_turn).saturating_sub(self.settling.len()) as u64
+    }
+
+    /// Goes on behind a message that nobody will ever get, without a request for it.
+    fn pass_lost(
+        &mut self,
+        seq: StreamSeq,
+        source: Source,
+        state: &ConsumerState,
+        decided: &mut Decided,
+        out: &mut Vec<PumpAction>,
+    ) {
+        let deliveries = state.pending(seq).map_or(0, |entry| entry.deliveries);
+        let reason = Some("it cannot be read".to_owned());
+        let event = ConsumerEvent::Terminated { seq, cseq: ConsumerSeq::default(), deliveries, reason };
+        self.take_message(seq, source);
+        if matches!(source, Source::New) {
+            out.push(PumpAction::Event(event));
+            return;
+        }
+        decided.terminated.push(seq);
+        decided.events.push(event);
+        self.settle_in(seq, decided);
+    }
+
+    /// Length of the reply subject, which a request's `max_bytes` counts as part of the message, digit by digit:
+    /// `$JS.ACK.<stream>.<consumer>.<deliveries>.<seq>.<cseq>.<time>.<pending>`.
+    fn ack_subject_len(&mut self, state: &ConsumerState, view: &dyn MessageView, seq: StreamSeq, is_new: bool) -> u64 {
+        /// A time has 19 digits until the year 2286.
+        const FIXED: usize = "$JS.ACK.......".len() + 19;
+        let digits = |value: u64| value.checked_ilog10().unwrap_or(0) as usize + 1;
+        let deliveries = if is_new { 1 } else { deliveries_with_this(state, seq) };
+        // A new message is no longer behind itself.
+        let pending = self.cursor.pending(state, view).saturating_sub(u64::from(is_new));
+        let numbers = [u64::from(deliveries), seq.get(), self.next_cseq.get(), pending];
+        let names = view.stream_name_len() + state.config().name.len();
+        (FIXED + names + numbers.map(digits).iter().sum::<usize>()) as u64
+    }
+}
+
+/// The how manieth delivery it is if a message is sent again now.
+fn deliveries_with_this(state: &ConsumerState, seq: StreamSeq) -> u32 {
+    state.pending(seq).map_or(0, |entry| entry.deliveries).saturating_add(1).max(2)
+}

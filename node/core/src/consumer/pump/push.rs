@@ -1,0 +1,103 @@
+//! Push delivery. A bound deliver subject is served as a request that never ends, with heartbeats and flow control.
+
+use super::super::state::ConsumerState;
+use super::{ConsumerPump, Listeners, Notice};
+use crate::ids::{StreamSeq, Timestamp};
+
+/// Bytes that a subscriber with flow control may have unprocessed at first. Each response doubles the window.
+const WINDOW_FIRST: u64 = 2 << 20;
+const WINDOW_MAX: u64 = 8 << 20;
+
+/// The state of a deliver subject that has a subscriber.
+#[derive(Debug)]
+pub(super) struct Binding {
+    request: u64,
+    last_sent: Timestamp,
+    window: u64,
+    /// Bytes sent and not covered by a flow control response.
+    unconfirmed: u64,
+    /// The flow control request without a response, and the bytes that it covers.
+    asked: Option<(u64, u64)>,
+}
+
+impl ConsumerPump {
+    /// The deliver subject of a push consumer.
+    pub fn deliver_subject(&self) -> Option<&[u8]> {
+        self.options.push.as_ref().map(|push| &*push.subject)
+    }
+
+    /// Whether this is a push consumer with a subscriber.
+    pub fn is_bound(&self) -> bool {
+        self.binding.is_some()
+    }
+
+    /// The subscriber responded to a [`Notice::FlowControl`].
+    pub fn on_flow_response(&mut self, id: u64) {
+        if let Some(binding) = &mut self.binding
+            && let Some((_, bytes)) = binding.asked.take_if(|(asked, _)| *asked == id)
+        {
+            binding.unconfirmed -= bytes;
+            binding.window = (binding.window * 2).min(WINDOW_MAX);
+        }
+    }
+
+    pub(super) fn update_binding(&mut self, listeners: &dyn Listeners, now: Timestamp) {
+        let Some(push) = &self.options.push else { return };
+        if self.binding.is_some() {
+            self.last_activity = now;
+        }
+        if !listeners.is_bound(&push.subject, push.group.as_deref()) {
+            self.unbind();
+        } else if self.binding.is_none() {
+            let request = self.requests.add_endless(push.subject.clone(), now);
+            self.binding = Some(Binding { request, last_sent: now, window: WINDOW_FIRST, unconfirmed: 0, asked: None });
+        }
+    }
+
+    pub(super) fn unbind(&mut self) {
+        if let Some(binding) = self.binding.take() {
+            self.requests.remove(binding.request);
+        }
+    }
+
+    /// Bytes that flow control allows this turn to hand out.
+    pub(super) fn flow_allowance(&self) -> u64 {
+        match (&self.options.push, &self.binding) {
+            (Some(push), Some(binding)) if push.flow_control => {
+                let unsent: u64 = self.in_flight.iter().map(|flight| flight.unsent_bytes).sum();
+                binding.window.saturating_sub(binding.unconfirmed + unsent)
+            }
+            _ => u64::MAX,
+        }
+    }
+
+    pub(super) fn note_pushed(&mut self, bytes: u64, now: Timestamp) {
+        if let Some(binding) = &mut self.binding {
+            binding.last_sent = now;
+            binding.unconfirmed += bytes;
+        }
+    }
+
+    pub(super) fn next_heartbeat(&self) -> Option<Timestamp> {
+        Some(self.binding.as_ref()?.last_sent.plus_ns(self.options.push.as_ref()?.heartbeat_ns?))
+    }
+
+    /// Sends the flow control request and the heartbeat that are due.
+    pub(super) fn send_control(&mut self, state: &ConsumerState, now: Timestamp) {
+        let is_idle = self.next_heartbeat().is_some_and(|due| due <= now);
+        let (Some(push), Some(binding)) = (&self.options.push, &mut self.binding) else { return };
+        if push.flow_control && binding.asked.is_none() && binding.unconfirmed > binding.window / 2 {
+            let id = self.last_sent.get();
+            binding.asked = Some((id, binding.unconfirmed));
+            self.notices.push(Notice::FlowControl { to: push.subject.clone(), id });
+        }
+        if is_idle {
+            binding.last_sent = now;
+            // Ordered consumers compare this with what they received, so it is what was sent, logged or not.
+            let last_consumer = self.last_sent.max(state.delivered().consumer);
+            let last_stream = StreamSeq::new(self.cursor.position().get() - 1);
+            let stalled = binding.asked.map(|(id, _)| id);
+            self.notices.push(Notice::Heartbeat { to: push.subject.clone(), last_consumer, last_stream, stalled });
+        }
+    }
+}

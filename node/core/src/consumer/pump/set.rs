@@ -1,0 +1,216 @@
+//! All pumps of a stream's leader. A pump is polled only when it has input, a matching message or a deadline, so idle
+//! consumers cost a publish nothing.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::super::op::ConsumerId;
+use super::super::set::ConsumerSet;
+use super::super::view::{LiveMessages, MessageView};
+use super::{ConsumerPump, Listeners, Notice, PumpAction};
+use crate::ids::{StreamSeq, Timestamp};
+
+#[derive(Debug)]
+struct Slot {
+    pump: ConsumerPump,
+    /// Its entry in `deadlines`.
+    deadline: Option<Timestamp>,
+    /// No message after this one matches.
+    last_match: StreamSeq,
+}
+
+/// See the module's description.
+#[derive(Debug, Default)]
+pub struct PumpSet {
+    slots: BTreeMap<ConsumerId, Box<Slot>>,
+    due: BTreeSet<ConsumerId>,
+    deadlines: BTreeSet<(Timestamp, ConsumerId)>,
+    /// Pumps that want a message that is stored and not yet durable enough to be seen.
+    withheld: BTreeSet<ConsumerId>,
+    /// Where the visible messages ended at the last poll.
+    visible_end: StreamSeq,
+    /// The [`Listeners::generation`] of the last sweep.
+    swept: u64,
+    /// The pump that was polled last: the next turn begins after it.
+    polled: Option<ConsumerId>,
+}
+
+/// Actions after which a turn polls no further pump, so that other work on the thread gets its share.
+const TURN_ACTIONS_MAX: usize = 4096;
+
+impl PumpSet {
+    /// Whether there is no pump.
+    pub fn is_empty(&self) -> bool {
+        self.slots.is_empty()
+    }
+
+    /// Whether a poll may have something to do before the next deadline.
+    pub fn has_work(&self) -> bool {
+        !self.due.is_empty() || !self.withheld.is_empty()
+    }
+
+    /// Adds or replaces a pump. `last_seq` is the stream's.
+    pub fn insert(&mut self, pump: ConsumerPump, last_seq: StreamSeq) {
+        let id = pump.id();
+        self.remove(id);
+        self.slots.insert(id, Box::new(Slot { pump, deadline: None, last_match: last_seq }));
+        self.due.insert(id);
+    }
+
+    /// Takes a pump out.
+    pub fn remove(&mut self, id: ConsumerId) -> Option<ConsumerPump> {
+        let slot = self.slots.remove(&id)?;
+        if let Some(deadline) = slot.deadline {
+            self.deadlines.remove(&(deadline, id));
+        }
+        Some(slot.pump)
+    }
+
+    /// Takes all pumps out.
+    pub fn into_pumps(self) -> impl Iterator<Item = ConsumerPump> {
+        self.slots.into_values().map(|slot| slot.pump)
+    }
+
+    /// A pump, to read.
+    pub fn get(&self, id: ConsumerId) -> Option<&ConsumerPump> {
+        self.slots.get(&id).map(|slot| &slot.pump)
+    }
+
+    /// A pump, to give it input. The next turn polls it.
+    pub fn wake(&mut self, id: ConsumerId) -> Option<&mut ConsumerPump> {
+        let slot = self.slots.get_mut(&id)?;
+        self.due.insert(id);
+        Some(&mut slot.pump)
+    }
+
+    /// An entry stored these messages, up to `last`. Every such entry must be reported, before what it removed.
+    pub fn messages_stored<'a>(
+        &mut self,
+        consumers: &ConsumerSet,
+        messages: impl Iterator<Item = (StreamSeq, &'a [u8])>,
+        last: StreamSeq,
+    ) {
+        let mut note = |id: ConsumerId, seq: StreamSeq, is_filtered: bool| {
+            let Some(slot) = self.slots.get_mut(&id) else { return };
+            slot.last_match = seq;
+            if is_filtered {
+                slot.pump.cursor.message_stored(seq);
+            }
+            if slot.pump.requests.wants() {
+                self.due.insert(id);
+            }
+        };
+        for id in &consumers.lookup.unfiltered {
+            note(*id, last, false);
+        }
+        if consumers.lookup.has_filtered() {
+            for (seq, subject) in messages {
+                for id in consumers.lookup.matching(subject) {
+                    note(id, seq, true);
+                }
+            }
+        }
+    }
+
+    /// The entry that was just applied removed these ranges.
+    pub fn messages_removed(
+        &mut self,
+        consumers: &ConsumerSet,
+        live: &dyn LiveMessages,
+        ranges: impl Iterator<Item = (StreamSeq, StreamSeq)>,
+    ) {
+        let Some(matches) = &consumers.lookup.removed else {
+            for (id, slot) in &mut self.slots {
+                slot.pump.cursor.recount();
+                slot.pump.settling.retain(|seq| live.contains(*seq));
+                self.due.insert(*id);
+            }
+            return;
+        };
+        for (id, seq) in matches {
+            if let Some(pump) = self.wake(*id) {
+                pump.cursor.message_removed(*seq);
+                pump.settling.remove(seq);
+            }
+        }
+        for (first, last) in ranges {
+            for id in &consumers.lookup.unfiltered {
+                if let Some(pump) = self.wake(*id) {
+                    pump.messages_removed(first, last);
+                }
+            }
+        }
+    }
+
+    /// Closes requests whose subscriber is gone, if any subscription has changed since the last call.
+    pub fn sweep(&mut self, listeners: &dyn Listeners, now: Timestamp) {
+        let generation = listeners.generation();
+        if std::mem::replace(&mut self.swept, generation) == generation {
+            return;
+        }
+        for (id, slot) in &mut self.slots {
+            let before = slot.pump.requests.len();
+            slot.pump.check_subscribers(listeners, now);
+            if slot.pump.requests.len() != before {
+                self.due.insert(*id);
+            }
+        }
+    }
+
+    /// Polls the pumps that have something to do. Each hands out at most `turn_max` messages.
+    pub fn poll(
+        &mut self,
+        consumers: &ConsumerSet,
+        view: &dyn MessageView,
+        listeners: &dyn Listeners,
+        turn_max: usize,
+        now: Timestamp,
+    ) -> Turn {
+        let visible_end = view.next_seq();
+        if std::mem::replace(&mut self.visible_end, visible_end) != visible_end {
+            self.due.append(&mut self.withheld);
+        }
+        self.due.extend(self.deadlines.iter().take_while(|(at, _)| *at <= now).map(|(_, id)| *id));
+        let (mut turn, mut actions) = (Turn::default(), Vec::new());
+        while turn.actions.len() < TURN_ACTIONS_MAX
+            && let Some(id) = self.take_due()
+        {
+            let (Some(slot), Some(state)) = (self.slots.get_mut(&id), consumers.get(id)) else { continue };
+            slot.pump.limit_turn(turn_max);
+            slot.pump.poll_with(state, view, listeners, now, &mut actions);
+            turn.actions.extend(actions.drain(..).map(|action| (id, action)));
+            turn.notices.extend(slot.pump.take_notices().into_iter().map(|notice| (id, notice)));
+            if slot.last_match >= visible_end && slot.pump.requests.wants() {
+                self.withheld.insert(id);
+            }
+            let deadline = slot.pump.next_deadline(state);
+            if deadline != slot.deadline {
+                if let Some(old) = std::mem::replace(&mut slot.deadline, deadline) {
+                    self.deadlines.remove(&(old, id));
+                }
+                self.deadlines.extend(deadline.map(|at| (at, id)));
+            }
+        }
+        turn
+    }
+
+    fn take_due(&mut self) -> Option<ConsumerId> {
+        let after = self.polled.and_then(|polled| self.due.range(ConsumerId::new(polled.get() + 1)..).next());
+        let id = *after.or(self.due.first())?;
+        self.polled = Some(id);
+        self.due.take(&id)
+    }
+
+    /// When to poll again without further input; [`Timestamp::ZERO`] is at once.
+    pub fn next_deadline(&self) -> Option<Timestamp> {
+        if self.due.is_empty() { self.deadlines.first().map(|(at, _)| *at) } else { Some(Timestamp::ZERO) }
+    }
+}
+
+/// What one [`PumpSet::poll`] decided.
+#[derive(Debug, Default)]
+pub struct Turn {
+    /// To perform in order.
+    pub actions: Vec<(ConsumerId, PumpAction)>,
+    /// To send afterwards.
+    pub notices: Vec<(ConsumerId, Notice)>,
+}
