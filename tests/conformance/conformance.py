@@ -19,6 +19,7 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--mode", choices=("single", "cluster"), required=True)
     parser.add_argument("--servers", required=True)
+    parser.add_argument("--http", nargs="+", default=(), metavar="HOST:PORT", help="the servers' monitoring addresses")
     parser.add_argument("--out", required=True)
     parser.add_argument("--only", default="", help="only cases whose name starts with this")
     parser.add_argument("--print", action="store_true", help="print the transcripts as they come")
@@ -33,7 +34,7 @@ def main():
     selected = [(name, function) for name, modes, function in CASES if args.mode in modes and name.startswith(args.only)]
     for name, function in selected[args.shard[0]::args.shard[1]]:
         started = time.monotonic()
-        transcripts[f"{args.mode}: {name}"] = Transcript(name, addresses, args.mode).run(function)
+        transcripts[f"{args.mode}: {name}"] = Transcript(name, addresses, args.mode, args.http).run(function)
         seconds[name] = round(time.monotonic() - started, 2)
         if args.print:
             print(f"--- {name} ({seconds[name]} s)", *transcripts[f"{args.mode}: {name}"], sep="\n", flush=True)

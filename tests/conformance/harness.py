@@ -226,9 +226,10 @@ def mask(value, key=""):
 class Transcript:
     """What one case saw, and the conveniences to see it with."""
 
-    def __init__(self, case_name, addresses, mode):
+    def __init__(self, case_name, addresses, mode, http=()):
         self.case_name = case_name
         self.addresses = addresses
+        self.http = http
         self.mode = mode
         self.replicas = 3 if mode == "cluster" else 1
         self.lines = []

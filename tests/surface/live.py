@@ -49,6 +49,7 @@ class Probe:
         self.metrics: list[metrics.Metric] = []
         ports = servers.start_nodes({"n1": {"HEADWATER_LOG_FORMAT": "json"}, "n2": {"HEADWATER_LOG": "off"}, "n3": {}})
         self.http, self.client = ports["n1"]["http"], ports["n1"]["listen"]
+        self.all_http = [own["http"] for own in ports.values()]
         self.operator = servers.start_operator({"RUST_LOG": "off"})
 
     def call(self, method: str, route: str, body: Any = None, *, name: str = "S", status: int = 200) -> Any:
@@ -100,20 +101,41 @@ class Probe:
         self.sample("admin stream-response", lambda: self.ensure_stream() | {"config": {}})
         for route in ("/livez", "/readyz", "/healthz", "/varz", "/routez"):
             self.get(route)
-        self.get("/jsz", "?streams=1&config=1")
-        self.record("GET /connz", self.connz)
+        self.servers.wait(self.ensure_consumer)
+        self.get("/jsz", "?consumers=1&config=1&raft=1")
+        self.clients()
         self.sample("admin fence-response", self.fence)
         self.sample("admin recovery-response", self.recovery)
         self.sample("admin restart-check-response", lambda: self.call("GET", "/v1/restart-check"))
         self.sample("admin nodes-response", lambda: self.call("GET", "/v1/nodes"))
         self.sample("admin error-response", lambda: self.call("GET", "/no-such-path", status=404))
-        self.metrics += metrics.scraped(request(self.http, "GET", "/metrics")[1])
+        self.metrics += metrics.scraped(self.servers.wait(self.leader_metrics))
         self.samples.update(metrics.lines(list(metrics.scraped(request(self.operator, "GET", "/metrics")[1]))))
 
-    def connz(self) -> Any:
+    def ensure_consumer(self) -> None:
+        body = json.dumps({"stream_name": "S", "config": {"durable_name": "C", "ack_policy": "explicit"}})
+        nats_request(self.client, "$JS.API.CONSUMER.CREATE.S.C", "Nats-Msg-Id: 0", body)
+        if not self.call("GET", "/jsz")["consumers"]:
+            raise NotYet("the node does not have the consumer")
+
+    def leader_metrics(self) -> str:
+        for port in self.all_http:
+            text = request(port, "GET", "/metrics")[1]
+            if 'consumer="C"' in text and "store_free_bytes" in text:
+                return text
+        raise NotYet("no node reports both consumer lag and free space")
+
+    def clients(self) -> None:
         with socket.create_connection((HOST, self.client)) as client, client.makefile() as replies:
             self.sample("nats info", lambda: json.loads(replies.readline().removeprefix("INFO ")))
-            return self.call("GET", "/connz")
+            client.sendall(b'CONNECT {"verbose":false}\r\nSUB a q 1\r\nUNSUB 1 9\r\nPING\r\n')
+            replies.readline()
+            for query in ("?subs=1&auth=1", "?subs=detail", "?state=closed"):
+                self.get("/connz", query)
+            self.get("/subsz", "?subs=1")
+            self.get("/accountz")
+            self.get("/accountz", "?acc=$G")
+            self.get("/accstatz")
 
     def recovery(self) -> Any:
         report = self.call("GET", "/v1/recovery")

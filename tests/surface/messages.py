@@ -12,6 +12,12 @@ from common import SurfaceError, rust
 from schemas import Schema
 
 ADMIN = {
+    "accountz-query-request": "AccountzQuery",
+    "accstatz-query-request": "AccstatzQuery",
+    "connz-query-request": "ConnzQuery",
+    "healthz-query-request": "HealthzQuery",
+    "routez-query-request": "RoutezQuery",
+    "subsz-query-request": "SubszQuery",
     "error-response": "ErrorBody",
     "durability-step-request": "DurabilityStep",
     "fence-request": "FenceRequest",

@@ -49,6 +49,9 @@ METRIC_SECTIONS = {
     "headwater_wal_": "## Write-ahead log\n\nThe catalog and all replicated streams on a node share one WAL.",
     "headwater_replica_": "## Replicas\n\nA node reports each replica that it hosts. The `stream` label is empty for "
     "the catalog. Indexes are Raft log\nindexes, not message sequences.",
+    "headwater_stream_": "## Streams\n\nOnly a stream's leader reports these. They cover all of its consumers.",
+    "headwater_consumer_": "## Consumers\n\nOnly the stream's leader reports these, for a "
+    "[limited number](../monitoring.md#consumer-lag) of durable consumers.",
     "headwater_operator_": "## Operator\n\nOnly the operator process that holds the Lease reconciles and counts "
     "objects. A series with labels may be absent\nuntil its first event.",
 }

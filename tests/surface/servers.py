@@ -29,10 +29,10 @@ def request(port: int, method: str, path: str, body: Any = None) -> tuple[http.c
         return response, response.read().decode()
 
 
-def nats_request(port: int, subject: str, header: str) -> Any:
-    """Sends an empty message with one header and returns the JSON reply."""
+def nats_request(port: int, subject: str, header: str, body: str = "") -> Any:
+    """Sends a message with one header and returns the JSON reply."""
     headers = f"NATS/1.0\r\n{header}\r\n\r\n"
-    publish = f"HPUB {subject} reply {len(headers)} {len(headers)}\r\n{headers}\r\n"
+    publish = f"HPUB {subject} reply {len(headers)} {len(headers + body)}\r\n{headers}{body}\r\n"
     with socket.create_connection((HOST, port), timeout=10) as client, client.makefile("rb") as replies:
         client.sendall(f'CONNECT {{"headers":true,"no_responders":true}}\r\nSUB reply 1\r\n{publish}'.encode())
         for line in replies:

@@ -19,6 +19,8 @@ use crate::broker::Broker;
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// Clients that have not taken their last bytes by then are cut off.
 const CLOSE_PATIENCE: Duration = Duration::from_secs(5);
+/// Rejected clients that may hold a file descriptor while they read their error.
+const LINGERING_MAX: usize = 16;
 
 /// Serves clients on `listener` until `shutdown`, then lets every connection write what waits, and returns.
 pub(crate) async fn run(listener: std::net::TcpListener, broker: Broker, shutdown: CancellationToken) {
@@ -99,21 +101,25 @@ fn accept(
             }
         },
         (None, _) => {
+            let linger = sessions.len() < broker.limits().connections_max.saturating_add(LINGERING_MAX);
             sessions.spawn(async move {
                 // The client learns why if it still listens.
-                let _ = tokio::time::timeout(session::LINGER, refuse(stream, &broker)).await;
+                let _ = tokio::time::timeout(session::LINGER, refuse(stream, &broker, linger)).await;
             });
         }
     }
 }
 
 /// SDKs report an error only if it follows INFO, which also tells them of the other nodes.
-async fn refuse(mut stream: TcpStream, broker: &Broker) -> io::Result<()> {
+async fn refuse(mut stream: TcpStream, broker: &Broker, linger: bool) -> io::Result<()> {
     let mut lines = Vec::new();
     encode::info(&mut lines, &broker.server_info());
     encode::err(&mut lines, &WireError::ConnectionsExceeded);
     stream.write_all(&lines).await?;
     stream.shutdown().await?;
-    // Closing with the client's CONNECT unread would reset the connection and could discard the error.
-    tokio::io::copy(&mut stream, &mut tokio::io::sink()).await.map(drop)
+    if linger {
+        // Closing with the client's CONNECT unread would reset the connection and could discard the error.
+        tokio::io::copy(&mut stream, &mut tokio::io::sink()).await?;
+    }
+    Ok(())
 }
