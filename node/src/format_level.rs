@@ -75,6 +75,8 @@ pub(crate) async fn follow(context: &Arc<Context>) -> Result<(), String> {
     allow_here(context, level).await?;
     if context.format_level.raise(level) {
         tracing::info!(%level, "newer formats are used from now on: no older build can be started here any more");
+        // A restart then finds the level without waiting for a catalog leader.
+        context.meta.replica.checkpoint();
     }
     // Links from before the level rose.
     for peer in context.transport.callers().into_iter().filter(|peer| peer.format_level < level) {
@@ -116,7 +118,22 @@ async fn allow_here(context: &Arc<Context>, level: FormatLevel) -> Result<(), St
 
 /// Has the level rise once every node is ready for it. Looked at once a second where the catalogue is led.
 pub(crate) async fn keep(context: &Arc<Context>) {
-    let Some(state) = context.meta.state().filter(|_| context.meta.leads()) else { return };
+    if context.meta.leads() {
+        raise(context, &[Step::Ask, Step::Allow]).await;
+    }
+}
+
+/// Raises the level of a cluster that this node has just bootstrapped. It has no data to roll back to, so nothing waits
+/// for recovery. If this fails, [`keep`] raises the level later.
+pub(crate) async fn raise_at_bootstrap(context: &Arc<Context>) {
+    // A seed beyond the catalog's voters is no member yet, and must not be locked out before it can join.
+    if context.transport.peers().iter().all(|peer| peer.format_level >= context.config.format_level) {
+        raise(context, &[Step::Allow]).await;
+    }
+}
+
+async fn raise(context: &Arc<Context>, steps: &[Step]) {
+    let Some(state) = context.meta.state() else { return };
     let mut members = context.meta.current_nodes();
     members.extend(&state.members.nodes);
     let mut uses: HashMap<NodeId, FormatLevel> =
@@ -124,7 +141,7 @@ pub(crate) async fn keep(context: &Arc<Context>) {
     uses.insert(context.node_id, context.config.format_level);
     let current = context.meta.read(|c| c.format_level());
     let Some(next) = next_level(current, members.iter().map(|node| uses.get(node).copied())) else { return };
-    for step in [Step::Ask, Step::Allow] {
+    for &step in steps {
         // A node that goes down between the steps leaves the other disks marked, and the level as it is until it is back.
         if let Err(why) = try_join_all(members.iter().map(|node| ready(context, *node, next, step))).await {
             tracing::debug!(why, level = %next, "the format level does not rise yet");

@@ -169,6 +169,7 @@ async fn found(context: &Arc<Context>, voters: Vec<(String, NodeId)>) -> anyhow:
         while !matches!(context.meta.write(None, command.clone()).await, Ok(CatalogResponse::Cluster { .. })) {
             tokio::time::sleep(RETRY).await;
         }
+        format_level::raise_at_bootstrap(&context).await;
     });
     Ok(())
 }

@@ -10,6 +10,7 @@ use headwater_core::catalog::{
     CatalogCommand, CatalogRefusal, CatalogResponse, FenceNumber, NodeEntry, NodeName, Owner, Replica, StreamEntry,
     StreamKey,
 };
+use headwater_core::format_level::FormatLevel;
 use headwater_core::ids::{Generation, StreamSeq};
 use headwater_core::stream::{Command, Purge, Records, Rejection};
 use headwater_protocol::api::envelope::Success;
@@ -122,6 +123,14 @@ async fn await_nodes(context: &Context, wanted: i64) {
     }
 }
 
+/// Rejects a configuration that some node of the cluster could not apply.
+async fn require_format_level(context: &Context, config: &StreamConfig) -> Result<(), ApiError> {
+    let Some(field) = config.level_3_field() else { return Ok(()) };
+    crate::format_level::require(context, FormatLevel::STREAM_FEATURES, field)
+        .await
+        .map_err(error::stream_invalid_config)
+}
+
 /// Creates a stream in the catalogue; only at the catalogue's leader.
 pub(crate) async fn create_in_catalogue(
     context: &Arc<Context>,
@@ -133,6 +142,7 @@ pub(crate) async fn create_in_catalogue(
     await_nodes(context, config.num_replicas).await;
     let config = stream_rules::validate_stream_config(config, &rules(context, pedantic))?;
     convert::durability(&config).map_err(error::stream_invalid_config)?;
+    require_format_level(context, &config).await?;
     let key = StreamKey::new(ACCOUNT, config.name.clone());
     if let Some(entry) = context.meta.read(|c| c.stream_by_name(&key).cloned()) {
         return if config.is_same_request(&config_of(&entry)) {
@@ -246,6 +256,7 @@ pub(crate) async fn update_in_catalogue(
     let current = config_of(&entry);
     let next = stream_rules::validate_stream_update(&current, config, &rules(context, pedantic))?;
     convert::durability(&next).map_err(error::stream_invalid_config)?;
+    require_format_level(context, &next).await?;
     if next == current && owner.as_ref().is_none_or(|o| entry.owner.as_ref() == Some(o)) {
         return Ok(entry);
     }

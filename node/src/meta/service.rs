@@ -86,13 +86,17 @@ impl Meta {
         command: CatalogCommand,
     ) -> Result<CatalogResponse, MetaError> {
         let deadline = tokio::time::Instant::now() + WRITE_PATIENCE;
+        let mut pause = Duration::from_millis(2);
         loop {
             let entry = Bytes::from(CatalogEntry::new(crate::clock::now(), fence, command.clone()).encode());
             match self.write_once(entry).await {
                 Ok(body) => {
                     return serde_json::from_slice(&body).map_err(|e| MetaError::Unknown(e.to_string()));
                 }
-                Err(MetaError::NoLeader) if tokio::time::Instant::now() < deadline => tokio::time::sleep(RETRY).await,
+                Err(MetaError::NoLeader) if tokio::time::Instant::now() < deadline => {
+                    tokio::time::sleep(pause).await;
+                    pause = (pause * 2).min(RETRY);
+                }
                 Err(e) => return Err(e),
             }
         }
