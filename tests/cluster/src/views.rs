@@ -1,6 +1,7 @@
 //! What a node says of its recovery, asked in every way there is at the same time: the answers must agree.
 
 use std::collections::HashMap;
+use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
@@ -67,6 +68,16 @@ fn metrics(text: &str) -> anyhow::Result<HashMap<String, Seen>> {
 }
 
 impl Cluster {
+    /// What `headwater inspect` prints for a file or directory of a store.
+    ///
+    /// # Errors
+    /// If it is missing or damaged.
+    pub fn inspect(&self, path: &Path) -> anyhow::Result<String> {
+        let output = Command::new(self.binary()).arg("inspect").arg(path).output()?;
+        ensure!(output.status.success(), "inspecting {}: {output:?}", path.display());
+        Ok(String::from_utf8(output.stdout)?)
+    }
+
     /// What node `i` says of its recovery; the admin API is asked before and after the metrics and the command, and theirs
     /// must lie between.
     ///

@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+mod applications;
 mod basics;
 mod catch_up;
 mod consumers;
