@@ -1,20 +1,24 @@
 //! A set of sequences that is small when it can be.
 //!
 //! Most subjects hold one message (key-value), a contiguous run (a single-subject stream), or very
-//! many. Each of these has its own form; a set moves on to a bigger form and never moves back, except
-//! that an emptied set starts over.
+//! many. Each of these has its own form; a set changes form as it grows and shrinks.
 
 use std::collections::VecDeque;
-use std::ops::RangeInclusive;
+use std::ops::{Range, RangeInclusive};
 
 use roaring::RoaringTreemap;
 
+use crate::hash;
 use crate::ids::StreamSeq;
 use crate::stream::Live;
 
 /// Up to this many sequences that are not contiguous stay in a sorted queue: 64 × 8 bytes is about
 /// what one bitmap container costs.
 const FEW_MAX: usize = 64;
+/// Sequences that are on average this far apart are smaller in a queue, because few would share a container.
+const SPARSE_GAP: u64 = 1 << 14;
+/// Up to this many of those stay in a queue, which bounds the cost of a removal from its middle.
+const SPARSE_MAX: usize = 4096;
 
 /// A set of sequences. Appending is the common case and costs a few nanoseconds.
 #[derive(Clone, Debug, Default)]
@@ -49,7 +53,8 @@ impl SeqSet {
                 if few.back().is_some_and(|&last| seq <= last) {
                     return;
                 }
-                if few.len() < FEW_MAX {
+                let is_sparse = || few.len() < SPARSE_MAX && seq - few[0] >= SPARSE_GAP * few.len() as u64;
+                if few.len() < FEW_MAX || is_sparse() {
                     few.push_back(seq);
                 } else {
                     let mut many: RoaringTreemap = few.iter().copied().collect();
@@ -65,7 +70,9 @@ impl SeqSet {
 
     fn scattered(first: u64, last: u64) -> Self {
         if last - first < FEW_MAX as u64 {
-            Self::Few(Box::new((first..=last).collect()))
+            let mut few = VecDeque::with_capacity((last - first) as usize + 2);
+            few.extend(first..=last);
+            Self::Few(Box::new(few))
         } else {
             let mut many = RoaringTreemap::new();
             many.insert_range(first..=last);
@@ -99,8 +106,11 @@ impl SeqSet {
                     return false;
                 };
                 few.remove(at);
-                if few.is_empty() {
-                    *self = Self::Empty;
+                match few.len() {
+                    0 => *self = Self::Empty,
+                    1 => *self = Self::Range(few[0], few[0]),
+                    len if len * 4 < few.capacity() => few.shrink_to(len * 2),
+                    _ => {}
                 }
                 true
             }
@@ -108,6 +118,11 @@ impl SeqSet {
                 let was = many.remove(seq);
                 if was && many.is_empty() {
                     *self = Self::Empty;
+                } else if was && hash::mix64(seq, 0).is_multiple_of(16) && many.len() <= FEW_MAX as u64 * 3 / 4 {
+                    // Counting visits every container, so only a sample of the removals does it.
+                    let mut smaller = Self::Empty;
+                    many.iter().for_each(|seq| smaller.push_back(StreamSeq::new(seq)));
+                    *self = smaller;
                 }
                 was
             }
@@ -175,9 +190,18 @@ impl SeqSet {
 
     /// How many are at or above `seq`.
     pub fn count_from(&self, seq: StreamSeq) -> u64 {
-        match seq.get().checked_sub(1) {
-            None => self.len(),
-            Some(below) => self.len() - self.rank(StreamSeq::new(below)),
+        match (self, seq.get().checked_sub(1)) {
+            (_, None) => self.len(),
+            (Self::Many(many), _) => many.range_cardinality(seq.get()..),
+            (_, Some(below)) => self.len() - self.rank(StreamSeq::new(below)),
+        }
+    }
+
+    /// How many are in `seqs`.
+    pub(crate) fn count_in(&self, seqs: Range<u64>) -> u64 {
+        match self {
+            Self::Many(many) => many.range_cardinality(seqs),
+            _ => self.count_from(StreamSeq::new(seqs.start)).saturating_sub(self.count_from(StreamSeq::new(seqs.end))),
         }
     }
 
@@ -189,8 +213,9 @@ impl SeqSet {
             Self::Range(first, last) => (seq <= *last).then_some(seq.max(*first)),
             Self::Few(few) => few.get(few.partition_point(|&s| s < seq)).copied(),
             Self::Many(many) => {
-                let below = seq.checked_sub(1).map_or(0, |below| many.rank(below));
-                many.select(below)
+                let mut rest = many.iter();
+                rest.advance_to(seq);
+                rest.next()
             }
         }
         .map(StreamSeq::new)
@@ -209,7 +234,11 @@ impl SeqSet {
             Self::Few(few) => {
                 few.partition_point(|&s| s <= seq.get()).checked_sub(1).and_then(|at| few.get(at).copied())
             }
-            Self::Many(many) => many.rank(seq.get()).checked_sub(1).and_then(|at| many.select(at)),
+            Self::Many(many) => {
+                let mut rest = many.iter();
+                rest.advance_back_to(seq.get());
+                rest.next_back()
+            }
         }
         .map(StreamSeq::new)
     }
@@ -234,12 +263,27 @@ impl SeqSet {
             Self::Many(many) => Box::new(many.iter().map(StreamSeq::new)),
         }
     }
+
+    #[cfg(test)]
+    pub(crate) fn heap_bytes(&self) -> usize {
+        match self {
+            Self::Empty | Self::Range(..) => 0,
+            Self::Few(few) => size_of::<VecDeque<u64>>() + few.capacity() * size_of::<u64>(),
+            Self::Many(many) => many.bitmaps().map(|(_, part)| bitmap_bytes(part)).sum(),
+        }
+    }
+}
+
+/// An estimate of the memory of a bitmap, allowing for spare capacity and container headers.
+#[cfg(test)]
+pub(crate) fn bitmap_bytes(bitmap: &roaring::RoaringBitmap) -> usize {
+    bitmap.serialized_size() * 3 / 2 + bitmap.statistics().n_containers as usize * 48
 }
 
 impl Live for SeqSet {
     fn live_count(&self, seqs: RangeInclusive<StreamSeq>) -> u64 {
         // Of a range that ends before it begins there are none.
-        self.count_from(*seqs.start()).saturating_sub(self.count_from(seqs.end().next()))
+        self.count_in(seqs.start().get()..seqs.end().next().get())
     }
 
     fn live_seqs(&self, seqs: RangeInclusive<StreamSeq>) -> SeqSet {
@@ -315,5 +359,30 @@ mod tests {
         assert!(set.remove(StreamSeq::new(500)));
         assert!(matches!(set, SeqSet::Many(_)));
         assert_eq!(set.len(), 999);
+    }
+
+    #[test]
+    fn a_set_returns_to_its_smallest_form() {
+        for (gap, is_bitmap) in [(2, true), (100_000, false)] {
+            let mut set = SeqSet::default();
+            (1..=500).for_each(|n| set.push_back(StreamSeq::new(n * gap)));
+            assert_eq!(matches!(set, SeqSet::Many(_)), is_bitmap);
+            assert!((1..500).all(|n| set.remove(StreamSeq::new(n * gap))));
+            assert_eq!((set.heap_bytes(), set.len(), set.first()), (0, 1, Some(StreamSeq::new(500 * gap))));
+        }
+    }
+
+    #[test]
+    fn a_bitmap_is_searched_in_every_kind_of_container() {
+        let dense = (200_000..210_000).step_by(2).chain(230_000..230_010);
+        let sparse = [400_000, 400_007, (1 << 32) - 1, 1 << 32, (3 << 32) + 5];
+        let mut model: BTreeSet<u64> = (65_000..66_000).chain(66_100..66_200).chain(dense).chain(sparse).collect();
+        let mut set = SeqSet::default();
+        model.iter().for_each(|seq| set.push_back(StreamSeq::new(*seq)));
+        assert!(model.remove(&65_300) && set.remove(StreamSeq::new(65_300)));
+        let edges = [1, 65_000, 65_300, 65_536, 66_000, 66_100, 66_200, 140_000, 200_000, 210_000, 220_000, 262_143];
+        for edge in edges.into_iter().chain(sparse).chain([2 << 32, 5 << 32]) {
+            (edge - 1..=edge + 1).for_each(|probe| check(&set, &model, probe));
+        }
     }
 }

@@ -1,60 +1,57 @@
 //! Which live messages each subject has.
 //!
-//! Subjects live in a slab and hash tables point into it, so iteration order follows insertion, not
-//! hashing. Both grow in small steps: with ten million subjects, one table and one array would stand still for
-//! a second whenever they double. The index is derived: it is rebuilt from block frames and never stored.
+//! Subjects live in a slab and hash tables point into it, so iteration order does not depend on hashing. An index of
+//! many subjects also keeps an inverted index of their tokens and a timeline of their messages, which answer wildcard
+//! filters (ADR 0013). Every part grows in small steps. The index is derived: it is rebuilt from the blocks and never
+//! stored.
+
+mod chunk;
+#[cfg(test)]
+mod cost_tests;
+mod matcher;
+#[cfg(test)]
+mod model_tests;
+mod packed;
+mod plan;
+mod postings;
+mod queries;
+mod slab;
+mod terms;
+mod timeline;
 
 use hashbrown::HashTable;
 use headwater_protocol::subject;
 
+use self::slab::Slab;
+use self::terms::Terms;
+use self::timeline::{Row, Timeline};
 use crate::hash;
 use crate::ids::StreamSeq;
 use crate::seq_set::SeqSet;
-
-#[derive(Clone, Debug)]
-struct Entry {
-    subject: Box<[u8]>,
-    seqs: SeqSet,
-}
 
 /// Entries in one piece of the slab.
 const PIECE: usize = 4096;
 /// Subjects from which on there are several hash tables.
 const SPREAD_FROM: usize = 1 << 14;
 /// How many there are then, by a few bits of the hash.
-const TABLES: usize = 64;
+const TABLES: usize = 256;
+/// Up to this many subjects, a wildcard filter is tested against each of them.
+const SMALL_MAX: u32 = 256;
+/// At this many subjects, an index that was large drops its wildcard index and its vacant slots.
+const SHRINK_AT: u32 = SMALL_MAX / 4;
 
-/// Entries by slot, in pieces, so that growing copies none but the first few.
-#[derive(Clone, Debug, Default)]
-struct Slab(Vec<Vec<Option<Entry>>>);
+/// Counts a unit of work for the tests that bound the cost of queries.
+#[inline]
+fn count_step() {
+    #[cfg(test)]
+    cost_tests::STEPS.with(|steps| steps.set(steps.get() + 1));
+}
 
-impl Slab {
-    /// `None` where a subject lost its last message.
-    fn get(&self, slot: u32) -> Option<&Entry> {
-        self.0.get(slot as usize / PIECE)?.get(slot as usize % PIECE)?.as_ref()
-    }
-
-    fn get_mut(&mut self, slot: u32) -> Option<&mut Entry> {
-        self.0.get_mut(slot as usize / PIECE)?.get_mut(slot as usize % PIECE)?.as_mut()
-    }
-
-    fn set(&mut self, slot: u32, entry: Option<Entry>) {
-        self.0[slot as usize / PIECE][slot as usize % PIECE] = entry;
-    }
-
-    fn push(&mut self, entry: Entry) -> u32 {
-        if self.0.last().is_none_or(|piece| piece.len() == PIECE) {
-            // The first one grows as it is needed: most streams have few subjects.
-            self.0.push(if self.0.is_empty() { Vec::new() } else { Vec::with_capacity(PIECE) });
-        }
-        let piece = self.0.len() - 1;
-        self.0[piece].push(Some(entry));
-        u32::try_from(piece * PIECE + self.0[piece].len() - 1).expect("fewer than 2^32 subjects fit memory")
-    }
-
-    fn iter(&self) -> impl Iterator<Item = &Entry> {
-        self.0.iter().flatten().flatten()
-    }
+/// Answers wildcard filters once there are more than [`SMALL_MAX`] subjects.
+#[derive(Clone, Debug)]
+struct WildcardIndex {
+    terms: Terms,
+    timeline: Timeline,
 }
 
 /// The index.
@@ -63,15 +60,20 @@ pub struct SubjectIndex {
     slab: Slab,
     /// Slots whose subject lost its last message.
     free: Vec<u32>,
-    /// None, one, or [`TABLES`]: what is in flight has an index that is made anew all the time.
+    /// None, one, or [`TABLES`]: the index of in-flight messages is recreated often and must start cheaply.
     tables: Vec<HashTable<u32>>,
     /// Slot of the latest push: publishers send runs of one subject.
     latest: Option<u32>,
+    /// Number of subjects.
+    len: u32,
+    wildcards: Option<Box<WildcardIndex>>,
+    /// Whether `wildcards` is never built.
+    is_for_literals: bool,
 }
 
 /// Which of so many tables has subjects of that hash. A table goes by the lowest and the highest seven bits.
 fn table_of(hash: u64, tables: usize) -> usize {
-    (hash >> 48) as usize % tables.max(1)
+    (hash >> 48) as usize & tables.saturating_sub(1)
 }
 
 /// A place in the index, valid until a subject is removed.
@@ -84,6 +86,16 @@ impl SubjectIndex {
         Self::default()
     }
 
+    /// An empty index that is cheaper to update, but tests every subject to answer a wildcard filter.
+    pub fn for_literals() -> Self {
+        Self { is_for_literals: true, ..Self::default() }
+    }
+
+    /// Whether it was created with [`for_literals`](Self::for_literals).
+    pub fn is_for_literals(&self) -> bool {
+        self.is_for_literals
+    }
+
     fn slot_of(&self, subject: &[u8]) -> Option<u32> {
         let hash = hash::bytes(subject);
         let table = self.tables.get(table_of(hash, self.tables.len()))?;
@@ -91,45 +103,77 @@ impl SubjectIndex {
     }
 
     fn is(&self, slot: u32, subject: &[u8]) -> bool {
-        self.slab.get(slot).is_some_and(|entry| *entry.subject == *subject)
+        self.slab.subject(slot) == Some(subject)
+    }
+
+    /// As `slot_of`, without hashing if the subject is that of the latest push.
+    fn recent_slot_of(&self, subject: &[u8]) -> Option<u32> {
+        self.latest.filter(|&slot| self.is(slot, subject)).or_else(|| self.slot_of(subject))
     }
 
     /// Notes a message with a sequence above all others.
     pub fn push_back(&mut self, subject: &[u8], seq: StreamSeq) -> SubjectSlot {
-        if let Some(slot) = self.latest
-            && let Some(entry) = self.slab.get_mut(slot)
-            && *entry.subject == *subject
-        {
-            entry.seqs.push_back(seq);
-            return SubjectSlot(slot);
+        // Not done in `remove`, because callers hold the slot of a new message while limits remove other subjects.
+        if self.wildcards.is_some() && self.len <= SHRINK_AT {
+            self.shrink();
         }
-        let slot = match self.slot_of(subject) {
-            Some(slot) => slot,
-            None => self.add(subject),
-        };
-        if let Some(entry) = self.slab.get_mut(slot) {
-            entry.seqs.push_back(seq);
-        }
+        let slot = self.recent_slot_of(subject).unwrap_or_else(|| {
+            if self.len == SMALL_MAX && self.wildcards.is_none() && !self.is_for_literals {
+                self.index_wildcards(seq);
+            }
+            self.add(subject)
+        });
         self.latest = Some(slot);
+        self.push_at(SubjectSlot(slot), seq);
         SubjectSlot(slot)
     }
 
     /// As [`push_back`](Self::push_back), for the subject of an earlier push; no subject was removed since.
     pub fn push_at(&mut self, slot: SubjectSlot, seq: StreamSeq) {
-        if let Some(entry) = self.slab.get_mut(slot.0) {
-            entry.seqs.push_back(seq);
+        let Some(entry) = self.slab.get_mut(slot.0) else { return };
+        entry.seqs.push_back(seq);
+        if let Some(wildcards) = &mut self.wildcards {
+            wildcards.timeline.push(Row { seq: seq.get(), slot: slot.0 }, &self.slab);
+        }
+    }
+
+    /// Builds the wildcard index. Messages below `next` get no rows, because there may be millions of them.
+    #[cold]
+    fn index_wildcards(&mut self, next: StreamSeq) {
+        let (mut terms, mut timeline) = (Terms::default(), Timeline::starting_at(next.get()));
+        for slot in 0..self.slab.slots() {
+            if let Some(subject) = self.slab.subject(slot).map(<[u8]>::to_vec) {
+                terms.add(&subject, slot, &mut self.slab, &mut timeline);
+            }
+        }
+        self.wildcards = Some(Box::new(WildcardIndex { terms, timeline }));
+    }
+
+    /// Moves the remaining subjects into a small index.
+    #[cold]
+    fn shrink(&mut self) {
+        let mut large = std::mem::take(self);
+        for old in 0..large.slab.slots() {
+            let Some(subject) = large.slab.subject(old) else { continue };
+            let new = self.add(subject);
+            if let Some(entry) = self.slab.get_mut(new) {
+                entry.seqs = large.slab.vacate(old);
+            }
         }
     }
 
     fn add(&mut self, subject: &[u8]) -> u32 {
-        let entry = Entry { subject: subject.into(), seqs: SeqSet::Empty };
         let slot = match self.free.pop() {
             Some(slot) => {
-                self.slab.set(slot, Some(entry));
+                self.slab.occupy(slot, subject);
                 slot
             }
-            None => self.slab.push(entry),
+            None => self.slab.push(subject),
         };
+        self.len += 1;
+        if let Some(WildcardIndex { terms, timeline }) = self.wildcards.as_deref_mut() {
+            terms.add(subject, slot, &mut self.slab, timeline);
+        }
         match &self.tables[..] {
             [] => self.tables.push(HashTable::new()),
             [only] if only.len() >= SPREAD_FROM => self.spread(),
@@ -142,7 +186,7 @@ impl SubjectIndex {
     /// Enters a slot into its table.
     fn enter(&mut self, slot: u32) {
         let slab = &self.slab;
-        let hash_of = |&slot: &u32| slab.get(slot).map_or(0, |entry| hash::bytes(&entry.subject));
+        let hash_of = |&slot: &u32| slab.subject(slot).map_or(0, hash::bytes);
         let (hash, tables) = (hash_of(&slot), self.tables.len());
         self.tables[table_of(hash, tables)].insert_unique(hash, slot, hash_of);
     }
@@ -163,32 +207,41 @@ impl SubjectIndex {
 
     /// Forgets a message; whether it was there. A subject without messages is forgotten.
     pub fn remove(&mut self, subject: &[u8], seq: StreamSeq) -> bool {
-        let slot = match self.latest {
-            Some(slot) if self.is(slot, subject) => Some(slot),
-            _ => self.slot_of(subject),
-        };
-        let Some(slot) = slot else { return false };
-        let Some(entry) = self.slab.get_mut(slot) else {
+        let Some(slot) = self.recent_slot_of(subject) else { return false };
+        let Some(entry) = self.slab.get_mut(slot) else { return false };
+        if !entry.seqs.remove(seq) {
             return false;
-        };
-        let was = entry.seqs.remove(seq);
-        if entry.seqs.is_empty() {
-            let (hash, tables) = (hash::bytes(subject), self.tables.len());
-            if let Ok(found) = self.tables[table_of(hash, tables)].find_entry(hash, |&at| at == slot) {
-                found.remove();
-            }
-            self.slab.set(slot, None);
-            self.free.push(slot);
-            if self.latest == Some(slot) {
-                self.latest = None;
-            }
         }
-        was
+        let was_last = entry.seqs.is_empty();
+        if let Some(wildcards) = &mut self.wildcards {
+            wildcards.timeline.remove(seq.get(), &self.slab);
+        }
+        if was_last {
+            self.remove_subject(subject, slot);
+        }
+        true
+    }
+
+    fn remove_subject(&mut self, subject: &[u8], slot: u32) {
+        self.len -= 1;
+        if let Some(WildcardIndex { terms, timeline }) = self.wildcards.as_deref_mut() {
+            if self.len == 0 {
+                self.clear();
+                return;
+            }
+            terms.remove(subject, slot, &mut self.slab, timeline);
+        }
+        let (hash, tables) = (hash::bytes(subject), self.tables.len());
+        if let Ok(found) = self.tables[table_of(hash, tables)].find_entry(hash, |&at| at == slot) {
+            found.remove();
+        }
+        self.slab.vacate(slot);
+        self.free.push(slot);
     }
 
     /// Forgets everything.
     pub fn clear(&mut self) {
-        *self = Self::default();
+        *self = Self { is_for_literals: self.is_for_literals, ..Self::default() };
     }
 
     /// The messages of one subject.
@@ -199,87 +252,27 @@ impl SubjectIndex {
 
     /// Number of subjects that have messages.
     pub fn subject_count(&self) -> u64 {
-        self.tables.iter().map(|table| table.len() as u64).sum()
+        u64::from(self.len)
     }
 
     /// Every subject with its messages, in no promised order.
     pub fn iter(&self) -> impl Iterator<Item = (&[u8], &SeqSet)> {
-        self.slab.iter().map(|entry| (&*entry.subject, &entry.seqs))
-    }
-
-    /// Subjects a filter covers, in no promised order. A literal costs one look-up; a wildcard walks all
-    /// subjects (kept behind this method so that a token tree can replace the walk).
-    pub fn by_filter<'a>(&'a self, filter: &'a [u8]) -> Box<dyn Iterator<Item = (&'a [u8], &'a SeqSet)> + 'a> {
-        if is_everything(filter) {
-            Box::new(self.iter())
-        } else if !subject::has_wildcards(filter) {
-            let entry = self.slot_of(filter).and_then(|slot| self.slab.get(slot));
-            Box::new(entry.into_iter().map(|entry| (&*entry.subject, &entry.seqs)))
-        } else {
-            Box::new(self.iter().filter(move |(subject, _)| subject::matches(filter, subject)))
-        }
-    }
-
-    /// Subjects that any of the filters covers, each once, in no promised order. No filters cover all.
-    pub fn by_filters<'a, F: AsRef<[u8]>>(
-        &'a self,
-        filters: &'a [F],
-    ) -> Box<dyn Iterator<Item = (&'a [u8], &'a SeqSet)> + 'a> {
-        match filters {
-            [] => Box::new(self.iter()),
-            [one] => self.by_filter(one.as_ref()),
-            _ if filters.iter().all(|f| !subject::has_wildcards(f.as_ref()) && !f.as_ref().is_empty()) => {
-                let distinct = filters
-                    .iter()
-                    .enumerate()
-                    .filter(|(i, filter)| !filters[..*i].iter().any(|earlier| earlier.as_ref() == filter.as_ref()));
-                Box::new(distinct.flat_map(|(_, filter)| self.by_filter(filter.as_ref())))
-            }
-            _ => Box::new(self.iter().filter(move |(subject, _)| covers_any(filters, subject))),
-        }
-    }
-
-    /// The lowest message at or above `from` that a filter covers.
-    pub fn next_matching<F: AsRef<[u8]>>(&self, filters: &[F], from: StreamSeq) -> Option<StreamSeq> {
-        self.by_filters(filters).filter_map(|(_, seqs)| seqs.next_from(from)).min()
-    }
-
-    /// The highest message at or below `up_to` that a filter covers.
-    pub fn last_matching<F: AsRef<[u8]>>(&self, filters: &[F], up_to: StreamSeq) -> Option<StreamSeq> {
-        self.by_filters(filters).filter_map(|(_, seqs)| seqs.last_up_to(up_to)).max()
-    }
-
-    /// How many messages at or above `from` a filter covers.
-    pub fn count_matching<F: AsRef<[u8]>>(&self, filters: &[F], from: StreamSeq) -> u64 {
-        self.by_filters(filters).map(|(_, seqs)| seqs.count_from(from)).sum()
+        (0..self.slab.slots()).filter_map(|slot| self.slab.item(slot))
     }
 
     /// The last message of a literal subject.
     pub fn last_by_subject(&self, subject: &[u8]) -> Option<StreamSeq> {
         self.get(subject)?.last()
     }
-
-    /// The last message at or below `up_to` of every subject that a filter covers, in sequence order.
-    pub fn last_per_subject<F: AsRef<[u8]>>(&self, filters: &[F], up_to: StreamSeq) -> Vec<StreamSeq> {
-        let mut lasts: Vec<StreamSeq> =
-            self.by_filters(filters).filter_map(|(_, seqs)| seqs.last_up_to(up_to)).collect();
-        lasts.sort_unstable();
-        lasts
-    }
-
-    /// Message count of every subject that the filter covers, sorted by subject.
-    pub fn subjects_matching(&self, filter: &[u8]) -> Vec<(Box<[u8]>, u64)> {
-        let mut counts: Vec<(Box<[u8]>, u64)> =
-            self.by_filter(filter).map(|(subject, seqs)| (subject.into(), seqs.len())).collect();
-        counts.sort_unstable();
-        counts
-    }
 }
 
 /// Whether any of the filters covers the subject; no filters cover all.
 pub fn covers_any<F: AsRef<[u8]>>(filters: &[F], subject: &[u8]) -> bool {
     filters.is_empty()
-        || filters.iter().any(|filter| is_everything(filter.as_ref()) || subject::matches(filter.as_ref(), subject))
+        || filters.iter().any(|filter| {
+            count_step();
+            is_everything(filter.as_ref()) || subject::matches(filter.as_ref(), subject)
+        })
 }
 
 /// Whether a filter covers every subject.

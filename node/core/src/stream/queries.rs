@@ -1,5 +1,7 @@
 //! Questions about live messages.
 
+mod gaps;
+
 use std::ops::RangeInclusive;
 
 use roaring::RoaringTreemap;
@@ -50,11 +52,14 @@ pub struct StreamCounts {
     pub last_ts: Timestamp,
 }
 
-fn covers_all<F: AsRef<[u8]>>(filters: &[F]) -> bool {
-    filters.is_empty() || filters.iter().any(|filter| is_everything(filter.as_ref()))
-}
-
 impl StreamState {
+    /// Whether the filters are known to cover every live message, so that a query can ignore them.
+    fn is_covered_by<F: AsRef<[u8]>>(&self, filters: &[F]) -> bool {
+        filters.is_empty()
+            || filters.iter().any(|filter| is_everything(filter.as_ref()))
+            || self.subjects.is_covered_by(filters)
+    }
+
     /// Counters as stream info shows them.
     pub fn counts(&self) -> StreamCounts {
         StreamCounts {
@@ -63,7 +68,7 @@ impl StreamState {
             first_seq: if self.last_seq == StreamSeq::ZERO { 0 } else { self.first_seq.get() },
             last_seq: self.last_seq.get(),
             num_subjects: self.subjects.subject_count(),
-            num_deleted: self.deleted.len(),
+            num_deleted: (self.last_seq.get() + 1).saturating_sub(self.first_seq.get() + self.messages),
             last_ts: self.last_ts,
         }
     }
@@ -73,28 +78,8 @@ impl StreamState {
         if self.messages == 0 || from > self.last_seq {
             return None;
         }
-        let from = from.max(self.first_seq);
-        if !self.deleted.contains(from.get()) {
-            return Some(from);
-        }
-        // The end of the run of removed sequences that starts at or before `from`.
-        let below = self.deleted.rank(from.get() - 1);
-        let (mut inside, mut outside) = (from.get(), self.last_seq.get() + 1);
-        let run_reaches = |at: u64| self.deleted.rank(at) - below == at - from.get() + 1;
-        let mut step = 1;
-        while inside + step < outside {
-            if !run_reaches(inside + step) {
-                outside = inside + step;
-                break;
-            }
-            inside += step;
-            step *= 2;
-        }
-        while outside - inside > 1 {
-            let middle = inside + (outside - inside) / 2;
-            if run_reaches(middle) { inside = middle } else { outside = middle }
-        }
-        (inside < self.last_seq.get()).then(|| StreamSeq::new(inside + 1))
+        let next = StreamSeq::new(gaps::next_absent(&self.deleted, from.max(self.first_seq).get()));
+        (next <= self.last_seq).then_some(next)
     }
 
     /// How many live messages are at or below `seq`.
@@ -103,7 +88,12 @@ impl StreamState {
         if self.messages == 0 || seq < self.first_seq {
             return 0;
         }
-        seq.get() - self.first_seq.get() + 1 - self.deleted.rank(seq.get())
+        // Counting costs in proportion to the range, and most readers are near one end.
+        if seq.get() - self.first_seq.get() < self.last_seq.get() - seq.get() {
+            self.live_count(self.first_seq..=seq)
+        } else {
+            self.messages - self.live_count(seq.next()..=self.last_seq)
+        }
     }
 
     /// How many live messages are at or above `seq`.
@@ -116,24 +106,8 @@ impl StreamState {
 
     /// The highest live message at or below `seq`.
     pub fn last_live_up_to(&self, seq: StreamSeq) -> Option<StreamSeq> {
-        let mut seq = seq.min(self.last_seq);
-        if self.messages == 0 {
-            return None;
-        }
-        // Runs of removed messages end at a live one: jump over each by binary search on ranks.
-        if self.is_live(seq) {
-            return Some(seq);
-        }
-        let wanted = self.live_count_up_to(seq);
-        if wanted == 0 {
-            return None;
-        }
-        let mut low = self.first_seq;
-        while low < seq {
-            let middle = StreamSeq::new(low.get() + (seq.get() - low.get()) / 2);
-            if self.live_count_up_to(middle) >= wanted { seq = middle } else { low = middle.next() }
-        }
-        Some(low)
+        let last = StreamSeq::new(gaps::last_absent(&self.deleted, seq.min(self.last_seq).get()));
+        (self.messages > 0 && last >= self.first_seq).then_some(last)
     }
 
     /// Live messages at or above `from`, in order.
@@ -143,24 +117,34 @@ impl StreamState {
 
     /// The lowest live message at or above `from` that any filter covers; no filters cover all.
     pub fn next_matching<F: AsRef<[u8]>>(&self, filters: &[F], from: StreamSeq) -> Option<StreamSeq> {
-        if covers_all(filters) { self.next_live(from) } else { self.subjects.next_matching(filters, from) }
+        if self.is_covered_by(filters) { self.next_live(from) } else { self.subjects.next_matching(filters, from) }
     }
 
     /// The lowest `max` live messages at or above `from` that any filter covers, ascending; no filters cover all.
     pub fn matching_from<F: AsRef<[u8]>>(&self, filters: &[F], from: StreamSeq, max: usize) -> Vec<StreamSeq> {
-        std::iter::successors(self.next_matching(filters, from), |seq| self.next_matching(filters, seq.next()))
-            .take(max)
-            .collect()
+        if self.is_covered_by(filters) {
+            self.live_from(from).take(max).collect()
+        } else {
+            self.subjects.matching_from(filters, from, max)
+        }
     }
 
     /// How many live messages at or above `from` any filter covers; no filters cover all.
     pub fn count_matching<F: AsRef<[u8]>>(&self, filters: &[F], from: StreamSeq) -> u64 {
-        if covers_all(filters) { self.live_count_from(from) } else { self.subjects.count_matching(filters, from) }
+        if self.is_covered_by(filters) {
+            self.live_count_from(from)
+        } else {
+            self.subjects.count_matching(filters, from)
+        }
     }
 
     /// The highest live message at or below `up_to` that any filter covers; no filters cover all.
     pub fn last_matching<F: AsRef<[u8]>>(&self, filters: &[F], up_to: StreamSeq) -> Option<StreamSeq> {
-        if covers_all(filters) { self.last_live_up_to(up_to) } else { self.subjects.last_matching(filters, up_to) }
+        if self.is_covered_by(filters) {
+            self.last_live_up_to(up_to)
+        } else {
+            self.subjects.last_matching(filters, up_to)
+        }
     }
 
     /// The last live message of a subject.

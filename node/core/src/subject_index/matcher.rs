@@ -1,0 +1,31 @@
+//! Tests many subjects against many filters without comparing each with each.
+
+use headwater_protocol::subject::FilterSet;
+
+use super::{covers_any, is_everything};
+
+/// Up to this many filters, or this many subjects, comparing each with each is cheaper than building a set.
+pub(super) const LINEAR_MAX: usize = 16;
+
+#[derive(Debug)]
+pub(super) struct Matcher<'a, F> {
+    filters: &'a [F],
+    tested: usize,
+    set: Option<FilterSet<'a>>,
+}
+
+impl<'a, F: AsRef<[u8]>> Matcher<'a, F> {
+    pub(super) fn new(filters: &'a [F]) -> Self {
+        let filters = if filters.iter().any(|filter| is_everything(filter.as_ref())) { &[] } else { filters };
+        Self { filters, tested: 0, set: None }
+    }
+
+    /// Whether any filter covers the subject; no filters cover all.
+    pub(super) fn covers(&mut self, subject: &[u8]) -> bool {
+        self.tested += 1;
+        if self.filters.len().min(self.tested) <= LINEAR_MAX {
+            return covers_any(self.filters, subject);
+        }
+        self.set.get_or_insert_with(|| FilterSet::of(self.filters)).overlapping(subject).is_some()
+    }
+}
