@@ -13,6 +13,10 @@ use crate::seq_set::SeqSet;
 use crate::subject_index::is_everything;
 
 impl Live for StreamState {
+    fn includes(&self, seq: StreamSeq) -> bool {
+        self.is_live(seq)
+    }
+
     fn live_count(&self, seqs: RangeInclusive<StreamSeq>) -> u64 {
         let (first, last) = (self.first_seq.max(*seqs.start()), self.last_seq.min(*seqs.end()));
         if self.messages == 0 || first > last {

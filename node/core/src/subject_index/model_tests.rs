@@ -75,6 +75,8 @@ impl World {
         assert_eq!(index.by_filters(filters).count(), by_subject.len(), "{what}");
         if let [filter] = filters {
             let counts = by_subject.iter().map(|(subject, seqs)| (Box::from(*subject), seqs.len() as u64));
+            let page = (by_subject.len(), counts.clone().skip(30).take(50).collect());
+            assert_eq!(index.subjects_page(filter.as_bytes(), 30, 50), page, "{what}");
             assert!(index.subjects_matching(filter.as_bytes()).into_iter().eq(counts), "{what}");
         }
         for at in [0, 100, random[0], random[1], near, self.last, u64::MAX].map(StreamSeq::new) {

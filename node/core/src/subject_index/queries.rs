@@ -132,9 +132,21 @@ impl SubjectIndex {
 
     /// Message count of every subject that the filter covers, sorted by subject.
     pub fn subjects_matching(&self, filter: &[u8]) -> Vec<(Box<[u8]>, u64)> {
+        self.subjects_page(filter, 0, usize::MAX).1
+    }
+
+    /// The length of [`subjects_matching`](Self::subjects_matching), and up to `limit` of its items from `offset` on.
+    /// Only those are sorted and copied.
+    pub fn subjects_page(&self, filter: &[u8], offset: usize, limit: usize) -> (usize, Vec<(Box<[u8]>, u64)>) {
         let mut counts: Vec<_> = self.by_filter(filter).map(|(subject, seqs)| (subject, seqs.len())).collect();
-        counts.sort_unstable();
-        counts.into_iter().map(|(subject, count)| (subject.into(), count)).collect()
+        let total = counts.len();
+        if (1..total).contains(&offset) {
+            counts.select_nth_unstable(offset);
+        }
+        let rest = &mut counts[offset.min(total)..];
+        let page = if limit < rest.len() { rest.select_nth_unstable(limit).0 } else { rest };
+        page.sort_unstable();
+        (total, page.iter().map(|&(subject, count)| (subject.into(), count)).collect())
     }
 
     /// Whether a quick check proves that the filters cover every subject.
