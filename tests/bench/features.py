@@ -1,0 +1,146 @@
+#!/usr/bin/env python3
+"""Compares filters, consumers, key-value and object stores with nats-server, and prints Markdown tables.
+
+Each scenario runs on fresh servers, under the Go client in load/. Headwater is HEADWATER_BIN or the release build.
+docs/benchmarks.md describes the method.
+"""
+
+import argparse
+import json
+import os
+import shutil
+import subprocess
+import sys
+import tempfile
+import time
+from pathlib import Path
+
+import bench
+from feature_report import Results, Sample, Steps, tables
+
+HERE = Path(__file__).resolve().parent
+# Each scenario's number of nodes, which is also its streams' number of replicas.
+SCENARIOS = {"subjects": 1, "idle": 1, "overwrite": 3, "keys": 1, "push": 3, "workqueue": 3, "streams": 1, "object": 3}
+
+
+def cpu_seconds(pid: int) -> float:
+    """Reads the clock that clock_getcpuclockid(3) names, because /proc counts in steps of 10 ms."""
+    return time.clock_gettime(~pid << 3 | 2)
+
+
+def proc_field(pid: int, file: str, name: str) -> int:
+    lines = Path(f"/proc/{pid}/{file}").read_text().splitlines()
+    return next(int(line.split()[1]) for line in lines if line.startswith(f"{name}:"))
+
+
+class Meter:
+    """What the servers and the client use from now on."""
+
+    def __init__(self, servers: list[int], client: int) -> None:
+        self.servers, self.client = servers, client
+        for pid in servers:
+            Path(f"/proc/{pid}/clear_refs").write_text("5")  # Resets VmHWM.
+        self.start = self.totals()
+
+    def totals(self) -> tuple[float, ...]:
+        return (
+            sum(map(cpu_seconds, self.servers)),
+            cpu_seconds(self.client),
+            sum(proc_field(pid, "io", "rchar") for pid in self.servers),
+            sum(proc_field(pid, "status", "VmRSS") for pid in self.servers) * 1024 / len(self.servers),
+        )
+
+    def sample(self, operations: int, seconds: float) -> Sample:
+        used = [(now - start) / operations for now, start in zip(self.totals(), self.start, strict=True)]
+        cpu, client_cpu, read, growth = used
+        peak = max(proc_field(pid, "status", "VmHWM") for pid in self.servers) / 1024
+        wall = seconds / operations
+        return Sample(len(self.servers), operations, wall * 1e6, cpu * 1e6, client_cpu * 1e6, read, growth, peak)
+
+
+def build_client(directory: Path) -> Path:
+    if not shutil.which("go"):
+        sys.exit("Go 1.26 or newer is needed to build the load generator")
+    env = os.environ | {"GOFLAGS": "-mod=readonly -buildvcs=false", "CGO_ENABLED": "0", "GOWORK": "off"}
+    subprocess.run(["go", "build", "-o", directory / "load"], cwd=HERE / "load", env=env, check=True)
+    return directory / "load"
+
+
+def run_client(command: list[str], servers: list[int]) -> Steps | None:
+    """Returns the samples of each step, or None if the client failed."""
+    steps: Steps = {}
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as client:
+        assert client.stdin and client.stdout
+        meter = None
+        for line in map(json.loads, client.stdout):
+            if meter:
+                steps.setdefault(line["step"], []).append(meter.sample(line["operations"], line["seconds"]))
+            meter = None if meter else Meter(servers, client.pid)
+            print(file=client.stdin, flush=True)
+    return None if client.returncode else steps
+
+
+def run_scenario(args: argparse.Namespace, client: Path, scenario: str, server: str, binary: str) -> Steps | None:
+    # nats-server stores this metadata without acting on it.
+    metadata = {"headwater.sync_mode": args.mode}
+    if args.mode == "interval":
+        metadata["headwater.sync_interval"] = "2m"
+    nodes = args.replicas or SCENARIOS[scenario]
+    with (
+        tempfile.TemporaryDirectory(dir=client.parent) as directory,
+        bench.Cluster(server, binary, nodes, directory, sync_always=args.mode == "always") as cluster,
+    ):
+        cluster.wait_ready()
+        if nodes > 1:
+            time.sleep(2)  # nats-server redials its routes after a second, and drops requests until then.
+        flags = ["-servers", cluster.urls, "-scale", str(args.scale), "-metadata", json.dumps(metadata)]
+        steps = run_client([str(client), *flags, scenario], [process.pid for process in cluster.processes])
+        if steps is None:
+            print(*map(cluster.log_tail, range(nodes)), sep="\n", file=sys.stderr)
+        cluster.check_alive()
+        return steps
+
+
+def parse_arguments() -> argparse.Namespace:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--only", choices=SCENARIOS, action="extend", nargs="+", help="only these scenarios")
+    parser.add_argument("--server", choices=bench.FAMILIES, help="only this server")
+    parser.add_argument("--scale", type=float, default=1.0, help="factor for every count, such as 0.01")
+    parser.add_argument("--mode", choices=bench.MODES, default="interval", help="durability of both servers")
+    parser.add_argument("--replicas", type=int, choices=(1, 3), help="instead of each scenario's own number")
+    args = parser.parse_args()
+    if not 0 < args.scale <= 100:
+        parser.error("--scale must be above 0 and at most 100")
+    return args
+
+
+def main() -> int:
+    args = parse_arguments()
+    servers = [args.server] if args.server else list(bench.FAMILIES)
+    binaries = {
+        s: bench.find_headwater(("release",)) if s == "headwater" else bench.find_nats_server() for s in servers
+    }
+    environment = bench.describe(binaries, bench.find_nats_cli(), False, 1)
+    environment = [line for line in environment if line.startswith(("date", "machine", *servers))]
+    results: Results = {server: {} for server in servers}
+    failed = []
+    with tempfile.TemporaryDirectory(prefix="headwater-bench-") as directory:
+        client = build_client(Path(directory))
+        bench.touch_memory(min(int(8 * args.scale), bench.available_gigabytes() // 3))
+        for n, scenario in enumerate(args.only or SCENARIOS):
+            for server in servers[::-1] if n % 2 else servers:
+                started = time.monotonic()
+                if steps := run_scenario(args, client, scenario, server, binaries[server]):
+                    results[server] |= steps
+                else:
+                    failed.append(f"{scenario} on {server}")
+                print(f"{scenario} on {server}: {time.monotonic() - started:.0f} s", file=sys.stderr)
+    print(*(f"- {line}" for line in environment), f"- mode: {args.mode}, scale: {args.scale:g}", sep="\n")
+    print(f"\n{tables(results)}")
+    if failed:
+        print(f"FAILED: {', '.join(failed)}", file=sys.stderr)
+    return 1 if failed else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,183 @@
+// Command load runs one scenario of features.py against running servers. It exits with an error if a result is wrong.
+//
+// Around each measured step it prints a line of JSON and waits for a line on standard input, so that the script can
+// sample the servers' resource use.
+package main
+
+import (
+	"bufio"
+	"context"
+	"encoding/json"
+	"flag"
+	"fmt"
+	"log"
+	"math/rand/v2"
+	"os"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
+)
+
+const (
+	timeout     = 5 * time.Minute // of a whole scenario
+	window      = 2000            // publishes in flight
+	batch       = 500             // messages per fetch
+	messageSize = 128
+	repeats     = 3
+)
+
+var scenarios = map[string]func(*bench){
+	"subjects":  subjects,
+	"idle":      idleConsumers,
+	"overwrite": overwriteKeys,
+	"keys":      listKeys,
+	"push":      pushDelivery,
+	"workqueue": drainWorkQueue,
+	"streams":   createStreams,
+	"object":    largeObject,
+}
+
+type bench struct {
+	ctx      context.Context
+	urls     []string // one replica on each
+	scale    float64
+	metadata map[string]string
+	random   *rand.ChaCha8
+	script   *bufio.Reader
+	nc       *nats.Conn
+	js       jetstream.JetStream
+}
+
+func main() {
+	log.SetFlags(0)
+	servers := flag.String("servers", "", "comma-separated URLs of all nodes")
+	scale := flag.Float64("scale", 1, "factor for every count")
+	metadata := flag.String("metadata", "{}", "metadata of every stream, as JSON")
+	flag.Parse()
+	scenario, known := scenarios[flag.Arg(0)]
+	if !known || *servers == "" {
+		log.Fatal("usage: load -servers URLS [-scale FACTOR] [-metadata JSON] SCENARIO")
+	}
+	// Without a deadline, the SDK would apply its own of five seconds.
+	ctx, cancel := context.WithTimeout(context.Background(), timeout)
+	defer cancel()
+	time.AfterFunc(timeout, func() { log.Fatalf("not finished after %v", timeout) })
+	b := &bench{
+		ctx:    ctx,
+		urls:   strings.Split(*servers, ","),
+		scale:  *scale,
+		random: rand.NewChaCha8([32]byte{}),
+		script: bufio.NewReader(os.Stdin),
+	}
+	check(json.Unmarshal([]byte(*metadata), &b.metadata))
+	b.connect(b.urls[0])
+	scenario(b)
+}
+
+func check(err error) {
+	if err != nil {
+		log.Panic(err)
+	}
+}
+
+func must[T any](value T, err error) T {
+	check(err)
+	return value
+}
+
+func expect[T comparable](what string, found, expected T) {
+	if found != expected {
+		log.Fatalf("%s: found %v, expected %v", what, found, expected)
+	}
+}
+
+func (b *bench) scaled(count int) int {
+	return max(1, int(float64(count)*b.scale))
+}
+
+func (b *bench) measure(step string, operations int, run func()) {
+	report := func(seconds float64) {
+		line := map[string]any{"step": step, "operations": operations, "seconds": seconds}
+		check(json.NewEncoder(os.Stdout).Encode(line))
+		must(b.script.ReadString('\n'))
+	}
+	report(0)
+	started := time.Now()
+	run()
+	report(time.Since(started).Seconds())
+}
+
+func (b *bench) connect(url string) {
+	if b.nc != nil {
+		b.nc.Close()
+	}
+	b.nc = must(nats.Connect(url, nats.NoReconnect(),
+		nats.DisconnectErrHandler(func(_ *nats.Conn, err error) { check(err) }),
+		nats.ErrorHandler(func(_ *nats.Conn, _ *nats.Subscription, err error) { check(err) })))
+	b.js = must(jetstream.New(b.nc))
+}
+
+// connectToLeader replaces the connection, which invalidates the handles obtained before.
+func (b *bench) connectToLeader(name string) jetstream.Stream {
+	var stream jetstream.Stream
+	var err error
+	// A node that has not yet heard of a new stream may not answer, so each is asked up to three times.
+	for _, url := range slices.Repeat(b.urls, 3) {
+		b.connect(url)
+		stream, err = b.js.Stream(context.Background(), name)
+		if err == nil && (len(b.urls) == 1 || stream.CachedInfo().Cluster.Leader == b.nc.ConnectedServerName()) {
+			return stream
+		}
+	}
+	panic(fmt.Sprintf("no node leads %s; last error: %v", name, err))
+}
+
+func (b *bench) streamConfig(name string) jetstream.StreamConfig {
+	return jetstream.StreamConfig{Name: name, Subjects: []string{name + ".>"}, Replicas: len(b.urls), Metadata: b.metadata}
+}
+
+func (b *bench) createStream(config jetstream.StreamConfig) jetstream.Stream {
+	must(b.js.CreateStream(b.ctx, config))
+	return b.connectToLeader(config.Name)
+}
+
+func (b *bench) state(stream jetstream.Stream) jetstream.StreamState {
+	return must(stream.Info(b.ctx)).State
+}
+
+func (b *bench) payload(size int) []byte {
+	data := make([]byte, size)
+	must(b.random.Read(data))
+	return data
+}
+
+// publish pipelines messages and checks every acknowledgement.
+func (b *bench) publish(count, size int, subject func(int) string) {
+	var inFlight [window]jetstream.PubAckFuture
+	for i := range count + window {
+		slot := &inFlight[i%window]
+		if i >= window {
+			select {
+			case <-(*slot).Ok():
+			case err := <-(*slot).Err():
+				check(err)
+			}
+		}
+		if i < count {
+			*slot = must(b.js.PublishAsync(subject(i), b.payload(size)))
+		}
+	}
+}
+
+func always(subject string) func(int) string {
+	return func(int) string { return subject }
+}
+
+func waitUntil(done func() bool) {
+	for !done() {
+		time.Sleep(10 * time.Millisecond)
+	}
+}
