@@ -20,6 +20,7 @@ pub mod hash;
 pub mod ids;
 pub mod interest;
 pub mod loss;
+pub mod read_lease;
 pub mod recovery;
 pub mod regroup;
 pub mod rejoin;

@@ -15,12 +15,53 @@ use crate::ids::{Generation, GroupId, LogIndex, RaftNodeId, StreamId};
 
 type Outcome = Result<CatalogResponse, CatalogRefusal>;
 
+impl CatalogCommand {
+    /// The one stream that this command can change if it is applied at `index`.
+    pub fn stream(&self, index: LogIndex) -> Option<StreamId> {
+        match self {
+            Self::CreateStream { .. } => Some(StreamId::new(index.get())),
+            Self::UpdateStream { id, .. }
+            | Self::ResizeStream { id, .. }
+            | Self::MembersLeft { id, .. }
+            | Self::LeaveGroup { id, .. }
+            | Self::PlaceStream { id, .. }
+            | Self::RejoinReplica { id, .. }
+            | Self::MemberVotes { id, .. }
+            | Self::RegroupStream { id, .. }
+            | Self::RemoveStream { id, .. }
+            | Self::ConfirmRemoval { id, .. } => Some(*id),
+            Self::InitCluster { .. }
+            | Self::RegisterNode { .. }
+            | Self::SetNodeState { .. }
+            | Self::LoseNodes { .. }
+            | Self::RaiseFormatLevel { .. }
+            | Self::AcquireFence { .. }
+            | Self::RenewFence { .. }
+            | Self::ReleaseFence { .. } => None,
+        }
+    }
+
+    /// Whether this command can change a node, and with it the state of any stream's replicas.
+    pub fn changes_nodes(&self) -> bool {
+        matches!(self, Self::RegisterNode { .. } | Self::SetNodeState { .. } | Self::LoseNodes { .. })
+    }
+}
+
 impl Catalog {
     /// Applies the entry at `index`. A refusal changes nothing but the applied index and the log's time.
     pub fn apply(&mut self, index: LogIndex, entry: &CatalogEntry) -> CatalogResponse {
         self.applied = index;
         self.clock = self.clock.max(entry.ts);
-        self.decide(index, entry).unwrap_or_else(CatalogResponse::Refused)
+        // While a stream changes, the index holds only the others.
+        let changed = entry.command.stream(index);
+        if let Some(stream) = changed.and_then(|id| self.streams.get(&id)) {
+            self.index.remove(stream);
+        }
+        let response = self.decide(index, entry).unwrap_or_else(CatalogResponse::Refused);
+        if let Some(stream) = changed.and_then(|id| self.streams.get(&id)) {
+            self.index.insert(stream);
+        }
+        response
     }
 
     fn decide(&mut self, index: LogIndex, entry: &CatalogEntry) -> Outcome {
@@ -395,6 +436,9 @@ impl Catalog {
                 return Err(CatalogRefusal::InvalidSubject { subject: filter.clone() });
             }
             ours.insert(filter.as_bytes());
+        }
+        if !self.index.may_overlap(&key.account, subjects) {
+            return Ok(());
         }
         match self.overlapping(key, &mut ours) {
             Some(other) => Err(CatalogRefusal::SubjectsOverlap { with: other.key.name.clone() }),

@@ -50,7 +50,7 @@ impl Catalog {
             return Err(MalformedImage::Version { found: version });
         }
         let mut catalog: Self = serde_json::from_value(catalog)?;
-        catalog.rebuild_names();
+        catalog.rebuild_indexes();
         let ids_agree = catalog.streams.iter().all(|(id, stream)| *id == stream.id);
         let names_agree = catalog.nodes.iter().all(|(name, node)| *name == node.name);
         // Counting goes on from all of these.

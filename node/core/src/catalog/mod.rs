@@ -11,6 +11,7 @@ mod command;
 mod compare;
 mod fence;
 mod image;
+mod index;
 pub mod moves;
 mod node;
 pub mod placement;
@@ -54,6 +55,8 @@ pub struct Catalog {
     /// Derived from `streams`.
     #[serde(skip)]
     names: BTreeMap<StreamKey, StreamId>,
+    #[serde(skip)]
+    index: index::StreamIndex,
 }
 
 impl Catalog {
@@ -117,6 +120,11 @@ impl Catalog {
         self.streams.values()
     }
 
+    /// The number of live streams.
+    pub fn stream_count(&self) -> usize {
+        self.streams.len()
+    }
+
     /// The live streams of one account, by name.
     pub fn streams_of<'a>(&'a self, account: &str) -> impl Iterator<Item = &'a StreamEntry> + use<'a> {
         let from = StreamKey::new(account, "");
@@ -160,7 +168,11 @@ impl Catalog {
         }
     }
 
-    fn rebuild_names(&mut self) {
+    fn rebuild_indexes(&mut self) {
+        self.index = index::StreamIndex::default();
+        for stream in self.streams.values() {
+            self.index.insert(stream);
+        }
         self.names = self.streams.values().map(|stream| (stream.key.clone(), stream.id)).collect();
     }
 

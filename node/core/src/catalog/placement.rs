@@ -37,7 +37,6 @@ pub struct NoSuitableNodes {
 /// so that equal nodes share evenly. The first of the result is asked to lead: the one that leads least.
 pub fn place(catalog: &Catalog, key: &StreamKey, request: &PlacementRequest) -> Result<Vec<Replica>, NoSuitableNodes> {
     let wanted = request.replicas.max(1);
-    let load = Load::of(catalog);
     let mut candidates: Vec<&NodeEntry> = catalog
         .nodes()
         .filter(|node| {
@@ -57,7 +56,7 @@ pub fn place(catalog: &Catalog, key: &StreamKey, request: &PlacementRequest) -> 
             (
                 !request.keep.contains(&node.name),
                 zone_used,
-                load.replicas(&node.name),
+                catalog.index.load(&node.name).replicas,
                 spread(key, &node.name),
                 &node.name,
             )
@@ -74,7 +73,7 @@ pub fn place(catalog: &Catalog, key: &StreamKey, request: &PlacementRequest) -> 
     chosen.sort_by_key(|node| {
         (
             request.preferred.as_ref() != Some(&node.name),
-            load.leads(&node.name),
+            catalog.index.load(&node.name).leads,
             spread(key, &node.name),
             node.name.clone(),
         )
@@ -110,33 +109,6 @@ pub fn resized(
     let chosen = place(catalog, &stream.key, &request)?.into_iter().map(|replica| replica.node);
     let new = chosen.filter(|node| !keep.contains(node)).collect::<Vec<_>>();
     Ok(keep.iter().cloned().chain(new).collect())
-}
-
-/// Replicas and wished-for leaderships per node.
-struct Load<'a> {
-    counts: BTreeMap<&'a NodeName, (usize, usize)>,
-}
-
-impl<'a> Load<'a> {
-    fn of(catalog: &'a Catalog) -> Self {
-        let mut counts: BTreeMap<&NodeName, (usize, usize)> = BTreeMap::new();
-        for stream in catalog.streams() {
-            for (at, replica) in stream.replicas.iter().enumerate() {
-                let count = counts.entry(&replica.node).or_default();
-                count.0 += 1;
-                count.1 += usize::from(at == 0);
-            }
-        }
-        Self { counts }
-    }
-
-    fn replicas(&self, node: &NodeName) -> usize {
-        self.counts.get(node).map_or(0, |count| count.0)
-    }
-
-    fn leads(&self, node: &NodeName) -> usize {
-        self.counts.get(node).map_or(0, |count| count.1)
-    }
 }
 
 /// FNV-1a over account, stream and node: any fixed hash does, it only breaks ties.
