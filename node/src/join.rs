@@ -16,7 +16,7 @@ use crate::format_level;
 use crate::meta::membership::{Change, MetaMembers, MetaNode};
 use crate::meta::{self, bootstrap, membership};
 use crate::node::{self, Context};
-use crate::raft::{EffectiveSync, GroupKind, GroupParams, RaftGroup};
+use crate::raft::{EffectiveSync, GroupKind, GroupParams, RaftGroup, Role};
 use crate::stream::resize;
 use crate::transport::{NodeId, PeerHello};
 
@@ -123,7 +123,12 @@ pub(crate) async fn open_meta(context: &Arc<Context>) -> anyhow::Result<RaftGrou
 /// opened anew.
 async fn follow_meta(context: Arc<Context>, raft: RaftGroup, stopped: CancellationToken) {
     let mut watch = raft.watch();
+    let mut announced = None;
     loop {
+        let now = raft.standing();
+        if now.role == Role::Leader && announced.replace(now.term) != Some(now.term) {
+            crate::jetstream::events::catalog_leader_elected(&context, &raft);
+        }
         tokio::select! {
             () = stopped.cancelled() => return,
             alive = watch.changed() => {

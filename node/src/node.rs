@@ -33,8 +33,7 @@ use crate::meta::{self, Meta, bootstrap};
 use crate::raft::{Directory, RaftGroup, RaftNet, Receiver};
 use crate::space::{self, Space};
 pub(crate) use crate::stream::Owner;
-use crate::stream::acks::{AckWriter, PUBLISH_ACKS};
-use crate::stream::forward::{AckBuilder, Fate, Forwarded};
+use crate::stream::acks::AckWriter;
 use crate::stream::{self, Streams};
 use crate::transport::{NodeId, PeerHandler, Target, Transport};
 
@@ -84,6 +83,8 @@ pub(crate) struct Context {
     /// Which formats may be written.
     pub(crate) format_level: ClusterLevel,
     pub(crate) forwards: Forwards,
+    pub(crate) held: jetstream::Held,
+    pub(crate) deletions: jetstream::events::Deletions,
     pub(crate) runtime: tokio::runtime::Handle,
     /// The catalogue or a leadership changed: look at what is open and what is configured.
     changed: Notify,
@@ -228,16 +229,6 @@ impl Context {
         let name = Bytes::copy_from_slice(stream.as_bytes());
         let body = self.transport.request(node, kind::STREAM_INFO, &[name], Duration::from_secs(2)).await.ok()?;
         serde_json::from_slice(&body).ok()
-    }
-
-    /// A forwarded batch came to a node that does not lead (any more): nothing of it was stored from message `first` on.
-    pub(crate) fn refuse_batch(&self, to: NodeId, batch: u64, messages: &[Forwarded], first: u32) {
-        let mut acks = AckBuilder::new(batch);
-        for (message, _) in (0_u32..).zip(messages).skip(first as usize).filter(|(_, m)| m.wants_ack) {
-            acks.push(message, &Fate::Unknown);
-        }
-        // If the link is down the other node has given the batch up already.
-        let _down = self.transport.send(to, PUBLISH_ACKS, &[acks.finish()]);
     }
 
     pub(crate) fn heard(&self) -> BTreeMap<String, bootstrap::Heard> {
@@ -470,6 +461,8 @@ pub(crate) async fn run(config: NodeConfig) -> anyhow::Result<ExitCode> {
         members,
         format_level: ClusterLevel::default(),
         forwards: Forwards::default(),
+        held: jetstream::Held::default(),
+        deletions: jetstream::events::Deletions::default(),
         runtime: tokio::runtime::Handle::current(),
         changed: Notify::new(),
         heard: Mutex::default(),
@@ -500,9 +493,7 @@ pub(crate) async fn run(config: NodeConfig) -> anyhow::Result<ExitCode> {
     context.transport.set_targets(context.targets());
 
     let http = tokio::spawn(crate::admin::serve(ports.http, Arc::clone(&context)));
-    // Clients may connect before this node is part of a cluster: they are told that JetStream is not available yet.
-    let clients = tokio::spawn(crate::client::listener::run(ports.clients, broker, context.turned_away.clone()));
-    context.serving.store(true, Ordering::Release);
+    let clients = tokio::spawn(serve_clients(ports.clients, Arc::clone(&context)));
     match crate::join::start_meta(&context).await {
         // Told to stop before it was part of a cluster: as good an end as any.
         Err(_) if context.told_to_stop.is_cancelled() => {
@@ -517,6 +508,7 @@ pub(crate) async fn run(config: NodeConfig) -> anyhow::Result<ExitCode> {
     tokio::spawn(tick(Arc::clone(&context)));
     crate::watchdog::start(context.stopping.clone()).context("no thread for the watchdog")?;
     tokio::spawn(crate::raft::pace::keep(context.receiver.clone(), context.stopping.clone()));
+    tokio::spawn(jetstream::events::watch_quorums(Arc::clone(&context)));
     tokio::spawn(space::watch(Arc::clone(&context)));
     tokio::spawn(stream::scrub::run(Arc::clone(&context)));
     tracing::info!(clients = %context.config.listen, http = %context.config.http, "serving");
@@ -525,6 +517,14 @@ pub(crate) async fn run(config: NodeConfig) -> anyhow::Result<ExitCode> {
     stop(&context, clients).await;
     http.abort();
     Ok(ExitCode::SUCCESS)
+}
+
+/// Accepts clients once the node knows its streams. A node that has yet to join a cluster accepts them at once, and tells
+/// them that JetStream is not available.
+async fn serve_clients(listener: std::net::TcpListener, context: Arc<Context>) {
+    context.turned_away.run_until_cancelled(meta::catch_up::after_start(&context)).await;
+    context.serving.store(true, Ordering::Release);
+    crate::client::listener::run(listener, context.broker.clone(), context.turned_away.clone()).await;
 }
 
 /// Secrets and certificates are read again when their files change.

@@ -115,6 +115,7 @@ pub(crate) async fn watch(context: Arc<Context>) {
         if is_low != was_low {
             let (free, floor) = context.space.seen();
             if is_low {
+                crate::jetstream::events::out_of_storage(&context);
                 tracing::error!(
                     free,
                     floor,

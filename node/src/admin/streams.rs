@@ -1,6 +1,7 @@
 //! `GET`, `PUT` and `DELETE /v1/streams/{account}/{name}`: the catalogue's entry of a stream.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::extract::{Path, State};
 use axum::http::{Method, Uri};
@@ -33,6 +34,17 @@ pub(super) fn check_account(account: &str, name: &str) -> Result<(), Refusal> {
 
 fn entry(context: &Context, name: &str) -> Option<StreamEntry> {
     context.meta.read(|c| c.stream_by_name(&StreamKey::new(ACCOUNT, name)).cloned())
+}
+
+/// A leader that is cut off must not answer from its copy of the catalog. One that was just elected gets a moment.
+async fn require_lease(context: &Context) -> Result<(), Refusal> {
+    let leased = async {
+        while !context.meta.has_leader_lease() {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    let waited = tokio::time::timeout(Duration::from_millis(500), leased).await;
+    waited.map_err(|_| Refusal::no_leader("the catalog's leader cannot reach a quorum"))
 }
 
 fn owner_report(owner: &Owner) -> wire::Owner {
@@ -79,6 +91,7 @@ pub(super) async fn get(
         };
         return admin.forward_to_meta_leader(&call).await;
     }
+    require_lease(&admin.context).await?;
     let entry = entry(&admin.context, &name).ok_or_else(|| Refusal::not_found(format!("there is no stream {name}")))?;
     Ok(Json(stream_report(&entry)).into_response())
 }
@@ -138,6 +151,7 @@ pub(super) async fn delete(
         return admin.forward_to_meta_leader(&call).await;
     }
     let context = &admin.context;
+    require_lease(context).await?;
     let current = entry(context, &name).ok_or_else(|| Refusal::not_found(format!("there is no stream {name}")))?;
     if current.generation.get() != delete.generation {
         return Err(Refusal::conflict(

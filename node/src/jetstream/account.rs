@@ -3,26 +3,93 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
+use headwater_core::format_level::FormatLevel;
+use headwater_core::stream::StorageKind;
 use headwater_protocol::api::account::{AccountInfo, AccountLimits, ApiStats};
 use headwater_protocol::api::envelope::Success;
 use headwater_protocol::api::error;
+use headwater_protocol::api::page::StreamListRequest;
 use headwater_protocol::api::route::ApiRoute;
 use headwater_protocol::api::stream_config::Storage;
+use serde::{Deserialize, Serialize};
 
 use super::api::{Answer, ok};
-use super::streams;
+use super::{kind, stream_info};
 use crate::node::Context;
 
+/// A node that takes longer to report its usage is left out.
+const USAGE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// What some streams use.
+#[derive(Default, Serialize, Deserialize)]
+struct Usage {
+    storage: u64,
+    memory: u64,
+    consumers: u64,
+}
+
+impl Usage {
+    fn add(&mut self, in_memory: bool, bytes: u64, consumers: u64) {
+        let total = if in_memory { &mut self.memory } else { &mut self.storage };
+        *total += bytes;
+        self.consumers += consumers;
+    }
+}
+
+/// The usage of the streams that this node leads. Waits briefly for those that a restart is still opening.
+async fn led_here(context: &Context) -> Usage {
+    let opening = || context.streams.unopened().into_iter().find(|(_, failure)| failure.is_none());
+    while context.started.elapsed() < USAGE_TIMEOUT
+        && let Some((id, _)) = opening()
+    {
+        context.streams.progress(Some(id.get())).await;
+    }
+    let mut usage = Usage::default();
+    for replica in context.streams.all_local().iter().filter(|replica| replica.leads() && replica.leads_alone()) {
+        let state = &replica.lock().state;
+        usage.add(state.settings().storage == StorageKind::Memory, state.bytes(), state.consumers().len() as u64);
+    }
+    usage
+}
+
+/// Answers [`kind::USAGE`].
+pub(crate) async fn serve_usage(context: &Context) -> Vec<Bytes> {
+    vec![serde_json::to_vec(&led_here(context).await).expect("plain data").into()]
+}
+
+/// The usage of all streams, with one request per node.
+async fn by_node(context: &Context) -> Vec<Usage> {
+    let asked = context.transport.peers().into_iter().map(|peer| async move {
+        let body = context.transport.request(peer.node_id, kind::USAGE, &[], USAGE_TIMEOUT).await.ok()?;
+        serde_json::from_slice::<Usage>(&body).ok()
+    });
+    let (here, peers) = tokio::join!(led_here(context), futures::future::join_all(asked));
+    peers.into_iter().flatten().chain([here]).collect()
+}
+
+/// The same with one request per stream, which older builds answer too.
+async fn by_stream(context: &Arc<Context>) -> Usage {
+    let (_, names) = stream_info::page_of_names(context, &StreamListRequest::default(), usize::MAX);
+    let mut usage = Usage::default();
+    for stream in stream_info::gather(context, names).await.0 {
+        usage.add(stream.config.storage == Storage::Memory, stream.state.bytes, stream.state.consumer_count);
+    }
+    usage
+}
+
 pub(crate) async fn info(context: &Arc<Context>, route: &ApiRoute<'_>) -> Answer {
-    let mut info = AccountInfo { limits: AccountLimits::default(), ..AccountInfo::default() };
-    let (entries, _) = streams::gather(context, None).await;
-    for stream in entries {
-        info.streams += 1;
-        info.consumers += stream.state.consumer_count;
-        match stream.config.storage {
-            Storage::File => info.storage += stream.state.bytes,
-            Storage::Memory => info.memory += stream.state.bytes,
-        }
+    let streams = context.meta.read(|c| c.stream_count()) as u64;
+    let mut info = AccountInfo { streams, limits: AccountLimits::default(), ..AccountInfo::default() };
+    let parts = if context.format_level.allows(FormatLevel::STREAM_FEATURES) {
+        by_node(context).await
+    } else {
+        vec![by_stream(context).await]
+    };
+    for part in parts {
+        info.storage += part.storage;
+        info.memory += part.memory;
+        info.consumers += part.consumers;
     }
     let (total, errors) = context.api_counts();
     info.api = ApiStats { total, errors, ..ApiStats::default() };

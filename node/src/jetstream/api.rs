@@ -9,8 +9,9 @@ use headwater_protocol::api::error::{self, ApiError};
 use headwater_protocol::api::level;
 use headwater_protocol::api::route::ApiRoute;
 
-use super::{account, consumers, kind, messages, streams};
-use crate::broker::Inbound;
+use super::held::OwnedMessage;
+use super::{account, consumers, events, kind, messages, requests, stream_info, streams};
+use crate::broker::{ConnHandle, Inbound};
 use crate::node::{Context, Owner};
 use crate::transport::NodeId;
 
@@ -31,26 +32,43 @@ pub(crate) fn ok<T: serde::Serialize>(route: &ApiRoute<'_>, payload: &T) -> Answ
 }
 
 /// A request from a client, or from inside (a stream that captures API subjects never answers).
-pub(crate) fn serve_client(context: &Arc<Context>, msg: &Inbound<'_>) {
-    let (subject, headers) = (Bytes::copy_from_slice(msg.subject), Bytes::copy_from_slice(msg.headers));
-    let (payload, reply) = (Bytes::copy_from_slice(msg.payload), msg.reply.map(Bytes::copy_from_slice));
-    let context = Arc::clone(context);
+pub(crate) fn serve_client(context: &Arc<Context>, from: Option<&ConnHandle>, msg: &Inbound<'_>) {
+    let (context, from, msg) = (Arc::clone(context), from.cloned(), OwnedMessage::new(msg));
     tokio::spawn(async move {
-        let body = api_call(&context, &subject, &headers, &payload).await;
-        if let Some(reply) = reply {
-            context.broker.publish(&Inbound { subject: &reply, reply: None, headers: &[], payload: &body });
+        let msg = msg.get();
+        let Some(route) = ApiRoute::parse(msg.subject) else { return };
+        context.api_requests(1);
+        let body = call(&context, 0, msg.subject, msg.headers, msg.payload).await;
+        let failed = body.len() < 1024 && body.windows(9).any(|w| w == b"\"error\":{");
+        if failed {
+            context.api_errors(1);
+        } else {
+            make_visible(&context, &route).await;
+        }
+        if let Some(reply) = msg.reply {
+            context.broker.publish(&Inbound { subject: reply, reply: None, headers: &[], payload: &body });
+        }
+        // Stored messages stay out of the audit trail.
+        if failed || !matches!(route, ApiRoute::StreamMsgGet { .. }) {
+            events::api_audit(&context, from.as_ref(), &msg, &body);
         }
     });
 }
 
-/// Executes a request here or where it belongs, and returns the response body.
-pub(crate) async fn api_call(context: &Arc<Context>, subject: &[u8], headers: &[u8], payload: &[u8]) -> Bytes {
-    context.api_requests(1);
-    let body = call(context, 0, subject, headers, payload).await;
-    if body.len() < 1024 && body.windows(9).any(|w| w == b"\"error\":{") {
-        context.api_errors(1);
+/// Makes sure that the client's next request to this node sees what this one changed.
+async fn make_visible(context: &Context, route: &ApiRoute<'_>) {
+    use ApiRoute as R;
+    let stream = match route {
+        R::StreamCreate { stream } | R::StreamUpdate { stream } | R::StreamDelete { stream } => {
+            crate::meta::catch_up::after_change(context).await;
+            stream
+        }
+        R::StreamPurge { stream } | R::StreamMsgDelete { stream } | R::ConsumerDelete { stream, .. } => stream,
+        _ => return,
+    };
+    if let Some(id) = context.streams.id_of(stream) {
+        crate::stream::reads::note_change(context, id);
     }
-    body
 }
 
 async fn call(context: &Arc<Context>, hops: u8, subject: &[u8], headers: &[u8], payload: &[u8]) -> Bytes {
@@ -64,11 +82,12 @@ async fn call(context: &Arc<Context>, hops: u8, subject: &[u8], headers: &[u8], 
         return fail(&error::CLUSTER_NOT_AVAILABLE);
     }
     let deadline = tokio::time::Instant::now() + LEADER_PATIENCE;
+    let mut pause = Duration::from_millis(2);
     loop {
         match place(context, &route) {
             Place::Here => match execute(context, &route, payload).await {
                 // Leadership moved while it was handled, and nothing was done: look again.
-                Err(e) if e == error::CLUSTER_NOT_AVAILABLE && hops == 0 && tokio::time::Instant::now() < deadline => {}
+                Err(e) if e == error::CLUSTER_NOT_AVAILABLE && tokio::time::Instant::now() < deadline => {}
                 Ok(body) => return Bytes::from(body),
                 Err(e) => return fail(&e),
             },
@@ -89,7 +108,8 @@ async fn call(context: &Arc<Context>, hops: u8, subject: &[u8], headers: &[u8], 
         if tokio::time::Instant::now() >= deadline {
             return fail(&error::CLUSTER_NOT_AVAILABLE);
         }
-        tokio::time::sleep(RETRY).await;
+        tokio::time::sleep(pause).await;
+        pause = (pause * 2).min(RETRY);
     }
 }
 
@@ -101,9 +121,9 @@ enum Place {
 
 fn meta_leader(context: &Context) -> Place {
     match context.meta.leader() {
-        Some(node) if node == context.node_id => Place::Here,
-        Some(node) => Place::Node(node),
-        None => Place::Nobody,
+        Some(node) if node != context.node_id => Place::Node(node),
+        Some(_) if context.meta.has_leader_lease() => Place::Here,
+        _ => Place::Nobody,
     }
 }
 
@@ -132,12 +152,19 @@ fn stream_of<'r>(route: &'r ApiRoute<'_>) -> Option<&'r str> {
 
 fn place(context: &Arc<Context>, route: &ApiRoute<'_>) -> Place {
     use ApiRoute as R;
-    if let R::StreamCreate { .. } | R::StreamUpdate { .. } | R::StreamDelete { .. } | R::MetaLeaderStepdown = route {
+    if let R::StreamCreate { .. }
+    | R::StreamUpdate { .. }
+    | R::StreamDelete { .. }
+    | R::StreamNames
+    | R::StreamList
+    | R::Info
+    | R::MetaLeaderStepdown = route
+    {
         return meta_leader(context);
     }
     let Some(stream) = stream_of(route) else { return Place::Here };
-    match context.streams.id_of(stream) {
-        Some(id) => match context.streams.owner(id) {
+    match streams::id_in_catalog(context, stream) {
+        Some(id) => match requests::leader(context, id) {
             Owner::Here(replica) if replica.leads_alone() => Place::Here,
             // It may have been stopped while another one was elected: it is looked again.
             Owner::Here(_) => Place::Nobody,
@@ -175,9 +202,9 @@ async fn carry_out(context: &Arc<Context>, route: &ApiRoute<'_>, payload: &[u8])
         R::StreamCreate { stream } => streams::create(context, route, stream, payload).await,
         R::StreamUpdate { stream } => streams::update(context, route, stream, payload).await,
         R::StreamDelete { stream } => streams::delete(context, route, stream, payload).await,
-        R::StreamNames => streams::names(context, route, payload),
-        R::StreamList => streams::list(context, route, payload).await,
-        R::StreamInfo { stream } => streams::info(context, route, stream, payload),
+        R::StreamNames => stream_info::names(context, route, payload),
+        R::StreamList => stream_info::list(context, route, payload).await,
+        R::StreamInfo { stream } => stream_info::info(context, route, stream, payload),
         R::StreamPurge { stream } => streams::purge(context, route, stream, payload).await,
         R::StreamLeaderStepdown { stream } => streams::stepdown(context, route, stream, payload).await,
         R::StreamMsgGet { stream } => messages::get(context, route, stream, payload),

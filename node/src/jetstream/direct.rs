@@ -18,6 +18,8 @@ use crate::stream::{Inner, StreamReplica};
 
 /// Bytes of a batch that are sent before others have their turn.
 const TURN_BYTES: u64 = 1 << 20;
+/// Messages of a batch that are looked up and sent in one turn at most.
+const TURN_MESSAGES: usize = 1024;
 /// Bytes of one batch answer at most, also when the request names no limit.
 const BATCH_BYTES_MAX: u64 = 64 << 20;
 
@@ -121,11 +123,13 @@ impl BatchRun {
         out.look(&inner);
         let (state, store) = (&inner.state, &inner.store);
         let stop_at = self.bytes + TURN_BYTES;
-        while let Some(seq) = state.next_matching(&self.filter, self.next) {
-            if self.sent == self.batch || (self.sent > 0 && self.bytes >= self.budget) {
+        // One more than a turn sends, to tell whether another turn is needed.
+        let wanted = usize::try_from(self.batch - self.sent).unwrap_or(usize::MAX).min(TURN_MESSAGES + 1);
+        for (count, seq) in state.matching_from(&self.filter, self.next, wanted).into_iter().enumerate() {
+            if self.sent > 0 && self.bytes >= self.budget {
                 break;
             }
-            if self.bytes >= stop_at {
+            if self.bytes >= stop_at || count == TURN_MESSAGES {
                 return false;
             }
             if !self.no_hdr {

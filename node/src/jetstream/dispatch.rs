@@ -7,16 +7,15 @@ use std::time::Duration;
 use bytes::{BufMut, Bytes, BytesMut};
 use futures::future::BoxFuture;
 use headwater_protocol::api::route::ApiRoute;
-use headwater_protocol::fast_ingest;
-use headwater_protocol::status::no_responders;
 use parking_lot::Mutex;
 
-use super::{api, consumer_input, direct, kind};
+use super::held::{Attempt, Lane, OwnedMessage, Request, hold};
+use super::requests::{self, Batch, Call, Origin, Publish};
+use super::{api, consumer_input};
 use crate::broker::{ConnHandle, Inbound, JetStream};
 use crate::node::{Context, Owner};
-use crate::stream::StreamReplica;
-use crate::stream::acks::AckTo;
 use crate::stream::forward::read_batch;
+use crate::stream::{StreamReplica, reads};
 use crate::transport::NodeId;
 
 /// A connection waits at most this long for room before it is read on. Then its publishes are refused while there is
@@ -47,6 +46,22 @@ impl Service {
         Self { context, pressed: Mutex::default(), wrote: AtomicBool::new(false) }
     }
 
+    /// Records the backpressure that a publish to `leader` ran into.
+    fn note_pressure(&self, leader: Owner) {
+        match leader {
+            Owner::Here(replica) => {
+                self.wrote.store(true, Ordering::Relaxed);
+                if replica.is_full() {
+                    self.note_full(replica);
+                }
+            }
+            Owner::Node(node) if self.context.forwards.is_full(&self.context.transport, node) => {
+                self.pressed.lock().forwards = Some(node);
+            }
+            Owner::Node(_) | Owner::Nobody => {}
+        }
+    }
+
     fn note_full(&self, replica: Arc<StreamReplica>) {
         let full = &mut self.pressed.lock().replicas;
         if !full.iter().any(|r| Arc::ptr_eq(r, &replica)) {
@@ -56,16 +71,18 @@ impl Service {
 }
 
 impl JetStream for Service {
-    fn service(&self, _from: Option<&ConnHandle>, msg: &Inbound<'_>) -> bool {
+    fn service(&self, from: Option<&ConnHandle>, msg: &Inbound<'_>) -> bool {
         let context = &self.context;
         if consumer_input::is_response(msg.subject) {
-            return to_stream(context, msg, true);
+            return to_stream(context, msg, Origin::Client(from.cloned()));
         }
         let Some(route) = ApiRoute::parse(msg.subject) else { return false };
         match route {
-            ApiRoute::ConsumerMsgNext { .. } | ApiRoute::DirectGet { .. } => to_stream(context, msg, true),
+            ApiRoute::ConsumerMsgNext { .. } | ApiRoute::DirectGet { .. } => {
+                to_stream(context, msg, Origin::Client(from.cloned()))
+            }
             _ => {
-                api::serve_client(context, msg);
+                api::serve_client(context, from, msg);
                 true
             }
         }
@@ -73,32 +90,16 @@ impl JetStream for Service {
 
     fn publish(&self, from: Option<&ConnHandle>, stream: u64, msg: &Inbound<'_>) -> bool {
         let context = &self.context;
-        match context.streams.owner(stream) {
-            Owner::Here(replica) => {
-                self.wrote.store(true, Ordering::Relaxed);
-                let accepted = match msg.reply {
-                    Some(reply) if fast_ingest::is_fast(reply) => {
-                        replica.publish_fast(msg.subject, msg.headers, msg.payload, reply)
-                    }
-                    reply => {
-                        let reply = reply.map(Bytes::copy_from_slice);
-                        let to = reply.map(|reply| AckTo::Reply { conn: from.cloned(), reply });
-                        replica.publish(msg.subject, msg.headers, msg.payload, to)
-                    }
-                };
-                if accepted && replica.is_full() {
-                    self.note_full(replica);
-                }
-                accepted
-            }
-            Owner::Node(node) => {
-                if context.forwards.is_full(&context.transport, node) {
-                    self.pressed.lock().forwards = Some(node);
-                }
-                context.forwards.push(&context.transport, node, stream, from, msg)
-            }
-            Owner::Nobody => false,
+        let attempt = context.held.in_order(stream, Lane::Publish, || {
+            let leader = requests::leader(context, stream);
+            let attempt = requests::publish(context, &leader, from, stream, msg);
+            self.note_pressure(leader);
+            attempt
+        });
+        if attempt == Attempt::Later {
+            hold(context, stream, Lane::Publish, Publish { from: from.cloned(), msg: OwnedMessage::new(msg) });
         }
+        attempt != Attempt::Rejected
     }
 
     fn turn_end(&self) {
@@ -148,43 +149,36 @@ impl JetStream for Service {
     }
 }
 
-fn stream_of(subject: &[u8]) -> Option<&str> {
+fn stream_of(subject: &[u8]) -> Option<(&str, Lane)> {
     if consumer_input::is_response(subject) {
-        return consumer_input::stream_of_response(subject);
+        return consumer_input::stream_of_response(subject).map(|stream| (stream, Lane::Consumer));
     }
     match ApiRoute::parse(subject)? {
-        ApiRoute::ConsumerMsgNext { stream, .. } | ApiRoute::DirectGet { stream, .. } => Some(stream),
+        ApiRoute::ConsumerMsgNext { stream, .. } => Some((stream, Lane::Consumer)),
+        ApiRoute::DirectGet { stream, .. } => Some((stream, Lane::Read)),
         _ => None,
     }
 }
 
-/// Handles a message for a stream here, or sends it on to where the leader is. False if nobody can be found.
-fn to_stream(context: &Arc<Context>, msg: &Inbound<'_>, forward: bool) -> bool {
-    let Some(id) = stream_of(msg.subject).and_then(|name| context.streams.id_of(name)) else { return false };
-    // Any replica that is up to date may answer a direct get.
-    let direct = matches!(ApiRoute::parse(msg.subject), Some(ApiRoute::DirectGet { .. }));
-    if direct && let Some(replica) = context.streams.local(id).filter(|r| r.serves_reads()) {
-        return direct::serve(context, &replica, msg);
-    }
-    let sent_on = match context.streams.owner(id) {
-        Owner::Here(replica) => return here(context, &replica, msg),
-        Owner::Node(node) if forward => context.transport.send(node, kind::SERVICE, &[encode(msg)]).is_ok(),
-        Owner::Node(_) | Owner::Nobody => false,
+/// Serves a pull, an ack or a direct get, or sends it to the stream's leader. False if there is no responder.
+fn to_stream(context: &Arc<Context>, msg: &Inbound<'_>, origin: Origin) -> bool {
+    let Some((name, lane)) = stream_of(msg.subject) else { return false };
+    let Some(stream) = context.streams.id_of(name) else {
+        return consumer_input::is_response(msg.subject) && !context.meta.replica.is_current();
     };
-    // Some clients take any answer to an ack for a confirmation, even "no responders": one that found no leader gets
-    // none, and the message comes again.
-    sent_on || consumer_input::is_response(msg.subject)
-}
-
-fn here(context: &Arc<Context>, replica: &Arc<StreamReplica>, msg: &Inbound<'_>) -> bool {
-    match ApiRoute::parse(msg.subject) {
-        Some(ApiRoute::DirectGet { .. }) => direct::serve(context, replica, msg),
-        _ => consumer_input::take(context, replica, msg),
+    if lane == Lane::Read && matches!(origin, Origin::Peer) {
+        // The peer expects a leader's answer, and leadership may have moved.
+        reads::note_change(context, stream);
     }
+    let attempt = context.held.in_order(stream, lane, || requests::serve(context, stream, lane, &origin, msg));
+    if attempt == Attempt::Later {
+        hold(context, stream, lane, Call { lane, origin, msg: OwnedMessage::new(msg) });
+    }
+    attempt != Attempt::Rejected
 }
 
 /// `subject u16 | reply u16 | headers u32 | bytes`: one message for a stream's leader on another node.
-fn encode(msg: &Inbound<'_>) -> Bytes {
+pub(super) fn encode(msg: &Inbound<'_>) -> Bytes {
     let reply = msg.reply.unwrap_or_default();
     let mut out = BytesMut::with_capacity(8 + msg.subject.len() + reply.len() + msg.headers.len() + msg.payload.len());
     out.put_u16_le(u16::try_from(msg.subject.len()).expect("a control line is at most 4 KiB"));
@@ -222,11 +216,8 @@ pub(crate) fn on_service(context: &Arc<Context>, body: &[u8]) {
     match decode(body) {
         // Not forwarded again: leadership that moved meanwhile is the client's to retry.
         Some(msg) => {
-            if !to_stream(context, &msg, false)
-                && let Some(reply) = msg.reply
-            {
-                let block = no_responders(msg.subject);
-                context.broker.publish(&Inbound { subject: reply, reply: None, headers: &block, payload: &[] });
+            if !to_stream(context, &msg, Origin::Peer) {
+                requests::tell_no_responders(context, None, &msg);
             }
         }
         None => tracing::warn!("service message from a peer does not parse"),
@@ -235,26 +226,15 @@ pub(crate) fn on_service(context: &Arc<Context>, body: &[u8]) {
 
 /// A batch of publishes from another node.
 pub(crate) fn on_publish_batch(context: &Arc<Context>, from: NodeId, body: Bytes) {
-    let Ok((stream, batch, messages)) = read_batch(body) else {
+    let bytes = body.len();
+    let Ok((stream, number, messages)) = read_batch(body) else {
         tracing::warn!(from, "publish batch from a peer does not parse");
         return;
     };
-    let Owner::Here(replica) = context.streams.owner(stream) else {
-        // Leadership moved: the source's publishers hear nothing and retry.
-        context.refuse_batch(from, batch, &messages, 0);
-        return;
-    };
-    for (message, m) in (0_u32..).zip(&messages) {
-        let accepted = match &m.fast_reply {
-            Some(reply) => replica.publish_fast(&m.subject, &m.headers, &m.payload, reply),
-            None => {
-                let to = m.wants_ack.then_some(AckTo::Peer { node: from, batch, message });
-                replica.publish(&m.subject, &m.headers, &m.payload, to)
-            }
-        };
-        if !accepted {
-            context.refuse_batch(from, batch, &messages, message);
-            return;
-        }
+    let batch = Batch { from, number, messages, bytes };
+    match context.held.in_order(stream, Lane::Publish, || batch.attempt(context, stream)) {
+        Attempt::Taken => {}
+        Attempt::Rejected => batch.reject(context),
+        Attempt::Later => hold(context, stream, Lane::Publish, batch),
     }
 }

@@ -8,8 +8,10 @@ use headwater_protocol::fast_ingest;
 use parking_lot::Mutex;
 
 use crate::broker::{ConnHandle, Inbound};
-use crate::stream::acks::{AckWriter, PUBLISH_BATCH};
+use crate::node::Context;
+use crate::stream::acks::PUBLISH_BATCH;
 use crate::stream::forward::{BatchBuilder, read_acks};
+use crate::stream::reads;
 use crate::transport::{NodeId, Transport};
 
 /// A batch is sent when it has this many bytes, or at the end of the turn.
@@ -112,8 +114,8 @@ impl Forwards {
         self.inner.lock().in_flight_bytes >= IN_FLIGHT_BYTES_MAX || transport.queued_bytes(node) >= IN_FLIGHT_BYTES_MAX
     }
 
-    /// Acks came back; `writer` gives the stream's ack writer.
-    pub(crate) fn on_acks(&self, from: NodeId, body: Bytes, writer: impl Fn(u64) -> Option<AckWriter>) {
+    /// Acks came back from a leader.
+    pub(crate) fn on_acks(&self, context: &Context, from: NodeId, body: Bytes) {
         let Ok((number, acks)) = read_acks(body) else {
             tracing::warn!("publish acks from a peer do not parse");
             return;
@@ -135,7 +137,9 @@ impl Forwards {
             inner.in_flight_bytes = inner.in_flight_bytes.saturating_sub(bytes);
         }
         drop(inner);
-        if let Some(writer) = writer(stream) {
+        reads::note_acks(context, stream, answers.iter().map(|(_, fate)| fate));
+        let writer = context.streams.local(stream).map(|replica| replica.acks.clone());
+        if let Some(writer) = writer.or_else(|| context.ack_writer(stream)) {
             for (waiting, fate) in answers {
                 writer.relay(waiting.conn.as_ref(), &waiting.reply, &fate);
             }
@@ -174,7 +178,15 @@ fn send(inner: &mut Inner, transport: &Transport, node: NodeId, open: Open) {
     let bytes = open.builder.finish();
     let left = open.waiting.iter().flatten().count();
     let len = bytes.len();
-    if transport.send(node, PUBLISH_BATCH, &[bytes]).is_err() || left == 0 {
+    if transport.send(node, PUBLISH_BATCH, &[bytes]).is_err() {
+        for Waiting { conn, reply } in open.waiting.into_iter().flatten() {
+            if let Some(conn) = conn.filter(ConnHandle::wants_no_responders) {
+                conn.reply_direct(&reply, b"NATS/1.0 503\r\n\r\n", &[]);
+            }
+        }
+        return;
+    }
+    if left == 0 {
         return;
     }
     inner.in_flight_bytes += len;

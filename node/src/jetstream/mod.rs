@@ -7,13 +7,21 @@ pub(crate) mod consumers;
 pub(crate) mod convert;
 mod direct;
 mod dispatch;
+pub(crate) mod events;
 mod forwards;
+mod held;
 mod messages;
+mod peer_info;
+mod requests;
+mod stream_info;
 pub(crate) mod streams;
 
+pub(crate) use account::serve_usage;
 pub(crate) use api::serve_api_call;
 pub(crate) use dispatch::{Service, on_publish_batch, on_service};
 pub(crate) use forwards::Forwards;
+pub(crate) use held::Held;
+pub(crate) use stream_info::serve_info;
 
 /// Any bytes as what nodes ask of each other for clients: the first byte says whether the rest is an API call or a
 /// message for a stream's leader. See [`crate::decoders`].
@@ -34,4 +42,6 @@ pub(crate) mod kind {
     pub(crate) const SERVICE: u8 = 0x22;
     /// An API request, answered with the response body.
     pub(crate) const API_CALL: u8 = 0x26;
+    /// Answered with the usage of the streams that the node leads, as JSON. Format level 3.
+    pub(crate) const USAGE: u8 = 0x34;
 }

@@ -1,6 +1,7 @@
 //! The meta group: the catalogue of nodes and streams, replicated like any group, with one small file as its store.
 
 pub(crate) mod bootstrap;
+pub(crate) mod catch_up;
 pub(crate) mod membership;
 mod replica;
 mod service;
@@ -21,4 +22,6 @@ pub(crate) mod kind {
     pub(crate) const WRITE: u8 = 0x25;
     /// A member tells an empty node which cluster it is part of now.
     pub(crate) const FOUND: u8 = 0x27;
+    /// Answered with `index u64`, the last command that the catalog has applied. Format level 3.
+    pub(crate) const APPLIED: u8 = 0x32;
 }

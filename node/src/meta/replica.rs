@@ -1,5 +1,6 @@
 //! This node's copy of the catalogue.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -8,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use headwater_core::catalog::{Catalog, CatalogEntry, CatalogResponse, NodeState};
-use headwater_core::ids::{LogIndex, RaftNodeId};
+use headwater_core::ids::{LogIndex, RaftNodeId, StreamId};
 use headwater_core::recovery::{Phase, PhaseLatch, Progress};
 use headwater_storage::blocks::passes;
 use headwater_storage::checkpoint::{CHECKPOINT_FILE, MetaCheckpoint};
@@ -23,7 +24,8 @@ use crate::raft::{Committed, LogPos, Members, Replica, SnapshotHead};
 
 /// How often it is looked whether a checkpoint is written.
 const LOOK_EVERY: Duration = Duration::from_millis(2);
-/// A checkpoint is written after this many entries; quiet catalogues are written on the node's tick.
+/// A checkpoint is written after this many entries, or one per stream if that is more, because it contains every
+/// stream. Quiet catalogs are written on the node's tick.
 const CHECKPOINT_ENTRIES: u64 = 64;
 
 pub(crate) struct Inner {
@@ -33,8 +35,18 @@ pub(crate) struct Inner {
     persisted: Option<SnapshotHead>,
     recovered: (Option<LogPos>, Members),
     writing: bool,
+    /// Streams that changed since they were last reconciled. `None` stands for all.
+    to_reconcile: Option<BTreeSet<StreamId>>,
     pub(crate) phase: PhaseLatch,
     pub(crate) failed: Option<String>,
+}
+
+impl Inner {
+    fn mark(&mut self, id: StreamId) {
+        if let Some(streams) = &mut self.to_reconcile {
+            streams.insert(id);
+        }
+    }
 }
 
 pub(crate) struct MetaReplica {
@@ -67,6 +79,7 @@ impl MetaReplica {
                 persisted: head,
                 recovered,
                 writing: false,
+                to_reconcile: None,
                 phase,
                 failed: None,
             }),
@@ -86,6 +99,18 @@ impl MetaReplica {
 
     pub(crate) fn with<T>(&self, f: impl FnOnce(&mut Inner) -> T) -> T {
         f(&mut self.inner.lock())
+    }
+
+    /// Has one stream reconciled with the catalog again.
+    pub(crate) fn reconcile_again(&self, id: StreamId) {
+        self.inner.lock().mark(id);
+        self.changed.notify_one();
+    }
+
+    /// The catalog's index, and the streams that changed since the last call. `None` stands for all.
+    pub(crate) fn take_changes(&self) -> (LogIndex, Option<BTreeSet<StreamId>>) {
+        let mut inner = self.inner.lock();
+        (inner.catalog.applied(), inner.to_reconcile.replace(BTreeSet::new()))
     }
 
     /// Stops this copy: what it holds stays as it is, and the node's member leaves the group.
@@ -248,6 +273,11 @@ impl Replica for Arc<MetaReplica> {
             Committed::Command(bytes) => match CatalogEntry::decode(bytes) {
                 Ok(entry) => {
                     let response: CatalogResponse = inner.catalog.apply(at.index, &entry);
+                    if let Some(id) = entry.command.stream(at.index) {
+                        inner.mark(id);
+                    } else if entry.command.changes_nodes() {
+                        inner.to_reconcile = None;
+                    }
                     Bytes::from(serde_json::to_vec(&response).expect("plain data"))
                 }
                 Err(error) => {
@@ -265,7 +295,7 @@ impl Replica for Arc<MetaReplica> {
             let inner = self.inner.lock();
             let applied = inner.applied.map_or(0, |a| a.index.get());
             let persisted = inner.persisted.as_ref().map_or(0, |h| h.at.index.get());
-            applied >= persisted + CHECKPOINT_ENTRIES
+            applied >= persisted + CHECKPOINT_ENTRIES.max(inner.catalog.stream_count() as u64)
         };
         if due {
             self.checkpoint();
@@ -304,6 +334,7 @@ impl Replica for Arc<MetaReplica> {
             let mut inner = self.inner.lock();
             inner.writing = false;
             inner.catalog = read?;
+            inner.to_reconcile = None;
             inner.members = head.members.clone();
             inner.applied = Some(head.at);
             inner.persisted = Some(head);

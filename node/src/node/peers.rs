@@ -164,10 +164,7 @@ impl PeerHandler for Peers {
             crate::raft::kind::APPEND_CLOSE => context.receiver.on_close(from, body),
             0x10..=0x1f => context.broker.on_peer_message(from, message, body),
             PUBLISH_BATCH => jetstream::on_publish_batch(context, from, body),
-            PUBLISH_ACKS => context.forwards.on_acks(from, body, |stream| {
-                let replica = context.streams.local(stream);
-                replica.map(|r| r.acks.clone()).or_else(|| context.ack_writer(stream))
-            }),
+            PUBLISH_ACKS => context.forwards.on_acks(context, from, body),
             jetstream::kind::SERVICE => jetstream::on_service(context, &body),
             kind::LEADS => {
                 if let (Some(stream), Some(term)) = (n(0), n(8)) {
@@ -216,6 +213,11 @@ impl PeerHandler for Peers {
             jetstream::kind::API_CALL => {
                 tokio::spawn(async move { respond.send(jetstream::serve_api_call(&context, body).await) });
             }
+            jetstream::kind::USAGE => {
+                tokio::spawn(async move { respond.send(Ok(jetstream::serve_usage(&context).await)) });
+            }
+            meta::kind::APPLIED => respond.send(Ok(meta::catch_up::serve_applied(&context))),
+            stream::reads::READ_INDEX => respond.send(stream::reads::serve_read_index(&context, body)),
             stream::rejoin::kind::STANDING => respond.send(stream::rejoin::serve_standing(&context, &body)),
             stream::rejoin::kind::REMOVE_LEARNER => {
                 tokio::spawn(async move { respond.send(stream::rejoin::serve_remove_learner(&context, &body).await) });
@@ -227,7 +229,7 @@ impl PeerHandler for Peers {
             kind::STREAM_INFO => {
                 let (name, context) = (String::from_utf8_lossy(&body).into_owned(), Arc::clone(&context));
                 tokio::spawn(async move {
-                    let info = jetstream::streams::serve_info(&context, &name).await;
+                    let info = jetstream::serve_info(&context, &name).await;
                     respond.send(match info {
                         Some(info) => Ok(vec![Bytes::from(serde_json::to_vec(&info).expect("plain data"))]),
                         None => Err("not led here".to_owned()),

@@ -87,9 +87,11 @@ impl Keeper {
             self.told.clear();
             return false;
         }
-        let streams: Vec<StreamEntry> = self.context.meta.read(|c| c.streams().cloned().collect());
-        self.settled.retain(|id, _| streams.iter().any(|s| s.id == *id));
-        self.told.retain(|id, _| streams.iter().any(|s| s.id == *id));
+        let streams: Vec<StreamEntry> = self.context.meta.read(|c| {
+            self.settled.retain(|id, _| c.stream(*id).is_some());
+            self.told.retain(|id, _| c.stream(*id).is_some());
+            c.streams().cloned().collect()
+        });
         let unsettled: Vec<StreamEntry> = streams.into_iter().filter(|s| !self.is_settled(s)).collect();
         if unsettled.is_empty() {
             return false;

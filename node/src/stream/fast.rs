@@ -163,6 +163,7 @@ impl StreamReplica {
             Err(_) if no_ack => return true,
             Err(error) => {
                 let to = AckTo::Reply { conn: None, reply: reply.to_vec().into() };
+                let error = if self.leads_alone() { error } else { error::CLUSTER_NOT_AVAILABLE };
                 self.acks.answer(&to, &Fate::Refused(json::to_string(&error).into()));
                 return true;
             }

@@ -29,12 +29,20 @@ const LOOK_EVERY: Duration = Duration::from_millis(100);
 /// A damaged replica fetches everything from its peers so many times per boot; then something else is wrong.
 const REJOINS_MAX: u32 = 3;
 
-/// Makes what is open match the catalogue. Called whenever either may have changed.
+/// Makes what is open match the catalog, for the streams that changed since the last call.
 pub(crate) async fn reconcile(context: &Arc<Context>) {
-    let entries: Vec<StreamEntry> = context.meta.read(|c| c.streams().cloned().collect());
-    let wanted: BTreeSet<StreamId> = entries.iter().map(|e| e.id).collect();
-    for id in context.streams.known().into_iter().filter(|id| !wanted.contains(id)) {
-        close(context, id).await;
+    let (index, changed) = context.meta.replica.take_changes();
+    let changed = changed.unwrap_or_else(|| {
+        let known = context.streams.known();
+        context.meta.read(|c| c.streams().map(|entry| entry.id).chain(known).collect())
+    });
+    let mut entries = Vec::new();
+    for id in changed {
+        match context.meta.read(|c| c.stream(id).cloned()) {
+            Some(entry) => entries.push(entry),
+            None if context.streams.is_wanted(id) => close(context, id).await,
+            None => {}
+        }
     }
     for entry in &entries {
         context.members.know(entry);
@@ -42,6 +50,7 @@ pub(crate) async fn reconcile(context: &Arc<Context>) {
         // One whose disk was replaced has it no more.
         let has_it = |replica: &&Replica| context.meta.read(|c| c.hosts(entry, replica));
         let only = only.filter(has_it).map(|replica| entry.incarnation_of(replica).get());
+        let only = only.filter(|node| *node != context.node_id);
         let is_new = context.streams.know(entry.id, &entry.key.name, only);
         context.broker.add_stream(entry.id.get(), &entry.subjects);
         let is_here = entry.replica_on(&context.config.name).is_some();
@@ -60,7 +69,28 @@ pub(crate) async fn reconcile(context: &Arc<Context>) {
             adopt(&replica, entry);
         }
     }
+    context.streams.set_reconciled(index);
     remove_data(context).await;
+}
+
+impl StreamReplica {
+    /// Announces this replica as the leader of `term`, and has it adopt the catalog's configuration.
+    pub(super) fn announce_leadership(&self, term: u64) {
+        self.context.claim_leadership(self.spec.stream, term);
+        self.context.meta.replica.reconcile_again(self.spec.stream);
+        crate::jetstream::events::stream_leader_elected(self);
+    }
+
+    /// Whether the first configuration is applied. Until then the stream must not take messages.
+    pub(crate) fn is_configured(&self) -> bool {
+        self.lock().state.generation().get() > 0
+    }
+}
+
+/// The stream has no replica here, unless it has been placed here again meanwhile.
+fn give_up(context: &Context, id: StreamId) {
+    context.streams.given_up(id);
+    context.meta.replica.reconcile_again(id);
 }
 
 /// Opens a replica and runs it until the stream is closed here, or has no replica here any more. One that stopped for a
@@ -81,19 +111,10 @@ async fn keep_open(context: Arc<Context>, id: StreamId) {
             PlacedHere::Member(own) => own,
             // Nothing was here, or what there was is gone by now.
             PlacedHere::Nothing if file.is_none() && !entry.left.contains(&NodeName::new(&*context.config.name)) => {
-                context.streams.given_up(id);
-                return;
+                return give_up(&context, id);
             }
             PlacedHere::Nothing => match resize::remove(&context, id, groups_of(&entry)).await {
-                Ok(()) => {
-                    context.streams.given_up(id);
-                    let is_here = |now: &StreamEntry| now.replica_on(&context.config.name).is_some();
-                    if context.meta.read(|c| c.stream(id).is_some_and(is_here)) {
-                        // It has been placed here again meanwhile.
-                        context.catalogue_changed();
-                    }
-                    return;
-                }
+                Ok(()) => return give_up(&context, id),
                 Err(error) => {
                     tracing::error!(
                         stream = name,
@@ -157,6 +178,8 @@ async fn keep_open(context: Arc<Context>, id: StreamId) {
             replica.close();
             return;
         }
+        // The catalog may have changed while the files were read.
+        context.meta.replica.reconcile_again(id);
         if let Some(why) = context.meta.replica.failure() {
             // It came while the files were read.
             replica.quarantine(&mut replica.lock(), &why);
@@ -357,11 +380,13 @@ fn adopt(replica: &Arc<StreamReplica>, entry: &StreamEntry) {
     tokio::spawn(async move {
         let adopted = replica.adopt_config(&config_of(&entry), entry.generation).await;
         replica.adopting_done();
+        replica.context.streams.signal_progress(entry.id.get());
         if let Err(error) = adopted {
             tracing::debug!(stream = entry.key.name, %error, "configuration not adopted yet");
             tokio::time::sleep(Duration::from_millis(100)).await;
-            replica.context.catalogue_changed();
         }
+        // Retries, or adopts a generation that came meanwhile.
+        replica.context.meta.replica.reconcile_again(entry.id);
     });
 }
 

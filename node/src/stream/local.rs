@@ -23,9 +23,8 @@ impl StreamReplica {
         self.start_pumps(&mut inner);
         self.set_leads(true);
         drop(inner);
-        self.context.claim_leadership(self.spec.stream, term.get());
+        self.announce_leadership(term.get());
         self.seal_locally();
-        self.context.catalogue_changed();
     }
 
     /// Applies everything sealed: once per turn, so that one frame gathers a turn's messages.

@@ -19,6 +19,7 @@ pub(crate) mod open;
 pub(crate) mod outgoing;
 mod publish;
 mod pumps;
+pub(crate) mod reads;
 mod registry;
 mod regroup;
 pub(crate) mod rejoin;
@@ -31,6 +32,7 @@ pub(crate) mod snapshot;
 mod tick;
 
 pub use decode_any::decode_any;
+pub(crate) use drive::not_ready;
 pub(crate) use lifecycle::reconcile;
 pub(crate) use registry::{Owner, Streams};
 pub(crate) use replica::{Inner, StreamReplica};

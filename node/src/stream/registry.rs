@@ -2,16 +2,23 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
-use headwater_core::ids::StreamId;
+use headwater_core::ids::{LogIndex, StreamId};
 use headwater_core::rejoin::Standing;
 use parking_lot::Mutex;
+use tokio::sync::{Notify, watch};
 
+use super::reads::FollowerReads;
 use super::replica::StreamReplica;
 use crate::transport::NodeId;
 
 /// More claims for unknown streams than this are not remembered.
 const EARLY_CLAIMS_MAX: usize = 1 << 16;
+/// How long a stream that was just created or opened may take to get a leader.
+const STARTING: Duration = Duration::from_secs(5);
+/// Not every change is signalled, a link that comes up for one. Waiters check again after this long.
+const RECHECK: Duration = Duration::from_millis(20);
 
 /// Who answers for a stream.
 pub(crate) enum Owner {
@@ -34,6 +41,10 @@ struct Slot {
     claim: Option<(u64, NodeId)>,
     /// The only node of a stream with one replica.
     only: Option<NodeId>,
+    /// When the stream became known here, or its replica was last opened.
+    since: Instant,
+    reads: FollowerReads,
+    progress: Arc<Notify>,
 }
 
 #[derive(Default)]
@@ -48,6 +59,8 @@ struct Inner {
 #[derive(Default)]
 pub(crate) struct Streams {
     inner: Mutex<Inner>,
+    /// The catalog index that is in effect here.
+    reconciled: watch::Sender<Option<LogIndex>>,
 }
 
 impl Streams {
@@ -65,6 +78,9 @@ impl Streams {
             kept_out: None,
             claim,
             only,
+            since: Instant::now(),
+            reads: FollowerReads::default(),
+            progress: Arc::default(),
         });
         slot.only = only;
         is_new
@@ -94,6 +110,8 @@ impl Streams {
         let Some(slot) = inner.slots.get_mut(&replica.spec.stream.get()) else { return false };
         slot.replica = Some(replica);
         slot.not_opened = None;
+        slot.since = Instant::now();
+        slot.reads = FollowerReads::default();
         true
     }
 
@@ -169,6 +187,61 @@ impl Streams {
         leader.filter(|node| Some(*node) != here).map_or(Owner::Nobody, Owner::Node)
     }
 
+    /// Whether the stream is being created or opened, so that a request had better wait for its leader than fail.
+    pub(crate) fn is_starting(&self, id: u64) -> bool {
+        let inner = self.inner.lock();
+        let Some(slot) = inner.slots.get(&id).filter(|slot| slot.not_opened.is_none()) else { return false };
+        let is_opening = match &slot.replica {
+            Some(replica) if replica.is_stopped() => return false,
+            Some(replica) => replica.is_replicated() && replica.raft().is_none() && slot.kept_out.is_none(),
+            None => slot.kept_open,
+        };
+        is_opening || slot.since.elapsed() < STARTING
+    }
+
+    /// Resolves when the stream may have a new leader, configuration or read lease. `None` is a stream that is not known
+    /// here yet.
+    pub(crate) async fn progress(&self, id: Option<u64>) {
+        let progress = id.and_then(|id| Some(Arc::clone(&self.inner.lock().slots.get(&id)?.progress)));
+        let signalled = async {
+            match progress {
+                Some(progress) => progress.notified().await,
+                None => self.reconciled.subscribe().changed().await.expect("self holds the sender"),
+            }
+        };
+        let _unsignalled = tokio::time::timeout(RECHECK, signalled).await;
+    }
+
+    /// Wakes the callers of [`Streams::progress`].
+    pub(super) fn signal_progress(&self, id: u64) {
+        if let Some(slot) = self.inner.lock().slots.get(&id) {
+            slot.progress.notify_waiters();
+        }
+    }
+
+    /// Resolves when the catalog is in effect here up to `index`.
+    pub(crate) async fn reconciled(&self, index: LogIndex) {
+        self.reconciled
+            .subscribe()
+            .wait_for(|done| *done >= Some(index))
+            .await
+            .map(drop)
+            .expect("self holds the sender");
+    }
+
+    /// Whether the catalog is in effect here up to `index`.
+    pub(crate) fn has_reconciled(&self, index: u64) -> bool {
+        *self.reconciled.borrow() >= Some(LogIndex::new(index))
+    }
+
+    pub(super) fn set_reconciled(&self, index: LogIndex) {
+        self.reconciled.send_replace(Some(index));
+    }
+
+    pub(super) fn with_reads<T>(&self, id: u64, f: impl FnOnce(&mut FollowerReads) -> T) -> Option<T> {
+        self.inner.lock().slots.get_mut(&id).map(|slot| f(&mut slot.reads))
+    }
+
     /// A node says that it leads a stream.
     pub(crate) fn claimed(&self, id: u64, term: u64, node: NodeId) {
         let mut inner = self.inner.lock();
@@ -176,6 +249,7 @@ impl Streams {
         if let Some(slot) = inner.slots.get_mut(&id) {
             if is_newer(slot.claim) {
                 slot.claim = Some((term, node));
+                slot.progress.notify_waiters();
             }
         } else if is_newer(inner.early_claims.get(&id).copied()) {
             // Streams that were removed meanwhile are never asked for.
