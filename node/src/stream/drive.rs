@@ -102,10 +102,9 @@ impl StreamReplica {
             self.set_leads(true);
             drop(inner);
             tracing::info!(stream = self.spec.name, term = now.term, "leading");
-            self.context.claim_leadership(self.spec.stream, now.term);
+            self.announce_leadership(now.term);
             self.wake.notify_one();
             self.pump_wake.notify_one();
-            self.context.catalogue_changed();
         }
     }
 
