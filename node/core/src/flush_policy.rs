@@ -15,6 +15,44 @@ pub const CHECKPOINT_AGE_NS: u64 = 300_000_000_000;
 /// The same with flush mode `Sync`, whose files are to follow the log closely. Ten seconds.
 pub const CHECKPOINT_AGE_SYNC_NS: u64 = 10_000_000_000;
 
+/// A store with a large state image checkpoints only after this many times the image's size, so that writing images stays
+/// a small share of the work. Overwritten keys make an image grow by about two bytes a key.
+const BYTES_PER_IMAGE_BYTE: u64 = 64;
+/// The limit of that, which bounds the replay after a crash.
+const CHECKPOINT_BYTES_MAX: u64 = 64 << 20;
+
+/// How often [`IdleWatch::poll`] is to be called. Two seconds.
+pub const IDLE_POLL_NS: u64 = 2_000_000_000;
+/// A store is idle if fewer bytes than this were applied between two polls.
+const IDLE_BYTES: u64 = 32 << 10;
+/// An unchanged store is surveyed again after this many polls, in case a full disk prevented compaction.
+const RESURVEY_POLLS: u32 = 30;
+
+/// Decides when to look for disk space to free in a store that has too little traffic to cause checkpoints.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct IdleWatch {
+    applied_bytes: u64,
+    polls_until_survey: u32,
+}
+
+impl IdleWatch {
+    /// An entry of this size was applied.
+    pub fn applied(&mut self, bytes: u64) {
+        self.applied_bytes += bytes;
+        self.polls_until_survey = 0;
+    }
+
+    /// Whether to survey the store now.
+    pub fn poll(&mut self) -> bool {
+        self.polls_until_survey = self.polls_until_survey.saturating_sub(1);
+        let is_due = std::mem::take(&mut self.applied_bytes) < IDLE_BYTES && self.polls_until_survey == 0;
+        if is_due {
+            self.polls_until_survey = RESURVEY_POLLS;
+        }
+        is_due
+    }
+}
+
 /// What the flusher knows about one store.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct FlushFacts {
@@ -24,6 +62,8 @@ pub struct FlushFacts {
     pub since_checkpoint_bytes: u64,
     /// Bytes of messages removed since the last checkpoint, about.
     pub removed_bytes: u64,
+    /// Bytes of the last checkpoint's state image; 0 if checkpoints must not be spaced out for it.
+    pub image_bytes: u64,
     /// Applied index.
     pub applied: LogIndex,
     /// Stored index.
@@ -76,8 +116,9 @@ pub fn decide(facts: &FlushFacts) -> FlushWant {
         wanted.is_some_and(|wanted| wanted > reached && wanted <= facts.applied)
     };
     let age = if facts.flush_sync { CHECKPOINT_AGE_SYNC_NS } else { CHECKPOINT_AGE_NS };
+    let spacing = facts.image_bytes.saturating_mul(BYTES_PER_IMAGE_BYTE).clamp(CHECKPOINT_BYTES, CHECKPOINT_BYTES_MAX);
     let checkpoint = facts.log_pressure
-        || facts.since_checkpoint_bytes >= CHECKPOINT_BYTES
+        || facts.since_checkpoint_bytes >= spacing
         || facts.removed_bytes >= REMOVED_BYTES
         || facts.oldest_unpersisted_ns >= age
         || facts.barrier.is_some_and(|barrier| barrier > facts.persisted);
@@ -97,6 +138,17 @@ pub fn decide(facts: &FlushFacts) -> FlushWant {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_store_is_surveyed_when_it_becomes_idle_and_rarely_afterwards() {
+        let mut watch = IdleWatch::default();
+        assert!(watch.poll(), "after a start");
+        watch.applied(IDLE_BYTES);
+        assert_eq!([watch.poll(), watch.poll(), watch.poll()], [false, true, false]);
+        watch.applied(100);
+        assert!(watch.poll(), "a small entry can remove much");
+        assert_eq!((0..2 * RESURVEY_POLLS).filter(|_| watch.poll()).count(), 2);
+    }
 
     #[test]
     fn table() {
@@ -122,6 +174,16 @@ mod tests {
             (
                 "much since the checkpoint",
                 FlushFacts { since_checkpoint_bytes: CHECKPOINT_BYTES, ..idle },
+                FlushWant::Checkpoint,
+            ),
+            (
+                "a large image spaces checkpoints out",
+                FlushFacts { since_checkpoint_bytes: CHECKPOINT_BYTES, image_bytes: 1 << 20, ..idle },
+                FlushWant::Nothing,
+            ),
+            (
+                "but replay stays bounded",
+                FlushFacts { since_checkpoint_bytes: CHECKPOINT_BYTES_MAX, image_bytes: 1 << 30, ..idle },
                 FlushWant::Checkpoint,
             ),
             ("much was removed", FlushFacts { removed_bytes: REMOVED_BYTES, ..idle }, FlushWant::Checkpoint),

@@ -4,9 +4,10 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use headwater_core::durability::{Durability, FlushMode};
-use headwater_core::flush_policy::{self, FlushFacts, FlushWant};
+use headwater_core::durability::{Durability, FlushMode, SyncMode};
+use headwater_core::flush_policy::{self, FlushFacts, FlushWant, IDLE_POLL_NS, IdleWatch};
 use headwater_core::ids::{LogIndex, LogPosition};
+use headwater_core::recovery::Phase;
 use headwater_core::stream::{Live, StorageKind};
 use headwater_storage::blocks::{self, FlushDone, FlushStage};
 use headwater_storage::checkpoint::CheckpointImage;
@@ -58,6 +59,10 @@ pub(crate) struct Flushing {
     mode: Durability,
     /// R1 in interval mode: when the store was synced last.
     last_sync: std::time::Instant,
+    /// Size of the last checkpoint's state image.
+    image_bytes: u64,
+    idle: IdleWatch,
+    last_idle_poll: std::time::Instant,
 }
 
 impl Flushing {
@@ -84,6 +89,9 @@ impl Flushing {
             to_prove: mark.filter(|m| m.is_async(persisted)),
             mode: Durability::default(),
             last_sync: std::time::Instant::now(),
+            image_bytes: 0,
+            idle: IdleWatch::default(),
+            last_idle_poll: std::time::Instant::now(),
         }
     }
 
@@ -154,6 +162,7 @@ impl Flushing {
         self.unwritten_bytes += bytes;
         self.since_checkpoint_bytes += bytes;
         self.since_mark_bytes += bytes;
+        self.idle.applied(bytes as u64);
         self.oldest_unpersisted.get_or_insert_with(std::time::Instant::now);
     }
 
@@ -185,6 +194,20 @@ impl Flushing {
         self.removed_bytes = 0;
         self.since_mark_bytes = 0;
         self.oldest_unpersisted = None;
+    }
+}
+
+/// Has the store of an idle stream look for disk space to free.
+fn survey_if_idle(inner: &mut Inner) {
+    let f = &mut inner.flushing;
+    // The log may end before an installed snapshot, and a checkpoint would remove the marker that excuses it.
+    let is_ahead_of_log = f.installed.is_some_and(|at| at >= inner.state.applied().index);
+    let can_checkpoint = !f.checkpointing && !f.held && !is_ahead_of_log && *inner.phase.phase() == Phase::Recovered;
+    if can_checkpoint && f.last_idle_poll.elapsed() >= std::time::Duration::from_nanos(IDLE_POLL_NS) {
+        f.last_idle_poll = std::time::Instant::now();
+        if f.idle.poll() {
+            inner.store.survey_idle(&inner.state);
+        }
     }
 }
 
@@ -223,6 +246,8 @@ impl StreamReplica {
             unwritten_bytes: f.unwritten_bytes as u64,
             since_checkpoint_bytes: f.since_checkpoint_bytes as u64,
             removed_bytes: f.removed_bytes,
+            // With `noWait`, checkpoints bound what a power cut loses.
+            image_bytes: if f.mode.sync == SyncMode::NoWait { 0 } else { f.image_bytes },
             applied: inner.state.applied().index,
             stored,
             persisted: f.persisted,
@@ -269,6 +294,7 @@ impl StreamReplica {
     /// As [`flush_if_due`](Self::flush_if_due), ten times a second: an only copy has no log that its messages are in, so what
     /// `noWait` has confirmed is handed to the kernel soon, however little it is.
     pub(crate) fn flush_on_tick(self: &Arc<Self>, inner: &mut Inner) {
+        survey_if_idle(inner);
         self.flush_if_due(inner);
         let facts = self.facts(inner);
         if !self.is_replicated() && !facts.busy && facts.unwritten_bytes > 0 {
@@ -283,7 +309,7 @@ impl StreamReplica {
             && !f.held
             && inner.failed.is_none()
             && !self.is_replicated()
-            && f.mode.sync == headwater_core::durability::SyncMode::Interval
+            && f.mode.sync == SyncMode::Interval
             && inner.store_synced() < inner.state.applied().index
             && f.last_sync.elapsed() >= std::time::Duration::from_millis(u64::from(f.mode.interval_ms))
     }
@@ -327,6 +353,9 @@ impl StreamReplica {
             image: inner.state.image().into(),
             digest: inner.state.digest(),
         });
+        if let Some(image) = &image {
+            inner.flushing.image_bytes = image.image.len() as u64;
+        }
         let head = image.is_some().then(|| SnapshotHead { at: applied, members: inner.members.clone() });
         let wanted = match want {
             FlushWant::Nothing => return,

@@ -1,6 +1,9 @@
 //! Room of removed messages, wherever they lie in a stream.
 
-use anyhow::{Context as _, ensure};
+use anyhow::{Context as _, anyhow, ensure};
+use async_nats::jetstream::consumer::pull;
+use async_nats::jetstream::stream::RetentionPolicy;
+use futures::StreamExt as _;
 use futures::future::try_join_all;
 use headwater_cluster_tests::{Cluster, noise};
 
@@ -16,14 +19,15 @@ const BETWEEN: usize = 100;
 /// written anew.
 const BLOCKS_BYTES_MAX: u64 = 200 << 20;
 
-fn block_bytes(cluster: &Cluster, node: usize) -> anyhow::Result<u64> {
-    let mut bytes = 0;
+/// The lengths of a node's blocks and their indexes.
+fn block_files(cluster: &Cluster, node: usize) -> anyhow::Result<Vec<u64>> {
+    let mut lens = Vec::new();
     for stream in std::fs::read_dir(cluster.nodes()[node].store().join("streams"))? {
         let Ok(blocks) = std::fs::read_dir(stream?.path().join("blocks")) else { continue };
         // One that is removed meanwhile has no length.
-        bytes += blocks.filter_map(|file| Some(file.ok()?.metadata().ok()?.len())).sum::<u64>();
+        lens.extend(blocks.filter_map(|file| Some(file.ok()?.metadata().ok()?.len())));
     }
-    Ok(bytes)
+    Ok(lens)
 }
 
 /// One old value among many that are overwritten keeps itself, and not the block that it lies in.
@@ -45,7 +49,7 @@ fn overwritten_values_give_their_room_back() {
         cluster
             .until(RECOVERED, "room is given back", async |cluster: &mut Cluster| {
                 for node in 0..3 {
-                    let bytes = block_bytes(cluster, node)?;
+                    let bytes: u64 = block_files(cluster, node)?.iter().sum();
                     ensure!(bytes <= BLOCKS_BYTES_MAX, "n{} has {} MiB of blocks", node + 1, bytes >> 20);
                 }
                 Ok(())
@@ -64,6 +68,63 @@ fn overwritten_values_give_their_room_back() {
             }
             let state = cluster.stream_info("KV").await?.state;
             ensure!(state.messages == OLD as u64 + 10, "{state:?}");
+        }
+        Ok(())
+    });
+}
+
+/// Each round leaves one job in a block of its own.
+#[test]
+fn an_idle_work_queue_keeps_only_its_unacknowledged_jobs_in_one_block() {
+    const JOBS: usize = 20;
+    run(async |cluster| {
+        let mut config = Cluster::stream_config("JOBS", 3);
+        config.retention = RetentionPolicy::WorkQueue;
+        cluster.create_stream(config).await?;
+        let context = cluster.jetstream().await?;
+        let worker = pull::Config {
+            durable_name: Some("W".into()),
+            filter_subject: "JOBS.done".into(),
+            ..pull::Config::default()
+        };
+        let worker = context.get_stream("JOBS").await?.create_consumer(worker).await?;
+        for round in 0..2 {
+            context.publish(format!("JOBS.stuck.{round}"), noise(round, 100)).await?.await?;
+            for _ in 0..JOBS {
+                context.publish("JOBS.done", noise(7, SIZE)).await?.await?;
+            }
+            let mut jobs = worker.fetch().max_messages(JOBS).messages().await?;
+            while let Some(job) = jobs.next().await {
+                job.map_err(|e| anyhow!(e))?.double_ack().await.map_err(|e| anyhow!(e))?;
+            }
+            cluster
+                .until(
+                    2 * RECOVERED,
+                    "one block, its index and the open block remain",
+                    async |cluster: &mut Cluster| {
+                        for node in 0..3 {
+                            let lens = block_files(cluster, node)?;
+                            // An idle stream may keep up to 1 MiB of removed messages in a block.
+                            ensure!(
+                                lens.len() == 3 && lens.iter().all(|len| *len < 1100 << 10),
+                                "n{}: {lens:?}",
+                                node + 1
+                            );
+                        }
+                        Ok(())
+                    },
+                )
+                .await?;
+        }
+        cluster.kill_all()?;
+        cluster.start_all().await?;
+        cluster.wait_all_recovered(RECOVERED).await?;
+        let state = cluster.stream_info("JOBS").await?.state;
+        ensure!((state.messages, state.last_sequence) == (2, 2 * (JOBS as u64 + 1)), "{state:?}");
+        let stream = cluster.jetstream().await?.get_stream("JOBS").await?;
+        for round in 0..2 {
+            let job = stream.get_last_raw_message_by_subject(&format!("JOBS.stuck.{round}")).await?;
+            ensure!(job.payload == noise(round, 100), "job {round} has another payload");
         }
         Ok(())
     });
