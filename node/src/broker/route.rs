@@ -305,8 +305,15 @@ impl Broker {
     /// As [`Broker::deliver`], and streams that capture `to` store the message a moment later, at most once. May be
     /// called under a replica's lock.
     pub(crate) fn emit(&self, to: &[u8], msg: &Inbound<'_>) -> Reach {
+        self.emit_except(None, to, msg)
+    }
+
+    /// As [`Broker::emit`] for a message out of stream `origin`, which must not store it again: its subjects may have
+    /// come to cover `to` since that was checked.
+    pub(crate) fn emit_except(&self, origin: Option<u64>, to: &[u8], msg: &Inbound<'_>) -> Reach {
         let after = self.inner.walk(to, msg, &Scope { from: None, chosen: None });
-        let streams = after.streams().filter(|_| subject::is_valid_literal(msg.subject));
+        let streams =
+            after.streams().filter(|stream| Some(*stream) != origin && subject::is_valid_literal(msg.subject));
         match streams.map(|stream| self.inner.emitted.push(stream, msg)).max() {
             Some(queued) => Reach { any: true, pending_bytes: after.reach.pending_bytes.max(queued) },
             None => after.reach,

@@ -100,10 +100,11 @@ impl ConsumerSet {
 
     /// Whether any consumer still needs the message (interest retention).
     pub fn needs(&self, seq: StreamSeq, subject: &[u8]) -> bool {
-        let needs = |id: &ConsumerId| self.consumers.get(id).is_some_and(|state| state.needs(seq, subject));
-        self.lookup.unfiltered.iter().any(needs)
-            || self.lookup.matching(subject).iter().any(needs)
-            || self.lookup.holding(seq, seq).iter().any(needs)
+        let is_before = |id: &ConsumerId| self.consumers.get(id).is_some_and(|state| state.delivered.stream < seq);
+        let holds = |state: &ConsumerState| state.pending(seq).is_some() || state.is_exhausted(seq);
+        self.lookup.unfiltered.iter().any(is_before)
+            || self.lookup.matching(subject).iter().any(is_before)
+            || self.lookup.holding(seq, seq).iter().filter_map(|id| self.consumers.get(id)).any(holds)
     }
 
     /// Applies the body of one `Consumers` record. A malformed body changes nothing.

@@ -329,6 +329,9 @@ fn check_retention(config: &ConsumerConfig, stream: &StreamConfig) -> Result<(),
 
 fn check_sampling(config: &ConsumerConfig) -> Result<(), ApiError> {
     let digits = config.sample_freq.trim_end_matches('%');
+    if digits.parse::<i32>().is_ok_and(|percent| percent < 0) {
+        return Err(error::consumer_invalid_sampling("sample_freq must not be negative"));
+    }
     if digits.is_empty() || digits.parse::<i32>().is_ok() {
         return Ok(());
     }

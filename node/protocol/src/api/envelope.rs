@@ -45,6 +45,7 @@ fn fields_of_failure(kind: ResponseType) -> &'static str {
         "consumer_names_response" | "consumer_list_response" => {
             ",\"total\":0,\"offset\":0,\"limit\":0,\"consumers\":[]"
         }
+        "consumer_reset_response" => ",\"reset_seq\":0",
         "stream_purge_response" => ",\"purged\":0",
         _ => "",
     }

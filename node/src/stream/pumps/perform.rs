@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use headwater_core::consumer::{
-    Ack, AckPolicy, AckVerb, ConsumerConfig, ConsumerId, ConsumerPump, Delivery, EndReason, Notice, PumpAction, Status,
-    Token, encode_ops,
+    Ack, AckPolicy, AckVerb, ConsumerConfig, ConsumerId, ConsumerPump, Delivery, EndReason, Notice, PumpAction, Token,
+    encode_ops,
 };
 use headwater_core::frame::FrameKind;
 use headwater_core::stream::{Command, Damaged, Records};
@@ -105,8 +105,9 @@ impl StreamReplica {
         let flow_subject = |id| FlowSubject { stream: &self.spec.name, consumer: name, id }.to_string();
         match notice {
             Notice::Heartbeat { to, last_consumer, last_stream, stalled } => {
-                let block = Status::IdleHeartbeat { last_consumer, last_stream }.header_block();
-                let mut headers = HeaderBuilder::from_block(block.as_bytes());
+                let mut headers = HeaderBuilder::status(100, "Idle Heartbeat");
+                headers.add_number("Nats-Last-Consumer", last_consumer.get());
+                headers.add_number("Nats-Last-Stream", last_stream.get());
                 if let Some(id) = stalled {
                     headers.add("Nats-Consumer-Stalled", flow_subject(id));
                 }
@@ -194,7 +195,11 @@ impl StreamReplica {
             payload: if config.headers_only { &[] } else { record.payload() },
         };
         let broker = &self.context.broker;
-        Ok(Some(if pump.is_bound() { broker.emit(&delivery.to, &msg) } else { broker.deliver(&delivery.to, &msg) }))
+        Ok(Some(if pump.is_bound() {
+            broker.emit_except(Some(self.spec.stream.get()), &delivery.to, &msg)
+        } else {
+            broker.deliver(&delivery.to, &msg)
+        }))
     }
 
     /// A message that was to be delivered cannot be read. With peers this replica stops, and whoever leads next delivers

@@ -4,14 +4,15 @@ use super::super::state::ConsumerState;
 use super::ConsumerPump;
 use crate::ids::Timestamp;
 
-/// A consumer that nobody uses lives this long, however short its `inactive_threshold`. nats-server adds up to that.
+/// A consumer lives this long however short its `inactive_threshold`, unless its push subscriber has left. nats-server
+/// adds up to that.
 const INACTIVE_LEAST_NS: u64 = 1_000_000_000;
 
 impl ConsumerPump {
     /// The earliest time at which the consumer may be inactive; `None` while it is in use.
     pub(super) fn inactive_at(&self, state: &ConsumerState) -> Option<Timestamp> {
         let config = state.config();
-        let threshold = config.inactive_threshold_ns?.max(INACTIVE_LEAST_NS);
+        let threshold = config.inactive_threshold_ns?.max(if self.was_bound { 0 } else { INACTIVE_LEAST_NS });
         let is_idle = self.requests.is_empty() && self.in_flight.is_empty() && self.dead_letters.storing.is_empty();
         let since = self.last_activity.max(config.pause_until.unwrap_or(Timestamp::ZERO));
         (is_idle && !self.deleting).then(|| since.plus_ns(threshold))

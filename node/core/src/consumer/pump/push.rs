@@ -49,6 +49,7 @@ impl ConsumerPump {
         if !listeners.is_bound(&push.subject, push.group.as_deref()) {
             self.unbind();
         } else if self.binding.is_none() {
+            self.was_bound = true;
             let request = self.requests.add_endless(push.subject.clone(), now);
             self.binding = Some(Binding { request, last_sent: now, window: WINDOW_FIRST, unconfirmed: 0, asked: None });
         }
