@@ -168,6 +168,8 @@ async fn found(context: &Arc<Context>, voters: Vec<(String, NodeId)>) -> anyhow:
             tracing::debug!(node, error, "invitation not taken");
         }
     }
+    // The first votes were requested before the others could give them.
+    tokio::spawn(raft.stand_early(|| true));
     let context = Arc::clone(context);
     tokio::spawn(async move {
         let command = CatalogCommand::InitCluster { cluster_id };

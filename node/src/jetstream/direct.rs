@@ -263,10 +263,11 @@ fn answer(
             let newest = newest.or_else(|| Some(StreamSeq::new(after?.get().saturating_sub(1))));
             let newest = newest.unwrap_or_else(|| state.last_seq());
             // A point in time that has not come yet has no results.
-            let mut found = if newest > state.last_seq() {
+            let mut found: Vec<StreamSeq> = if newest > state.last_seq() {
                 Vec::new()
             } else {
-                state.subjects().last_per_subject(&subjects, newest)
+                let lasts = state.subjects().by_filters(&subjects).filter_map(|(_, seqs)| seqs.last_up_to(newest));
+                lasts.take(direct::MULTI_LAST_MAX + 1).collect()
             };
             if found.is_empty() {
                 refuse(direct::NO_RESULTS);

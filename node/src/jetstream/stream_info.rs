@@ -9,7 +9,7 @@ use headwater_core::ids::{Generation, StreamId, StreamSeq};
 use headwater_core::stream::Records;
 use headwater_protocol::api::error::{self, ApiError};
 use headwater_protocol::api::page::{
-    LIST_LIMIT, NAMES_LIMIT, Page, StreamListRequest, StreamListResponse, StreamNamesResponse,
+    LIST_LIMIT, NAMES_LIMIT, Page, SUBJECTS_LIMIT, StreamListRequest, StreamListResponse, StreamNamesResponse,
 };
 use headwater_protocol::api::parse_optional_body;
 use headwater_protocol::api::route::ApiRoute;
@@ -141,13 +141,11 @@ fn describe(
     let mut subjects = BTreeMap::new();
     let mut page = Page::new(0, 0, 0);
     if !request.subjects_filter.is_empty() {
-        let all = state.subjects().subjects_matching(request.subjects_filter.as_bytes());
-        page = Page::of_subjects(all.len(), request.offset);
-        subjects = page
-            .of(&all)
-            .iter()
-            .map(|(subject, count)| (String::from_utf8_lossy(subject).into_owned(), *count))
-            .collect();
+        let offset = usize::try_from(request.offset).unwrap_or(0);
+        let (total, found) = state.subjects().subjects_page(request.subjects_filter.as_bytes(), offset, SUBJECTS_LIMIT);
+        page = Page::of_subjects(total, request.offset);
+        subjects =
+            found.into_iter().map(|(subject, count)| (String::from_utf8_lossy(&subject).into_owned(), count)).collect();
     }
     let first_ts = if counts.messages == 0 { ApiTime::default() } else { time(StreamSeq::new(counts.first_seq)) };
     let last_ts = if counts.last_ts.get() == 0 { ApiTime::default() } else { ApiTime::from_ns(counts.last_ts.get()) };
