@@ -7,6 +7,7 @@
 //! |---|---|
 //! | [`decode`], [`encode`] | client protocol lines, both ways |
 //! | [`subject`] | subject rules, wildcard matching |
+//! | [`mapping`] | subject mappings |
 //! | [`headers`] | `NATS/1.0` header blocks |
 //! | [`info`], [`connect`] | the two JSON documents of a connection's start |
 //! | [`wire_error`] | every `-ERR` text and whether it ends the connection |
@@ -29,6 +30,7 @@ pub mod fast_ingest;
 pub mod headers;
 pub mod info;
 pub mod json;
+pub mod mapping;
 pub mod pub_ack;
 pub mod pull;
 pub mod rfc3339;

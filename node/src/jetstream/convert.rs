@@ -6,6 +6,7 @@ use headwater_core::ids::{StreamSeq, Timestamp};
 use headwater_core::stream as core_stream;
 use headwater_protocol::api::consumer_config::{AckPolicy, ConsumerConfig, DeliverPolicy};
 use headwater_protocol::api::stream_config::{Discard, PersistMode, Retention, Storage, StreamConfig};
+use headwater_protocol::mapping::Mapping;
 
 /// `-1` and `0` mean "no limit" in the API.
 fn limit(value: i64) -> Option<u64> {
@@ -50,6 +51,17 @@ pub(crate) fn settings(config: &StreamConfig) -> core_stream::Settings {
         deny_purge: config.deny_purge,
         no_ack: config.no_ack,
         sealed: config.sealed,
+        first_seq: (config.first_seq > 1).then_some(StreamSeq::new(config.first_seq)),
+        // A validated mapping fails to parse only if its destination is empty, which turns it off.
+        subject_transform: config.subject_transform.as_ref().and_then(|text| Mapping::new(&text.src, &text.dest).ok()),
+        republish: config.republish.as_ref().and_then(|rule| {
+            let mapping = Mapping::new(&rule.src, &rule.dest).ok()?;
+            Some(core_stream::RepublishRule { mapping, headers_only: rule.headers_only })
+        }),
+        // Whole seconds, as in nats-server.
+        marker_ttl_ns: limit(config.subject_delete_marker_ttl / 1_000_000_000 * 1_000_000_000),
+        allow_msg_counter: config.allow_msg_counter,
+        allow_msg_schedules: config.allow_msg_schedules,
     }
 }
 

@@ -6,6 +6,7 @@
 use std::collections::HashMap;
 
 use bytes::Bytes;
+use headwater_core::stream::Republished;
 use headwater_protocol::fast_ingest;
 
 use super::fast::BatchMessage;
@@ -26,6 +27,8 @@ pub(crate) enum AckTo {
     Peer { node: NodeId, batch: u64, message: u32 },
     /// To the publisher of a fast-ingest batch, who hears of many messages at once.
     Batch(BatchMessage),
+    /// To the subscribers of the stream's `republish` destination, who get this copy if the message was stored.
+    Republish(Box<Republished>),
 }
 
 impl AckTo {
@@ -91,6 +94,14 @@ impl AckWriter {
                 });
                 true
             }
+            Fate::Counted { seq, value } => {
+                out.extend_from_slice(&self.prefix);
+                out.extend_from_slice(itoa::Buffer::new().format(*seq).as_bytes());
+                out.extend_from_slice(b",\"val\":\"");
+                out.extend_from_slice(value);
+                out.extend_from_slice(b"\"}");
+                true
+            }
             Fate::Refused(error) => {
                 out.extend_from_slice(b"{\"error\":");
                 out.extend_from_slice(error);
@@ -123,6 +134,7 @@ impl AckWriter {
                 acks.push(*message, fate);
                 self.send(*node, acks);
             }
+            AckTo::Republish(copy) => self.republish(copy, fate),
             AckTo::Batch(message) => message.settle(&self.broker, fate, &self.prefix, &self.refusal_tail),
         }
     }
@@ -141,6 +153,7 @@ impl AckWriter {
                 AckTo::Peer { node, batch, message } => {
                     batches.entry((node, batch)).or_insert_with(|| AckBuilder::new(batch)).push(message, &fate);
                 }
+                AckTo::Republish(copy) => self.republish(&copy, &fate),
                 AckTo::Batch(message) => message.settle(&self.broker, &fate, &self.prefix, &self.refusal_tail),
             }
         }
@@ -153,6 +166,13 @@ impl AckWriter {
     /// and retry while a forwarding node forgets them.
     pub(crate) fn release_as(&self, acks: impl IntoIterator<Item = PendingAck>, fate: &Fate) {
         self.release(acks.into_iter().map(|ack| PendingAck { to: ack.to, fate: fate.clone() }));
+    }
+
+    fn republish(&self, copy: &Republished, fate: &Fate) {
+        if matches!(fate, Fate::Stored { .. }) {
+            let Republished { subject, headers, payload, .. } = copy;
+            self.broker.emit(subject, &Inbound { subject, reply: None, headers, payload });
+        }
     }
 
     fn send(&self, node: NodeId, acks: AckBuilder) {

@@ -49,7 +49,7 @@ impl BatchMessage {
         let mut told = Vec::new();
         let mut state = self.batch.state.lock();
         match fate {
-            Fate::Stored { seq } | Fate::Duplicate { seq } => {
+            Fate::Stored { seq } | Fate::Duplicate { seq } | Fate::Counted { seq, .. } => {
                 state.settled(self.number, Settled::Stored(StreamSeq::new(*seq)), &mut told);
             }
             Fate::Refused(error) => {

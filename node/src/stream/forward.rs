@@ -2,7 +2,8 @@
 //!
 //! Batch: `stream u64 | batch u64 | count u32`, then per message `flags u8 | subject u16 | headers u32 | payload u32 |
 //! bytes`, of a fast-ingest batch also `reply u16 | bytes`. Acks: `batch u64 | count u32`, then per ack `message u32 | kind u8 |
-//! seq u64`, a refusal followed by `len u16 | JSON`, an atomic batch by `count u64 | len u16 | name`.
+//! seq u64`, a refusal followed by `len u16 | JSON`, an atomic batch by `count u64 | len u16 | name`, a counter (format
+//! level 3) by `len u32 | value`.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use headwater_protocol::fast_ingest;
@@ -128,6 +129,12 @@ pub(crate) enum Fate {
     Unknown,
     /// Kept until its atomic batch is committed.
     Kept,
+    /// A counter was incremented.
+    Counted {
+        seq: u64,
+        /// The new total, in decimal.
+        value: Bytes,
+    },
     /// An atomic batch was stored.
     Batch {
         /// The last message's.
@@ -173,6 +180,12 @@ impl AckBuilder {
                 self.out.put_u8(3);
                 self.out.put_u64_le(0);
             }
+            Fate::Counted { seq, value } => {
+                self.out.put_u8(6);
+                self.out.put_u64_le(*seq);
+                self.out.put_u32_le(u32::try_from(value.len()).expect("it fits a frame"));
+                self.out.extend_from_slice(value);
+            }
             Fate::Kept => {
                 self.out.put_u8(4);
                 self.out.put_u64_le(0);
@@ -211,6 +224,12 @@ pub(crate) fn read_acks(mut b: Bytes) -> Result<(u64, Vec<(u32, Fate)>), BadBatc
                 need(&b, 8)?;
                 Fate::Batch { seq, count: b.get_u64_le(), batch: short(&mut b)? }
             }
+            6 => {
+                need(&b, 4)?;
+                let len = b.get_u32_le() as usize;
+                need(&b, len)?;
+                Fate::Counted { seq, value: b.split_to(len) }
+            }
             _ => return Err(BadBatch),
         };
         acks.push((message, fate));
@@ -244,6 +263,7 @@ mod tests {
             Fate::Refused("{}".into()),
             Fate::Unknown,
             Fate::Kept,
+            Fate::Counted { seq: 4, value: "-12".into() },
             Fate::Batch { seq: 9, count: 4, batch: "b".into() },
         ];
         let mut acks = AckBuilder::new(9);

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use headwater_core::consumer::{ConsumerId, Token};
-use headwater_core::ids::{Generation, Ordinal, StreamSeq, Term, Timestamp};
+use headwater_core::ids::{Ordinal, Term};
 use headwater_core::stream::{Admission, Applied, Rejection, StreamState};
 use tokio::sync::oneshot;
 
@@ -43,22 +43,6 @@ pub(crate) struct Leading {
     pub(crate) outstanding: usize,
     pub(crate) pumps: Pumps,
     pub(crate) fast: FastBatches,
-    /// An `Expire` entry is on its way.
-    pub(crate) expiring: bool,
-    /// When the next message expires, by what that follows from.
-    pub(crate) next_expiry: Option<(ExpiryFacts, Option<Timestamp>)>,
-}
-
-/// What the next expiry follows from.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) struct ExpiryFacts {
-    pub(crate) first_seq: StreamSeq,
-    /// The first message of an empty stream gets the sequence that is its first already.
-    pub(crate) is_empty: bool,
-    /// Of the configuration.
-    pub(crate) generation: Generation,
-    /// The nearest deadline of a message of its own.
-    pub(crate) next_ttl: Option<Timestamp>,
 }
 
 impl Leading {
@@ -70,8 +54,6 @@ impl Leading {
             outstanding: 0,
             pumps: Pumps::default(),
             fast: FastBatches::default(),
-            expiring: false,
-            next_expiry: None,
         }
     }
 

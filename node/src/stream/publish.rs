@@ -12,7 +12,16 @@ use super::acks::{AckTo, PendingAck};
 use super::drive::{not_ready, refusal_json};
 use super::forward::Fate;
 use super::gate::Answers;
+use super::leading::Leading;
 use super::replica::{DIRTY_BYTES_MAX, Inner, StreamReplica};
+
+/// Makes the copies of messages that were just admitted wait like their acknowledgements.
+pub(super) fn queue_republished(leading: &mut Leading) {
+    while let Some((ordinal, copy)) = leading.admission.next_republished() {
+        let fate = Fate::Stored { seq: copy.seq.get() };
+        leading.waiters(ordinal).acks.push(PendingAck { to: AckTo::Republish(Box::new(copy)), fate });
+    }
+}
 
 impl StreamReplica {
     /// Admits one message, or refuses it. `to` is answered when that may be known; `None` wants no answer.
@@ -59,6 +68,7 @@ impl StreamReplica {
                 };
             }
         };
+        queue_republished(leading);
         let seq = admitted.seq.get();
         let fate = match admitted.batch {
             Some(BatchPart::Kept) => {
@@ -72,7 +82,10 @@ impl StreamReplica {
                 Fate::Batch { seq, count, batch: Bytes::copy_from_slice(batch) }
             }
             None if admitted.duplicate_of.is_some() => Fate::Duplicate { seq },
-            None => Fate::Stored { seq },
+            None => match leading.admission.last_counter_value() {
+                Some(value) => Fate::Counted { seq, value: value.into() },
+                None => Fate::Stored { seq },
+            },
         };
         match (to, admitted.ordinal) {
             (Some(to), Some(ordinal)) => leading.waiters(ordinal).acks.push(PendingAck { to, fate }),
@@ -93,7 +106,7 @@ impl StreamReplica {
     /// Whether publishers must wait: too much is in flight here.
     pub(crate) fn is_full(&self) -> bool {
         let inner = self.lock();
-        let waits = |l: &super::leading::Leading| {
+        let waits = |l: &Leading| {
             !l.admission.has_room() && !l.admission.is_halted() || inner.store.dirty_bytes() >= DIRTY_BYTES_MAX
         };
         inner.leading.as_ref().is_some_and(waits)

@@ -573,9 +573,6 @@ impl StreamReplica {
             return;
         }
         leading.admission.sync(state);
-        if kind == FrameKind::Expire {
-            leading.expiring = false;
-        }
         let void = applied.is_void();
         let mut actions = Vec::new();
         let mut applied = Some(applied);

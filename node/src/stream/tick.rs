@@ -5,15 +5,11 @@ use std::sync::Arc;
 use headwater_core::catalog::NodeName;
 use headwater_core::ids::{Generation, LogIndex};
 use headwater_core::recovery::{Phase, Progress};
-use headwater_core::stream::{Command, Expire};
+use headwater_core::stream::TimerRound;
 
-use super::leading::ExpiryFacts;
-use super::replica::StreamReplica;
+use super::replica::{DIRTY_BYTES_MAX, Inner, StreamReplica};
 use crate::node::Context;
 use crate::raft::GroupState;
-
-/// Messages that one expiry entry removes at most.
-const EXPIRE_COUNT_MAX: u32 = 10_000;
 
 impl StreamReplica {
     /// Runs about ten times a second for every replica; cheap when there is nothing to do.
@@ -24,7 +20,7 @@ impl StreamReplica {
             self.wake.notify_one();
         }
         self.observe_phase(raft);
-        self.expire_if_due();
+        self.run_timers();
         if self.leads() {
             self.look_for_room();
             self.forget_batches();
@@ -67,32 +63,20 @@ impl StreamReplica {
         }
     }
 
-    fn expire_if_due(self: &Arc<Self>) {
+    /// Runs expiry, delete markers and schedules.
+    fn run_timers(&self) {
         if !self.leads() {
             return;
         }
         let mut guard = self.lock();
-        let inner = &mut *guard;
-        let now = crate::clock::now();
-        let Some(leading) = inner.leading.as_mut().filter(|leading| !leading.expiring) else { return };
-        // Of a stream whose messages age the first one must be read for this, from disk if it is old: once.
-        let of = ExpiryFacts {
-            first_seq: inner.state.first_seq(),
-            is_empty: inner.state.messages() == 0,
-            generation: inner.state.generation(),
-            next_ttl: inner.state.next_ttl(),
+        let Inner { state, store, leading: Some(leading), .. } = &mut *guard else { return };
+        let round = TimerRound {
+            now: crate::clock::now(),
+            is_full: self.lacks_room() || self.log_is_stuck() || store.dirty_bytes() >= DIRTY_BYTES_MAX,
+            has_peers: self.is_replicated(),
         };
-        let next = match leading.next_expiry {
-            Some((asked, next)) if asked == of => next,
-            _ => inner.state.next_expiry(&inner.store),
-        };
-        leading.next_expiry = Some((of, next));
-        if next.is_none_or(|at| at > now) {
-            return;
-        }
-        let command = Command::Expire(Expire { now, max_count: EXPIRE_COUNT_MAX });
-        if leading.admission.propose(&inner.state, command, now).is_ok() {
-            leading.expiring = true;
+        if leading.admission.run_timers(state, store, round) {
+            super::publish::queue_republished(leading);
             drop(guard);
             self.wake.notify_one();
         }

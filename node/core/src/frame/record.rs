@@ -23,6 +23,12 @@ impl RecordFlags {
     pub const HAS_TTL: Self = Self(8);
     /// The payload is stored compressed.
     pub const COMPRESSED: Self = Self(16);
+    /// The message says that its subject was deleted, so it expires without a delete marker.
+    pub const MARKER: Self = Self(32);
+    /// The header block has a `Nats-Schedule` that applies.
+    pub const SCHEDULE: Self = Self(64);
+    /// `Nats-Scheduler` and `Nats-Schedule-Next` apply: the message advances or removes a schedule.
+    pub const UPDATES_SCHEDULE: Self = Self(128);
 
     /// As stored.
     pub const fn bits(self) -> u8 {

@@ -2,22 +2,32 @@
 //! state. What it lets through takes the next sequence and the next place in the log.
 
 mod batch;
+mod checks;
+mod counter;
+mod outlook;
+mod scheduling;
+mod timers;
 
 use std::collections::VecDeque;
 
 pub use batch::{AbandonReason, BATCH_BYTES_MAX, BATCH_MESSAGES_MAX};
 use bytes::Bytes;
-use headwater_protocol::subject;
+use dashu_int::IBig;
+use headwater_protocol::headers::HeaderBuilder;
+pub use timers::TimerRound;
 
 use super::Records;
 use super::apply::Rejection;
 use super::command::{BeginBody, Command};
-use super::headers::{BadHeader, PublishHeaders};
-use super::in_flight::{InFlight, Net, Pending};
-use super::limits::{Discard, Retention, Settings, stored_len};
-use super::refusal::PubRefusal;
+use super::headers::{FeatureHeaders, PublishHeaders};
+use super::in_flight::{InFlight, Net, Pending, Removal};
+use super::limits::{Retention, Settings};
+use super::refusal::{FeatureError, PubRefusal};
+use super::republish::Republished;
+use super::schedule::PURGE;
 use super::state::StreamState;
 use crate::frame::{Compressor, FrameBuilder, FrameFull, FrameKind, HEADER_LEN, RECORD_HEADER_LEN, RecordFlags};
+use crate::hash::mix64;
 use crate::ids::{Ordinal, StreamId, StreamSeq, Term, Timestamp};
 
 /// An open frame is sealed when the next message would bring it above this, in bytes.
@@ -112,6 +122,10 @@ pub struct Admission {
     before_batch: Option<StreamSeq>,
     halted: bool,
     compressor: Option<Compressor>,
+    timers: timers::Timers,
+    republished: VecDeque<(Ordinal, Republished)>,
+    /// The counter value that the newest message stored.
+    last_total: Option<IBig>,
 }
 
 /// Where the sequencer stood before an atomic batch.
@@ -155,6 +169,9 @@ impl Admission {
             before_batch: None,
             halted: false,
             compressor: None,
+            timers: timers::Timers::default(),
+            republished: VecDeque::new(),
+            last_total: None,
         };
         admission.begin(state);
         admission
@@ -265,6 +282,7 @@ impl Admission {
         self.next_ordinal = mark.next_ordinal;
         self.last_seq = mark.last_seq;
         self.last_ts = mark.last_ts;
+        self.republished.retain(|(_, copy)| copy.seq <= mark.last_seq);
         self.in_flight.back_to(mark.in_flight, mark.last_seq);
     }
 
@@ -313,20 +331,14 @@ impl Admission {
             }
             _ => {}
         }
-        let removes = match &command {
-            Command::Purge(_) | Command::DeleteMessage(_) | Command::Expire(_) => true,
-            Command::Config(_) => true,
-            Command::Consumers(_) => self.settings(state).retention != Retention::Limits,
-            Command::Durability(_) | Command::Remove(_) => false,
-        };
+        let removal = self.removal_by(state, &command);
         self.last_ts = self.last_ts.max(now);
         self.seal_open();
         let ordinal = self.push_command(command.kind(), &command.encode())?;
-        if removes {
-            self.in_flight.removing = Some(ordinal);
-        }
+        self.in_flight.removals.extend(removal.map(|removal| (ordinal, removal)));
         match command {
             Command::Config(change) => {
+                self.last_seq = change.settings.starting_after(self.last_seq);
                 self.in_flight.settings = Some((ordinal, Box::new(change.settings)));
             }
             Command::Remove(_) => self.in_flight.stream_removal = Some(ordinal),
@@ -347,11 +359,13 @@ impl Admission {
         if let Some(id) = found.batch_id {
             return self.admit_batched(state, records, &publish, &found, id);
         }
-        let ts = publish.now.max(self.last_ts);
-        match self.decide(state, records, &publish, &found, ts) {
+        let mapped = self.transformed(state, publish.subject, publish.now).map_err(|why| self.refuse(why))?;
+        let subject = mapped.as_deref().unwrap_or(publish.subject);
+        let publish = Publish { subject, now: publish.now.max(self.last_ts), ..publish };
+        match self.decide(state, records, &publish, &found) {
             Ok(Decision::Duplicate(admitted)) => Ok(admitted),
-            Ok(Decision::Store { flags, net }) => {
-                self.store(&publish, &found, ts, flags, net, false).map_err(|why| self.refuse(why))
+            Ok(Decision::Store(plan)) => {
+                self.store(state, records, &publish, found.msg_id, plan).map_err(|why| self.refuse(why))
             }
             Err(why) => Err(self.refuse(why)),
         }
@@ -367,6 +381,7 @@ impl Admission {
             | PubRefusal::MaxBytes
             | PubRefusal::MaxMessagesPerSubject
             | PubRefusal::Sealed
+            | PubRefusal::Feature(FeatureError::Scheduler)
             | PubRefusal::StreamNotFound => true,
             PubRefusal::NotReady
             | PubRefusal::NoRoom
@@ -386,195 +401,84 @@ impl Admission {
             | PubRefusal::BatchTooLong
             | PubRefusal::BatchHeader(_)
             | PubRefusal::TooManyBatches
+            | PubRefusal::Feature(_)
             | PubRefusal::SourceHeader => false,
         };
         let after = if rests_on_state { self.newest_in_flight() } else { None };
         Refused { why, after }
     }
 
-    fn decide(
-        &mut self,
-        state: &StreamState,
-        records: &dyn Records,
-        publish: &Publish<'_>,
-        found: &PublishHeaders<'_>,
-        ts: Timestamp,
-    ) -> Result<Decision, PubRefusal> {
-        if self.halted {
-            return Err(PubRefusal::NotReady);
-        }
-        if state.is_removed() || self.in_flight.stream_removal.is_some() {
-            return Err(PubRefusal::StreamNotFound);
-        }
-        let settings = self.settings(state);
-        if settings.sealed {
-            return Err(PubRefusal::Sealed);
-        }
-        let body_len = (publish.headers.len() + publish.payload.len()) as u64;
-        if settings.limits.max_msg_size.is_some_and(|max| body_len > max) {
-            return Err(PubRefusal::MessageTooLarge);
-        }
-        if publish.headers.len() > HEADERS_LEN_MAX {
-            return Err(PubRefusal::HeadersTooLarge);
-        }
-        let mut flags = RecordFlags::NONE;
-        if !publish.headers.is_empty() {
-            if found.has_source {
-                return Err(PubRefusal::SourceHeader);
-            }
-            if found.expected_stream.is_some_and(|name| name != settings.name.as_bytes()) {
-                return Err(PubRefusal::WrongStream);
-            }
-            let window_ns = settings.duplicate_window_ns;
-            // A known id is no excuse for a wrong sequence: whoever names one wants to hear where the stream is.
-            self.check_subject_sequence(state, publish, found)?;
-            self.check_last_sequence(found)?;
-            if let Some(id) = found.msg_id {
-                if window_ns > 0
-                    && let Some(duplicate) = self.duplicate(state, id, ts, window_ns)
-                {
-                    return Ok(Decision::Duplicate(duplicate));
-                }
-                flags = flags.with(RecordFlags::HAS_MSG_ID);
-            }
-            self.check_last_msg_id(state, found)?;
-            let settings = self.settings(state);
-            flags = flags.with(rollup_flags(settings, found)?).with(ttl_flags(settings, found)?);
-        }
-        let net = self.check_limits(state, records, publish)?;
-        Ok(Decision::Store { flags, net })
+    /// The subject after the stream's transform; `None` if it is unchanged.
+    fn transformed(&self, state: &StreamState, subject: &[u8], now: Timestamp) -> Result<Option<Vec<u8>>, PubRefusal> {
+        let Some(transform) = &self.settings(state).subject_transform else { return Ok(None) };
+        transform
+            .apply(subject, mix64(now.get(), self.last_seq.get()))
+            .map_err(|_| FeatureError::TransformResult.into())
     }
 
-    fn duplicate(&self, state: &StreamState, id: &[u8], ts: Timestamp, window_ns: u64) -> Option<Admitted> {
-        if let Some(seq) = self.in_flight.ids.lookup(id, ts, window_ns) {
-            let ordinal = self
-                .in_flight
-                .pending
-                .iter()
-                .find(|pending| pending.kind == FrameKind::Messages && seq <= pending.last_seq)
-                .map(|pending| pending.ordinal)
-                .or(self.open.as_ref().map(|open| open.ordinal));
-            return Some(Admitted { seq, ordinal, duplicate_of: Some(seq), batch: None });
-        }
-        let seq = state.dedup().lookup(id, ts, window_ns)?;
-        Some(Admitted { seq, ordinal: None, duplicate_of: Some(seq), batch: None })
-    }
-
-    fn check_last_sequence(&self, found: &PublishHeaders<'_>) -> Result<(), PubRefusal> {
-        // A number that cannot be read is nobody's last sequence.
-        let bad = found.bad == Some(BadHeader::LastSequence);
-        if bad || found.expected_last_seq.is_some_and(|seq| seq != self.last_seq.get()) {
-            return Err(PubRefusal::WrongLastSequence(self.last_seq));
-        }
-        Ok(())
-    }
-
-    fn check_last_msg_id(&self, state: &StreamState, found: &PublishHeaders<'_>) -> Result<(), PubRefusal> {
-        let Some(expected) = found.expected_last_msg_id else { return Ok(()) };
-        let last = match &self.in_flight.last_msg_id {
-            Some((_, id)) => id.as_deref(),
-            None => state.last_msg_id(),
-        };
-        if last == Some(expected) {
-            return Ok(());
-        }
-        Err(PubRefusal::WrongLastMsgId(String::from_utf8_lossy(last.unwrap_or_default()).into_owned()))
-    }
-
-    fn check_subject_sequence(
-        &mut self,
-        state: &StreamState,
-        publish: &Publish<'_>,
-        found: &PublishHeaders<'_>,
-    ) -> Result<(), PubRefusal> {
-        let bad_subject_seq = found.bad == Some(BadHeader::LastSubjectSequence);
-        let expected = found.expected_last_subject_seq;
-        if expected.is_none() && !bad_subject_seq {
-            return match found.expected_last_subject {
-                Some(_) => Err(PubRefusal::LastSubjectWithoutSequence),
-                None => Ok(()),
-            };
-        }
-        // Something in flight may remove this subject's last message: what the check would find when the
-        // message applies is not known yet.
-        if self.in_flight.removing.is_some() {
-            return Err(PubRefusal::WrongLastSequenceInFlight);
-        }
-        let subject = found.expected_last_subject.unwrap_or(publish.subject);
-        let open = self.open.as_ref().map(|open| &open.builder);
-        let in_flight = self.in_flight.subjects(open);
-        let last = if subject::has_wildcards(subject) {
-            let newest = self.before_batch.unwrap_or(StreamSeq::new(u64::MAX));
-            in_flight.last_matching(&[subject], newest).or_else(|| state.last_matching(&[subject], newest))
-        } else {
-            in_flight.last_by_subject(subject).or_else(|| state.last_by_subject(subject))
-        };
-        let last = last.unwrap_or(StreamSeq::ZERO);
-        if Some(last.get()) == expected { Ok(()) } else { Err(PubRefusal::WrongLastSequence(last)) }
-    }
-
-    /// Limits that refuse, and what the message will change about the totals.
-    fn check_limits(
-        &mut self,
-        state: &StreamState,
-        records: &dyn Records,
-        publish: &Publish<'_>,
-    ) -> Result<Net, PubRefusal> {
-        let settings = self.settings(state);
-        let limits = settings.limits;
-        let len =
-            stored_len(state.settings().storage, publish.subject.len(), publish.headers.len(), publish.payload.len());
-        // Even discarding all that is older would not make room.
-        if limits.max_bytes.is_some_and(|max| len > max) {
-            return Err(PubRefusal::MaxBytes);
-        }
-        let mut net = Net { messages: 1, bytes: len as i64 };
-        if settings.discard == Discard::Old {
-            return Ok(net);
-        }
-        let per_subject = settings.discard_new_per_subject;
-        if let Some(max) = limits.max_msgs_per_subject {
-            let max = max.max(1);
-            let open = self.open.as_ref().map(|open| &open.builder);
-            let count_of = |set: Option<&crate::seq_set::SeqSet>| set.map_or(0, |set| set.len());
-            let in_flight = count_of(self.in_flight.subjects(open).get(publish.subject));
-            let stored = state.subjects().get(publish.subject);
-            let total = count_of(stored) + in_flight;
-            if total >= max {
-                if per_subject {
-                    return Err(PubRefusal::MaxMessagesPerSubject);
-                }
-                // The subject's oldest will go: the one after those that messages in flight push out.
-                net.messages = 0;
-                let evicted = stored.and_then(|set| set.nth(total - max));
-                if let Some(evicted) = evicted.filter(|_| limits.max_bytes.is_some()) {
-                    net.bytes -= records.stored_len(state.settings().storage, evicted) as i64;
-                }
-            }
-        }
-        let after =
-            |total: u64, in_flight: i64, change: i64| i128::from(total) + i128::from(in_flight) + i128::from(change);
-        let messages = after(state.messages(), self.in_flight.net.messages, net.messages);
-        if net.messages > 0 && limits.max_msgs.is_some_and(|max| messages > i128::from(max)) {
-            return Err(PubRefusal::MaxMessages);
-        }
-        let bytes = after(state.bytes(), self.in_flight.net.bytes, net.bytes);
-        if net.bytes > 0 && limits.max_bytes.is_some_and(|max| bytes > i128::from(max)) {
-            return Err(PubRefusal::MaxBytes);
-        }
-        Ok(net)
-    }
-
-    /// Puts a message into the open frame, or into the next one if that is full and need not stay `whole`.
+    /// Sequences a message that passed every check. `publish.now` is its timestamp.
     fn store(
         &mut self,
+        state: &StreamState,
+        records: &dyn Records,
         publish: &Publish<'_>,
-        found: &PublishHeaders<'_>,
-        ts: Timestamp,
+        msg_id: Option<&[u8]>,
+        plan: Plan,
+    ) -> Result<Admitted, PubRefusal> {
+        let stored = plan.rewritten(publish);
+        let copy = self.copy_to_republish(state, records, &stored);
+        let (seq, ordinal) = self.append(&stored, msg_id, plan.flags, plan.net)?;
+        if let Some(copy) = copy {
+            self.republished.push_back((ordinal, copy));
+        }
+        if plan.flags.has(RecordFlags::SCHEDULE) {
+            self.in_flight.schedules.push(stored.subject, seq, ());
+        }
+        if plan.flags.has(RecordFlags::UPDATES_SCHEDULE)
+            && let FeatureHeaders { scheduler: Some(ended), schedule_next: Some(PURGE), .. } =
+                FeatureHeaders::scan(stored.headers)
+        {
+            self.in_flight.ended_schedules.push(ended, seq, ());
+        }
+        if let Some(total) = &plan.total {
+            self.in_flight.counters.push(stored.subject, seq, total.clone());
+        }
+        self.last_total = plan.total;
+        Ok(Admitted { seq, ordinal: Some(ordinal), duplicate_of: None, batch: None })
+    }
+
+    fn copy_to_republish(
+        &mut self,
+        state: &StreamState,
+        records: &dyn Records,
+        stored: &Publish<'_>,
+    ) -> Option<Republished> {
+        let (settings, seq) = (self.settings(state), self.last_seq.next());
+        if settings.republish.is_none()
+            || (settings.retention == Retention::Interest && !state.consumers().needs(seq, stored.subject))
+        {
+            return None;
+        }
+        let previous = self.last_of(state, records, stored.subject, self.last_seq).seq.unwrap_or(StreamSeq::ZERO);
+        let settings = self.settings(state);
+        settings.republish.as_ref()?.copy(&settings.name, stored, seq, previous)
+    }
+
+    /// The next message to republish, and the entry that must first be as durable as an acknowledgement promises.
+    /// Call until `None` after [`Admission::admit`] and [`Admission::run_timers`].
+    pub fn next_republished(&mut self) -> Option<(Ordinal, Republished)> {
+        self.republished.pop_front()
+    }
+
+    /// Puts a message into the open frame, or into the next one if that is full and does not hold an atomic batch.
+    fn append(
+        &mut self,
+        publish: &Publish<'_>,
+        msg_id: Option<&[u8]>,
         flags: RecordFlags,
         net: Net,
-        whole: bool,
-    ) -> Result<Admitted, PubRefusal> {
+    ) -> Result<(StreamSeq, Ordinal), PubRefusal> {
+        let (ts, whole) = (publish.now, self.before_batch.is_some());
         let mut compressor = self.compressor.take();
         let shorter = compressor.as_mut().and_then(|compressor| compressor.compress(publish.payload));
         let flags = if shorter.is_some() { flags.with(RecordFlags::COMPRESSED) } else { flags };
@@ -600,7 +504,7 @@ impl Admission {
         self.last_ts = ts;
         self.in_flight.net.add(net);
         self.in_flight.note_subject(publish.subject, seq);
-        if let Some(id) = found.msg_id {
+        if let Some(id) = msg_id {
             self.in_flight.ids.insert(id, seq, ts);
             self.in_flight.last_msg_id = Some((seq, Some(id.into())));
         } else {
@@ -610,9 +514,9 @@ impl Admission {
         open.net.add(net);
         let ordinal = open.ordinal;
         if flags.has(RecordFlags::ROLLUP_ALL) {
-            self.in_flight.removing = Some(ordinal);
+            self.in_flight.removals.push_back((ordinal, Removal::Through(StreamSeq::new(seq.get() - 1))));
         }
-        Ok(Admitted { seq, ordinal: Some(ordinal), duplicate_of: None, batch: None })
+        Ok((seq, ordinal))
     }
 
     fn push(
@@ -645,37 +549,31 @@ impl Admission {
 
 enum Decision {
     Duplicate(Admitted),
-    Store { flags: RecordFlags, net: Net },
+    Store(Plan),
 }
 
-fn rollup_flags(settings: &Settings, found: &PublishHeaders<'_>) -> Result<RecordFlags, PubRefusal> {
-    let Some(value) = found.rollup else {
-        return Ok(RecordFlags::NONE);
-    };
-    if !settings.allow_rollup || settings.deny_purge {
-        return Err(PubRefusal::Rollup("rollup not permitted".to_owned()));
-    }
-    // nats-server takes any case, and tells what it refuses in lower case.
-    match &value.to_ascii_lowercase()[..] {
-        b"sub" => Ok(RecordFlags::ROLLUP_SUBJECT),
-        b"all" => Ok(RecordFlags::ROLLUP_ALL),
-        other => {
-            let other = String::from_utf8_lossy(other);
-            Err(PubRefusal::Rollup(format!("rollup value invalid: {other:?}")))
-        }
-    }
+/// How a message is stored.
+#[derive(Default)]
+struct Plan {
+    flags: RecordFlags,
+    net: Net,
+    /// Replaces the published headers.
+    headers: Option<Vec<u8>>,
+    /// Replaces the published payload.
+    payload: Option<Vec<u8>>,
+    /// The new value of a counter.
+    total: Option<IBig>,
 }
 
-fn ttl_flags(settings: &Settings, found: &PublishHeaders<'_>) -> Result<RecordFlags, PubRefusal> {
-    let bad = found.bad == Some(BadHeader::Ttl);
-    if found.ttl.is_none() && !bad {
-        return Ok(RecordFlags::NONE);
+impl Plan {
+    fn rewritten<'a>(&'a self, publish: &Publish<'a>) -> Publish<'a> {
+        let headers = self.headers.as_deref().unwrap_or(publish.headers);
+        Publish { headers, payload: self.payload.as_deref().unwrap_or(publish.payload), ..*publish }
     }
-    if !settings.allow_msg_ttl {
-        return Err(PubRefusal::TtlDisabled);
+
+    fn set_header(&mut self, publish: &Publish<'_>, name: &str, value: &str) {
+        let mut headers = HeaderBuilder::from_block(self.rewritten(publish).headers);
+        headers.set(name, value);
+        self.headers = Some(headers.finish());
     }
-    if bad {
-        return Err(PubRefusal::TtlInvalid);
-    }
-    Ok(RecordFlags::HAS_TTL)
 }

@@ -1,12 +1,11 @@
 //! `apply`: one log entry onto the state. It decides nothing but whether the entry is void, and is a function of state
 //! and entry only (I-10).
 
-use super::command::{BeginBody, Command, ConfigChange, Expire, Purge, decode_command};
+use super::command::{BeginBody, Command, ConfigChange, Expire, ExpireListed, Purge, decode_command};
 use super::limits::{Discard, Retention};
 use super::remove::{Removals, Source};
 use super::state::StreamState;
-use super::ttl::Ttl;
-use super::{Records, headers};
+use super::{Records, headers, schedule};
 use crate::consumer::ConsumerEffects;
 use crate::durability::DurabilityOutcome;
 use crate::frame::{Frame, FrameKind, Record, RecordFlags};
@@ -237,6 +236,10 @@ impl StreamState {
         let limited = limits.max_msgs.is_some() || limits.max_bytes.is_some() || limits.max_msgs_per_subject.is_some();
         let mut last_flags = RecordFlags::NONE;
         for record in frame.records() {
+            // Before the limits, so that a message takes the place of the schedule that it ends.
+            if self.settings.allow_msg_schedules {
+                self.update_schedules(&record, &source, &mut done.removals)?;
+            }
             let slot = self.store(&record);
             last_flags = record.flags;
             if limited || record.flags.bits() & ROLLUPS != 0 {
@@ -283,6 +286,9 @@ impl StreamState {
     pub(super) fn index_derived(&mut self, record: &Record<'_>) -> SubjectSlot {
         if let Some(deadline) = headers::deadline(record) {
             self.ttls.insert((deadline, record.seq));
+        }
+        if let Some(due) = schedule::first_due(record) {
+            self.schedules.insert(record.seq, due);
         }
         self.subjects.push_back(record.subject(), record.seq)
     }
@@ -352,6 +358,7 @@ impl StreamState {
     ) -> Result<Outcome, Damaged> {
         match command {
             Command::Expire(expire) => self.apply_expire(expire, source, &mut done.removals),
+            Command::ExpireListed(expire) => self.apply_listed(&expire, source, &mut done.removals),
             Command::Purge(purge) => self.apply_purge(&purge, source, &mut done.removals),
             Command::DeleteMessage(delete) => {
                 if !self.is_live(delete.seq) {
@@ -411,11 +418,7 @@ impl StreamState {
             && removals.count < most
         {
             let (old, kept) = source
-                .with(seq, |record| {
-                    let has_ttl = record.flags.has(RecordFlags::HAS_TTL);
-                    let kept = has_ttl && headers::ttl(record.headers()) == Some(Ttl::Never);
-                    (record.ts.plus_ns(max_age_ns) <= now, kept)
-                })
+                .with(seq, |record| (record.ts.plus_ns(max_age_ns) <= now, headers::never_expires(record)))
                 .or_else(|damaged| {
                     // It goes when those behind it go.
                     let near = || self.time_of(seq, source.records).plus_ns(max_age_ns) <= now;
@@ -428,6 +431,23 @@ impl StreamState {
                 self.remove_one(seq, source, removals)?;
             }
             next = self.next_live(seq.next());
+        }
+        Ok(Outcome::Done)
+    }
+
+    fn apply_listed(
+        &mut self,
+        expire: &ExpireListed,
+        source: &Source<'_>,
+        removals: &mut Removals,
+    ) -> Result<Outcome, Damaged> {
+        self.log_time = self.log_time.max(expire.now);
+        self.dedup.expire(self.log_time, self.settings.duplicate_window_ns);
+        self.age_from = expire.age_from;
+        for seq in &expire.seqs {
+            if self.is_live(*seq) {
+                self.remove_one(*seq, source, removals)?;
+            }
         }
         Ok(Outcome::Done)
     }
@@ -453,11 +473,10 @@ impl StreamState {
             }
             return Ok(Outcome::Done);
         }
-        let mut covered: Vec<StreamSeq> =
-            self.subjects.by_filter(filter).flat_map(|(_, seqs)| seqs.iter().take_while(|seq| *seq <= bound)).collect();
-        covered.sort_unstable();
-        covered.truncate(covered.len().saturating_sub(usize::try_from(keep).unwrap_or(usize::MAX)));
-        for seq in covered {
+        let filters = [filter];
+        let covered = self.count_matching(&filters, StreamSeq::FIRST) - self.count_matching(&filters, bound.next());
+        let count = usize::try_from(covered.saturating_sub(keep)).unwrap_or(usize::MAX);
+        for seq in self.matching_from(&filters, StreamSeq::FIRST, count) {
             self.remove_one(seq, source, removals)?;
         }
         Ok(Outcome::Done)
@@ -475,6 +494,10 @@ impl StreamState {
         }
         let becomes_interest =
             settings.retention == Retention::Interest && self.settings.retention != Retention::Interest;
+        if self.messages == 0 {
+            self.last_seq = settings.starting_after(self.last_seq);
+            self.first_seq = self.last_seq.next();
+        }
         self.settings = settings;
         self.config_json = config_json;
         self.generation = generation;

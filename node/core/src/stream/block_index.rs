@@ -3,6 +3,7 @@
 
 use hashbrown::HashMap;
 
+use super::schedule;
 use super::state::StreamState;
 use super::{Outline, headers};
 use crate::codec::{DecodeError, Reader, Writer};
@@ -15,6 +16,8 @@ pub use messages::FrameMessages;
 
 const MAGIC: &[u8; 4] = b"HWBI";
 const VERSION: u8 = 1;
+/// Of a block with schedules, which need format level 3.
+const VERSION_WITH_SCHEDULES: u8 = 2;
 
 /// Where a stream's state is rebuilt from at a start: what comes is in the order of the log.
 pub trait Rebuild {
@@ -61,6 +64,8 @@ pub struct BlockIndex {
     records: Vec<RecordEntry>,
     /// Messages with a TTL: number of the record, and when it is due.
     deadlines: Vec<(u32, Timestamp)>,
+    /// Schedules: number of the record, and when it first fires.
+    schedules: Vec<(u32, Timestamp)>,
     /// Time of the newest message with an id.
     newest_id: Option<Timestamp>,
 }
@@ -87,6 +92,7 @@ impl BlockIndexBuilder {
             subjects: Vec::new(),
             records: Vec::new(),
             deadlines: Vec::new(),
+            schedules: Vec::new(),
             newest_id: None,
         };
         Self { index, numbers: HashMap::new(), latest: 0, ordered: true }
@@ -105,6 +111,9 @@ impl BlockIndexBuilder {
             let number = self.index.records.len() as u32;
             if let Some(due) = headers::deadline(&record) {
                 self.index.deadlines.push((number, due));
+            }
+            if let Some(due) = schedule::first_due(&record) {
+                self.index.schedules.push((number, due));
             }
             if record.flags.has(RecordFlags::HAS_MSG_ID) {
                 self.index.newest_id = self.index.newest_id.max(Some(record.ts));
@@ -211,7 +220,7 @@ impl BlockIndex {
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Writer::new();
         out.raw(MAGIC);
-        out.u8(VERSION);
+        out.u8(if self.schedules.is_empty() { VERSION } else { VERSION_WITH_SCHEDULES });
         out.u64(self.stream.get());
         out.u64(self.block);
         out.u64(self.valid_bytes);
@@ -235,10 +244,9 @@ impl BlockIndex {
             out.varint(u64::from(record.payload_len));
             out.raw(&record.crc.to_le_bytes());
         }
-        out.varint(self.deadlines.len() as u64);
-        for (number, due) in &self.deadlines {
-            out.varint(u64::from(*number));
-            out.varint(due.get());
+        write_times(&self.deadlines, &mut out);
+        if !self.schedules.is_empty() {
+            write_times(&self.schedules, &mut out);
         }
         let crc = crc32c::crc32c(out.written());
         out.raw(&crc.to_le_bytes());
@@ -256,7 +264,8 @@ impl BlockIndex {
             return Err(CRC);
         }
         let mut read = Reader::new(body);
-        if read.raw(4)? != MAGIC || read.u8()? != VERSION {
+        let (magic, version) = (read.raw(4)?, read.u8()?);
+        if magic != MAGIC || !matches!(version, VERSION | VERSION_WITH_SCHEDULES) {
             return Err(DecodeError::Unknown("block index: magic or version"));
         }
         let (stream, block, valid_bytes) = (StreamId::new(read.u64()?), read.u64()?, read.u64()?);
@@ -300,17 +309,28 @@ impl BlockIndex {
             let crc = u32::from_le_bytes([crc[0], crc[1], crc[2], crc[3]]);
             records.push(RecordEntry { subject, headers_len, payload_len, crc });
         }
-        let mut deadlines = Vec::new();
-        for _ in 0..read.count()? {
-            let number = small(read.varint()?)?;
-            if number as usize >= records.len() {
-                return Err(RECORD);
-            }
-            deadlines.push((number, Timestamp::new(read.varint()?)));
-        }
+        let deadlines = read_times(&mut read, records.len())?;
+        let schedules = if version == VERSION { Vec::new() } else { read_times(&mut read, records.len())? };
         read.end()?;
-        Ok(Self { stream, block, valid_bytes, frames, subjects, records, deadlines, newest_id })
+        Ok(Self { stream, block, valid_bytes, frames, subjects, records, deadlines, schedules, newest_id })
     }
+}
+
+fn write_times(times: &[(u32, Timestamp)], out: &mut Writer) {
+    out.varint(times.len() as u64);
+    for (number, due) in times {
+        out.varint(u64::from(*number));
+        out.varint(due.get());
+    }
+}
+
+fn read_times(read: &mut Reader<'_>, records: usize) -> Result<Vec<(u32, Timestamp)>, DecodeError> {
+    let mut times = Vec::new();
+    for _ in 0..read.count()? {
+        let number = u32::try_from(read.varint()?).ok().filter(|number| (*number as usize) < records);
+        times.push((number.ok_or(DecodeError::Unknown("block index: record"))?, Timestamp::new(read.varint()?)));
+    }
+    Ok(times)
 }
 
 impl Rebuild for StreamState {
@@ -345,8 +365,10 @@ impl Rebuild for StreamState {
             .iter()
             .flat_map(|frame| (0..u64::from(frame.count)).map(|nth| StreamSeq::new(frame.base_seq.get() + nth)));
         let mut deadlines = index.deadlines.iter().peekable();
+        let mut schedules = index.schedules.iter().peekable();
         for (number, (record, seq)) in index.records.iter().zip(seqs).enumerate() {
             let due = deadlines.next_if(|(of, _)| *of as usize == number);
+            let fires = schedules.next_if(|(of, _)| *of as usize == number);
             if !self.is_live(seq) {
                 continue;
             }
@@ -359,6 +381,9 @@ impl Rebuild for StreamState {
                 record.payload_len as usize,
             );
             counts.digest.add(seq, record.crc);
+            if let Some((_, due)) = fires {
+                self.schedules.insert(seq, *due);
+            }
             if let Some((_, due)) = due {
                 self.ttls.insert((*due, seq));
             }

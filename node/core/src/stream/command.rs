@@ -27,6 +27,17 @@ pub struct Expire {
     pub max_count: u32,
 }
 
+/// Removes the messages that the leader found expired. Streams with TTLs use it instead of [`Expire`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ExpireListed {
+    /// The leader's time.
+    pub now: Timestamp,
+    /// Every message that remains below this sequence is exempt from the age limit.
+    pub age_from: StreamSeq,
+    /// The messages, ascending. Some may be removed already.
+    pub seqs: Vec<StreamSeq>,
+}
+
 /// Removes many messages, none newer than `up_to_last`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Purge {
@@ -87,6 +98,8 @@ pub enum Command {
     Durability(DurabilityCommand),
     /// See [`Remove`].
     Remove(Remove),
+    /// See [`ExpireListed`].
+    ExpireListed(ExpireListed),
 }
 
 impl BeginBody {
@@ -118,7 +131,7 @@ impl Command {
     /// Kind of the frame that carries it.
     pub fn kind(&self) -> FrameKind {
         match self {
-            Self::Expire(_) => FrameKind::Expire,
+            Self::Expire(_) | Self::ExpireListed(_) => FrameKind::Expire,
             Self::Purge(_) => FrameKind::Purge,
             Self::DeleteMessage(_) => FrameKind::DeleteMessage,
             Self::Config(_) => FrameKind::Config,
@@ -135,6 +148,19 @@ impl Command {
                 let mut out = Writer::new();
                 out.u64(expire.now.get());
                 out.varint(u64::from(expire.max_count));
+                out.finish().into()
+            }
+            Self::ExpireListed(expire) => {
+                let mut out = Writer::new();
+                out.u64(expire.now.get());
+                out.varint(0);
+                out.varint(expire.age_from.get());
+                out.varint(expire.seqs.len() as u64);
+                let mut previous = 0;
+                for seq in &expire.seqs {
+                    out.varint(seq.get().wrapping_sub(previous));
+                    previous = seq.get();
+                }
                 out.finish().into()
             }
             Self::Purge(purge) => json(purge).into(),
@@ -155,6 +181,17 @@ pub fn decode_command(kind: FrameKind, body: &[u8]) -> Result<Command, DecodeErr
             let mut read = Reader::new(body);
             let now = Timestamp::new(read.u64()?);
             let max_count = u32::try_from(read.varint()?).unwrap_or(u32::MAX);
+            if max_count == 0
+                && let Ok(age_from) = read.varint()
+            {
+                let (mut seqs, mut previous) = (Vec::new(), 0_u64);
+                for _ in 0..read.count()? {
+                    previous = previous.wrapping_add(read.varint()?);
+                    seqs.push(StreamSeq::new(previous));
+                }
+                read.end()?;
+                return Ok(Command::ExpireListed(ExpireListed { now, age_from: StreamSeq::new(age_from), seqs }));
+            }
             read.end()?;
             Command::Expire(Expire { now, max_count })
         }
@@ -215,6 +252,11 @@ mod tests {
         let interval = Durability { sync: SyncMode::Interval, interval_ms: 2_000, flush: FlushMode::Async };
         let commands = [
             Command::Expire(Expire { now: Timestamp::new(1_000), max_count: 1_000 }),
+            Command::ExpireListed(ExpireListed {
+                now: Timestamp::new(1_000),
+                age_from: StreamSeq::new(6),
+                seqs: [4, 5, 9].map(StreamSeq::new).into(),
+            }),
             Command::Purge(Purge {
                 filter: Some("orders.>".into()),
                 seq: Some(StreamSeq::new(8)),

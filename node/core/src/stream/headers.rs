@@ -102,6 +102,61 @@ impl<'a> PublishHeaders<'a> {
     }
 }
 
+/// The headers of counters, schedules and markers.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct FeatureHeaders<'a> {
+    pub(super) increment: Option<&'a [u8]>,
+    pub(super) schedule: Option<&'a [u8]>,
+    pub(super) time_zone: Option<&'a [u8]>,
+    pub(super) target: Option<&'a [u8]>,
+    pub(super) source: Option<&'a [u8]>,
+    pub(super) schedule_ttl: Option<&'a [u8]>,
+    pub(super) schedule_rollup: Option<&'a [u8]>,
+    pub(super) scheduler: Option<&'a [u8]>,
+    pub(super) schedule_next: Option<&'a [u8]>,
+    pub(super) marker_reason: Option<&'a [u8]>,
+    pub(super) kv_operation: Option<&'a [u8]>,
+}
+
+impl<'a> FeatureHeaders<'a> {
+    /// Scans a block. The first occurrence of a name counts. An empty value counts as absent, except for a time zone.
+    pub(super) fn scan(block: &'a [u8]) -> Self {
+        let mut found = Self::default();
+        if block.is_empty() {
+            return found;
+        }
+        for (name, value) in HeaderBlock(block).iter() {
+            let field = match name {
+                b"Nats-Schedule-Time-Zone" => &mut found.time_zone,
+                _ if value.is_empty() => continue,
+                b"Nats-Incr" => &mut found.increment,
+                b"Nats-Schedule" => &mut found.schedule,
+                b"Nats-Schedule-Target" => &mut found.target,
+                b"Nats-Schedule-Source" => &mut found.source,
+                b"Nats-Schedule-TTL" => &mut found.schedule_ttl,
+                b"Nats-Schedule-Rollup" => &mut found.schedule_rollup,
+                b"Nats-Scheduler" => &mut found.scheduler,
+                b"Nats-Schedule-Next" => &mut found.schedule_next,
+                b"Nats-Marker-Reason" => &mut found.marker_reason,
+                b"KV-Operation" => &mut found.kv_operation,
+                _ => continue,
+            };
+            field.get_or_insert(value);
+        }
+        found
+    }
+
+    /// Whether the message says that its subject was deleted.
+    pub(super) fn is_marker(&self) -> bool {
+        self.marker_reason.is_some() || self.kv_operation == Some(b"PURGE")
+    }
+}
+
+/// Whether the age limit spares a message.
+pub(super) fn never_expires(record: &Record<'_>) -> bool {
+    record.flags.has(RecordFlags::HAS_TTL) && ttl(record.headers()) == Some(Ttl::Never)
+}
+
 fn number(value: &[u8]) -> Option<u64> {
     if value.is_empty() || !value.iter().all(u8::is_ascii_digit) {
         return None;

@@ -6,12 +6,13 @@
 //! | part | encoding |
 //! |---|---|
 //! | magic | `HWST` |
-//! | version | u8 = 1 |
+//! | version | u8: 1, or 2 with timers |
 //! | head | length, JSON |
 //! | last message id | tag u8, then length and bytes if 1 |
 //! | deleted runs | count, then (gap, length) pairs as varints |
 //! | ids of removed messages | count, then (id, seq, ts) |
 //! | consumers | length, bytes |
+//! | timers (version 2) | where the age limit resumes; count, then (schedule, due time) |
 //! | crc | CRC32C of all before, u32 |
 
 use std::collections::BTreeSet;
@@ -25,6 +26,7 @@ use super::dedup::{DedupWindow, IdEntry};
 use super::digest::Digest;
 use super::headers;
 use super::limits::Settings;
+use super::schedule::Schedules;
 use super::state::StreamState;
 use crate::codec::{DecodeError, Reader, Writer};
 use crate::durability::DurabilityState;
@@ -33,8 +35,10 @@ use crate::ids::{Generation, LogPosition, Ordinal, StreamId, StreamSeq, Term, Ti
 use crate::runs;
 use crate::subject_index::SubjectIndex;
 
-/// The version written today.
+/// The version of an image without timers.
 pub const IMAGE_VERSION: u8 = 1;
+/// Only streams with TTLs or schedules, which need format level 3, have timers.
+const VERSION_WITH_TIMERS: u8 = 2;
 const MAGIC: &[u8; 4] = b"HWST";
 
 /// Ids of removed messages that an image keeps at most, the newest. Their blocks may be gone, and without
@@ -138,7 +142,8 @@ impl StreamState {
         };
         let mut out = Writer::new();
         out.raw(MAGIC);
-        out.u8(IMAGE_VERSION);
+        let has_timers = self.age_from > StreamSeq::ZERO || self.schedules.needs_image();
+        out.u8(if has_timers { VERSION_WITH_TIMERS } else { IMAGE_VERSION });
         out.bytes(&serde_json::to_vec(&head).expect("numbers, strings and maps with number keys serialize"));
         match &self.last_msg_id {
             None => out.u8(0),
@@ -158,6 +163,10 @@ impl StreamState {
             out.varint(entry.ts.get());
         }
         out.bytes(&self.consumers.image());
+        if has_timers {
+            out.varint(self.age_from.get());
+            self.schedules.write(&mut out);
+        }
         let crc = crc32c::crc32c(out.written());
         out.raw(&crc.to_le_bytes());
         out.finish()
@@ -174,7 +183,8 @@ impl StreamState {
         if read.raw(4)? != MAGIC {
             return Err(DecodeError::Unknown("state image: magic"));
         }
-        if read.u8()? != IMAGE_VERSION {
+        let version = read.u8()?;
+        if !matches!(version, IMAGE_VERSION | VERSION_WITH_TIMERS) {
             return Err(DecodeError::Unknown("state image: version"));
         }
         let head: Head =
@@ -193,6 +203,10 @@ impl StreamState {
         }
         let consumers =
             ConsumerSet::from_image(read.bytes()?).map_err(|_| DecodeError::Unknown("state image: consumers"))?;
+        let (age_from, schedules) = match version {
+            VERSION_WITH_TIMERS => (StreamSeq::new(read.varint()?), Schedules::read(&mut read)?),
+            _ => (StreamSeq::ZERO, Schedules::default()),
+        };
         read.end()?;
         let state = Self {
             id: head.id,
@@ -213,6 +227,8 @@ impl StreamState {
             subjects: SubjectIndex::new(),
             dedup: DedupWindow::default(),
             ttls: BTreeSet::new(),
+            age_from,
+            schedules,
             consumers,
             term: head.term,
             ordinal: head.ordinal,
@@ -289,6 +305,7 @@ impl StreamState {
                 return Err(Mismatch { what, expected, found });
             }
         }
+        self.schedules.finish_rebuild();
         let mut ids = counts.ids;
         ids.sort_by_key(|entry| entry.seq);
         ids.dedup_by_key(|entry| entry.seq);

@@ -1,13 +1,18 @@
 //! What the leader has sequenced and the state has not applied yet.
 
+mod notes;
+
 use std::collections::VecDeque;
 
 use bytes::Bytes;
+use dashu_int::IBig;
+use notes::SubjectNotes;
 
+use super::command::Purge;
 use super::dedup::DedupWindow;
 use super::limits::Settings;
 use crate::frame::{Frame, FrameBuilder, FrameKind};
-use crate::ids::{Ordinal, StreamSeq};
+use crate::ids::{Ordinal, StreamSeq, Timestamp};
 use crate::subject_index::SubjectIndex;
 
 /// A sealed frame on its way through the log.
@@ -40,6 +45,20 @@ impl Net {
     }
 }
 
+/// What an entry in flight will remove.
+#[derive(Debug)]
+pub(super) enum Removal {
+    /// These messages, ascending.
+    Listed(Vec<StreamSeq>),
+    /// Every message up to this one.
+    Through(StreamSeq),
+    /// Messages stored at or before this time.
+    StoredBy(Timestamp),
+    Purge(Purge),
+    /// Possibly any message up to this one: a limit is lowered.
+    AnyThrough(StreamSeq),
+}
+
 /// Everything in flight.
 #[derive(Debug, Default)]
 pub(super) struct InFlight {
@@ -52,8 +71,14 @@ pub(super) struct InFlight {
     pub(super) last_msg_id: Option<(StreamSeq, Option<Box<[u8]>>)>,
     /// Subjects of messages in flight; kept only while someone needs them.
     subjects: Option<SubjectIndex>,
-    /// Newest command that may remove messages.
-    pub(super) removing: Option<Ordinal>,
+    /// Removals, in log order.
+    pub(super) removals: VecDeque<(Ordinal, Removal)>,
+    /// New values of counters.
+    pub(super) counters: SubjectNotes<IBig>,
+    /// New schedules.
+    pub(super) schedules: SubjectNotes<()>,
+    /// Subjects that are purged because their schedule ends.
+    pub(super) ended_schedules: SubjectNotes<()>,
     /// Newest settings on their way.
     pub(super) settings: Option<(Ordinal, Box<Settings>)>,
     /// The stream's removal is on its way.
@@ -64,19 +89,22 @@ pub(super) struct InFlight {
 pub(super) struct Mark {
     net: Net,
     last_msg_id: Option<(StreamSeq, Option<Box<[u8]>>)>,
-    removing: Option<Ordinal>,
+    removals: usize,
 }
 
 impl InFlight {
     pub(super) fn mark(&self) -> Mark {
-        Mark { net: self.net, last_msg_id: self.last_msg_id.clone(), removing: self.removing }
+        Mark { net: self.net, last_msg_id: self.last_msg_id.clone(), removals: self.removals.len() }
     }
 
     /// Forgets messages after `last_seq`, which were noted since `mark` and are in no sealed frame.
     pub(super) fn back_to(&mut self, mark: Mark, last_seq: StreamSeq) {
         self.net = mark.net;
         self.last_msg_id = mark.last_msg_id;
-        self.removing = mark.removing;
+        self.removals.truncate(mark.removals);
+        self.counters.pop_after(last_seq);
+        self.schedules.pop_after(last_seq);
+        self.ended_schedules.pop_after(last_seq);
         self.ids.pop_after(last_seq);
         // Found again in the sealed frames by whoever needs them next.
         self.subjects = None;
@@ -99,6 +127,9 @@ impl InFlight {
                 continue;
             }
             self.ids.pop_through(pending.last_seq);
+            self.counters.pop_through(pending.last_seq);
+            self.schedules.pop_through(pending.last_seq);
+            self.ended_schedules.pop_through(pending.last_seq);
             if let Some(subjects) = &mut self.subjects {
                 each_subject(&pending.frame, |subject, seq| {
                     subjects.remove(subject, seq);
@@ -108,9 +139,7 @@ impl InFlight {
                 self.last_msg_id = None;
             }
         }
-        if self.removing.is_some_and(|removing| removing <= ordinal) {
-            self.removing = None;
-        }
+        while self.removals.pop_front_if(|(at, _)| *at <= ordinal).is_some() {}
         if self.settings.as_ref().is_some_and(|(at, _)| *at <= ordinal) {
             self.settings = None;
         }
@@ -132,10 +161,11 @@ impl InFlight {
 
     /// Subjects of all messages in flight, the open frame's included. The first call walks the frames;
     /// from then on they are kept up to date.
-    pub(super) fn subjects(&mut self, open: Option<&FrameBuilder>) -> &SubjectIndex {
+    pub(super) fn subjects(&mut self, open: Option<&FrameBuilder>, wildcards: bool) -> &SubjectIndex {
+        self.subjects.take_if(|subjects| wildcards && subjects.is_for_literals());
         let pending = &self.pending;
         self.subjects.get_or_insert_with(|| {
-            let mut subjects = SubjectIndex::new();
+            let mut subjects = if wildcards { SubjectIndex::new() } else { SubjectIndex::for_literals() };
             for pending in pending.iter().filter(|p| p.kind == FrameKind::Messages) {
                 each_subject(&pending.frame, |subject, seq| {
                     subjects.push_back(subject, seq);

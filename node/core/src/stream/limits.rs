@@ -1,6 +1,10 @@
 //! The part of a stream's configuration that `apply` and admission act on.
 
+use headwater_protocol::mapping::Mapping;
 use serde::{Deserialize, Serialize};
+
+use super::republish::RepublishRule;
+use crate::ids::StreamSeq;
 
 /// Where messages live.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -89,6 +93,36 @@ pub struct Settings {
     pub no_ack: bool,
     /// Nothing changes any more.
     pub sealed: bool,
+    /// Sequence of the stream's first message, if it is not 1.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub first_seq: Option<StreamSeq>,
+    /// Maps a message's subject before it is checked and stored.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub subject_transform: Option<Mapping>,
+    /// Where stored messages are published again.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub republish: Option<RepublishRule>,
+    /// TTL in ns of the marker that is stored when expiry empties a subject. Needs `allow_msg_ttl`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub marker_ttl_ns: Option<u64>,
+    /// Whether every subject is a counter.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub allow_msg_counter: bool,
+    /// Whether `Nats-Schedule` is allowed.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub allow_msg_schedules: bool,
+}
+
+impl Settings {
+    /// The last sequence once these settings are in force: `first_seq` moves it if nothing was ever stored.
+    pub(super) fn starting_after(&self, last_seq: StreamSeq) -> StreamSeq {
+        match self.first_seq {
+            Some(first) if last_seq == StreamSeq::ZERO && first.is_countable() => {
+                StreamSeq::new(first.get().saturating_sub(1))
+            }
+            _ => last_seq,
+        }
+    }
 }
 
 impl Default for Settings {
@@ -110,6 +144,12 @@ impl Default for Settings {
             deny_purge: false,
             no_ack: false,
             sealed: false,
+            first_seq: None,
+            subject_transform: None,
+            republish: None,
+            marker_ttl_ns: None,
+            allow_msg_counter: false,
+            allow_msg_schedules: false,
         }
     }
 }

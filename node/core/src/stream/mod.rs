@@ -20,22 +20,27 @@ mod limits;
 mod queries;
 mod refusal;
 mod remove;
+mod republish;
+mod schedule;
 mod state;
 mod ttl;
 
 pub use admission::{
     AbandonReason, Admission, Admitted, BATCH_BYTES_MAX, BATCH_MESSAGES_MAX, BatchPart, FRAME_BYTES_TARGET,
-    FRAME_COUNT_MAX, HEADERS_LEN_MAX, IN_FLIGHT_BYTES_MAX, Proposed, Publish, Refused,
+    FRAME_COUNT_MAX, HEADERS_LEN_MAX, IN_FLIGHT_BYTES_MAX, Proposed, Publish, Refused, TimerRound,
 };
 pub use apply::{Applied, Damaged, Outcome, Rejection, SeqRange, StreamEvent, Void};
 pub use block_index::{BlockIndex, BlockIndexBuilder, FrameEntry, FrameMessages, Rebuild};
-pub use command::{BeginBody, Command, ConfigChange, DeleteMessage, Expire, Purge, Remove, decode_command};
+pub use command::{
+    BeginBody, Command, ConfigChange, DeleteMessage, Expire, ExpireListed, Purge, Remove, decode_command,
+};
 pub use consumers::StreamView;
 pub use dedup::DedupWindow;
 pub use image::{IMAGE_VERSION, Lost, Mismatch};
 pub use limits::{Discard, Limits, Retention, Settings, StorageKind, stored_len};
 pub use queries::StreamCounts;
-pub use refusal::PubRefusal;
+pub use refusal::{FeatureError, PubRefusal};
+pub use republish::{RepublishRule, Republished};
 pub use state::StreamState;
 pub use ttl::Ttl;
 

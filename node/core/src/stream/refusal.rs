@@ -89,6 +89,57 @@ pub enum PubRefusal {
     /// Discard new per subject: `max_msgs_per_subject`.
     #[error("maximum messages per subject exceeded")]
     MaxMessagesPerSubject,
+    /// The message breaks a rule of counters, schedules or the subject transform.
+    #[error(transparent)]
+    Feature(#[from] FeatureError),
+}
+
+/// A broken rule of counters, schedules or subject transforms. The discriminant is JetStream's error code.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum FeatureError {
+    /// The transformed subject has a wildcard or an empty token, or is too long.
+    #[error("stream transform: the result is not a valid subject")]
+    TransformResult = 10_156,
+    /// `Nats-Incr` on a stream without counters.
+    #[error("message counters is disabled")]
+    CountersDisabled = 10_168,
+    /// No `Nats-Incr` on a counter stream.
+    #[error("message counter increment is missing")]
+    IncrementMissing = 10_169,
+    /// An increment has a body.
+    #[error("message counter has payload")]
+    CounterPayload = 10_170,
+    /// `Nats-Incr` is not an integer, or comes with a rollup or an expectation.
+    #[error("message counter increment is invalid")]
+    IncrementInvalid = 10_171,
+    /// The current value cannot be read.
+    #[error("message counter is broken")]
+    CounterBroken = 10_172,
+    /// A schedule header on a stream without schedules.
+    #[error("message schedules is disabled")]
+    SchedulesDisabled = 10_188,
+    /// Invalid `Nats-Schedule`.
+    #[error("message schedules pattern is invalid")]
+    SchedulePattern = 10_189,
+    /// Invalid `Nats-Schedule-Target`.
+    #[error("message schedules target is invalid")]
+    ScheduleTarget = 10_190,
+    /// Invalid `Nats-Schedule-TTL`.
+    #[error("message schedules invalid per-message TTL")]
+    ScheduleTtl = 10_191,
+    /// A rollup other than `sub`.
+    #[error("message schedules invalid rollup")]
+    ScheduleRollup = 10_192,
+    /// Invalid `Nats-Schedule-Source`.
+    #[error("message schedules source is invalid")]
+    ScheduleSource = 10_203,
+    /// Invalid `Nats-Scheduler` or `Nats-Schedule-Next`.
+    #[error("message schedules invalid scheduler")]
+    Scheduler = 10_212,
+    /// Invalid `Nats-Schedule-Time-Zone`.
+    #[error("message schedules time zone is invalid")]
+    ScheduleTimeZone = 10_223,
 }
 
 impl PubRefusal {
@@ -130,6 +181,7 @@ impl PubRefusal {
             Self::BatchDuplicate => 10_201,
             Self::TooManyBatches => 10_210,
             Self::SourceHeader => 10_227,
+            Self::Feature(error) => *error as u16,
             Self::MaxMessages | Self::MaxBytes | Self::MaxMessagesPerSubject => 10_077,
         }
     }

@@ -2,6 +2,7 @@
 
 use super::apply::{Damaged, SeqRange};
 use super::limits::stored_len;
+use super::schedule::Schedules;
 use super::state::StreamState;
 use super::{Outline, Records, headers};
 use crate::frame::{Frame, Record, StoredRecord};
@@ -76,14 +77,18 @@ impl StreamState {
         removals: &mut Removals,
     ) -> Result<(), Damaged> {
         debug_assert!(self.is_live(seq), "{seq} is not live in {}..={}", self.first_seq, self.last_seq);
-        let read = source.with(seq, |record| {
-            let len = self.len_of(record);
-            self.forget(seq, record.subject(), len, record.crc, headers::deadline(record), removals);
-        });
-        if let Err(damaged) = read {
-            // What cannot be read any more can still be removed, so that the only copy goes on around it.
-            let Outline { subject, headers_len, payload_len, crc, deadline } =
-                source.records.outline(seq).ok_or(damaged)?;
+        let mut outline = source.records.resident_outline(seq);
+        if outline.is_none() {
+            let read = source.with(seq, |record| {
+                let len = self.len_of(record);
+                self.forget(seq, record.subject(), len, record.crc, headers::deadline(record), removals);
+            });
+            if let Err(damaged) = read {
+                // An unreadable message can still be removed, so that an R1 stream continues.
+                outline = Some(source.records.outline(seq).ok_or(damaged)?);
+            }
+        }
+        if let Some(Outline { subject, headers_len, payload_len, crc, deadline }) = outline {
             let len = stored_len(self.settings.storage, subject.len(), headers_len, payload_len);
             self.forget(seq, &subject, len, crc, deadline, removals);
         }
@@ -91,6 +96,10 @@ impl StreamState {
             self.advance_first();
         } else {
             self.deleted.insert(seq.get());
+            // Behind an old live message, the set would otherwise grow by a bit for every message ever removed.
+            if seq.get().is_multiple_of(1 << 22) {
+                self.deleted.optimize();
+            }
         }
         removals.push(seq);
         Ok(())
@@ -109,6 +118,7 @@ impl StreamState {
             removals.subjects.push(seq, subject);
         }
         self.subjects.remove(subject, seq);
+        self.schedules.remove(seq);
         self.messages -= 1;
         self.bytes = self.bytes.saturating_sub(len);
         self.digest.remove(seq, crc);
@@ -148,6 +158,7 @@ impl StreamState {
         self.digest.clear();
         self.subjects.clear();
         self.ttls.clear();
+        self.schedules = Schedules::default();
         self.deleted.clear();
         self.first_seq = self.last_seq.next();
     }

@@ -9,6 +9,7 @@ use super::dedup::DedupWindow;
 use super::digest::Digest;
 use super::image::RebuildCounts;
 use super::limits::Settings;
+use super::schedule::Schedules;
 use crate::durability::{Durability, DurabilityState};
 use crate::ids::{Generation, LogPosition, Ordinal, StreamId, StreamSeq, Term, Timestamp};
 use crate::subject_index::SubjectIndex;
@@ -49,6 +50,9 @@ pub struct StreamState {
     pub(super) dedup: DedupWindow,
     /// Derived: when messages with a TTL are due.
     pub(super) ttls: BTreeSet<(Timestamp, StreamSeq)>,
+    /// Every live message below this sequence is exempt from the age limit.
+    pub(super) age_from: StreamSeq,
+    pub(super) schedules: Schedules,
 
     pub(super) consumers: ConsumerSet,
 
@@ -93,6 +97,8 @@ impl StreamState {
             subjects: SubjectIndex::new(),
             dedup: DedupWindow::default(),
             ttls: BTreeSet::new(),
+            age_from: StreamSeq::ZERO,
+            schedules: Schedules::default(),
             consumers: ConsumerSet::default(),
             term: Term::default(),
             ordinal: Ordinal::default(),

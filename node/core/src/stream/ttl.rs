@@ -2,6 +2,7 @@
 
 use headwater_protocol::duration;
 
+use super::limits::Settings;
 use crate::ids::Timestamp;
 
 /// Shortest TTL accepted.
@@ -28,6 +29,13 @@ impl Ttl {
             Err(_) => duration::parse_unsigned(text)?,
         };
         (ns >= TTL_NS_MIN).then_some(Self::After(ns))
+    }
+
+    /// The header value to store instead, if a message with this TTL could expire before an older marker of its
+    /// subject and so leave no marker of its own.
+    pub(super) fn raised_for_markers(self, settings: &Settings) -> Option<String> {
+        let shortest = settings.marker_ttl_ns.filter(|_| settings.limits.max_msgs_per_subject != Some(1))?;
+        matches!(self, Self::After(ns) if ns < shortest).then(|| (shortest / TTL_NS_MIN).to_string())
     }
 
     /// When a message of this time is due, if ever.

@@ -341,7 +341,8 @@ impl StreamConfigRequest {
         }
         // `pedantic` stands among the configuration's fields, so it is taken out before those are read strictly.
         let mut fields: serde_json::Map<String, serde_json::Value> = parse_body(body)?;
-        let pedantic = match fields.remove("pedantic") {
+        let key = fields.keys().find(|key| key.eq_ignore_ascii_case("pedantic")).cloned();
+        let pedantic = match key.and_then(|key| fields.remove(&key)) {
             None | Some(serde_json::Value::Null) => false,
             Some(serde_json::Value::Bool(pedantic)) => pedantic,
             Some(_) => return Err(error::invalid_json(&"pedantic is not a boolean")),

@@ -2,6 +2,8 @@
 //!
 //! The texts are nats-server's where it refuses the same thing.
 
+mod features;
+
 use crate::api::error::{self, ApiError};
 use crate::api::stream_config::{
     Discard, HEADWATER_KEYS, PersistMode, Retention, Storage, StreamConfig, keep_unnamed_settings, unknown_setting,
@@ -169,6 +171,7 @@ fn normalized(mut config: StreamConfig, context: &Context) -> Result<StreamConfi
     check_replicas(&mut config, context)?;
     check_policies(&config)?;
     check_subjects(&mut config)?;
+    features::normalize(&mut config, context.pedantic)?;
     let required = config.required_level();
     level::stamp_stored(&mut config.metadata, required);
     Ok(config)

@@ -17,13 +17,7 @@ pub const STREAM: &[Unsupported<StreamConfig>] = &[
     Unsupported { field: "mirror", uses: |c| c.mirror.is_some() },
     Unsupported { field: "sources", uses: |c| !c.sources.is_empty() },
     Unsupported { field: "mirror_direct", uses: |c| c.mirror_direct },
-    Unsupported { field: "republish", uses: |c| c.republish.is_some() },
-    Unsupported { field: "subject_transform", uses: |c| c.subject_transform.is_some() },
-    Unsupported { field: "first_seq", uses: |c| c.first_seq > 1 },
     Unsupported { field: "placement", uses: |c| c.placement.as_ref().is_some_and(|p| *p != Default::default()) },
-    Unsupported { field: "subject_delete_marker_ttl", uses: |c| c.subject_delete_marker_ttl != 0 },
-    Unsupported { field: "allow_msg_counter", uses: |c| c.allow_msg_counter },
-    Unsupported { field: "allow_msg_schedules", uses: |c| c.allow_msg_schedules },
 ];
 
 /// Fields of consumers.
@@ -64,10 +58,10 @@ mod tests {
 
     #[test]
     fn refusals_name_the_field() {
-        let error = check_stream(&StreamConfig { allow_msg_counter: true, ..Default::default() }).unwrap_err();
+        let error = check_stream(&StreamConfig { mirror_direct: true, ..Default::default() }).unwrap_err();
         assert_eq!(
             (error.err_code, error.description.as_ref()),
-            (10052, "allow_msg_counter is not supported by this server")
+            (10052, "mirror_direct is not supported by this server")
         );
         let error = check_consumer(&ConsumerConfig { sourcing: true, ..Default::default() }).unwrap_err();
         assert_eq!((error.err_code, error.description.as_ref()), (10012, "sourcing is not supported by this server"));

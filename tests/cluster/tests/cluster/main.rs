@@ -32,6 +32,7 @@ mod rolling;
 mod scale;
 mod sequences;
 mod soak;
+mod stream_features;
 mod upgrade;
 mod versions;
 

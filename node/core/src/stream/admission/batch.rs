@@ -4,6 +4,7 @@
 //! frame of their own, and a frame is one entry of the log: all of it is there, or nothing. Whoever leads next knows of
 //! no open batch.
 
+use std::borrow::Cow;
 use std::collections::{HashMap, HashSet};
 
 use headwater_protocol::headers::HeaderBuilder;
@@ -14,6 +15,7 @@ use super::super::limits::Settings;
 use super::super::refusal::PubRefusal;
 use super::super::state::StreamState;
 use super::{Admission, Admitted, BatchPart, Decision, Publish, Refused};
+use crate::frame::RecordFlags;
 use crate::ids::{StreamSeq, Timestamp};
 
 /// Most messages of a batch, as in nats-server.
@@ -209,9 +211,9 @@ impl Admission {
         now: Timestamp,
         ends_only: bool,
     ) -> Result<Admitted, PubRefusal> {
-        let ts = now.max(self.last_ts);
+        let now = now.max(self.last_ts);
         let count = kept.ends.len();
-        let mut written: HashSet<&[u8]> = HashSet::new();
+        let mut written = Written::new();
         let mut last = None;
         for (i, [subject, headers, payload]) in kept.messages().enumerate() {
             let committing;
@@ -224,16 +226,20 @@ impl Admission {
             } else {
                 headers
             };
-            let publish = Publish { subject, headers, payload, now };
+            let subject = self.transformed(state, subject, now)?.map_or(Cow::Borrowed(subject), Cow::Owned);
+            let publish = Publish { subject: &subject, headers, payload, now };
             let found = PublishHeaders::scan(headers);
             check_place(&publish, &found, &written)?;
-            match self.decide(state, records, &publish, &found, ts)? {
+            match self.decide(state, records, &publish, &found)? {
                 Decision::Duplicate(_) => return Err(PubRefusal::BatchDuplicate),
                 // What the message names is where the stream was before the batch.
-                Decision::Store { .. } if found.expected_last_seq.is_some() && i > 0 => {
+                Decision::Store(_) if found.expected_last_seq.is_some() && i > 0 => {
                     return Err(PubRefusal::WrongLastSequenceInFlight);
                 }
-                Decision::Store { flags, net } => last = Some(self.store(&publish, &found, ts, flags, net, true)?),
+                Decision::Store(plan) if plan.flags.has(RecordFlags::SCHEDULE) && written.contains(publish.subject) => {
+                    return Err(PubRefusal::Rollup("batch rollup sub invalid".to_owned()));
+                }
+                Decision::Store(plan) => last = Some(self.store(state, records, &publish, found.msg_id, plan)?),
             }
             written.insert(subject);
         }
@@ -254,8 +260,11 @@ impl Admission {
     }
 }
 
+/// The subjects that a batch has stored so far.
+type Written<'a> = HashSet<Cow<'a, [u8]>>;
+
 /// What a message may ask for depends on what its batch has written before it.
-fn check_place(publish: &Publish<'_>, found: &PublishHeaders<'_>, written: &HashSet<&[u8]>) -> Result<(), PubRefusal> {
+fn check_place(publish: &Publish<'_>, found: &PublishHeaders<'_>, written: &Written<'_>) -> Result<(), PubRefusal> {
     if found.expected_last_msg_id.is_some() {
         return Err(PubRefusal::BatchHeader("Nats-Expected-Last-Msg-Id"));
     }

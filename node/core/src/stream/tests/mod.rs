@@ -3,6 +3,8 @@
 mod admission;
 mod apply;
 mod batches;
+mod features;
 mod invariants;
 mod model;
+mod timer_model;
 mod world;

@@ -141,6 +141,7 @@ impl Replica {
         assert_eq!(back.counts(), self.state.counts());
         assert_eq!(back.subjects().subjects_matching(b">"), self.state.subjects().subjects_matching(b">"));
         assert_eq!(back.dedup().len(), self.state.dedup().len());
+        assert_eq!(back.schedules, self.state.schedules);
         assert_eq!(back.ttls, self.state.ttls);
         assert_eq!(back.image(), self.state.image());
     }

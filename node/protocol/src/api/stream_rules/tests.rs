@@ -160,7 +160,7 @@ fn refusals_of_update() {
         ),
         (
             r#"{"name":"s","deny_delete":true,"deny_purge":true,"first_seq":10}"#,
-            "first_seq is not supported by this server",
+            "stream configuration update can not change first sequence",
         ),
     ] {
         assert_eq!(update(base, wanted), Err(text.to_owned()), "{wanted}");

@@ -1,0 +1,236 @@
+//! The checks that a published message must pass, in their order.
+
+use super::{Admission, Admitted, Decision, HEADERS_LEN_MAX, Plan, Publish, counter};
+use crate::frame::{FrameKind, RecordFlags};
+use crate::ids::{StreamSeq, Timestamp};
+use crate::stream::headers::{BadHeader, FeatureHeaders, PublishHeaders};
+use crate::stream::in_flight::Net;
+use crate::stream::{Discard, FeatureError, PubRefusal, Records, Settings, StreamState, stored_len};
+
+impl Admission {
+    /// Decides whether and how a message is stored. `publish.now` is its timestamp.
+    pub(super) fn decide(
+        &mut self,
+        state: &StreamState,
+        records: &dyn Records,
+        publish: &Publish<'_>,
+        found: &PublishHeaders<'_>,
+    ) -> Result<Decision, PubRefusal> {
+        if self.halted {
+            return Err(PubRefusal::NotReady);
+        }
+        if state.is_removed() || self.in_flight.stream_removal.is_some() {
+            return Err(PubRefusal::StreamNotFound);
+        }
+        let settings = self.settings(state);
+        if settings.sealed {
+            return Err(PubRefusal::Sealed);
+        }
+        check_size(settings, publish)?;
+        let mut plan = Plan::default();
+        let mut increment = None;
+        if !publish.headers.is_empty() {
+            let features = FeatureHeaders::scan(publish.headers);
+            increment =
+                features.increment.map(|text| counter::increment(settings, publish, found, text)).transpose()?;
+            if found.has_source {
+                return Err(PubRefusal::SourceHeader);
+            }
+            if found.expected_stream.is_some_and(|name| name != settings.name.as_bytes()) {
+                return Err(PubRefusal::WrongStream);
+            }
+            let window_ns = settings.duplicate_window_ns;
+            // A known id is no excuse for a wrong sequence: whoever names one wants to hear where the stream is.
+            self.check_subject_sequence(state, records, publish, found)?;
+            self.check_last_sequence(found)?;
+            let mut flags = self.check_schedule(state, publish, found, &features)?;
+            flags = flags.with(self.check_cancellation(state, records, publish, &features)?);
+            if let Some(id) = found.msg_id {
+                if window_ns > 0
+                    && let Some(duplicate) = self.duplicate(state, id, publish.now, window_ns)
+                {
+                    return Ok(Decision::Duplicate(duplicate));
+                }
+                flags = flags.with(RecordFlags::HAS_MSG_ID);
+            }
+            self.check_last_msg_id(state, found)?;
+            let settings = self.settings(state);
+            if settings.allow_msg_ttl && features.is_marker() {
+                flags = flags.with(RecordFlags::MARKER);
+            }
+            plan.flags = flags.with(rollup_flags(settings, found)?).with(ttl_flags(settings, found)?);
+            if flags.has(RecordFlags::SCHEDULE) && found.rollup.is_none() {
+                plan.set_header(publish, "Nats-Rollup", "sub");
+            }
+            if let Some(raised) = found.ttl.and_then(|ttl| ttl.raised_for_markers(settings)) {
+                plan.set_header(publish, "Nats-TTL", &raised);
+            }
+        }
+        if self.settings(state).allow_msg_counter {
+            let total =
+                increment.ok_or(FeatureError::IncrementMissing)? + self.counter(state, records, publish.subject)?;
+            plan.payload = Some(counter::payload(&total));
+            plan.total = Some(total);
+        }
+        let stored = plan.rewritten(publish);
+        check_size(self.settings(state), &stored)?;
+        plan.net = self.check_limits(state, records, &stored, found.rollup.is_some())?;
+        Ok(Decision::Store(plan))
+    }
+
+    fn duplicate(&self, state: &StreamState, id: &[u8], ts: Timestamp, window_ns: u64) -> Option<Admitted> {
+        if let Some(seq) = self.in_flight.ids.lookup(id, ts, window_ns) {
+            let ordinal = self
+                .in_flight
+                .pending
+                .iter()
+                .find(|pending| pending.kind == FrameKind::Messages && seq <= pending.last_seq)
+                .map(|pending| pending.ordinal)
+                .or(self.open.as_ref().map(|open| open.ordinal));
+            return Some(Admitted { seq, ordinal, duplicate_of: Some(seq), batch: None });
+        }
+        let seq = state.dedup().lookup(id, ts, window_ns)?;
+        Some(Admitted { seq, ordinal: None, duplicate_of: Some(seq), batch: None })
+    }
+
+    fn check_last_sequence(&self, found: &PublishHeaders<'_>) -> Result<(), PubRefusal> {
+        // A number that cannot be read is nobody's last sequence.
+        let bad = found.bad == Some(BadHeader::LastSequence);
+        if bad || found.expected_last_seq.is_some_and(|seq| seq != self.last_seq.get()) {
+            return Err(PubRefusal::WrongLastSequence(self.last_seq));
+        }
+        Ok(())
+    }
+
+    fn check_last_msg_id(&self, state: &StreamState, found: &PublishHeaders<'_>) -> Result<(), PubRefusal> {
+        let Some(expected) = found.expected_last_msg_id else { return Ok(()) };
+        let last = match &self.in_flight.last_msg_id {
+            Some((_, id)) => id.as_deref(),
+            None => state.last_msg_id(),
+        };
+        if last == Some(expected) {
+            return Ok(());
+        }
+        Err(PubRefusal::WrongLastMsgId(String::from_utf8_lossy(last.unwrap_or_default()).into_owned()))
+    }
+
+    fn check_subject_sequence(
+        &mut self,
+        state: &StreamState,
+        records: &dyn Records,
+        publish: &Publish<'_>,
+        found: &PublishHeaders<'_>,
+    ) -> Result<(), PubRefusal> {
+        let bad_subject_seq = found.bad == Some(BadHeader::LastSubjectSequence);
+        let expected = found.expected_last_subject_seq;
+        if expected.is_none() && !bad_subject_seq {
+            return match found.expected_last_subject {
+                Some(_) => Err(PubRefusal::LastSubjectWithoutSequence),
+                None => Ok(()),
+            };
+        }
+        let subject = found.expected_last_subject.unwrap_or(publish.subject);
+        let last = self.last_of(state, records, subject, self.before_batch.unwrap_or(self.last_seq));
+        if !last.is_certain {
+            return Err(PubRefusal::WrongLastSequenceInFlight);
+        }
+        let last = last.seq.unwrap_or(StreamSeq::ZERO);
+        if Some(last.get()) == expected { Ok(()) } else { Err(PubRefusal::WrongLastSequence(last)) }
+    }
+
+    /// Limits that refuse, and what the message will change about the totals.
+    fn check_limits(
+        &mut self,
+        state: &StreamState,
+        records: &dyn Records,
+        publish: &Publish<'_>,
+        is_rollup: bool,
+    ) -> Result<Net, PubRefusal> {
+        let settings = self.settings(state);
+        let limits = settings.limits;
+        let len =
+            stored_len(state.settings().storage, publish.subject.len(), publish.headers.len(), publish.payload.len());
+        // Even discarding all that is older would not make room.
+        if limits.max_bytes.is_some_and(|max| len > max) {
+            return Err(PubRefusal::MaxBytes);
+        }
+        let mut net = Net { messages: 1, bytes: len as i64 };
+        if settings.discard == Discard::Old {
+            return Ok(net);
+        }
+        let per_subject = settings.discard_new_per_subject && !is_rollup;
+        if let Some(max) = limits.max_msgs_per_subject {
+            let max = max.max(1);
+            let open = self.open.as_ref().map(|open| &open.builder);
+            let count_of = |set: Option<&crate::seq_set::SeqSet>| set.map_or(0, |set| set.len());
+            let in_flight = count_of(self.in_flight.subjects(open, false).get(publish.subject));
+            let stored = state.subjects().get(publish.subject);
+            let total = count_of(stored) + in_flight;
+            if total >= max {
+                if per_subject {
+                    return Err(PubRefusal::MaxMessagesPerSubject);
+                }
+                // The subject's oldest will go: the one after those that messages in flight push out.
+                net.messages = 0;
+                let evicted = stored.and_then(|set| set.nth(total - max));
+                if let Some(evicted) = evicted.filter(|_| limits.max_bytes.is_some()) {
+                    net.bytes -= records.stored_len(state.settings().storage, evicted) as i64;
+                }
+            }
+        }
+        let after =
+            |total: u64, in_flight: i64, change: i64| i128::from(total) + i128::from(in_flight) + i128::from(change);
+        let messages = after(state.messages(), self.in_flight.net.messages, net.messages);
+        if net.messages > 0 && limits.max_msgs.is_some_and(|max| messages > i128::from(max)) {
+            return Err(PubRefusal::MaxMessages);
+        }
+        let bytes = after(state.bytes(), self.in_flight.net.bytes, net.bytes);
+        if net.bytes > 0 && limits.max_bytes.is_some_and(|max| bytes > i128::from(max)) {
+            return Err(PubRefusal::MaxBytes);
+        }
+        Ok(net)
+    }
+}
+
+fn check_size(settings: &Settings, publish: &Publish<'_>) -> Result<(), PubRefusal> {
+    let body_len = (publish.headers.len() + publish.payload.len()) as u64;
+    if settings.limits.max_msg_size.is_some_and(|max| body_len > max) {
+        return Err(PubRefusal::MessageTooLarge);
+    }
+    if publish.headers.len() > HEADERS_LEN_MAX {
+        return Err(PubRefusal::HeadersTooLarge);
+    }
+    Ok(())
+}
+
+fn rollup_flags(settings: &Settings, found: &PublishHeaders<'_>) -> Result<RecordFlags, PubRefusal> {
+    let Some(value) = found.rollup else {
+        return Ok(RecordFlags::NONE);
+    };
+    if !settings.allow_rollup || settings.deny_purge {
+        return Err(PubRefusal::Rollup("rollup not permitted".to_owned()));
+    }
+    // nats-server takes any case, and tells what it refuses in lower case.
+    match &value.to_ascii_lowercase()[..] {
+        b"sub" => Ok(RecordFlags::ROLLUP_SUBJECT),
+        b"all" => Ok(RecordFlags::ROLLUP_ALL),
+        other => {
+            let other = String::from_utf8_lossy(other);
+            Err(PubRefusal::Rollup(format!("rollup value invalid: {other:?}")))
+        }
+    }
+}
+
+fn ttl_flags(settings: &Settings, found: &PublishHeaders<'_>) -> Result<RecordFlags, PubRefusal> {
+    let bad = found.bad == Some(BadHeader::Ttl);
+    if found.ttl.is_none() && !bad {
+        return Ok(RecordFlags::NONE);
+    }
+    if !settings.allow_msg_ttl {
+        return Err(PubRefusal::TtlDisabled);
+    }
+    if bad {
+        return Err(PubRefusal::TtlInvalid);
+    }
+    Ok(RecordFlags::HAS_TTL)
+}

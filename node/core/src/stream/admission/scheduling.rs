@@ -1,0 +1,145 @@
+//! Schedules at the leader: validating them, and producing their messages.
+
+use headwater_protocol::headers::{HeaderBlock, HeaderBuilder};
+use headwater_protocol::mapping::SUBJECT_BYTES_MAX;
+use headwater_protocol::{rfc3339, subject};
+
+use super::{Admission, FRAME_COUNT_MAX, Publish};
+use crate::frame::RecordFlags;
+use crate::ids::{StreamSeq, Timestamp};
+use crate::stream::headers::{FeatureHeaders, PublishHeaders};
+use crate::stream::refusal::FeatureError;
+use crate::stream::schedule::{PURGE, Pattern};
+use crate::stream::{PubRefusal, Records, StreamState, Ttl};
+
+impl Admission {
+    /// Validates a schedule, and returns its flags. Other messages get none.
+    pub(super) fn check_schedule(
+        &self,
+        state: &StreamState,
+        publish: &Publish<'_>,
+        found: &PublishHeaders<'_>,
+        features: &FeatureHeaders<'_>,
+    ) -> Result<RecordFlags, PubRefusal> {
+        let settings = self.settings(state);
+        let Some(pattern) = Pattern::of(features).transpose() else { return Ok(RecordFlags::NONE) };
+        let require = |holds: bool, error: FeatureError| if holds { Ok(()) } else { Err(error) };
+        require(settings.allow_msg_schedules, FeatureError::SchedulesDisabled)?;
+        require(pattern?.first(publish.now).is_some(), FeatureError::SchedulePattern)?;
+        require(features.schedule_ttl.is_none_or(|ttl| Ttl::parse(ttl).is_some()), FeatureError::ScheduleTtl)?;
+        require(features.schedule_rollup.is_none_or(|rollup| rollup == b"sub"), FeatureError::ScheduleRollup)?;
+        if features.schedule_ttl.is_some() && !settings.allow_msg_ttl {
+            return Err(PubRefusal::TtlDisabled);
+        }
+        let is_sibling = |other: &[u8]| {
+            other != publish.subject
+                && other.len() <= SUBJECT_BYTES_MAX
+                && subject::is_valid_literal(other)
+                && settings.subjects.iter().any(|filter| subject::matches(filter.as_bytes(), other))
+        };
+        let is_target = |target| is_sibling(target) && self.transformed(state, target, publish.now).is_ok();
+        require(features.target.is_some_and(is_target), FeatureError::ScheduleTarget)?;
+        require(
+            features.source.is_none_or(is_sibling) && features.source != features.target,
+            FeatureError::ScheduleSource,
+        )?;
+        require(found.rollup.is_none_or(|rollup| rollup.eq_ignore_ascii_case(b"sub")), FeatureError::ScheduleRollup)?;
+        Ok(RecordFlags::SCHEDULE.with(RecordFlags::ROLLUP_SUBJECT))
+    }
+
+    /// Validates a message that cancels a schedule, and returns its flags. Other messages get none.
+    pub(super) fn check_cancellation(
+        &mut self,
+        state: &StreamState,
+        records: &dyn Records,
+        publish: &Publish<'_>,
+        features: &FeatureHeaders<'_>,
+    ) -> Result<RecordFlags, FeatureError> {
+        let scheduler = match (features.scheduler, features.schedule_next) {
+            (None, None) => return Ok(RecordFlags::NONE),
+            (Some(scheduler), Some(PURGE)) if scheduler != publish.subject && subject::is_valid_literal(scheduler) => {
+                scheduler
+            }
+            _ => return Err(FeatureError::Scheduler),
+        };
+        if !self.settings(state).allow_msg_schedules {
+            return Err(FeatureError::SchedulesDisabled);
+        }
+        // The subject will be purged, so it must hold a schedule or nothing.
+        let last = self.last_of(state, records, scheduler, self.last_seq).seq;
+        let is_schedule =
+            |seq| state.schedules.contains(seq) || self.in_flight.schedules.newest(scheduler) == Some(&(seq, ()));
+        if last.is_none_or(is_schedule) { Ok(RecordFlags::UPDATES_SCHEDULE) } else { Err(FeatureError::Scheduler) }
+    }
+
+    /// Admits the messages of due schedules, at most a frame's worth.
+    pub(super) fn fire_schedules(&mut self, state: &StreamState, records: &dyn Records, now: Timestamp) {
+        let mut fired = 0;
+        for (due, seq) in state.schedules.due_at(now) {
+            if fired == FRAME_COUNT_MAX || (fired > 0 && !self.has_room()) {
+                break;
+            }
+            fired += u32::from(self.fire(state, records, seq, due, now).is_some());
+        }
+    }
+
+    /// `None` if the schedule stays due: it cannot be read, or an entry in flight may replace or remove it.
+    fn fire(
+        &mut self,
+        state: &StreamState,
+        records: &dyn Records,
+        seq: StreamSeq,
+        due: Timestamp,
+        now: Timestamp,
+    ) -> Option<()> {
+        let read = |seq| records.stored_record(seq).ok()??.published();
+        let schedule = read(seq)?;
+        let own = self.last_of(state, records, schedule.subject(), seq);
+        let newest = self.last_of(state, records, schedule.subject(), self.last_seq);
+        if own.seq != Some(seq) || !own.is_certain || newest.seq > Some(state.last_seq()) {
+            return None;
+        }
+        let found = FeatureHeaders::scan(schedule.headers());
+        let next = Pattern::of(&found).ok()??.next(due, now);
+        let sampled = found.source.and_then(|source| self.last_of(state, records, source, state.last_seq()).seq);
+        let content = sampled.map_or_else(|| Some(schedule.clone()), read)?;
+
+        let mut headers = inherited_headers(content.headers());
+        headers.add("Nats-Scheduler", schedule.subject());
+        headers
+            .add("Nats-Schedule-Next", next.map_or_else(|| PURGE.to_vec(), |next| rfc3339::format(next.get()).into()));
+        let mut flags = RecordFlags::UPDATES_SCHEDULE;
+        if let Some(ttl) = found.schedule_ttl {
+            let raised = Ttl::parse(ttl)?.raised_for_markers(self.settings(state));
+            headers.add("Nats-TTL", raised.as_ref().map_or(ttl, String::as_bytes));
+            flags = flags.with(RecordFlags::HAS_TTL);
+        }
+        if let Some(rollup) = found.schedule_rollup {
+            headers.add("Nats-Rollup", rollup);
+            flags = flags.with(RecordFlags::ROLLUP_SUBJECT);
+        }
+        if content.flags().has(RecordFlags::MARKER) {
+            flags = flags.with(RecordFlags::MARKER);
+        }
+        // A transform that was set after the schedule, and cannot map its target, leaves the target as it is.
+        let target = found.target?;
+        let mapped = self.transformed(state, target, now).ok().flatten();
+        let subject = mapped.as_deref().unwrap_or(target);
+        let publish = Publish { subject, headers: &headers.finish(), payload: content.payload(), now };
+        self.store_generated(state, records, &publish, flags).ok()
+    }
+}
+
+/// The headers of `block` without those that were instructions for storing it.
+fn inherited_headers(block: &[u8]) -> HeaderBuilder {
+    let mut headers = HeaderBuilder::new();
+    for (name, value) in HeaderBlock(block).iter() {
+        let name = String::from_utf8_lossy(name);
+        let is_instruction = matches!(&*name, "Nats-Msg-Id" | "Nats-TTL" | "Nats-Rollup")
+            || ["Nats-Schedule", "Nats-Expected-", "Nats-Batch-"].iter().any(|prefix| name.starts_with(prefix));
+        if !is_instruction {
+            headers.add(&name, value);
+        }
+    }
+    headers
+}

@@ -1,0 +1,180 @@
+//! What the leader does as time passes: expiry, delete markers and schedules.
+//!
+//! One round is in flight at a time, so a round never repeats the work of the previous one. A round that is lost with
+//! its leader is derived again from applied state.
+
+use headwater_protocol::duration;
+use headwater_protocol::headers::HeaderBuilder;
+
+use super::{Admission, Plan, Publish};
+use crate::frame::RecordFlags;
+use crate::ids::{Ordinal, StreamSeq, Timestamp};
+use crate::stream::in_flight::Net;
+use crate::stream::{Command, Expire, ExpireListed, PubRefusal, Records, StreamState, headers, stored_len};
+
+/// Most messages that a round examines for the age limit, and most that it takes by TTL.
+const EXPIRE_COUNT_MAX: u32 = 10_000;
+
+/// The circumstances of a round.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct TimerRound {
+    /// The leader's clock.
+    pub now: Timestamp,
+    /// The stream cannot take new messages, so schedules wait. Expiry continues.
+    pub is_full: bool,
+    /// Other replicas exist, so an unreadable message waits for its repair.
+    pub has_peers: bool,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Timers {
+    /// Last entry of the newest round.
+    round: Option<Ordinal>,
+    /// No message that the age limit may still remove was stored before this time.
+    oldest: Timestamp,
+    /// As [`ExpireListed::age_from`], but possibly ahead of the log.
+    age_from: StreamSeq,
+    /// Messages that never expire, passed since `age_from` was last logged.
+    passed: u32,
+}
+
+impl Admission {
+    /// Sequences what is due, and returns whether there was anything. Reads no message while nothing can be due.
+    pub fn run_timers(&mut self, state: &StreamState, records: &dyn Records, round: TimerRound) -> bool {
+        self.sync(state);
+        let is_busy = self.timers.round.is_some_and(|last| state.last_effective() < (self.term, last));
+        let is_changing = self.in_flight.settings.is_some() || self.in_flight.stream_removal.is_some();
+        if is_busy || is_changing || self.halted || state.is_removed() || state.settings().sealed {
+            return false;
+        }
+        let before = (self.next_ordinal, self.last_seq);
+        let expiry = if state.settings().allow_msg_ttl {
+            self.list_expired(state, records, round).map(Command::ExpireListed)
+        } else {
+            self.expire_by_age(state, records, round.now).map(Command::Expire)
+        };
+        if let Some(command) = expiry
+            && self.propose(state, command, round.now).is_err()
+        {
+            self.timers = Timers::default();
+        }
+        if !round.is_full {
+            self.fire_schedules(state, records, round.now);
+        }
+        let has_acted = before != (self.next_ordinal, self.last_seq);
+        self.timers.round = self.newest_in_flight().filter(|_| has_acted);
+        has_acted
+    }
+
+    /// Messages stored up to the returned time are too old. `None` if it is known that there are none.
+    fn age_cutoff(&self, state: &StreamState, now: Timestamp) -> Option<Timestamp> {
+        let cutoff = Timestamp::new(now.get().checked_sub(state.settings().limits.max_age_ns?)?);
+        (self.timers.oldest <= cutoff).then_some(cutoff)
+    }
+
+    fn expire_by_age(&mut self, state: &StreamState, records: &dyn Records, now: Timestamp) -> Option<Expire> {
+        let cutoff = self.age_cutoff(state, now)?;
+        self.timers.oldest = state.time_of(state.next_live(StreamSeq::FIRST)?, records);
+        (self.timers.oldest <= cutoff).then_some(Expire { now, max_count: EXPIRE_COUNT_MAX })
+    }
+
+    fn list_expired(&mut self, state: &StreamState, records: &dyn Records, round: TimerRound) -> Option<ExpireListed> {
+        let by_ttl = state.ttls.iter().take_while(|(deadline, _)| *deadline <= round.now);
+        let mut seqs: Vec<StreamSeq> = by_ttl.take(EXPIRE_COUNT_MAX as usize).map(|(_, seq)| *seq).collect();
+        self.list_too_old(state, records, round, &mut seqs);
+        // A long run of exempt messages is logged too, so that the next leader does not read it again.
+        if seqs.is_empty() && self.timers.passed < EXPIRE_COUNT_MAX {
+            return None;
+        }
+        self.timers.passed = 0;
+        seqs.sort_unstable();
+        seqs.dedup();
+        if let Some(ttl_ns) = state.settings().marker_ttl_ns
+            && self.place_markers(state, records, round, &seqs, ttl_ns).is_none()
+        {
+            self.timers = Timers::default();
+            return None;
+        }
+        Some(ExpireListed { now: round.now, age_from: self.timers.age_from, seqs })
+    }
+
+    fn list_too_old(
+        &mut self,
+        state: &StreamState,
+        records: &dyn Records,
+        round: TimerRound,
+        seqs: &mut Vec<StreamSeq>,
+    ) {
+        self.timers.age_from = self.timers.age_from.max(state.age_from);
+        let Some(cutoff) = self.age_cutoff(state, round.now) else { return };
+        for seq in state.live_from(self.timers.age_from).take(EXPIRE_COUNT_MAX as usize) {
+            let (ts, is_exempt) = match records.stored_record(seq) {
+                Ok(Some(stored)) => (stored.as_record().ts, headers::never_expires(&stored.as_record())),
+                _ if !round.has_peers && records.is_damaged(seq) => (state.time_of(seq, records), false),
+                _ => break,
+            };
+            self.timers.oldest = ts;
+            if ts > cutoff {
+                break;
+            }
+            if is_exempt {
+                self.timers.passed += 1;
+            } else {
+                seqs.push(seq);
+            }
+            self.timers.age_from = seq.next();
+        }
+    }
+
+    /// Admits a marker for each subject that removing `expired` would empty. A marker rolls up its subject and precedes
+    /// the expiry in the log, so no crash can separate the two. `None` if the expiry must wait.
+    fn place_markers(
+        &mut self,
+        state: &StreamState,
+        records: &dyn Records,
+        round: TimerRound,
+        expired: &[StreamSeq],
+        ttl_ns: u64,
+    ) -> Option<()> {
+        let mut headers = HeaderBuilder::new();
+        let ttl = duration::format(i64::try_from(ttl_ns).unwrap_or(i64::MAX));
+        headers.add("Nats-Marker-Reason", "MaxAge").add("Nats-TTL", ttl).add("Nats-Rollup", "sub");
+        let headers = headers.finish();
+        let flags = RecordFlags::MARKER.with(RecordFlags::HAS_TTL).with(RecordFlags::ROLLUP_SUBJECT);
+        for seq in expired.iter().copied() {
+            let subject: Box<[u8]> = match records.stored_record(seq) {
+                Ok(Some(stored)) if stored.as_record().flags.has(RecordFlags::MARKER) => continue,
+                Ok(Some(stored)) => stored.as_record().subject().into(),
+                _ if round.has_peers => return None,
+                _ => records.outline(seq)?.subject,
+            };
+            let mut last = self.last_of(state, records, &subject, self.last_seq).seq;
+            if last != Some(seq) {
+                continue;
+            }
+            while let Some(gone) = last.filter(|last| expired.binary_search(last).is_ok()) {
+                last = self.last_of(state, records, &subject, StreamSeq::new(gone.get() - 1)).seq;
+            }
+            if last.is_none() {
+                let marker = Publish { subject: &subject, headers: &headers, payload: &[], now: round.now };
+                self.store_generated(state, records, &marker, flags).ok()?;
+            }
+        }
+        Some(())
+    }
+
+    /// Admits a message of the server's own. No limit rejects it, because nobody could retry it.
+    pub(super) fn store_generated(
+        &mut self,
+        state: &StreamState,
+        records: &dyn Records,
+        publish: &Publish<'_>,
+        flags: RecordFlags,
+    ) -> Result<(), PubRefusal> {
+        let Publish { subject, headers, payload, now } = *publish;
+        let bytes = stored_len(state.settings().storage, subject.len(), headers.len(), payload.len()) as i64;
+        let net = Net { messages: i64::from(!flags.has(RecordFlags::MARKER)), bytes };
+        let publish = Publish { now: now.max(self.last_ts), ..*publish };
+        self.store(state, records, &publish, None, Plan { flags, net, ..Plan::default() }).map(drop)
+    }
+}
