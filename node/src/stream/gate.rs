@@ -6,7 +6,7 @@ use bytes::Bytes;
 use headwater_core::durability::{Durability, FlushMode, SyncMode};
 use headwater_core::frame::FrameKind;
 use headwater_core::ids::LogIndex;
-use headwater_core::stream::StorageKind;
+use headwater_core::stream::{SeqRange, StorageKind, StreamState};
 
 use super::acks::PendingAck;
 use super::leading::{CommandFate, CommandWaiter};
@@ -42,6 +42,13 @@ impl Need {
             (FlushMode::Sync, SyncMode::Always) => Need::StoreSynced,
             (FlushMode::Sync, _) => Need::Stored,
         }
+    }
+
+    /// What the replies to consumer acks need beyond [`of`](Self::of), given what their entry removed. As with a purge,
+    /// an R1 stream fsyncs before it reports that its last message is gone, so a power cut cannot reset the sequence.
+    pub(crate) fn of_confirmed_acks(replicated: bool, state: &StreamState, removed: &[SeqRange]) -> Need {
+        let removes_last = |range: &SeqRange| state.messages() == 0 || range.last == state.last_seq();
+        if !replicated && removed.iter().any(removes_last) { Need::StoreSynced } else { Need::Applied }
     }
 }
 

@@ -575,6 +575,7 @@ impl StreamReplica {
         leading.admission.sync(state);
         let void = applied.is_void();
         let mut actions = Vec::new();
+        let acks_need = need.max(Need::of_confirmed_acks(self.is_replicated(), state, &applied.removed));
         let mut applied = Some(applied);
         for (waited, flight) in leading.take_through(ordinal) {
             let lost = void || waited != ordinal;
@@ -613,6 +614,7 @@ impl StreamReplica {
                 continue;
             }
             let command = flight.command.map(|w| (w, fate));
+            let need = if confirmed_acks.is_empty() { need } else { acks_need };
             gate.push(index, need, Answers { acks: flight.acks, command, confirmed_acks });
         }
         if void && leading.outstanding == 0 && leading.admission.is_halted() {

@@ -4,7 +4,10 @@
 use std::io::Write as _;
 use std::time::Duration;
 
-use anyhow::{Context as _, ensure};
+use anyhow::{Context as _, anyhow, ensure};
+use async_nats::jetstream::consumer::pull;
+use async_nats::jetstream::stream::RetentionPolicy;
+use futures::StreamExt as _;
 use headwater_audit::{Ledger, Verifier, Way};
 use headwater_cluster_tests::{Cause, Cluster, DIRECT_VIEWS, Durable, Load, LoadOptions, Loss, Mode, Moment, promise};
 
@@ -177,6 +180,36 @@ fn b14_power_cut_after_a_purge_of_the_only_copy() {
             ensure!(ack.sequence >= 101, "{mode}: sequence {} after a purge at 100", ack.sequence);
             let state = cluster.stream_info(&name).await?.state;
             ensure!(state.messages <= 2 && state.first_sequence >= 101, "{mode}: purged messages are back: {state:?}");
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn a_power_cut_after_acks_empty_an_r1_work_queue_keeps_its_last_sequence() {
+    const MODES: [&str; 3] = ["always", "noWait", "interval"];
+    run_on(Cluster::on_power_disks(1, DISK_BYTES), async |cluster| {
+        for mode in MODES {
+            let mut config = config(mode, 1, mode);
+            config.retention = RetentionPolicy::WorkQueue;
+            cluster.create_stream(config).await?;
+            let context = cluster.jetstream().await?;
+            let worker = pull::Config { durable_name: Some("W".into()), ..pull::Config::default() };
+            let worker = context.get_stream(mode).await?.create_consumer(worker).await?;
+            for _ in 0..20 {
+                context.publish(format!("{mode}.job"), "x".into()).await?.await?;
+            }
+            let mut jobs = worker.fetch().max_messages(20).messages().await?;
+            while let Some(job) = jobs.next().await {
+                job.map_err(|e| anyhow!(e))?.double_ack().await.map_err(|e| anyhow!(e))?;
+            }
+        }
+        cluster.cut_power(&[0])?;
+        cluster.start_all().await?;
+        cluster.wait_recovered(0, RECOVERED).await?;
+        for mode in MODES {
+            let state = cluster.stream_info(mode).await?.state;
+            ensure!((state.messages, state.last_sequence) == (0, 20), "{mode}: {state:?}");
         }
         Ok(())
     });
