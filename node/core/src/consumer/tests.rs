@@ -1,6 +1,9 @@
 //! Whole-consumer tests: a small stream, the replicated set, a pump, and a log between them.
 
+mod delivery;
 mod image;
+mod leader;
+mod many;
 mod model;
 mod pump_rules;
 mod state_rules;
