@@ -64,12 +64,13 @@ def start(binary: str, root: Path, name: str, level: int | None) -> subprocess.P
 
 @contextlib.asynccontextmanager
 async def running(binary: str, root: Path, level: int | None, stop: signal.Signals) -> AsyncIterator[None]:
-    """Runs the cluster at a format level, or lets it leave level 1 if none is given, and ends it with `stop`."""
+    """Runs the cluster at a format level, or at the newest if none is given, and ends it with `stop`."""
     processes = [start(binary, root, name, level) for name in HOSTS]
 
     def is_at_level() -> bool:
-        levels = {report["format_level"] for report in ask_all("/v1/nodes")}
-        return levels == {level} if level else min(levels) > 1
+        reports = ask_all("/v1/nodes")
+        newest = max((node.get("format_level") or 0 for report in reports for node in report["nodes"]), default=0)
+        return {report["format_level"] for report in reports} == {level or newest}
 
     try:
         await until("the cluster has recovered at its format level", lambda: is_at_level() and has_settled())

@@ -232,9 +232,9 @@ pub(crate) fn on_publish_batch(context: &Arc<Context>, from: NodeId, body: Bytes
         return;
     };
     let batch = Batch { from, number, messages, bytes };
-    match context.held.in_order(stream, Lane::Publish, || batch.attempt(context, stream)) {
+    match context.held.in_order(stream, Lane::Forwarded(from), || batch.attempt(context, stream)) {
         Attempt::Taken => {}
         Attempt::Rejected => batch.reject(context),
-        Attempt::Later => hold(context, stream, Lane::Publish, batch),
+        Attempt::Later => hold(context, stream, Lane::Forwarded(from), batch),
     }
 }

@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 
 use crate::broker::Inbound;
 use crate::node::Context;
+use crate::transport::NodeId;
 
 /// Further requests are rejected while this many bytes wait on the node.
 const BYTES_MAX: usize = 16 << 20;
@@ -20,6 +21,8 @@ const OVERHEAD_BYTES: usize = 256;
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub(super) enum Lane {
     Publish,
+    /// Publishes from one peer.
+    Forwarded(NodeId),
     Read,
     /// Pulls and acks.
     Consumer,

@@ -123,7 +123,9 @@ impl Request for Batch {
     fn attempt(&self, context: &Arc<Context>, stream: u64) -> Attempt {
         let replica = match leader(context, stream) {
             // Links are one-way, and after a restart the one for the acks may come up second.
-            Owner::Here(_) if !context.transport.is_up(self.from) => return Attempt::Later,
+            Owner::Here(_) if !context.transport.is_up(self.from) && self.messages.iter().any(|m| m.wants_ack) => {
+                return Attempt::Later;
+            }
             Owner::Here(replica) => replica,
             Owner::Node(_) => return Attempt::Rejected,
             // A stream's id is the catalog index of its creation.

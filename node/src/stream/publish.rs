@@ -64,6 +64,8 @@ impl StreamReplica {
                         leading.waiters(ordinal).acks.push(PendingAck { to, fate });
                         true
                     }
+                    // Without a lease, the state that the rejection rests on may be out of date.
+                    (to, _) if !self.leads_alone() => refuse(to, not_ready()),
                     (to, _) => refuse(to, fate),
                 };
             }
@@ -89,6 +91,7 @@ impl StreamReplica {
         };
         match (to, admitted.ordinal) {
             (Some(to), Some(ordinal)) => leading.waiters(ordinal).acks.push(PendingAck { to, fate }),
+            (Some(to), None) if !self.leads_alone() => return refuse(Some(to), not_ready()),
             // The message it repeats is applied, and may still wait to be as safe as the stream promises.
             (Some(to), None) if gate.is_shut() => {
                 let need = self.answer_need(inner, FrameKind::Messages);

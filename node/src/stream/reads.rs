@@ -36,12 +36,15 @@ pub(crate) fn note_acks<'a>(context: &Context, stream: u64, fates: impl Iterator
     context.streams.with_reads(stream, |reads| {
         for fate in fates {
             match fate {
-                Fate::Stored { seq } | Fate::Duplicate { seq } | Fate::Batch { seq, .. } => {
+                Fate::Stored { seq }
+                | Fate::Duplicate { seq }
+                | Fate::Batch { seq, .. }
+                | Fate::Counted { seq, .. } => {
                     reads.lease.acknowledged(StreamSeq::new(*seq));
                 }
                 Fate::Unknown | Fate::Kept => {}
                 // After a failed compare-and-set, the client reads the value that won.
-                _ => reads.lease.changed(context.started.elapsed()),
+                Fate::Refused(_) => reads.lease.changed(context.started.elapsed()),
             }
         }
     });

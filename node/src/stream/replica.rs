@@ -377,7 +377,9 @@ impl StreamReplica {
     /// No more messages or commands are taken here, whoever leads, and what is applied stays.
     pub(crate) fn close_intake(&self) {
         self.intake_closed.store(true, Ordering::Release);
-        self.stop_leading(&mut self.lock());
+        let stops = self.context.told_to_stop.is_cancelled();
+        let why = if stops { EndReason::ServerShutdown } else { EndReason::LeadershipChange };
+        self.stop_leading_for(&mut self.lock(), why);
     }
 
     pub(crate) fn is_intake_closed(&self) -> bool {
@@ -692,7 +694,7 @@ impl StreamReplica {
         self.stopped.store(true, Ordering::Release);
         self.stop_leading(inner);
         for Answers { acks, command, .. } in inner.gate.drain() {
-            self.acks.release_as(acks, &Fate::Unknown);
+            self.acks.release_as(acks, &abandoned(inner));
             if let Some((waiter, _)) = command {
                 // The proposer may have given up.
                 let _gone = waiter.send(CommandFate::Lost);
@@ -711,7 +713,7 @@ impl StreamReplica {
         let Some(mut leading) = inner.leading.take() else { return };
         self.set_leads(false);
         for (_, flight) in leading.take_all() {
-            self.acks.release_as(flight.acks, &Fate::Unknown);
+            self.acks.release_as(flight.acks, &abandoned(inner));
             if let Some(waiter) = flight.command {
                 // The proposer may have given up.
                 let _gone = waiter.send(CommandFate::Lost);
@@ -720,6 +722,15 @@ impl StreamReplica {
         self.end_pumps(leading.pumps, why);
         self.room.notify_waiters();
     }
+}
+
+/// What a publisher is told whose message was in flight when its leader stopped. After a change of leader that is
+/// nothing, because the next leader usually commits the message.
+fn abandoned(inner: &Inner) -> Fate {
+    if !matches!(inner.phase.phase(), Phase::Failed { .. }) {
+        return Fate::Unknown;
+    }
+    Fate::Refused(headwater_protocol::json::to_string(&headwater_protocol::api::error::outcome_unknown()).into())
 }
 
 impl Replica for Arc<StreamReplica> {

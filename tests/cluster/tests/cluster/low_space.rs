@@ -8,6 +8,7 @@ use headwater_audit::Ledger;
 use headwater_cluster_tests::{Cluster, Load, LoadOptions, api};
 use serde_json::json;
 
+use crate::answers::{json_of, next};
 use crate::{RECOVERED, run_on, sleep};
 
 const DISK_BYTES: u64 = 420 << 20;
@@ -50,9 +51,13 @@ fn b49_writes_stop_before_the_disk_is_full() {
         cluster.create_stream(Cluster::stream_config("DROP", 3)).await?;
         let ledger = Ledger::new();
         let load = Load::start(cluster, "ROOM", &ledger, LoadOptions::on("ROOM")).await?;
+        let watcher = cluster.any_client().await?;
+        let mut advisories = watcher.subscribe("$JS.EVENT.ADVISORY.SERVER.OUT_OF_STORAGE").await?;
         sleep(1000).await;
         let first = cluster.leader_of("ROOM").await?;
         fill_up(cluster, first)?;
+        let advisory = json_of(&next(&mut advisories).await?);
+        ensure!(advisory["server"] == cluster.nodes()[first].name(), "{advisory}");
         cluster
             .until(Duration::from_secs(10), "another node leads", async |cluster: &mut Cluster| {
                 ensure!(cluster.leader_of("ROOM").await? != first, "n{} still leads", first + 1);

@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+mod answers;
 mod applications;
 mod basics;
 mod catch_up;
@@ -32,6 +33,7 @@ mod rolling;
 mod scale;
 mod sequences;
 mod soak;
+mod stream_events;
 mod stream_features;
 mod upgrade;
 mod versions;

@@ -67,13 +67,22 @@ fn a_loaded_release_rolls_to_this_build_without_loss() {
                 Ok(())
             })
             .await?;
-        for (node, build) in [(0, new), (1, new), (0, old), (0, new), (2, new)] {
+        // With every node upgraded, only the pin keeps the rollback possible.
+        let pinned = &Build { binary: None, format_level: Some(2) };
+        for (node, build) in [(0, new), (1, new), (2, pinned), (0, old), (0, new), (2, new)] {
             change_build(cluster, node, build).await?;
             for (name, _) in streams.iter().filter(|(name, _)| name.ends_with("R3")) {
                 cluster.lead(name, node).await?;
             }
             writes_continue(cluster, &streams).await?;
         }
+        cluster
+            .until(RECOVERED, "the cluster is at format level 3", async |cluster: &mut Cluster| {
+                ensure!(cluster.format_level(0).await? == 3);
+                Ok(())
+            })
+            .await?;
+        writes_continue(cluster, &streams).await?;
         for load in loads {
             load.finish().await?;
         }

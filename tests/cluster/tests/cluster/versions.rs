@@ -7,8 +7,10 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use async_nats::jetstream;
 use headwater_audit::{Ledger, Verifier};
-use headwater_cluster_tests::{Build, Cluster, DIRECT_VIEWS, Load, LoadOptions};
+use headwater_cluster_tests::{Build, Cluster, DIRECT_VIEWS, Load, LoadOptions, api};
+use serde_json::{Value, json};
 
+use crate::answers::call;
 use crate::{RECOVERED, run_on, sleep};
 
 /// The leader looks once a second, and asks everybody twice.
@@ -80,7 +82,7 @@ pub(crate) fn roll_from_level_one(old_binary: Option<PathBuf>) {
         cluster
             .until(RISEN, "the level rises", async |cluster: &mut Cluster| {
                 for node in 0..3 {
-                    ensure!(cluster.format_level(node).await? > 1, "not on n{}", node + 1);
+                    ensure!(cluster.format_level(node).await? == 3, "not on n{}", node + 1);
                 }
                 Ok(())
             })
@@ -99,7 +101,7 @@ pub(crate) fn roll_from_level_one(old_binary: Option<PathBuf>) {
         cluster.restart(1)?;
         let said = cluster.ended(1, RECOVERED).await?;
         let last = said.lines().last().context("it says nothing")?;
-        ensure!(last.contains("format level 2") || last.contains("`format_level`"), "{said}");
+        ensure!(last.contains("format level 3") || last.contains("`format_level`"), "{said}");
         cluster.wipe(1)?;
         cluster.restart(1)?;
         cluster
@@ -127,5 +129,54 @@ pub(crate) fn roll_from_level_one(old_binary: Option<PathBuf>) {
             }
         }
         Ok(())
+    });
+}
+
+#[test]
+fn level_three_features_are_rejected_until_the_cluster_reaches_it() {
+    run_on(async { Cluster::prepare(1) }, async |cluster| {
+        cluster.set_build(&[0], &Build { binary: None, format_level: Some(2) });
+        cluster.start_all().await?;
+        let client = cluster.client(0).await?;
+        let before = call(&client, "STREAM.CREATE.S", json!({ "name": "S" })).await?;
+        let push = json!({ "stream_name": "S", "config": { "durable_name": "P", "deliver_subject": "out" } });
+        let requests = [
+            ("STREAM.CREATE.JOBS", json!({ "name": "JOBS", "retention": "workqueue" })),
+            ("STREAM.UPDATE.S", json!({ "name": "S", "allow_msg_ttl": true })),
+            ("CONSUMER.CREATE.S.P", push),
+        ];
+        for (subject, body) in &requests {
+            let answer = api(&client, subject, body).await?;
+            ensure!(answer["error"]["description"].to_string().contains("needs format level 3"), "{subject}: {answer}");
+        }
+        let list = call(&client, "STREAM.LIST", Value::Null).await?;
+        let after = &list["streams"][0];
+        ensure!(
+            list["total"] == 1 && after["config"] == before["config"] && after["state"] == before["state"],
+            "{list}"
+        );
+
+        change_build(cluster, 0, &Build::default()).await?;
+        let client = cluster.client(0).await?;
+        for (subject, body) in requests {
+            call(&client, subject, body).await?;
+        }
+        cluster.kill9(0)?;
+        cluster.restart(0)?;
+        cluster.client(0).await?;
+        ensure!(cluster.format_level(0).await? == 3, "the node accepts clients before it knows its level");
+        Ok(())
+    });
+}
+
+#[test]
+fn a_new_cluster_reaches_level_three_without_waiting_for_recovery() {
+    run_on(async { Cluster::prepare(3) }, async |cluster| {
+        std::fs::create_dir_all(cluster.nodes()[2].store())?;
+        // A catalog counts as recovered only once it has a checkpoint.
+        cluster.set_faults(2, "write meta/ fail ENOSPC")?;
+        cluster.start_all().await?;
+        let config = json!({ "name": "JOBS", "retention": "workqueue" });
+        call(&cluster.any_client().await?, "STREAM.CREATE.JOBS", config).await.map(drop)
     });
 }
