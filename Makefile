@@ -8,7 +8,7 @@ TARGET_DIR = $(abspath $(or $(CARGO_TARGET_DIR),target))
 TOOLS_PATH = $(shell tests/tools/install path)
 export CARGO_TERM_COLOR ?= auto
 
-.PHONY: help demo test check upgrade e2e sim mutants soak sweep powerloss burst fuzz bench bench-quick scale micro restart fix generate tools
+.PHONY: help demo test check upgrade e2e sim mutants soak sweep powerloss burst fuzz bench bench-quick bench-features scale micro restart fix generate tools
 
 help: ## list the targets
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## (.*)/  make \1\t\2/' | expand -t 22
@@ -52,6 +52,8 @@ soak: ## CYCLES=500 kills and power cuts of real nodes under load, audited (8 s 
 	@$(CARGO) build --locked -q -p headwater
 	@HEADWATER_BIN=$(TARGET_DIR)/debug/headwater HEADWATER_SOAK_CYCLES=$(CYCLES) HEADWATER_SOAK_SEED=$(SEED) \
 	  $(CARGO) test --locked -q -p headwater-cluster-tests --test cluster -- --nocapture soak
+	@HEADWATER_BIN=$(TARGET_DIR)/debug/headwater HEADWATER_LONG=1 \
+	  $(CARGO) test --locked -q -p headwater-cluster-tests --test cluster -- --nocapture --test-threads 1 applications::
 	@$(MAKE) --no-print-directory sweep
 	@$(MAKE) --no-print-directory e2e ONLY=rounds ROUNDS=$(or $(ROUNDS),50)
 	@tests/tools/install all
@@ -88,7 +90,12 @@ bench: ## side by side with nats-server on this machine, about 10 minutes after 
 	@$(CARGO) build --release --locked -q -p headwater
 	@PATH="$(TOOLS_PATH):$$PATH" python3 tests/bench/bench.py --csv $${CARGO_TARGET_DIR:-target}/bench --headwater $${CARGO_TARGET_DIR:-target}/release/headwater
 
-bench-quick: ## the same in under 3 minutes
+bench-features: ## filters, consumers, key-value and objects beside nats-server, about 5 minutes; needs Go
+	@tests/tools/install nats
+	@$(CARGO) build --release --locked -q -p headwater
+	@HEADWATER_BIN=$(TARGET_DIR)/release/headwater tests/bench/features.py
+
+bench-quick: ## `make bench` in under 3 minutes
 	@tests/tools/install nats
 	@$(CARGO) build --release --locked -q -p headwater
 	@PATH="$(TOOLS_PATH):$$PATH" python3 tests/bench/bench.py --quick --headwater $${CARGO_TARGET_DIR:-target}/release/headwater
