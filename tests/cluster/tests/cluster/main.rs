@@ -24,6 +24,7 @@ mod mounts;
 mod operations;
 mod partitions;
 mod power;
+mod push;
 mod reclaim;
 mod recover;
 mod rejoin;
