@@ -25,7 +25,7 @@ fn a_deliver_group_is_served_on_every_node_by_every_leader() {
             // Its answer shows that the subscription has reached the leader.
             let config =
                 json!({"durable_name": "C", "ack_policy": "explicit", "deliver_subject": "to", "deliver_group": "g"});
-            api(&client, "$JS.API.CONSUMER.CREATE.P.C", &json!({"stream_name": "P", "config": config})).await?;
+            api(&client, "CONSUMER.CREATE.P.C", &json!({"stream_name": "P", "config": config})).await?;
             clients.push(client);
         }
         let mut messages = futures::stream::select_all(members);
@@ -63,12 +63,8 @@ fn a_storage_hint_does_not_make_a_consumer_forget_acks() {
             }
             let mut inbox = client.subscribe(format!("to.{leader}")).await?;
             for (name, config) in &hints {
-                api(
-                    &client,
-                    &format!("$JS.API.CONSUMER.CREATE.P.{name}"),
-                    &json!({"stream_name": "P", "config": config}),
-                )
-                .await?;
+                api(&client, &format!("CONSUMER.CREATE.P.{name}"), &json!({"stream_name": "P", "config": config}))
+                    .await?;
                 for seq in seqs.clone() {
                     let pull = format!("$JS.API.CONSUMER.MSG.NEXT.P.{name}");
                     client.publish_with_reply(pull, format!("to.{leader}"), "".into()).await?;
