@@ -5,7 +5,9 @@ import json
 import time
 from typing import Any
 
-from harness import Timeout, Transcript, case
+from harness import Timeout, Transcript
+
+from .consuming import case
 
 SECOND = 1_000_000_000
 SCHEDULE, TARGET = "Nats-Schedule", "Nats-Schedule-Target"
@@ -43,14 +45,26 @@ def configurations(t: Transcript) -> None:
     marker, counter, schedules = "subject_delete_marker_ttl", "allow_msg_counter", "allow_msg_schedules"
     moved = {"subject_transform": {"src": "FC.>", "dest": "moved.>"}, "republish": {"src": ">", "dest": ">"}}
     configs: list[dict[str, Any]] = [
-        {marker: -1}, {marker: SECOND - 1}, {marker: SECOND, "deny_purge": True}, {marker: SECOND, "pedantic": True},
+        {marker: -1},
+        {marker: SECOND - 1},
+        {marker: SECOND, "deny_purge": True},
+        {marker: SECOND, "pedantic": True},
         {marker: SECOND, "pedantic": True, "allow_msg_ttl": True},
-        {counter: True, "discard": "new"}, {counter: True, "allow_msg_ttl": True}, {counter: True, schedules: True},
+        {counter: True, "discard": "new"},
+        {counter: True, "allow_msg_ttl": True},
+        {counter: True, schedules: True},
         {counter: True, "retention": "interest"},
-        {schedules: True}, {schedules: True, "discard": "new"}, {schedules: True, "pedantic": True},
-        {"republish": {"dest": "out.>"}}, {"republish": {"dest": "out.>"}, "pedantic": True},
-        {"republish": {"dest": "FC.again.>"}}, {"republish": {"dest": "out"}}, {"republish": {"dest": ""}},
-        {"republish": {"src": "FC.*", "dest": "out.$2"}}, moved, {**moved, "pedantic": True},
+        {schedules: True},
+        {schedules: True, "discard": "new"},
+        {schedules: True, "pedantic": True},
+        {"republish": {"dest": "out.>"}},
+        {"republish": {"dest": "out.>"}, "pedantic": True},
+        {"republish": {"dest": "FC.again.>"}},
+        {"republish": {"dest": "out"}},
+        {"republish": {"dest": ""}},
+        {"republish": {"src": "FC.*", "dest": "out.$2"}},
+        moved,
+        {**moved, "pedantic": True},
         {"subject_transform": {"src": "a..b", "dest": "c"}},
     ]
     calls = "nope(1) wildcard() wildcard(1,2) wildcard(x) wildcard(2) left(1) split(1) partition() partition(2,3)"
@@ -60,7 +74,13 @@ def configurations(t: Transcript) -> None:
         if configure(t, "CREATE", "FC", config):
             t.must("STREAM.DELETE.FC")
     t.stream("FC")
-    updates: list[dict[str, Any]] = [{counter: True}, {marker: SECOND}, {}, {"allow_msg_ttl": True, schedules: True}, {"allow_msg_ttl": True}]
+    updates: list[dict[str, Any]] = [
+        {counter: True},
+        {marker: SECOND},
+        {},
+        {"allow_msg_ttl": True, schedules: True},
+        {"allow_msg_ttl": True},
+    ]
     for config in updates:
         configure(t, "UPDATE", "FC", config)
 
@@ -91,11 +111,14 @@ def transform(t: Transcript) -> None:
 
 @case("features/republish")
 def republish(t: Transcript) -> None:
-    t.stream("FRC")
+    t.stream("FRC", allow_atomic=True)
     t.stream("FR", republish={"src": "FR.*", "dest": "FRC.$1"}, allow_atomic=True, max_msgs_per_subject=1)
     t.stream("FRH", republish={"src": "FRH.*", "dest": "FRC.$1", "headers_only": True})
     for subject, headers in [
-        ("FR.a", None), ("FR.not.matched", None), ("FR.a", {"Nats-Msg-Id": "1"}), ("FR.a", {"Nats-Msg-Id": "1"}),
+        ("FR.a", None),
+        ("FR.not.matched", None),
+        ("FR.a", {"Nats-Msg-Id": "1"}),
+        ("FR.a", {"Nats-Msg-Id": "1"}),
         ("FR.b", {"Nats-Batch-Id": "b", "Nats-Batch-Sequence": "1"}),
         ("FR.b", {"Nats-Batch-Id": "b", "Nats-Batch-Sequence": "2", "Nats-Batch-Commit": "1"}),
     ]:
@@ -130,7 +153,13 @@ def counters(t: Transcript) -> None:
 @case("features/disabled", modes=("single",))
 def disabled(t: Transcript) -> None:
     t.stream("FD")
-    for headers in [{"Nats-Incr": "1"}, {SCHEDULE: PAST}, {SCHEDULE: "x"}, {"Nats-Scheduler": "FD.b"}, {TARGET: "FD.b"}]:
+    for headers in [
+        {"Nats-Incr": "1"},
+        {SCHEDULE: PAST},
+        {SCHEDULE: "x"},
+        {"Nats-Scheduler": "FD.b"},
+        {TARGET: "FD.b"},
+    ]:
         t.publish("FD.a", "", headers)
 
 
@@ -158,7 +187,22 @@ def schedule_validation(t: Transcript) -> None:
     t.stream("FV", allow_msg_schedules=True)
     valid = {SCHEDULE: "0 0 0 29 2 *", TARGET: "FV.out"}
     for name, values in {
-        SCHEDULE: [FUTURE, "@at noon", "@every 999ms", "@every 9h", "@yearly", "@often", "* * * * *", "60 * * * * *", "0 0 0 30 2 *", "0 0 0 L * *", "0 0 0 * * 7", "0 0 5-1 * * *", "*/0 * * * * *", "0 0 0 29/2 FEB ?"],
+        SCHEDULE: [
+            FUTURE,
+            "@at noon",
+            "@every 999ms",
+            "@every 9h",
+            "@yearly",
+            "@often",
+            "* * * * *",
+            "60 * * * * *",
+            "0 0 0 30 2 *",
+            "0 0 0 L * *",
+            "0 0 0 * * 7",
+            "0 0 5-1 * * *",
+            "*/0 * * * * *",
+            "0 0 0 29/2 FEB ?",
+        ],
         TARGET: ["FV.job", "FV.*", "elsewhere", ""],
         "Nats-Schedule-Source": ["FV.job", "FV.out", "FV.>", "elsewhere", "FV.in"],
         "Nats-Schedule-Time-Zone": ["UTC", "Mars/Olympus", ""],
@@ -193,10 +237,23 @@ def scheduled_messages(t: Transcript) -> None:
 
 @case("features/discard-new")
 def discard_new(t: Transcript) -> None:
-    t.stream("FL", discard="new", max_msgs=3, max_msgs_per_subject=2, discard_new_per_subject=True, allow_rollup_hdrs=True)
-    for key, rollup in [("a", ""), ("a", ""), ("a", ""), ("a", "sub"), ("b", ""), ("c", ""), ("b", "sub"), ("d", "all")]:
+    t.stream(
+        "FL", discard="new", max_msgs=3, max_msgs_per_subject=2, discard_new_per_subject=True, allow_rollup_hdrs=True
+    )
+    for key, rollup in [
+        ("a", ""),
+        ("a", ""),
+        ("a", ""),
+        ("a", "sub"),
+        ("b", ""),
+        ("c", ""),
+        ("b", "sub"),
+        ("d", "all"),
+    ]:
         t.publish(f"FL.{key}", "x", {"Nats-Rollup": rollup} if rollup else None)
-    t.stream("FQ", retention="workqueue", discard="new", max_msgs=2, max_msgs_per_subject=1, discard_new_per_subject=True)
+    t.stream(
+        "FQ", retention="workqueue", discard="new", max_msgs=2, max_msgs_per_subject=1, discard_new_per_subject=True
+    )
     t.consumer("FQ", "C")
     for key in "aabc":
         t.publish(f"FQ.{key}", "x")

@@ -1,12 +1,13 @@
 //! Schedules, delete markers, `first_seq` and republishing through crashes.
 
-use std::collections::HashSet;
 use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::ensure;
 use async_nats::HeaderMap;
 use async_nats::jetstream::stream::{Config, Republish};
+use futures::StreamExt;
 use headwater_cluster_tests::Cluster;
+use tokio::time::timeout;
 
 use crate::{RECOVERED, run, sleep};
 
@@ -19,9 +20,6 @@ const STREAMS: [(&str, usize, bool); 3] = [("ONE", 1, false), ("SYNC", 3, false)
 #[test]
 fn schedules_and_markers_are_stored_exactly_once_through_crashes() {
     run(async |cluster| {
-        cluster
-            .create_stream(Config { subjects: vec!["copy.>".into()], ..Cluster::stream_config("COPIES", 3) })
-            .await?;
         for (name, replicas, is_async) in STREAMS {
             let config = Config {
                 subjects: vec![format!("{name}.>")],
@@ -29,7 +27,6 @@ fn schedules_and_markers_are_stored_exactly_once_through_crashes() {
                 allow_message_schedules: true,
                 subject_delete_marker_ttl: Some(Duration::from_secs(3_600)),
                 max_messages_per_subject: 1,
-                republish: Some(Republish { source: ">".into(), destination: "copy.>".into(), headers_only: true }),
                 metadata: [("headwater.allow_async_flush".to_owned(), is_async.to_string())].into(),
                 ..Cluster::stream_config(name, replicas)
             };
@@ -37,7 +34,7 @@ fn schedules_and_markers_are_stored_exactly_once_through_crashes() {
         }
         let jetstream = cluster.jetstream().await?;
         for job in 0..JOBS {
-            let at = humantime::format_rfc3339_nanos(SystemTime::now() + Duration::from_millis(job * 80));
+            let at = humantime::format_rfc3339_nanos(SystemTime::now() + Duration::from_millis(job * 120));
             for (name, ..) in STREAMS {
                 let mut headers = HeaderMap::new();
                 headers.insert("Nats-Schedule", format!("@at {at}"));
@@ -70,14 +67,36 @@ fn schedules_and_markers_are_stored_exactly_once_through_crashes() {
             let state = cluster.stream_info(name).await?.state;
             ensure!((state.messages, state.last_sequence) == (JOBS, last), "{name}: {state:?}");
         }
-        let copies = jetstream.get_stream("COPIES").await?;
-        let mut seen = HashSet::new();
-        for seq in 1..=copies.cached_info().state.last_sequence {
-            let copy = copies.get_raw_message(seq).await?;
-            let original = copy.headers.get("Nats-Sequence").map(ToString::to_string);
-            ensure!(seen.insert((copy.subject.to_string(), original)), "republished twice: {copy:?}");
+        Ok(())
+    });
+}
+
+#[test]
+fn a_message_is_republished_once_and_only_after_a_quorum_has_it() {
+    run(async |cluster| {
+        let republish = Some(Republish { source: "in".into(), destination: "out".into(), headers_only: false });
+        cluster
+            .create_stream(Config { subjects: vec!["in".into()], republish, ..Cluster::stream_config("S", 3) })
+            .await?;
+        cluster.wait_replicas("S").await?;
+        let leader = cluster.leader_of("S").await?;
+        let followers = [(leader + 1) % 3, (leader + 2) % 3];
+        let client = cluster.client(leader).await?;
+        let mut copies = client.subscribe("out").await?;
+        for payload in ["before the replay", "after the replay"] {
+            client.request("in", payload.into()).await?;
+            let copy = timeout(RECOVERED, copies.next()).await?;
+            ensure!(copy.as_ref().is_some_and(|copy| copy.payload == payload), "{copy:?}");
+            cluster.kill9(followers[0])?;
+            cluster.restart(followers[0])?;
+            cluster.wait_recovered(followers[0], RECOVERED).await?;
         }
-        ensure!(seen.len() as u64 >= JOBS, "only {} messages were republished", seen.len());
+        for follower in followers {
+            cluster.kill9(follower)?;
+        }
+        client.publish("in", "without a quorum".into()).await?;
+        let copy = timeout(Duration::from_millis(500), copies.next()).await;
+        ensure!(copy.is_err(), "{copy:?}");
         Ok(())
     });
 }
