@@ -4,6 +4,8 @@
 //! field can be taken back by removing it; on an adopted stream it means "as it is".
 //! Keys of the server's configuration that `StreamSpec` has no field for are never touched.
 
+mod features;
+
 use serde_json::{Map, Value, json};
 
 use crate::duration::{DurationError, GoDuration};
@@ -46,6 +48,19 @@ pub struct FieldChange {
     pub to: Value,
 }
 
+impl FieldChange {
+    /// Whether the server cannot make this change to an existing stream. `wanted` is the whole new configuration.
+    pub fn is_impossible(&self, wanted: &Value) -> bool {
+        match self.field.as_str() {
+            "storage" | "first_seq" | "allow_msg_counter" => true,
+            "retention" => self.from == "workqueue" || self.to == "workqueue",
+            "deny_delete" | "deny_purge" | "allow_msg_ttl" | "allow_msg_schedules" => self.to == false,
+            "allow_rollup_hdrs" => self.to == false && features::requires_rollup(wanted),
+            _ => false,
+        }
+    }
+}
+
 /// The default duplicate window for a `maxAge`: 2 minutes, or the age if that is shorter.
 pub fn default_duplicate_window(max_age: &str) -> String {
     let age = max_age.parse().map_or(0, GoDuration::as_nanos);
@@ -56,25 +71,30 @@ fn default_window_nanos(max_age: i64) -> i64 {
     if max_age > 0 { max_age.min(DEFAULT_DUPLICATE_WINDOW_NS) } else { DEFAULT_DUPLICATE_WINDOW_NS }
 }
 
-/// The whole configuration of a stream that this spec creates: every managed key, defaults included.
+/// The whole configuration of a stream that this spec creates, with defaults. Unused optional features have no key.
 pub fn stream_config(metadata_name: &str, spec: &StreamSpec) -> Result<Value, BadDuration> {
     let mut config = set_keys(&spec.defaults(metadata_name))?;
     config.insert("name".into(), spec.defaults(metadata_name).name.into());
-    Ok(Value::Object(config))
+    Ok(features::complete(Value::Object(config), spec))
 }
 
 /// The configuration an own stream should have, given what the server has: managed keys from the
 /// spec, the others as they are.
 pub fn own_config(metadata_name: &str, spec: &StreamSpec, server: &Value) -> Result<Value, BadDuration> {
-    let Value::Object(wish) = stream_config(metadata_name, spec)? else {
-        return Ok(server.clone());
+    // These two cannot be turned off, so unset keeps the server's value: TTLs outlast the markers that implied them.
+    let filled = StreamSpec {
+        allow_msg_ttl: spec.allow_msg_ttl,
+        allow_msg_schedules: spec.allow_msg_schedules,
+        ..spec.defaults(metadata_name)
     };
-    Ok(overlay(server, wish, Unset::Removes))
+    let mut wish = set_keys(&filled)?;
+    wish.insert("name".into(), filled.name.into());
+    Ok(features::complete(overlay(server, wish, Unset::Removes), spec))
 }
 
 /// The configuration an adopted stream should have: keys the spec sets, the others as they are.
 pub fn adopted_config(spec: &StreamSpec, server: &Value) -> Result<Value, BadDuration> {
-    Ok(overlay(server, set_keys(spec)?, Unset::Keeps))
+    Ok(features::complete(overlay(server, set_keys(spec)?, Unset::Keeps), spec))
 }
 
 /// What a metadata key that the spec does not name means.
@@ -146,6 +166,9 @@ fn set_keys(spec: &StreamSpec) -> Result<Map<String, Value>, BadDuration> {
     put("deny_purge", spec.deny_purge.map(Value::from));
     put("allow_rollup_hdrs", spec.allow_rollup.map(Value::from));
     put("allow_direct", spec.allow_direct.map(Value::from));
+    for (key, value) in features::values(spec)? {
+        put(key, value);
+    }
 
     let mut metadata: Map<String, Value> =
         spec.metadata.iter().flatten().map(|(key, value)| (key.clone(), value.clone().into())).collect();
@@ -209,7 +232,7 @@ fn canonical(key: &str, config: &Value) -> Value {
             subjects.sort();
             Value::from(subjects)
         }
-        _ => value,
+        _ => features::canonical(key, config),
     }
 }
 
@@ -240,6 +263,7 @@ const COMPARED: [&str; 17] = [
 pub fn differences(server: &Value, wanted: &Value) -> Vec<FieldChange> {
     let mut changes: Vec<FieldChange> = COMPARED
         .iter()
+        .chain(&features::KEYS)
         .filter_map(|key| {
             let (from, to) = (canonical(key, server), canonical(key, wanted));
             (from != to).then(|| FieldChange { field: (*key).to_owned(), from, to })

@@ -27,7 +27,8 @@ pub use status::{
     SnapshotStatus, StreamStatus,
 };
 pub use stream::{
-    AdoptionPolicy, ClusterRef, DeletionPolicy, Discard, Retention, Storage, Stream, StreamSpec, SyncMode, UpdatePolicy,
+    AdoptionPolicy, ClusterRef, DeletionPolicy, Discard, Republish, Retention, Storage, Stream, StreamSpec,
+    SubjectTransform, SyncMode, UpdatePolicy,
 };
 
 /// API group of every kind here.

@@ -2,12 +2,16 @@
 
 #![expect(unreachable_pub, reason = "the schema derive repeats each type, with its visibility, inside a function")]
 
+mod mapping;
+
 use std::collections::BTreeMap;
 
 use kube::{CustomResource, KubeSchema};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+pub use self::mapping::{Republish, SubjectTransform};
+use crate::duration::GoDuration;
 use crate::status::StreamStatus;
 
 /// A JetStream stream kept by a Headwater cluster.
@@ -106,7 +110,44 @@ use crate::status::StreamStatus;
     ).message("preventDelete: true contradicts deletionPolicy: Delete").field_path(".preventDelete"),
     validation = Rule::new(
         "!(has(self.preventUpdate) && self.preventUpdate && has(self.updatePolicy) && self.updatePolicy == 'Enforce')"
-    ).message("preventUpdate: true contradicts updatePolicy: Enforce").field_path(".preventUpdate")
+    ).message("preventUpdate: true contradicts updatePolicy: Enforce").field_path(".preventUpdate"),
+    validation = Rule::new(
+        "(has(self.retention) && self.retention == 'workqueue') == (has(oldSelf.retention) && oldSelf.retention == 'workqueue')"
+    ).message("retention cannot change to or from workqueue").field_path(".retention"),
+    validation = Rule::new(
+        "(has(self.firstSequence) && self.firstSequence > 1 ? self.firstSequence : 1) \
+         == (has(oldSelf.firstSequence) && oldSelf.firstSequence > 1 ? oldSelf.firstSequence : 1)"
+    ).message("firstSequence is immutable").field_path(".firstSequence"),
+    validation = Rule::new(
+        "(has(self.allowMsgCounter) && self.allowMsgCounter) == (has(oldSelf.allowMsgCounter) && oldSelf.allowMsgCounter)"
+    ).message("allowMsgCounter is immutable").field_path(".allowMsgCounter"),
+    validation = Rule::new(
+        "!(has(oldSelf.allowMsgTtl) && oldSelf.allowMsgTtl) || (has(self.allowMsgTtl) && self.allowMsgTtl)"
+    ).message("allowMsgTtl cannot be turned off").field_path(".allowMsgTtl"),
+    validation = Rule::new(
+        "!(has(oldSelf.allowMsgSchedules) && oldSelf.allowMsgSchedules) || (has(self.allowMsgSchedules) && self.allowMsgSchedules)"
+    ).message("allowMsgSchedules cannot be turned off").field_path(".allowMsgSchedules"),
+    validation = Rule::new(
+        "!(has(self.subjectDeleteMarkerTtl) && duration(self.subjectDeleteMarkerTtl) > duration('0s')) || !(\
+         (has(self.allowMsgTtl) && !self.allowMsgTtl) \
+         || (has(self.allowRollup) && !self.allowRollup) \
+         || (has(self.denyPurge) && self.denyPurge))"
+    ).message("subjectDeleteMarkerTtl cannot be combined with allowMsgTtl: false, allowRollup: false or denyPurge").field_path(".subjectDeleteMarkerTtl"),
+    validation = Rule::new(
+        "!(has(self.allowMsgSchedules) && self.allowMsgSchedules) || !(\
+         (has(self.allowRollup) && !self.allowRollup) \
+         || (has(self.denyPurge) && self.denyPurge) \
+         || (has(self.discard) && self.discard == 'new'))"
+    ).message("allowMsgSchedules cannot be combined with allowRollup: false, denyPurge or discard: new").field_path(".allowMsgSchedules"),
+    validation = Rule::new(
+        "!(has(self.allowMsgCounter) && self.allowMsgCounter) || !(\
+         (has(self.allowMsgTtl) && self.allowMsgTtl) \
+         || (has(self.subjectDeleteMarkerTtl) && duration(self.subjectDeleteMarkerTtl) > duration('0s')) \
+         || (has(self.allowMsgSchedules) && self.allowMsgSchedules) \
+         || (has(self.discard) && self.discard == 'new') \
+         || (has(self.retention) && self.retention != 'limits'))"
+    ).message("allowMsgCounter cannot be combined with allowMsgTtl, subjectDeleteMarkerTtl, allowMsgSchedules, \
+         discard: new or a retention other than limits").field_path(".allowMsgCounter")
 )]
 #[serde(rename_all = "camelCase")]
 pub struct StreamSpec {
@@ -138,7 +179,8 @@ pub struct StreamSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub storage: Option<Storage>,
 
-    /// Retention policy; only `limits` is supported. Default: limits.
+    /// When messages are removed. `limits`: only at a limit. `interest`: also once all matching consumers have
+    /// acknowledged them. `workqueue`: also once one has. Cannot change to or from `workqueue`. Default: limits.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retention: Option<Retention>,
 
@@ -197,13 +239,48 @@ pub struct StreamSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub deny_purge: Option<bool>,
 
-    /// Accept the `Nats-Rollup` header. Default: false.
+    /// Accept the `Nats-Rollup` header. Default: true with `subjectDeleteMarkerTtl` or `allowMsgSchedules`, else false.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub allow_rollup: Option<bool>,
 
     /// Serve direct gets, from any replica. Default: false.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub allow_direct: Option<bool>,
+
+    /// Sequence number of the first message; 0 means 1. Immutable. Default: 1.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 0))]
+    pub first_sequence: Option<i64>,
+
+    /// Rewrite the subject of each message before it is stored. `{}` means no transform. Default: none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[x_kube(validation = Rule::new("has(self.dest) || !has(self.source)").message("subjectTransform.dest is required"))]
+    pub subject_transform: Option<SubjectTransform>,
+
+    /// Publish each stored message again on another subject. `{}` means no republishing. Default: none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[x_kube(validation = Rule::new("has(self.destination) || !(has(self.source) || has(self.headersOnly))").message("republish.destination is required"))]
+    pub republish: Option<Republish>,
+
+    /// Accept the `Nats-TTL` header; cannot be turned off again. Default: true with `subjectDeleteMarkerTtl`, else
+    /// false.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub allow_msg_ttl: Option<bool>,
+
+    /// Lifetime of the marker that is stored when a subject's last message expires: at least `1s`, or `0s` for no
+    /// markers. Implies `allowMsgTtl` and `allowRollup`. Default: 0s.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 2, max = 32), regex(pattern = r"^([0-9]+(\.[0-9]+)?(ns|us|ms|s|m|h))+$"))]
+    #[x_kube(validation = Rule::new("duration(self) == duration('0s') || duration(self) >= duration('1s')").message("subjectDeleteMarkerTtl must be 0s (no markers) or at least 1s"))]
+    pub subject_delete_marker_ttl: Option<String>,
+
+    /// Make each subject a counter, which the `Nats-Incr` header changes. Immutable. Default: false.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub allow_msg_counter: Option<bool>,
+
+    /// Accept the `Nats-Schedule` header; cannot be turned off again. Implies `allowRollup`. Default: false.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub allow_msg_schedules: Option<bool>,
 
     /// Key-value pairs kept with the stream. Keys starting with `headwater.` or `_nats.` are reserved.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -284,12 +361,15 @@ pub enum Storage {
     Memory,
 }
 
-/// Retention policy; only `limits` is supported. Default: limits.
+/// When messages are removed. `limits`: only at a limit. `interest`: also once all matching consumers have
+/// acknowledged them. `workqueue`: also once one has. Cannot change to or from `workqueue`. Default: limits.
 #[derive(Serialize, Deserialize, JsonSchema, Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[serde(rename_all = "lowercase")]
 pub enum Retention {
     #[default]
     Limits,
+    Interest,
+    WorkQueue,
 }
 
 /// At a limit, `old` removes the oldest message and `new` rejects the publish. Default: old.
@@ -373,6 +453,7 @@ impl StreamSpec {
     pub fn defaults(&self, metadata_name: &str) -> Self {
         let name = self.name.clone().unwrap_or_else(|| metadata_name.to_owned());
         let max_age = self.max_age.clone().unwrap_or_else(|| "0s".to_owned());
+        let (markers, schedules) = (self.has_delete_markers(), self.allow_msg_schedules.unwrap_or(false));
         Self {
             cluster_ref: self.cluster_ref.clone(),
             description: Some(self.description.clone().unwrap_or_default()),
@@ -392,8 +473,15 @@ impl StreamSpec {
             max_age: Some(max_age),
             deny_delete: Some(self.deny_delete.unwrap_or(false)),
             deny_purge: Some(self.deny_purge.unwrap_or(false)),
-            allow_rollup: Some(self.allow_rollup.unwrap_or(false)),
+            allow_rollup: Some(self.allow_rollup.unwrap_or(markers || schedules)),
             allow_direct: Some(self.allow_direct.unwrap_or(false)),
+            first_sequence: Some(self.first_sequence.unwrap_or(1)),
+            subject_transform: Some(self.subject_transform.clone().unwrap_or_default()),
+            republish: Some(self.republish.clone().unwrap_or_default()),
+            allow_msg_ttl: Some(self.allow_msg_ttl.unwrap_or(markers)),
+            subject_delete_marker_ttl: Some(self.subject_delete_marker_ttl.clone().unwrap_or_else(|| "0s".to_owned())),
+            allow_msg_counter: Some(self.allow_msg_counter.unwrap_or(false)),
+            allow_msg_schedules: Some(schedules),
             metadata: Some(self.metadata.clone().unwrap_or_default()),
             allow_async_flush: Some(self.allow_async_flush.unwrap_or(true)),
             sync_mode: Some(self.sync_mode.unwrap_or_default()),
@@ -405,6 +493,12 @@ impl StreamSpec {
             prevent_update: self.prevent_update,
             name: Some(name),
         }
+    }
+
+    /// Whether `subjectDeleteMarkerTtl` is a duration above zero.
+    pub fn has_delete_markers(&self) -> bool {
+        let ttl = self.subject_delete_marker_ttl.as_deref().and_then(|text| text.parse::<GoDuration>().ok());
+        ttl.is_some_and(|ttl| ttl > GoDuration::ZERO)
     }
 
     /// The deletion policy in force, NACK's `preventDelete` included.

@@ -49,6 +49,10 @@ fn streams_that_may_be_created() {
         json!({"preventDelete": false, "deletionPolicy": "Delete"}),
         json!({"preventUpdate": true, "updatePolicy": "ObserveOnly"}),
         json!({"metadata": {"team": "shop"}}),
+        json!({"retention": "workqueue", "subjectDeleteMarkerTtl": "1s", "allowMsgSchedules": true}),
+        json!({"allowMsgCounter": true, "subjectDeleteMarkerTtl": "0s", "allowMsgTtl": false, "denyPurge": true}),
+        json!({"republish": {}, "subjectTransform": {}}),
+        json!({"republish": {"destination": "b.>"}, "subjectTransform": {"source": "s", "dest": "t"}}),
     ] {
         assert_eq!(created("s", &spec), "", "{spec}");
     }
@@ -58,6 +62,9 @@ fn streams_that_may_be_created() {
 #[test]
 fn streams_that_are_refused_with_a_message_that_names_the_field() {
     for (spec, expected) in [
+        (json!({"subjectDeleteMarkerTtl": "999ms"}), "subjectDeleteMarkerTtl must be 0s (no markers) or at least 1s"),
+        (json!({"republish": {"headersOnly": true}}), "republish.destination is required"),
+        (json!({"subjectTransform": {"source": "s"}}), "subjectTransform.dest is required"),
         (json!({"maxAge": "99ms"}), "maxAge must be 0s (unlimited) or at least 100ms"),
         (json!({"duplicateWindow": "1ms"}), "duplicateWindow must be at least 100ms"),
         (json!({"maxAge": "1m", "duplicateWindow": "2m"}), "duplicateWindow may not exceed maxAge"),
@@ -89,6 +96,24 @@ fn streams_that_are_refused_with_a_message_that_names_the_field() {
 }
 
 #[test]
+fn features_that_exclude_each_other_are_rejected() {
+    let excluded_by_counter = json!({
+        "allowMsgTtl": true, "subjectDeleteMarkerTtl": "1s", "allowMsgSchedules": true,
+        "discard": "new", "retention": "interest",
+    });
+    for (field, value, excluded) in [
+        ("subjectDeleteMarkerTtl", json!("1s"), json!({"allowMsgTtl": false, "allowRollup": false, "denyPurge": true})),
+        ("allowMsgSchedules", json!(true), json!({"allowRollup": false, "denyPurge": true, "discard": "new"})),
+        ("allowMsgCounter", json!(true), excluded_by_counter),
+    ] {
+        for (other, setting) in excluded.as_object().unwrap() {
+            let verdict = created("s", &json!({field: value, other: setting}));
+            assert!(verdict.contains(&format!("{field} cannot be combined with")), "{field}, {other}: {verdict:?}");
+        }
+    }
+}
+
+#[test]
 fn what_may_change_and_what_may_not() {
     for (old, new, expected) in [
         (json!({}), json!({"storage": "memory"}), "storage is immutable"),
@@ -102,6 +127,15 @@ fn what_may_change_and_what_may_not() {
         (json!({"denyDelete": true}), json!({}), "denyDelete cannot be taken back"),
         (json!({"denyPurge": true}), json!({"denyPurge": false}), "denyPurge cannot be taken back"),
         (json!({}), json!({"denyPurge": true, "denyDelete": true}), ""),
+        (json!({}), json!({"retention": "interest", "firstSequence": 0, "allowMsgCounter": false}), ""),
+        (json!({}), json!({"allowMsgTtl": true, "allowMsgSchedules": true}), ""),
+        (json!({"subjectDeleteMarkerTtl": "1s"}), json!({}), ""),
+        (json!({}), json!({"retention": "workqueue"}), "retention cannot change to or from workqueue"),
+        (json!({"retention": "workqueue"}), json!({}), "retention cannot change to or from workqueue"),
+        (json!({"firstSequence": 5}), json!({}), "firstSequence is immutable"),
+        (json!({}), json!({"allowMsgCounter": true}), "allowMsgCounter is immutable"),
+        (json!({"allowMsgTtl": true}), json!({"allowMsgTtl": false}), "allowMsgTtl cannot be turned off"),
+        (json!({"allowMsgSchedules": true}), json!({}), "allowMsgSchedules cannot be turned off"),
         (
             json!({"allowAsyncFlush": true, "syncMode": "always"}),
             json!({"allowAsyncFlush": false, "syncMode": "noWait"}),
@@ -214,6 +248,6 @@ fn the_number_of_rules_is_the_number_tested() {
             _ => 0,
         }
     }
-    assert_eq!(count(&schema(&crd::stream())), 16);
+    assert_eq!(count(&schema(&crd::stream())), 27);
     assert_eq!(count(&schema(&crd::cluster())), 11);
 }

@@ -86,8 +86,19 @@ spec:
               allowDirect:
                 description: 'Serve direct gets, from any replica. Default: false.'
                 type: boolean
+              allowMsgCounter:
+                description: 'Make each subject a counter, which the `Nats-Incr` header changes. Immutable. Default: false.'
+                type: boolean
+              allowMsgSchedules:
+                description: 'Accept the `Nats-Schedule` header; cannot be turned off again. Implies `allowRollup`. Default: false.'
+                type: boolean
+              allowMsgTtl:
+                description: |-
+                  Accept the `Nats-TTL` header; cannot be turned off again. Default: true with `subjectDeleteMarkerTtl`, else
+                  false.
+                type: boolean
               allowRollup:
-                description: 'Accept the `Nats-Rollup` header. Default: false.'
+                description: 'Accept the `Nats-Rollup` header. Default: true with `subjectDeleteMarkerTtl` or `allowMsgSchedules`, else false.'
                 type: boolean
               clusterRef:
                 default:
@@ -142,6 +153,11 @@ spec:
                 x-kubernetes-validations:
                 - message: duplicateWindow must be at least 100ms
                   rule: duration(self) >= duration('100ms')
+              firstSequence:
+                description: 'Sequence number of the first message; 0 means 1. Immutable. Default: 1.'
+                format: int64
+                minimum: 0.0
+                type: integer
               maxAge:
                 description: 'Maximum message age, such as `72h`: at least `100ms`, or `0s` for unlimited. Default: 0s.'
                 maxLength: 32
@@ -202,10 +218,35 @@ spec:
                 maximum: 5.0
                 minimum: 1.0
                 type: integer
+              republish:
+                description: 'Publish each stored message again on another subject. `{}` means no republishing. Default: none.'
+                properties:
+                  destination:
+                    description: The subject to publish on, in NATS subject mapping syntax. It may not overlap the stream's subjects.
+                    maxLength: 1024
+                    minLength: 1
+                    type: string
+                  headersOnly:
+                    description: 'Publish the headers without the payload. Default: false.'
+                    type: boolean
+                  source:
+                    description: 'Filter for the stored subjects to republish. Default: `>`.'
+                    maxLength: 255
+                    minLength: 1
+                    pattern: ^[^\s.]+(\.[^\s.]+)*$
+                    type: string
+                type: object
+                x-kubernetes-validations:
+                - message: republish.destination is required
+                  rule: has(self.destination) || !(has(self.source) || has(self.headersOnly))
               retention:
-                description: 'Retention policy; only `limits` is supported. Default: limits.'
+                description: |-
+                  When messages are removed. `limits`: only at a limit. `interest`: also once all matching consumers have
+                  acknowledged them. `workqueue`: also once one has. Cannot change to or from `workqueue`. Default: limits.
                 enum:
                 - limits
+                - interest
+                - workqueue
                 type: string
               storage:
                 description: '`memory` is accepted, but messages are always stored in files. Immutable. Default: file.'
@@ -213,6 +254,35 @@ spec:
                 - file
                 - memory
                 type: string
+              subjectDeleteMarkerTtl:
+                description: |-
+                  Lifetime of the marker that is stored when a subject's last message expires: at least `1s`, or `0s` for no
+                  markers. Implies `allowMsgTtl` and `allowRollup`. Default: 0s.
+                maxLength: 32
+                minLength: 2
+                pattern: ^([0-9]+(\.[0-9]+)?(ns|us|ms|s|m|h))+$
+                type: string
+                x-kubernetes-validations:
+                - message: subjectDeleteMarkerTtl must be 0s (no markers) or at least 1s
+                  rule: duration(self) == duration('0s') || duration(self) >= duration('1s')
+              subjectTransform:
+                description: 'Rewrite the subject of each message before it is stored. `{}` means no transform. Default: none.'
+                properties:
+                  dest:
+                    description: The subject to store the message under, in NATS subject mapping syntax.
+                    maxLength: 1024
+                    minLength: 1
+                    type: string
+                  source:
+                    description: 'Filter for the subjects to rewrite. Default: `>`.'
+                    maxLength: 255
+                    minLength: 1
+                    pattern: ^[^\s.]+(\.[^\s.]+)*$
+                    type: string
+                type: object
+                x-kubernetes-validations:
+                - message: subjectTransform.dest is required
+                  rule: has(self.dest) || !has(self.source)
               subjects:
                 description: 'Subjects the stream stores; wildcards `*` and `>` are allowed. Default: the stream''s name.'
                 items:
@@ -280,6 +350,30 @@ spec:
             - fieldPath: .preventUpdate
               message: 'preventUpdate: true contradicts updatePolicy: Enforce'
               rule: '!(has(self.preventUpdate) && self.preventUpdate && has(self.updatePolicy) && self.updatePolicy == ''Enforce'')'
+            - fieldPath: .retention
+              message: retention cannot change to or from workqueue
+              rule: (has(self.retention) && self.retention == 'workqueue') == (has(oldSelf.retention) && oldSelf.retention == 'workqueue')
+            - fieldPath: .firstSequence
+              message: firstSequence is immutable
+              rule: '(has(self.firstSequence) && self.firstSequence > 1 ? self.firstSequence : 1) == (has(oldSelf.firstSequence) && oldSelf.firstSequence > 1 ? oldSelf.firstSequence : 1)'
+            - fieldPath: .allowMsgCounter
+              message: allowMsgCounter is immutable
+              rule: (has(self.allowMsgCounter) && self.allowMsgCounter) == (has(oldSelf.allowMsgCounter) && oldSelf.allowMsgCounter)
+            - fieldPath: .allowMsgTtl
+              message: allowMsgTtl cannot be turned off
+              rule: '!(has(oldSelf.allowMsgTtl) && oldSelf.allowMsgTtl) || (has(self.allowMsgTtl) && self.allowMsgTtl)'
+            - fieldPath: .allowMsgSchedules
+              message: allowMsgSchedules cannot be turned off
+              rule: '!(has(oldSelf.allowMsgSchedules) && oldSelf.allowMsgSchedules) || (has(self.allowMsgSchedules) && self.allowMsgSchedules)'
+            - fieldPath: .subjectDeleteMarkerTtl
+              message: 'subjectDeleteMarkerTtl cannot be combined with allowMsgTtl: false, allowRollup: false or denyPurge'
+              rule: '!(has(self.subjectDeleteMarkerTtl) && duration(self.subjectDeleteMarkerTtl) > duration(''0s'')) || !((has(self.allowMsgTtl) && !self.allowMsgTtl) || (has(self.allowRollup) && !self.allowRollup) || (has(self.denyPurge) && self.denyPurge))'
+            - fieldPath: .allowMsgSchedules
+              message: 'allowMsgSchedules cannot be combined with allowRollup: false, denyPurge or discard: new'
+              rule: '!(has(self.allowMsgSchedules) && self.allowMsgSchedules) || !((has(self.allowRollup) && !self.allowRollup) || (has(self.denyPurge) && self.denyPurge) || (has(self.discard) && self.discard == ''new''))'
+            - fieldPath: .allowMsgCounter
+              message: 'allowMsgCounter cannot be combined with allowMsgTtl, subjectDeleteMarkerTtl, allowMsgSchedules, discard: new or a retention other than limits'
+              rule: '!(has(self.allowMsgCounter) && self.allowMsgCounter) || !((has(self.allowMsgTtl) && self.allowMsgTtl) || (has(self.subjectDeleteMarkerTtl) && duration(self.subjectDeleteMarkerTtl) > duration(''0s'')) || (has(self.allowMsgSchedules) && self.allowMsgSchedules) || (has(self.discard) && self.discard == ''new'') || (has(self.retention) && self.retention != ''limits''))'
           status:
             default:
               conditions:

@@ -665,6 +665,27 @@ def adoption_is_refused_when_told_so(world):
 
 
 @case
+def optional_features_converge(world):
+    """a work queue with mappings, delete markers and schedules converges, and keeps its retention"""
+    apply(stream("jobs", name="JOBS", subjects=["jobs.*"], retention="workqueue", firstSequence=1000,
+                 subjectTransform={"source": "jobs.*", "dest": "queued.{{wildcard(1)}}"}, republish={"destination": "seen.>"},
+                 subjectDeleteMarkerTtl="1m", allowMsgSchedules=True, deletionPolicy="Delete"))
+    settled("jobs")
+    publish(world, "jobs.a", 1)
+    stored = js(world, "STREAM.MSG.GET.JOBS", {"seq": 1000})
+    expect(stored.get("message", {}).get("subject") == "queued.a", f"the first message: {stored}")
+    removable = {"republish", "subject_delete_marker_ttl"}
+    config = stream_info(world, "JOBS")["config"]
+    expect(config["retention"] == "workqueue" and removable <= config.keys(), f"created as {config}")
+    patch_refused("jobs", {"retention": "limits"}, "retention cannot change to or from workqueue")
+    patch("jobs", {"republish": None, "subjectDeleteMarkerTtl": None})
+    settled("jobs")
+    config = stream_info(world, "JOBS")["config"]
+    expect(config["allow_msg_ttl"] and not removable & config.keys(), f"updated to {config}")
+    kubectl("delete", STREAMS, "jobs")
+
+
+@case
 def what_the_server_refuses_is_stalled(world):
     """a configuration that the server refuses makes the object Stalled with the server's words, and mending it heals"""
     apply(stream("overlap", name="OVERLAP", subjects=["adopted"]))

@@ -9,12 +9,12 @@ mod tests;
 
 use std::fmt;
 
-use headwater_crds::Stream;
+use headwater_crds::{Stream, StreamSpec};
 use headwater_plan::Desired;
 use serde::Deserialize as _;
 use serde_yaml::{Mapping, Value};
 
-use fields::{Fate, fate};
+use fields::{Fate, fate, says_nothing};
 
 /// How to convert.
 #[derive(Clone, Debug)]
@@ -200,17 +200,10 @@ impl Work<'_> {
             let field = format!("spec.{key}");
             match fate(key, value) {
                 Fate::Nothing => {}
-                Fate::Same => {
-                    // One field at a time, so that a wrong type is reported with its name.
-                    let mut alone = Mapping::new();
-                    alone.insert(key.into(), value.clone());
-                    match serde_yaml::from_value::<headwater_crds::StreamSpec>(alone.into()) {
-                        Ok(_) => drop(spec.insert(key.into(), value.clone())),
-                        Err(why) => {
-                            let why = why.to_string();
-                            self.problem(place, &field, why.trim_start_matches(&format!("{key}: ")).to_owned());
-                        }
-                    }
+                Fate::Same => self.copy(place, key, value.clone(), &mut spec),
+                Fate::Nested(names) => {
+                    let value = self.nested(place, &field, value, names);
+                    self.copy(place, key, value, &mut spec);
                 }
                 Fate::Becomes(new, new_value, why) => {
                     spec.insert(new.into(), new_value.into());
@@ -227,6 +220,7 @@ impl Work<'_> {
                 Fate::Unknown => self.problem(place, &field, "is no field of NACK's Stream".to_owned()),
             }
         }
+        self.drop_overridden(place, &mut spec);
         if !spec.contains_key("storage") {
             spec.insert("storage".into(), "memory".into());
             let why = "was not set, which is memory to NACK and file here; with file, messages survive a restart of all nodes";
@@ -237,5 +231,48 @@ impl Work<'_> {
             spec.insert("deletionPolicy".into(), "Delete".into());
         }
         spec
+    }
+
+    /// Parses the field by itself first, so that a wrong type is reported with its name.
+    fn copy(&mut self, place: &str, key: &str, value: Value, spec: &mut Mapping) {
+        let alone = Mapping::from_iter([(key.into(), value)]);
+        match serde_yaml::from_value::<StreamSpec>(alone.clone().into()) {
+            Ok(_) => spec.extend(alone),
+            Err(why) => {
+                let why = why.to_string();
+                self.problem(place, &format!("spec.{key}"), why.trim_start_matches(&format!("{key}: ")).to_owned());
+            }
+        }
+    }
+
+    /// The object with its fields renamed and the unset ones omitted.
+    fn nested(&mut self, place: &str, field: &str, old: &Value, names: &[(&str, &str)]) -> Value {
+        let Value::Mapping(fields) = old else { return old.clone() };
+        let mut new = Mapping::new();
+        for (key, value) in fields {
+            let key = key.as_str().unwrap_or_default();
+            match names.iter().find(|(theirs, ours)| key == *theirs || key == *ours) {
+                Some(_) if says_nothing(value) => {}
+                Some(&(_, ours)) => drop(new.insert(ours.into(), value.clone())),
+                None => self.problem(place, &format!("{field}.{key}"), "is no field of NACK's Stream".to_owned()),
+            }
+        }
+        new.into()
+    }
+
+    /// With delete markers or schedules, nats-server silently overrides two settings that our CRD rejects.
+    fn drop_overridden(&mut self, place: &str, spec: &mut Mapping) {
+        let Ok(parsed) = serde_yaml::from_value::<StreamSpec>(spec.clone().into()) else { return };
+        let needs_rollup = parsed.has_delete_markers() || parsed.allow_msg_schedules == Some(true);
+        if !needs_rollup || parsed.allow_rollup == Some(true) {
+            return;
+        }
+        for (key, overridden) in [("allowRollup", false), ("denyPurge", true)] {
+            if spec.get(key) == Some(&Value::Bool(overridden)) {
+                spec.shift_remove(key);
+                let why = "left out: delete markers and schedules need rollups and purges, on nats-server too";
+                self.warn(place, &format!("spec.{key}"), why.to_owned());
+            }
+        }
     }
 }

@@ -1,5 +1,7 @@
 //! What is wanted, validated. The raw manifest goes no further than here.
 
+mod features;
+
 use std::fmt;
 
 use headwater_crds::{
@@ -274,6 +276,7 @@ fn validate(metadata_name: &str, spec: &StreamSpec) -> Vec<Problem> {
             found.add("metadata", &format!("key {key:?} is reserved; use the spec's own field"));
         }
     }
+    found.check_features(spec);
     found.0
 }
 

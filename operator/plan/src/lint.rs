@@ -169,12 +169,7 @@ impl<'a> Lint<'a> {
         self.seen(server.generation, generation);
         let changes = differences(&server.config, config);
         for change in &changes {
-            let moves = match change.field.as_str() {
-                "storage" => true,
-                "deny_delete" | "deny_purge" => change.to == Value::Bool(false),
-                _ => false,
-            };
-            self.require(!moves, Rule::ImmutableStays, change.field.clone());
+            self.require(!change.is_impossible(config), Rule::ImmutableStays, change.field.clone());
         }
         let renamed = config.get("name") != server.config.get("name");
         self.require(!renamed, Rule::ImmutableStays, "name");

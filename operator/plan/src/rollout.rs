@@ -97,7 +97,7 @@ fn configuration(desired: &Desired, observed: &Observed, server: &ServerStream) 
     if !managed {
         return Decision::Act(adoption(desired, observed, server, wanted, changes));
     }
-    if let Some(fixed) = immutable(&changes) {
+    if let Some(fixed) = immutable(&changes, &wanted) {
         return Decision::Act(Plan::wait(vec![fixed]));
     }
     if changes.is_empty() {
@@ -123,7 +123,7 @@ fn adoption(
         // It was created under this name, and what differs since then is only reported.
         (wanted, changes) = (server.config.clone(), Vec::new());
     }
-    if let Some(fixed) = immutable(&changes) {
+    if let Some(fixed) = immutable(&changes, &wanted) {
         return Plan::wait(vec![fixed]);
     }
     // A size that has to wait is told, and changed, once the stream is this object's.
@@ -148,12 +148,8 @@ fn drift(changes: &[FieldChange]) -> Vec<WaitingOn> {
 }
 
 /// The first change that no server makes.
-pub(crate) fn immutable(changes: &[FieldChange]) -> Option<WaitingOn> {
-    let fixed = changes.iter().find(|change| match change.field.as_str() {
-        "storage" => true,
-        "deny_delete" | "deny_purge" => change.to == Value::Bool(false),
-        _ => false,
-    })?;
+pub(crate) fn immutable(changes: &[FieldChange], wanted: &Value) -> Option<WaitingOn> {
+    let fixed = changes.iter().find(|change| change.is_impossible(wanted))?;
     let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
     Some(WaitingOn::ImmutableField { field: fixed.field.clone(), server: text(&fixed.from), wanted: text(&fixed.to) })
 }

@@ -307,7 +307,16 @@ fn unreadable(key: &Value, value: &Value) -> Vec<String> {
 /// Fields of `spec` that a stream does not have. An API server would refuse them, too.
 fn unknown_fields(stream: &Stream, written: &Value) -> Vec<String> {
     let known = serde_yaml::to_value(&stream.spec).unwrap_or_default();
-    let (Some(written), Some(known)) = (written.get("spec").and_then(Value::as_mapping), known.as_mapping()) else {
+    let mut unknown = unknown_keys(&written["spec"], &known);
+    for field in ["subjectTransform", "republish"] {
+        let nested = unknown_keys(&written["spec"][field], &known[field]);
+        unknown.extend(nested.iter().map(|key| format!("{field}.{key}")));
+    }
+    unknown
+}
+
+fn unknown_keys(written: &Value, known: &Value) -> Vec<String> {
+    let (Some(written), Some(known)) = (written.as_mapping(), known.as_mapping()) else {
         return Vec::new();
     };
     written
@@ -392,6 +401,15 @@ mod tests {
         for (line, part) in told.iter().zip(expected) {
             assert!(line.contains(part), "{line} lacks {part}");
         }
+    }
+
+    #[test]
+    fn an_unknown_field_of_a_subject_mapping_is_an_error() {
+        let spec = "{subjectTransform: {src: a, dest: b}, republish: {destination: c, headers_only: true}}";
+        let manifests = read(&format!("{HEAD}metadata: {{name: a}}\nspec: {spec}\n"));
+        let texts: Vec<&str> = manifests.remarks.iter().map(|remark| remark.text.as_str()).collect();
+        assert_eq!(texts[..2], ["spec.subjectTransform.src: unknown", "spec.republish.headers_only: unknown"]);
+        assert!(manifests.streams.is_empty());
     }
 
     #[test]

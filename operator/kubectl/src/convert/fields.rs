@@ -9,6 +9,8 @@ pub(super) enum Fate {
     Nothing,
     /// Same name, same meaning.
     Same,
+    /// An object with the same name and meaning. Each pair is NACK's name for one of its fields, and ours.
+    Nested(&'static [(&'static str, &'static str)]),
     /// Another field says it; with a remark if that is not quite the same.
     Becomes(&'static str, &'static str, Option<&'static str>),
     /// It goes, and the stream keeps the same messages without it.
@@ -28,9 +30,6 @@ pub(super) fn fate(field: &str, value: &Value) -> Fate {
         (_, Value::Null) => Fate::Nothing,
         ("preventDelete", Value::Bool(true)) => Fate::Becomes("deletionPolicy", "Retain", None),
         ("preventUpdate", Value::Bool(true)) => Fate::Becomes("updatePolicy", "CreateOnly", None),
-        ("retention", Value::String(policy)) if policy == "interest" || policy == "workqueue" => {
-            Fate::Refused("messages that were acknowledged would stay")
-        }
         // An empty text is how NACK's CRD writes "unset".
         (_, Value::String(text)) if text.is_empty() => Fate::Nothing,
         (
@@ -53,17 +52,19 @@ pub(super) fn fate(field: &str, value: &Value) -> Fate {
         ("compression", _) => Fate::LeftOut("messages are kept uncompressed"),
         ("mirrorDirect", _) => Fate::LeftOut("there are no mirrors"),
         ("mirror" | "sources", _) => Fate::Refused("the stream would stay empty"),
-        ("subjectTransform", _) => Fate::Refused("messages would be kept under other subjects"),
-        ("republish", _) => Fate::Refused("nobody would get the republished messages"),
-        ("firstSequence", _) => Fate::Refused("sequences would start at 1"),
-        ("allowMsgTtl" | "subjectDeleteMarkerTtl", _) => Fate::Refused("messages with a TTL are refused"),
-        ("allowMsgCounter" | "allowMsgSchedules", _) => Fate::Refused("such messages would be stored as plain ones"),
+        ("subjectTransform", _) => Fate::Nested(&[("source", "source"), ("dest", "dest")]),
+        ("republish", _) => {
+            Fate::Nested(&[("source", "source"), ("destination", "destination"), ("headers_only", "headersOnly")])
+        }
+        ("firstSequence" | "allowMsgTtl" | "subjectDeleteMarkerTtl" | "allowMsgCounter" | "allowMsgSchedules", _) => {
+            Fate::Same
+        }
         _ => Fate::Unknown,
     }
 }
 
 /// Whether the value is the one that an unset field has.
-fn says_nothing(value: &Value) -> bool {
+pub(super) fn says_nothing(value: &Value) -> bool {
     match value {
         Value::Null | Value::Bool(false) => true,
         Value::String(text) => text.is_empty(),

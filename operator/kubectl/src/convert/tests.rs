@@ -162,8 +162,8 @@ spec:
   name: JOBS
   subjects: [jobs]
   storage: file
-  retention: workqueue
-  republish: {source: jobs, destination: seen}
+  mirror: {name: OLD}
+  sources: [{name: OTHER}]
   compression: s2
   placement: {tags: [ssd]}
   persistMode: async
@@ -175,12 +175,12 @@ spec:
 fn what_would_make_another_stream_of_it_is_an_error_unless_accepted() {
     insta::assert_snapshot!(run(LOSSY, false), @r"
     ERRORS
-    document 1 (Stream jobs), spec.retention: has no counterpart: messages that were acknowledged would stay; --accept-loss converts the rest
-    document 1 (Stream jobs), spec.republish: has no counterpart: nobody would get the republished messages; --accept-loss converts the rest
+    document 1 (Stream jobs), spec.mirror: has no counterpart: the stream would stay empty; --accept-loss converts the rest
+    document 1 (Stream jobs), spec.sources: has no counterpart: the stream would stay empty; --accept-loss converts the rest
     ");
     insta::assert_snapshot!(run(LOSSY, true), @r"
-    # spec.retention: left out: messages that were acknowledged would stay
-    # spec.republish: left out: nobody would get the republished messages
+    # spec.mirror: left out: the stream would stay empty
+    # spec.sources: left out: the stream would stay empty
     # spec.compression: left out: messages are kept uncompressed
     # spec.placement: left out: replicas are spread over the cluster's nodes
     # spec.persistMode: is syncMode: noWait here: confirmed before it is written
@@ -200,8 +200,8 @@ fn what_would_make_another_stream_of_it_is_an_error_unless_accepted() {
       syncMode: noWait
       deletionPolicy: Delete
     ======
-    document 1 (Stream jobs), spec.retention: left out: messages that were acknowledged would stay
-    document 1 (Stream jobs), spec.republish: left out: nobody would get the republished messages
+    document 1 (Stream jobs), spec.mirror: left out: the stream would stay empty
+    document 1 (Stream jobs), spec.sources: left out: the stream would stay empty
     document 1 (Stream jobs), spec.compression: left out: messages are kept uncompressed
     document 1 (Stream jobs), spec.placement: left out: replicas are spread over the cluster's nodes
     document 1 (Stream jobs), spec.persistMode: is syncMode: noWait here: confirmed before it is written
@@ -253,4 +253,63 @@ spec: {storage: file, maxAge: 1d, replicas: 9}
     ERRORS
     the input: has no Stream of jetstream.nats.io
     ");
+}
+
+fn run_spec(spec: &str) -> String {
+    let head = "apiVersion: jetstream.nats.io/v1beta2\nkind: Stream\nmetadata: {name: jobs}";
+    run(&format!("{head}\nspec: {{storage: file, {spec}}}"), false)
+}
+
+#[test]
+fn optional_features_are_carried_over() {
+    let spec = "retention: workqueue, firstSequence: 1000, allowMsgTtl: true, subjectDeleteMarkerTtl: 1m, \
+                allowMsgSchedules: true, allowMsgCounter: false, subjectTransform: {source: '', dest: 'v1.>'}, \
+                republish: {source: 'v1.>', destination: 'seen.>', headers_only: true}";
+    insta::assert_snapshot!(run_spec(spec), @r"
+    apiVersion: headwater.dev/v1alpha1
+    kind: Stream
+    metadata:
+      name: jobs
+    spec:
+      clusterRef:
+        name: headwater
+      storage: file
+      retention: workqueue
+      firstSequence: 1000
+      allowMsgTtl: true
+      subjectDeleteMarkerTtl: 1m
+      allowMsgSchedules: true
+      subjectTransform:
+        dest: v1.>
+      republish:
+        source: v1.>
+        destination: seen.>
+        headersOnly: true
+      deletionPolicy: Delete
+    ======
+    ");
+    for field in ["allowMsgCounter: true", "retention: interest"] {
+        assert!(run_spec(field).contains(&format!("\n  {field}\n")), "{field}");
+    }
+}
+
+#[test]
+fn settings_that_nats_server_overrides_are_left_out() {
+    for feature in ["subjectDeleteMarkerTtl: 1m", "allowMsgSchedules: true"] {
+        let output = run_spec(&format!("allowRollup: false, denyPurge: true, allowMsgTtl: false, {feature}"));
+        assert!(output.contains(&run_spec(feature)), "{output}");
+        assert!(output.contains("# spec.allowRollup: left out") && output.contains("# spec.denyPurge: left out"));
+    }
+}
+
+#[test]
+fn mistakes_in_subject_mappings_name_the_field() {
+    for (spec, expected) in [
+        ("republish: {dest: seen}", "spec.republish.dest: is no field of NACK's Stream"),
+        ("republish: seen", "spec.republish: invalid type"),
+        ("subjectTransform: {source: jobs}", "spec.subjectTransform.dest: is required"),
+    ] {
+        let output = run_spec(spec);
+        assert!(output.starts_with("ERRORS") && output.contains(expected), "{output}");
+    }
 }
