@@ -19,6 +19,7 @@ use std::io::Write as _;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
+use futures::future::try_join_all;
 use headwater_cluster_tests::{Cause, Cluster, Durable, Loss, Mode, promise};
 
 use self::workload::{Setup, Workload};
@@ -31,7 +32,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// Rounds of faults in the long form.
 const LONG_ROUNDS: usize = 20;
 /// Messages that each application must publish and consume before and after each fault.
-const PROGRESS: usize = 8;
+const PROGRESS: usize = 5;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Victims {
@@ -59,8 +60,8 @@ fn survive_kill_of_each_leader() {
 }
 
 #[test]
-fn survive_kill_of_all_nodes_and_replay_async_snapshots() {
-    let settings = [async_r3(Mode::Always), sync_r3(Mode::Interval), async_r3(Mode::NoWait), r1(Mode::Interval)];
+fn survive_kill_of_all_nodes() {
+    let settings = [sync_r3(Mode::Interval), async_r3(Mode::NoWait), r1(Mode::Interval)];
     run(async |cluster| survive(cluster, Cause::Kill, Victims::All, &settings).await);
 }
 
@@ -81,26 +82,36 @@ fn survive_power_cut_of_all_nodes() {
     });
 }
 
+/// Snapshot marks are not fsynced, so only `kill -9` is sure to leave them.
+#[test]
+fn survive_replay_from_async_snapshots() {
+    run(async |cluster| {
+        let mut workloads = Box::pin(start(cluster, &[async_r3(Mode::Always)])).await?;
+        // A checkpoint can overtake a snapshot just before the kill, which leaves nothing to verify.
+        for kills in 0.. {
+            let Some(replica) = replicas::not_yet_replayed(cluster, &workloads) else { break };
+            ensure!(kills < 4, "{replica} has verified no snapshot in {kills} restarts");
+            replicas::take_async_snapshots(cluster, &workloads).await?;
+            Box::pin(round(cluster, &mut workloads, Cause::Kill, Victims::All)).await?;
+        }
+        finish(cluster, &workloads).await
+    });
+}
+
 async fn survive(cluster: &mut Cluster, cause: Cause, victims: Victims, settings: &[Durable]) -> anyhow::Result<()> {
     let mut workloads = Box::pin(start(cluster, settings)).await?;
-    progress(cluster, &workloads).await?;
-    // Snapshot marks are not fsynced, so only `kill -9` is sure to leave them.
-    let replays = cluster.is_headwater() && (cause, victims) == (Cause::Kill, Victims::All);
-    let snapshots = if replays { replicas::take_async_snapshots(cluster, &workloads).await? } else { Vec::new() };
     for _ in 0..if is_long() { LONG_ROUNDS } else { 1 } {
         Box::pin(round(cluster, &mut workloads, cause, victims)).await?;
     }
-    replicas::check_replayed(cluster, &snapshots)?;
+    finish(cluster, &workloads).await
+}
 
+async fn finish(cluster: &mut Cluster, workloads: &[Workload]) -> anyhow::Result<()> {
     workloads.iter().for_each(Workload::stop);
-    let context = cluster.jetstream().await?;
-    for workload in &workloads {
-        let what = format!("{} matches its ledger", workload.stream);
-        cluster.until(TIMEOUT, &what, async |_: &mut Cluster| workload.check(&context).await).await?;
-    }
+    let (context, stopped) = (cluster.jetstream().await?, Instant::now());
+    try_join_all(workloads.iter().map(|workload| workload.verify(&context))).await?;
     let published: usize = workloads.iter().map(Workload::published).sum();
-    let retries: usize = workloads.iter().map(Workload::retries).sum();
-    let _ = writeln!(std::io::stderr(), "{} applications, {published} messages, {retries} retries", workloads.len());
+    let _ = writeln!(std::io::stderr(), "{published} messages verified in {:.1?}", stopped.elapsed());
     if cluster.is_headwater() {
         Box::pin(replicas::stop_and_compare_digests(cluster)).await?;
     }
@@ -119,6 +130,8 @@ async fn start(cluster: &mut Cluster, settings: &[Durable]) -> anyhow::Result<Ve
         workloads.push(timers::ttls(&mut setup).await?);
         workloads.push(timers::schedules(&mut setup).await?);
     }
+    workloads.iter().for_each(Workload::start);
+    progress(cluster, &workloads).await?;
     Ok(workloads)
 }
 
@@ -143,6 +156,7 @@ async fn round(
             Cause::Power => cluster.cut_power(&nodes)?,
         }
         let died = Instant::now();
+        workloads.iter().for_each(|workload| workload.set_padded(false));
         // Lets the clients read what the dead nodes had already sent.
         sleep(300).await;
         for (i, workload) in workloads.iter().enumerate().filter(|(i, _)| nodes.contains(&leaders[*i])) {

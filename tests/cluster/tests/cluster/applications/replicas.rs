@@ -4,42 +4,38 @@ use std::collections::BTreeMap;
 
 use anyhow::{Context as _, ensure};
 use futures::TryStreamExt as _;
-use headwater_cluster_tests::{Cluster, Mode};
+use headwater_cluster_tests::Cluster;
 
 use super::workload::Workload;
-use super::{NODES, TIMEOUT, async_r3, progress};
+use super::{NODES, TIMEOUT};
 
-/// Pads the messages of the `always` streams with async flush until each replica has an async snapshot.
-/// Returns those streams.
-pub(super) async fn take_async_snapshots(cluster: &mut Cluster, all: &[Workload]) -> anyhow::Result<Vec<String>> {
-    let workloads: Vec<_> = all.iter().filter(|workload| workload.durable == async_r3(Mode::Always)).collect();
-    ensure!(!workloads.is_empty(), "no stream takes async snapshots");
+/// Pads the messages, because a replica takes a snapshot every MiB. They stay padded, because an idle stream may
+/// checkpoint to free disk space.
+pub(super) async fn take_async_snapshots(cluster: &mut Cluster, workloads: &[Workload]) -> anyhow::Result<()> {
+    workloads.iter().for_each(|workload| workload.set_padded(true));
     let taken = async |cluster: &mut Cluster| {
-        let reports = futures::future::try_join_all((0..NODES).map(|node| cluster.recovery(node))).await?;
-        let mut missing = Vec::new();
-        for Workload { stream, publisher, .. } in &workloads {
-            let mut snapshots = reports.iter().map(|report| report.stream(stream)?.snapshot.as_ref());
-            let needs_more = !snapshots.all(|snapshot| snapshot.is_some_and(|snapshot| snapshot.r#async));
-            publisher.lock().padded = needs_more;
-            missing.extend(needs_more.then_some(stream));
+        for node in 0..NODES {
+            let report = cluster.recovery(node).await?;
+            for Workload { stream, .. } in workloads {
+                let group = report.stream(stream).context("no replica")?;
+                let is_ahead =
+                    group.snapshot.as_ref().is_some_and(|s| s.r#async && s.index > group.watermarks.persisted);
+                ensure!(is_ahead, "{stream} on {} has none", report.node);
+            }
         }
-        ensure!(missing.is_empty(), "{missing:?} have none");
         Ok(())
     };
-    cluster.until(TIMEOUT, "every replica has an async snapshot", taken).await?;
-    progress(cluster, all).await?;
-    Ok(workloads.iter().map(|workload| workload.stream.clone()).collect())
+    cluster.until(TIMEOUT, "every replica has an async snapshot", taken).await
 }
 
-pub(super) fn check_replayed(cluster: &Cluster, streams: &[String]) -> anyhow::Result<()> {
-    for node in cluster.nodes() {
+/// Names a replica that has never checked a replay against its snapshot's digest.
+pub(super) fn not_yet_replayed(cluster: &Cluster, workloads: &[Workload]) -> Option<String> {
+    cluster.nodes().iter().find_map(|node| {
         let log = node.log_text();
-        for stream in streams {
-            let verified = log.lines().any(|line| line.contains("replay proved the snapshot") && line.contains(stream));
-            ensure!(verified, "{} did not verify the snapshot of {stream}", node.name());
-        }
-    }
-    Ok(())
+        let verified: String = log.lines().filter(|line| line.contains("replay proved the snapshot")).collect();
+        let workload = workloads.iter().find(|workload| !verified.contains(&workload.stream))?;
+        Some(format!("{} on {}", workload.stream, node.name()))
+    })
 }
 
 /// Compares the checkpoints that a clean shutdown writes.

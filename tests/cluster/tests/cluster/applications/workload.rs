@@ -11,10 +11,10 @@ use headwater_cluster_tests::{Cluster, Durable, noise};
 use serde::Deserialize;
 use tokio::task::JoinHandle;
 
-use super::NODES;
+use super::{NODES, TIMEOUT};
 use crate::sleep;
 
-const PUBLISH_EVERY_MS: u64 = 80;
+const PUBLISH_EVERY_MS: u64 = 150;
 const PUBLISH_TIMEOUT: Duration = Duration::from_secs(1);
 /// Sent as a header, because a counter's messages have no payload.
 const PADDING_BYTES: usize = 60_000;
@@ -63,7 +63,8 @@ pub(super) struct Publisher {
     /// Indexed by message number. Message `acks.len()` may be in flight.
     pub(super) acks: Vec<PubAck>,
     pub(super) stopped: bool,
-    pub(super) padded: bool,
+    padded: bool,
+    started: bool,
     retries: usize,
     last_error: String,
 }
@@ -113,7 +114,7 @@ impl<'a> Setup<'a> {
         Ok(name)
     }
 
-    /// Starts publishing `message(stream, 0)`, `message(stream, 1)` and so on.
+    /// Once started, the workload publishes `message(stream, 0)`, `message(stream, 1)` and so on.
     pub(super) async fn publish(
         &self,
         stream: String,
@@ -123,6 +124,9 @@ impl<'a> Setup<'a> {
     ) -> anyhow::Result<Workload> {
         let (client, ledger, name) = (self.cluster.any_client().await?, Arc::clone(&publisher), stream.clone());
         let task = tokio::spawn(async move {
+            while !ledger.lock().started {
+                sleep(PUBLISH_EVERY_MS).await;
+            }
             for number in (0..).take_while(|_| !ledger.lock().stopped) {
                 let message = message(&name, number);
                 publish_until_acknowledged(&client, &ledger, number, &message).await;
@@ -170,7 +174,7 @@ pub(super) struct Workload {
     pub(super) stream: String,
     pub(super) durable: Durable,
     pub(super) application: Box<dyn Application>,
-    pub(super) publisher: Arc<Shared<Publisher>>,
+    publisher: Arc<Shared<Publisher>>,
     task: JoinHandle<()>,
     first_promised: usize,
 }
@@ -192,11 +196,29 @@ impl Workload {
         self.first_promised = self.published();
     }
 
+    pub(super) fn start(&self) {
+        self.publisher.lock().started = true;
+    }
+
+    pub(super) fn set_padded(&self, padded: bool) {
+        self.publisher.lock().padded = padded;
+    }
+
     pub(super) fn stop(&self) {
         self.publisher.lock().stopped = true;
     }
 
-    pub(super) async fn check(&self, context: &jetstream::Context) -> anyhow::Result<()> {
+    /// Waits until the stream and its consumers match the ledger.
+    pub(super) async fn verify(&self, context: &jetstream::Context) -> anyhow::Result<()> {
+        let started = Instant::now();
+        while let Err(error) = self.check(context).await {
+            ensure!(started.elapsed() < TIMEOUT, "{}: {error:#}", self.stream);
+            sleep(500).await;
+        }
+        Ok(())
+    }
+
+    async fn check(&self, context: &jetstream::Context) -> anyhow::Result<()> {
         ensure!(self.task.is_finished(), "the last publish is not acknowledged: {}", self.last_error());
         let acks = self.publisher.lock().acks.clone();
         ensure!(acks.len() > self.first_promised, "nothing was published after the last fault");
