@@ -151,6 +151,11 @@ async fn round(
             leaders.push(cluster.leader_of(&workload.stream).await?);
         }
         let nodes = if victims == Victims::All { (0..NODES).collect() } else { vec![leaders[next]] };
+        if victims == Victims::Leaders {
+            // Frozen first, so that requests are sure to be in flight to it, however fast the failover is.
+            cluster.pause(leaders[next])?;
+            sleep(200).await;
+        }
         match cause {
             Cause::Kill => nodes.iter().try_for_each(|&node| cluster.kill9(node))?,
             Cause::Power => cluster.cut_power(&nodes)?,
