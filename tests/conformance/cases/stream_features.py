@@ -152,7 +152,7 @@ def counters(t: Transcript) -> None:
 
 @case("features/disabled", modes=("single",))
 def disabled(t: Transcript) -> None:
-    t.stream("FD")
+    t.stream("FD", allow_msg_ttl=True)
     for headers in [
         {"Nats-Incr": "1"},
         {SCHEDULE: PAST},

@@ -101,9 +101,6 @@ pub enum FeatureError {
     /// The transformed subject has a wildcard or an empty token, or is too long.
     #[error("stream transform: the result is not a valid subject")]
     TransformResult = 10_156,
-    /// `Nats-Incr` on a stream without counters.
-    #[error("message counters is disabled")]
-    CountersDisabled = 10_168,
     /// No `Nats-Incr` on a counter stream.
     #[error("message counter increment is missing")]
     IncrementMissing = 10_169,
@@ -116,9 +113,6 @@ pub enum FeatureError {
     /// The current value cannot be read.
     #[error("message counter is broken")]
     CounterBroken = 10_172,
-    /// A schedule header on a stream without schedules.
-    #[error("message schedules is disabled")]
-    SchedulesDisabled = 10_188,
     /// Invalid `Nats-Schedule`.
     #[error("message schedules pattern is invalid")]
     SchedulePattern = 10_189,

@@ -30,9 +30,12 @@ impl Admission {
         let mut plan = Plan::default();
         let mut increment = None;
         if !publish.headers.is_empty() {
-            let features = FeatureHeaders::scan(publish.headers);
-            increment =
-                features.increment.map(|text| counter::increment(settings, publish, found, text)).transpose()?;
+            // The headers of counters and schedules are plain text on a stream without the feature.
+            let has_features = settings.allow_msg_counter || settings.allow_msg_schedules || settings.allow_msg_ttl;
+            let features = if has_features { FeatureHeaders::scan(publish.headers) } else { FeatureHeaders::default() };
+            if settings.allow_msg_counter {
+                increment = features.increment.map(|text| counter::increment(publish, found, text)).transpose()?;
+            }
             if found.has_source {
                 return Err(PubRefusal::SourceHeader);
             }
@@ -43,8 +46,11 @@ impl Admission {
             // A known id is no excuse for a wrong sequence: whoever names one wants to hear where the stream is.
             self.check_subject_sequence(state, records, publish, found)?;
             self.check_last_sequence(found)?;
-            let mut flags = self.check_schedule(state, publish, found, &features)?;
-            flags = flags.with(self.check_cancellation(state, records, publish, &features)?);
+            let mut flags = RecordFlags::NONE;
+            if self.settings(state).allow_msg_schedules {
+                flags = self.check_schedule(state, publish, found, &features)?;
+                flags = flags.with(self.check_cancellation(state, records, publish, &features)?);
+            }
             if let Some(id) = found.msg_id {
                 if window_ns > 0
                     && let Some(duplicate) = self.duplicate(state, id, publish.now, window_ns)

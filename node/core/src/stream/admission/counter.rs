@@ -5,7 +5,7 @@ use dashu_int::IBig;
 use super::{Admission, Publish};
 use crate::stream::headers::PublishHeaders;
 use crate::stream::refusal::FeatureError;
-use crate::stream::{Records, Settings, StreamState};
+use crate::stream::{Records, StreamState};
 
 const PREFIX: &str = "{\"val\":\"";
 const SUFFIX: &str = "\"}";
@@ -24,16 +24,8 @@ pub(super) fn payload(total: &IBig) -> Vec<u8> {
 }
 
 /// Validates a message with `Nats-Incr: text`.
-pub(super) fn increment(
-    settings: &Settings,
-    publish: &Publish<'_>,
-    found: &PublishHeaders<'_>,
-    text: &[u8],
-) -> Result<IBig, FeatureError> {
+pub(super) fn increment(publish: &Publish<'_>, found: &PublishHeaders<'_>, text: &[u8]) -> Result<IBig, FeatureError> {
     let increment = integer(text).ok_or(FeatureError::IncrementInvalid)?;
-    if !settings.allow_msg_counter {
-        return Err(FeatureError::CountersDisabled);
-    }
     if !publish.payload.is_empty() {
         return Err(FeatureError::CounterPayload);
     }

@@ -22,10 +22,9 @@ impl Admission {
         features: &FeatureHeaders<'_>,
     ) -> Result<RecordFlags, PubRefusal> {
         let settings = self.settings(state);
-        let Some(pattern) = Pattern::of(features).transpose() else { return Ok(RecordFlags::NONE) };
+        let Some(pattern) = Pattern::of(features)? else { return Ok(RecordFlags::NONE) };
         let require = |holds: bool, error: FeatureError| if holds { Ok(()) } else { Err(error) };
-        require(settings.allow_msg_schedules, FeatureError::SchedulesDisabled)?;
-        require(pattern?.first(publish.now).is_some(), FeatureError::SchedulePattern)?;
+        require(pattern.first(publish.now).is_some(), FeatureError::SchedulePattern)?;
         require(features.schedule_ttl.is_none_or(|ttl| Ttl::parse(ttl).is_some()), FeatureError::ScheduleTtl)?;
         require(features.schedule_rollup.is_none_or(|rollup| rollup == b"sub"), FeatureError::ScheduleRollup)?;
         if features.schedule_ttl.is_some() && !settings.allow_msg_ttl {
@@ -62,9 +61,6 @@ impl Admission {
             }
             _ => return Err(FeatureError::Scheduler),
         };
-        if !self.settings(state).allow_msg_schedules {
-            return Err(FeatureError::SchedulesDisabled);
-        }
         // The subject will be purged, so it must hold a schedule or nothing.
         let last = self.last_of(state, records, scheduler, self.last_seq).seq;
         let is_schedule =
