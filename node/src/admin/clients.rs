@@ -42,7 +42,11 @@ pub(super) async fn connz(State(admin): State<Arc<Admin>>, Query(q): Query<Connz
     };
     let order = |name| ConnOrder::named(name, state).ok_or_else(|| query::invalid("sort", name, SORT_ORDERS));
     let cid = Some(query::number::<u64>("cid", &q.cid)?).filter(|cid| *cid > 0);
-    let paging = query::paging(&q.offset, &q.limit)?;
+    let mut paging = query::paging(&q.offset, &q.limit)?;
+    if q.limit.is_empty() {
+        // Programs written for release 0.1.0 do not page.
+        paging.limit = paging.limit.max(admin.context.broker.stats().connections);
+    }
     let selection = ConnSelection {
         state,
         cid,

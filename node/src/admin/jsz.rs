@@ -58,25 +58,24 @@ struct Options {
 
 impl Options {
     fn parse(q: &JszQuery) -> Result<Self, Refusal> {
-        // Release 0.1.0 took its four flags as set when they had no value.
-        let bare_flag = |name, value: &Option<String>| match value.as_deref() {
-            Some("") => Ok(true),
-            value => query::flag(name, value.unwrap_or_default()),
+        // Programs written for release 0.1.0 may set its four flags with any value, or none.
+        let is_set = |value: &Option<String>| {
+            value.as_deref().is_some_and(|value| value.is_empty() || query::flag("", value).unwrap_or(true))
         };
         let consumers = query::flag("consumers", &q.consumers)?;
         // Direct consumers feed mirrors and sources, so there are none to list.
         query::flag("direct-consumers", &q.direct_consumers)?;
-        let streams = bare_flag("streams", &q.streams)? || consumers;
-        let accounts = bare_flag("accounts", &q.accounts)? || streams;
+        let streams = is_set(&q.streams) || consumers;
+        let accounts = is_set(&q.accounts) || streams;
         let on_page = query::paging(&q.offset, &q.limit)?.offset == 0;
         let account = query::text(&q.acc).map_or(accounts && on_page, |name| name == ACCOUNT);
         Ok(Self {
             account,
             streams: streams && account,
             consumers,
-            config: bare_flag("config", &q.config)?,
+            config: is_set(&q.config),
             raft: query::flag("raft", &q.raft)?,
-            leader_only: bare_flag("leader-only", &q.leader_only)?,
+            leader_only: is_set(&q.leader_only),
             stream_leader_only: query::flag("stream-leader-only", &q.stream_leader_only)?,
         })
     }

@@ -185,7 +185,7 @@ def _(t: Transcript) -> None:
 @case("monitoring/bad-values", ("single",))
 def _(t: Transcript) -> None:
     for page, names in {
-        "jsz": "accounts streams consumers direct-consumers config leader-only stream-leader-only raft offset limit",
+        "jsz": "consumers direct-consumers stream-leader-only raft offset limit",
         "connz": "sort auth subs offset limit cid state",
         "subsz": "subs offset limit test",
         "routez": "subs",
