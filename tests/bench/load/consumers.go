@@ -11,7 +11,9 @@ import (
 // idleConsumers publishes before and after adding consumers whose pull requests wait for other subjects.
 func idleConsumers(b *bench) {
 	consumers, single, pipelined := b.scaled(3000), b.scaled(5000), b.scaled(100_000)
-	stream := b.createStream(b.streamConfig("s"))
+	config := b.streamConfig("s")
+	config.MaxConsumers = consumers // above nats-server's default limit
+	stream := b.createStream(config)
 	publish := func(condition string) {
 		for range 5 {
 			b.measure("single publish, "+condition, single, func() {

@@ -57,6 +57,26 @@ func listKeys(b *bench) {
 	}
 }
 
+// pacedReader stays at most 64 MiB ahead of the stream. The SDK alone would send more than nats-server buffers.
+type pacedReader struct {
+	io.Reader
+	stored        func() int
+	read, allowed int
+}
+
+func (r *pacedReader) Read(p []byte) (int, error) {
+	const window = 64 << 20
+	if r.read >= r.allowed {
+		waitUntil(func() bool {
+			r.allowed = r.stored() + window
+			return r.allowed-r.read >= window/4
+		})
+	}
+	n, err := r.Reader.Read(p)
+	r.read += n
+	return n, err
+}
+
 // largeObject puts and gets 1 GiB. The SDK verifies the SHA-256 of what it gets.
 func largeObject(b *bench) {
 	const chunkSize = 128 << 10
@@ -67,7 +87,10 @@ func largeObject(b *bench) {
 	stream := b.connectToLeader("OBJ_bench")
 	store := must(b.js.ObjectStore(b.ctx, "bench"))
 	b.measure("put an object", chunks, func() {
-		info := must(store.Put(b.ctx, jetstream.ObjectMeta{Name: "object"}, io.LimitReader(b.random, size)))
+		source := &pacedReader{Reader: io.LimitReader(b.random, size), stored: func() int {
+			return int(must(stream.Info(b.ctx)).State.Bytes)
+		}}
+		info := must(store.Put(b.ctx, jetstream.ObjectMeta{Name: "object"}, source))
 		expect("chunks", int(info.Chunks), chunks)
 	})
 	// A follower may answer the SDK's request for the object's metadata.
