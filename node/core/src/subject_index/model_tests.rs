@@ -122,7 +122,7 @@ fn queries_agree_with_a_list_while_subjects_come_and_go() {
             world.remove_where(|seq, subject| match era {
                 2 => subject.contains("e1") || subject.ends_with("t0"),
                 3 => mix64(seq, era) % 10 < 7,
-                4 => mix64(seq, era) % 400 > 0,
+                4 => !mix64(seq, era).is_multiple_of(400),
                 6 => seq < last - 1_000,
                 _ => mix64(seq, era) % 10 < 1,
             });

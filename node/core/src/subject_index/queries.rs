@@ -74,6 +74,8 @@ fn are_literal<F: AsRef<[u8]>>(filters: &[F]) -> bool {
     !filters.is_empty() && filters.iter().all(|f| !f.as_ref().is_empty() && !subject::has_wildcards(f.as_ref()))
 }
 
+type SubjectCounts = Vec<(Box<[u8]>, u64)>;
+
 impl SubjectIndex {
     /// Subjects a filter covers, in no promised order.
     pub fn by_filter<'a>(&'a self, filter: &'a [u8]) -> Box<dyn Iterator<Item = (&'a [u8], &'a SeqSet)> + 'a> {
@@ -137,7 +139,7 @@ impl SubjectIndex {
 
     /// The length of [`subjects_matching`](Self::subjects_matching), and up to `limit` of its items from `offset` on.
     /// Only those are sorted and copied.
-    pub fn subjects_page(&self, filter: &[u8], offset: usize, limit: usize) -> (usize, Vec<(Box<[u8]>, u64)>) {
+    pub fn subjects_page(&self, filter: &[u8], offset: usize, limit: usize) -> (usize, SubjectCounts) {
         let mut counts: Vec<_> = self.by_filter(filter).map(|(subject, seqs)| (subject, seqs.len())).collect();
         let total = counts.len();
         if (1..total).contains(&offset) {

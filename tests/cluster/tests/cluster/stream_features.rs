@@ -34,6 +34,7 @@ fn schedules_and_markers_are_stored_exactly_once_through_crashes() {
         }
         let jetstream = cluster.jetstream().await?;
         for job in 0..JOBS {
+            #[expect(clippy::disallowed_methods, reason = "a client schedules by the wall clock")]
             let at = humantime::format_rfc3339_nanos(SystemTime::now() + Duration::from_millis(job * 120));
             for (name, ..) in STREAMS {
                 let mut headers = HeaderMap::new();

@@ -116,13 +116,7 @@ fn refusals() {
         (r#"{"deliver_subject":"q","max_ack_pending":5}"#, 10082, "consumer requires ack policy for max ack pending"),
         (r#"{"deliver_subject":"q","flow_control":true}"#, 10108, "consumer with flow control also needs heartbeats"),
         (r#"{"deliver_subject":"q","idle_heartbeat":5}"#, 10083, "consumer idle heartbeat needs to be >= 100ms"),
-        (r#"{"deliver_subject":"q"}"#, 10012, "deliver_subject is not supported by this server"),
-        (
-            r#"{"priority_groups":["a"],"priority_policy":"overflow"}"#,
-            10012,
-            "priority_groups is not supported by this server",
-        ),
-        (r#"{"replay_policy":"original"}"#, 10012, "replay_policy: original is not supported by this server"),
+        (r#"{"deliver_group":"q"}"#, 10012, "deliver_group without deliver_subject is not supported by this server"),
     ] {
         assert_eq!(refused_on(&stream(), config), (code, text.to_owned()), "{config:.80}");
     }
