@@ -3,7 +3,7 @@
 //! Reply subjects stay at the node the publish came in on: they are never replicated. Acks of one release that go to
 //! the same connection are written in one go; those of publishes that came from another node return as one batch.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use headwater_core::stream::Republished;
@@ -142,7 +142,7 @@ impl AckWriter {
     /// Answers everyone who waited for a frame that is now as safe as promised.
     pub(crate) fn release(&self, acks: impl IntoIterator<Item = PendingAck>) {
         let mut json = Vec::with_capacity(96);
-        let mut batches: HashMap<(NodeId, u64), AckBuilder> = HashMap::new();
+        let mut batches: BTreeMap<(NodeId, u64), AckBuilder> = BTreeMap::new();
         for PendingAck { to, fate } in acks {
             match to {
                 AckTo::Reply { conn, reply } => {
