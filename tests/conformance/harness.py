@@ -441,6 +441,8 @@ class Transcript:
             if "error" in info or all(r.get("current") and not r.get("lag") for r in replicas):
                 break
             time.sleep(0.05)
+            # Transcripts number the replies, and how often this asks depends on timing.
+            self.c.replies -= 1
         else:
             raise Timeout(f"the replicas of {stream} do not catch up: {replicas}")
         time.sleep(0.1)
