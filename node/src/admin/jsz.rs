@@ -17,14 +17,11 @@ use super::consumers::{self, TimeSlice};
 use super::error::Refusal;
 use super::monitor::{now, respond, server_id};
 use super::{Admin, query};
-use crate::jetstream::streams::config_of;
+use crate::jetstream::streams::{config_of, peers};
 use crate::node::{ACCOUNT, Context};
 use crate::raft::GroupState;
 use crate::stream::StreamReplica;
 use crate::transport::NodeId;
-
-/// A connected member that lacks at most this many entries is current.
-const LAG_ENTRIES_MAX: u64 = 256;
 
 type NodeNames = HashMap<NodeId, String>;
 
@@ -215,7 +212,7 @@ fn stream_detail(context: &Context, replica: &StreamReplica, names: &NodeNames, 
         let inner = replica.lock();
         (inner.state.counts(), inner.state.created(), inner.state.consumers().len())
     };
-    let peers = raft.as_ref().map(|state| peers_of(context, state, names, |id| state.members.voters().contains(id)));
+    let peers = raft.as_ref().map(|state| peers_of(context, state));
     let group = format!("S-{}", replica.spec.group);
     let mut detail = json!({
         "name": replica.spec.name,
@@ -291,27 +288,15 @@ pub(super) fn meta_cluster(context: &Context) -> Value {
         "peer": format!("{:x}", context.node_id),
         "cluster_size": state.members.nodes.len(),
         "pending": state.accepted.saturating_sub(state.applied),
-        "replicas": peers_of(context, &state, &names, |_| true),
+        "replicas": peers_of(context, &state),
     })
 }
 
-/// The group's members on other nodes. Only those that `counts` can be current.
-fn peers_of(context: &Context, state: &GroupState, names: &NodeNames, counts: impl Fn(&u64) -> bool) -> Vec<Value> {
-    let others = state.members.nodes.iter().filter(|id| context.node_of(**id) != context.node_id);
-    let mut peers: Vec<Value> = others
-        .map(|id| {
-            let matched = state.matched.iter().find(|(m, _)| m == id).map(|(_, at)| *at);
-            let offline = !context.transport.is_up(context.node_of(*id));
-            let lag = matched.map_or(0, |at| state.accepted.saturating_sub(at));
-            json!({
-                "name": names.get(id).cloned().unwrap_or_else(|| id.to_string()),
-                "current": !offline && lag <= LAG_ENTRIES_MAX && counts(id),
-                "offline": offline,
-                "lag": lag,
-                "peer": format!("{id:x}"),
-            })
-        })
-        .collect();
-    peers.sort_by(|a, b| a["name"].as_str().cmp(&b["name"].as_str()));
-    peers
+/// The group's members on other nodes.
+fn peers_of(context: &Context, state: &GroupState) -> Vec<Value> {
+    let others = state.members.nodes.iter().copied().filter(|id| context.node_of(*id) != context.node_id).collect();
+    peers(context, state, &others)
+        .into_iter()
+        .map(|p| json!({"name": p.name, "current": p.current, "offline": p.offline, "lag": p.lag, "peer": p.peer}))
+        .collect()
 }

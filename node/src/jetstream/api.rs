@@ -13,7 +13,7 @@ use super::held::OwnedMessage;
 use super::{account, consumers, events, kind, messages, requests, stream_info, streams};
 use crate::broker::{ConnHandle, Inbound};
 use crate::node::{Context, Owner};
-use crate::transport::NodeId;
+use crate::transport::{NodeId, RequestError};
 
 /// A request is passed on at most so often: leadership may move while it travels.
 const HOPS_MAX: u8 = 3;
@@ -96,6 +96,9 @@ async fn call(context: &Arc<Context>, hops: u8, subject: &[u8], headers: &[u8], 
                 match context.transport.request(node, kind::API_CALL, &[request], CALL_PATIENCE).await {
                     Ok(body) if !body.is_empty() => return body,
                     Ok(_) => {}
+                    Err(RequestError::LinkLost | RequestError::Timeout) if !is_repeatable(&route) => {
+                        return fail(&error::outcome_unknown());
+                    }
                     Err(error) => tracing::debug!(%error, node, "api call to a peer failed"),
                 }
             }
@@ -111,6 +114,21 @@ async fn call(context: &Arc<Context>, hops: u8, subject: &[u8], headers: &[u8], 
         tokio::time::sleep(pause).await;
         pause = (pause * 2).min(RETRY);
     }
+}
+
+/// Whether a request may be sent again when it is unknown whether it was carried out. A second delete would report
+/// "not found", or remove what was created in between.
+fn is_repeatable(route: &ApiRoute<'_>) -> bool {
+    use ApiRoute as R;
+    !matches!(
+        route,
+        R::StreamDelete { .. }
+            | R::StreamPurge { .. }
+            | R::StreamMsgDelete { .. }
+            | R::ConsumerDelete { .. }
+            | R::ConsumerReset { .. }
+            | R::ConsumerUnpin { .. }
+    )
 }
 
 enum Place {

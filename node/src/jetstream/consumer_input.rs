@@ -1,6 +1,7 @@
 //! What clients send to a consumer, at its stream's leader: pulls, acks and flow control responses.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use headwater_core::consumer::{Ack, AckVerb, GroupRequest, PullRequest};
@@ -84,6 +85,45 @@ fn take_pull(context: &Context, replica: &StreamReplica, consumer: &str, msg: &I
         context.broker.publish(&Inbound { subject: reply, reply: None, headers: status, payload: &[] });
     }
     taken.is_some()
+}
+
+/// The body of a pull, or of an ack that also pulls.
+fn pull_body<'a>(msg: &Inbound<'a>) -> Option<&'a [u8]> {
+    if is_response(msg.subject) {
+        return msg.payload.strip_prefix(b"+NEXT");
+    }
+    matches!(ApiRoute::parse(msg.subject), Some(ApiRoute::ConsumerMsgNext { .. })).then_some(msg.payload)
+}
+
+/// The `expires` of a valid pull.
+pub(super) fn expires(msg: &Inbound<'_>) -> Option<Duration> {
+    let pull = pull::PullRequest::parse_grouped(msg.headers, pull_body(msg)?).ok()?;
+    u64::try_from(pull.expires).ok().filter(|ns| *ns > 0).map(Duration::from_nanos)
+}
+
+/// The payload of a pull, with the time that it has already waited taken off its `expires`.
+pub(super) fn shorten_expiry(msg: &Inbound<'_>, waited: Duration) -> Option<Vec<u8>> {
+    let left = i64::try_from(expires(msg)?.saturating_sub(waited).as_nanos()).ok()?;
+    let body = pull_body(msg)?;
+    let mut fields: serde_json::Map<String, serde_json::Value> = serde_json::from_slice(body).ok()?;
+    // Zero would mean that it never expires.
+    fields.insert("expires".to_owned(), serde_json::Value::from(if left > 0 { left } else { -1 }));
+    // A heartbeat interval above half of `expires` is a bad request.
+    if let Some(heartbeat) = fields.get_mut("idle_heartbeat") {
+        *heartbeat = heartbeat.as_i64().unwrap_or(0).min(left / 2).into();
+    }
+    let mut payload = if is_response(msg.subject) { b"+NEXT ".to_vec() } else { Vec::new() };
+    serde_json::to_writer(&mut payload, &fields).ok()?;
+    Some(payload)
+}
+
+/// Ends a pull that expired before it reached its consumer, with status 408.
+pub(super) fn tell_expired(context: &Context, msg: &Inbound<'_>) {
+    let Ok(mut pull) = pull::PullRequest::parse_grouped(msg.headers, msg.payload) else { return };
+    pull.expires = -1;
+    if let (Some(reply), Some(status)) = (msg.reply, pull.over_before_it_began()) {
+        context.broker.publish(&Inbound { subject: reply, reply: None, headers: &status, payload: &[] });
+    }
 }
 
 /// The request and its priority fields, or the status that ends it at once.

@@ -9,7 +9,7 @@ use futures::future::BoxFuture;
 use headwater_protocol::api::route::ApiRoute;
 use parking_lot::Mutex;
 
-use super::held::{Attempt, Lane, OwnedMessage, Request, hold};
+use super::held::{Attempt, Key, Lane, OwnedMessage, Request, hold};
 use super::requests::{self, Batch, Call, Origin, Publish};
 use super::{api, consumer_input};
 use crate::broker::{ConnHandle, Inbound, JetStream};
@@ -39,6 +39,8 @@ struct Pressed {
     replicas: Vec<Arc<StreamReplica>>,
     /// A leader's node to which too much is on its way.
     forwards: Option<NodeId>,
+    /// A full queue of held requests.
+    held: Option<Key>,
 }
 
 impl Service {
@@ -62,6 +64,12 @@ impl Service {
         }
     }
 
+    fn note_held(&self, key: Key) {
+        if self.context.held.is_full(key) {
+            self.pressed.lock().held = Some(key);
+        }
+    }
+
     fn note_full(&self, replica: Arc<StreamReplica>) {
         let full = &mut self.pressed.lock().replicas;
         if !full.iter().any(|r| Arc::ptr_eq(r, &replica)) {
@@ -74,12 +82,12 @@ impl JetStream for Service {
     fn service(&self, from: Option<&ConnHandle>, msg: &Inbound<'_>) -> bool {
         let context = &self.context;
         if consumer_input::is_response(msg.subject) {
-            return to_stream(context, msg, Origin::Client(from.cloned()));
+            return to_stream(context, msg, Origin::Client(from.cloned()), |key| self.note_held(key));
         }
         let Some(route) = ApiRoute::parse(msg.subject) else { return false };
         match route {
             ApiRoute::ConsumerMsgNext { .. } | ApiRoute::DirectGet { .. } => {
-                to_stream(context, msg, Origin::Client(from.cloned()))
+                to_stream(context, msg, Origin::Client(from.cloned()), |key| self.note_held(key))
             }
             _ => {
                 api::serve_client(context, from, msg);
@@ -98,22 +106,26 @@ impl JetStream for Service {
         });
         if attempt == Attempt::Later {
             hold(context, stream, Lane::Publish, Publish { from: from.cloned(), msg: OwnedMessage::new(msg) });
+            self.note_held((stream, Lane::Publish));
         }
         attempt != Attempt::Rejected
     }
 
     fn turn_end(&self) {
-        self.context.forwards.turn_end(&self.context.transport);
+        self.context.forwards.turn_end(&self.context);
     }
 
     fn room(&self) -> Option<BoxFuture<'static, ()>> {
-        let Pressed { replicas, forwards } = std::mem::take(&mut *self.pressed.lock());
+        let Pressed { replicas, forwards, held } = std::mem::take(&mut *self.pressed.lock());
         let log = self.wrote.swap(false, Ordering::Relaxed) && !self.context.wal.has_room();
-        if replicas.is_empty() && forwards.is_none() && !log {
+        if replicas.is_empty() && forwards.is_none() && held.is_none() && !log {
             return None;
         }
         let context = Arc::clone(&self.context);
         let room = async move {
+            if let Some(key) = held {
+                context.held.until_not_full(key).await;
+            }
             for replica in replicas {
                 loop {
                     let room = replica.room.notified();
@@ -161,7 +173,7 @@ fn stream_of(subject: &[u8]) -> Option<(&str, Lane)> {
 }
 
 /// Serves a pull, an ack or a direct get, or sends it to the stream's leader. False if there is no responder.
-fn to_stream(context: &Arc<Context>, msg: &Inbound<'_>, origin: Origin) -> bool {
+fn to_stream(context: &Arc<Context>, msg: &Inbound<'_>, origin: Origin, on_held: impl FnOnce(Key)) -> bool {
     let Some((name, lane)) = stream_of(msg.subject) else { return false };
     let Some(stream) = context.streams.id_of(name) else {
         return consumer_input::is_response(msg.subject) && !context.meta.replica.is_current();
@@ -173,6 +185,7 @@ fn to_stream(context: &Arc<Context>, msg: &Inbound<'_>, origin: Origin) -> bool 
     let attempt = context.held.in_order(stream, lane, || requests::serve(context, stream, lane, &origin, msg));
     if attempt == Attempt::Later {
         hold(context, stream, lane, Call { lane, origin, msg: OwnedMessage::new(msg) });
+        on_held((stream, lane));
     }
     attempt != Attempt::Rejected
 }
@@ -216,7 +229,7 @@ pub(crate) fn on_service(context: &Arc<Context>, body: &[u8]) {
     match decode(body) {
         // Not forwarded again: leadership that moved meanwhile is the client's to retry.
         Some(msg) => {
-            if !to_stream(context, &msg, Origin::Peer) {
+            if !to_stream(context, &msg, Origin::Peer, |_| {}) {
                 requests::tell_no_responders(context, None, &msg);
             }
         }
@@ -232,9 +245,9 @@ pub(crate) fn on_publish_batch(context: &Arc<Context>, from: NodeId, body: Bytes
         return;
     };
     let batch = Batch { from, number, messages, bytes };
-    match context.held.in_order(stream, Lane::Forwarded(from), || batch.attempt(context, stream)) {
+    match context.held.in_order(stream, Lane::Forwarded(from), || batch.attempt(context, stream, Duration::ZERO)) {
         Attempt::Taken => {}
-        Attempt::Rejected => batch.reject(context),
+        Attempt::Rejected => batch.reject(context, stream, Duration::ZERO),
         Attempt::Later => hold(context, stream, Lane::Forwarded(from), batch),
     }
 }

@@ -7,10 +7,11 @@ use bytes::Bytes;
 use headwater_protocol::fast_ingest;
 use parking_lot::Mutex;
 
+use super::requests::{is_no_ack, reject_publish};
 use crate::broker::{ConnHandle, Inbound};
 use crate::node::Context;
 use crate::stream::acks::PUBLISH_BATCH;
-use crate::stream::forward::{BatchBuilder, read_acks};
+use crate::stream::forward::{BatchBuilder, Fate, read_acks, read_batch};
 use crate::stream::reads;
 use crate::transport::{NodeId, Transport};
 
@@ -67,7 +68,7 @@ impl Forwards {
     /// Takes a message for `node`; false if there is no room for it.
     pub(crate) fn push(
         &self,
-        transport: &Transport,
+        context: &Context,
         node: NodeId,
         stream: u64,
         from: Option<&ConnHandle>,
@@ -92,20 +93,20 @@ impl Forwards {
         if open.builder.len() >= BATCH_BYTES
             && let Some(open) = inner.open.remove(&(node, stream))
         {
-            send(&mut inner, transport, node, open);
+            send(&mut inner, context, node, open);
         }
         true
     }
 
     /// The turn is over: everything gathered leaves.
-    pub(crate) fn turn_end(&self, transport: &Transport) {
+    pub(crate) fn turn_end(&self, context: &Context) {
         let mut inner = self.inner.lock();
         if inner.open.is_empty() {
             return;
         }
         let open: Vec<_> = inner.open.drain().collect();
         for ((node, _), open) in open {
-            send(&mut inner, transport, node, open);
+            send(&mut inner, context, node, open);
         }
     }
 
@@ -137,6 +138,10 @@ impl Forwards {
             inner.in_flight_bytes = inner.in_flight_bytes.saturating_sub(bytes);
         }
         drop(inner);
+        // The other node may not know the stream's configuration.
+        if answers.iter().any(|(_, fate)| matches!(fate, Fate::Refused(_))) && is_no_ack(context, stream) {
+            answers.clear();
+        }
         reads::note_acks(context, stream, answers.iter().map(|(_, fate)| fate));
         let writer = context.streams.local(stream).map(|replica| replica.acks.clone());
         if let Some(writer) = writer.or_else(|| context.ack_writer(stream)) {
@@ -174,15 +179,17 @@ fn forget(inner: &mut Inner, gone: impl Fn(&Sent) -> bool) {
     inner.in_flight_bytes = inner.in_flight_bytes.saturating_sub(freed);
 }
 
-fn send(inner: &mut Inner, transport: &Transport, node: NodeId, open: Open) {
+fn send(inner: &mut Inner, context: &Context, node: NodeId, open: Open) {
     let bytes = open.builder.finish();
     let left = open.waiting.iter().flatten().count();
     let len = bytes.len();
-    if transport.send(node, PUBLISH_BATCH, &[bytes]).is_err() {
-        for Waiting { conn, reply } in open.waiting.into_iter().flatten() {
-            if let Some(conn) = conn.filter(ConnHandle::wants_no_responders) {
-                conn.reply_direct(&reply, b"NATS/1.0 503\r\n\r\n", &[]);
-            }
+    if context.transport.send(node, PUBLISH_BATCH, std::slice::from_ref(&bytes)).is_err() {
+        let (_, _, messages) = read_batch(bytes).expect("built above");
+        for (m, waiting) in messages.iter().zip(&open.waiting) {
+            let reply = waiting.as_ref().map(|w| &w.reply[..]).or(m.fast_reply.as_deref());
+            let from = waiting.as_ref().and_then(|w| w.conn.as_ref());
+            let msg = Inbound { subject: &m.subject, reply, headers: &[], payload: &[] };
+            reject_publish(context, open.stream, from, &msg);
         }
         return;
     }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use headwater_protocol::api::stream::{ClusterInfo, PeerInfo};
 
 use crate::node::Context;
-use crate::raft::GroupState;
+use crate::raft::{GroupState, Role};
 use crate::stream::StreamReplica;
 
 /// A follower that is at most this many entries behind counts as current.
@@ -38,13 +38,16 @@ pub(crate) fn cluster_info(context: &Context, replica: &StreamReplica, raft: Opt
 }
 
 /// These members, sorted by name.
-pub(super) fn peers(context: &Context, state: &GroupState, ids: &BTreeSet<u64>) -> Vec<PeerInfo> {
+pub(crate) fn peers(context: &Context, state: &GroupState, ids: &BTreeSet<u64>) -> Vec<PeerInfo> {
     let names = context.node_names();
     let peer = |&id: &u64| {
         let of = |all: &[(u64, u64)]| all.iter().find(|(member, _)| *member == id).map(|(_, value)| *value);
         let node = context.node_of(id);
         let (matched, heard, offline) = if node == context.node_id {
             (state.accepted, Some(0), false)
+        } else if state.role != Role::Leader {
+            // Only the leader knows how far the others are.
+            (state.accepted, state.leader.map(|_| 0), !context.transport.is_up(node))
         } else {
             (of(&state.matched).unwrap_or(0), of(&state.heard_ms), !context.transport.is_up(node))
         };

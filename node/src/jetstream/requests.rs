@@ -1,8 +1,10 @@
 //! One attempt to serve a publish, a pull, an ack or a direct get: here, at the stream's leader, or later.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
+use headwater_core::ids::StreamId;
 use headwater_core::read_lease::ReadFrom;
 use headwater_protocol::fast_ingest;
 use headwater_protocol::status::no_responders;
@@ -12,9 +14,12 @@ use super::{consumer_input, direct, dispatch, kind};
 use crate::broker::{ConnHandle, Inbound};
 use crate::node::{Context, Owner};
 use crate::stream::acks::{AckTo, PUBLISH_ACKS};
-use crate::stream::forward::{AckBuilder, Forwarded};
+use crate::stream::forward::{AckBuilder, Fate, Forwarded};
 use crate::stream::{not_ready, reads};
 use crate::transport::NodeId;
+
+/// How long a forwarded batch waits for the link that its acks need. Then it is stored without.
+const RETURN_LINK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The stream's leader, if it can take requests from this node now.
 pub(super) fn leader(context: &Context, stream: u64) -> Owner {
@@ -41,6 +46,18 @@ pub(super) fn tell_no_responders(context: &Context, from: Option<&ConnHandle>, m
     }
 }
 
+/// Whether the stream never replies to publishers, because the reply subject is meant for a service.
+pub(super) fn is_no_ack(context: &Context, stream: u64) -> bool {
+    context.meta.read(|c| c.stream(StreamId::new(stream)).is_some_and(|entry| entry.config["no_ack"] == true))
+}
+
+/// Answers a publish that reached no leader with status 503, unless somebody else may reply to it.
+pub(super) fn reject_publish(context: &Context, stream: u64, from: Option<&ConnHandle>, msg: &Inbound<'_>) {
+    if msg.reply.is_some() && !is_no_ack(context, stream) && !context.broker.has_interest(msg.subject) {
+        tell_no_responders(context, from, msg);
+    }
+}
+
 /// Hands a message to the stream's leader.
 pub(super) fn publish(
     context: &Context,
@@ -61,7 +78,7 @@ pub(super) fn publish(
                 // The leader answers the publisher itself.
                 reads::note_change(context, stream);
             }
-            context.forwards.push(&context.transport, *node, stream, from, msg)
+            context.forwards.push(context, *node, stream, from, msg)
         }
         (Owner::Nobody, _) => return without_leader(context, stream),
     })
@@ -78,16 +95,12 @@ impl Request for Publish {
         self.msg.bytes()
     }
 
-    fn attempt(&self, context: &Arc<Context>, stream: u64) -> Attempt {
+    fn attempt(&self, context: &Arc<Context>, stream: u64, _waited: Duration) -> Attempt {
         publish(context, &leader(context, stream), self.from.as_ref(), stream, &self.msg.get())
     }
 
-    fn reject(&self, context: &Context) {
-        let msg = self.msg.get();
-        // A subscriber of the subject is a responder too.
-        if !context.broker.has_interest(msg.subject) {
-            tell_no_responders(context, self.from.as_ref(), &msg);
-        }
+    fn reject(&self, context: &Context, stream: u64, _waited: Duration) {
+        reject_publish(context, stream, self.from.as_ref(), &self.msg.get());
     }
 }
 
@@ -101,14 +114,31 @@ pub(super) struct Batch {
 
 impl Batch {
     /// Tells the publishers that nothing was stored from message `first` on.
-    fn reject_from(&self, context: &Context, first: u32) {
-        let (mut acks, fate) = (AckBuilder::new(self.number), not_ready());
-        for (message, m) in (0_u32..).zip(&self.messages).skip(first as usize) {
-            if m.wants_ack {
-                acks.push(message, &fate);
-            }
+    fn reject_from(&self, context: &Context, stream: u64, first: u32) {
+        self.answer_from(context, first, &if is_no_ack(context, stream) { Fate::Unknown } else { not_ready() });
+        for m in &self.messages[first as usize..] {
             let fast = Inbound { subject: &m.subject, reply: m.fast_reply.as_deref(), headers: &[], payload: &[] };
-            tell_no_responders(context, None, &fast);
+            reject_publish(context, stream, None, &fast);
+        }
+    }
+
+    fn wants_acks(&self) -> bool {
+        self.messages.iter().any(|m| m.wants_ack)
+    }
+
+    /// Links are one-way, and after a restart the one for the acks may come up second.
+    fn waits_for_return_link(&self, context: &Context, stream: u64, waited: Duration) -> bool {
+        !context.transport.is_up(self.from)
+            && self.wants_acks()
+            && waited < RETURN_LINK_TIMEOUT
+            && !context.told_to_stop.is_cancelled()
+            && !context.held.is_full((stream, Lane::Forwarded(self.from)))
+    }
+
+    fn answer_from(&self, context: &Context, first: u32, fate: &Fate) {
+        let mut acks = AckBuilder::new(self.number);
+        for (message, _) in (0_u32..).zip(&self.messages).skip(first as usize).filter(|(_, m)| m.wants_ack) {
+            acks.push(message, fate);
         }
         // If the link is down, the other node has already given up the batch.
         let _down = context.transport.send(self.from, PUBLISH_ACKS, &[acks.finish()]);
@@ -120,18 +150,19 @@ impl Request for Batch {
         self.bytes + size_of_val(self.messages.as_slice())
     }
 
-    fn attempt(&self, context: &Arc<Context>, stream: u64) -> Attempt {
+    fn attempt(&self, context: &Arc<Context>, stream: u64, waited: Duration) -> Attempt {
         let replica = match leader(context, stream) {
-            // Links are one-way, and after a restart the one for the acks may come up second.
-            Owner::Here(_) if !context.transport.is_up(self.from) && self.messages.iter().any(|m| m.wants_ack) => {
-                return Attempt::Later;
-            }
+            Owner::Here(_) if self.waits_for_return_link(context, stream, waited) => return Attempt::Later,
             Owner::Here(replica) => replica,
             Owner::Node(_) => return Attempt::Rejected,
             // A stream's id is the catalog index of its creation.
             Owner::Nobody if !context.streams.has_reconciled(stream) => return Attempt::Later,
             Owner::Nobody => return without_leader(context, stream),
         };
+        if self.wants_acks() && replica.lock().state.settings().no_ack {
+            // Otherwise the other node would count the batch as in flight until it times out.
+            self.answer_from(context, 0, &Fate::Unknown);
+        }
         for (message, m) in (0_u32..).zip(&self.messages) {
             let accepted = match &m.fast_reply {
                 Some(reply) => replica.publish_fast(&m.subject, &m.headers, &m.payload, reply),
@@ -141,15 +172,15 @@ impl Request for Batch {
                 }
             };
             if !accepted {
-                self.reject_from(context, message);
+                self.reject_from(context, stream, message);
                 break;
             }
         }
         Attempt::Taken
     }
 
-    fn reject(&self, context: &Context) {
-        self.reject_from(context, 0);
+    fn reject(&self, context: &Context, stream: u64, _waited: Duration) {
+        self.reject_from(context, stream, 0);
     }
 }
 
@@ -172,13 +203,23 @@ impl Request for Call {
         self.msg.bytes()
     }
 
-    fn attempt(&self, context: &Arc<Context>, stream: u64) -> Attempt {
-        serve(context, stream, self.lane, &self.origin, &self.msg.get())
+    fn expires(&self) -> Option<Duration> {
+        // An ack that also pulls is still wanted when the pull has expired.
+        let msg = self.msg.get();
+        consumer_input::expires(&msg).filter(|_| !consumer_input::is_response(msg.subject))
     }
 
-    fn reject(&self, context: &Context) {
+    fn attempt(&self, context: &Arc<Context>, stream: u64, waited: Duration) -> Attempt {
+        let msg = self.msg.get();
+        let shortened = consumer_input::shorten_expiry(&msg, waited);
+        let payload = shortened.as_deref().unwrap_or(msg.payload);
+        serve(context, stream, self.lane, &self.origin, &Inbound { payload, ..msg })
+    }
+
+    fn reject(&self, context: &Context, _stream: u64, waited: Duration) {
         let msg = self.msg.get();
         match &self.origin {
+            _ if self.expires().is_some_and(|expires| waited >= expires) => consumer_input::tell_expired(context, &msg),
             _ if consumer_input::is_response(msg.subject) => {}
             Origin::Client(from) => tell_no_responders(context, from.as_ref(), &msg),
             Origin::Peer => tell_no_responders(context, None, &msg),

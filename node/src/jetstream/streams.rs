@@ -22,7 +22,7 @@ use headwater_protocol::api::stream_rules::{self, Context as Rules};
 use headwater_protocol::api::{expect_no_body, level};
 
 use super::api::{Answer, ok};
-pub(crate) use super::peer_info::cluster_info;
+pub(crate) use super::peer_info::{cluster_info, peers};
 use super::stream_info::ready_info;
 use super::{convert, events};
 use crate::meta::MetaError;
@@ -316,8 +316,12 @@ pub(crate) async fn update(context: &Arc<Context>, route: &ApiRoute<'_>, stream:
 
 pub(crate) async fn delete(context: &Arc<Context>, route: &ApiRoute<'_>, stream: &str, payload: &[u8]) -> Answer {
     expect_no_body(payload)?;
-    delete_in_catalogue(context, stream, None, None).await?;
-    ok(route, &Success::YES)
+    match delete_in_catalogue(context, stream, None, None).await {
+        Ok(()) => ok(route, &Success::YES),
+        // Unlike a create or an update, it must not be retried.
+        Err(ChangeError::Meta(MetaError::Unknown(_))) => Err(error::outcome_unknown()),
+        Err(e) => Err(e.into()),
+    }
 }
 
 pub(crate) async fn purge(context: &Arc<Context>, route: &ApiRoute<'_>, stream: &str, payload: &[u8]) -> Answer {

@@ -254,7 +254,7 @@ impl PeerHandler for Peers {
 
     fn on_turn_end(&self, _from: NodeId) {
         if let Some(context) = self.context() {
-            context.forwards.turn_end(&context.transport);
+            context.forwards.turn_end(context);
         }
     }
 

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use headwater_core::catalog::{NodeName, PlacedHere, Regrouped, Replica, StreamEntry, Verdict};
@@ -83,7 +84,10 @@ impl StreamReplica {
 
     /// Whether the first configuration is applied. Until then the stream must not take messages.
     pub(crate) fn is_configured(&self) -> bool {
-        self.lock().state.generation().get() > 0
+        if !self.configured.load(Ordering::Relaxed) && self.lock().state.generation().get() > 0 {
+            self.configured.store(true, Ordering::Relaxed);
+        }
+        self.configured.load(Ordering::Relaxed)
     }
 }
 

@@ -124,6 +124,8 @@ pub(crate) struct StreamReplica {
     leads_until_ms: AtomicU64,
     /// Mirrors `inner.failed`.
     stopped: AtomicBool,
+    /// Caches [`StreamReplica::is_configured`], which never turns false again.
+    pub(super) configured: AtomicBool,
     closing: AtomicBool,
     intake_closed: AtomicBool,
     pumps_stopped: AtomicBool,
@@ -207,6 +209,7 @@ impl StreamReplica {
             leads: AtomicBool::new(false),
             leads_until_ms: AtomicU64::new(0),
             stopped: AtomicBool::new(false),
+            configured: AtomicBool::new(false),
             closing: AtomicBool::new(false),
             intake_closed: AtomicBool::new(false),
             pumps_stopped: AtomicBool::new(false),

@@ -12,6 +12,8 @@ use serde_json::{Value, json};
 
 use crate::{RECOVERED, one_node, run, run_on, sleep};
 
+mod held;
+
 /// An API request that must succeed.
 pub(crate) async fn call(client: &Client, subject: &str, body: Value) -> anyhow::Result<Value> {
     let body = if body.is_null() { String::new() } else { body.to_string() };
