@@ -9,12 +9,14 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 mod managed;
+mod revision;
 mod status;
 
 pub use managed::{
     AuthSource, ImagePullPolicy, NetworkPolicySettings, NodeConfig, Quantity, QuantityError, RawObject, Resources,
     Rollout, RolloutStrategy, SecretName, TlsSource, Toleration, VolumeSettings,
 };
+pub use revision::{RolloutFailure, RolloutStatus};
 pub use status::{
     ClusterOperation, ClusterOperationType, ClusterStep, GroupCount, NodeStatus, PodStatus, QuorumStatus,
     StreamClusterStatus,

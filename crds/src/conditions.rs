@@ -239,5 +239,15 @@ words! {
         AllRecovered,
         /// A node has yet to recover.
         Recovering,
+        /// A node rejects the content of a Secret, or would.
+        SecretInvalid,
+        /// A change failed on a canary pod, and pods are returning to the last good revision.
+        RollingBack,
+        /// A change failed on a canary pod, and every pod runs the last good revision.
+        RolledBack,
+        /// A pod was evicted, or waits for its cordoned Kubernetes node.
+        Draining,
+        /// A pod's Kubernetes node has stopped reporting.
+        NodeLost,
     }
 }

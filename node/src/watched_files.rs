@@ -8,6 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use headwater_admin_client::credential_file;
+use headwater_admin_client::loaded_config::LoadedFiles;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 /// How often the files are read. A change is taken when it is seen twice.
@@ -58,6 +60,7 @@ struct Inner<T> {
     parse: Parse<T>,
     first: Vec<String>,
     now: watch::Sender<Arc<T>>,
+    report: Mutex<LoadedFiles>,
 }
 
 impl<T> Clone for Watched<T> {
@@ -81,11 +84,18 @@ impl<T: Send + Sync + 'static> Watched<T> {
     pub(crate) fn open(files: Vec<WatchedFile>, parse: Parse<T>) -> Result<Watched<T>, String> {
         let first = read(&files)?;
         let now = parse(&first).map_err(|unusable| files[unusable.file].blame(unusable.why))?;
-        Ok(Watched(Arc::new(Inner { files, parse, first, now: watch::Sender::new(Arc::new(now)) })))
+        let flags = files.iter().map(|file| file.flag.to_owned()).collect();
+        let report = Mutex::new(LoadedFiles { flags, loaded_unix_ms: unix_ms(), ..LoadedFiles::default() });
+        Ok(Watched(Arc::new(Inner { files, parse, first, report, now: watch::Sender::new(Arc::new(now)) })))
     }
 
     pub(crate) fn now(&self) -> Arc<T> {
         Arc::clone(&self.0.now.borrow())
+    }
+
+    /// When the files were loaded, and whether the last reload failed.
+    pub(crate) fn report(&self) -> LoadedFiles {
+        self.0.report.lock().clone()
     }
 
     /// Tells of every change that was taken.
@@ -113,17 +123,28 @@ impl<T: Send + Sync + 'static> Watched<T> {
     }
 
     fn judge(&self, texts: &Texts) {
-        let Inner { files, parse, now, .. } = &*self.0;
+        let Inner { files, parse, now, report, .. } = &*self.0;
         let blame = |unusable: Unusable| files[unusable.file].blame(unusable.why);
         match texts.as_ref().map_err(String::clone).and_then(|texts| parse(texts).map_err(blame)) {
             Ok(new) => {
                 let flags: Vec<&str> = files.iter().map(|file| file.flag).collect();
                 tracing::info!(files = flags.join(" "), "read again after a change");
                 now.send_replace(Arc::new(new));
+                let mut report = report.lock();
+                report.loaded_unix_ms = unix_ms();
+                report.reloads += 1;
+                report.reload_error = None;
             }
-            Err(why) => tracing::error!(why, "a changed file cannot be used: what it held before stays in force"),
+            Err(why) => {
+                tracing::error!(why, "a changed file cannot be used: what it held before stays in force");
+                report.lock().reload_error = Some(why);
+            }
         }
     }
+}
+
+fn unix_ms() -> i64 {
+    i64::try_from(crate::clock::now().get() / 1_000_000).unwrap_or(i64::MAX)
 }
 
 fn read(files: &[WatchedFile]) -> Texts {

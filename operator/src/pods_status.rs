@@ -74,6 +74,7 @@ pub(crate) fn report(found: Findings<'_>, now: Now) -> StreamClusterStatus {
             .map(|((voters, healthy), majority)| QuorumStatus { voters, healthy, margin: healthy - majority }),
         operation: found.operation.cloned(),
         pods: answers.iter().filter_map(|answer| pod_status(answer, found)).collect(),
+        rollout: None,
         nodes: Vec::new(),
         conditions: conditions(found, Numbers { wanted, ready, recovered, majority }, decision, now),
     }
@@ -322,6 +323,7 @@ fn pod_status(answer: &NodeAnswer, found: Findings<'_>) -> Option<PodStatus> {
             .map(|why| why[name.len() + 2..].to_owned())
             .or_else(|| answer.report.as_ref().err().cloned()),
         name,
+        ..PodStatus::default()
     })
 }
 

@@ -16,6 +16,8 @@ const DEFAULT_SIZE: &str = "10Gi";
 const DEFAULT_RECOVERY_TIMEOUT_MS: i64 = 15 * 60 * 1000;
 /// How long handing leadership over may take.
 const DEFAULT_TRANSFER_TIMEOUT_MS: i64 = 30 * 1000;
+/// How long a pod with a changed template must stay ready.
+const DEFAULT_CANARY_MS: i64 = 30 * 1000;
 
 /// Image pull policy.
 #[derive(Serialize, Deserialize, JsonSchema, Clone, Copy, Debug, PartialEq, Eq)]
@@ -231,13 +233,16 @@ pub struct NodeConfig {
     /// New messages are rejected when a volume has less free space than this. Default: 160Mi, or a quarter of the
     /// volume if that is less.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[x_kube(validation = Rule::new("!string(self).startsWith('-') && !string(self).endsWith('m')").message("config.minFreeSpace is a number of bytes, such as 0, 64Mi or 1G"))]
     pub min_free_space: Option<Quantity>,
     /// Bytes per second at which the scrubber checks stored messages for corruption; 0 disables it. Default: 8Mi.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[x_kube(validation = Rule::new("!string(self).startsWith('-') && !string(self).endsWith('m')").message("config.scrubRate is a number of bytes, such as 0, 64Mi or 1G"))]
     pub scrub_rate: Option<Quantity>,
     /// Interval between the starts of two scrub passes. Default: 24h.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 2, max = 32), regex(pattern = r"^([0-9]+(\.[0-9]+)?(ms|s|m|h))+$"))]
+    #[x_kube(validation = Rule::new("duration(self) >= duration('1s')").message("config.scrubEvery must be at least 1s; scrubRate: 0 disables scrubbing"))]
     pub scrub_every: Option<String>,
     /// Highest disk and wire format level that the nodes use. Pin it before an upgrade to keep a rollback possible.
     /// Default: the highest that every node supports.
@@ -283,6 +288,11 @@ pub struct Rollout {
     #[schemars(length(min = 2, max = 32), regex(pattern = r"^([0-9]+(\.[0-9]+)?(ms|s|m|h))+$"))]
     #[x_kube(validation = Rule::new("duration(self) >= duration('10s') && duration(self) <= duration('168h')").message("recoveryTimeout must be between 10s and 168h"))]
     pub recovery_timeout: Option<String>,
+    /// How long a pod with a changed template must stay ready before the next pod gets the change. Default: 30s.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 2, max = 32), regex(pattern = r"^([0-9]+(\.[0-9]+)?(ms|s|m|h))+$"))]
+    #[x_kube(validation = Rule::new("duration(self) <= duration('168h')").message("canaryDuration must be at most 168h"))]
+    pub canary_duration: Option<String>,
     /// Timeout for transferring leadership away from a pod. Default: 30s.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 2, max = 32), regex(pattern = r"^([0-9]+(\.[0-9]+)?(ms|s|m|h))+$"))]
@@ -304,6 +314,11 @@ impl Rollout {
     /// How long a restarted node may take to recover (ms).
     pub fn recovery_timeout_ms(&self) -> i64 {
         milliseconds(self.recovery_timeout.as_deref(), DEFAULT_RECOVERY_TIMEOUT_MS)
+    }
+
+    /// How long a pod with a changed template must stay ready (ms).
+    pub fn canary_duration_ms(&self) -> i64 {
+        milliseconds(self.canary_duration.as_deref(), DEFAULT_CANARY_MS)
     }
 
     /// How long handing leadership over may take (ms).

@@ -6,6 +6,7 @@ use kube::KubeSchema;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::RolloutStatus;
 use crate::conditions::Condition;
 
 /// Observed state of the cluster.
@@ -59,6 +60,9 @@ pub struct StreamClusterStatus {
     /// The disruptive operation in progress. Each step is recorded before it runs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub operation: Option<ClusterOperation>,
+    /// Revisions of the pod template, and why the newest one failed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rollout: Option<RolloutStatus>,
     /// One entry per pod, by name.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 16))]
@@ -226,6 +230,13 @@ pub struct PodStatus {
     /// Raft groups with a replica on the node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub groups: Option<GroupCount>,
+    /// When the node last loaded a certificate or credential file.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("format" = "date-time"))]
+    pub secrets_loaded_at: Option<String>,
+    /// Why the node rejected a changed certificate or credential file. It keeps using the previous content.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reload_error: Option<String>,
     /// Why the pod is not ready or not reachable.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub message: Option<String>,

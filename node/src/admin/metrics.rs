@@ -98,6 +98,8 @@ fn counter(registry: &mut Registry, name: &str, help: &str, value: u64) {
 }
 
 fn node(admin: &Admin, registry: &mut Registry) {
+    let help = "Credential and certificate files whose changed content was rejected";
+    gauge(registry, "config_reload_errors", help, super::config::reload_errors(admin));
     let context = &admin.context;
     let build = Family::<Build, Gauge>::default();
     build.get_or_create(&Build { version: env!("CARGO_PKG_VERSION") }).set(1);

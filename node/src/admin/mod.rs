@@ -6,6 +6,7 @@
 mod address;
 mod call;
 mod clients;
+mod config;
 mod consumers;
 mod durability;
 mod error;
@@ -96,6 +97,7 @@ fn router(admin: Arc<Admin>) -> Router {
         .route("/accountz", get(clients::accountz))
         .route("/accstatz", get(clients::accstatz))
         .route("/routez", get(monitor::routez))
+        .route("/v1/config", get(config::get))
         .route("/v1/recovery", get(recovery::get))
         .route("/v1/restart-check", get(restart_check::get))
         .route("/v1/fence", post(fence::post))

@@ -19,7 +19,7 @@ use crate::node::{ACCOUNT, Context};
 use crate::transport::PeerHello;
 
 const INDEX: &str =
-    "livez healthz readyz metrics varz jsz connz subsz routez accountz accstatz v1/recovery v1/restart-check";
+    "livez healthz readyz metrics varz jsz connz subsz routez accountz accstatz v1/config v1/recovery v1/restart-check";
 
 /// What there is, for people.
 pub(super) async fn index() -> String {

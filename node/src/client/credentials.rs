@@ -4,10 +4,10 @@ use std::collections::{HashMap, HashSet};
 use std::fmt;
 use std::sync::Arc;
 
+use headwater_admin_client::auth_file::{self, Password};
 use headwater_protocol::connect::ConnectOptions;
 use parking_lot::Mutex;
 use ring::hmac;
-use serde::Deserialize;
 use tokio::sync::Semaphore;
 
 /// What a client gave to be let in. It is kept to be judged again when the file changes.
@@ -35,21 +35,6 @@ impl fmt::Debug for Login {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Login").field("user", &self.user).finish_non_exhaustive()
     }
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct File {
-    token: Option<String>,
-    #[serde(default)]
-    users: Vec<User>,
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct User {
-    user: String,
-    password: String,
 }
 
 /// A password or token as the file has it.
@@ -85,28 +70,14 @@ impl Credentials {
     /// # Errors
     /// What is wrong, and where. No secret is quoted.
     pub(crate) fn parse(text: &str) -> Result<Credentials, String> {
-        let file: File = toml::from_str(text).map_err(|error| {
-            let line = error.span().map(|span| 1 + text[..span.start.min(text.len())].matches('\n').count());
-            let at = line.map(|line| format!("line {line}: ")).unwrap_or_default();
-            // The only text that is no text's place, and it would be quoted.
-            let quotes = error.message().starts_with("invalid type: string");
-            format!("{at}{}", if quotes { "users are tables, [[users]], and no text" } else { error.message() })
-        })?;
+        let file = auth_file::parse(text)?;
         let key = hmac::Key::new(hmac::HMAC_SHA256, &rand::random::<[u8; 32]>());
-        if file.token.is_none() && file.users.is_empty() {
-            return Err("nobody could connect: give a token, or [[users]] with user and password".to_owned());
-        }
-        let token = file.token.map(|token| secret(&key, token, "token")).transpose()?;
-        let mut users = HashMap::new();
-        for (number, User { user, password }) in (1..).zip(file.users) {
-            if user.is_empty() {
-                return Err(format!("users: the name of number {number} is empty"));
-            }
-            let password = secret(&key, password, &format!("users: {user}: password"))?;
-            if users.insert(user.clone(), password).is_some() {
-                return Err(format!("users: {user} stands twice"));
-            }
-        }
+        let secret = |password: Password| match password {
+            Password::Plain(text) => Secret::Plain(hmac::sign(&key, text.as_bytes())),
+            Password::Bcrypt(hash) => Secret::Hashed(hash),
+        };
+        let token = file.token.map(secret);
+        let users = file.users.into_iter().map(|(user, password)| (user, secret(password))).collect();
         let (known, checking) = (Mutex::default(), Semaphore::new(1));
         Ok(Credentials { key, token, users, known, checking })
     }
@@ -143,19 +114,6 @@ impl Credentials {
             self.known.lock().insert(seen);
         }
         right
-    }
-}
-
-fn secret(key: &hmac::Key, text: String, what: &str) -> Result<Secret, String> {
-    if text.is_empty() {
-        return Err(format!("{what}: is empty"));
-    }
-    if !["$2a$", "$2b$", "$2x$", "$2y$"].iter().any(|start| text.starts_with(start)) {
-        return Ok(Secret::Plain(hmac::sign(key, text.as_bytes())));
-    }
-    match text.parse::<bcrypt::HashParts>() {
-        Ok(_) => Ok(Secret::Hashed(text)),
-        Err(_) => Err(format!("{what}: starts like a bcrypt hash and is none")),
     }
 }
 

@@ -11,12 +11,10 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use headwater_admin_client::tls_files;
 use headwater_protocol::encode;
 use headwater_protocol::wire_error::WireError;
-use rustls::pki_types::pem::{self, PemObject as _};
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use rustls::server::WebPkiClientVerifier;
-use rustls::{RootCertStore, ServerConfig};
+use rustls::ServerConfig;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream, copy_bidirectional_with_sizes};
 use tokio::net::TcpStream;
 use tokio::runtime::{Builder, Handle};
@@ -57,48 +55,8 @@ impl ClientTls {
     /// # Errors
     /// The file that cannot be used, and why.
     pub(crate) fn parse(texts: &[String]) -> Result<ClientTls, Unusable> {
-        let bad = |file: usize| move |why: String| Unusable { file, why };
-        let chain = certificates(&texts[0]).map_err(bad(0))?;
-        let key = PrivateKeyDer::from_pem_slice(texts[1].as_bytes())
-            .map_err(|error| bad(1)(format!("holds no private key that can be read: {}", pem_problem(&error))))?;
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
-        let builder = ServerConfig::builder_with_provider(Arc::clone(&provider))
-            .with_safe_default_protocol_versions()
-            .map_err(|error| bad(0)(error.to_string()))?;
-        let builder = match texts.get(2) {
-            None => builder.with_no_client_auth(),
-            Some(authorities) => {
-                let mut roots = RootCertStore::empty();
-                for certificate in certificates(authorities).map_err(bad(2))? {
-                    roots.add(certificate).map_err(|error| bad(2)(error.to_string()))?;
-                }
-                let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider).build();
-                builder.with_client_cert_verifier(verifier.map_err(|error| bad(2)(error.to_string()))?)
-            }
-        };
-        let config = builder
-            .with_single_cert(chain, key)
-            .map_err(|error| bad(1)(format!("does not go with the certificate: {error}")))?;
+        let config = tls_files::server_config(texts).map_err(|(file, why)| Unusable { file, why })?;
         Ok(ClientTls { config: Arc::new(config), asks_for_certificates: texts.len() > 2 })
-    }
-}
-
-fn certificates(text: &str) -> Result<Vec<CertificateDer<'static>>, String> {
-    let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text.as_bytes()).collect();
-    match found {
-        Ok(found) if found.is_empty() => Err("holds no certificate in PEM form".to_owned()),
-        Ok(found) => Ok(found),
-        Err(error) => Err(format!("holds a certificate that cannot be read: {}", pem_problem(&error))),
-    }
-}
-
-/// Without the bytes in question: they may be a key's.
-fn pem_problem(error: &pem::Error) -> &'static str {
-    match error {
-        pem::Error::NoItemsFound => "there is none in PEM form",
-        pem::Error::MissingSectionEnd { .. } => "its END line is missing",
-        pem::Error::IllegalSectionStart { .. } => "its BEGIN line is malformed",
-        _ => "it is no base64",
     }
 }
 
@@ -199,9 +157,11 @@ async fn refuse(mut stream: TcpStream) -> io::Result<()> {
 mod tests {
     use std::path::Path;
 
+    use headwater_admin_client::tls_files::certificates;
     use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair};
-    use rustls::ClientConfig;
-    use rustls::pki_types::ServerName;
+    use rustls::pki_types::pem::PemObject as _;
+    use rustls::pki_types::{PrivateKeyDer, ServerName};
+    use rustls::{ClientConfig, RootCertStore};
     use tokio_rustls::TlsConnector;
     use tokio_rustls::client::TlsStream;
 

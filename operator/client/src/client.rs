@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::credential_file;
 use crate::error::ClientError;
+use crate::loaded_config::LoadedConfig;
 
 /// Longest wait for a read.
 const READ_DEADLINE: Duration = Duration::from_secs(3);
@@ -103,6 +104,14 @@ impl AdminClient {
     /// See [`ClientError`].
     pub async fn recovery(&self, node: &str) -> Result<RecoveryReport, ClientError> {
         self.read(node, &["v1", "recovery"]).await
+    }
+
+    /// `GET /v1/config`.
+    ///
+    /// # Errors
+    /// See [`ClientError`]. Release 0.1.0 does not have this route.
+    pub async fn config(&self, node: &str) -> Result<LoadedConfig, ClientError> {
+        self.read(node, &["v1", "config"]).await
     }
 
     /// `GET /v1/restart-check`.
