@@ -124,17 +124,26 @@ spec:
                     maxLength: 32
                     pattern: ^[0-9]+(\.[0-9]+)?(m|k|M|G|T|P|Ki|Mi|Gi|Ti|Pi)?$
                     x-kubernetes-int-or-string: true
+                    x-kubernetes-validations:
+                    - message: config.minFreeSpace is a number of bytes, such as 0, 64Mi or 1G
+                      rule: '!string(self).startsWith(''-'') && !string(self).endsWith(''m'')'
                   scrubEvery:
                     description: 'Interval between the starts of two scrub passes. Default: 24h.'
                     maxLength: 32
                     minLength: 2
                     pattern: ^([0-9]+(\.[0-9]+)?(ms|s|m|h))+$
                     type: string
+                    x-kubernetes-validations:
+                    - message: 'config.scrubEvery must be at least 1s; scrubRate: 0 disables scrubbing'
+                      rule: duration(self) >= duration('1s')
                   scrubRate:
                     description: 'Bytes per second at which the scrubber checks stored messages for corruption; 0 disables it. Default: 8Mi.'
                     maxLength: 32
                     pattern: ^[0-9]+(\.[0-9]+)?(m|k|M|G|T|P|Ki|Mi|Gi|Ti|Pi)?$
                     x-kubernetes-int-or-string: true
+                    x-kubernetes-validations:
+                    - message: config.scrubRate is a number of bytes, such as 0, 64Mi or 1G
+                      rule: '!string(self).startsWith(''-'') && !string(self).endsWith(''m'')'
                 type: object
               external:
                 description: Connects to nodes that the operator does not run. Excludes every other field.
@@ -270,6 +279,15 @@ spec:
               rollout:
                 description: Rolling restart settings.
                 properties:
+                  canaryDuration:
+                    description: 'How long a pod with a changed template must stay ready before the next pod gets the change. Default: 30s.'
+                    maxLength: 32
+                    minLength: 2
+                    pattern: ^([0-9]+(\.[0-9]+)?(ms|s|m|h))+$
+                    type: string
+                    x-kubernetes-validations:
+                    - message: canaryDuration must be at most 168h
+                      rule: duration(self) <= duration('168h')
                   leaderTransferTimeout:
                     description: 'Timeout for transferring leadership away from a pod. Default: 30s.'
                     maxLength: 32
@@ -619,8 +637,15 @@ spec:
                     ready:
                       description: Whether the pod is Ready.
                       type: boolean
+                    reloadError:
+                      description: Why the node rejected a changed certificate or credential file. It keeps using the previous content.
+                      type: string
                     revision:
                       description: StatefulSet revision of the pod.
+                      type: string
+                    secretsLoadedAt:
+                      description: When the node last loaded a certificate or credential file.
+                      format: date-time
                       type: string
                     uid:
                       description: UID of the pod.
@@ -671,6 +696,44 @@ spec:
                 format: int32
                 minimum: 0.0
                 type: integer
+              rollout:
+                description: Revisions of the pod template, and why the newest one failed.
+                properties:
+                  failure:
+                    description: Why the spec's revision was abandoned.
+                    properties:
+                      message:
+                        description: What went wrong.
+                        type: string
+                      pod:
+                        description: Pod that it failed on.
+                        type: string
+                      reason:
+                        description: Machine-readable cause, also the reason of the Stalled condition.
+                        type: string
+                      revision:
+                        description: Revision that failed.
+                        type: string
+                      time:
+                        description: When the failure was detected.
+                        format: date-time
+                        type: string
+                    required:
+                    - message
+                    - pod
+                    - reason
+                    - revision
+                    - time
+                    type: object
+                  lastGoodRevision:
+                    description: Revision that pods return to if a change fails. Absent if there is none, or the format level rules it out.
+                    type: string
+                  revision:
+                    description: Revision that the spec describes.
+                    type: string
+                required:
+                - revision
+                type: object
               selector:
                 description: Label selector of the pods, for the scale subresource.
                 type: string
