@@ -77,7 +77,7 @@ pub(super) struct InFlight {
     pub(super) counters: SubjectNotes<IBig>,
     /// New schedules.
     pub(super) schedules: SubjectNotes<()>,
-    /// Subjects that are purged because their schedule ends.
+    /// Subjects whose schedule is removed.
     pub(super) ended_schedules: SubjectNotes<()>,
     /// Newest settings on their way.
     pub(super) settings: Option<(Ordinal, Box<Settings>)>,

@@ -115,11 +115,10 @@ impl StreamState {
         }
         let found = FeatureHeaders::scan(record.headers());
         let (Some(scheduler), Some(next)) = (found.scheduler, found.schedule_next) else { return Ok(()) };
+        let Some(seq) = oldest(self, scheduler).filter(|seq| self.schedules.contains(*seq)) else { return Ok(()) };
         if next == PURGE {
-            while let Some(seq) = oldest(self, scheduler) {
-                self.remove_one(seq, source, removals)?;
-            }
-        } else if let Some(seq) = oldest(self, scheduler) {
+            self.remove_one(seq, source, removals)?;
+        } else {
             self.schedules.move_to(seq, pattern::parse_time(next).unwrap_or(NEVER));
         }
         Ok(())

@@ -49,7 +49,7 @@ impl Admission {
             let mut flags = RecordFlags::NONE;
             if self.settings(state).allow_msg_schedules {
                 flags = self.check_schedule(state, publish, found, &features)?;
-                flags = flags.with(self.check_cancellation(state, records, publish, &features)?);
+                flags = flags.with(self.check_cancellation(state, records, publish, &features, &mut plan)?);
             }
             if let Some(id) = found.msg_id {
                 if window_ns > 0

@@ -5,7 +5,7 @@ use dashu_int::IBig;
 use super::{Admission, Publish};
 use crate::stream::headers::PublishHeaders;
 use crate::stream::refusal::FeatureError;
-use crate::stream::{Records, StreamState};
+use crate::stream::{PubRefusal, Records, StreamState};
 
 const PREFIX: &str = "{\"val\":\"";
 const SUFFIX: &str = "\"}";
@@ -43,8 +43,12 @@ impl Admission {
         state: &StreamState,
         records: &dyn Records,
         subject: &[u8],
-    ) -> Result<IBig, FeatureError> {
-        let Some(seq) = self.last_of(state, records, subject, self.last_seq).seq else { return Ok(IBig::ZERO) };
+    ) -> Result<IBig, PubRefusal> {
+        let last = self.last_of(state, records, subject, self.last_seq);
+        let Some(seq) = last.seq else { return Ok(IBig::ZERO) };
+        if !last.is_certain {
+            return Err(PubRefusal::NotReady);
+        }
         if seq > state.last_seq()
             && let Some((_, total)) = self.in_flight.counters.newest(subject)
         {
@@ -54,7 +58,7 @@ impl Admission {
             let record = records.stored_record(seq).ok()??.published()?;
             integer(record.payload().strip_prefix(PREFIX.as_bytes())?.strip_suffix(SUFFIX.as_bytes())?)
         };
-        stored().ok_or(FeatureError::CounterBroken)
+        Ok(stored().ok_or(FeatureError::CounterBroken)?)
     }
 
     /// The total, in decimal, of the counter that the newest admitted message incremented.

@@ -53,8 +53,12 @@ impl Admission {
         mut up_to: StreamSeq,
     ) -> Last {
         let mut is_certain = true;
-        let purged_below = self.in_flight.ended_schedules.newest(filter).map_or(StreamSeq::ZERO, |(seq, ())| *seq);
-        while let Some(seq) = self.newest_match(state, filter, up_to).filter(|seq| *seq >= purged_below) {
+        let ended_at = self.in_flight.ended_schedules.newest(filter).map_or(StreamSeq::ZERO, |(seq, ())| *seq);
+        while let Some(seq) = self.newest_match(state, filter, up_to) {
+            // A schedule is the oldest message of its subject.
+            if seq < ended_at && self.is_schedule(state, filter, seq) {
+                break;
+            }
             let mut is_listed = false;
             for (_, removal) in &self.in_flight.removals {
                 let empties = match removal {

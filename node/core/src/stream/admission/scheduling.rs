@@ -1,10 +1,12 @@
 //! Schedules at the leader: validating them, and producing their messages.
 
+use std::borrow::Cow;
+
 use headwater_protocol::headers::{HeaderBlock, HeaderBuilder};
 use headwater_protocol::mapping::SUBJECT_BYTES_MAX;
 use headwater_protocol::{rfc3339, subject};
 
-use super::{Admission, FRAME_COUNT_MAX, Publish};
+use super::{Admission, FRAME_COUNT_MAX, Plan, Publish};
 use crate::frame::RecordFlags;
 use crate::ids::{StreamSeq, Timestamp};
 use crate::stream::headers::{FeatureHeaders, PublishHeaders};
@@ -53,6 +55,7 @@ impl Admission {
         records: &dyn Records,
         publish: &Publish<'_>,
         features: &FeatureHeaders<'_>,
+        plan: &mut Plan,
     ) -> Result<RecordFlags, FeatureError> {
         let scheduler = match (features.scheduler, features.schedule_next) {
             (None, None) => return Ok(RecordFlags::NONE),
@@ -61,11 +64,34 @@ impl Admission {
             }
             _ => return Err(FeatureError::Scheduler),
         };
-        // The subject will be purged, so it must hold a schedule or nothing.
-        let last = self.last_of(state, records, scheduler, self.last_seq).seq;
-        let is_schedule =
-            |seq| state.schedules.contains(seq) || self.in_flight.schedules.newest(scheduler) == Some(&(seq, ()));
-        if last.is_none_or(is_schedule) { Ok(RecordFlags::UPDATES_SCHEDULE) } else { Err(FeatureError::Scheduler) }
+        let stored = self.stored_subject(state, records, scheduler, publish.now);
+        let last = self.last_of(state, records, &stored, self.last_seq).seq;
+        if last.is_some_and(|seq| !self.is_schedule(state, &stored, seq)) {
+            return Err(FeatureError::Scheduler);
+        }
+        if *stored != *scheduler {
+            plan.set_header(publish, "Nats-Scheduler", &String::from_utf8_lossy(&stored));
+        }
+        Ok(RecordFlags::UPDATES_SCHEDULE)
+    }
+
+    /// Whether a message of `subject`, stored or in flight, is a schedule.
+    pub(super) fn is_schedule(&self, state: &StreamState, subject: &[u8], seq: StreamSeq) -> bool {
+        state.schedules.contains(seq) || self.in_flight.schedules.newest(subject) == Some(&(seq, ()))
+    }
+
+    /// Where the messages of a subject named in a header are: under that name if it has any, else under its transform.
+    fn stored_subject<'a>(
+        &mut self,
+        state: &StreamState,
+        records: &dyn Records,
+        named: &'a [u8],
+        now: Timestamp,
+    ) -> Cow<'a, [u8]> {
+        match self.transformed(state, named, now) {
+            Ok(Some(mapped)) if self.last_of(state, records, named, self.last_seq).seq.is_none() => mapped.into(),
+            _ => named.into(),
+        }
     }
 
     /// Admits the messages of due schedules, at most a frame's worth.
@@ -97,7 +123,8 @@ impl Admission {
         }
         let found = FeatureHeaders::scan(schedule.headers());
         let next = Pattern::of(&found).ok()??.next(due, now);
-        let sampled = found.source.and_then(|source| self.last_of(state, records, source, state.last_seq()).seq);
+        let source = found.source.map(|source| self.stored_subject(state, records, source, now));
+        let sampled = source.and_then(|source| self.last_of(state, records, &source, state.last_seq()).seq);
         let content = sampled.map_or_else(|| Some(schedule.clone()), read)?;
 
         let mut headers = inherited_headers(content.headers());

@@ -14,6 +14,18 @@ use crate::stream::{Command, Expire, ExpireListed, PubRefusal, Records, StreamSt
 
 /// Most messages that a round examines for the age limit, and most that it takes by TTL.
 const EXPIRE_COUNT_MAX: u32 = 10_000;
+/// Most payload bytes that a round reads for the age limit, and most that it reads for the markers of TTLs.
+const EXPIRE_BYTES_MAX: usize = 32 << 20;
+
+/// Ends `seqs` where a round has read enough. Only large messages count: the count bounds the others.
+fn one_round(seqs: impl Iterator<Item = StreamSeq>, records: &dyn Records) -> impl Iterator<Item = StreamSeq> {
+    let mut bytes = 0;
+    seqs.take(EXPIRE_COUNT_MAX as usize).take_while(move |seq| {
+        let has_room = bytes < EXPIRE_BYTES_MAX;
+        bytes += records.resident_outline(*seq).map_or(0, |outline| outline.payload_len);
+        has_room
+    })
+}
 
 /// The circumstances of a round.
 #[derive(Clone, Copy, Debug, Default)]
@@ -79,8 +91,8 @@ impl Admission {
     }
 
     fn list_expired(&mut self, state: &StreamState, records: &dyn Records, round: TimerRound) -> Option<ExpireListed> {
-        let by_ttl = state.ttls.iter().take_while(|(deadline, _)| *deadline <= round.now);
-        let mut seqs: Vec<StreamSeq> = by_ttl.take(EXPIRE_COUNT_MAX as usize).map(|(_, seq)| *seq).collect();
+        let by_ttl = state.ttls.iter().take_while(|(deadline, _)| *deadline <= round.now).map(|(_, seq)| *seq);
+        let mut seqs: Vec<StreamSeq> = one_round(by_ttl, records).collect();
         self.list_too_old(state, records, round, &mut seqs);
         // A long run of exempt messages is logged too, so that the next leader does not read it again.
         if seqs.is_empty() && self.timers.passed < EXPIRE_COUNT_MAX {
@@ -107,7 +119,7 @@ impl Admission {
     ) {
         self.timers.age_from = self.timers.age_from.max(state.age_from);
         let Some(cutoff) = self.age_cutoff(state, round.now) else { return };
-        for seq in state.live_from(self.timers.age_from).take(EXPIRE_COUNT_MAX as usize) {
+        for seq in one_round(state.live_from(self.timers.age_from), records) {
             let (ts, is_exempt) = match records.stored_record(seq) {
                 Ok(Some(stored)) => (stored.as_record().ts, headers::never_expires(&stored.as_record())),
                 _ if !round.has_peers && records.is_damaged(seq) => (state.time_of(seq, records), false),

@@ -8,7 +8,7 @@ use super::world::{Store, World, block};
 use crate::frame::{FrameBuilder, FrameKind, OwnedRecord, RecordFlags, StoredRecord};
 use crate::ids::{StreamSeq, Timestamp};
 use crate::stream::{
-    Command, Damaged, Limits, PubRefusal, Purge, Records, RepublishRule, Retention, Settings, TimerRound,
+    Command, Damaged, Limits, Outline, PubRefusal, Purge, Records, RepublishRule, Retention, Settings, TimerRound,
 };
 
 pub(super) const SECOND: u64 = 1_000_000_000;
@@ -35,6 +35,10 @@ impl Records for Counting<'_> {
     fn stored_record(&self, seq: StreamSeq) -> Result<Option<StoredRecord>, Damaged> {
         self.1.set(self.1.get() + 1);
         self.0.stored_record(seq)
+    }
+
+    fn resident_outline(&self, seq: StreamSeq) -> Option<Outline> {
+        self.0.outline(seq).filter(|outline| outline.payload_len > 32 << 10)
     }
 }
 
@@ -186,4 +190,69 @@ fn a_republish_cycle_ends() {
     }
     world.drain();
     world.leader.restart();
+}
+
+#[test]
+fn a_round_expires_large_messages_a_few_at_a_time() {
+    for (settings, headers) in [(timed(), &[("Nats-TTL", "1")][..]), (aging(timed()), &[])] {
+        let mut world = World::new(settings);
+        for _ in 0..40 {
+            world.publish("large", headers, &vec![0; 1 << 20]).unwrap();
+            world.drain();
+        }
+        for live in [Vec::from_iter(33..=40), vec![41]] {
+            world.tick(SECOND);
+            world.drain();
+            assert_eq!(world.live(), live);
+        }
+    }
+}
+
+#[test]
+fn a_schedule_that_ends_leaves_the_other_messages_of_its_subject() {
+    let mut world = World::new(timed());
+    world.seq("late", &[("Nats-Schedule", "@at 1970-01-01T00:00:09Z"), ("Nats-Schedule-Target", "out")]);
+    world.seq("early", &[("Nats-Schedule", "@at 1970-01-01T00:00:01Z"), ("Nats-Schedule-Target", "late")]);
+    world.drain();
+    world.tick(SECOND);
+    world.drain();
+    assert_eq!(world.live(), [1, 3]);
+    world.tick(9 * SECOND);
+    world.seq("late", &[(EXPECT, "3")]);
+    world.drain();
+    assert_eq!(world.live(), [3, 4, 5]);
+}
+
+#[test]
+fn schedule_sources_and_cancellations_follow_the_subject_transform() {
+    for scheduler in ["job", "stored.job"] {
+        let subject_transform = Some(Mapping::new(">", "stored.>").unwrap());
+        let mut world = World::new(Settings { subject_transform, ..timed() });
+        world.publish("sensor", &[], b"21.5").unwrap();
+        world.seq(
+            "job",
+            &[("Nats-Schedule", "@every 1s"), ("Nats-Schedule-Target", "out"), ("Nats-Schedule-Source", "sensor")],
+        );
+        world.drain();
+        world.tick(2 * SECOND);
+        world.seq("done", &[("Nats-Scheduler", scheduler), ("Nats-Schedule-Next", "purge")]);
+        world.drain();
+        let copy = world.leader.record(3);
+        assert_eq!((copy.subject(), copy.payload()), (&b"stored.out"[..], &b"21.5"[..]));
+        assert_eq!(world.live(), [1, 3, 4]);
+    }
+}
+
+#[test]
+fn a_counter_is_not_incremented_while_a_purge_may_reset_it() {
+    let mut world = World::new(Settings { allow_msg_counter: true, ..Settings::default() });
+    let add = |world: &mut World, subject| {
+        world.publish(subject, &[("Nats-Incr", "5")], b"").map(|_| world.admission.last_counter_value().unwrap())
+    };
+    add(&mut world, "purged").unwrap();
+    add(&mut world, "kept").unwrap();
+    world.start(Command::Purge(Purge { keep: Some(1), ..Purge::default() }));
+    assert_eq!(add(&mut world, "purged"), Err(PubRefusal::NotReady));
+    world.drain();
+    assert_eq!(["purged", "kept"].map(|subject| add(&mut world, subject).unwrap()), ["5", "10"]);
 }
