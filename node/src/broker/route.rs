@@ -314,7 +314,7 @@ impl Broker {
         let after = self.inner.walk(to, msg, &Scope { from: None, chosen: None });
         let streams =
             after.streams().filter(|stream| Some(*stream) != origin && subject::is_valid_literal(msg.subject));
-        match streams.map(|stream| self.inner.emitted.push(stream, msg)).max() {
+        match streams.filter_map(|stream| self.inner.emitted.push(stream, msg)).max() {
             Some(queued) => Reach { any: true, pending_bytes: after.reach.pending_bytes.max(queued) },
             None => after.reach,
         }

@@ -47,11 +47,12 @@ impl Broker {
     }
 
     /// Whether exactly `subject` has a subscriber in `group`, or a plain one without a group. A wildcard does not
-    /// count, as in nats-server: watching `>` must not drain push consumers.
-    pub(crate) fn is_bound(&self, subject: &[u8], group: Option<&[u8]>) -> bool {
+    /// count, as in nats-server: watching `>` must not drain push consumers. Nor does their own stream, `origin`.
+    pub(crate) fn is_bound(&self, origin: u64, subject: &[u8], group: Option<&[u8]>) -> bool {
         let interest = self.inner.interest.lock();
         interest.index.literal_subscribers(subject, group).iter().any(|taker| match taker {
-            Taker::Client(_) | Taker::Stream(_) => true,
+            Taker::Client(_) => true,
+            Taker::Stream(stream) => *stream != origin,
             Taker::Peer(node) => interest.peers.get(node).is_some_and(|peer| peer.is_up),
         })
     }

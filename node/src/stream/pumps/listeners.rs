@@ -14,7 +14,7 @@ impl Listeners for StreamReplica {
     }
 
     fn is_bound(&self, subject: &[u8], group: Option<&[u8]>) -> bool {
-        self.context.broker.is_bound(subject, group)
+        self.context.broker.is_bound(self.spec.stream.get(), subject, group)
     }
 
     fn is_captured(&self, consumer: &str, event: &ConsumerEvent) -> bool {
