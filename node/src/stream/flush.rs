@@ -197,6 +197,10 @@ impl Flushing {
     }
 }
 
+/// Reclaiming space writes a block and a checkpoint before it frees anything. On a full disk that would stop a stream
+/// that can still serve reads.
+const SURVEY_FREE_BYTES: u64 = 16 << 20;
+
 /// Has the store of an idle stream look for disk space to free.
 fn survey_if_idle(inner: &mut Inner) {
     let f = &mut inner.flushing;
@@ -294,7 +298,9 @@ impl StreamReplica {
     /// As [`flush_if_due`](Self::flush_if_due), ten times a second: an only copy has no log that its messages are in, so what
     /// `noWait` has confirmed is handed to the kernel soon, however little it is.
     pub(crate) fn flush_on_tick(self: &Arc<Self>, inner: &mut Inner) {
-        survey_if_idle(inner);
+        if self.context.space.report().is_none_or(|space| space.free_bytes >= SURVEY_FREE_BYTES) {
+            survey_if_idle(inner);
+        }
         self.flush_if_due(inner);
         let facts = self.facts(inner);
         if !self.is_replicated() && !facts.busy && facts.unwritten_bytes > 0 {
