@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use headwater_core::consumer::{ConsumerOp, encode_ops};
+use headwater_core::consumer::{ConsumerId, ConsumerOp, encode_ops};
 use headwater_core::stream::{Applied, Command, Rejection};
 use tokio::sync::oneshot;
 
@@ -27,6 +27,15 @@ pub(crate) enum CommandError {
 impl StreamReplica {
     /// Proposes a command and waits until it is applied, and as safe as the stream promises.
     pub(crate) async fn command(self: &Arc<Self>, command: Command) -> Result<Box<Applied>, CommandError> {
+        self.propose_and_wait(command, None).await
+    }
+
+    /// The pump of the consumer that the command `resets` waits for its outcome, however long that takes.
+    async fn propose_and_wait(
+        &self,
+        command: Command,
+        resets: Option<ConsumerId>,
+    ) -> Result<Box<Applied>, CommandError> {
         let waiter = {
             let mut guard = self.lock();
             let inner = &mut *guard;
@@ -37,6 +46,10 @@ impl StreamReplica {
                 .map_err(CommandError::Rejected)?;
             let (tx, rx) = oneshot::channel();
             leading.waiters(proposed.ordinal).command = Some(tx);
+            if let Some(pump) = resets.and_then(|id| leading.pumps.set.get_mut(id)) {
+                let token = (pump.id(), pump.await_reset(crate::clock::now()));
+                leading.waiters(proposed.ordinal).tokens.push(token);
+            }
             rx
         };
         self.wake.notify_one();
@@ -50,6 +63,7 @@ impl StreamReplica {
     pub(crate) async fn consumer_op(self: &Arc<Self>, op: ConsumerOp) -> Result<Box<Applied>, CommandError> {
         let mut body = Vec::new();
         encode_ops([&op], &mut body);
-        self.command(Command::Consumers(body.into())).await
+        let resets = op.id().filter(|_| matches!(op, ConsumerOp::Reset { .. }));
+        self.propose_and_wait(Command::Consumers(body.into()), resets).await
     }
 }

@@ -35,6 +35,7 @@ const ACKS_TIMEOUT: Duration = Duration::from_secs(1);
 pub(crate) struct Pumps {
     pub(crate) set: PumpSet,
     watches: HashMap<ConsumerId, Watch>,
+    dead_letters: advisories::StorePermits,
 }
 
 /// Reaches the pump task without the replica's lock.

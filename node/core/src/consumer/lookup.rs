@@ -16,6 +16,13 @@ const CHUNK: u64 = 64;
 
 pub(super) type Ids = SmallVec<[ConsumerId; 4]>;
 
+pub(super) fn distinct<'a>(ids: impl Iterator<Item = &'a ConsumerId>) -> Ids {
+    let mut ids: Ids = ids.copied().collect();
+    ids.sort_unstable();
+    ids.dedup();
+    ids
+}
+
 #[derive(Clone, Debug, Default)]
 pub(super) struct Lookup {
     filtered: Sublist<ConsumerId>,
@@ -68,20 +75,13 @@ impl Lookup {
 
     /// The filtered consumers that match a subject, each once.
     pub(super) fn matching(&self, subject: &[u8]) -> Ids {
-        let mut ids: Ids = self.filtered.plain_subscribers(subject).copied().collect();
-        ids.sort_unstable();
-        ids.dedup();
-        ids
+        distinct(self.filtered.plain_subscribers(subject))
     }
 
-    /// The consumers that may have a pending or exhausted message in `first..=last`, each once.
-    pub(super) fn holding(&self, first: StreamSeq, last: StreamSeq) -> Ids {
+    /// The consumers that may have a pending or exhausted message in `first..=last`, some more than once.
+    pub(super) fn holding(&self, first: StreamSeq, last: StreamSeq) -> impl Iterator<Item = &ConsumerId> {
         let pending = self.pending.range((first.get() / CHUNK, ConsumerId::new(0))..);
-        let pending = pending.take_while(|(chunk, _)| *chunk <= last.get() / CHUNK).map(|(_, id)| id);
-        let mut ids: Ids = pending.chain(&self.exhausted).copied().collect();
-        ids.sort_unstable();
-        ids.dedup();
-        ids
+        pending.take_while(move |(chunk, _)| *chunk <= last.get() / CHUNK).map(|(_, id)| id).chain(&self.exhausted)
     }
 
     /// Runs `change`, which may add or remove pending messages in `first..=last`, and keeps the index in step.

@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 
 use super::codec::Malformed;
-use super::lookup::Lookup;
+use super::lookup::{Lookup, distinct};
 use super::op::{ConsumerId, ConsumerOp, CreateConsumer, SeqRun, decode_ops};
 use super::state::ConsumerState;
 use super::view::LiveMessages;
 use crate::ids::{StreamSeq, Timestamp};
 
 /// Pairs of consumer and removed message that are listed for one entry. Beyond that, recounting is cheaper.
-const REMOVED_MAX: usize = 1 << 16;
+pub(super) const REMOVED_MAX: usize = 1 << 16;
 
 /// What became of a create entry.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -100,11 +100,23 @@ impl ConsumerSet {
 
     /// Whether any consumer still needs the message (interest retention).
     pub fn needs(&self, seq: StreamSeq, subject: &[u8]) -> bool {
-        let is_before = |id: &ConsumerId| self.consumers.get(id).is_some_and(|state| state.delivered.stream < seq);
+        self.needs_on_any_subject(seq) || self.needs_by_filter(seq, subject)
+    }
+
+    /// Whether the message is unacknowledged, or ahead of a consumer without filters.
+    pub(crate) fn needs_on_any_subject(&self, seq: StreamSeq) -> bool {
         let holds = |state: &ConsumerState| state.pending(seq).is_some() || state.is_exhausted(seq);
-        self.lookup.unfiltered.iter().any(is_before)
-            || self.lookup.matching(subject).iter().any(is_before)
-            || self.lookup.holding(seq, seq).iter().filter_map(|id| self.consumers.get(id)).any(holds)
+        self.lookup.holding(seq, seq).filter_map(|id| self.consumers.get(id)).any(holds)
+            || self.lookup.unfiltered.iter().any(|id| self.is_before(*id, seq))
+    }
+
+    /// Whether the message is ahead of a consumer whose filters match it.
+    pub(crate) fn needs_by_filter(&self, seq: StreamSeq, subject: &[u8]) -> bool {
+        self.lookup.matching(subject).iter().any(|id| self.is_before(*id, seq))
+    }
+
+    fn is_before(&self, id: ConsumerId, seq: StreamSeq) -> bool {
+        self.get(id).is_some_and(|state| state.delivered.stream < seq)
     }
 
     /// Applies the body of one `Consumers` record. A malformed body changes nothing.
@@ -164,21 +176,17 @@ impl ConsumerSet {
 
     /// Messages `first..=last` left the stream; gaps in that range do not matter.
     pub fn messages_removed(&mut self, first: StreamSeq, last: StreamSeq) {
-        for id in self.lookup.holding(first, last) {
+        for id in distinct(self.lookup.holding(first, last)) {
             if let Some(state) = self.consumers.get_mut(&id) {
                 self.lookup.changing(id, state, (first, last), |state| state.messages_removed(first, last));
             }
         }
     }
 
-    /// Notes for the leader's pumps what an entry removed, in so many ranges; `None` if it removed everything.
-    pub(crate) fn list_removed<'a>(
-        &mut self,
-        ranges: usize,
-        removed: Option<impl Iterator<Item = (StreamSeq, &'a [u8])>>,
-    ) {
+    /// Notes for the leader's pumps what an entry removed; `None` if it removed everything.
+    pub(crate) fn list_removed<'a>(&mut self, removed: Option<impl Iterator<Item = (StreamSeq, &'a [u8])>>) {
         let lookup = &self.lookup;
-        let pairs = removed.filter(|_| ranges * lookup.unfiltered.len() < REMOVED_MAX).map(|removed| {
+        let pairs = removed.map(|removed| {
             let removed = removed.take_while(|_| lookup.has_filtered());
             let pairs =
                 removed.flat_map(|(seq, subject)| lookup.matching(subject).into_iter().map(move |id| (id, seq)));

@@ -58,6 +58,11 @@ pub trait MessageView: LiveMessages {
         None
     }
 
+    /// Whether the stream has interest retention.
+    fn removes_unneeded(&self) -> bool {
+        false
+    }
+
     /// The stream's `max_msg_size`.
     fn message_len_max(&self) -> Option<u64> {
         None

@@ -1,5 +1,7 @@
 //! Consumers inside their stream: what their operations remove, and what removals mean to them.
 
+use std::collections::BTreeSet;
+
 use super::Records;
 use super::apply::{Damaged, Done, Outcome, Rejection, StreamEvent};
 use super::limits::Retention;
@@ -99,6 +101,10 @@ impl MessageView for StreamView<'_> {
         Some(self.state.time_of(seq, self.records))
     }
 
+    fn removes_unneeded(&self) -> bool {
+        self.state.settings.retention == Retention::Interest
+    }
+
     fn message_len_max(&self) -> Option<u64> {
         self.state.settings.limits.max_msg_size
     }
@@ -157,13 +163,15 @@ impl MessageView for StreamView<'_> {
 fn released_by<'a>(consumers: &'a ConsumerSet, op: &ConsumerOp) -> Option<&'a Filters> {
     let state = consumers.get(op.id()?)?;
     let filters = &state.config().filters;
+    // In the "last per subject" part, older messages were passed over.
+    let ends_initial_part = |next: u64| {
+        state.last_per_subject_through().is_some_and(|end| state.delivered().stream < end && end.get() < next)
+    };
     let releases = match op {
         ConsumerOp::Delete { .. } | ConsumerOp::Reset { .. } => true,
         ConsumerOp::Update { update, .. } => update.config.filters != *filters,
-        // The end of the "last per subject" part, in which older messages were passed over.
-        ConsumerOp::Delivered { runs, .. } => state.last_per_subject_through().is_some_and(|through| {
-            state.delivered().stream < through && runs.iter().any(|run| run.seq.get() + run.len > through.get())
-        }),
+        ConsumerOp::Delivered { runs, .. } => runs.iter().any(|run| ends_initial_part(run.seq.get() + run.len)),
+        ConsumerOp::Skip { through, .. } => ends_initial_part(through.get().saturating_add(1)),
         _ => false,
     };
     releases.then_some(filters)
@@ -200,20 +208,15 @@ impl StreamState {
                 }
             }
             Retention::Interest => {
-                for seq in effects.settled.iter().flat_map(|run| run.iter()) {
-                    if !self.is_live(seq) {
-                        continue;
-                    }
-                    let consumers = &self.consumers;
-                    let is_needed =
-                        source.with(seq, |record| consumers.needs(seq, record.subject())).or_else(|damaged| {
-                            let outline = source.records.outline(seq).ok_or(damaged)?;
-                            Ok(consumers.needs(seq, &outline.subject))
-                        })?;
-                    if !is_needed {
+                // Many consumers acknowledge the same message in one entry.
+                let settled: BTreeSet<StreamSeq> = effects.settled.iter().flat_map(|run| run.iter()).collect();
+                for seq in settled {
+                    if self.is_live(seq) && !self.is_needed(seq, source)? {
                         self.remove_one(seq, source, &mut done.removals)?;
                     }
                 }
+                released.sort_unstable_by(|a: &Filters, b| a.as_slice().cmp(b.as_slice()));
+                released.dedup();
                 for filters in &released {
                     self.drop_unneeded(filters, source, done)?;
                 }
@@ -221,6 +224,20 @@ impl StreamState {
         }
         done.events.push(StreamEvent::Consumers(effects));
         Ok(Outcome::Done)
+    }
+
+    /// Whether any consumer needs a live message. Its subject is read only if that decides it.
+    fn is_needed(&self, seq: StreamSeq, source: &Source<'_>) -> Result<bool, Damaged> {
+        if self.consumers.needs_on_any_subject(seq) {
+            return Ok(true);
+        }
+        let needs = |subject: &[u8]| self.consumers.needs_by_filter(seq, subject);
+        if let Some(outline) = source.records.resident_outline(seq) {
+            return Ok(needs(&outline.subject));
+        }
+        source
+            .with(seq, |record| needs(record.subject()))
+            .or_else(|damaged| Ok(needs(&source.records.outline(seq).ok_or(damaged)?.subject)))
     }
 
     pub(super) fn drop_what_no_one_needs(&mut self, source: &Source<'_>, done: &mut Done) -> Result<(), Damaged> {
@@ -263,7 +280,7 @@ impl StreamState {
         if self.consumers.is_empty() || removals.count == 0 {
             return;
         }
-        self.consumers.list_removed(removals.ranges.len(), (!removals.all).then(|| removals.subjects.iter()));
+        self.consumers.list_removed((!removals.all).then(|| removals.subjects.iter()));
         for range in &done.removals.ranges {
             self.consumers.messages_removed(range.first, range.last);
         }

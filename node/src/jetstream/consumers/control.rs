@@ -17,7 +17,7 @@ use crate::jetstream::convert;
 use crate::jetstream::streams::{command_error, leader_of};
 use crate::node::Context;
 
-/// Longer than a command waits for its quorum.
+/// Delivery waits at most this long for the response, which shows the consumer as the reset left it.
 const RESET_SUSPENDS_NS: u64 = 15_000_000_000;
 
 pub(super) async fn pause(

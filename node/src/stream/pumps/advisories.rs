@@ -9,6 +9,7 @@ use headwater_core::stream::PubRefusal;
 use headwater_protocol::headers::HeaderBuilder;
 use headwater_protocol::rfc3339::ApiTime;
 use serde_json::{Value, json};
+use tokio::sync::Semaphore;
 
 use crate::advisory;
 use crate::broker::Inbound;
@@ -17,6 +18,16 @@ use crate::stream::{Inner, StreamReplica};
 
 /// Between attempts to store an advisory in a stream that is unavailable.
 const STORE_RETRY: Duration = Duration::from_millis(250);
+
+/// Limits how many of a stream's dead letters are being stored or retried at once.
+#[derive(Clone)]
+pub(super) struct StorePermits(Arc<Semaphore>);
+
+impl Default for StorePermits {
+    fn default() -> Self {
+        Self(Arc::new(Semaphore::new(256)))
+    }
+}
 
 /// An advisory that must be stored before its message is given up.
 pub(super) struct DeadLetter {
@@ -145,8 +156,8 @@ impl StreamReplica {
         }
     }
 
-    /// Stores the advisory, for as long as this term lasts, and then lets the pump give the message up.
-    pub(super) async fn store_dead_letter(self: Arc<Self>, letter: DeadLetter) {
+    /// Stores the advisory, retrying while this term lasts and the message exists, and then lets the pump give the message up.
+    pub(super) async fn store_dead_letter(self: Arc<Self>, letter: DeadLetter, permits: StorePermits) {
         let DeadLetter { term, consumer, name, seq, delivered_at, event } = letter;
         let (subject, body) = (self.event_subject(&name, &event), self.event_body(&name, &event));
         let id = format!("{}.{}.{}.{seq}.{}", names(&event).0, self.spec.stream, consumer.get(), delivered_at.get());
@@ -155,7 +166,8 @@ impl StreamReplica {
         let headers = headers.finish();
         let msg = Inbound { subject: subject.as_bytes(), reply: None, headers: &headers, payload: body.as_bytes() };
         loop {
-            let is_final = self.try_store(&msg).await;
+            let _permit = permits.0.acquire().await;
+            let is_final = self.try_store(&msg).await || !self.lock().state.is_live(seq);
             {
                 let mut inner = self.lock();
                 let Inner { state, leading: Some(leading), .. } = &mut *inner else { return };

@@ -41,7 +41,12 @@ impl StreamReplica {
         let (mut proposal, mut ack_subject) = (Proposal::default(), Vec::new());
         for (consumer, action) in actions {
             match action {
-                PumpAction::Propose { token, ops } => {
+                PumpAction::Propose { token, mut ops } => {
+                    if let (Some(leading), Some(state)) = (&mut inner.leading, inner.state.consumers().get(consumer))
+                        && let Some(pump) = leading.pumps.set.get_mut(consumer)
+                    {
+                        pump.retract_undelivered(state, &mut ops);
+                    }
                     encode_ops(&ops, &mut proposal.body);
                     proposal.tokens.push((consumer, token));
                     if proposal.body.len() >= ENTRY_BYTES {
@@ -133,7 +138,7 @@ impl StreamReplica {
             Notice::DeadLetter { seq, delivered_at, event } => {
                 let letter =
                     DeadLetter { term: leading.term, consumer, name: name.to_owned(), seq, delivered_at, event };
-                tokio::spawn(Arc::clone(self).store_dead_letter(letter));
+                tokio::spawn(Arc::clone(self).store_dead_letter(letter, leading.pumps.dead_letters.clone()));
             }
         }
     }

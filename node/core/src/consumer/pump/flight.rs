@@ -1,10 +1,10 @@
 //! Proposals on their way through the log: what they hold back, and what happens when they land or are refused.
 
-use super::super::op::DeliveredRun;
+use super::super::op::{ConsumerOp, DeliveredRun};
 use super::super::state::ConsumerState;
 use super::turn::Decided;
 use super::{Assigned, ConsumerPump, Delivery, InFlight, PumpAction, Token, Tracking};
-use crate::ids::{ConsumerSeq, Timestamp};
+use crate::ids::{ConsumerSeq, StreamSeq, Timestamp};
 
 /// How long a push consumer waits after a delivery failed although its subject has a subscriber.
 const REBIND_PAUSE_NS: u64 = 20_000_000;
@@ -29,6 +29,31 @@ impl ConsumerPump {
         self.retain_requests(now, |inbox| inbox != delivery.to);
         let Delivery { seq, cseq, deliveries, pending, .. } = *delivery;
         self.returned.insert(seq, Assigned { request: 0, seq, cseq, deliveries, pending, bytes: 0, is_returned: true });
+    }
+
+    /// Removes from a proposal the deliveries at its end that [reached nobody](Self::undelivered). Without acks the log
+    /// would take them as final, and an interest stream would remove their messages.
+    pub fn retract_undelivered(&mut self, state: &ConsumerState, ops: &mut [ConsumerOp]) {
+        if self.returned.is_empty() || state.config().tracks_acks() {
+            return;
+        }
+        for op in ops {
+            let ConsumerOp::Delivered { runs, .. } = op else { continue };
+            while let Some(run) = runs.last_mut()
+                && self.returned.remove(&StreamSeq::new(run.seq.get() + run.len - 1)).is_some()
+            {
+                run.len -= 1;
+                runs.pop_if(|run| run.len == 0);
+                self.resync = true;
+            }
+        }
+    }
+
+    /// A reset is being proposed. The pump proposes nothing until the returned token is reported as applied or refused,
+    /// since that would be applied after the reset, with the old position.
+    pub fn await_reset(&mut self, now: Timestamp) -> Token {
+        self.resync = true;
+        self.enter_flight(Decided::default(), now, &mut Vec::new())
     }
 
     /// Whether deliveries wait for their entry.

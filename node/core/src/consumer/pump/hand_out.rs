@@ -37,10 +37,6 @@ impl ConsumerPump {
         decided: &mut Decided,
         out: &mut Vec<PumpAction>,
     ) {
-        if !self.returned.is_empty() && self.has_unsent() {
-            // Those on their way may have to queue behind the returned ones.
-            return;
-        }
         let (mut new_in_turn, mut lost, mut turn_bytes) = (0, 0, 0);
         let (is_push, allowance) = (self.is_bound(), self.flow_allowance());
         // What was written together is looked at together.

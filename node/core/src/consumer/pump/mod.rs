@@ -210,8 +210,7 @@ impl ConsumerPump {
         std::mem::take(&mut self.notices)
     }
 
-    /// Proposes nothing until then; `None` resumes. A proposal made while a reset is on its way through the log would
-    /// be applied after it, with the old position.
+    /// Proposes nothing until then; `None` resumes.
     pub fn suspend(&mut self, until: Option<Timestamp>) {
         self.suspended_until = until;
     }

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::super::op::ConsumerId;
-use super::super::set::ConsumerSet;
+use super::super::set::{ConsumerSet, REMOVED_MAX};
 use super::super::view::{LiveMessages, MessageView};
 use super::{ConsumerPump, Listeners, Notice, PumpAction};
 use crate::ids::{StreamSeq, Timestamp};
@@ -16,6 +16,8 @@ struct Slot {
     deadline: Option<Timestamp>,
     /// No message after this one matches.
     last_match: StreamSeq,
+    /// Whether messages were unacknowledged at the last poll.
+    had_pending: bool,
 }
 
 /// See the module's description.
@@ -52,7 +54,7 @@ impl PumpSet {
     pub fn insert(&mut self, pump: ConsumerPump, last_seq: StreamSeq) {
         let id = pump.id();
         self.remove(id);
-        self.slots.insert(id, Box::new(Slot { pump, deadline: None, last_match: last_seq }));
+        self.slots.insert(id, Box::new(Slot { pump, deadline: None, last_match: last_seq, had_pending: false }));
         self.due.insert(id);
     }
 
@@ -73,6 +75,11 @@ impl PumpSet {
     /// A pump, to read.
     pub fn get(&self, id: ConsumerId) -> Option<&ConsumerPump> {
         self.slots.get(&id).map(|slot| &slot.pump)
+    }
+
+    /// A pump, for a change that needs no poll.
+    pub fn get_mut(&mut self, id: ConsumerId) -> Option<&mut ConsumerPump> {
+        self.slots.get_mut(&id).map(|slot| &mut slot.pump)
     }
 
     /// A pump, to give it input. The next turn polls it.
@@ -116,28 +123,43 @@ impl PumpSet {
         &mut self,
         consumers: &ConsumerSet,
         live: &dyn LiveMessages,
-        ranges: impl Iterator<Item = (StreamSeq, StreamSeq)>,
+        ranges: impl ExactSizeIterator<Item = (StreamSeq, StreamSeq)> + Clone,
     ) {
+        let recount = |pump: &mut ConsumerPump| {
+            pump.cursor.recount();
+            pump.settling.retain(|seq| live.contains(*seq));
+        };
         let Some(matches) = &consumers.lookup.removed else {
-            for (id, slot) in &mut self.slots {
-                slot.pump.cursor.recount();
-                slot.pump.settling.retain(|seq| live.contains(*seq));
-                self.due.insert(*id);
+            for (id, _) in consumers.iter() {
+                self.note_removal(id, recount);
             }
             return;
         };
         for (id, seq) in matches {
-            if let Some(pump) = self.wake(*id) {
+            self.note_removal(*id, |pump| {
                 pump.cursor.message_removed(*seq);
                 pump.settling.remove(seq);
+            });
+        }
+        let unfiltered = &consumers.lookup.unfiltered;
+        for id in unfiltered {
+            if ranges.len() * unfiltered.len() < REMOVED_MAX {
+                self.note_removal(*id, |pump| {
+                    ranges.clone().for_each(|(first, last)| pump.messages_removed(first, last))
+                });
+            } else {
+                self.note_removal(*id, recount);
             }
         }
-        for (first, last) in ranges {
-            for id in &consumers.lookup.unfiltered {
-                if let Some(pump) = self.wake(*id) {
-                    pump.messages_removed(first, last);
-                }
-            }
+    }
+
+    /// A removal can free room under `max_ack_pending` or start the inactivity timer. Other pumps stay asleep.
+    fn note_removal(&mut self, id: ConsumerId, tell: impl FnOnce(&mut ConsumerPump)) {
+        let Some(slot) = self.slots.get_mut(&id) else { return };
+        tell(&mut slot.pump);
+        let is_behind = slot.pump.cursor.position() <= slot.last_match;
+        if slot.had_pending || (is_behind && slot.pump.requests.wants()) {
+            self.due.insert(id);
         }
     }
 
@@ -182,6 +204,7 @@ impl PumpSet {
             if slot.last_match >= visible_end && slot.pump.requests.wants() {
                 self.withheld.insert(id);
             }
+            slot.had_pending = state.pending_count() > 0;
             let deadline = slot.pump.next_deadline(state);
             if deadline != slot.deadline {
                 if let Some(old) = std::mem::replace(&mut slot.deadline, deadline) {

@@ -263,6 +263,10 @@ impl ConsumerPump {
     ) {
         let paused = state.config().pause_until.is_some_and(|until| until > now);
         self.requests.set_paused(paused);
+        if !self.returned.is_empty() && self.has_unsent() {
+            // Those on their way may have to queue behind the returned ones.
+            return;
+        }
         if !paused {
             self.hand_out(state, view, listeners, now, decided, out);
         }
@@ -274,13 +278,17 @@ impl ConsumerPump {
             };
             self.requests.end_no_wait(partly, out);
         }
-        self.note_skip(state, decided);
+        self.note_skip(state, view, decided);
     }
 
-    fn note_skip(&self, state: &ConsumerState, decided: &mut Decided) {
+    fn note_skip(&self, state: &ConsumerState, view: &dyn MessageView, decided: &mut Decided) {
         let looked_at = self.cursor.position().get().saturating_sub(1);
         let nothing_new = self.in_flight.is_empty() && !decided.deliveries.iter().any(Assigned::is_new);
-        if nothing_new && looked_at.saturating_sub(state.delivered().stream.get()) >= SKIP_AFTER {
+        let delivered = state.delivered().stream.get();
+        // The messages that "last per subject" passed over are released once the log has the end of that part.
+        let releases = view.removes_unneeded()
+            && state.last_per_subject_through().is_some_and(|end| delivered < end.get() && end.get() <= looked_at);
+        if nothing_new && (releases || looked_at.saturating_sub(delivered) >= SKIP_AFTER) {
             decided.skip = Some(StreamSeq::new(looked_at));
         }
     }

@@ -6,7 +6,7 @@ use super::leader::Leader;
 use super::world::{SECOND, request};
 use crate::consumer::*;
 use crate::ids::StreamSeq;
-use crate::stream::{Limits, Settings};
+use crate::stream::{Limits, Retention, Settings};
 
 fn with_messages(count: usize, len: usize) -> Leader {
     let mut leader = Leader::new(Settings::default());
@@ -216,4 +216,62 @@ fn a_watcher_is_not_told_that_it_has_every_key_while_one_is_being_replaced() {
     leader.poll();
     received.extend(leader.run(0));
     assert_eq!(received.iter().map(|d| (d.seq.get(), d.pending)).collect::<Vec<_>>(), [(1, 1), (3, 0)]);
+}
+
+#[test]
+fn a_slow_reset_skips_no_message() {
+    let mut leader = with_messages(4, 1);
+    let id = leader.create(json!({}));
+    leader.pull(id, "a", 2);
+    leader.run(0);
+    leader.reset(id, StreamSeq::FIRST);
+    leader.pull(id, "a", 4);
+    leader.now = leader.now.plus_ns(20 * SECOND);
+    leader.poll();
+    assert_eq!(numbers(&leader.run(0)), first_deliveries(4));
+}
+
+#[test]
+fn a_no_wait_pull_gets_returned_messages_while_others_are_being_committed() {
+    let mut leader = with_messages(2, 1);
+    let id = leader.create(json!({}));
+    leader.pull(id, "gone", 1);
+    let returned = leader.run(0).remove(0);
+    leader.pull(id, "a", 1);
+    leader.poll();
+    let pump = leader.pumps.wake(id).unwrap();
+    pump.undelivered(&returned, leader.now);
+    pump.pull(PullRequest { no_wait: true, ..request("b", 1) }, leader.now);
+    leader.poll();
+    assert_eq!(inboxes(&leader.run(0)), "ab");
+}
+
+#[test]
+fn an_interest_stream_keeps_the_rest_of_a_batch_that_needs_no_acks_when_its_subscriber_leaves() {
+    for taken in [0, 2] {
+        let mut leader = Leader::new(Settings { retention: Retention::Interest, ..Settings::default() });
+        let id = leader.create(json!({"ack_policy": "none"}));
+        (0..5).for_each(|_| leader.publish("s", 1));
+        leader.received_max = taken;
+        leader.pull(id, "leaves", 5);
+        let mut received = leader.run(SECOND);
+        leader.received_max = usize::MAX;
+        leader.pull(id, "stays", 5);
+        received.extend(leader.run(0));
+        assert_eq!((numbers(&received), leader.state.messages()), (first_deliveries(5), 0));
+    }
+}
+
+#[test]
+fn an_interest_stream_removes_what_last_per_subject_passed_over() {
+    let mut leader = Leader::new(Settings { retention: Retention::Interest, ..Settings::default() });
+    let keeper = leader.create(json!({}));
+    for subject in ["key", "key", "other"] {
+        leader.publish(subject, 1);
+    }
+    let id = leader.create(json!({"deliver_policy": "last_per_subject", "filter_subject": "key"}));
+    leader.propose_ops(&[ConsumerOp::Delete { id: keeper }]);
+    leader.pull(id, "a", 1);
+    assert_eq!(numbers(&leader.run(0)), [(2, 1, 1)]);
+    assert_eq!(Vec::from_iter(leader.state.live_from(StreamSeq::FIRST)), [StreamSeq::new(2)]);
 }

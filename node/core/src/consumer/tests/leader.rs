@@ -60,6 +60,8 @@ pub(super) struct Leader {
     /// Messages from here on are not durable yet.
     pub(super) unsettled: Option<StreamSeq>,
     pub(super) received: Vec<(ConsumerId, Delivery)>,
+    /// Further deliveries reach nobody.
+    pub(super) received_max: usize,
     pub(super) notices: Vec<Notice>,
     admission: Admission,
     tokens: BTreeMap<Ordinal, (ConsumerId, Token)>,
@@ -86,6 +88,7 @@ impl Leader {
             now,
             unsettled: None,
             received: Vec::new(),
+            received_max: usize::MAX,
             notices: Vec::new(),
             tokens: BTreeMap::new(),
         }
@@ -141,6 +144,11 @@ impl Leader {
         self.pumps.wake(id).unwrap().on_ack(ack, self.now);
     }
 
+    pub(super) fn reset(&mut self, id: ConsumerId, next: StreamSeq) {
+        let ordinal = self.propose_ops(&[ConsumerOp::Reset { id, next }]);
+        self.tokens.insert(ordinal, (id, self.pumps.wake(id).unwrap().await_reset(self.now)));
+    }
+
     pub(super) fn info(&mut self, id: ConsumerId) -> ConsumerInfo {
         let view = StreamView { state: &self.state, records: &self.store, has_peers: true, unsettled: self.unsettled };
         self.pumps.wake(id).unwrap().info(self.state.consumers().get(id).unwrap(), &view, self.now)
@@ -157,11 +165,14 @@ impl Leader {
 
     fn perform(&mut self, id: ConsumerId, action: PumpAction) {
         match action {
-            PumpAction::Propose { token, ops } => {
+            PumpAction::Propose { token, mut ops } => {
+                self.pumps.get_mut(id).unwrap().retract_undelivered(self.state.consumers().get(id).unwrap(), &mut ops);
                 let ordinal = self.propose_ops(&ops);
                 self.tokens.insert(ordinal, (id, token));
             }
-            PumpAction::Deliver(delivery) if self.subscribers.has_subscriber(&delivery.to) => {
+            PumpAction::Deliver(delivery)
+                if self.subscribers.has_subscriber(&delivery.to) && self.received.len() < self.received_max =>
+            {
                 self.received.push((id, delivery))
             }
             PumpAction::Deliver(delivery) => self.pumps.wake(id).unwrap().undelivered(&delivery, self.now),

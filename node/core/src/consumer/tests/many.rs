@@ -27,6 +27,24 @@ fn storing_and_removing_a_message_wakes_no_consumer_of_other_subjects() {
 }
 
 #[test]
+fn a_removal_wakes_only_the_consumer_that_it_makes_room_for() {
+    let mut leader = Leader::new(Settings::default());
+    (0..3).for_each(|_| leader.publish("s", 1));
+    let delete = |seq| Command::DeleteMessage(DeleteMessage { seq: StreamSeq::new(seq), erase: false });
+    let limited = leader.create(json!({"max_ack_pending": 1}));
+    let caught_up = leader.create(json!({"deliver_policy": "new"}));
+    leader.pull(caught_up, "a", 1);
+    leader.run(0);
+    leader.propose(delete(1));
+    leader.commit();
+    assert!(!leader.pumps.has_work());
+    leader.pull(limited, "b", 2);
+    assert_eq!(leader.run(0).len(), 1);
+    leader.propose(delete(2));
+    assert_eq!(leader.run(0).len(), 1);
+}
+
+#[test]
 fn counts_deliveries_and_retention_stay_exact_under_churn() {
     for seed in 0..120 {
         churn(seed);
