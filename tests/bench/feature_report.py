@@ -32,6 +32,7 @@ COLUMNS = {
 # The other steps with the same text before the comma are compared with these.
 BASELINES = (
     "fetch, no filter",
+    "fetch one batch, no filter",
     "single publish, no consumers",
     "pipelined publish, no consumers",
     "create streams, first tenth",

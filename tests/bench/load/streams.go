@@ -24,12 +24,14 @@ func subjects(b *bench) {
 	filters := []struct {
 		name, subject string
 		first, stride int
+		batches       int
 	}{
-		{"no filter", "", 0, 1},
-		{"filter matches all", "s.>", 0, 1},
-		{"filter matches a tenth", "s.7.>", 7, 10},
-		{"filter matches 500 by prefix", "s.7.7.*", 7, groups},
-		{"filter matches 500 by inner token", "s.*.8.*", 8, groups},
+		{"no filter", "", 0, 1, 40},
+		{"filter matches all", "s.>", 0, 1, 40},
+		{"filter matches a tenth", "s.7.>", 7, 10, 40},
+		{"no filter", "", 0, 1, 1},
+		{"filter matches 500 by prefix", "s.7.7.*", 7, groups, 1},
+		{"filter matches 500 by inner token", "s.*.8.*", 8, groups, 1},
 	}
 	for range 5 {
 		for _, filter := range filters {
@@ -38,9 +40,13 @@ func subjects(b *bench) {
 			b.measure("create consumer, "+filter.name, 1, func() { consumer = must(stream.CreateConsumer(b.ctx, config)) })
 			matches := count / filter.stride
 			expect("pending", int(consumer.CachedInfo().NumPending), matches)
-			wanted := min(matches, 40*batch)
+			wanted := min(matches, filter.batches*batch)
+			step := "fetch, "
+			if filter.batches == 1 {
+				step = "fetch one batch, "
+			}
 			received := make([]string, 0, wanted)
-			b.measure("fetch, "+filter.name, wanted, func() {
+			b.measure(step+filter.name, wanted, func() {
 				for range wanted / batch {
 					messages := must(consumer.Fetch(batch, jetstream.FetchMaxWait(time.Minute)))
 					for message := range messages.Messages() {
