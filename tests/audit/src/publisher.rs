@@ -83,7 +83,7 @@ pub struct Publisher {
     give_up: Duration,
 }
 
-/// Errors an application retries: the message is certainly not stored, and may be soon.
+/// Errors an application retries: the message may be accepted soon.
 /// 10008 no leader, 10023 resources, 10039/10076 JetStream not available, 10158 the same id is
 /// still under way, 10167 too many requests.
 const RETRIED: [u64; 6] = [10008, 10023, 10039, 10076, 10158, 10167];
