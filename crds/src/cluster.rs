@@ -9,6 +9,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 mod managed;
+mod overrides;
 mod revision;
 mod status;
 
@@ -16,6 +17,7 @@ pub use managed::{
     AuthSource, ImagePullPolicy, NetworkPolicySettings, NodeConfig, Quantity, QuantityError, RawObject, Resources,
     Rollout, RolloutStrategy, SecretName, TlsSource, Toleration, VolumeSettings,
 };
+pub use overrides::{MetadataOverride, ObjectOverride};
 pub use revision::{RolloutFailure, RolloutStatus};
 pub use status::{
     ClusterOperation, ClusterOperationType, ClusterStep, GroupCount, NodeStatus, PodStatus, QuorumStatus,
@@ -107,7 +109,7 @@ pub use status::{
 )]
 #[x_kube(
     validation = Rule::new(
-        "!has(self.external) || !(has(self.replicas) || has(self.image) || has(self.imagePullPolicy) || has(self.imagePullSecrets) || has(self.storage) || has(self.resources) || has(self.affinity) || has(self.nodeSelector) || has(self.tolerations) || has(self.topologySpreadConstraints) || has(self.podLabels) || has(self.podAnnotations) || has(self.config) || has(self.tls) || has(self.auth) || has(self.rollout) || has(self.networkPolicy))"
+        "!has(self.external) || !(has(self.replicas) || has(self.image) || has(self.imagePullPolicy) || has(self.imagePullSecrets) || has(self.storage) || has(self.resources) || has(self.affinity) || has(self.nodeSelector) || has(self.tolerations) || has(self.topologySpreadConstraints) || has(self.podLabels) || has(self.podAnnotations) || has(self.config) || has(self.tls) || has(self.auth) || has(self.rollout) || has(self.networkPolicy) || has(self.podTemplate) || has(self.service))"
     ).message("external excludes every other field: nodes that run elsewhere are not the operator's to run").field_path(".external"),
     validation = Rule::new("has(self.external) == has(oldSelf.external)")
         .message("external can neither be added nor removed: data does not move between clusters; create another StreamCluster")
@@ -193,6 +195,15 @@ pub struct StreamClusterSpec {
     ))]
     #[x_kube(validation = Rule::new("self.all(k, !k.startsWith('headwater.dev/'))").message("podAnnotations starting with headwater.dev/ are the operator's"))]
     pub pod_annotations: Option<BTreeMap<String, String>>,
+
+    /// Patch for the pod template: sidecars, init containers, environment, volumes, priority, security context. The
+    /// Headwater container is named `node`. Containers, env, ports and volumes merge by name, and volume mounts by path.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pod_template: Option<ObjectOverride>,
+
+    /// Patch for the client Service: type, ports, annotations. Ports merge by name; the NATS port is named `client`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub service: Option<ObjectOverride>,
 
     /// Node configuration. A change triggers a rolling restart.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -127,6 +127,9 @@ const METADATA: &str = "metadata:
   annotations:
     {{- if .Values.keep }}
     helm.sh/resource-policy: keep
+    {{- if not (hasKey (.Values.annotations | default dict) \"argocd.argoproj.io/sync-options\") }}
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
+    {{- end }}
     {{- end }}
     headwater.dev/crd-version: {{ .Chart.AppVersion | quote }}
     {{- with .Values.annotations }}
@@ -136,5 +139,5 @@ const METADATA: &str = "metadata:
     app.kubernetes.io/name: headwater-crds
     app.kubernetes.io/part-of: headwater
     app.kubernetes.io/managed-by: {{ .Release.Service | quote }}
-    helm.sh/chart: {{ printf \"%s-%s\" .Chart.Name .Chart.Version | quote }}
+    helm.sh/chart: {{ printf \"%s-%s\" .Chart.Name .Chart.Version | replace \"+\" \"_\" | trunc 63 | trimAll \"-_.\" | quote }}
 ";

@@ -16,6 +16,9 @@ pub fn schema() -> String {
         "additionalProperties": false,
         "properties": {
             "global": {"type": "object"},
+            "enabled": {"type": "boolean", "description": "For the condition of an umbrella chart."},
+            "fullnameOverride": {"type": "string", "maxLength": 50, "pattern": "^([a-z]([-a-z0-9]*[a-z0-9])?)?$"},
+            "toolbox": toolbox(),
             "cluster": spec(&crd::cluster()),
             "streams": {
                 "type": "object",
@@ -28,6 +31,7 @@ pub fn schema() -> String {
                 "additionalProperties": false,
                 "properties": {
                     "image": {"type": "string", "description": "Image of the pod that `helm test` runs."},
+                    "imagePullPolicy": pull_policy(),
                     "server": {"type": "string", "pattern": "^$|^(nats|tls)://[^\\s]+$"},
                 },
             },
@@ -36,6 +40,25 @@ pub fn schema() -> String {
     let mut text = serde_json::to_string_pretty(&schema).expect("a schema is plain data");
     text.push('\n');
     text
+}
+
+fn toolbox() -> Value {
+    json!({
+        "type": "object",
+        "description": "A pod with the nats CLI, configured for the cluster.",
+        "additionalProperties": false,
+        "properties": {
+            "enabled": {"type": "boolean"},
+            "image": {"type": "string", "minLength": 1},
+            "imagePullPolicy": pull_policy(),
+            "env": {"type": "array", "items": {"type": "object"}},
+            "resources": {"type": "object"},
+        },
+    })
+}
+
+fn pull_policy() -> Value {
+    json!({"enum": ["", "Always", "IfNotPresent", "Never"]})
 }
 
 /// Schema of a kind's spec, without what only Kubernetes understands.

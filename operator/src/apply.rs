@@ -2,10 +2,10 @@
 
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Secret};
 use k8s_openapi::api::events::v1::Event;
-use kube_client::api::{DeleteParams, DynamicObject, ListParams, Patch, PatchParams, PostParams};
+use kube_client::api::{DeleteParams, DynamicObject, ListParams, Patch, PatchParams, PostParams, Preconditions};
 use kube_client::{Api, Client, ResourceExt as _};
 use serde_json::json;
-use tracing::info;
+use tracing::{info, warn};
 
 use headwater_crds::cluster::Quantity;
 use headwater_crds::{ClusterReason, StreamClusterSpec};
@@ -14,6 +14,7 @@ use headwater_plan::Now;
 use crate::context::FIELD_MANAGER;
 use crate::objects::{code, said};
 use crate::observatory::now;
+use crate::ownership::{check_claims, conflict, find, is_numbered, is_ours};
 use crate::resources::{self, GeneratedSecret, Manifest};
 
 /// How long a file system that grows in use may take to (ms).
@@ -38,7 +39,7 @@ impl Problem {
     }
 }
 
-/// Applies one object, whoever else has changed it.
+/// Applies one object, whoever else has changed it, unless its name is taken by an object that is not the cluster's.
 ///
 /// # Errors
 /// The API server's, unless it refuses the object itself, which is the inner error.
@@ -48,9 +49,25 @@ pub(crate) async fn apply(
     manifest: &Manifest,
 ) -> kube_client::Result<Result<(), Problem>> {
     let api: Api<DynamicObject> = Api::namespaced_with(client.clone(), namespace, &manifest.resource);
+    let mut object = manifest.object.clone();
+    let cluster = manifest.object["metadata"]["labels"][resources::CLUSTER_LABEL].as_str().unwrap_or_default();
+    let existing = find(&api, &manifest.name).await?;
+    // Both preconditions fail if another object takes the name in between. No object has version 1, and a create ignores it.
+    match &existing {
+        Some(found) if is_ours(&found.metadata, cluster) => object["metadata"]["uid"] = json!(found.metadata.uid),
+        Some(_) => return Ok(Err(conflict(&manifest.resource.kind, &manifest.name))),
+        None => object["metadata"]["resourceVersion"] = json!("1"),
+    }
+    if let Some(wanted) = manifest.object["spec"]["replicas"].as_u64() {
+        let running = existing.and_then(|set| set.data["spec"]["replicas"].as_u64()).unwrap_or_default();
+        let claims = Api::namespaced(client.clone(), namespace);
+        if let Some(problem) = check_claims(&claims, cluster, running..wanted).await? {
+            return Ok(Err(problem));
+        }
+    }
     // Strict: a field that Kubernetes does not know is a mistake in the spec's raw parts, and not to be dropped in silence.
     let params = PatchParams::apply(FIELD_MANAGER).force().validation_strict();
-    match api.patch(&manifest.name, &params, &Patch::Apply(&manifest.object)).await {
+    match api.patch(&manifest.name, &params, &Patch::Apply(&object)).await {
         Ok(_) => Ok(Ok(())),
         Err(error) if is_refusal(&error) => {
             let why = format!("{} {}: {}", manifest.resource.kind, manifest.name, said(&error));
@@ -66,43 +83,53 @@ fn is_refusal(error: &kube_client::Error) -> bool {
     matches!(code(error), Some(400 | 403 | 422)) || said(error).contains("typed patch object")
 }
 
-/// Removes an object that is no longer wanted; one that is not there is fine.
+/// Deletes an object that is no longer wanted, if it exists and is the cluster's.
 ///
 /// # Errors
 /// The API server's.
-pub(crate) async fn remove<K>(api: &Api<K>, name: &str) -> kube_client::Result<()>
+pub(crate) async fn remove<K>(api: &Api<K>, cluster: &str, name: &str) -> kube_client::Result<()>
 where
-    K: Clone + std::fmt::Debug + serde::de::DeserializeOwned,
+    K: kube_client::Resource + Clone + std::fmt::Debug + serde::de::DeserializeOwned,
 {
-    match api.delete(name, &DeleteParams::default()).await {
+    let Some(found) = find(api, name).await?.filter(|found| is_ours(found.meta(), cluster)) else { return Ok(()) };
+    let preconditions = Some(Preconditions { uid: found.uid(), resource_version: None });
+    match api.delete(name, &DeleteParams { preconditions, ..DeleteParams::default() }).await {
         Ok(_) => Ok(()),
         Err(error) if code(&error) == Some(404) => Ok(()),
         Err(error) => Err(error),
     }
 }
 
-/// Creates a Secret with a content of its own, unless there is one.
+/// Generates a Secret unless it exists. One that the user has provided is never changed.
 ///
 /// # Errors
-/// The API server's.
+/// The API server's; a name conflict is the inner answer.
 pub(crate) async fn ensure_secret(
     client: &Client,
     namespace: &str,
     cluster: &str,
     secret: &GeneratedSecret,
-) -> kube_client::Result<()> {
+) -> kube_client::Result<Option<Problem>> {
     let api: Api<Secret> = Api::namespaced(client.clone(), namespace);
-    if api.get_opt(&secret.name).await?.is_some() {
-        return Ok(());
+    let Some(found) = api.get_opt(&secret.name).await? else {
+        api.create(&PostParams::default(), &secret.generate(namespace, cluster)).await?;
+        info!(namespace, secret = secret.name, "secret generated");
+        return Ok(None);
+    };
+    if !is_ours(&found.metadata, cluster) {
+        let has_key = found.data.is_some_and(|data| data.contains_key(secret.key));
+        return Ok((!has_key).then(|| conflict("Secret", &format!("{} (without the key {})", secret.name, secret.key))));
     }
-    match api.create(&PostParams::default(), &secret.generate(namespace, cluster)).await {
-        Ok(_) => {
-            info!(namespace, secret = secret.name, "secret generated");
-            Ok(())
+    // Release 0.1.0 generated its Secrets without these.
+    let mut missing = resources::keep_annotations();
+    missing.retain(|key, _| !found.annotations().contains_key(key));
+    if !missing.is_empty() {
+        let patch = json!({"metadata": {"uid": found.uid(), "annotations": missing}});
+        if let Err(error) = api.patch(&secret.name, &PatchParams::default(), &Patch::Merge(&patch)).await {
+            warn!(namespace, secret = secret.name, %error, "cannot protect the Secret from pruning");
         }
-        Err(error) if code(&error) == Some(409) => Ok(()),
-        Err(error) => Err(error),
     }
+    Ok(None)
 }
 
 /// Asks for larger volumes where the spec does. A StatefulSet's own template of claims cannot be changed.
@@ -123,6 +150,9 @@ pub(crate) async fn grow_volumes(
         let requests = claim.spec.as_ref().and_then(|spec| spec.resources.as_ref()?.requests.as_ref());
         let has = requests.and_then(|requests| bytes(&requests.get("storage")?.0));
         let name = claim.name_any();
+        if !is_numbered(&name, &format!("data-{cluster}")) {
+            continue;
+        }
         if has >= bytes(storage.size()) {
             if let Some(why) = waits_for_restart(&claim, now()) {
                 let why = format!("storage.size: the volume {name} is larger only once its pod was restarted: {why}");

@@ -31,8 +31,9 @@ use crate::metrics::{Kind, Outcome};
 use crate::objects::{write_status, write_status_at};
 use crate::observatory::{TokenProblem, now};
 use crate::reconcile::{self, Failure, Guarded, Next, readable, within};
-use crate::resources;
+use crate::resources::{self, Platform};
 use crate::stop::until_stopped;
+use crate::watches;
 
 /// Clusters looked at at a time.
 const CONCURRENCY: u16 = 8;
@@ -51,9 +52,9 @@ const DEADLINE: Duration = Duration::from_secs(20);
 
 /// Runs until `stop`, then until running reconciles have ended.
 pub(crate) async fn run(context: Arc<Context>, stop: watch::Receiver<bool>) {
+    let platform = crate::detect::platform(&context.quick).await;
     let (reader, writer) = reflector::store();
-    let objects = watcher(context.api::<Guarded<StreamCluster>>(), watcher::Config::default())
-        .default_backoff()
+    let objects = watches::watch(context.api::<Guarded<StreamCluster>>(), watcher::Config::default())
         .reflect(writer)
         .applied_objects()
         .predicate_filter(predicates::generation, kube_runtime::PredicateConfig::default());
@@ -67,7 +68,7 @@ pub(crate) async fn run(context: Arc<Context>, stop: watch::Receiver<bool>) {
         .watches_stream(parts::<PodDisruptionBudget>(&context), drifted(&context))
         .watches_stream(parts::<NetworkPolicy>(&context), drifted(&context))
         .graceful_shutdown_on(until_stopped(stop))
-        .run(reconcile, after_failure, context)
+        .run(move |cluster, context| reconcile(cluster, context, platform), after_failure, context)
         .for_each(|ended| async move {
             if let Err(error) = ended {
                 debug!(%error, "cluster controller");
@@ -83,7 +84,7 @@ where
 {
     let (label, value) = resources::MANAGED_BY;
     let ours = watcher::Config::default().labels(&format!("{label}={value}"));
-    watcher(context.api::<PartialObjectMeta<K>>(), ours).default_backoff().touched_objects()
+    watches::watch(context.api::<PartialObjectMeta<K>>(), ours).touched_objects()
 }
 
 /// The cluster that an object belongs to.
@@ -106,26 +107,31 @@ fn drifted<K>(
     }
 }
 
-async fn reconcile(cluster: Arc<Guarded<StreamCluster>>, context: Arc<Context>) -> Result<Action, Failure> {
+async fn reconcile(
+    cluster: Arc<Guarded<StreamCluster>>,
+    context: Arc<Context>,
+    platform: Platform,
+) -> Result<Action, Failure> {
     let Some(cluster) = readable(&context, Kind::StreamCluster, &cluster) else {
         return Ok(Action::requeue(context.resync));
     };
     let uid = cluster.uid().unwrap_or_default();
-    within(DEADLINE, &context, Kind::StreamCluster, &uid, look(&context, cluster)).await
+    within(DEADLINE, &context, Kind::StreamCluster, &uid, look(&context, cluster, platform)).await
 }
 
 fn after_failure(cluster: Arc<Guarded<StreamCluster>>, failure: &Failure, context: Arc<Context>) -> Action {
     reconcile::after_failure(Kind::StreamCluster, &cluster, failure, &context)
 }
 
-async fn look(context: &Context, watched: &StreamCluster) -> kube_client::Result<Next> {
+async fn look(context: &Context, watched: &StreamCluster, platform: Platform) -> kube_client::Result<Next> {
     let clusters: Api<StreamCluster> =
         Api::namespaced(context.client.clone(), &watched.namespace().unwrap_or_default());
     // What a watch remembers may lack the last thing that was written down.
     let cluster = clusters.get_opt(&watched.name_any()).await?;
-    let Some(cluster) = cluster.filter(|cluster| cluster.metadata.deletion_timestamp.is_none()) else {
+    let Some(mut cluster) = cluster.filter(|cluster| cluster.metadata.deletion_timestamp.is_none()) else {
         return Ok(Next { outcome: Outcome::Settled, after: None });
     };
+    platform.add_defaults(&mut cluster.spec);
     let cluster = &cluster;
     match context.claims.of(cluster).await {
         Claim::Ours => {}

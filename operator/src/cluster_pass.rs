@@ -10,7 +10,7 @@ use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{Node, ObjectReference, Pod};
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
-use kube_client::api::{DeleteParams, EvictParams, Preconditions};
+use kube_client::api::{DeleteParams, Preconditions};
 use kube_client::core::Status;
 use kube_client::{Api, Resource as _, ResourceExt as _};
 use tokio::time::Instant;
@@ -33,6 +33,7 @@ use crate::metrics::{Kind, NodeCall, Outcome};
 use crate::objects::{code, said, write_status_at};
 use crate::observatory::{NodeOrder, Sight, TokenProblem, now};
 use crate::operation;
+use crate::ownership::is_ours;
 use crate::pods_status::{self, Findings};
 use crate::reconcile::Next;
 use crate::resources::{self, Blueprint, Manifest, founders, generated_secrets};
@@ -140,10 +141,10 @@ struct Pass<'a> {
 impl Pass<'_> {
     async fn run(&self) -> kube_client::Result<Next> {
         let sets: Api<StatefulSet> = Api::namespaced(self.context.client.clone(), &self.namespace);
-        let set = sets.get_opt(&self.name).await?;
+        let set = sets.get_opt(&self.name).await?.filter(|set| is_ours(&set.metadata, &self.name));
         let problem = self.put_in_place(set.as_ref()).await?;
         // The template may just have changed.
-        let set = sets.get_opt(&self.name).await?;
+        let set = sets.get_opt(&self.name).await?.filter(|set| is_ours(&set.metadata, &self.name));
         let sight = self.context.observatory.look_anew(self.cluster).await;
         self.renew_token(&sight).await;
         let recorded = self.recorded();
@@ -172,6 +173,9 @@ impl Pass<'_> {
     /// Applies what is not in place; says why something cannot be.
     async fn put_in_place(&self, set: Option<&StatefulSet>) -> kube_client::Result<Option<Problem>> {
         let (client, spec) = (&self.context.client, &self.cluster.spec);
+        if let Err(why) = resources::check_overrides(spec) {
+            return Ok(Some(Problem::new(ClusterReason::InvalidSpec, why)));
+        }
         if let Err(problem) = check_secrets(client, &self.namespace, spec).await? {
             return Ok(Some(problem));
         }
@@ -230,7 +234,9 @@ impl Pass<'_> {
     async fn apply_all(&self, manifests: &[Manifest]) -> kube_client::Result<Option<Problem>> {
         let client = &self.context.client;
         for secret in generated_secrets(&self.name) {
-            ensure_secret(client, &self.namespace, &self.name, &secret).await?;
+            if let Some(problem) = ensure_secret(client, &self.namespace, &self.name, &secret).await? {
+                return Ok(Some(problem));
+            }
         }
         for manifest in manifests {
             if let Err(problem) = apply(client, &self.namespace, manifest).await? {
@@ -239,7 +245,8 @@ impl Pass<'_> {
         }
         let policy = resources::policy_name(&self.name);
         if !manifests.iter().any(|manifest| manifest.resource.kind == NetworkPolicy::kind(&())) {
-            apply::remove(&Api::<NetworkPolicy>::namespaced(client.clone(), &self.namespace), policy).await?;
+            apply::remove(&Api::<NetworkPolicy>::namespaced(client.clone(), &self.namespace), &self.name, policy)
+                .await?;
         }
         Ok(None)
     }
@@ -335,7 +342,7 @@ impl Pass<'_> {
     ) -> kube_client::Result<Next> {
         let Seen { sight, view, decision, sizing, .. } = *seen;
         let refused = self.context.note(&self.uid, |note| note.leave_refused.clone());
-        let refused = refused.filter(|_| matches!(sizing, ScaleStep::Leave { .. }));
+        let refused = refused.filter(|_| matches!(sizing, ScaleStep::Leave { .. } | ScaleStep::Grow { .. }));
         let refused = refused.map(|why| Problem::new(ClusterReason::ScaleBlocked, why));
         let problem = match refused {
             Some(refused) if problem.as_ref().is_none_or(Problem::is_beside) => Some(refused),
@@ -403,6 +410,7 @@ impl Pass<'_> {
                     && let Err(problem) = apply(&self.context.client, &self.namespace, &set).await?
                 {
                     warn!(cluster = %self.name, %step, why = problem.why, "step not taken");
+                    self.context.note(&self.uid, |note| note.leave_refused = Some(problem.why));
                     return Ok(Next::new(Outcome::Blocked, STALLED));
                 }
                 return self.resized(step).await;
@@ -469,11 +477,7 @@ impl Pass<'_> {
         let answer = match step {
             RollStep::Grant { .. } | RollStep::Wait { .. } | RollStep::Done => Ok(None),
             RollStep::TransferLeaders { pod, ttl_ms } => return self.transfer(sight, pod, *ttl_ms).await,
-            RollStep::Evict { pod, uid, resource_version } => {
-                let how =
-                    EvictParams { delete_options: Some(exactly(uid, resource_version)), ..EvictParams::default() };
-                pods.evict(pod, &how).await.map(Some)
-            }
+            RollStep::Evict { pod, uid, .. } => crate::eviction::evict(&pods, pod, uid).await.map(Some),
             RollStep::DeleteBroken { pod, uid, resource_version, .. } => {
                 pods.delete(pod, &exactly(uid, resource_version)).await.map(|answer| answer.right())
             }

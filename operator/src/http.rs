@@ -16,7 +16,7 @@ use crate::metrics::Metrics;
 /// What the probes read.
 #[derive(Debug)]
 pub(crate) struct Probes {
-    /// Set once the API server has answered. A standby is ready too: it can take over.
+    /// Set while the Lease is accessible. A standby is ready too: it can take over.
     ready: AtomicBool,
     metrics: Arc<Metrics>,
 }
@@ -57,7 +57,7 @@ async fn readyz(State(probes): State<Arc<Probes>>) -> Response {
     if probes.ready.load(Ordering::Relaxed) {
         "ok\n".into_response()
     } else {
-        (StatusCode::SERVICE_UNAVAILABLE, "the Kubernetes API has not answered yet\n").into_response()
+        (StatusCode::SERVICE_UNAVAILABLE, "cannot access the CRDs or the Lease; see the log\n").into_response()
     }
 }
 

@@ -139,13 +139,15 @@ impl Elector {
         Self { api, name: name.to_owned(), me: me.to_owned(), timing }
     }
 
-    /// Waits until the Lease is ours.
-    pub(crate) async fn acquire(self) -> Held {
+    /// Waits until the Lease is ours. After each attempt, `usable` is told whether this process could ever take it.
+    pub(crate) async fn acquire(self, usable: impl Fn(bool)) -> Held {
         let mut view = View::default();
         let mut waiting_for = String::new();
         loop {
             let started = Instant::now();
-            match timeout(self.timing.renew_deadline, self.try_acquire(&mut view)).await {
+            let attempt = timeout(self.timing.renew_deadline, self.try_acquire(&mut view)).await;
+            usable(attempt.as_ref().is_ok_and(|answer| answer.as_ref().err().is_none_or(is_conflict)));
+            match attempt {
                 Ok(Ok(Attempt::Got(lease))) => {
                     let tenure = Tenure::new(started, self.timing);
                     return Held { elector: self, lease: *lease, renewed: started, tenure };

@@ -18,7 +18,9 @@ mod cluster_controller;
 mod cluster_pass;
 mod cluster_status;
 mod context;
+mod detect;
 mod events;
+mod eviction;
 mod finalizer;
 mod http;
 mod lease;
@@ -27,6 +29,7 @@ mod news;
 mod objects;
 mod observatory;
 mod operation;
+mod ownership;
 mod pods_status;
 mod reconcile;
 mod resources;
@@ -35,6 +38,7 @@ mod run;
 mod stop;
 mod stream_controller;
 mod stream_pass;
+mod watches;
 
 use cli::{Cli, Command, LogFormat, Settings};
 

@@ -196,6 +196,7 @@ impl Observatory {
         let pods: Api<Pod> = Api::namespaced(self.client.clone(), &key.namespace);
         let listed = pods.list(&ListParams::default().labels(&resources::selector(&key.name))).await;
         let mut pods = listed.map_err(|error| format!("pods cannot be listed: {error}"))?.items;
+        pods.retain(|pod| crate::ownership::is_numbered(&pod.name_any(), &key.name));
         pods.sort_by_key(|pod| ordinal(&pod.name_any()));
         Ok(pods)
     }

@@ -5,6 +5,8 @@
 
 mod config;
 mod network;
+mod overrides;
+mod platform;
 mod pods;
 mod secrets;
 #[cfg(test)]
@@ -18,8 +20,10 @@ use headwater_plan::roll::Budget;
 
 pub(crate) use config::ConfigProblem;
 pub(crate) use network::policy_name;
+pub(crate) use overrides::check_overrides;
+pub(crate) use platform::Platform;
 pub(crate) use pods::{claim_size, founders};
-pub(crate) use secrets::{GeneratedSecret, admin_secret, generated_secrets};
+pub(crate) use secrets::{GeneratedSecret, admin_secret, generated_secrets, keep_annotations};
 
 /// Label that every object of a cluster carries, with the cluster's name. Pods are selected by it alone: a label that a
 /// newer template adds is not on the pods that are yet to be restarted.
@@ -115,7 +119,7 @@ impl Blueprint<'_> {
 /// Where clients of a cluster connect.
 pub(crate) fn client_url(namespace: &str, name: &str, spec: &StreamClusterSpec) -> String {
     let scheme = if spec.tls.is_some() { "tls" } else { "nats" };
-    format!("{scheme}://{name}.{namespace}.svc:{CLIENT_PORT}")
+    format!("{scheme}://{name}.{namespace}.svc:{}", overrides::client_port(spec))
 }
 
 /// Selects the pods of a cluster.

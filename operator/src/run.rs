@@ -18,7 +18,7 @@ use headwater_crds::StreamCluster;
 use headwater_crds::crd::unknown_fields;
 
 use crate::claim::Claims;
-use crate::cli::{LEASE_NAME, Settings};
+use crate::cli::{Settings, lease_name};
 use crate::context::Context;
 use crate::events::Events;
 use crate::http::{self, Probes};
@@ -43,7 +43,10 @@ const FAREWELL_LIMIT: Duration = Duration::from_secs(3);
 /// # Errors
 /// When there is no usable kubeconfig, the address is taken, the Lease is lost, or a controller ends by itself.
 pub(crate) async fn run(settings: &Settings) -> anyhow::Result<()> {
-    let config = Config::infer().await.context("no kubeconfig and not inside a cluster")?;
+    let mut config = Config::infer().await.context("no kubeconfig and not inside a cluster")?;
+    if config.proxy_url.take().is_some() {
+        warn!("not using the configured proxy: the operator connects directly to the API server and the nodes");
+    }
     let client = Client::try_from(config.clone()).context("cannot build a Kubernetes client")?;
     // The default client retries 429 and 503 for minutes: a renewal that waits that long has outlived its deadline.
     let mut quick = config.clone();
@@ -56,7 +59,7 @@ pub(crate) async fn run(settings: &Settings) -> anyhow::Result<()> {
     let metrics = Arc::new(Metrics::new());
     let probes = Arc::new(Probes::new(Arc::clone(&metrics)));
     let (stop_http, http_stopped) = watch::channel(false);
-    let listener = TcpListener::bind(settings.http)
+    let listener = TcpListener::bind(crate::detect::listen_address(settings.http))
         .await
         .with_context(|| format!("--http: cannot listen on {}", settings.http))?;
     info!(address = %settings.http, identity = %settings.identity, "serving probes and metrics");
@@ -81,14 +84,14 @@ async fn lead(
     own_namespace: &str,
 ) -> anyhow::Result<()> {
     tokio::select! {
-        () = knock(&quick) => probes.set_ready(true),
+        () = knock(&quick) => {}
         () = until_stopped(stop.clone()) => return Ok(()),
     }
     let namespace = settings.lease_namespace.as_deref().or(settings.namespace.as_deref()).unwrap_or(own_namespace);
-    let elector =
-        Elector::new(Api::namespaced(quick.clone(), namespace), LEASE_NAME, &settings.identity, Timing::default());
+    let lease = lease_name(settings.namespace.is_some());
+    let elector = Elector::new(Api::namespaced(quick.clone(), namespace), lease, &settings.identity, Timing::default());
     let mut held = tokio::select! {
-        held = elector.acquire() => held,
+        held = elector.acquire(|usable| probes.set_ready(usable)) => held,
         () = until_stopped(stop.clone()) => return Ok(()),
     };
     info!(namespace, transitions = held.transitions(), "leading");

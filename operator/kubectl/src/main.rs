@@ -5,6 +5,7 @@ mod cli;
 mod convert;
 mod nodes;
 mod objects;
+mod proxy;
 mod roll;
 mod show;
 mod table;

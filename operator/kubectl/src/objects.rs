@@ -29,7 +29,7 @@ impl Kubernetes {
         let options = KubeConfigOptions { context: place.context.clone(), ..KubeConfigOptions::default() };
         let config = Config::from_kubeconfig(&options).await.context("there is no usable kubeconfig")?;
         let namespace = place.namespace.clone().unwrap_or_else(|| config.default_namespace.clone());
-        let client = Client::try_from(config).context("the kubeconfig cannot be used")?;
+        let client = crate::proxy::client(config).context("the kubeconfig cannot be used")?;
         Ok(Self { client, namespace, context: place.context.clone() })
     }
 

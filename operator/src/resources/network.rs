@@ -4,12 +4,15 @@ use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use serde_json::{Value, json};
 
+use super::overrides::overridden;
 use super::{Blueprint, CLIENT_PORT, CLUSTER_LABEL, CLUSTER_PORT, HTTP_PORT, Manifest, match_labels};
 
 /// The Service for clients, and the one by which the nodes find each other.
 pub(super) fn services(cluster: &Blueprint<'_>) -> [Manifest; 2] {
     let selector = json!({CLUSTER_LABEL: cluster.name});
-    let port = |name: &str, port: u16| json!({"name": name, "port": port, "targetPort": name});
+    // A service mesh must not wait to detect the protocol, because in NATS the server speaks first. Nor may it route the
+    // admin API by host name: the operator calls pods by address.
+    let port = |name: &str, port: u16| json!({"name": name, "port": port, "targetPort": name, "appProtocol": "tcp"});
     [
         cluster.manifest::<Service>(
             &cluster.nodes_service(),
@@ -23,7 +26,10 @@ pub(super) fn services(cluster: &Blueprint<'_>) -> [Manifest; 2] {
         ),
         cluster.manifest::<Service>(
             cluster.name,
-            json!({"spec": {"type": "ClusterIP", "selector": selector, "ports": [port("client", CLIENT_PORT)]}}),
+            overridden(
+                json!({"spec": {"type": "ClusterIP", "selector": selector, "ports": [port("client", CLIENT_PORT)]}}),
+                cluster.spec.service.as_ref(),
+            ),
         ),
     ]
 }

@@ -10,6 +10,7 @@ use headwater_crds::cluster::{Quantity, RawObject, Resources};
 use headwater_plan::roll::Budget;
 
 use super::config::{self, FILE, FOLDER, Settings};
+use super::overrides::overridden;
 use super::{Blueprint, CLIENT_PORT, CLUSTER_LABEL, CLUSTER_PORT, HTTP_PORT, Manifest, labels, match_labels, merge};
 
 /// Where a node keeps its data.
@@ -27,6 +28,8 @@ const USER: u32 = 65532;
 const FILE_MODE: u32 = 0o440;
 /// How long a node may take to hand over what it leads and to write down what it has (s).
 const GRACE_SECONDS: u32 = 60;
+/// How long a terminating pod keeps serving, so that Services stop sending it new connections first (s).
+const PRE_STOP_SECONDS: u32 = 2;
 /// How long a node may take until it answers at all (s): it first reads its log from end to end.
 const START_SECONDS: u32 = 3600;
 
@@ -83,7 +86,7 @@ pub(super) fn stateful_set(cluster: &Blueprint<'_>, settings: &Settings) -> Mani
         // Which pod is restarted when is the operator's to decide.
         "updateStrategy": {"type": "OnDelete"},
         "persistentVolumeClaimRetentionPolicy": {"whenDeleted": "Retain", "whenScaled": "Retain"},
-        "template": template(cluster, settings),
+        "template": overridden(template(cluster, settings), cluster.spec.pod_template.as_ref()),
         "volumeClaimTemplates": [claim],
     });
     let annotations = json!({
@@ -97,8 +100,9 @@ fn template(cluster: &Blueprint<'_>, settings: &Settings) -> Value {
     let spec = cluster.spec;
     let mut metadata = json!({
         "labels": spec.pod_labels,
-        "annotations": spec.pod_annotations,
+        "annotations": {"kubectl.kubernetes.io/default-container": "node"},
     });
+    merge(&mut metadata, json!({"annotations": spec.pod_annotations.clone().unwrap_or_default()}));
     merge(&mut metadata, json!({"labels": labels(cluster.name), "annotations": {CONFIG_ANNOTATION: settings.hash}}));
     json!({"metadata": metadata, "spec": {
         "serviceAccountName": cluster.name,
@@ -115,7 +119,7 @@ fn template(cluster: &Blueprint<'_>, settings: &Settings) -> Value {
             "fsGroupChangePolicy": "OnRootMismatch",
             "seccompProfile": {"type": "RuntimeDefault"},
         },
-        "affinity": spec.affinity,
+        "affinity": affinity(cluster),
         "nodeSelector": spec.node_selector,
         "tolerations": spec.tolerations,
         "topologySpreadConstraints": spread(cluster),
@@ -151,6 +155,7 @@ fn container(cluster: &Blueprint<'_>) -> Value {
         "startupProbe": probe("/livez", 1, 5, START_SECONDS),
         "livenessProbe": probe("/livez", 10, 10, 6),
         "readinessProbe": probe("/readyz", 2, 3, 2),
+        "lifecycle": {"preStop": {"sleep": {"seconds": PRE_STOP_SECONDS}}},
         "securityContext": {
             "allowPrivilegeEscalation": false,
             "readOnlyRootFilesystem": true,
@@ -178,12 +183,25 @@ fn resources(given: Option<&Resources>) -> Value {
     json!({"requests": requests, "limits": (!given.limits.is_empty()).then_some(given.limits)})
 }
 
-/// Over machines and zones, as far as there are any; a cluster on one machine is better than none.
+/// Prefers separate Kubernetes nodes and zones, unless the spec says how to spread the pods.
+fn affinity(cluster: &Blueprint<'_>) -> Value {
+    let mut affinity = json!(cluster.spec.affinity);
+    if cluster.spec.topology_spread_constraints.is_none() && affinity.get("podAntiAffinity").is_none() {
+        let terms = [(100, "kubernetes.io/hostname"), (50, "topology.kubernetes.io/zone")].map(|(weight, key)| {
+            let term = json!({"topologyKey": key, "labelSelector": match_labels(cluster.name)});
+            json!({"weight": weight, "podAffinityTerm": term})
+        });
+        affinity["podAntiAffinity"] = json!({"preferredDuringSchedulingIgnoredDuringExecution": terms});
+    }
+    affinity
+}
+
+/// Zones are left to [`affinity`]: the scheduler skips every soft constraint on a node that lacks one of their keys.
 fn spread(cluster: &Blueprint<'_>) -> Vec<Value> {
     let over = |topology: &str| json!({"maxSkew": 1, "topologyKey": topology, "whenUnsatisfiable": "ScheduleAnyway"});
     let mut constraints = match &cluster.spec.topology_spread_constraints {
         Some(given) => given.iter().map(|RawObject(given)| Value::Object(given.clone())).collect(),
-        None => vec![over("kubernetes.io/hostname"), over("topology.kubernetes.io/zone")],
+        None => vec![over("kubernetes.io/hostname")],
     };
     for constraint in &mut constraints {
         if constraint.get("labelSelector").is_none() {

@@ -1,6 +1,8 @@
 //! The two Secrets that are generated once. They are never written again, and stay when the cluster's object goes: nodes
 //! that come back with their disks must be known to each other and to the operator.
 
+use std::collections::BTreeMap;
+
 use k8s_openapi::api::core::v1::Secret;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use rand::RngCore as _;
@@ -24,11 +26,18 @@ pub(super) fn peers_secret(cluster: &str) -> String {
     format!("{cluster}-peers")
 }
 
+/// Argo CD counts an object with an instance label and no owner as part of that application, and would prune it.
+pub(crate) fn keep_annotations() -> BTreeMap<String, String> {
+    [("sync-options", "Prune=false,Delete=false"), ("compare-options", "IgnoreExtraneous")]
+        .map(|(key, value)| (format!("argocd.argoproj.io/{key}"), value.to_owned()))
+        .into()
+}
+
 /// A Secret whose content is made up when it is created.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct GeneratedSecret {
     pub(crate) name: String,
-    key: &'static str,
+    pub(crate) key: &'static str,
 }
 
 /// The Secrets that must exist before the pods.
@@ -51,6 +60,7 @@ impl GeneratedSecret {
                 name: Some(self.name.clone()),
                 namespace: Some(namespace.to_owned()),
                 labels: Some(labels.collect()),
+                annotations: Some(keep_annotations()),
                 ..ObjectMeta::default()
             },
             string_data: Some([(self.key.to_owned(), text)].into()),

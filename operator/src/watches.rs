@@ -1,0 +1,32 @@
+//! Watches that notice a dead connection.
+//!
+//! An idle watch looks like one whose packets are dropped. The API server is therefore asked to end each watch early,
+//! and longer silence is an error. A watch resumes from its last resource version, without listing again.
+
+use std::fmt::Debug;
+use std::time::Duration;
+
+use futures::{Stream, TryStreamExt as _};
+use kube_client::{Api, Resource};
+use kube_runtime::{WatchStreamExt as _, watcher};
+use serde::de::DeserializeOwned;
+use tracing::warn;
+
+const WATCH_SECONDS: u32 = 20;
+/// Read timeout of the client. It expires before kube-runtime's idle timeout, 5 s after the watch's end, which
+/// reconnects without a log line. Twice this is under a minute: the first retry may draw a dead pooled connection.
+pub(crate) const READ_TIMEOUT: Duration = Duration::from_secs(24);
+
+/// A watcher with backoff that logs its errors.
+pub(crate) fn watch<K>(
+    api: Api<K>,
+    config: watcher::Config,
+) -> impl Stream<Item = watcher::Result<watcher::Event<K>>> + Send + 'static
+where
+    K: Resource + Clone + Debug + DeserializeOwned + Send + 'static,
+{
+    let resource = api.resource_url().to_owned();
+    watcher(api, config.timeout(WATCH_SECONDS))
+        .inspect_err(move |error| warn!(%resource, %error, "watch failed; reconnecting"))
+        .default_backoff()
+}
