@@ -5,6 +5,9 @@ metadata:
   annotations:
     {{- if .Values.keep }}
     helm.sh/resource-policy: keep
+    {{- if not (hasKey (.Values.annotations | default dict) "argocd.argoproj.io/sync-options") }}
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
+    {{- end }}
     {{- end }}
     headwater.dev/crd-version: {{ .Chart.AppVersion | quote }}
     {{- with .Values.annotations }}
@@ -14,7 +17,7 @@ metadata:
     app.kubernetes.io/name: headwater-crds
     app.kubernetes.io/part-of: headwater
     app.kubernetes.io/managed-by: {{ .Release.Service | quote }}
-    helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | quote }}
+    helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" | trunc 63 | trimAll "-_." | quote }}
   name: streamclusters.headwater.dev
 spec:
   group: headwater.dev
@@ -247,6 +250,34 @@ spec:
                 x-kubernetes-validations:
                 - message: podLabels starting with headwater.dev/ or app.kubernetes.io/ are the operator's
                   rule: self.all(k, !k.startsWith('headwater.dev/') && !k.startsWith('app.kubernetes.io/'))
+              podTemplate:
+                description: |-
+                  Patch for the pod template: sidecars, init containers, environment, volumes, priority, security context. The
+                  Headwater container is named `node`. Containers, env, ports and volumes merge by name, and volume mounts by path.
+                properties:
+                  metadata:
+                    description: Additional labels and annotations.
+                    properties:
+                      annotations:
+                        additionalProperties:
+                          maxLength: 16384
+                          type: string
+                        description: Additional annotations.
+                        maxProperties: 64
+                        type: object
+                      labels:
+                        additionalProperties:
+                          maxLength: 63
+                          type: string
+                        description: Additional labels.
+                        maxProperties: 64
+                        type: object
+                    type: object
+                  spec:
+                    description: 'Merged into the generated spec. `$patch: replace` in a map replaces it, and `$patch: delete` removes it.'
+                    type: object
+                    x-kubernetes-preserve-unknown-fields: true
+                type: object
               replicas:
                 description: 'Number of nodes: 1, 3 or 5. Default: 3.'
                 format: int32
@@ -317,6 +348,32 @@ spec:
                     - HealthGated
                     - Manual
                     type: string
+                type: object
+              service:
+                description: 'Patch for the client Service: type, ports, annotations. Ports merge by name; the NATS port is named `client`.'
+                properties:
+                  metadata:
+                    description: Additional labels and annotations.
+                    properties:
+                      annotations:
+                        additionalProperties:
+                          maxLength: 16384
+                          type: string
+                        description: Additional annotations.
+                        maxProperties: 64
+                        type: object
+                      labels:
+                        additionalProperties:
+                          maxLength: 63
+                          type: string
+                        description: Additional labels.
+                        maxProperties: 64
+                        type: object
+                    type: object
+                  spec:
+                    description: 'Merged into the generated spec. `$patch: replace` in a map replaces it, and `$patch: delete` removes it.'
+                    type: object
+                    x-kubernetes-preserve-unknown-fields: true
                 type: object
               storage:
                 description: Persistent volume of each node.
@@ -389,7 +446,7 @@ spec:
             x-kubernetes-validations:
             - fieldPath: .external
               message: 'external excludes every other field: nodes that run elsewhere are not the operator''s to run'
-              rule: '!has(self.external) || !(has(self.replicas) || has(self.image) || has(self.imagePullPolicy) || has(self.imagePullSecrets) || has(self.storage) || has(self.resources) || has(self.affinity) || has(self.nodeSelector) || has(self.tolerations) || has(self.topologySpreadConstraints) || has(self.podLabels) || has(self.podAnnotations) || has(self.config) || has(self.tls) || has(self.auth) || has(self.rollout) || has(self.networkPolicy))'
+              rule: '!has(self.external) || !(has(self.replicas) || has(self.image) || has(self.imagePullPolicy) || has(self.imagePullSecrets) || has(self.storage) || has(self.resources) || has(self.affinity) || has(self.nodeSelector) || has(self.tolerations) || has(self.topologySpreadConstraints) || has(self.podLabels) || has(self.podAnnotations) || has(self.config) || has(self.tls) || has(self.auth) || has(self.rollout) || has(self.networkPolicy) || has(self.podTemplate) || has(self.service))'
             - fieldPath: .external
               message: 'external can neither be added nor removed: data does not move between clusters; create another StreamCluster'
               rule: has(self.external) == has(oldSelf.external)

@@ -5,6 +5,9 @@ metadata:
   annotations:
     {{- if .Values.keep }}
     helm.sh/resource-policy: keep
+    {{- if not (hasKey (.Values.annotations | default dict) "argocd.argoproj.io/sync-options") }}
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
+    {{- end }}
     {{- end }}
     headwater.dev/crd-version: {{ .Chart.AppVersion | quote }}
     {{- with .Values.annotations }}
@@ -14,7 +17,7 @@ metadata:
     app.kubernetes.io/name: headwater-crds
     app.kubernetes.io/part-of: headwater
     app.kubernetes.io/managed-by: {{ .Release.Service | quote }}
-    helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | quote }}
+    helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" | trunc 63 | trimAll "-_." | quote }}
   name: streams.headwater.dev
 spec:
   group: headwater.dev
