@@ -423,6 +423,11 @@ class Transcript:
             self.json("state: ", {k: answer["state"][k] for k in keys if k in answer["state"]})
         return answer
 
+    def before_next_poll(self, seconds):
+        """Waits, and reuses the last reply's number: transcripts show it, and the number of polls depends on timing."""
+        time.sleep(seconds)
+        self.c.replies -= 1
+
     def settle(self, stream):
         """Waits until every replica has everything: answers may come from any of them."""
         if self.mode != "cluster":
@@ -433,16 +438,14 @@ class Transcript:
                 if state == last:
                     return
                 last = state
-                time.sleep(0.01)
+                self.before_next_poll(0.01)
             raise Timeout(f"the state of {stream} keeps changing")
         for _ in range(100):
             info = self.api(f"STREAM.INFO.{stream}", log=False)
             replicas = info.get("cluster", {}).get("replicas") or []
             if "error" in info or all(r.get("current") and not r.get("lag") for r in replicas):
                 break
-            time.sleep(0.05)
-            # Transcripts number the replies, and how often this asks depends on timing.
-            self.c.replies -= 1
+            self.before_next_poll(0.05)
         else:
             raise Timeout(f"the replicas of {stream} do not catch up: {replicas}")
         time.sleep(0.1)
@@ -455,7 +458,7 @@ class Transcript:
             if answer == last:
                 break
             last = answer
-            time.sleep(0.15)
+            self.before_next_poll(0.15)
         else:
             raise Timeout(f"the answer to {subject} keeps changing")
         self.json(f"{subject}: ", last)
