@@ -1,5 +1,7 @@
 //! `/livez`, `/healthz` and `/readyz`.
 
+mod reach;
+
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -130,7 +132,7 @@ fn serving(admin: &Admin) -> Health {
     if context.serving.load(Ordering::Acquire) { ok() } else { unavailable("the node is starting") }
 }
 
-/// Whether the node takes clients and can create and change streams: its copy of the catalogue works, and has a leader.
+/// Whether the node takes clients and can serve them: its catalog works, and the catalog or a stream has a leader.
 /// A failed replica of a stream does not take the node out of service: its streams are served by the others.
 pub(super) async fn readyz(State(admin): State<Arc<Admin>>) -> Health {
     let health = serving(&admin);
@@ -139,7 +141,12 @@ pub(super) async fn readyz(State(admin): State<Arc<Admin>>) -> Health {
     }
     let meta = &admin.context.meta;
     let is_known = meta.read(|c| c.node_by_incarnation(RaftNodeId::new(admin.context.node_id)).is_some());
-    ready(meta.replica.failure(), meta.state().is_some_and(|state| state.has_leader()), is_known)
+    let has_leader = meta.state().is_some_and(|state| state.has_leader()) || reach::serves_a_stream(&admin.context);
+    let health = ready(meta.replica.failure(), has_leader, is_known);
+    match reach::awaited_peer(&admin.context) {
+        Some(peer) if health.0 == StatusCode::OK => unavailable(&format!("{peer} has not connected to this node yet")),
+        _ => health,
+    }
 }
 
 /// A copy that has failed may still remember a leader, so it is asked first.

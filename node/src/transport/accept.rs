@@ -136,8 +136,8 @@ async fn read_bulk_header(stream: &mut TcpStream) -> io::Result<Bytes> {
 
 async fn serve_link(inner: &Inner, stream: TcpStream, peer: &PeerHello, stop: CancellationToken) {
     // A peer that dials again has given its old link up: what is still unread there is older than what follows here.
-    let replaced = inner.incoming.lock().insert(peer.node_id, (peer.clone(), stop.clone()));
-    if let Some((_, old)) = replaced {
+    let replaced = inner.incoming.lock().insert(peer.node_id, (peer.clone(), stop.clone(), stream.peer_addr().ok()));
+    if let Some((_, old, _)) = replaced {
         old.cancel();
     }
     inner.handler.on_called(peer);

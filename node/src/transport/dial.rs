@@ -121,15 +121,22 @@ impl Dialer {
     pub(super) async fn run(self: Arc<Self>, inner: Arc<Inner>) {
         let mut backoff = inner.timing.backoff_min;
         let mut failing = false;
+        let mut address_failed = false;
         while !self.stop.is_cancelled() {
+            // DNS may still have the address of the peer's previous pod. Attempts alternate, because behind NAT or a
+            // proxy only the configured address works.
             let target = self.target();
+            let back = if address_failed { dial_back(&inner, &target) } else { None };
+            let is_dial_back = back.is_some();
+            let target = back.unwrap_or(target);
             // A peer that comes back while its old address is tried is dialed right after that.
             let mut changed = std::pin::pin!(inner.links_changed.notified());
             changed.as_mut().enable();
             let linked = tokio::select! {
                 () = self.stop.cancelled() => return,
-                linked = self.connect(&inner, &target) => linked,
+                linked = self.connect(&inner, &target, is_dial_back) => linked,
             };
+            address_failed = linked.is_err() && !is_dial_back;
             match linked {
                 Ok((link, claim, stream)) => {
                     backoff = inner.timing.backoff_min;
@@ -153,7 +160,7 @@ impl Dialer {
                 }
             }
             // Spread, so that nodes which lost each other at once do not dial in step.
-            let calls = inner.incoming.lock().values().any(|(peer, _)| peer.node_name == target.name);
+            let calls = inner.incoming.lock().values().any(|(peer, ..)| peer.node_name == target.name);
             // Whoever has a link to here runs: only the way to it is not known yet.
             let pause = if calls { backoff.min(CALLER_PAUSE_MAX) } else { backoff };
             let pause = pause.mul_f64(rand::rng().random_range(0.75..1.25));
@@ -170,9 +177,10 @@ impl Dialer {
         &self,
         inner: &'a Inner,
         target: &Target,
+        is_dial_back: bool,
     ) -> Result<(Arc<Link>, Claim<'a>, TcpStream), NoLink> {
         let mut stream = connect_tcp(&target.addr, &inner.timing).await?;
-        let shake = self.shake(inner, target, &mut stream);
+        let shake = self.shake(inner, target, is_dial_back, &mut stream);
         let (link, claim) = timeout(inner.timing.handshake_max, shake).await.map_err(|_| HandshakeError::TooSlow)??;
         Ok((link, claim, stream))
     }
@@ -181,10 +189,15 @@ impl Dialer {
         &self,
         inner: &'a Inner,
         target: &Target,
+        is_dial_back: bool,
         stream: &mut TcpStream,
     ) -> Result<(Arc<Link>, Claim<'a>), NoLink> {
         let local = inner.handler.local_hello();
         let peer = hello::introduce(stream, Purpose::Link, &local, inner.handler.secret().as_deref()).await?;
+        if is_dial_back && peer.node_name != target.name {
+            hello::decline(stream).await?;
+            return Err(io::Error::other("another node answers at this address").into());
+        }
         *self.reached.lock() = Some(peer.node_id);
         let claim = Claim::new(inner, peer.node_id).filter(|_| peer.node_id != local.node_id);
         let Some(claim) = claim else {
@@ -238,6 +251,16 @@ impl Dialer {
         }
         inner.handler.on_down(node_id);
     }
+}
+
+/// The target at the IP address that its own link comes from, if it has one and there is none back.
+fn dial_back(inner: &Inner, target: &Target) -> Option<Target> {
+    let port = target.addr.rsplit_once(':')?.1.parse().ok()?;
+    let incoming = inner.incoming.lock();
+    let callers = incoming.values().filter(|(peer, ..)| peer.node_name == target.name);
+    let mut addr = callers.filter(|(peer, ..)| inner.link(peer.node_id).is_err()).find_map(|(_, _, from)| *from)?;
+    addr.set_port(port);
+    Some(Target { name: target.name.clone(), addr: addr.to_string() })
 }
 
 fn chain(error: &dyn std::error::Error) -> String {

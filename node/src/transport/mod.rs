@@ -20,6 +20,7 @@ use std::collections::hash_map::Entry;
 use std::collections::{HashMap, HashSet};
 use std::future::poll_fn;
 use std::io;
+use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -164,6 +165,8 @@ pub(crate) struct Transport {
     inner: Arc<Inner>,
 }
 
+type Caller = (PeerHello, CancellationToken, Option<SocketAddr>);
+
 struct Inner {
     handler: Arc<dyn PeerHandler>,
     timing: Timing,
@@ -173,8 +176,8 @@ struct Inner {
     claimed: Mutex<HashSet<NodeId>>,
     links_changed: Notify,
     dialers: Mutex<Vec<Arc<Dialer>>>,
-    /// Links that peers opened to this node: what they said, and what ends the link.
-    incoming: Mutex<HashMap<NodeId, (PeerHello, CancellationToken)>>,
+    /// Links that peers opened to this node: what they said, what ends the link, and where it comes from.
+    incoming: Mutex<HashMap<NodeId, Caller>>,
     /// When what was logged, by host and reason.
     refusals: Mutex<HashMap<(String, String), Instant>>,
     stop: CancellationToken,
@@ -334,12 +337,12 @@ impl Transport {
 
     /// What the nodes said that have a link to this one.
     pub(crate) fn callers(&self) -> Vec<PeerHello> {
-        self.inner.incoming.lock().values().map(|(peer, _)| peer.clone()).collect()
+        self.inner.incoming.lock().values().map(|(peer, ..)| peer.clone()).collect()
     }
 
     /// Ends the link that `from` has to this node; it may open another.
     pub(crate) fn hang_up(&self, from: NodeId) {
-        if let Some((_, link)) = self.inner.incoming.lock().remove(&from) {
+        if let Some((_, link, _)) = self.inner.incoming.lock().remove(&from) {
             link.cancel();
         }
     }
