@@ -41,13 +41,21 @@ pub(crate) async fn hand_over_where(
             tokio::time::sleep(LOOK_EVERY).await;
         }
     };
-    tokio::select! {
-        moved = raft.transfer_leader(to, PATIENCE) => match moved {
-            Ok(true) => Ok(()),
-            Ok(false) => Err("leadership did not move in time"),
-            Err(_stopped) => Err("the group has stopped"),
-        },
-        () = lost => Err("the follower that was to take over went away"),
+    let transfer = async {
+        tokio::select! {
+            // A transfer to a node that is gone would block writes until the next election.
+            biased;
+            () = lost => Err("the follower that was to take over went away"),
+            moved = raft.transfer_leader(to, PATIENCE) => match moved {
+                Ok(true) => Ok(()),
+                Ok(false) => Err("leadership did not move in time"),
+                Err(_stopped) => Err("the group has stopped"),
+            },
+        }
+    };
+    match context.streams.in_group(raft.group()) {
+        Some(replica) => replica.with_publishes_held(raft, to, Box::pin(transfer)).await,
+        None => transfer.await,
     }
 }
 

@@ -84,6 +84,7 @@ pub(crate) struct Context {
     pub(crate) format_level: ClusterLevel,
     pub(crate) forwards: Forwards,
     pub(crate) held: jetstream::Held,
+    pub(crate) pauses: jetstream::pauses::Pauses,
     pub(crate) deletions: jetstream::events::Deletions,
     pub(crate) runtime: tokio::runtime::Handle,
     /// The catalogue or a leadership changed: look at what is open and what is configured.
@@ -462,6 +463,7 @@ pub(crate) async fn run(config: NodeConfig) -> anyhow::Result<ExitCode> {
         format_level: ClusterLevel::default(),
         forwards: Forwards::default(),
         held: jetstream::Held::default(),
+        pauses: jetstream::pauses::Pauses::default(),
         deletions: jetstream::events::Deletions::default(),
         runtime: tokio::runtime::Handle::current(),
         changed: Notify::new(),
@@ -598,6 +600,7 @@ async fn tick(context: Arc<Context>) {
         for replica in context.streams.all_local() {
             replica.tick();
         }
+        context.pauses.expire(std::time::Instant::now());
         if count.is_multiple_of(10) {
             context.forwards.tick();
             let pinned_groups = context.wal.pinned_groups();

@@ -84,6 +84,19 @@ impl FastBatch {
         }
     }
 
+    /// What another leader needs to [`resume`](Self::resume) the batch. `None` if it has ended or has messages in flight.
+    pub fn progress(&self) -> Option<Vec<u8>> {
+        let fields = [u64::from(self.gap_ok), u64::from(self.every), self.received, self.acked, self.last.get()];
+        (!self.ends && self.open.is_empty()).then(|| fields.map(u64::to_le_bytes).concat())
+    }
+
+    /// Continues a batch from its [`progress`](Self::progress). `None` if that does not parse.
+    pub fn resume(progress: &[u8], now: Timestamp) -> Option<Self> {
+        let field = |n: usize| progress.get(n * 8..)?.first_chunk::<8>().copied().map(u64::from_le_bytes);
+        let new = Self::new(field(0)? != 0, u16::try_from(field(1)?).ok()?, now);
+        Some(Self { received: field(2)?, settled: field(2)?, acked: field(3)?, last: StreamSeq::new(field(4)?), ..new })
+    }
+
     /// Takes note of a message. Returns whether it is to be stored: then its fate must be [`settled`](Self::settled).
     pub fn receive(&mut self, number: u64, operation: Operation, now: Timestamp, told: &mut Vec<Told>) -> bool {
         self.heard = now;

@@ -124,7 +124,7 @@ impl JetStream for Service {
         let context = Arc::clone(&self.context);
         let room = async move {
             if let Some(key) = held {
-                context.held.until_not_full(key).await;
+                context.held.until_drained(key).await;
             }
             for replica in replicas {
                 loop {

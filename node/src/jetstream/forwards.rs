@@ -115,6 +115,11 @@ impl Forwards {
         self.inner.lock().in_flight_bytes >= IN_FLIGHT_BYTES_MAX || transport.queued_bytes(node) >= IN_FLIGHT_BYTES_MAX
     }
 
+    /// Whether a batch of the stream that left by `at` still lacks acks.
+    pub(super) fn awaits_acks(&self, stream: u64, at: Instant) -> bool {
+        self.inner.lock().sent.values().any(|sent| sent.stream == stream && sent.at <= at)
+    }
+
     /// Acks came back from a leader.
     pub(crate) fn on_acks(&self, context: &Context, from: NodeId, body: Bytes) {
         let Ok((number, acks)) = read_acks(body) else {

@@ -1,4 +1,4 @@
-//! Requests that wait for a stream to open, to get its first leader, or to renew a lease.
+//! Requests that wait for a stream to open, to get its first or next leader, or to renew a lease.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -128,8 +128,11 @@ pub(crate) struct Held {
 impl Held {
     /// Makes a first attempt, unless that would overtake a request that waits.
     pub(super) fn in_order(&self, stream: u64, lane: Lane, attempt: impl FnOnce() -> Attempt) -> Attempt {
-        let others_wait = self.bytes.load(Ordering::Relaxed) > 0 && self.queues.lock().contains_key(&(stream, lane));
-        if others_wait { Attempt::Later } else { attempt() }
+        if self.has_queue((stream, lane)) { Attempt::Later } else { attempt() }
+    }
+
+    pub(super) fn has_queue(&self, key: Key) -> bool {
+        self.bytes.load(Ordering::Relaxed) > 0 && self.queues.lock().contains_key(&key)
     }
 
     /// Whether those who add to this queue must wait.
@@ -138,10 +141,11 @@ impl Held {
         self.queues.lock().get(&key).is_some_and(|queue| node_is_full || queue.bytes >= QUEUE_BYTES_HIGH)
     }
 
-    pub(super) async fn until_not_full(&self, key: Key) {
+    /// Waits for the whole queue, so that a fast publisher cannot keep it alive.
+    pub(super) async fn until_drained(&self, key: Key) {
         loop {
             let drained = self.drained.notified();
-            if !self.is_full(key) {
+            if !self.has_queue(key) {
                 return;
             }
             drained.await;
@@ -206,7 +210,8 @@ async fn drain(context: Arc<Context>, key: Key) {
     let mut turn_bytes = 0;
     while let Some(entry) = held.pop(key) {
         let attempt = entry.request.attempt(&context, stream, entry.since.elapsed());
-        if attempt == Attempt::Later && !context.told_to_stop.is_cancelled() {
+        // A stopping node waits only for leadership transfers.
+        if attempt == Attempt::Later && (!context.told_to_stop.is_cancelled() || context.pauses.is_recent(stream)) {
             let expired = held.with_queue(key, |queue| {
                 queue.entries.push_front(entry);
                 queue.take_expired(Instant::now())

@@ -11,6 +11,7 @@ pub(crate) mod events;
 mod forwards;
 mod held;
 mod messages;
+pub(crate) mod pauses;
 mod peer_info;
 mod requests;
 mod stream_info;
@@ -44,4 +45,6 @@ pub(crate) mod kind {
     pub(crate) const API_CALL: u8 = 0x26;
     /// Answered with the usage of the streams that the node leads, as JSON. Format level 3.
     pub(crate) const USAGE: u8 = 0x34;
+    /// `step u64 | stream u64 | pause u64 | term u64 | leader u64`; see [`super::pauses`]. Format level 3.
+    pub(crate) const TRANSFER: u8 = 0x48;
 }

@@ -10,6 +10,7 @@ use headwater_protocol::fast_ingest;
 use headwater_protocol::status::no_responders;
 
 use super::held::{Attempt, Lane, OwnedMessage, Request};
+use super::pauses::is_paused;
 use super::{consumer_input, direct, dispatch, kind};
 use crate::broker::{ConnHandle, Inbound};
 use crate::node::{Context, Owner};
@@ -23,7 +24,15 @@ const RETURN_LINK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The stream's leader, if it can take requests from this node now.
 pub(super) fn leader(context: &Context, stream: u64) -> Owner {
-    match context.streams.owner(stream) {
+    let owner = match context.streams.owner(stream) {
+        // After a transfer, the replica here may learn of the new leader later than this node does.
+        Owner::Node(_) | Owner::Nobody if context.pauses.is_recent(stream) => match context.streams.claim(stream) {
+            Some((_, node)) if node != context.node_id => Owner::Node(node),
+            _ => Owner::Nobody,
+        },
+        owner => owner,
+    };
+    match owner {
         Owner::Here(replica) if !replica.is_configured() => Owner::Nobody,
         Owner::Node(node) if !context.transport.is_up(node) => Owner::Nobody,
         owner => owner,
@@ -31,7 +40,11 @@ pub(super) fn leader(context: &Context, stream: u64) -> Owner {
 }
 
 fn without_leader(context: &Context, stream: u64) -> Attempt {
-    if context.streams.is_starting(stream) { Attempt::Later } else { Attempt::Rejected }
+    if context.streams.is_starting(stream) || context.pauses.is_recent(stream) {
+        Attempt::Later
+    } else {
+        Attempt::Rejected
+    }
 }
 
 fn taken_if(taken: bool) -> Attempt {
@@ -66,6 +79,9 @@ pub(super) fn publish(
     stream: u64,
     msg: &Inbound<'_>,
 ) -> Attempt {
+    if is_paused(context, stream) {
+        return Attempt::Later;
+    }
     let fast_reply = msg.reply.filter(|reply| fast_ingest::is_fast(reply));
     taken_if(match (leader, fast_reply) {
         (Owner::Here(replica), Some(reply)) => replica.publish_fast(msg.subject, msg.headers, msg.payload, reply),
@@ -96,7 +112,11 @@ impl Request for Publish {
     }
 
     fn attempt(&self, context: &Arc<Context>, stream: u64, _waited: Duration) -> Attempt {
-        publish(context, &leader(context, stream), self.from.as_ref(), stream, &self.msg.get())
+        match leader(context, stream) {
+            Owner::Here(replica) if replica.is_full() => Attempt::Later,
+            Owner::Node(node) if context.forwards.is_full(&context.transport, node) => Attempt::Later,
+            leader => publish(context, &leader, self.from.as_ref(), stream, &self.msg.get()),
+        }
     }
 
     fn reject(&self, context: &Context, stream: u64, _waited: Duration) {
@@ -153,6 +173,8 @@ impl Request for Batch {
     fn attempt(&self, context: &Arc<Context>, stream: u64, waited: Duration) -> Attempt {
         let replica = match leader(context, stream) {
             Owner::Here(_) if self.waits_for_return_link(context, stream, waited) => return Attempt::Later,
+            // After a transfer, all nodes release their held publishes at once.
+            Owner::Here(replica) if context.pauses.is_recent(stream) && replica.is_full() => return Attempt::Later,
             Owner::Here(replica) => replica,
             Owner::Node(_) => return Attempt::Rejected,
             // A stream's id is the catalog index of its creation.
@@ -229,6 +251,9 @@ impl Request for Call {
 
 /// One attempt of a [`Call`].
 pub(super) fn serve(context: &Arc<Context>, stream: u64, lane: Lane, origin: &Origin, msg: &Inbound<'_>) -> Attempt {
+    if matches!(origin, Origin::Client(_)) && is_paused(context, stream) {
+        return Attempt::Later;
+    }
     if lane == Lane::Read {
         return read(context, stream, origin, msg);
     }

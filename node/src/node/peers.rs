@@ -166,6 +166,7 @@ impl PeerHandler for Peers {
             PUBLISH_BATCH => jetstream::on_publish_batch(context, from, body),
             PUBLISH_ACKS => context.forwards.on_acks(context, from, body),
             jetstream::kind::SERVICE => jetstream::on_service(context, &body),
+            jetstream::kind::TRANSFER => jetstream::pauses::on_message(context, from, body),
             kind::LEADS => {
                 if let (Some(stream), Some(term)) = (n(0), n(8)) {
                     context.streams.claimed(stream, term, from);
@@ -217,6 +218,7 @@ impl PeerHandler for Peers {
                 tokio::spawn(async move { respond.send(Ok(jetstream::serve_usage(&context).await)) });
             }
             meta::kind::APPLIED => respond.send(Ok(meta::catch_up::serve_applied(&context))),
+            stream::transfer::OPEN_BATCHES => respond.send(stream::transfer::serve_open_batches(&context, body)),
             stream::reads::READ_INDEX => respond.send(stream::reads::serve_read_index(&context, body)),
             stream::rejoin::kind::STANDING => respond.send(stream::rejoin::serve_standing(&context, &body)),
             stream::rejoin::kind::REMOVE_LEARNER => {

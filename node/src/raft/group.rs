@@ -217,6 +217,10 @@ impl RaftGroup {
         Ok(Self { raft, receiver, group, raft_id, told, opened_at, closed })
     }
 
+    pub(crate) fn group(&self) -> GroupId {
+        self.group
+    }
+
     pub(crate) fn raft_id(&self) -> u64 {
         self.raft_id
     }

@@ -129,6 +129,23 @@ impl FastBatches {
         Ok(batch)
     }
 
+    /// Visits name, reply stem and progress of each batch that another leader can continue.
+    pub(super) fn export(&self, mut visit: impl FnMut([&[u8]; 3])) {
+        for batch in self.0.values() {
+            if let Some(progress) = batch.state.lock().progress() {
+                visit([&batch.name[..], &batch.stem[..], &progress[..]]);
+            }
+        }
+    }
+
+    /// Continues a batch that the previous leader exported. False if `progress` does not parse.
+    pub(super) fn import(&mut self, name: &[u8], stem: &[u8], progress: &[u8], answers: bool) -> bool {
+        let Some(state) = FastBatch::resume(progress, crate::clock::now()) else { return false };
+        let batch = OpenBatch { name: name.into(), stem: stem.into(), answers, state: Mutex::new(state) };
+        self.0.entry(name.into()).or_insert_with(|| Arc::new(batch));
+        true
+    }
+
     /// Forgets batches that are over, or whose publishers are silent.
     pub(super) fn forget(&mut self, now: Timestamp) {
         self.0.retain(|_, batch| {

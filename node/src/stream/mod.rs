@@ -30,6 +30,7 @@ pub(crate) mod resize;
 pub(crate) mod scrub;
 pub(crate) mod snapshot;
 mod tick;
+pub(crate) mod transfer;
 
 pub use decode_any::decode_any;
 pub(crate) use drive::not_ready;

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use headwater_core::ids::{LogIndex, StreamId};
+use headwater_core::ids::{GroupId, LogIndex, StreamId};
 use headwater_core::rejoin::Standing;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
@@ -163,6 +163,11 @@ impl Streams {
         self.inner.lock().slots.get(&id)?.replica.clone()
     }
 
+    /// This node's replica in a Raft group.
+    pub(crate) fn in_group(&self, group: GroupId) -> Option<Arc<StreamReplica>> {
+        self.inner.lock().slots.values().filter_map(|s| s.replica.as_ref()).find(|r| r.spec.group == group).cloned()
+    }
+
     /// Every replica on this node, by stream.
     pub(crate) fn all_local(&self) -> Vec<Arc<StreamReplica>> {
         let mut all: Vec<_> = self.inner.lock().slots.values().filter_map(|s| s.replica.clone()).collect();
@@ -213,7 +218,7 @@ impl Streams {
     }
 
     /// Wakes the callers of [`Streams::progress`].
-    pub(super) fn signal_progress(&self, id: u64) {
+    pub(crate) fn signal_progress(&self, id: u64) {
         if let Some(slot) = self.inner.lock().slots.get(&id) {
             slot.progress.notify_waiters();
         }
@@ -240,6 +245,11 @@ impl Streams {
 
     pub(super) fn with_reads<T>(&self, id: u64, f: impl FnOnce(&mut FollowerReads) -> T) -> Option<T> {
         self.inner.lock().slots.get_mut(&id).map(|slot| f(&mut slot.reads))
+    }
+
+    /// Term and node of the newest leader that announced itself.
+    pub(crate) fn claim(&self, id: u64) -> Option<(u64, NodeId)> {
+        self.inner.lock().slots.get(&id)?.claim
     }
 
     /// A node says that it leads a stream.

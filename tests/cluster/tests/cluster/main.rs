@@ -36,6 +36,7 @@ mod sequences;
 mod soak;
 mod stream_events;
 mod stream_features;
+mod transfers;
 mod upgrade;
 mod versions;
 

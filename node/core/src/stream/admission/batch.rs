@@ -1,8 +1,8 @@
 //! Atomic batches (NATS ADR-50): messages that are stored together, or not at all.
 //!
 //! The leader keeps the messages of a batch in memory until its commit. Then they are admitted one after the other into a
-//! frame of their own, and a frame is one entry of the log: all of it is there, or nothing. Whoever leads next knows of
-//! no open batch.
+//! frame of their own, and a frame is one entry of the log: all of it is there, or nothing. Open batches reach the next
+//! leader only in a planned transfer.
 
 use std::borrow::Cow;
 use std::collections::{HashMap, HashSet};
@@ -245,6 +245,11 @@ impl Admission {
         }
         let last = last.ok_or(PubRefusal::BatchIncomplete)?;
         Ok(Admitted { batch: Some(BatchPart::Committed { count: count as u64 }), ..last })
+    }
+
+    /// Subject, headers and payload of the messages of all open batches. Admitting them in this order reopens the batches.
+    pub fn uncommitted_messages(&self) -> impl Iterator<Item = [&[u8]; 3]> {
+        self.batches.open.values().flat_map(Kept::messages)
     }
 
     /// Gives up batches that nothing was heard of for ten seconds. Returns those given up since the last call, for
