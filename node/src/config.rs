@@ -10,6 +10,7 @@ use headwater_core::format_level::FormatLevel;
 use crate::admin::AdminTokens;
 use crate::client::credentials::Credentials;
 use crate::client::tls::ClientTls;
+use crate::raft::timing::ROUND_TRIP_MS;
 use crate::transport::ClusterSecret;
 use crate::watched_files::{Watched, WatchedFile};
 
@@ -32,7 +33,8 @@ pub(crate) struct NodeArgs {
     #[arg(long, env = "HEADWATER_CLUSTER_LISTEN", value_name = "HOST:PORT")]
     pub(crate) cluster_listen: Option<String>,
     /// Comma-separated NAME=HOST:PORT list of the nodes that bootstrap the cluster; must be identical on all of them at
-    /// every start. A node that is not listed joins the cluster. Omit it for a single-node cluster
+    /// every start. A node that is not listed joins through any listed node that is still a member.
+    /// Omit it for a single-node cluster
     #[arg(long, env = "HEADWATER_PEERS", value_name = "LIST")]
     pub(crate) peers: Option<String>,
     /// Data directory (required)
@@ -81,6 +83,10 @@ pub(crate) struct NodeArgs {
     /// Interval between the starts of two scrub passes, such as 12h [default: 24h]
     #[arg(long, env = "HEADWATER_SCRUB_EVERY", value_name = "TIME")]
     pub(crate) scrub_every: Option<String>,
+    /// Longest network round trip between two nodes, from 200ms to 500ms. A higher value makes failover slower
+    /// [default: 200ms]
+    #[arg(long, env = "HEADWATER_MAX_ROUND_TRIP", value_name = "TIME")]
+    pub(crate) max_round_trip: Option<String>,
     /// Highest disk and wire format level that this node uses. The cluster adopts a level once every node supports it;
     /// after that no node can be downgraded to a build or setting below it [default: the highest that this build
     /// supports]
@@ -121,6 +127,7 @@ pub(crate) struct NodeConfig {
     /// Bytes a second; 0 is never.
     pub(crate) scrub_rate: u64,
     pub(crate) scrub_every: Duration,
+    pub(crate) max_round_trip_ms: u64,
     pub(crate) format_level: FormatLevel,
 }
 
@@ -205,7 +212,7 @@ fn from_file(path: &Path) -> File {
 
 impl NodeArgs {
     /// Every setting that a file may hold, by its key.
-    fn fields(&mut self) -> [(&'static str, &mut Option<String>); 19] {
+    fn fields(&mut self) -> [(&'static str, &mut Option<String>); 20] {
         let Self {
             config: _,
             name,
@@ -227,6 +234,7 @@ impl NodeArgs {
             scrub_rate,
             scrub_every,
             format_level,
+            max_round_trip,
         } = self;
         [
             ("name", name),
@@ -248,6 +256,7 @@ impl NodeArgs {
             ("scrub-rate", scrub_rate),
             ("scrub-every", scrub_every),
             ("format-level", format_level),
+            ("max-round-trip", max_round_trip),
         ]
     }
 }
@@ -396,6 +405,13 @@ fn validate(args: NodeArgs) -> Result<NodeConfig, Vec<String>> {
             SCRUB_EVERY
         })
     });
+    let max_round_trip_ms = args.max_round_trip.map_or(*ROUND_TRIP_MS.start(), |text| {
+        let ms = humantime::parse_duration(&text).ok().and_then(|time| u64::try_from(time.as_millis()).ok());
+        ms.filter(|ms| ROUND_TRIP_MS.contains(ms)).unwrap_or_else(|| {
+            problems.push(format!("--max-round-trip {text:?}: use a time from 200ms to 500ms"));
+            0
+        })
+    });
     let format_level = args.format_level.map_or(FormatLevel::NEWEST, |text| {
         let level = text.parse().ok().map(FormatLevel::new);
         level.filter(|level| (FormatLevel::ONE..=FormatLevel::NEWEST).contains(level)).unwrap_or_else(|| {
@@ -419,6 +435,7 @@ fn validate(args: NodeArgs) -> Result<NodeConfig, Vec<String>> {
             credentials,
             tls,
             max_payload: usize::try_from(max_payload).expect("at most 32 MiB"),
+            max_round_trip_ms,
             min_free_space,
             scrub_rate,
             scrub_every,

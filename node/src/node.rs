@@ -398,6 +398,7 @@ fn lacks_room(error: &anyhow::Error) -> bool {
 /// Runs a node until SIGTERM or Ctrl-C.
 pub(crate) async fn run(config: NodeConfig) -> anyhow::Result<ExitCode> {
     die_with_parent();
+    crate::raft::timing::set_max_round_trip(config.max_round_trip_ms);
     let told_to_stop = stop_signal()?;
     let (ports, opened) = tokio::select! {
         opened = open_store(&config) => opened?,

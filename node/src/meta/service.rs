@@ -11,14 +11,13 @@ use super::MetaReplica;
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
-use crate::raft::{GroupState, RaftGroup, Role, WriteError};
+use crate::raft::timing::Timing;
+use crate::raft::{GroupKind, GroupState, RaftGroup, Role, WriteError};
 use crate::transport::{NodeId, Transport};
 
 /// How long a write looks for a leader before it gives up.
 const WRITE_PATIENCE: Duration = Duration::from_secs(5);
 const RETRY: Duration = Duration::from_millis(100);
-/// No other leader is elected within this time of a quorum's last answer: the catalog's election timeout is 700 ms.
-const LEASE_MS: u64 = 650;
 
 /// Why a catalogue write has no known result.
 #[derive(Debug, thiserror::Error)]
@@ -76,7 +75,8 @@ impl Meta {
     /// a stream does not exist.
     pub(crate) fn has_leader_lease(&self) -> bool {
         self.state().is_some_and(|state| {
-            let has_quorum = state.members.voters().len() == 1 || state.quorum_ack_ms.is_some_and(|ms| ms < LEASE_MS);
+            let has_quorum = state.members.voters().len() == 1
+                || state.quorum_ack_ms.is_some_and(|ms| ms < Timing::of(GroupKind::Meta).lease);
             let has_applied = self.replica.applied().is_some_and(|at| at.term.get() == state.term);
             state.role == Role::Leader && state.commit_known && has_quorum && has_applied
         })

@@ -21,6 +21,7 @@ use super::log_store::{EffectiveSync, LogStore};
 use super::machine::{Machine, Replica, SnapshotBody};
 use super::network::{Factory, RaftNet};
 use super::receiver::{Incoming, Member, Receiver, Told};
+use super::timing::Timing;
 use super::types::*;
 
 /// Timing differs: the catalogue must fail over before the streams that wait for it.
@@ -45,22 +46,15 @@ const EARLY_ROUNDS: u32 = 3;
 /// would be overtaken by the next, which openraft takes for a log that was cut.
 const API_CHANNEL: u64 = 1 << 20;
 
-/// Time between two heartbeats of a quiet stream group, in milliseconds.
-pub(super) const STREAM_HEARTBEAT_MS: u64 = 400;
-
 fn config(kind: GroupKind, group: GroupId, log_entries_to_keep: u64) -> openraft::Config {
-    // heartbeat + heartbeat_min_interval + heartbeat·13/64 must stay below election_timeout_min:
-    // meta 200+100+41 < 700, stream 400+300+82 < 1000.
-    let (heartbeat, min_interval, min, max) = match kind {
-        GroupKind::Meta => (200, 100, 700, 1200),
-        GroupKind::Stream => (STREAM_HEARTBEAT_MS, 300, 1000, 1500),
-    };
+    let timing = Timing::of(kind);
     openraft::Config {
         cluster_name: format!("group-{group}"),
-        heartbeat_interval: heartbeat,
-        heartbeat_min_interval: Some(min_interval),
-        election_timeout_min: min,
-        election_timeout_max: max,
+        // openraft uses this as the timeout too. `pace` sends heartbeats more often.
+        heartbeat_interval: timing.heartbeat_timeout,
+        heartbeat_min_interval: Some(timing.heartbeat_min_interval),
+        election_timeout_min: timing.election_min,
+        election_timeout_max: timing.election_max,
         enable_pre_vote: Some(true),
         enable_leader_restore: Some(false),
         allow_log_reversion: Some(false),

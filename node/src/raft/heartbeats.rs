@@ -18,8 +18,8 @@ use tokio::sync::oneshot;
 use super::codec::{BadMessage, Reader};
 use crate::transport::NodeId;
 
-/// How long a heartbeat waits for others to the same peer: far below any election timeout, and below the meta group's
-/// heartbeat interval, which bounds the answer's time too.
+/// How long a heartbeat waits for others to the same peer: far below any election timeout, and below the heartbeat's own
+/// timeout.
 const GATHER: Duration = Duration::from_millis(30);
 
 const ANSWERED: u8 = 0;

@@ -17,6 +17,7 @@ pub(crate) mod refound;
 mod sim;
 #[cfg(test)]
 mod suite;
+pub(crate) mod timing;
 pub(crate) mod transfer;
 mod types;
 
@@ -31,4 +32,4 @@ pub(crate) use log_store::EffectiveSync;
 pub(crate) use machine::{Committed, Replica, SnapshotHead};
 pub(crate) use network::{Directory, RaftNet, kind};
 pub(crate) use receiver::Receiver;
-pub(crate) use types::{GroupState, LEADER_LEASE_MS, LogPos, Members, Role, Standing};
+pub(crate) use types::{GroupState, LogPos, Members, Role, Standing};

@@ -9,19 +9,20 @@ use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use tokio_util::sync::CancellationToken;
 
-use super::group::{GroupKind, STREAM_HEARTBEAT_MS};
+use super::group::GroupKind;
 use super::receiver::{Member, Receiver};
+use super::timing::Timing;
 
 /// Groups take turns, so that a thousand of them do not all want the data thread at once.
 const TURNS: u64 = 4;
-const TURN: Duration = Duration::from_millis(STREAM_HEARTBEAT_MS / TURNS);
+const TURN_MS: u64 = 100;
 /// Without a leader for this long a member looks after itself: one missed heartbeat and a bit, so that its clock is on well
 /// before an election may begin.
-const ALONE_AFTER: Duration = Duration::from_millis(STREAM_HEARTBEAT_MS * 3 / 2);
+const ALONE_AFTER: Duration = Duration::from_millis(TURNS * TURN_MS * 3 / 2);
 
 /// Runs until `stopping`.
 pub(crate) async fn keep(receiver: Receiver, stopping: CancellationToken) {
-    let mut turns = tokio::time::interval(TURN);
+    let mut turns = tokio::time::interval(Duration::from_millis(TURN_MS));
     turns.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     for turn in (0..TURNS).cycle() {
         tokio::select! {
@@ -29,16 +30,17 @@ pub(crate) async fn keep(receiver: Receiver, stopping: CancellationToken) {
             () = stopping.cancelled() => return,
         }
         for (group, member) in receiver.members() {
-            if member.kind == GroupKind::Stream {
-                pace(&member, group % TURNS == turn);
-            }
+            let every = Timing::of(member.kind).heartbeat_every / TURN_MS;
+            pace(&member, group % every == turn % every);
         }
     }
 }
 
 fn pace(member: &Member, is_due: bool) {
     let leads = member.raft.server_metrics().borrow_watched().state == ServerState::Leader;
-    member.raft.runtime_config().tick(!leads && !member.told.is_recent(ALONE_AFTER));
+    if member.kind == GroupKind::Stream {
+        member.raft.runtime_config().tick(!leads && !member.told.is_recent(ALONE_AFTER));
+    }
     if leads && is_due {
         // Never waits: a group whose queue is full has other messages on their way to its followers.
         let _stopped = at_once(member.raft.trigger().heartbeat());

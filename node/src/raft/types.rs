@@ -141,10 +141,6 @@ pub(crate) enum Role {
 /// takes.
 pub(super) const QUORUM_SILENT_MS: u64 = 3_000;
 
-/// For this long after a quorum has last answered it nobody else can lead a stream, in milliseconds: shorter than
-/// `election_timeout_min`.
-pub(crate) const LEADER_LEASE_MS: u64 = 900;
-
 /// The part of [`GroupState`] that every proposal looks at.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Standing {

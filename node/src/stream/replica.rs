@@ -34,8 +34,9 @@ use crate::log_check;
 use crate::no_sync_mutex::{NoSyncGuard, NoSyncMutex};
 use crate::node::Context;
 use crate::panics::contain;
+use crate::raft::timing::Timing;
 use crate::raft::transfer::Staged;
-use crate::raft::{Committed, EffectiveSync, LEADER_LEASE_MS, LogPos, Members, RaftGroup, Replica, Role, SnapshotHead};
+use crate::raft::{Committed, EffectiveSync, GroupKind, LogPos, Members, RaftGroup, Replica, Role, SnapshotHead};
 
 /// What a replica is opened from; the catalogue's record and this node's place in it.
 #[derive(Clone, Debug)]
@@ -292,9 +293,10 @@ impl StreamReplica {
             return true;
         }
         let Some(state) = self.raft_state() else { return false };
+        let lease = Timing::of(GroupKind::Stream).lease;
         let left = match state.quorum_ack_ms {
-            _ if state.members.voters().len() == 1 => LEADER_LEASE_MS,
-            Some(ms) => LEADER_LEASE_MS.saturating_sub(ms),
+            _ if state.members.voters().len() == 1 => lease,
+            Some(ms) => lease.saturating_sub(ms),
             None => 0,
         };
         let leads = state.role == Role::Leader && left > 0;

@@ -377,6 +377,13 @@ impl Cluster {
         }
     }
 
+    /// The `--peers` of these nodes, from their next start on.
+    pub fn set_peers(&mut self, nodes: &[usize], peers: &str) {
+        for i in nodes {
+            self.nodes[*i].seeds = Some(peers.to_owned());
+        }
+    }
+
     /// `kill -9` of node `i`; returns when the process is gone.
     ///
     /// # Errors

@@ -34,6 +34,8 @@ pub struct Node {
     pub(crate) ports: Vec<Ports>,
     /// How many nodes the cluster began with: all, unless [`crate::Cluster::founded_by`] says otherwise.
     pub(crate) founders: usize,
+    /// Its `--peers`, if not the founders.
+    pub(crate) seeds: Option<String>,
     /// Nodes are told each other's names, which [`crate::networks::Networks::tell_names`] says where they are.
     pub(crate) by_name: bool,
     pub(crate) always: bool,
@@ -64,6 +66,7 @@ impl Node {
             index,
             ports,
             founders,
+            seeds: None,
             by_name: false,
             always,
             namespace: None,
@@ -90,6 +93,12 @@ impl Node {
     pub fn http(&self) -> String {
         let Ports { host, http, .. } = self.ports[self.index];
         format!("http://{host}:{http}")
+    }
+
+    /// `HOST:PORT` of its cluster port.
+    pub fn cluster_addr(&self) -> String {
+        let Ports { host, cluster, .. } = self.ports[self.index];
+        format!("{host}:{cluster}")
     }
 
     /// Its process id, if it runs.
@@ -150,7 +159,7 @@ impl Node {
         };
         let founders = self.ports.iter().enumerate().take(self.founders);
         let peers: Vec<_> = founders.map(|(i, p)| format!("n{}={}:{}", i + 1, host(i, p), p.cluster)).collect();
-        peers.join(",")
+        self.seeds.clone().unwrap_or_else(|| peers.join(","))
     }
 
     /// Fails if the process ended by itself, with the end of its log.

@@ -17,6 +17,7 @@ mod durability;
 mod failovers;
 mod health;
 mod io_faults;
+mod links;
 mod low_space;
 mod matrix;
 mod membership;

@@ -135,6 +135,22 @@ fn b11_cuts_between_nodes_that_run() {
     });
 }
 
+#[test]
+fn a_moved_node_serves_while_dns_still_has_its_old_address() {
+    run_on(Cluster::on_named_networks(), async |cluster| {
+        cluster.create_stream(Cluster::stream_config(STREAM, 3)).await?;
+        cluster.wait_all_recovered(RECOVERED).await?;
+        cluster.stop(2)?;
+        cluster.move_away(2)?;
+        cluster.restart(2)?;
+        let is_ready = async |c: &mut Cluster| crate::links::status_is(c, 2, "/readyz", 200).await;
+        cluster.until(RECOVERED, "it is ready", is_ready).await?;
+        let ack = cluster.client(2).await?.request(format!("{STREAM}.key"), "x".into()).await?;
+        ensure!(crate::answers::json_of(&ack)["seq"] == 1, "{ack:?}");
+        cluster.wait_replicas(STREAM).await
+    });
+}
+
 /// A pod that comes back has another address, which its name leads to a little later. A name that leads nowhere for a while
 /// is looked up again and again: both ways stand a second or two after that, on a busy machine in three.
 #[test]
