@@ -27,7 +27,7 @@ pub use status::{
     SnapshotStatus, StreamStatus,
 };
 pub use stream::{
-    AdoptionPolicy, ClusterRef, DeletionPolicy, Discard, Republish, Retention, Storage, Stream, StreamSpec,
+    AdoptionPolicy, ClusterRef, DeletionPolicy, Discard, Placement, Republish, Retention, Storage, Stream, StreamSpec,
     SubjectTransform, SyncMode, UpdatePolicy,
 };
 

@@ -3,6 +3,7 @@
 #![expect(unreachable_pub, reason = "the schema derive repeats each type, with its visibility, inside a function")]
 
 mod mapping;
+mod placement;
 
 use std::collections::BTreeMap;
 
@@ -11,6 +12,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 pub use self::mapping::{Republish, SubjectTransform};
+pub use self::placement::Placement;
 use crate::duration::GoDuration;
 use crate::status::StreamStatus;
 
@@ -247,6 +249,10 @@ pub struct StreamSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub allow_direct: Option<bool>,
 
+    /// Restrict the replicas to certain nodes. `{}` means any node. Default: any node.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub placement: Option<Placement>,
+
     /// Sequence number of the first message; 0 means 1. Immutable. Default: 1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0))]
@@ -475,6 +481,7 @@ impl StreamSpec {
             deny_purge: Some(self.deny_purge.unwrap_or(false)),
             allow_rollup: Some(self.allow_rollup.unwrap_or(markers || schedules)),
             allow_direct: Some(self.allow_direct.unwrap_or(false)),
+            placement: Some(self.placement.clone().unwrap_or_default()),
             first_sequence: Some(self.first_sequence.unwrap_or(1)),
             subject_transform: Some(self.subject_transform.clone().unwrap_or_default()),
             republish: Some(self.republish.clone().unwrap_or_default()),

@@ -8,7 +8,8 @@ use serde_json::{Value, json};
 use super::{BadDuration, nanos};
 use crate::stream::{Republish, StreamSpec, SubjectTransform};
 
-pub(super) const KEYS: [&str; 7] = [
+pub(super) const KEYS: [&str; 8] = [
+    "placement",
     "first_seq",
     "subject_transform",
     "republish",
@@ -23,6 +24,7 @@ const ALL_SUBJECTS: &str = ">";
 /// Each key with the spec's value for it, if the spec sets one.
 pub(super) fn values(spec: &StreamSpec) -> Result<[(&'static str, Option<Value>); KEYS.len()], BadDuration> {
     Ok([
+        ("placement", spec.placement.as_ref().map(|placement| json!({"tags": placement.tags}))),
         ("first_seq", spec.first_sequence.map(Value::from)),
         ("subject_transform", spec.subject_transform.as_ref().map(transform)),
         ("republish", spec.republish.as_ref().map(republish)),
@@ -75,6 +77,9 @@ pub(super) fn requires_rollup(config: &Value) -> bool {
 pub(super) fn canonical(key: &str, config: &Value) -> Value {
     let value = &config[key];
     match key {
+        "placement" => {
+            value["tags"].as_array().filter(|tags| !tags.is_empty()).map_or(Value::Null, |tags| json!({"tags": tags}))
+        }
         "first_seq" => value.as_u64().unwrap_or(0).max(1).into(),
         "subject_delete_marker_ttl" => value.as_i64().unwrap_or(0).into(),
         "allow_msg_ttl" | "allow_msg_counter" | "allow_msg_schedules" => value.as_bool().unwrap_or(false).into(),

@@ -6,6 +6,7 @@
 // A panic here takes a node down, and the order of a hash map differs between replicas.
 #![warn(clippy::unwrap_used, clippy::iter_over_hash_type)]
 
+pub mod balance;
 pub mod ban;
 pub mod catalog;
 pub mod clock;

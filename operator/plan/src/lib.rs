@@ -27,6 +27,7 @@ pub mod scale;
 pub mod status;
 pub mod step;
 pub mod time;
+pub mod topology;
 pub mod wire;
 pub mod wording;
 

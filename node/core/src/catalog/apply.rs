@@ -33,6 +33,7 @@ impl CatalogCommand {
             Self::InitCluster { .. }
             | Self::RegisterNode { .. }
             | Self::SetNodeState { .. }
+            | Self::AssignTopology { .. }
             | Self::LoseNodes { .. }
             | Self::RaiseFormatLevel { .. }
             | Self::AcquireFence { .. }
@@ -87,6 +88,7 @@ impl Catalog {
                 self.register_node(reported, last_boot_epoch)
             }
             CatalogCommand::SetNodeState { name, state } => self.set_node_state(&name, state),
+            CatalogCommand::AssignTopology { name, topology } => self.assign_topology(name, topology),
             CatalogCommand::CreateStream { key, subjects, config, replicas, owner } => {
                 self.create_stream(index, key, subjects, config, replicas, owner)
             }
@@ -229,6 +231,7 @@ impl Catalog {
         }
         self.nodes.get_mut(name).ok_or_else(not_found)?.state = state;
         if state == NodeState::Removed {
+            self.topologies.remove(name);
             // Nobody waits for a node that is gone for good.
             let waiting: Vec<StreamId> = self.removals.keys().chain(self.streams.keys()).copied().collect();
             for id in waiting {

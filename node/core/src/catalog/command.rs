@@ -8,6 +8,7 @@ use thiserror::Error;
 use super::fence::{FenceNumber, FenceRefusal};
 use super::node::{Addresses, NodeName, NodeState};
 use super::stream::{Owner, Replica, StreamKey};
+use super::topology::Topology;
 use crate::format_level::FormatLevel;
 use crate::ids::{Generation, GroupId, RaftNodeId, StreamId, Timestamp};
 
@@ -112,6 +113,13 @@ pub enum CatalogCommand {
         /// The new state; `draining` needs that the other nodes are enough for the streams, `removed` that the node is
         /// draining, and that no stream is placed there any more.
         state: NodeState,
+    },
+    /// Replaces the failure domains and tags assigned to a node. Needs format level 3.
+    AssignTopology {
+        /// The node.
+        name: NodeName,
+        /// The new assignment.
+        topology: Topology,
     },
     /// Creates a stream; its id is the entry's log index.
     CreateStream {

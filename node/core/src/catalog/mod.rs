@@ -17,6 +17,7 @@ mod node;
 pub mod placement;
 mod resize;
 mod stream;
+mod topology;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,6 +29,7 @@ pub use node::{Addresses, NodeEntry, NodeName, NodeState};
 pub use stream::{
     Owner, PlacedHere, Regrouped, Rejoined, Removal, Replica, StreamEntry, StreamKey, StreamState, Verdict,
 };
+pub use topology::Topology;
 
 use headwater_protocol::subject;
 
@@ -52,6 +54,9 @@ pub struct Catalog {
     /// Left out at the first level, as nodes from before there were levels write it.
     #[serde(default, skip_serializing_if = "FormatLevel::is_one")]
     format_level: FormatLevel,
+    /// Assigned through the admin API; empty below format level 3.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    topologies: BTreeMap<NodeName, Topology>,
     /// Derived from `streams`.
     #[serde(skip)]
     names: BTreeMap<StreamKey, StreamId>,
@@ -103,6 +108,11 @@ impl Catalog {
     /// The node whose current incarnation this is.
     pub fn node_by_incarnation(&self, incarnation: RaftNodeId) -> Option<&NodeEntry> {
         self.nodes.values().find(|node| node.incarnation == incarnation)
+    }
+
+    /// The number of replicas on a node, without those that are leaving it.
+    pub fn replicas_on(&self, node: &NodeName) -> usize {
+        self.index.load(node).replicas
     }
 
     /// A live stream.

@@ -1,4 +1,4 @@
-//! Streams on nodes that leave: which nodes a stream has next, and which nodes may not leave.
+//! Streams on nodes that leave or do not match their placement: their next nodes, and which nodes may not leave.
 //!
 //! Every step is one change of the stream's replicas (`resize.rs`), begun by its leader: another node's replica
 //! joins, catches up and gets a vote before the one on the leaving node goes. A stream with one replica has two for a while.
@@ -36,7 +36,7 @@ pub fn next_move(
     leader: Option<&NodeName>,
 ) -> Result<Move, NoSuitableNodes> {
     let wanted = stream.wanted_replicas();
-    let leaves = |replica: &&Replica| catalog.node(&replica.node).is_some_and(|node| node.state != NodeState::Active);
+    let leaves = |replica: &&Replica| catalog.must_move(stream, replica);
     let (go, stay): (Vec<&Replica>, Vec<&Replica>) = stream.replicas.iter().partition(leaves);
     if go.is_empty() {
         return match stream.replicas.len() == wanted {
@@ -81,7 +81,8 @@ pub fn next_move(
     }
     let replicas = wanted.max(keep.len() + 1);
     // The node that gives its place up is no candidate, as it leaves.
-    let request = PlacementRequest { replicas, keep: keep.clone(), avoid, ..PlacementRequest::default() };
+    let request =
+        PlacementRequest { replicas, keep: keep.clone(), avoid, tags: stream.placement_tags(), preferred: None };
     let chosen = place(catalog, &stream.key, &request)?.into_iter().map(|replica| replica.node);
     let new = chosen.filter(|node| !keep.contains(node)).collect();
     Ok(Move::To([keep, new].concat()))
@@ -95,9 +96,18 @@ impl Catalog {
         let stays = |replica: &Replica| {
             replica.node != *name && self.node(&replica.node).is_some_and(|node| node.state == NodeState::Active)
         };
-        let is_short = |stream: &&StreamEntry| stream.wanted_replicas() > remain && !stream.replicas.iter().all(stays);
+        let is_short = |stream: &&StreamEntry| {
+            let tags = stream.placement_tags();
+            let matching =
+                self.active_nodes().filter(|node| node.name != *name && self.node_matches(&node.name, &tags));
+            stream.wanted_replicas() > matching.count() && !stream.replicas.iter().all(stays)
+        };
         let mut short = self.streams().filter(is_short);
-        let named = |stream: &StreamEntry| format!("{} ({})", stream.key.name, stream.wanted_replicas());
+        let named = |stream: &StreamEntry| {
+            let tags = Vec::from_iter(stream.placement_tags()).join(" ");
+            let tagged = if tags.is_empty() { "" } else { " tagged " };
+            format!("{} ({}{tagged}{tags})", stream.key.name, stream.wanted_replicas())
+        };
         let streams: Vec<String> = short.by_ref().take(NAMED_MAX).map(named).collect();
         if streams.is_empty() && remain > 0 {
             return Ok(());

@@ -1,19 +1,19 @@
 //! Where a new stream's replicas go: a pure choice, the same for the same catalogue.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use thiserror::Error;
 
-use super::Catalog;
 use super::node::{NodeEntry, NodeName, NodeState};
 use super::stream::{Replica, StreamEntry, StreamKey};
+use super::{Catalog, Topology};
 
 /// What a stream asks of its nodes.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct PlacementRequest {
     /// Replicas wanted, at least 1.
     pub replicas: usize,
-    /// Tags that every node must have.
+    /// Tags that every node must have, or lack if they start with `!`.
     pub tags: BTreeSet<String>,
     /// Nodes that keep their replica.
     pub keep: Vec<NodeName>,
@@ -33,29 +33,29 @@ pub struct NoSuitableNodes {
     pub found: usize,
 }
 
-/// Chooses nodes: kept ones first, then zones not used yet, then fewest replicas, then by a hash of stream and node,
+/// Chooses nodes: kept ones first, then unused hosts, unused zones, fewest replicas, and a hash of stream and node,
 /// so that equal nodes share evenly. The first of the result is asked to lead: the one that leads least.
 pub fn place(catalog: &Catalog, key: &StreamKey, request: &PlacementRequest) -> Result<Vec<Replica>, NoSuitableNodes> {
     let wanted = request.replicas.max(1);
-    let mut candidates: Vec<&NodeEntry> = catalog
+    let mut candidates: Vec<(&NodeEntry, Topology)> = catalog
         .nodes()
         .filter(|node| {
             let kept = request.keep.contains(&node.name) && node.state != NodeState::Removed;
             kept || (node.state == NodeState::Active
                 && !node.is_lost()
-                && node.tags.is_superset(&request.tags)
+                && catalog.node_matches(&node.name, &request.tags)
                 && !request.avoid.contains(&node.name))
         })
+        .map(|node| (node, catalog.topology(&node.name)))
         .collect();
     let found = candidates.len();
     let mut chosen: Vec<&NodeEntry> = Vec::new();
-    let mut zones: BTreeMap<&str, usize> = BTreeMap::new();
+    let mut used: Vec<Topology> = Vec::new();
     while chosen.len() < wanted {
-        let best = candidates.iter().enumerate().min_by_key(|(_, node)| {
-            let zone_used = node.zone.as_deref().map_or(0, |zone| zones.get(zone).copied().unwrap_or(0));
+        let best = candidates.iter().enumerate().min_by_key(|(_, (node, topology))| {
             (
                 !request.keep.contains(&node.name),
-                zone_used,
+                topology.overlap(&used),
                 catalog.index.load(&node.name).replicas,
                 spread(key, &node.name),
                 &node.name,
@@ -64,10 +64,8 @@ pub fn place(catalog: &Catalog, key: &StreamKey, request: &PlacementRequest) -> 
         let Some((at, _)) = best else {
             return Err(NoSuitableNodes { wanted, found });
         };
-        let node = candidates.swap_remove(at);
-        if let Some(zone) = node.zone.as_deref() {
-            *zones.entry(zone).or_default() += 1;
-        }
+        let (node, topology) = candidates.swap_remove(at);
+        used.push(topology);
         chosen.push(node);
     }
     chosen.sort_by_key(|node| {
@@ -82,7 +80,7 @@ pub fn place(catalog: &Catalog, key: &StreamKey, request: &PlacementRequest) -> 
 }
 
 /// Chooses the nodes of a stream that gets another number of replicas. Of more, those that it has stay; of fewer, the
-/// leader stays, then whoever is none of `avoid`.
+/// leader stays, then whoever is none of `avoid`, in as many failure domains as possible.
 pub fn resized(
     catalog: &Catalog,
     stream: &StreamEntry,
@@ -92,11 +90,17 @@ pub fn resized(
 ) -> Result<Vec<NodeName>, NoSuitableNodes> {
     let mut stay: Vec<&Replica> = stream.replicas.iter().collect();
     if wanted <= stay.len() {
-        stay.sort_by_key(|replica| {
-            (Some(&replica.node) != leader, avoid.contains(&replica.node), !stream.votes(replica.raft_id))
-        });
-        stay.truncate(wanted.max(1));
-        return Ok(stay.into_iter().map(|replica| replica.node.clone()).collect());
+        let (mut kept, mut used): (Vec<NodeName>, Vec<Topology>) = (Vec::new(), Vec::new());
+        while kept.len() < wanted.max(1) && !stay.is_empty() {
+            stay.sort_by_key(|replica| {
+                let overlap = catalog.topology(&replica.node).overlap(&used);
+                (Some(&replica.node) != leader, avoid.contains(&replica.node), !stream.votes(replica.raft_id), overlap)
+            });
+            let node = &stay.remove(0).node;
+            used.push(catalog.topology(node));
+            kept.push(node.clone());
+        }
+        return Ok(kept);
     }
     let keep: Vec<NodeName> = stay.iter().map(|replica| replica.node.clone()).collect();
     let request = PlacementRequest {
@@ -104,7 +108,7 @@ pub fn resized(
         preferred: leader.cloned(),
         keep: keep.clone(),
         avoid,
-        ..PlacementRequest::default()
+        tags: stream.placement_tags(),
     };
     let chosen = place(catalog, &stream.key, &request)?.into_iter().map(|replica| replica.node);
     let new = chosen.filter(|node| !keep.contains(node)).collect::<Vec<_>>();

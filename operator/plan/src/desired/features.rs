@@ -13,6 +13,9 @@ impl Found {
         if spec.first_sequence.is_some_and(|first| first < 0) {
             self.add("firstSequence", "may not be negative");
         }
+        if spec.placement.iter().flat_map(|placement| placement.tags.iter().flatten()).any(String::is_empty) {
+            self.add("placement.tags", "may not contain an empty tag");
+        }
         let marker_ttl = self.duration("subjectDeleteMarkerTtl", spec.subject_delete_marker_ttl.as_deref());
         if marker_ttl.is_some_and(|ttl| ttl != 0 && ttl < MARKER_TTL_MIN_NS) {
             self.add("subjectDeleteMarkerTtl", "must be 0s (no markers) or at least 1s");

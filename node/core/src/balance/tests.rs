@@ -1,0 +1,1 @@
+//! The balancer against a model cluster.
