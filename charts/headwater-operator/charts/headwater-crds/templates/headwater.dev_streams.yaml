@@ -220,6 +220,18 @@ spec:
                 minLength: 1
                 pattern: ^[^\s.*>/\\]+$
                 type: string
+              placement:
+                description: 'Restrict the replicas to certain nodes. `{}` means any node. Default: any node.'
+                properties:
+                  tags:
+                    description: Tags that every replica's node must have; `!tag` excludes the nodes that have it. A change moves the replicas.
+                    items:
+                      maxLength: 385
+                      minLength: 1
+                      type: string
+                    maxItems: 64
+                    type: array
+                type: object
               preventDelete:
                 description: 'NACK-compatible alias for `deletionPolicy: Retain`.'
                 type: boolean
