@@ -1,6 +1,6 @@
 # One image with both programs: `docker build -t headwater .`, about 10 minutes on 4 cores.
-# It holds them and the libraries they load, no shell: at most 43 MB, of which 17 MB are pulled. It runs as 65532 and never writes to
-# its root.
+# It holds them with their libraries and a CA bundle, and no shell. It runs as 65532 or any other UID, and writes only
+# to /data.
 #
 # Meant to be the same whenever it is built: dependencies are locked, and tests/tools/rootfs gives all files one time.
 # By itself it is not, for two reasons:
@@ -11,8 +11,10 @@ ARG RUST_IMAGE=rust:1.95-bookworm
 FROM ${RUST_IMAGE} AS build
 WORKDIR /src
 COPY . .
-# Both caches are the engine's own: the next build takes what has not changed from there.
-RUN --mount=type=cache,target=/usr/local/cargo/registry --mount=type=cache,target=/src/target \
+# One pair of caches per platform: a multi-platform build runs this step concurrently, with the same paths.
+ARG TARGETPLATFORM
+RUN --mount=type=cache,id=headwater-registry-${TARGETPLATFORM},sharing=locked,target=/usr/local/cargo/registry \
+    --mount=type=cache,id=headwater-target-${TARGETPLATFORM},sharing=locked,target=/src/target \
     cargo build --release --locked -p headwater -p headwater-operator \
  && tests/tools/rootfs /rootfs target/release/headwater target/release/headwater-operator
 

@@ -4,7 +4,7 @@ description: Runs Headwater clusters and keeps their streams, from Kubernetes ob
 type: application
 version: 0.1.0
 appVersion: "0.1.0"
-kubeVersion: ">=1.33.0-0"
+kubeVersion: ">=1.31.0-0"
 keywords: [headwater, nats, jetstream, streaming, operator]
 dependencies:
   # Without a repository: the chart lies in charts/, so that a checkout installs as it is.

@@ -4,7 +4,7 @@ fullnameOverride: ""
 crds:
   # Install and upgrade the CRDs with this chart. One release per Kubernetes cluster may do so.
   enabled: true
-  # Keep the CRDs, and with them every object, on uninstall.
+  # Keep the CRDs, and with them every object, on uninstall and when Argo CD prunes.
   keep: true
 
 # One process acts, elected by a Lease; the others take over within 15 s.
@@ -60,6 +60,7 @@ metrics:
 
 monitoring:
   # Needs the Prometheus Operator: a ServiceMonitor for the operator and a PodMonitor for the nodes of all clusters.
+  # Without metrics.service, the operator gets a PodMonitor too.
   monitors:
     enabled: false
     interval: 30s
@@ -101,6 +102,8 @@ podTemplate:
   labels: {}
   annotations: {}
   priorityClassName: ""
+  # Replaces the default, which is UID 65532 or, on OpenShift, the assigned one.
+  securityContext: {}
   nodeSelector: {}
   tolerations: []
   affinity: {}

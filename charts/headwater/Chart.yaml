@@ -4,7 +4,7 @@ description: A Headwater cluster and its streams. Needs the chart headwater-oper
 type: application
 version: 0.1.0
 appVersion: "0.1.0"
-kubeVersion: ">=1.33.0-0"
+kubeVersion: ">=1.31.0-0"
 keywords: [headwater, nats, jetstream, streaming]
 annotations:
   artifacthub.io/license: Apache-2.0

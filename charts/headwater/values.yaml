@@ -1,3 +1,6 @@
+# Name of the StreamCluster, and so of its Service and pods. Default: headwater. Another name is another, empty cluster.
+fullnameOverride: ""
+
 # Spec of the StreamCluster, every field of it: `kubectl explain streamclusters.headwater.dev.spec`.
 # Left empty: 3 nodes with 10Gi each, and the image that the operator runs.
 cluster: {}
@@ -19,5 +22,16 @@ streams: {}
 test:
   # Default: the cluster's image, else headwater with the chart's appVersion.
   image: ""
+  # Default: cluster.imagePullPolicy.
+  imagePullPolicy: ""
   # Default: the cluster's Service. With hashed passwords only: nats://USER:PASSWORD@headwater:4222.
   server: ""
+
+# A pod with the nats CLI, configured for this cluster: kubectl exec deployment/headwater-toolbox -- nats stream ls
+toolbox:
+  enabled: false
+  image: natsio/nats-box:0.18.0
+  imagePullPolicy: ""
+  # More environment, such as NATS_USER and NATS_PASSWORD from a Secret.
+  env: []
+  resources: {}

@@ -14,18 +14,18 @@ metadata:
     helm.sh/chart: headwater-operator-0.1.0
 rules:
   - apiGroups: [headwater.dev]
-    resources: [streams]
-    # patch adds and removes the finalizer; nothing here creates or deletes a Stream or a StreamCluster.
+    resources: [streams, consumers, keyvalues, objectstores]
+    # patch adds and removes the finalizer; nothing here creates or deletes any of these, or a StreamCluster.
     verbs: [get, list, watch, patch]
   - apiGroups: [headwater.dev]
     resources: [streamclusters]
     verbs: [get, list, watch]
   - apiGroups: [headwater.dev]
-    resources: [streams/status, streamclusters/status]
+    resources: [streams/status, consumers/status, keyvalues/status, objectstores/status, streamclusters/status]
     verbs: [get, patch, update]
   - apiGroups: [headwater.dev]
     # Owner references that block deletion need the last one where the API server enforces their permission.
-    resources: [streams/finalizers, streamclusters/finalizers]
+    resources: [streams/finalizers, consumers/finalizers, keyvalues/finalizers, objectstores/finalizers, streamclusters/finalizers]
     verbs: [update]
   # What a StreamCluster consists of. It goes by owner references, so almost nothing is deleted here.
   - apiGroups: [apps]
@@ -155,6 +155,11 @@ spec:
             # What StreamClusters run that name no image.
             - name: HEADWATER_NODE_IMAGE
               value: headwater:0.1.0
+            # With an IPv6 address among them, the operator and the nodes listen on both IP families.
+            - name: POD_IPS
+              valueFrom:
+                fieldRef:
+                  fieldPath: status.podIPs
             - name: RUST_LOG
               value: "info"
           ports:

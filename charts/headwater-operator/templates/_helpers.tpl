@@ -13,7 +13,7 @@
 {{/* The name is the same for every release: a cluster's NetworkPolicy lets in pods that carry it. */}}
 {{- define "headwater-operator.selector" -}}
 app.kubernetes.io/name: headwater-operator
-app.kubernetes.io/instance: {{ .Release.Name }}
+app.kubernetes.io/instance: {{ toYaml .Release.Name }}
 {{- end }}
 
 {{- define "headwater-operator.labels" -}}
@@ -22,7 +22,7 @@ app.kubernetes.io/component: operator
 app.kubernetes.io/part-of: headwater
 app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}
 app.kubernetes.io/managed-by: {{ .Release.Service }}
-helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
+helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" | trunc 63 | trimAll "-_." }}
 {{- end }}
 
 {{- define "headwater-operator.serviceAccount" -}}
@@ -56,18 +56,18 @@ headwater-operator{{ if .Values.watch.namespace }}-local{{ end }}
 {{/* What the operator may do in the namespaces it watches; used by both role kinds. */}}
 {{- define "headwater-operator.rules" -}}
 - apiGroups: [headwater.dev]
-  resources: [streams]
-  # patch adds and removes the finalizer; nothing here creates or deletes a Stream or a StreamCluster.
+  resources: [streams, consumers, keyvalues, objectstores]
+  # patch adds and removes the finalizer; nothing here creates or deletes any of these, or a StreamCluster.
   verbs: [get, list, watch, patch]
 - apiGroups: [headwater.dev]
   resources: [streamclusters]
   verbs: [get, list, watch]
 - apiGroups: [headwater.dev]
-  resources: [streams/status, streamclusters/status]
+  resources: [streams/status, consumers/status, keyvalues/status, objectstores/status, streamclusters/status]
   verbs: [get, patch, update]
 - apiGroups: [headwater.dev]
   # Owner references that block deletion need the last one where the API server enforces their permission.
-  resources: [streams/finalizers, streamclusters/finalizers]
+  resources: [streams/finalizers, consumers/finalizers, keyvalues/finalizers, objectstores/finalizers, streamclusters/finalizers]
   verbs: [update]
 # What a StreamCluster consists of. It goes by owner references, so almost nothing is deleted here.
 - apiGroups: [apps]

@@ -3,7 +3,7 @@ apiVersion: v1
 kind: ConfigMap
 metadata:
   name: {{ include "headwater-operator.fullname" . }}-dashboard
-  namespace: {{ .Release.Namespace }}
+  namespace: {{ toYaml .Release.Namespace }}
   labels:
     {{- include "headwater-operator.labels" . | nindent 4 }}
     {{- with .Values.monitoring.dashboard.labels }}

@@ -1,8 +1,8 @@
 apiVersion: apps/v1
 kind: Deployment
 metadata:
-  name: {{ include "headwater-operator.fullname" . }}
-  namespace: {{ .Release.Namespace }}
+  name: {{ include "headwater-operator.fullname" . | toYaml }}
+  namespace: {{ toYaml .Release.Namespace }}
   labels:
     {{- include "headwater-operator.labels" . | nindent 4 }}
 spec:
@@ -23,23 +23,29 @@ spec:
         {{- toYaml . | nindent 8 }}
         {{- end }}
     spec:
-      serviceAccountName: {{ include "headwater-operator.serviceAccount" . }}
+      serviceAccountName: {{ include "headwater-operator.serviceAccount" . | toYaml }}
       automountServiceAccountToken: true
       enableServiceLinks: false
       # Longer than the operator takes to finish the step in hand and to release its Lease.
       terminationGracePeriodSeconds: 30
       securityContext:
+        {{- with .Values.podTemplate.securityContext }}
+        {{- toYaml . | nindent 8 }}
+        {{- else }}
         runAsNonRoot: true
+        {{- if not (.Capabilities.APIVersions.Has "security.openshift.io/v1") }}
         runAsUser: 65532
         runAsGroup: 65532
+        {{- end }}
         seccompProfile:
           type: RuntimeDefault
+        {{- end }}
       {{- with .Values.imagePullSecrets }}
       imagePullSecrets:
         {{- toYaml . | nindent 8 }}
       {{- end }}
       {{- with .Values.podTemplate.priorityClassName }}
-      priorityClassName: {{ . }}
+      priorityClassName: {{ toYaml . }}
       {{- end }}
       {{- with .Values.podTemplate.nodeSelector }}
       nodeSelector:
@@ -73,6 +79,11 @@ spec:
             # What StreamClusters run that name no image.
             - name: HEADWATER_NODE_IMAGE
               value: {{ include "headwater-operator.image" . }}
+            # With an IPv6 address among them, the operator and the nodes listen on both IP families.
+            - name: POD_IPS
+              valueFrom:
+                fieldRef:
+                  fieldPath: status.podIPs
             - name: RUST_LOG
               value: {{ .Values.log.filter | quote }}
             {{- with .Values.env }}

@@ -4,7 +4,7 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
   name: {{ include "headwater-operator.fullname" . }}-lease
-  namespace: {{ include "headwater-operator.leaseNamespace" . }}
+  namespace: {{ include "headwater-operator.leaseNamespace" . | toYaml }}
   labels:
     {{- include "headwater-operator.labels" . | nindent 4 }}
 rules:
@@ -21,7 +21,7 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
 metadata:
   name: {{ include "headwater-operator.fullname" . }}-lease
-  namespace: {{ include "headwater-operator.leaseNamespace" . }}
+  namespace: {{ include "headwater-operator.leaseNamespace" . | toYaml }}
   labels:
     {{- include "headwater-operator.labels" . | nindent 4 }}
 roleRef:
@@ -30,6 +30,6 @@ roleRef:
   name: {{ include "headwater-operator.fullname" . }}-lease
 subjects:
   - kind: ServiceAccount
-    name: {{ include "headwater-operator.serviceAccount" . }}
-    namespace: {{ .Release.Namespace }}
+    name: {{ include "headwater-operator.serviceAccount" . | toYaml }}
+    namespace: {{ toYaml .Release.Namespace }}
 {{- end }}

@@ -1,9 +1,9 @@
 {{- if .Values.monitoring.monitors.enabled }}
 apiVersion: monitoring.coreos.com/v1
-kind: ServiceMonitor
+kind: {{ if .Values.metrics.service.enabled }}ServiceMonitor{{ else }}PodMonitor{{ end }}
 metadata:
-  name: {{ include "headwater-operator.fullname" . }}
-  namespace: {{ .Release.Namespace }}
+  name: {{ include "headwater-operator.fullname" . | toYaml }}
+  namespace: {{ toYaml .Release.Namespace }}
   labels:
     {{- include "headwater-operator.labels" . | nindent 4 }}
     {{- with .Values.monitoring.monitors.labels }}
@@ -13,7 +13,7 @@ spec:
   selector:
     matchLabels:
       {{- include "headwater-operator.selector" . | nindent 6 }}
-  endpoints:
+  {{ if .Values.metrics.service.enabled }}endpoints{{ else }}podMetricsEndpoints{{ end }}:
     - port: metrics
       interval: {{ .Values.monitoring.monitors.interval }}
 ---
@@ -21,7 +21,7 @@ apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
 metadata:
   name: {{ include "headwater-operator.fullname" . }}-nodes
-  namespace: {{ .Release.Namespace }}
+  namespace: {{ toYaml .Release.Namespace }}
   labels:
     {{- include "headwater-operator.labels" . | nindent 4 }}
     {{- with .Values.monitoring.monitors.labels }}
@@ -30,7 +30,7 @@ metadata:
 spec:
   namespaceSelector:
     {{- if .Values.watch.namespace }}
-    matchNames: [{{ .Values.watch.namespace }}]
+    matchNames: [{{ toYaml .Values.watch.namespace }}]
     {{- else }}
     any: true
     {{- end }}

@@ -2,8 +2,8 @@
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
-  name: {{ include "headwater-operator.fullname" . }}
-  namespace: {{ .Release.Namespace }}
+  name: {{ include "headwater-operator.fullname" . | toYaml }}
+  namespace: {{ toYaml .Release.Namespace }}
   labels:
     {{- include "headwater-operator.labels" . | nindent 4 }}
 spec:

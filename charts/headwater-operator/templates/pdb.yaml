@@ -2,8 +2,8 @@
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
-  name: {{ include "headwater-operator.fullname" . }}
-  namespace: {{ .Release.Namespace }}
+  name: {{ include "headwater-operator.fullname" . | toYaml }}
+  namespace: {{ toYaml .Release.Namespace }}
   labels:
     {{- include "headwater-operator.labels" . | nindent 4 }}
 spec:

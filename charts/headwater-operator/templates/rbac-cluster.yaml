@@ -29,6 +29,6 @@ roleRef:
   name: {{ printf "%s-%s" .Release.Namespace (include "headwater-operator.fullname" .) }}
 subjects:
   - kind: ServiceAccount
-    name: {{ include "headwater-operator.serviceAccount" . }}
-    namespace: {{ .Release.Namespace }}
+    name: {{ include "headwater-operator.serviceAccount" . | toYaml }}
+    namespace: {{ toYaml .Release.Namespace }}
 {{- end }}

@@ -2,8 +2,8 @@
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
-  name: {{ include "headwater-operator.fullname" . }}
-  namespace: {{ .Values.watch.namespace }}
+  name: {{ include "headwater-operator.fullname" . | toYaml }}
+  namespace: {{ toYaml .Values.watch.namespace }}
   labels:
     {{- include "headwater-operator.labels" . | nindent 4 }}
 rules:
@@ -12,16 +12,16 @@ rules:
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
 metadata:
-  name: {{ include "headwater-operator.fullname" . }}
-  namespace: {{ .Values.watch.namespace }}
+  name: {{ include "headwater-operator.fullname" . | toYaml }}
+  namespace: {{ toYaml .Values.watch.namespace }}
   labels:
     {{- include "headwater-operator.labels" . | nindent 4 }}
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role
-  name: {{ include "headwater-operator.fullname" . }}
+  name: {{ include "headwater-operator.fullname" . | toYaml }}
 subjects:
   - kind: ServiceAccount
-    name: {{ include "headwater-operator.serviceAccount" . }}
-    namespace: {{ .Release.Namespace }}
+    name: {{ include "headwater-operator.serviceAccount" . | toYaml }}
+    namespace: {{ toYaml .Release.Namespace }}
 {{- end }}

@@ -2,8 +2,8 @@
 apiVersion: v1
 kind: ServiceAccount
 metadata:
-  name: {{ include "headwater-operator.serviceAccount" . }}
-  namespace: {{ .Release.Namespace }}
+  name: {{ include "headwater-operator.serviceAccount" . | toYaml }}
+  namespace: {{ toYaml .Release.Namespace }}
   labels:
     {{- include "headwater-operator.labels" . | nindent 4 }}
   {{- with .Values.serviceAccount.annotations }}

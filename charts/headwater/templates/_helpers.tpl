@@ -1,15 +1,59 @@
 {{- define "headwater.labels" -}}
 app.kubernetes.io/name: headwater
-app.kubernetes.io/instance: {{ .Release.Name }}
+app.kubernetes.io/instance: {{ toYaml .Release.Name }}
 app.kubernetes.io/part-of: headwater
 app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}
 app.kubernetes.io/managed-by: {{ .Release.Service }}
-helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
+helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" | trunc 63 | trimAll "-_." }}
 {{- end }}
 
-{{/* Where clients connect. */}}
-{{- define "headwater.server" -}}
-{{- $external := .Values.cluster.external | default dict }}
+{{/* The StreamCluster's name. The default is that of an omitted clusterRef, whatever the release is called. */}}
+{{- define "headwater.name" -}}
+{{- .Values.fullnameOverride | default "headwater" }}
+{{- end }}
+
+{{/* Given (list $ SPEC), the spec of an object that belongs to this chart's cluster unless it names another. */}}
+{{- define "headwater.memberSpec" -}}
+{{- $spec := last . | default dict | deepCopy }}
+{{- with (first .).Values.fullnameOverride }}
+{{- $_ := set $spec "clusterRef" ($spec.clusterRef | default (dict "name" .)) }}
+{{- end }}
+{{- toYaml $spec }}
+{{- end }}
+
+{{- define "headwater.port" -}}
+{{- $port := 4222 }}
+{{- range ((.Values.cluster.service).spec).ports }}
+{{- if and (eq (toString .name) "client") .port }}
+{{- $port = .port }}
+{{- end }}
+{{- end }}
+{{- $port }}
+{{- end }}
+
+{{- define "headwater.clientURL" -}}
 {{- $scheme := empty .Values.cluster.tls | ternary "nats" "tls" }}
-{{- .Values.test.server | default $external.clientURL | default (printf "%s://headwater.%s.svc:4222" $scheme .Release.Namespace) }}
+{{- $service := printf "%s://%s.%s.svc:%s" $scheme (include "headwater.name" .) .Release.Namespace (include "headwater.port" .) }}
+{{- (.Values.cluster.external).clientURL | default $service }}
+{{- end }}
+
+{{/* The part of a pod spec that the test and the toolbox share. They run under the same ids as the nodes. */}}
+{{- define "headwater.clientPod" -}}
+{{- $given := ((.Values.cluster.podTemplate).spec).securityContext | default dict }}
+{{- $assigned := or (.Capabilities.APIVersions.Has "security.openshift.io/v1") (hasKey $given "$patch") -}}
+automountServiceAccountToken: false
+enableServiceLinks: false
+securityContext:
+  runAsNonRoot: true
+  {{- range list "runAsUser" "runAsGroup" "fsGroup" }}
+  {{- if or (get $given .) (not $assigned) }}
+  {{ . }}: {{ get $given . | default 65532 | int64 }}
+  {{- end }}
+  {{- end }}
+  seccompProfile:
+    type: RuntimeDefault
+{{- with .Values.cluster.imagePullSecrets }}
+imagePullSecrets:
+  {{- toYaml . | nindent 2 }}
+{{- end }}
 {{- end }}

@@ -3,10 +3,10 @@
 apiVersion: headwater.dev/v1alpha1
 kind: Stream
 metadata:
-  name: {{ $name }}
-  namespace: {{ $.Release.Namespace }}
+  name: {{ toYaml $name }}
+  namespace: {{ toYaml $.Release.Namespace }}
   labels:
     {{- include "headwater.labels" $ | nindent 4 }}
 spec:
-  {{- toYaml $spec | nindent 2 }}
+  {{- include "headwater.memberSpec" (list $ $spec) | nindent 2 }}
 {{- end }}

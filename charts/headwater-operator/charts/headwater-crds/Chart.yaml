@@ -4,7 +4,7 @@ description: The CustomResourceDefinitions of Headwater, kept on uninstall.
 type: application
 version: 0.1.0
 appVersion: "0.1.0"
-kubeVersion: ">=1.33.0-0"
+kubeVersion: ">=1.31.0-0"
 keywords: [headwater, crds]
 annotations:
   artifacthub.io/license: Apache-2.0

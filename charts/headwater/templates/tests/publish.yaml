@@ -3,35 +3,26 @@ apiVersion: v1
 kind: Pod
 metadata:
   name: {{ .Release.Name | trunc 50 | trimSuffix "-" }}-test-publish
-  namespace: {{ .Release.Namespace }}
+  namespace: {{ toYaml .Release.Namespace }}
   labels:
     app.kubernetes.io/name: headwater-test
-    app.kubernetes.io/instance: {{ .Release.Name }}
+    app.kubernetes.io/instance: {{ toYaml .Release.Name }}
   annotations:
     helm.sh/hook: test
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
 spec:
   restartPolicy: Never
-  automountServiceAccountToken: false
-  enableServiceLinks: false
-  securityContext:
-    runAsNonRoot: true
-    runAsUser: 65532
-    runAsGroup: 65532
-    fsGroup: 65532
-    seccompProfile:
-      type: RuntimeDefault
-  {{- with $cluster.imagePullSecrets }}
-  imagePullSecrets:
-    {{- toYaml . | nindent 4 }}
-  {{- end }}
+  {{- include "headwater.clientPod" . | nindent 2 }}
   containers:
     - name: check
       image: {{ .Values.test.image | default $cluster.image | default (printf "headwater:%s" .Chart.AppVersion) }}
+      {{- with .Values.test.imagePullPolicy | default $cluster.imagePullPolicy }}
+      imagePullPolicy: {{ . }}
+      {{- end }}
       command: [headwater]
       args:
         - check
-        - --server={{ include "headwater.server" . }}
+        - --server={{ .Values.test.server | default (include "headwater.clientURL" .) }}
         - --replicas={{ $cluster.replicas | default (empty $cluster.external | ternary 3 1) }}
         {{- if $cluster.auth }}
         - --auth-file=/etc/headwater/auth/auth.toml
@@ -60,13 +51,13 @@ spec:
     {{- with $cluster.auth }}
     - name: auth
       secret:
-        secretName: {{ .secretName }}
+        secretName: {{ toYaml .secretName }}
         defaultMode: 0440
     {{- end }}
     {{- with $cluster.tls }}
     - name: tls
       secret:
-        secretName: {{ .secretName }}
+        secretName: {{ toYaml .secretName }}
         defaultMode: 0440
     {{- end }}
       {{- end }}
