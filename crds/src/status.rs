@@ -2,18 +2,22 @@
 //!
 //! All indexes are Raft log indexes of the stream's group. What is not known is absent, never zero.
 
-#![expect(unreachable_pub, reason = "the schema derive repeats each type, with its visibility, inside a function")]
+mod json;
+mod recovery;
 
-use kube::KubeSchema;
+use std::collections::BTreeMap;
+
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+pub use self::recovery::{LastRecovery, RecoveryCause};
 use crate::conditions::Condition;
 use crate::stream::SyncMode;
 
 /// Observed state of the stream.
-#[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
-#[serde(rename_all = "camelCase")]
+#[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
+#[serde(remote = "Self", rename_all = "camelCase")]
+#[schemars(inline, rename = "StreamStatus")]
 pub struct StreamStatus {
     /// The `metadata.generation` that this status was computed from.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -38,11 +42,30 @@ pub struct StreamStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0))]
     pub max_persist_lag: Option<i64>,
+    /// Messages in the stream. Up to ten minutes old, or about one minute after a change by more than a tenth.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 0))]
+    pub messages: Option<i64>,
+    /// Size of the messages in bytes; as recent as `messages`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 0))]
+    pub bytes: Option<i64>,
+    /// Consumers of the stream; as recent as `messages`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 0))]
+    pub consumers: Option<i64>,
+    /// Voting replicas that have recovered, out of the configured number, such as `2/3`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ready_replicas: Option<String>,
     /// One entry per replica, by node.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 16))]
-    #[x_kube(merge_strategy = ListMerge::Map(vec!["node".into()]))]
+    #[schemars(with = "Vec<json::ReplicaEntry>")]
+    #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["node"]))]
     pub replicas: Vec<ReplicaStatus>,
+    /// The last recovery of each of `replicas`, by node. In JSON it is `replicas[].lastRecovery`.
+    #[serde(skip)]
+    pub last_recoveries: BTreeMap<String, LastRecovery>,
     /// The step in progress, recorded before it runs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub operation: Option<OperationStatus>,
@@ -52,7 +75,7 @@ pub struct StreamStatus {
     /// Conditions of the stream.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 16))]
-    #[x_kube(merge_strategy = ListMerge::Map(vec!["type".into()]))]
+    #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]
     pub conditions: Vec<Condition>,
 }
 
@@ -161,7 +184,7 @@ pub struct SnapshotStatus {
     pub index: i64,
     /// Whether the snapshot is ahead of the data on disk, so that a start replays the log up to it.
     pub r#async: bool,
-    /// Entries between the data on disk and the snapshot.
+    /// Entries that a restart would replay from the WAL to reach the snapshot. They are not lost.
     #[serde(default)]
     #[schemars(range(min = 0))]
     pub missing: i64,

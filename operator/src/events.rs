@@ -1,5 +1,7 @@
 //! Kubernetes events about what was decided, with reasons from a closed set.
 
+mod recovery;
+
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
 use k8s_openapi::api::core::v1::ObjectReference;
@@ -87,6 +89,11 @@ impl Reason {
         }
     }
 
+    /// Whether the note describes a lasting state, whose indexes and ages change from one event to the next.
+    fn describes_a_wait(self) -> bool {
+        matches!(self, Self::RollBlocked | Self::Stalled | Self::NodeUnreachable | Self::ReplicaRecovering)
+    }
+
     fn kind(self) -> EventType {
         match self {
             Self::AdoptionRefused
@@ -129,12 +136,14 @@ impl Reason {
 #[derive(Clone)]
 pub(crate) struct Events {
     recorder: Recorder,
+    client: Client,
+    reporter: Reporter,
 }
 
 impl Events {
     pub(crate) fn new(client: Client, identity: &str) -> Self {
         let reporter = Reporter { controller: "headwater-operator".to_owned(), instance: Some(identity.to_owned()) };
-        Self { recorder: Recorder::new(client, reporter) }
+        Self { recorder: Recorder::new(client.clone(), reporter.clone()), client, reporter }
     }
 
     pub(crate) async fn publish(&self, about: &ObjectReference, reason: Reason, note: impl Into<String>) {
@@ -153,7 +162,7 @@ impl Events {
         let event = Event {
             type_: reason.kind(),
             reason: reason.text().to_owned(),
-            action: action(&note),
+            action: if reason.describes_a_wait() { action(&note) } else { exact_action(&note) },
             note: Some(shortened(note)),
             secondary,
         };
@@ -163,11 +172,15 @@ impl Events {
     }
 }
 
-/// Kubernetes counts events that differ in nothing but their note as one, and keeps the first note. So what an event says,
-/// but for numbers, is part of its action.
+/// An action that merges notes which differ only in their numbers.
 fn action(note: &str) -> String {
+    exact_action(&wording(note))
+}
+
+/// Events that differ only in their note are merged under the first note, so the action carries a hash of it.
+fn exact_action(note: &str) -> String {
     let mut hasher = DefaultHasher::new();
-    wording(note).hash(&mut hasher);
+    note.hash(&mut hasher);
     format!("Reconcile-{:08x}", hasher.finish() >> 32)
 }
 

@@ -56,10 +56,12 @@ pub(crate) fn between(old: &StreamStatus, new: &StreamStatus) -> Vec<(Reason, St
     }
     for replica in &new.replicas {
         let before = old.replicas.iter().find(|before| before.node == replica.node);
-        let Some(before) = before.map(|before| before.phase) else {
+        // An entry without `observedAt` or a message only holds the last recovery.
+        let is_observed = |entry: &ReplicaStatus| entry.observed_at.is_some() || entry.message.is_some();
+        let Some(before) = before.filter(|before| is_observed(before) && is_observed(replica)) else {
             continue;
         };
-        match (before, replica.phase) {
+        match (before.phase, replica.phase) {
             (ReplicaPhase::Unknown, ReplicaPhase::Unknown) => {}
             (_, ReplicaPhase::Unknown) => {
                 let why = replica.message.clone().unwrap_or_default();

@@ -16,9 +16,9 @@ use tokio::time::Instant;
 use tracing::debug;
 
 use headwater_admin_client::{AdminClient, AdminToken, ClientError, FailureClass};
-use headwater_crds::{SecretKeyRef, StreamCluster};
-use headwater_plan::wire::{FenceRequest, NodesReport};
-use headwater_plan::{NodeAnswer, Now, Request, StreamView, scale};
+use headwater_crds::{SecretKeyRef, StreamCluster, StreamStatus};
+use headwater_plan::wire::{DetailedReport, FenceRequest, NodeDetails, NodesReport};
+use headwater_plan::{Desired, NodeAnswer, Now, Observed, Plan, Request, StreamView, scale, status};
 
 use crate::metrics::{Metrics, NodeCall};
 use crate::resources;
@@ -60,9 +60,30 @@ pub(crate) struct Sight {
     pub(crate) nodes: AdminClient,
     /// One per URL of the spec, in its order; or one per pod, by ordinal, those that are missing included.
     pub(crate) answers: Vec<NodeAnswer>,
+    /// In the order of `answers`.
+    details: Vec<NodeDetails>,
     /// The pods, as they were when their nodes were asked; none of an external cluster.
     pub(crate) pods: Vec<Pod>,
     pub(crate) token: Result<(), TokenProblem>,
+}
+
+impl Sight {
+    /// The status of a stream, with its replicas' last recoveries and its counts.
+    pub(crate) fn stream_status(
+        &self,
+        desired: &Desired,
+        observed: &Observed,
+        plan: &Plan,
+        previous: Option<&StreamStatus>,
+    ) -> StreamStatus {
+        let mut computed = status::report(desired, observed, plan, previous, now());
+        status::add_details(&mut computed, |node| {
+            let (answer, details) = self.answers.iter().zip(&self.details).find(|(a, _)| node_name(a) == node)?;
+            let group = answer.report.as_ref().ok()?.stream(&desired.account, &desired.name)?;
+            details.get(&group.group).copied()
+        });
+        computed
+    }
 }
 
 /// What a cluster is told of one of its nodes, by name.
@@ -173,7 +194,9 @@ impl Observatory {
         let told = join_all(targets.into_iter().map(|target| self.answer(&nodes, target, &memory.names))).await;
         let mut refused = memory.token_refused.clone();
         let mut answers = Vec::with_capacity(told.len());
-        for (answer, class) in told {
+        let mut details = Vec::with_capacity(told.len());
+        for (answer, of_node, class) in told {
+            details.push(of_node);
             match &answer.report {
                 Ok(report) => {
                     memory.names.insert(answer.url.clone(), report.node.clone());
@@ -188,7 +211,7 @@ impl Observatory {
             (Ok(_), Some(why)) => Err(TokenProblem::Refused(why)),
             (Ok(_), None) => Ok(()),
         };
-        Sight { key, nodes, answers, pods, token }
+        Sight { key, nodes, answers, details, pods, token }
     }
 
     /// Every pod of the cluster, as the API server has it now: what a watch remembers may be old.
@@ -206,16 +229,23 @@ impl Observatory {
         nodes: &AdminClient,
         target: Target,
         names: &BTreeMap<String, String>,
-    ) -> (NodeAnswer, Option<FailureClass>) {
+    ) -> (NodeAnswer, NodeDetails, Option<FailureClass>) {
         let Target { url, pod } = target;
         let url = match url {
             Ok(url) => url,
             Err(why) => {
                 let name = pod.clone().unwrap_or_default();
-                return (NodeAnswer { name, url: String::new(), pod, at: now(), report: Err(why) }, None);
+                return (
+                    NodeAnswer { name, url: String::new(), pod, at: now(), report: Err(why) },
+                    NodeDetails::new(),
+                    None,
+                );
             }
         };
-        let report = nodes.recovery(&url).await;
+        let (report, details) = match nodes.detailed_recovery(&url).await {
+            Ok(DetailedReport { report, details }) => (Ok(report), details),
+            Err(error) => (Err(error), NodeDetails::new()),
+        };
         self.metrics.node_called(NodeCall::Observe, report.is_ok());
         let class = report.as_ref().err().map(ClientError::class);
         let place = || url.split("://").last().unwrap_or(&url).trim_end_matches('/').to_owned();
@@ -227,7 +257,7 @@ impl Observatory {
             at: now(),
             report: report.map_err(|error| error.to_string()),
         };
-        (answer, class)
+        (answer, details, class)
     }
 
     async fn token(

@@ -5,8 +5,9 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use futures::future::join_all;
+use headwater_crds::status::LastRecovery;
 use headwater_crds::{ReplicaPhase, ReplicaRole};
-use headwater_plan::wire::{Durability, GroupReport, RecoveryReport, Snapshot};
+use headwater_plan::wire::{DetailedReport, Durability, GroupReport, RecoveryReport, Snapshot};
 use serde_json::json;
 
 use super::table::Table;
@@ -32,21 +33,36 @@ pub(crate) struct RecoveryArgs {
     /// Print JSON: one line per poll, with one object per node
     #[arg(long)]
     json: bool,
+    /// Fail unless every node answers and every replica shown has recovered
+    #[arg(long, conflicts_with = "watch")]
+    check: bool,
 }
 
 /// One node's answer.
-pub(crate) struct Seen {
+pub(crate) struct Seen<R = RecoveryReport> {
     pub(crate) name: String,
     pub(crate) url: String,
-    pub(crate) report: Result<RecoveryReport, String>,
+    pub(crate) report: Result<R, String>,
+}
+
+impl Seen<DetailedReport> {
+    fn without_details(&self) -> Seen {
+        let report = self.report.as_ref().map(|detailed| detailed.report.clone()).map_err(String::clone);
+        Seen { name: self.name.clone(), url: self.url.clone(), report }
+    }
 }
 
 pub(crate) async fn run(args: RecoveryArgs) -> anyhow::Result<ExitCode> {
     let client = AdminClient::new(None)?;
     loop {
-        let mut seen = look(&client, &members(&client, &args.url).await).await;
+        let mut detailed = look_in_detail(&client, &members(&client, &args.url).await).await;
+        let mut seen: Vec<Seen> = detailed.iter().map(Seen::without_details).collect();
         let missing = args.stream.as_deref().filter(|name| keep_only(&mut seen, name) == 0);
-        let text = if args.json { render_json(&seen) } else { render(&seen, None) };
+        for node in detailed.iter_mut().filter_map(|node| node.report.as_mut().ok()) {
+            node.report.groups.retain(|group| args.stream.as_ref().is_none_or(|name| group.stream == *name));
+        }
+        let text =
+            if args.json { render_json(&detailed) } else { render(&seen, None) + render_records(&detailed).as_str() };
         let mut out = std::io::stdout().lock();
         let written = if args.watch && !args.json && out.is_terminal() {
             // Home, text, and whatever stood below it away: no flicker.
@@ -68,7 +84,7 @@ pub(crate) async fn run(args: RecoveryArgs) -> anyhow::Result<ExitCode> {
             }
         }
         if !args.watch {
-            return Ok(exit_code(&seen));
+            return Ok(exit_code(&seen, args.check));
         }
         tokio::time::sleep(PACE).await;
     }
@@ -85,9 +101,12 @@ fn keep_only(seen: &mut [Seen], stream: &str) -> usize {
         .sum()
 }
 
-/// Success if at least one node answered.
-fn exit_code(seen: &[Seen]) -> ExitCode {
-    if seen.iter().any(|node| node.report.is_ok()) { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+/// Success if at least one node answered; with `check`, if all did and have recovered.
+fn exit_code(seen: &[Seen], check: bool) -> ExitCode {
+    let mut reports = seen.iter().map(|node| node.report.as_ref());
+    let has_recovered = |report: &RecoveryReport| report.groups.iter().all(|g| g.phase == ReplicaPhase::Recovered);
+    let is_ok = if check { reports.all(|r| r.is_ok_and(has_recovered)) } else { reports.any(|r| r.is_ok()) };
+    if is_ok { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
 /// A node's address as a person types it, as a URL.
@@ -114,15 +133,32 @@ pub(super) async fn members(client: &AdminClient, urls: &[String]) -> Vec<Member
 
 /// Asks every node at once.
 pub(crate) async fn look(client: &AdminClient, members: &[Member]) -> Vec<Seen> {
+    look_in_detail(client, members).await.iter().map(Seen::without_details).collect()
+}
+
+async fn look_in_detail(client: &AdminClient, members: &[Member]) -> Vec<Seen<DetailedReport>> {
     join_all(members.iter().map(|member| async {
-        let report = client.recovery(&member.url).await;
-        let name = report.as_ref().map_or_else(|_| member.name.clone(), |r| r.node.clone());
+        let report = client.detailed_recovery(&member.url).await;
+        let name = report.as_ref().map_or_else(|_| member.name.clone(), |r| r.report.node.clone());
         Seen { name, url: member.url.clone(), report: report.map_err(|e| e.to_string()) }
     }))
     .await
 }
 
-fn render_json(seen: &[Seen]) -> String {
+/// One line for each replica that has completed a recovery.
+fn render_records(seen: &[Seen<DetailedReport>]) -> String {
+    let mut text = String::new();
+    for DetailedReport { report, details } in seen.iter().filter_map(|node| node.report.as_ref().ok()) {
+        for group in &report.groups {
+            if let Some(record) = details.get(&group.group).and_then(|details| details.last_recovery) {
+                text += &format!("{}: {}: {}\n", report.node, stream_name(group), LastRecovery::from(record));
+            }
+        }
+    }
+    text
+}
+
+fn render_json<R: serde::Serialize>(seen: &[Seen<R>]) -> String {
     let nodes: Vec<_> = seen
         .iter()
         .map(|node| match &node.report {
@@ -218,7 +254,7 @@ fn role(role: ReplicaRole) -> &'static str {
 
 fn snapshot(snapshot: Snapshot) -> String {
     if snapshot.r#async {
-        format!("{} async, {} missing", snapshot.index, snapshot.missing)
+        format!("{} async, {} in WAL", snapshot.index, snapshot.missing)
     } else {
         snapshot.index.to_string()
     }
@@ -292,9 +328,9 @@ mod tests {
         all.push(Seen { name: "n3".into(), url: "http://y".into(), report: Err("connection refused".into()) });
         assert!(!is_recovered(&all, "ORDERS"));
         let expected = "\
-NODE  STREAM  ROLE      PHASE      APPLIED  PERSISTED  BEHIND  SNAPSHOT                FLUSH  SYNC          PROMISE
-n1    ORDERS  leader    Recovered      120          5       0  110 async, 105 missing  async  interval(2m)  interval(2m)+async
-n2    ORDERS  follower  Recovered       90          5      30  5                       async  interval(2m)  interval(2m)+async
+NODE  STREAM  ROLE      PHASE      APPLIED  PERSISTED  BEHIND  SNAPSHOT               FLUSH  SYNC          PROMISE
+n1    ORDERS  leader    Recovered      120          5       0  110 async, 105 in WAL  async  interval(2m)  interval(2m)+async
+n2    ORDERS  follower  Recovered       90          5      30  5                      async  interval(2m)  interval(2m)+async
 n3    unreachable: connection refused
 n2: takes no new messages: 90 bytes free on the store's file system, less than 100
 ";

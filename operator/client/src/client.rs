@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use headwater_plan::Request;
 use headwater_plan::wire::{
-    Fence, FenceRequest, GroupRecover, GroupRecovered, Maintenance, NodeChange, NodeReport, NodesReport,
-    RecoveryReport, RestartCheck, StreamReport,
+    DetailedReport, Fence, FenceRequest, GroupRecover, GroupRecovered, Maintenance, NodeChange, NodeReport,
+    NodesReport, RecoveryReport, RestartCheck, StreamReport,
 };
 use reqwest::{Method, Url};
 use serde::de::{DeserializeOwned, IgnoredAny};
@@ -22,8 +22,8 @@ const READ_DEADLINE: Duration = Duration::from_secs(3);
 const CHANGE_DEADLINE: Duration = Duration::from_secs(8);
 /// Longest wait for a connection; a machine without power answers nothing at all.
 const CONNECT_DEADLINE: Duration = Duration::from_secs(2);
-/// Largest answer that is read (bytes). A report is about 400 bytes a group, so this is some 40 000 groups.
-const ANSWER_BYTES_MAX: usize = 16 << 20;
+/// Largest answer that is read (bytes). A report is about 1 300 bytes a group, so this is some 25 000 groups.
+const ANSWER_BYTES_MAX: usize = 32 << 20;
 
 /// The secret that changes carry. It never shows in logs.
 #[derive(Clone, PartialEq, Eq)]
@@ -112,6 +112,14 @@ impl AdminClient {
     /// See [`ClientError`]. Release 0.1.0 does not have this route.
     pub async fn config(&self, node: &str) -> Result<LoadedConfig, ClientError> {
         self.read(node, &["v1", "config"]).await
+    }
+
+    /// `GET /v1/recovery`, with each replica's last recovery and counts.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn detailed_recovery(&self, node: &str) -> Result<DetailedReport, ClientError> {
+        self.read(node, &["v1", "recovery"]).await
     }
 
     /// `GET /v1/restart-check`.

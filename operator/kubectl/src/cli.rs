@@ -29,7 +29,7 @@ pub(crate) struct Place {
 pub(crate) enum Command {
     /// List clusters and streams, and what each is waiting for
     Status(Wide),
-    /// Show the recovery progress of every replica
+    /// Show the recovery progress and the last recovery of every replica
     Recovery(RecoveryArgs),
     /// Explain why clusters or streams are unhealthy or blocked
     WhyBlocked(Wide),
@@ -37,6 +37,8 @@ pub(crate) enum Command {
     Roll(RollArgs),
     /// Transfer leadership of a stream, or of every group that a node leads
     TransferLeader(TransferArgs),
+    /// Delete an R1 stream whose volume is lost, so that it can be recreated empty
+    DiscardLost(crate::discard_lost::DiscardLostArgs),
     /// Convert NACK Stream manifests (jetstream.nats.io) to Headwater manifests
     Convert(ConvertArgs),
 }

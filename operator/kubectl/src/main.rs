@@ -3,6 +3,7 @@
 
 mod cli;
 mod convert;
+mod discard_lost;
 mod nodes;
 mod objects;
 mod proxy;
@@ -85,6 +86,7 @@ async fn ask(cli: &Cli) -> anyhow::Result<ExitCode> {
         }
         Command::Recovery(args) => return recovery(&kubernetes, args).await,
         Command::Roll(args) => roll(&kubernetes, args).await?,
+        Command::DiscardLost(args) => print(&discard_lost::run(&kubernetes, args).await?)?,
         Command::TransferLeader(args) => print(&transfer::run(&kubernetes, args).await?)?,
         Command::Convert(args) => return convert(args),
     }

@@ -3,10 +3,15 @@
 #[cfg(test)]
 mod tests;
 
+use std::collections::hash_map::{Entry, HashMap};
+
 use headwater_crds::conditions::{Condition, ConditionStatus, ConditionType, find};
 use headwater_crds::{GoDuration, ReplicaPhase, ReplicaStatus, Stream, StreamCluster, SyncMode};
 
 use crate::table::Table;
+
+/// How many objects with the same problem are listed by name.
+const NAMED_MAX: usize = 5;
 
 /// Clusters and streams that were read, and how to name them.
 #[derive(Debug, Default)]
@@ -148,7 +153,13 @@ pub(crate) fn recovery(objects: &Objects) -> (String, bool) {
     }
     let recovered = replicas.iter().filter(|(_, replica)| replica.phase == ReplicaPhase::Recovered).count();
     let all = replicas.len();
-    (format!("{}{recovered} of {all} replicas have recovered\n", table.render()), recovered == all)
+    let mut text = table.render();
+    for stream in &objects.streams {
+        for (node, record) in stream.status.iter().flat_map(|status| &status.last_recoveries) {
+            text.push_str(&format!("{}: {node} {record}\n", objects.name(&stream.metadata)));
+        }
+    }
+    (format!("{text}{recovered} of {all} replicas have recovered\n"), recovered == all)
 }
 
 /// Everything that is not as it should be, with the reason; empty if all is well.
@@ -162,12 +173,10 @@ pub(crate) fn blocked(objects: &Objects) -> String {
         .iter()
         .map(|stream| (format!("Stream {}", objects.name(&stream.metadata)), stream_conditions(stream)));
     let mut text = String::new();
-    for (name, conditions) in clusters.chain(streams) {
-        let wrong: Vec<&Condition> = conditions.iter().filter(|condition| is_wrong(condition)).collect();
-        if wrong.is_empty() {
-            continue;
-        }
-        text.push_str(&format!("{name}\n"));
+    for (names, wrong) in by_cause(clusters.chain(streams)) {
+        let (named, more) = names.split_at(names.len().min(NAMED_MAX));
+        let more = if more.is_empty() { String::new() } else { format!(" and {} more", more.len()) };
+        text.push_str(&format!("{}{more}\n", named.join(", ")));
         let mut told: Vec<&str> = Vec::new();
         for condition in wrong {
             let Condition { r#type, status, reason, message, last_transition_time: since, .. } = condition;
@@ -178,6 +187,27 @@ pub(crate) fn blocked(objects: &Objects) -> String {
         }
     }
     text
+}
+
+/// Groups the objects whose abnormal conditions read the same, such as all streams with a replica on one dead pod.
+fn by_cause<'a>(objects: impl Iterator<Item = (String, &'a [Condition])>) -> Vec<(Vec<String>, Vec<&'a Condition>)> {
+    let mut groups: Vec<(Vec<String>, Vec<&Condition>)> = Vec::new();
+    let mut places = HashMap::new();
+    for (name, conditions) in objects {
+        let wrong: Vec<&Condition> = conditions.iter().filter(|condition| is_wrong(condition)).collect();
+        if wrong.is_empty() {
+            continue;
+        }
+        let cause: Vec<_> = wrong.iter().map(|&c| (&c.r#type, &c.reason, &c.message)).collect();
+        match places.entry(cause) {
+            Entry::Vacant(place) => {
+                place.insert(groups.len());
+                groups.push((vec![name], wrong));
+            }
+            Entry::Occupied(place) => groups[*place.get()].0.push(name),
+        }
+    }
+    groups
 }
 
 fn is_wrong(condition: &Condition) -> bool {

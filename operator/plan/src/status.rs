@@ -5,6 +5,8 @@
 //! `DurabilityInSync` or `Recovered` being false.
 
 mod blocked;
+mod details;
+mod overrides;
 mod write;
 
 use headwater_crds::{
@@ -22,6 +24,7 @@ use crate::time::Now;
 use crate::wire::{Durability, LossKind};
 
 pub use blocked::{cluster_not_found, cluster_trouble, invalid, refused, unreachable};
+pub use details::add_details;
 pub use write::{INDEX_WRITE_BUSY_MS, INDEX_WRITE_LAG_MS, INDEX_WRITE_STEADY_MS, write_due};
 
 /// The status that follows from what is wanted, what was seen and what will be done.
@@ -37,7 +40,11 @@ pub fn report(
         StreamView::Absent | StreamView::Unknown { .. } => None,
     };
     let report = Report { desired, observed, plan, server, previous, now: now.to_string() };
-    report.status()
+    let mut status = report.status();
+    if observed.stream != StreamView::Absent {
+        details::keep_recoveries(&mut status, previous);
+    }
+    status
 }
 
 /// That a stream was made anew stays on record until somebody deletes the object.
@@ -93,6 +100,9 @@ impl Report<'_> {
             None if self.losses_are_over() => {}
             None => keep_data_lost(&mut conditions, self.old()),
         }
+        self.keep_ready_during_edit(&mut conditions);
+        self.report_lost_volume(&mut conditions);
+        let ready_replicas = self.observed.voters().filter(|voter| voter.is_sound()).count();
         let applied = self.observed.replicas.iter().filter_map(|replica| {
             let marks = replica.watermarks?;
             Some(marks.applied.saturating_sub(marks.persisted))
@@ -105,10 +115,12 @@ impl Report<'_> {
             flush: self.flush(),
             commit_index: self.observed.group.as_ref().map(|group| index(group.committed)),
             max_persist_lag: applied.max().map(index),
+            ready_replicas: self.server.map(|server| format!("{ready_replicas}/{}", server.replicas())),
             replicas: self.replicas(),
             operation: self.operation(),
             last_applied: self.last_applied(config.0 == YES),
             conditions,
+            ..StreamStatus::default()
         }
     }
 
@@ -310,9 +322,10 @@ impl Report<'_> {
             Some(Step::UpdateStream { config, .. } | Step::Adopt { config, .. }) => config,
             _ => &server.config,
         };
-        let target = Durability::from_config(config);
+        let target = Durability::from_config(config).acting(acting.storage, acting.replicas);
         if !acting.same(target, group.desired) {
-            let text = format!("{target} is not yet in the group's log, which wants {}", group.desired);
+            let current = group.desired.acting(acting.storage, acting.replicas);
+            let text = format!("the change from {current} to {target} is not yet in the Raft log");
             return (NO, Reason::Proposing, text);
         }
         let mut texts = Vec::new();

@@ -3,9 +3,15 @@
 //! Readers ignore keys they do not know, so that a newer node can say more. Every mutating body
 //! carries the `fence` it was planned under; the meta group refuses a lower one.
 
+mod details;
+mod lost;
+
 use headwater_crds::{ReplicaPhase, ReplicaRole, Storage, SyncMode, jetstream};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+
+pub use self::details::{Contents, DetailedReport, NodeDetails, RecoveryRecord, ReplicaDetails};
+pub(crate) use self::lost::is_lost;
 
 /// `GET /v1/recovery`: what one node knows of every group it keeps a replica of.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -135,6 +141,7 @@ impl std::fmt::Display for Loss {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let Self { kind, first_seq, last_seq, messages, since, why } = self;
         match kind {
+            LossKind::Damaged if self.is_total() => write!(f, "all messages, noticed {since}"),
             LossKind::Damaged if first_seq == last_seq => write!(f, "message {first_seq} cannot be read: {why}"),
             LossKind::Damaged => {
                 write!(f, "{messages} of the messages {first_seq} to {last_seq} cannot be read: {why}")

@@ -40,7 +40,7 @@ fn worth(pod: &PodView, now: Now) -> Worth {
         return Worth::Nothing;
     }
     match pod.report(now) {
-        Ok(report) if report.groups.iter().any(|group| failed(group.phase)) => Worth::Little,
+        Ok(report) if report.live_groups().any(|group| failed(group.phase)) => Worth::Little,
         Ok(_) | Err(_) => Worth::Full,
     }
 }

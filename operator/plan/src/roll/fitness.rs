@@ -54,7 +54,7 @@ pub(super) fn recovering(
     report: &RecoveryReport,
     is: impl Fn(ReplicaPhase) -> bool,
 ) -> Option<RollWait> {
-    let mut such = report.groups.iter().filter(|group| is(group.phase));
+    let mut such = report.live_groups().filter(|group| is(group.phase));
     let first = such.next()?;
     Some(RollWait::Recovery {
         pod: pod.name.clone(),
@@ -85,7 +85,7 @@ fn groups(view: &ClusterView, except: Option<&str>, now: Now) -> Vec<RollWait> {
 fn claims(view: &ClusterView, now: Now) -> BTreeMap<u64, Vec<Claim<'_>>> {
     let mut claims: BTreeMap<u64, Vec<Claim<'_>>> = BTreeMap::new();
     for pod in &view.pods {
-        for group in pod.report(now).into_iter().flat_map(|report| &report.groups) {
+        for group in pod.report(now).into_iter().flat_map(RecoveryReport::live_groups) {
             claims.entry(group.group).or_default().push((pod, group));
         }
     }

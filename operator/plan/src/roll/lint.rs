@@ -132,7 +132,7 @@ impl<'a> Lint<'a> {
         let view = self.view;
         self.require(view.pods.len() == view.replicas, RollRule::OthersAtPost, "a pod is missing");
         for other in view.pods.iter().filter(|other| other.name != pod.name) {
-            let well = self.fresh(other).is_some_and(|report| report.groups.iter().all(|group| group.phase.serves()));
+            let well = self.fresh(other).is_some_and(|report| report.live_groups().all(|group| group.phase.serves()));
             self.require(well && other.state == PodState::Ready, RollRule::OthersAtPost, &other.name);
         }
         let Some(own) = self.fresh(pod) else {

@@ -94,11 +94,13 @@ fn blocked(
         conditions.push(make(kind, unknown, reason, text));
     }
     keep_data_lost(&mut conditions, old);
-    StreamStatus {
+    let mut status = StreamStatus {
         observed_generation: Some(generation),
         name: previous.and_then(|p| p.name.clone()),
         last_applied: previous.and_then(|p| p.last_applied.clone()),
         conditions,
         ..StreamStatus::default()
-    }
+    };
+    super::details::keep_recoveries(&mut status, previous);
+    status
 }

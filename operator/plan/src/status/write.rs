@@ -4,7 +4,7 @@ use headwater_crds::{FlushMode, StreamStatus};
 
 /// Longest time between two writes of index numbers while a replica recovers or drains (ms).
 pub const INDEX_WRITE_BUSY_MS: i64 = 10_000;
-/// The same when all is steady, and stores lag behind by another order of magnitude (ms).
+/// The same when all is steady, and stores lag behind by another order of magnitude or a count has jumped (ms).
 pub const INDEX_WRITE_LAG_MS: i64 = 60_000;
 /// The same when they do not: a thousand streams in use are then a hundred writes a minute (ms).
 pub const INDEX_WRITE_STEADY_MS: i64 = 600_000;
@@ -25,10 +25,18 @@ pub fn write_due(old: &StreamStatus, new: &StreamStatus, since_ms: i64) -> bool 
         || new.flush.as_ref().is_some_and(|flush| flush.mode == FlushMode::Draining);
     let pause = match busy {
         true => INDEX_WRITE_BUSY_MS,
-        false if lag(old) != lag(new) => INDEX_WRITE_LAG_MS,
+        false if lag(old) != lag(new) || counts_jumped(old, new) => INDEX_WRITE_LAG_MS,
         false => INDEX_WRITE_STEADY_MS,
     };
     since_ms >= pause
+}
+
+/// Whether the number of messages, bytes or consumers has changed by more than a tenth.
+fn counts_jumped(old: &StreamStatus, new: &StreamStatus) -> bool {
+    [(old.messages, new.messages), (old.bytes, new.bytes), (old.consumers, new.consumers)]
+        .into_iter()
+        .filter_map(|(old, new)| old.zip(new))
+        .any(|(old, new)| old.abs_diff(new) > old.unsigned_abs() / 10)
 }
 
 /// How far stores lag behind the log, by thousands: less than one, than a thousand of them, and so on.
@@ -48,6 +56,10 @@ fn quiet(status: &StreamStatus) -> StreamStatus {
     let mut status = status.clone();
     status.commit_index = None;
     status.max_persist_lag = None;
+    // That a count has become known, or unknown, is written at once.
+    for count in [&mut status.messages, &mut status.bytes, &mut status.consumers] {
+        *count = count.and(Some(0));
+    }
     for replica in &mut status.replicas {
         replica.applied_index = None;
         replica.persisted_index = None;

@@ -3,6 +3,7 @@
 mod features;
 mod lint;
 mod properties;
+mod records;
 mod room;
 mod status;
 mod transcripts;

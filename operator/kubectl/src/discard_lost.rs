@@ -1,0 +1,59 @@
+//! `discard-lost`: deletes an R1 stream whose files are gone, so that it can be created again.
+
+use anyhow::{Context as _, bail, ensure};
+use headwater_admin_client::AdminClient;
+use headwater_crds::StreamCluster;
+use headwater_plan::wire::{GroupReport, StreamDelete};
+use headwater_plan::{ACCOUNT, Request};
+
+use crate::cli::Wide;
+use crate::nodes;
+use crate::objects::Kubernetes;
+
+#[derive(clap::Args, Debug)]
+pub(crate) struct DiscardLostArgs {
+    /// Name of the stream in JetStream, as in the DataLost condition
+    #[arg(value_name = "STREAM")]
+    stream: String,
+    /// StreamCluster of the stream (default: the only one in the namespace)
+    #[arg(long, value_name = "NAME")]
+    cluster: Option<String>,
+}
+
+pub(crate) async fn run(kubernetes: &Kubernetes, args: &DiscardLostArgs) -> anyhow::Result<String> {
+    let name = &args.stream;
+    let cluster = cluster(kubernetes, args.cluster.as_deref()).await?;
+    let client = nodes::admin(kubernetes, &cluster).await?;
+    let all = nodes::all(kubernetes, &cluster).await?;
+    for url in all.iter().filter_map(|node| node.url.as_ref().ok()) {
+        if !is_lost(&client, url, name).await {
+            continue;
+        }
+        let fence = nodes::fence(&client, url).await?;
+        let entry = client.stream(url, ACCOUNT, name).await.with_context(|| format!("cannot read stream {name}"))?;
+        // The stream may have been recreated during the wait for the fence.
+        ensure!(is_lost(&client, url, name).await, "{name} is no longer reported as lost; nothing was deleted");
+        let next = match &entry.owner {
+            Some(owner) => format!("the operator recreates it empty if {owner} still exists"),
+            None => "no object manages it, so create it again yourself".to_owned(),
+        };
+        let delete = StreamDelete { owner: entry.owner, generation: entry.generation, fence };
+        client.send(url, ACCOUNT, name, &Request::Delete(delete)).await?;
+        return Ok(format!("deleted the lost stream {name}; {next}\n"));
+    }
+    bail!("no reachable node reports a JetStream stream {name} as lost; nothing was deleted")
+}
+
+async fn is_lost(client: &AdminClient, url: &str, name: &str) -> bool {
+    client.recovery(url).await.is_ok_and(|report| report.stream(ACCOUNT, name).is_some_and(GroupReport::is_lost))
+}
+
+async fn cluster(kubernetes: &Kubernetes, name: Option<&str>) -> anyhow::Result<StreamCluster> {
+    if let Some(name) = name {
+        return kubernetes.cluster(name).await;
+    }
+    let mut clusters = kubernetes.read(Wide { all_namespaces: false }).await?.clusters;
+    let namespace = &kubernetes.namespace;
+    ensure!(clusters.len() < 2, "namespace {namespace} has several StreamClusters: name one with --cluster");
+    clusters.pop().with_context(|| format!("there is no StreamCluster in namespace {namespace}"))
+}

@@ -1,0 +1,53 @@
+//! Recovery records and message counts in `Stream.status`.
+
+use headwater_crds::{ReplicaPhase, ReplicaRole, ReplicaStatus, StreamStatus};
+
+use super::index;
+use crate::wire::ReplicaDetails;
+
+/// Adds each replica's last recovery and the leader's counts. `details` looks up the stream's replica on a node.
+pub fn add_details(status: &mut StreamStatus, details: impl Fn(&str) -> Option<ReplicaDetails>) {
+    for replica in &status.replicas {
+        if let Some(record) = details(&replica.node).and_then(|details| details.last_recovery) {
+            status.last_recoveries.insert(replica.node.clone(), record.into());
+        }
+    }
+    if let Some(contents) = status.leader.as_deref().and_then(|leader| details(leader)?.contents) {
+        status.messages = Some(index(contents.messages));
+        status.bytes = Some(index(contents.bytes));
+        status.consumers = Some(index(contents.consumers));
+    }
+}
+
+/// Carries recovery records over from the previous status. Only a leader can tell that a replica has left, so without
+/// one every replica that has a record stays listed.
+pub(super) fn keep_recoveries(status: &mut StreamStatus, previous: Option<&StreamStatus>) {
+    for (node, record) in previous.into_iter().flat_map(|previous| &previous.last_recoveries) {
+        if status.replicas.iter().all(|replica| replica.node != *node) {
+            if status.leader.is_some() {
+                continue;
+            }
+            status.replicas.push(unobserved(node));
+        }
+        status.last_recoveries.insert(node.clone(), record.clone());
+    }
+    status.replicas.sort_by(|a, b| a.node.cmp(&b.node));
+}
+
+fn unobserved(node: &str) -> ReplicaStatus {
+    ReplicaStatus {
+        node: node.to_owned(),
+        pod: None,
+        role: ReplicaRole::Unknown,
+        applied_index: None,
+        persisted_index: None,
+        synced_index: None,
+        snapshot: None,
+        phase: ReplicaPhase::Unknown,
+        message: None,
+        desired: None,
+        effective: None,
+        boot_id: None,
+        observed_at: None,
+    }
+}

@@ -1,0 +1,111 @@
+//! The part of `GET /v1/recovery` that is shown to users and that no plan depends on.
+
+use std::collections::BTreeMap;
+
+use headwater_crds::status::{LastRecovery, RecoveryCause};
+use headwater_protocol::rfc3339::ApiTime;
+use serde::{Deserialize, Serialize};
+
+use super::{GroupReport, RecoveryReport, StoreSpace};
+
+/// A completed recovery of one replica. [`LastRecovery`] describes the fields.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub struct RecoveryRecord {
+    pub cause: RecoveryCause,
+    pub snapshot_index: u64,
+    pub snapshot_async: bool,
+    pub persisted_index: u64,
+    pub entries_replayed: u64,
+    pub digest_verified: bool,
+    pub bytes_fetched: u64,
+    pub started_at: ApiTime,
+    pub duration_ms: u64,
+}
+
+impl From<RecoveryRecord> for LastRecovery {
+    fn from(record: RecoveryRecord) -> Self {
+        let signed = |n: u64| i64::try_from(n).unwrap_or(i64::MAX);
+        Self {
+            cause: record.cause,
+            snapshot_index: signed(record.snapshot_index),
+            snapshot_async: record.snapshot_async,
+            persisted_index: signed(record.persisted_index),
+            entries_replayed: signed(record.entries_replayed),
+            digest_verified: record.digest_verified,
+            bytes_fetched: signed(record.bytes_fetched),
+            started_at: record.started_at.to_string(),
+            duration_ms: signed(record.duration_ms),
+        }
+    }
+}
+
+/// What a replica holds, counted as in `STREAM.INFO`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Contents {
+    pub messages: u64,
+    pub bytes: u64,
+    pub consumers: u64,
+}
+
+/// More keys of an entry in `groups`. Release 0.1.0 sends none of them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct ReplicaDetails {
+    /// Absent until the replica has completed a recovery.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_recovery: Option<RecoveryRecord>,
+    /// Absent for the catalog.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub contents: Option<Contents>,
+}
+
+/// The details of one node's replicas, by group id.
+pub type NodeDetails = BTreeMap<u64, ReplicaDetails>;
+
+/// The whole body of `GET /v1/recovery`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(from = "Json", into = "Json")]
+pub struct DetailedReport {
+    pub report: RecoveryReport,
+    pub details: NodeDetails,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Json {
+    cluster_id: String,
+    node: String,
+    #[serde(with = "super::id_text")]
+    node_id: u64,
+    boot_id: String,
+    groups: Vec<Group>,
+    #[serde(default)]
+    space: Option<StoreSpace>,
+    #[serde(default = "super::first_level")]
+    format_level: u16,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Group {
+    #[serde(flatten)]
+    report: GroupReport,
+    #[serde(flatten)]
+    details: ReplicaDetails,
+}
+
+impl From<DetailedReport> for Json {
+    fn from(DetailedReport { report, details }: DetailedReport) -> Self {
+        let RecoveryReport { cluster_id, node, node_id, boot_id, groups, space, format_level } = report;
+        let groups = groups
+            .into_iter()
+            .map(|report| Group { details: details.get(&report.group).copied().unwrap_or_default(), report })
+            .collect();
+        Self { cluster_id, node, node_id, boot_id, groups, space, format_level }
+    }
+}
+
+impl From<Json> for DetailedReport {
+    fn from(Json { cluster_id, node, node_id, boot_id, groups, space, format_level }: Json) -> Self {
+        let details = groups.iter().map(|group| (group.report.group, group.details)).collect();
+        let groups = groups.into_iter().map(|group| group.report).collect();
+        Self { report: RecoveryReport { cluster_id, node, node_id, boot_id, groups, space, format_level }, details }
+    }
+}
