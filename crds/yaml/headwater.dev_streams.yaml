@@ -396,6 +396,11 @@ spec:
                 type: Ready
             description: Observed state of the stream.
             properties:
+              bytes:
+                description: Size of the messages in bytes; as recent as `messages`.
+                format: int64
+                minimum: 0.0
+                type: integer
               commitIndex:
                 description: Highest committed Raft index observed.
                 format: int64
@@ -448,6 +453,11 @@ spec:
                 x-kubernetes-list-map-keys:
                 - type
                 x-kubernetes-list-type: map
+              consumers:
+                description: Consumers of the stream; as recent as `messages`.
+                format: int64
+                minimum: 0.0
+                type: integer
               flush:
                 description: Whether stores may lag behind the WAL, and the progress of a change to that setting.
                 properties:
@@ -509,6 +519,11 @@ spec:
                 format: int64
                 minimum: 0.0
                 type: integer
+              messages:
+                description: Messages in the stream. Up to ten minutes old, or about one minute after a change by more than a tenth.
+                format: int64
+                minimum: 0.0
+                type: integer
               name:
                 description: Name of the stream in JetStream.
                 type: string
@@ -564,6 +579,9 @@ spec:
                 - allowAsyncFlush
                 - syncMode
                 type: object
+              readyReplicas:
+                description: Voting replicas that have recovered, out of the configured number, such as `2/3`.
+                type: string
               replicas:
                 description: One entry per replica, by node.
                 items:
@@ -618,6 +636,63 @@ spec:
                       required:
                       - allowAsyncFlush
                       - syncMode
+                      type: object
+                    lastRecovery:
+                      description: The last completed recovery. It stays while the node is down or recovering again.
+                      properties:
+                        bytesFetched:
+                          description: Bytes of snapshot files and Raft entries received from peers during the recovery.
+                          format: int64
+                          minimum: 0.0
+                          type: integer
+                        cause:
+                          description: What the replica recovered from.
+                          enum:
+                          - CleanStop
+                          - Crash
+                          - PowerLoss
+                          - Repair
+                          type: string
+                        digestVerified:
+                          description: Whether the state at the snapshot's index was compared with the snapshot's digest and matched.
+                          type: boolean
+                        durationMs:
+                          description: Milliseconds from then until the replica was `Recovered`.
+                          format: int64
+                          minimum: 0.0
+                          type: integer
+                        entriesReplayed:
+                          description: Entries replayed from the local disk.
+                          format: int64
+                          minimum: 0.0
+                          type: integer
+                        persistedIndex:
+                          description: Last Raft index that was fsynced in the store when it was opened.
+                          format: int64
+                          minimum: 0.0
+                          type: integer
+                        snapshotAsync:
+                          description: Whether that snapshot was ahead of the data on disk, so that reaching it took a replay.
+                          type: boolean
+                        snapshotIndex:
+                          description: 'Raft index of the snapshot that it started from: its own, or a peer''s if it had no data. 0 if there was none.'
+                          format: int64
+                          minimum: 0.0
+                          type: integer
+                        startedAt:
+                          description: When the node started, or when it found that the replica needed repair.
+                          format: date-time
+                          type: string
+                      required:
+                      - bytesFetched
+                      - cause
+                      - digestVerified
+                      - durationMs
+                      - entriesReplayed
+                      - persistedIndex
+                      - snapshotAsync
+                      - snapshotIndex
+                      - startedAt
                       type: object
                     message:
                       description: Why the replica is in that phase, or why nothing is known.
@@ -675,7 +750,7 @@ spec:
                           type: integer
                         missing:
                           default: 0
-                          description: Entries between the data on disk and the snapshot.
+                          description: Entries that a restart would replay from the WAL to reach the snapshot. They are not lost.
                           format: int64
                           minimum: 0.0
                           type: integer
