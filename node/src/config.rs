@@ -8,6 +8,7 @@ use clap::Args;
 use headwater_core::format_level::FormatLevel;
 
 use crate::admin::AdminTokens;
+use crate::balance::settings::SpreadSettings;
 use crate::client::credentials::Credentials;
 use crate::client::tls::ClientTls;
 use crate::raft::timing::ROUND_TRIP_MS;
@@ -92,6 +93,19 @@ pub(crate) struct NodeArgs {
     /// supports]
     #[arg(long, env = "HEADWATER_FORMAT_LEVEL", value_name = "LEVEL", allow_negative_numbers = true)]
     pub(crate) format_level: Option<String>,
+    /// Machine that this node runs on; replicas of a stream avoid sharing one
+    #[arg(long, env = "HEADWATER_TOPOLOGY_HOST", value_name = "NAME")]
+    pub(crate) topology_host: Option<String>,
+    /// Availability zone that this node runs in; replicas of a stream avoid sharing one
+    #[arg(long, env = "HEADWATER_TOPOLOGY_ZONE", value_name = "NAME")]
+    pub(crate) topology_zone: Option<String>,
+    /// Comma-separated tags that a stream's placement can require
+    #[arg(long, env = "HEADWATER_TAGS", value_name = "LIST")]
+    pub(crate) tags: Option<String>,
+    /// What is rebalanced automatically: all (leaders and replicas), leaders or none; use the same value on every node
+    /// [default: all]
+    #[arg(long, env = "HEADWATER_BALANCE", value_name = "MODE")]
+    pub(crate) balance: Option<String>,
 }
 
 /// One seed: a name and where to dial it.
@@ -129,6 +143,7 @@ pub(crate) struct NodeConfig {
     pub(crate) scrub_every: Duration,
     pub(crate) max_round_trip_ms: u64,
     pub(crate) format_level: FormatLevel,
+    pub(crate) spread: SpreadSettings,
 }
 
 const SCRUB_RATE: u64 = 8 << 20;
@@ -212,7 +227,7 @@ fn from_file(path: &Path) -> File {
 
 impl NodeArgs {
     /// Every setting that a file may hold, by its key.
-    fn fields(&mut self) -> [(&'static str, &mut Option<String>); 20] {
+    fn fields(&mut self) -> [(&'static str, &mut Option<String>); 24] {
         let Self {
             config: _,
             name,
@@ -235,6 +250,10 @@ impl NodeArgs {
             scrub_every,
             format_level,
             max_round_trip,
+            topology_host,
+            topology_zone,
+            tags,
+            balance,
         } = self;
         [
             ("name", name),
@@ -256,6 +275,10 @@ impl NodeArgs {
             ("scrub-rate", scrub_rate),
             ("scrub-every", scrub_every),
             ("format-level", format_level),
+            ("topology-host", topology_host),
+            ("topology-zone", topology_zone),
+            ("tags", tags),
+            ("balance", balance),
             ("max-round-trip", max_round_trip),
         ]
     }
@@ -277,6 +300,7 @@ fn overlay(mut top: NodeArgs, mut base: NodeArgs) -> NodeArgs {
 
 fn validate(args: NodeArgs) -> Result<NodeConfig, Vec<String>> {
     let mut problems = Vec::new();
+    let spread = SpreadSettings::parse(&args, &mut problems);
 
     let name = match args.name {
         None => {
@@ -440,6 +464,7 @@ fn validate(args: NodeArgs) -> Result<NodeConfig, Vec<String>> {
             scrub_rate,
             scrub_every,
             format_level,
+            spread,
         })
     } else {
         Err(problems)

@@ -5,6 +5,7 @@
 
 mod admin;
 mod advisory;
+mod balance;
 mod broker;
 mod cli;
 mod client;

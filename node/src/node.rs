@@ -82,6 +82,7 @@ pub(crate) struct Context {
     pub(crate) members: Arc<MemberNodes>,
     /// Which formats may be written.
     pub(crate) format_level: ClusterLevel,
+    pub(crate) holds: crate::balance::Holds,
     pub(crate) forwards: Forwards,
     pub(crate) held: jetstream::Held,
     pub(crate) pauses: jetstream::pauses::Pauses,
@@ -462,6 +463,7 @@ pub(crate) async fn run(config: NodeConfig) -> anyhow::Result<ExitCode> {
         streams: Streams::default(),
         members,
         format_level: ClusterLevel::default(),
+        holds: crate::balance::Holds::default(),
         forwards: Forwards::default(),
         held: jetstream::Held::default(),
         pauses: jetstream::pauses::Pauses::default(),
@@ -508,6 +510,7 @@ pub(crate) async fn run(config: NodeConfig) -> anyhow::Result<ExitCode> {
     tokio::spawn(follow_catalogue(Arc::clone(&context)));
     tokio::spawn(crate::join::register(Arc::clone(&context)));
     tokio::spawn(crate::planner::run(Arc::clone(&context)));
+    tokio::spawn(crate::balance::run(Arc::clone(&context)));
     tokio::spawn(tick(Arc::clone(&context)));
     crate::watchdog::start(context.stopping.clone()).context("no thread for the watchdog")?;
     tokio::spawn(crate::raft::pace::keep(context.receiver.clone(), context.stopping.clone()));
@@ -751,9 +754,15 @@ pub(crate) async fn register_once(context: &Arc<Context>) -> Result<bool, String
         http: context.config.http.to_string(),
     };
     let epoch = context.identity.boot_epoch();
+    let topology = &context.config.spread.topology;
+    let (tags, zone) = (topology.registered_tags(), topology.zone.clone());
     let current = context.meta.read(|c| {
         c.node(&name).is_some_and(|n| {
-            n.incarnation.get() == context.node_id && n.addresses == addresses && n.boot_epoch == epoch
+            n.incarnation.get() == context.node_id
+                && n.addresses == addresses
+                && n.boot_epoch == epoch
+                && n.tags == tags
+                && n.zone == zone
         })
     });
     if current {
@@ -765,8 +774,8 @@ pub(crate) async fn register_once(context: &Arc<Context>) -> Result<bool, String
         addresses,
         boot_epoch: epoch,
         last_boot_epoch: Some(context.last_run.boot_epoch),
-        tags: BTreeSet::new(),
-        zone: None,
+        tags,
+        zone,
     };
     match context.meta.write(None, command).await {
         Ok(CatalogResponse::Refused(why)) => {

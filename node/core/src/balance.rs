@@ -91,6 +91,11 @@ pub struct Balancer {
 }
 
 impl Balancer {
+    /// Restarts the settling time of a stream whose move failed.
+    pub fn back_off(&mut self, stream: StreamId) {
+        self.terms.remove(&stream);
+    }
+
     /// The next moves, at most one per stream. `now_ms` is a monotonic time.
     pub fn plan(&mut self, catalog: &Catalog, reports: &Reports, now_ms: u64) -> Vec<Move> {
         let boots: Vec<String> = reports.values().map(|report| report.boot_id.clone()).collect();

@@ -13,6 +13,7 @@ use super::call::Call;
 use super::error::Refusal;
 use super::streams::check_account;
 use super::{Admin, Taken, fence};
+use crate::balance;
 use crate::node::{Context, Owner};
 use crate::stream::StreamReplica;
 
@@ -43,9 +44,10 @@ pub(crate) async fn transfer(context: &Arc<Context>, body: &LeadershipTransfer) 
     let to = body.to.as_ref().map(|name| NodeName::new(name.as_str()));
     let Some(stream) = &body.stream else {
         fence::verify(context, body.fence).await?;
+        context.holds.pause(balance::AFTER_TRANSFER);
         let led: Vec<_> = context.streams.all_local().into_iter().filter(|r| r.leads() && r.is_replicated()).collect();
         for replica in led {
-            hand_over(context, &replica, to.as_ref()).await?;
+            replica.hand_over(context, to.as_ref()).await.map_err(|why| busy(context, &replica, &why))?;
         }
         return Ok(Taken::Here);
     };
@@ -53,7 +55,9 @@ pub(crate) async fn transfer(context: &Arc<Context>, body: &LeadershipTransfer) 
     match context.streams.owner(id) {
         Owner::Here(replica) => {
             fence::verify(context, body.fence).await?;
-            hand_over(context, &replica, to.as_ref()).await?;
+            balance::transfer_and_pin(context, &replica, to.as_ref())
+                .await
+                .map_err(|why| busy(context, &replica, &why))?;
             Ok(Taken::Here)
         }
         Owner::Node(leader) => {
@@ -68,8 +72,6 @@ pub(crate) async fn transfer(context: &Arc<Context>, body: &LeadershipTransfer) 
     }
 }
 
-async fn hand_over(context: &Context, replica: &StreamReplica, to: Option<&NodeName>) -> Result<(), Refusal> {
-    replica.hand_over(context, to).await.map_err(|why| {
-        Refusal::unavailable("busy", format!("{} still leads {}: {why}", context.config.name, replica.spec.name))
-    })
+fn busy(context: &Context, replica: &StreamReplica, why: &str) -> Refusal {
+    Refusal::unavailable("busy", format!("{} still leads {}: {why}", context.config.name, replica.spec.name))
 }

@@ -66,6 +66,7 @@ pub(super) async fn post(State(admin): State<Arc<Admin>>, call: Call) -> Result<
     }
     fence::verify(&admin.context, body.fence).await?;
     let ttl = Duration::from_millis(body.ttl_ms);
+    admin.context.holds.set_maintenance(ttl);
     if admin.maintenance.set(ttl) {
         tokio::spawn(tend(Arc::clone(&admin)));
     }

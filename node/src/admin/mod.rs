@@ -28,13 +28,14 @@ mod restart_check;
 mod server;
 mod streams;
 mod token;
+mod topology;
 
 use std::sync::Arc;
 
 use axum::Router;
 use axum::http::{Method, StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
-use axum::routing::{delete, get, post};
+use axum::routing::{delete, get, post, put};
 
 pub(crate) use address::admin_url;
 pub(crate) use durability::step as durability_step;
@@ -104,6 +105,9 @@ fn router(admin: Arc<Admin>) -> Router {
         .route(LEADERSHIP_TRANSFER, post(leadership::post))
         .route("/v1/groups/{id}/recover", post(recover::post))
         .route("/v1/maintenance", post(maintenance::post))
+        .route("/v1/balance/pause", post(topology::pause))
+        .route("/v1/topology", get(topology::get))
+        .route("/v1/nodes/{name}/topology", put(topology::put))
         .route("/v1/nodes", get(nodes::list))
         .route("/v1/nodes/{name}", get(nodes::get).delete(nodes::forget))
         .route("/v1/nodes/{name}/leave", post(nodes::leave))

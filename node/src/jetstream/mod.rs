@@ -13,6 +13,7 @@ mod held;
 mod messages;
 pub(crate) mod pauses;
 mod peer_info;
+mod placement;
 mod requests;
 mod stream_info;
 pub(crate) mod streams;

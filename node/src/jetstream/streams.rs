@@ -23,6 +23,7 @@ use headwater_protocol::api::{expect_no_body, level};
 
 use super::api::{Answer, ok};
 pub(crate) use super::peer_info::{cluster_info, peers};
+use super::placement::{check_update, required_tags, successor};
 use super::stream_info::ready_info;
 use super::{convert, events};
 use crate::meta::MetaError;
@@ -148,8 +149,9 @@ pub(crate) async fn create_in_catalogue(
     let mut stored = config.clone();
     level::stamp_stored(&mut stored.metadata, config.required_level());
     let wanted = usize::try_from(config.num_replicas).unwrap_or(1);
+    let tags = required_tags(context, &config)?;
     let replicas = placed(context, wanted, |avoid| {
-        let request = PlacementRequest { replicas: wanted, avoid, ..PlacementRequest::default() };
+        let request = PlacementRequest { replicas: wanted, avoid, tags: tags.clone(), ..PlacementRequest::default() };
         context.meta.read(|c| place(c, &key, &request))
     })?;
     let command = CatalogCommand::CreateStream {
@@ -261,7 +263,8 @@ pub(crate) async fn update_in_catalogue(
     }
     let mut stored = next.clone();
     level::stamp_stored(&mut stored.metadata, next.required_level());
-    if next.num_replicas != current.num_replicas {
+    check_update(context, &entry, &current, &next, fence.is_some())?;
+    if next.num_replicas != current.num_replicas && next.placement == current.placement {
         // Its leader chooses them; whether there is a place for them is said now.
         resized(context, &entry, usize::try_from(next.num_replicas).unwrap_or(1), None)?;
     }
@@ -340,11 +343,11 @@ pub(crate) async fn purge(context: &Arc<Context>, route: &ApiRoute<'_>, stream: 
 pub(crate) async fn stepdown(context: &Arc<Context>, route: &ApiRoute<'_>, stream: &str, payload: &[u8]) -> Answer {
     let request = StepdownRequest::parse(payload)?;
     let replica = leader_of(context, stream)?;
-    let preferred = request.preferred().map(NodeName::new);
     if replica.raft().is_none() {
         return Err(error::CLUSTER_REQUIRED);
     }
-    match replica.hand_over(context, preferred.as_ref()).await {
+    let preferred = successor(context, &replica, request.placement.as_ref())?;
+    match crate::balance::transfer_and_pin(context, &replica, preferred.as_ref()).await {
         Ok(()) => ok(route, &Success::YES),
         Err(_) => Err(error::CLUSTER_NO_PEERS),
     }

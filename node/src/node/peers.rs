@@ -241,6 +241,9 @@ impl PeerHandler for Peers {
             crate::admin::peer::KIND => {
                 tokio::spawn(async move { respond.send(crate::admin::peer::serve(context, body).await) });
             }
+            crate::balance::KIND => {
+                tokio::spawn(async move { respond.send(crate::balance::serve(&context, body).await) });
+            }
             format_level::kind::LEVEL => {
                 tokio::spawn(async move { respond.send(format_level::serve(&context, body).await) });
             }

@@ -216,7 +216,7 @@ fn in_sync_here(replica: &StreamReplica, entry: &StreamEntry) -> bool {
 }
 
 /// Whether every voter has what is wanted, as far as that has an effect on such a stream.
-fn is_in_sync(
+pub(crate) fn is_in_sync(
     state: &DurabilityState,
     wanted: Durability,
     voters: &[RaftNodeId],

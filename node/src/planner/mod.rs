@@ -7,7 +7,7 @@ mod bare;
 mod fleet;
 mod reconciler;
 
-pub(crate) use bare::run;
+pub(crate) use bare::{is_in_sync, run};
 pub(crate) use fleet::Fleet;
 pub(crate) use headwater_admin_client::{AdminClient, AdminToken, ClientError, Member};
 pub(crate) use reconciler::{Pass, Reconciler, Taken};

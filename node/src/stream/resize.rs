@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use headwater_core::catalog::{
-    CatalogCommand, CatalogRefusal, CatalogResponse, NodeState, PlacedHere, Regrouped, Rejoined, Replica, StreamEntry,
+    CatalogCommand, CatalogRefusal, CatalogResponse, PlacedHere, Regrouped, Rejoined, Replica, StreamEntry,
 };
 use headwater_core::ids::{GroupId, RaftNodeId, StreamId};
 use headwater_core::loss::Losses;
@@ -125,7 +125,7 @@ pub(crate) async fn keep_members(context: &Arc<Context>, replica: &Arc<StreamRep
     let ids = |replicas: &[Replica]| replicas.iter().map(|r| r.raft_id.get()).collect::<BTreeSet<u64>>();
     let placed = context.meta.read(|c| {
         let entry = c.stream(id).filter(|entry| entry.group == replica.spec.group)?;
-        let stays = |replica: &Replica| c.node(&replica.node).is_none_or(|node| node.state == NodeState::Active);
+        let stays = |replica: &Replica| !c.must_move(entry, replica);
         let is_settled = entry.wanted_replicas() == entry.replicas.len() && entry.replicas.iter().all(stays);
         Some(((!is_settled).then(|| entry.clone()), ids(&entry.replicas), ids(&entry.leaving)))
     });

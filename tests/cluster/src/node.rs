@@ -143,6 +143,8 @@ impl Node {
             command = inside;
         }
         command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).env_remove("RUST_BACKTRACE");
+        // Tests aim faults at a leader that they have looked up, so it must stay put unless they ask for balancing.
+        command.env("HEADWATER_BALANCE", "none");
         command.env("HEADWATER_DISK_FAULTS", self.faults()).envs(self.env.iter().cloned());
         if let Some(level) = self.build.format_level {
             command.env("HEADWATER_FORMAT_LEVEL", level.to_string());

@@ -256,7 +256,12 @@ impl StreamConfig {
     /// Whether a create or update with `self` would change `current`: server-owned metadata does not count, nor do
     /// `headwater.*` keys that `self` does not name.
     pub fn is_same_request(&self, current: &Self) -> bool {
-        let bare = |config: &Self| Self { metadata: Metadata::new(), ..config.clone() };
+        // Earlier releases stored an empty placement as it was sent.
+        let bare = |config: &Self| Self {
+            metadata: Metadata::new(),
+            placement: config.placement.clone().filter(|placement| *placement != Placement::default()),
+            ..config.clone()
+        };
         bare(self) == bare(current) && {
             let mut merged = self.metadata.clone();
             keep_unnamed_settings(&mut merged, &current.metadata);
@@ -282,6 +287,7 @@ impl StreamConfig {
         let fields = [
             ("retention: interest", self.retention == Retention::Interest),
             ("retention: workqueue", self.retention == Retention::WorkQueue),
+            ("placement", self.placement.as_ref().is_some_and(|placement| *placement != Placement::default())),
             ("first_seq", self.first_seq > 1),
             ("subject_transform", self.subject_transform.is_some()),
             ("republish", self.republish.is_some()),

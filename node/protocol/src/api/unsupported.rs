@@ -17,7 +17,6 @@ pub const STREAM: &[Unsupported<StreamConfig>] = &[
     Unsupported { field: "mirror", uses: |c| c.mirror.is_some() },
     Unsupported { field: "sources", uses: |c| !c.sources.is_empty() },
     Unsupported { field: "mirror_direct", uses: |c| c.mirror_direct },
-    Unsupported { field: "placement", uses: |c| c.placement.as_ref().is_some_and(|p| *p != Default::default()) },
 ];
 
 /// Fields of consumers.

@@ -1,8 +1,8 @@
-//! Rules for `first_seq`, counters, delete markers, schedules, subject transforms and republishing.
+//! Rules for `first_seq`, placement, counters, delete markers, schedules, subject transforms and republishing.
 
 use super::invalid;
 use crate::api::error::{self, ApiError};
-use crate::api::stream_config::{Discard, Retention, StreamConfig};
+use crate::api::stream_config::{Discard, Placement, Retention, StreamConfig};
 use crate::mapping::Mapping;
 use crate::subject;
 
@@ -14,6 +14,10 @@ const MARKER_TTL_NS_MIN: i64 = 1_000_000_000;
 pub(super) fn normalize(config: &mut StreamConfig, pedantic: bool) -> Result<(), ApiError> {
     if config.first_seq > FIRST_SEQ_MAX {
         return invalid(format_args!("first_seq can not be larger than {FIRST_SEQ_MAX}"));
+    }
+    config.placement.take_if(|placement| *placement == Placement::default());
+    if config.placement.as_ref().is_some_and(|placement| !placement.preferred.is_empty()) {
+        return invalid("preferred server not permitted in placement");
     }
     check_counter(config)?;
     normalize_markers(config, pedantic)?;

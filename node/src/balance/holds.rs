@@ -1,0 +1,48 @@
+//! What keeps the balancer away from this node or from a stream that it leads. All of it ends at a restart.
+
+use std::collections::HashMap;
+use std::time::{Duration, Instant};
+
+use headwater_core::ids::StreamId;
+use parking_lot::Mutex;
+
+/// How long the balancer respects a transfer that names no single stream or no target.
+pub(crate) const AFTER_TRANSFER: Duration = Duration::from_secs(600);
+
+#[derive(Default)]
+pub(crate) struct Holds {
+    paused_until: Mutex<Option<Instant>>,
+    maintenance_until: Mutex<Option<Instant>>,
+    /// The pinned term, and when the pin expires.
+    pins: Mutex<HashMap<StreamId, (u64, Option<Instant>)>>,
+}
+
+impl Holds {
+    /// Zero ends the pause. Otherwise it only grows, so the operator's short pauses do not cut an administrator's.
+    pub(crate) fn pause(&self, ttl: Duration) {
+        let mut until = self.paused_until.lock();
+        *until = if ttl.is_zero() { None } else { (*until).max(Some(Instant::now() + ttl)) };
+    }
+
+    pub(crate) fn set_maintenance(&self, ttl: Duration) {
+        *self.maintenance_until.lock() = Some(Instant::now() + ttl);
+    }
+
+    pub(super) fn is_paused(&self) -> bool {
+        let now = Some(Instant::now());
+        *self.paused_until.lock() > now || *self.maintenance_until.lock() > now
+    }
+
+    pub(super) fn pin(&self, stream: StreamId, term: u64, expires: bool) {
+        self.pins.lock().insert(stream, (term, expires.then(|| Instant::now() + AFTER_TRANSFER)));
+    }
+
+    pub(super) fn is_pinned(&self, stream: StreamId, term: u64) -> bool {
+        let pin = self.pins.lock().get(&stream).copied();
+        pin.is_some_and(|(pinned, until)| pinned == term && until.is_none_or(|until| until > Instant::now()))
+    }
+
+    pub(super) fn retain_pins(&self, exists: impl Fn(StreamId) -> bool) {
+        self.pins.lock().retain(|stream, _| exists(*stream));
+    }
+}
