@@ -244,6 +244,12 @@ pub struct NodeConfig {
     #[schemars(length(min = 2, max = 32), regex(pattern = r"^([0-9]+(\.[0-9]+)?(ms|s|m|h))+$"))]
     #[x_kube(validation = Rule::new("duration(self) >= duration('1s')").message("config.scrubEvery must be at least 1s; scrubRate: 0 disables scrubbing"))]
     pub scrub_every: Option<String>,
+    /// Longest network round trip between two nodes, from 200ms to 500ms. A higher value makes failover slower. Nodes of
+    /// release 0.1.0 do not start with it. Default: 200ms.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 32))]
+    #[x_kube(validation = Rule::new("self.matches('^([2-4][0-9][0-9]|500)ms$')").message("config.maxRoundTrip is a whole number of milliseconds from 200ms to 500ms"))]
+    pub max_round_trip: Option<String>,
     /// Highest disk and wire format level that the nodes use. Pin it before an upgrade to keep a rollback possible.
     /// Default: the highest that every node supports.
     #[serde(default, skip_serializing_if = "Option::is_none")]

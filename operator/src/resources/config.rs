@@ -58,6 +58,9 @@ pub(super) fn settings(cluster: &Blueprint<'_>) -> Result<Settings, ConfigProble
             set(key, bytes.to_string().into());
         }
     }
+    if let Some(time) = config.max_round_trip {
+        set("max-round-trip", time.into());
+    }
     if let Some(every) = config.scrub_every {
         set("scrub-every", every.into());
     }
