@@ -1,14 +1,17 @@
 //! The CustomResourceDefinitions, as they are written to `crds/yaml` and into the chart.
 
+mod derived;
+
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use kube::CustomResourceExt;
 use serde_json::{Value, json};
 
+pub use self::derived::{consumer, key_value, object_store};
 use crate::{Stream, StreamCluster};
 
 /// Every CRD, in the order in which they are installed.
 pub fn all() -> Vec<CustomResourceDefinition> {
-    vec![cluster(), stream()]
+    vec![cluster(), stream(), consumer(), key_value(), object_store()]
 }
 
 /// The CRD of `StreamCluster`.

@@ -1,4 +1,4 @@
-//! Durations as Go writes them (`1h30m`, `250ms`): the text used in manifests and stream metadata.
+//! Durations as Go writes them (`1h30m`, `250ms`), or with days (`7d`): the text used in manifests and stream metadata.
 
 use std::fmt;
 use std::str::FromStr;
@@ -14,7 +14,7 @@ pub enum DurationError {
     Empty,
     /// A part does not start with digits.
     NumberExpected,
-    /// A number is followed by none of `ns us µs ms s m h` (there is no unit for days).
+    /// A number is followed by none of `ns us µs ms s m h d`.
     UnitExpected,
     /// More than 292 years.
     TooLong,
@@ -25,7 +25,7 @@ impl fmt::Display for DurationError {
         f.write_str(match self {
             Self::Empty => "is empty; write a duration such as 90s or 72h",
             Self::NumberExpected => "is not a duration; write a number and a unit, such as 90s or 72h",
-            Self::UnitExpected => "has an unknown unit; the units are ns, us, ms, s, m and h (a day is 24h)",
+            Self::UnitExpected => "has an unknown unit; the units are ns, us, ms, s, m, h and d (a day is 24h)",
             Self::TooLong => "is longer than 292 years",
         })
     }
@@ -33,7 +33,7 @@ impl fmt::Display for DurationError {
 
 impl std::error::Error for DurationError {}
 
-const UNITS: [(&str, i64); 7] = [
+const UNITS: [(&str, i64); 8] = [
     ("ns", 1),
     ("us", 1_000),
     ("µs", 1_000),
@@ -41,6 +41,7 @@ const UNITS: [(&str, i64); 7] = [
     ("s", 1_000_000_000),
     ("m", 60_000_000_000),
     ("h", 3_600_000_000_000),
+    ("d", 86_400_000_000_000),
 ];
 
 impl GoDuration {
@@ -162,6 +163,7 @@ mod tests {
             ("100ms", 100_000_000),
             ("1.5h", 5_400_000_000_000),
             ("1h30m", 5_400_000_000_000),
+            ("1d12h", 129_600_000_000_000),
             ("2us3ns", 2_003),
             ("2µs", 2_000),
             ("0.25s", 250_000_000),
@@ -175,7 +177,7 @@ mod tests {
     fn what_is_no_duration_says_why() {
         for (text, why) in [
             ("", DurationError::Empty),
-            ("1d", DurationError::UnitExpected),
+            ("1w", DurationError::UnitExpected),
             ("5", DurationError::UnitExpected),
             ("-5s", DurationError::NumberExpected),
             ("h", DurationError::NumberExpected),

@@ -54,6 +54,12 @@ impl FieldChange {
         match self.field.as_str() {
             "storage" | "first_seq" | "allow_msg_counter" => true,
             "retention" => self.from == "workqueue" || self.to == "workqueue",
+            // A rollup purges, so no stream has both.
+            "allow_rollup_hdrs" | "deny_purge"
+                if wanted["allow_rollup_hdrs"] == true && wanted["deny_purge"] == true =>
+            {
+                true
+            }
             "deny_delete" | "deny_purge" | "allow_msg_ttl" | "allow_msg_schedules" => self.to == false,
             "allow_rollup_hdrs" => self.to == false && features::requires_rollup(wanted),
             _ => false,

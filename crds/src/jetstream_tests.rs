@@ -129,7 +129,7 @@ fn a_changed_storage_is_a_difference_although_it_cannot_be_applied() {
 
 #[test]
 fn a_bad_duration_names_its_field() {
-    let error = stream_config("s", &spec(json!({"maxAge": "1d"}))).unwrap_err();
+    let error = stream_config("s", &spec(json!({"maxAge": "1w"}))).unwrap_err();
     assert_eq!(error.field, "maxAge");
     assert!(error.to_string().contains("a day is 24h"), "{error}");
 }

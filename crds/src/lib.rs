@@ -1,4 +1,4 @@
-//! The Kubernetes kinds of Headwater: [`Stream`] and [`StreamCluster`].
+//! The Kubernetes kinds of Headwater: [`StreamCluster`], [`Stream`], [`Consumer`], [`KeyValue`] and [`ObjectStore`].
 //!
 //! This crate holds the types, their validation rules (CEL, evaluated by the API server) and the
 //! translation of a `Stream` into a JetStream stream configuration. It does no IO and links no
@@ -7,20 +7,25 @@
 //! Defaults live in [`StreamSpec::defaults`], not in the CRD schema: a stored object then says what
 //! its author wrote, and "unset" stays visible, which adoption of an existing stream depends on.
 
+pub mod bucket;
 pub mod cluster;
 pub mod conditions;
+pub mod consumer;
 pub mod crd;
 pub mod duration;
 pub mod jetstream;
 pub mod status;
 pub mod stream;
+mod units;
 pub mod values;
 
+pub use bucket::{Bucket, KeyValue, KeyValueSpec, ObjectStore, ObjectStoreSpec};
 pub use cluster::{
     ClusterOperation, ClusterOperationType, ClusterStep, ExternalCluster, NodeStatus, PodStatus, Rollout,
     RolloutStrategy, SecretKeyRef, StreamCluster, StreamClusterSpec, StreamClusterStatus,
 };
 pub use conditions::{ClusterReason, Condition, ConditionStatus, ConditionType, Reason};
+pub use consumer::{Consumer, ConsumerSpec, ConsumerStatus};
 pub use duration::GoDuration;
 pub use status::{
     DurabilityStatus, FlushMode, FlushStatus, LastApplied, OperationStatus, ReplicaPhase, ReplicaRole, ReplicaStatus,

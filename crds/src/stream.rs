@@ -15,6 +15,7 @@ pub use self::mapping::{Republish, SubjectTransform};
 pub use self::placement::Placement;
 use crate::duration::GoDuration;
 use crate::status::StreamStatus;
+use crate::units;
 
 /// A JetStream stream kept by a Headwater cluster.
 ///
@@ -99,7 +100,7 @@ use crate::status::StreamStatus;
         "!(has(self.denyPurge) && self.denyPurge && has(self.allowRollup) && self.allowRollup)"
     ).message("denyPurge and allowRollup exclude each other: a rollup purges").field_path(".denyPurge"),
     validation = Rule::new(
-        "!has(self.duplicateWindow) || !has(self.maxAge) || duration(self.maxAge) == duration('0s') || duration(self.duplicateWindow) <= duration(self.maxAge)"
+        units::at_most("duplicateWindow", "maxAge")
     ).message("duplicateWindow may not exceed maxAge").field_path(".duplicateWindow"),
     validation = Rule::new(
         "!(has(oldSelf.denyDelete) && oldSelf.denyDelete) || (has(self.denyDelete) && self.denyDelete)"
@@ -130,7 +131,7 @@ use crate::status::StreamStatus;
         "!(has(oldSelf.allowMsgSchedules) && oldSelf.allowMsgSchedules) || (has(self.allowMsgSchedules) && self.allowMsgSchedules)"
     ).message("allowMsgSchedules cannot be turned off").field_path(".allowMsgSchedules"),
     validation = Rule::new(
-        "!(has(self.subjectDeleteMarkerTtl) && duration(self.subjectDeleteMarkerTtl) > duration('0s')) || !(\
+        "!(has(self.subjectDeleteMarkerTtl) && (self.subjectDeleteMarkerTtl.contains('d') || duration(self.subjectDeleteMarkerTtl) > duration('0s'))) || !(\
          (has(self.allowMsgTtl) && !self.allowMsgTtl) \
          || (has(self.allowRollup) && !self.allowRollup) \
          || (has(self.denyPurge) && self.denyPurge))"
@@ -144,7 +145,7 @@ use crate::status::StreamStatus;
     validation = Rule::new(
         "!(has(self.allowMsgCounter) && self.allowMsgCounter) || !(\
          (has(self.allowMsgTtl) && self.allowMsgTtl) \
-         || (has(self.subjectDeleteMarkerTtl) && duration(self.subjectDeleteMarkerTtl) > duration('0s')) \
+         || (has(self.subjectDeleteMarkerTtl) && (self.subjectDeleteMarkerTtl.contains('d') || duration(self.subjectDeleteMarkerTtl) > duration('0s'))) \
          || (has(self.allowMsgSchedules) && self.allowMsgSchedules) \
          || (has(self.discard) && self.discard == 'new') \
          || (has(self.retention) && self.retention != 'limits'))"
@@ -197,20 +198,22 @@ pub struct StreamSpec {
     #[schemars(range(min = -1))]
     pub max_msgs: Option<i64>,
 
-    /// Maximum size of the stream in bytes; -1 or 0 is unlimited. Default: -1.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(range(min = -1))]
+    /// Maximum size of the stream, in bytes or as a quantity such as `10Gi`; -1 or 0 is unlimited. Default: -1.
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "units::size")]
+    #[schemars(schema_with = "units::size_schema")]
     pub max_bytes: Option<i64>,
 
-    /// Maximum message age, such as `72h`: at least `100ms`, or `0s` for unlimited. Default: 0s.
+    /// Maximum message age, such as `72h` or `7d`: at least `100ms`, or `0s` for unlimited. Default: 0s.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(length(min = 2, max = 32), regex(pattern = r"^([0-9]+(\.[0-9]+)?(ns|us|ms|s|m|h))+$"))]
-    #[x_kube(validation = Rule::new("duration(self) == duration('0s') || duration(self) >= duration('100ms')").message("maxAge must be 0s (unlimited) or at least 100ms"))]
+    #[schemars(length(min = 2, max = 32), regex(pattern = units::DURATION))]
+    #[x_kube(validation = Rule::new("self.contains('d') || duration(self) == duration('0s') || duration(self) >= duration('100ms')").message("maxAge must be 0s (unlimited) or at least 100ms"))]
     pub max_age: Option<String>,
 
-    /// Maximum message size in bytes, including headers; -1 or 0 is the server's limit. Default: -1.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(range(min = -1, max = 2_147_483_647))]
+    /// Maximum message size with headers, in bytes or as a quantity such as `1Mi`; -1 or 0 is the server's limit.
+    /// Default: -1.
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "units::size")]
+    #[schemars(schema_with = "units::size_schema")]
+    #[x_kube(validation = Rule::new("quantity(string(self)).compareTo(quantity('2Gi')) < 0").message("maxMsgSize must be less than 2Gi"))]
     pub max_msg_size: Option<i64>,
 
     /// Maximum number of messages per subject; -1 or 0 is unlimited. Default: -1.
@@ -229,8 +232,8 @@ pub struct StreamSpec {
     /// Deduplication window for message IDs: at least `100ms` and at most `maxAge`. Default: 2m, or `maxAge` if that is
     /// shorter.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(length(min = 2, max = 32), regex(pattern = r"^([0-9]+(\.[0-9]+)?(ns|us|ms|s|m|h))+$"))]
-    #[x_kube(validation = Rule::new("duration(self) >= duration('100ms')").message("duplicateWindow must be at least 100ms"))]
+    #[schemars(length(min = 2, max = 32), regex(pattern = units::DURATION))]
+    #[x_kube(validation = Rule::new("self.contains('d') || duration(self) >= duration('100ms')").message("duplicateWindow must be at least 100ms"))]
     pub duplicate_window: Option<String>,
 
     /// Reject deletion of individual messages; cannot be turned off again. Default: false.
@@ -276,8 +279,8 @@ pub struct StreamSpec {
     /// Lifetime of the marker that is stored when a subject's last message expires: at least `1s`, or `0s` for no
     /// markers. Implies `allowMsgTtl` and `allowRollup`. Default: 0s.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(length(min = 2, max = 32), regex(pattern = r"^([0-9]+(\.[0-9]+)?(ns|us|ms|s|m|h))+$"))]
-    #[x_kube(validation = Rule::new("duration(self) == duration('0s') || duration(self) >= duration('1s')").message("subjectDeleteMarkerTtl must be 0s (no markers) or at least 1s"))]
+    #[schemars(length(min = 2, max = 32), regex(pattern = units::DURATION))]
+    #[x_kube(validation = Rule::new("self.contains('d') || duration(self) == duration('0s') || duration(self) >= duration('1s')").message("subjectDeleteMarkerTtl must be 0s (no markers) or at least 1s"))]
     pub subject_delete_marker_ttl: Option<String>,
 
     /// Make each subject a counter, which the `Nats-Incr` header changes. Immutable. Default: false.

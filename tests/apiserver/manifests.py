@@ -35,7 +35,7 @@ REFUSED = [
     ("maxMsgs below -1", stream(maxMsgs=-2), "spec.maxMsgs"),
     ("maxBytes below -1", stream(maxBytes=-2), "spec.maxBytes"),
     ("maxMsgSize above 2 GiB", stream(maxMsgSize=2147483648), "spec.maxMsgSize"),
-    ("days in maxAge", stream(maxAge="1d"), "spec.maxAge"),
+    ("weeks in maxAge", stream(maxAge="1w"), "spec.maxAge"),
     ("maxAge below 100ms", stream(maxAge="1ms"), "maxAge must be"),
     ("duplicateWindow above maxAge", stream(maxAge="1m", duplicateWindow="2m"), "spec.duplicateWindow"),
     ("duplicateWindow below 100ms", stream(duplicateWindow="1ms"), "duplicateWindow must be"),

@@ -1,5 +1,6 @@
 //! What is wanted, validated. The raw manifest goes no further than here.
 
+mod bucket;
 mod features;
 
 use std::fmt;
@@ -78,7 +79,13 @@ pub struct Desired {
 #[derive(Clone, Debug, PartialEq)]
 enum Source {
     /// A manifest. Its configuration with all defaults was built once, which proves it can be built.
-    Manifest { metadata_name: String, spec: Box<StreamSpec>, config: Value },
+    Manifest {
+        metadata_name: String,
+        spec: Box<StreamSpec>,
+        config: Value,
+        /// Replaces `spec` for an adopted bucket, which does not get the defaults of a new one.
+        if_adopted: Option<Box<StreamSpec>>,
+    },
     /// The server's own configuration, as plain clients left it.
     Server,
 }
@@ -122,7 +129,7 @@ impl Desired {
                 .as_ref()
                 .and_then(|status| status.last_applied.as_ref())
                 .and_then(|applied| applied.created.clone()),
-            source: Source::Manifest { metadata_name, spec: Box::new(spec.clone()), config },
+            source: Source::Manifest { metadata_name, spec: Box::new(spec.clone()), config, if_adopted: None },
         })
     }
 
@@ -173,11 +180,11 @@ impl Desired {
     ///
     /// `adopted` says how to read unset fields: as the server has them, or as their defaults.
     pub fn config_for(&self, server: &ServerStream, adopted: bool) -> Value {
-        let Source::Manifest { metadata_name, spec, .. } = &self.source else {
+        let Source::Manifest { metadata_name, spec, if_adopted, .. } = &self.source else {
             return server.config.clone();
         };
         let wish = if adopted {
-            jetstream::adopted_config(spec, &server.config)
+            jetstream::adopted_config(if_adopted.as_ref().unwrap_or(spec), &server.config)
         } else {
             jetstream::own_config(metadata_name, spec, &server.config)
         };
@@ -368,7 +375,7 @@ metadata: {name: a.b}
 spec:
   subjects: ['x..y', 'a.>.b', 'c.*', 'c.d']
   replicas: 7
-  maxAge: 1d
+  maxAge: 1w
   duplicateWindow: 1ms
   syncInterval: 1h
   maxMsgs: -2

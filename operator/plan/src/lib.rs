@@ -14,10 +14,12 @@
 // A panic here takes a node down, and the order of a hash map differs between replicas.
 #![warn(clippy::unwrap_used, clippy::iter_over_hash_type)]
 
+pub mod consumer;
 pub mod cordon;
 pub mod desired;
 pub mod lint;
 pub mod observed;
+mod policy;
 pub mod render;
 pub mod request;
 pub mod roll;

@@ -47,7 +47,7 @@ pub fn step(step: &Step) -> String {
     }
 }
 
-fn list(changes: &[FieldChange]) -> String {
+pub(crate) fn list(changes: &[FieldChange]) -> String {
     if changes.is_empty() {
         return "nothing changes".to_owned();
     }

@@ -9,22 +9,23 @@
 use std::cmp::Reverse;
 
 use headwater_crds::jetstream::{FieldChange, differences};
-use headwater_crds::{AdoptionPolicy, DeletionPolicy, UpdatePolicy};
+use headwater_crds::{DeletionPolicy, UpdatePolicy};
 use serde_json::Value;
 
 use crate::desired::Desired;
 use crate::observed::{GroupView, Observed, ReplicaView, ServerStream, StreamView};
+use crate::policy::{self, Allowed};
 use crate::safety::{self, Acting, Progress};
 use crate::step::{Plan, Step, WaitingOn};
 use crate::time::Now;
-use crate::wire::{Durability, Owner};
+use crate::wire::Durability;
 
 /// Plans the next step towards `desired` from what was seen.
 ///
 /// `now` ages the answers in `observed` once more, so that a plan from an old observation is a wait.
 pub fn plan(desired: &Desired, observed: &Observed, now: Now) -> Plan {
     if desired.deleting {
-        return deletion(desired, observed);
+        return deletion(desired, &observed.stream);
     }
     if desired.paused {
         return Plan::wait(vec![WaitingOn::Paused]);
@@ -36,11 +37,11 @@ pub fn plan(desired: &Desired, observed: &Observed, now: Now) -> Plan {
     }
 }
 
-fn deletion(desired: &Desired, observed: &Observed) -> Plan {
+pub(crate) fn deletion(desired: &Desired, entry: &StreamView) -> Plan {
     if desired.deletion == DeletionPolicy::Retain || !desired.is_managed() {
         return Plan::default();
     }
-    match &observed.stream {
+    match entry {
         StreamView::Unknown { why } => Plan::wait(vec![WaitingOn::StreamUnknown { why: why.clone() }]),
         // Gone, or somebody else's: nothing here is ours to delete.
         StreamView::Absent => Plan::default(),
@@ -86,61 +87,27 @@ enum Decision {
 }
 
 fn configuration(desired: &Desired, observed: &Observed, server: &ServerStream) -> Decision {
-    let managed = desired.manages(server);
-    let adopted = !managed || server.owner.as_ref().is_some_and(|owner| owner.adopted);
-    let wanted = desired.config_for(server, adopted);
-    let changes = differences(&server.config, &wanted);
-
-    if desired.update == UpdatePolicy::ObserveOnly || (managed && desired.update == UpdatePolicy::CreateOnly) {
-        return Decision::Settled(drift(&changes));
-    }
-    if !managed {
-        return Decision::Act(adoption(desired, observed, server, wanted, changes));
-    }
-    if let Some(fixed) = immutable(&changes, &wanted) {
-        return Decision::Act(Plan::wait(vec![fixed]));
-    }
-    if changes.is_empty() {
-        return Decision::Settled(Vec::new());
-    }
-    update(observed, server, wanted, changes)
+    let mut config = desired.config_for(server, policy::is_adopted(desired, server));
+    let mut changes = differences(&server.config, &config);
+    let generation = server.generation;
+    Decision::Act(match (policy::allowed(desired, server), immutable(&changes, &config)) {
+        (Allowed::Report, _) => return Decision::Settled(drift(&changes)),
+        (Allowed::Nothing { owner }, _) => Plan::wait(vec![WaitingOn::AdoptionRefused { owner }]),
+        (Allowed::Adopt { previous, unchanged: true }, _) => {
+            Plan::step(Step::Adopt { config: server.config.clone(), changes: Vec::new(), generation, previous })
+        }
+        (_, Some(fixed)) => Plan::wait(vec![fixed]),
+        (Allowed::Adopt { previous, .. }, None) => {
+            // A resize that has to wait is reported, and made, once the object owns the stream.
+            hold_size(observed, server, &mut config, &mut changes);
+            Plan::step(Step::Adopt { config, changes, generation, previous })
+        }
+        (Allowed::Update, None) if changes.is_empty() => return Decision::Settled(Vec::new()),
+        (Allowed::Update, None) => return update(observed, server, config, changes),
+    })
 }
 
-/// Takes a stream over that was there before the object.
-fn adoption(
-    desired: &Desired,
-    observed: &Observed,
-    server: &ServerStream,
-    mut wanted: Value,
-    mut changes: Vec<FieldChange>,
-) -> Plan {
-    // An earlier object of the same name is gone: there cannot be two.
-    let other = server.owner.clone().filter(|owner| !owner.same(&desired.owner));
-    if !may_adopt(desired.adoption, other.as_ref()) {
-        return Plan::wait(vec![WaitingOn::AdoptionRefused { owner: other }]);
-    }
-    if desired.update == UpdatePolicy::CreateOnly && server.owner.is_some() && other.is_none() {
-        // It was created under this name, and what differs since then is only reported.
-        (wanted, changes) = (server.config.clone(), Vec::new());
-    }
-    if let Some(fixed) = immutable(&changes, &wanted) {
-        return Plan::wait(vec![fixed]);
-    }
-    // A size that has to wait is told, and changed, once the stream is this object's.
-    hold_size(observed, server, &mut wanted, &mut changes);
-    Plan::step(Step::Adopt { config: wanted, changes, generation: server.generation, previous: other })
-}
-
-/// `other` is the other object that owns the stream.
-fn may_adopt(policy: AdoptionPolicy, other: Option<&Owner>) -> bool {
-    match policy {
-        AdoptionPolicy::Never => false,
-        AdoptionPolicy::IfUnowned => other.is_none(),
-        AdoptionPolicy::Always => true,
-    }
-}
-
-fn drift(changes: &[FieldChange]) -> Vec<WaitingOn> {
+pub(crate) fn drift(changes: &[FieldChange]) -> Vec<WaitingOn> {
     if changes.is_empty() {
         return Vec::new();
     }
@@ -149,9 +116,12 @@ fn drift(changes: &[FieldChange]) -> Vec<WaitingOn> {
 
 /// The first change that no server makes.
 pub(crate) fn immutable(changes: &[FieldChange], wanted: &Value) -> Option<WaitingOn> {
-    let fixed = changes.iter().find(|change| change.is_impossible(wanted))?;
+    changes.iter().find(|change| change.is_impossible(wanted)).map(cannot_change)
+}
+
+pub(crate) fn cannot_change(fixed: &FieldChange) -> WaitingOn {
     let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
-    Some(WaitingOn::ImmutableField { field: fixed.field.clone(), server: text(&fixed.from), wanted: text(&fixed.to) })
+    WaitingOn::ImmutableField { field: fixed.field.clone(), server: text(&fixed.from), wanted: text(&fixed.to) }
 }
 
 /// Changes the configuration; a change of size waits until nothing else moves.

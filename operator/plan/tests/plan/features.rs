@@ -142,7 +142,7 @@ fn a_change_that_the_server_cannot_make_stalls_and_names_the_field() {
 fn invalid_features_name_their_field() {
     for (spec, expected) in [
         ("firstSequence: -1", "spec.firstSequence: may not be negative"),
-        ("subjectDeleteMarkerTtl: 1d", "spec.subjectDeleteMarkerTtl: \"1d\" has an unknown unit"),
+        ("subjectDeleteMarkerTtl: 1w", "spec.subjectDeleteMarkerTtl: \"1w\" has an unknown unit"),
         ("subjectDeleteMarkerTtl: 999ms", "spec.subjectDeleteMarkerTtl: must be 0s (no markers) or at least 1s"),
         ("republish: {source: 'a.*', destination: b.$2}", "spec.republish.destination: cannot map \"a.*\" to"),
         ("republish: {headersOnly: true}", "spec.republish.destination: is required"),
