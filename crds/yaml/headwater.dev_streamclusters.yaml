@@ -104,6 +104,15 @@ spec:
                     x-kubernetes-validations:
                     - message: config.maxPayload is a number of bytes from 1 to 32Mi
                       rule: quantity(string(self)).compareTo(quantity('1')) >= 0 && quantity(string(self)).compareTo(quantity('32Mi')) <= 0
+                  maxRoundTrip:
+                    description: |-
+                      Longest network round trip between two nodes, from 200ms to 500ms. A higher value makes failover slower. Nodes of
+                      release 0.1.0 do not start with it. Default: 200ms.
+                    maxLength: 32
+                    type: string
+                    x-kubernetes-validations:
+                    - message: config.maxRoundTrip is a whole number of milliseconds from 200ms to 500ms
+                      rule: self.matches('^([2-4][0-9][0-9]|500)ms$')
                   minFreeSpace:
                     description: |-
                       New messages are rejected when a volume has less free space than this. Default: 160Mi, or a quarter of the

@@ -148,36 +148,42 @@ spec:
                   shorter.
                 maxLength: 32
                 minLength: 2
-                pattern: ^([0-9]+(\.[0-9]+)?(ns|us|ms|s|m|h))+$
+                pattern: ^([1-9][0-9]{0,4}d)?([0-9]+(\.[0-9]+)?(ns|us|ms|s|m|h))*$
                 type: string
                 x-kubernetes-validations:
                 - message: duplicateWindow must be at least 100ms
-                  rule: duration(self) >= duration('100ms')
+                  rule: self.contains('d') || duration(self) >= duration('100ms')
               firstSequence:
                 description: 'Sequence number of the first message; 0 means 1. Immutable. Default: 1.'
                 format: int64
                 minimum: 0.0
                 type: integer
               maxAge:
-                description: 'Maximum message age, such as `72h`: at least `100ms`, or `0s` for unlimited. Default: 0s.'
+                description: 'Maximum message age, such as `72h` or `7d`: at least `100ms`, or `0s` for unlimited. Default: 0s.'
                 maxLength: 32
                 minLength: 2
-                pattern: ^([0-9]+(\.[0-9]+)?(ns|us|ms|s|m|h))+$
+                pattern: ^([1-9][0-9]{0,4}d)?([0-9]+(\.[0-9]+)?(ns|us|ms|s|m|h))*$
                 type: string
                 x-kubernetes-validations:
                 - message: maxAge must be 0s (unlimited) or at least 100ms
-                  rule: duration(self) == duration('0s') || duration(self) >= duration('100ms')
+                  rule: self.contains('d') || duration(self) == duration('0s') || duration(self) >= duration('100ms')
               maxBytes:
-                description: 'Maximum size of the stream in bytes; -1 or 0 is unlimited. Default: -1.'
-                format: int64
+                description: 'Maximum size of the stream, in bytes or as a quantity such as `10Gi`; -1 or 0 is unlimited. Default: -1.'
+                maxLength: 32
                 minimum: -1.0
-                type: integer
+                pattern: ^([0-9]{1,18}|[0-9]{1,9}(\.[0-9]{1,3})?(k|Ki|Mi?|Gi?)|[0-9]{1,6}(\.[0-9]{1,3})?Ti?|[0-9]{1,3}(\.[0-9]{1,3})?Pi?)$
+                x-kubernetes-int-or-string: true
               maxMsgSize:
-                description: 'Maximum message size in bytes, including headers; -1 or 0 is the server''s limit. Default: -1.'
-                format: int64
-                maximum: 2147483647.0
+                description: |-
+                  Maximum message size with headers, in bytes or as a quantity such as `1Mi`; -1 or 0 is the server's limit.
+                  Default: -1.
+                maxLength: 32
                 minimum: -1.0
-                type: integer
+                pattern: ^([0-9]{1,18}|[0-9]{1,9}(\.[0-9]{1,3})?(k|Ki|Mi?|Gi?)|[0-9]{1,6}(\.[0-9]{1,3})?Ti?|[0-9]{1,3}(\.[0-9]{1,3})?Pi?)$
+                x-kubernetes-int-or-string: true
+                x-kubernetes-validations:
+                - message: maxMsgSize must be less than 2Gi
+                  rule: quantity(string(self)).compareTo(quantity('2Gi')) < 0
               maxMsgs:
                 description: 'Maximum number of messages; -1 or 0 is unlimited. Default: -1.'
                 format: int64
@@ -272,11 +278,11 @@ spec:
                   markers. Implies `allowMsgTtl` and `allowRollup`. Default: 0s.
                 maxLength: 32
                 minLength: 2
-                pattern: ^([0-9]+(\.[0-9]+)?(ns|us|ms|s|m|h))+$
+                pattern: ^([1-9][0-9]{0,4}d)?([0-9]+(\.[0-9]+)?(ns|us|ms|s|m|h))*$
                 type: string
                 x-kubernetes-validations:
                 - message: subjectDeleteMarkerTtl must be 0s (no markers) or at least 1s
-                  rule: duration(self) == duration('0s') || duration(self) >= duration('1s')
+                  rule: self.contains('d') || duration(self) == duration('0s') || duration(self) >= duration('1s')
               subjectTransform:
                 description: 'Rewrite the subject of each message before it is stored. `{}` means no transform. Default: none.'
                 properties:
@@ -349,7 +355,7 @@ spec:
               rule: '!(has(self.denyPurge) && self.denyPurge && has(self.allowRollup) && self.allowRollup)'
             - fieldPath: .duplicateWindow
               message: duplicateWindow may not exceed maxAge
-              rule: '!has(self.duplicateWindow) || !has(self.maxAge) || duration(self.maxAge) == duration(''0s'') || duration(self.duplicateWindow) <= duration(self.maxAge)'
+              rule: '!has(self.duplicateWindow) || !has(self.maxAge) || (!self.maxAge.contains(''d'') && duration(self.maxAge) == duration(''0s'')) || (self.duplicateWindow.contains(''d'') || self.maxAge.contains(''d'') ? (self.duplicateWindow.contains(''d'') ? int(self.duplicateWindow.split(''d'')[0]) * 86400 + (self.duplicateWindow.endsWith(''d'') ? 0 : duration(self.duplicateWindow.split(''d'')[1]).getSeconds()) : duration(self.duplicateWindow).getSeconds()) <= (self.maxAge.contains(''d'') ? int(self.maxAge.split(''d'')[0]) * 86400 + (self.maxAge.endsWith(''d'') ? 0 : duration(self.maxAge.split(''d'')[1]).getSeconds()) : duration(self.maxAge).getSeconds()) : duration(self.duplicateWindow) <= duration(self.maxAge))'
             - fieldPath: .denyDelete
               message: denyDelete cannot be taken back
               rule: '!(has(oldSelf.denyDelete) && oldSelf.denyDelete) || (has(self.denyDelete) && self.denyDelete)'
@@ -379,13 +385,13 @@ spec:
               rule: '!(has(oldSelf.allowMsgSchedules) && oldSelf.allowMsgSchedules) || (has(self.allowMsgSchedules) && self.allowMsgSchedules)'
             - fieldPath: .subjectDeleteMarkerTtl
               message: 'subjectDeleteMarkerTtl cannot be combined with allowMsgTtl: false, allowRollup: false or denyPurge'
-              rule: '!(has(self.subjectDeleteMarkerTtl) && duration(self.subjectDeleteMarkerTtl) > duration(''0s'')) || !((has(self.allowMsgTtl) && !self.allowMsgTtl) || (has(self.allowRollup) && !self.allowRollup) || (has(self.denyPurge) && self.denyPurge))'
+              rule: '!(has(self.subjectDeleteMarkerTtl) && (self.subjectDeleteMarkerTtl.contains(''d'') || duration(self.subjectDeleteMarkerTtl) > duration(''0s''))) || !((has(self.allowMsgTtl) && !self.allowMsgTtl) || (has(self.allowRollup) && !self.allowRollup) || (has(self.denyPurge) && self.denyPurge))'
             - fieldPath: .allowMsgSchedules
               message: 'allowMsgSchedules cannot be combined with allowRollup: false, denyPurge or discard: new'
               rule: '!(has(self.allowMsgSchedules) && self.allowMsgSchedules) || !((has(self.allowRollup) && !self.allowRollup) || (has(self.denyPurge) && self.denyPurge) || (has(self.discard) && self.discard == ''new''))'
             - fieldPath: .allowMsgCounter
               message: 'allowMsgCounter cannot be combined with allowMsgTtl, subjectDeleteMarkerTtl, allowMsgSchedules, discard: new or a retention other than limits'
-              rule: '!(has(self.allowMsgCounter) && self.allowMsgCounter) || !((has(self.allowMsgTtl) && self.allowMsgTtl) || (has(self.subjectDeleteMarkerTtl) && duration(self.subjectDeleteMarkerTtl) > duration(''0s'')) || (has(self.allowMsgSchedules) && self.allowMsgSchedules) || (has(self.discard) && self.discard == ''new'') || (has(self.retention) && self.retention != ''limits''))'
+              rule: '!(has(self.allowMsgCounter) && self.allowMsgCounter) || !((has(self.allowMsgTtl) && self.allowMsgTtl) || (has(self.subjectDeleteMarkerTtl) && (self.subjectDeleteMarkerTtl.contains(''d'') || duration(self.subjectDeleteMarkerTtl) > duration(''0s''))) || (has(self.allowMsgSchedules) && self.allowMsgSchedules) || (has(self.discard) && self.discard == ''new'') || (has(self.retention) && self.retention != ''limits''))'
           status:
             default:
               conditions:
