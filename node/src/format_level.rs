@@ -194,7 +194,9 @@ fn recovered(context: &Context) -> Result<(), String> {
     if !context.meta.replica.with(|inner| inner.phase.is_recovered()) {
         return Err("the catalogue has not recovered".to_owned());
     }
-    if let Some((stream, _)) = context.streams.unopened().first() {
+    if let Some((stream, _)) =
+        context.streams.unopened().iter().find(|(id, _)| context.streams.lost_since(*id).is_none())
+    {
         return Err(format!("the replica of stream {stream} is not open"));
     }
     let replicas = context.streams.all_local();

@@ -46,6 +46,7 @@ struct Introduction {
 
 /// Opens this node's meta member: with what its disk holds, or by founding or joining a cluster.
 pub(crate) async fn start_meta(context: &Arc<Context>) -> anyhow::Result<()> {
+    context.meta.replica.begin_recovery(context.last_run);
     if context.identity.cluster_id().is_some() {
         open_meta(context).await?;
         return Ok(());

@@ -112,6 +112,17 @@ class Probe:
         self.metrics += metrics.scraped(self.servers.wait(self.leader_metrics))
         self.samples.update(metrics.lines(list(metrics.scraped(request(self.operator, "GET", "/metrics")[1]))))
 
+    def last_recovery(self) -> None:
+        def scrape() -> list[metrics.Metric]:
+            text = request(self.all_http[2], "GET", "/metrics")[1]
+            if 'last_recovery_info{stream="S"' not in text:
+                raise NotYet("the restarted node has not recovered")
+            return [metric for metric in metrics.scraped(text) if "_last_recovery_" in metric.family]
+
+        self.servers.restart("n3")
+        self.metrics = [metric for metric in self.metrics if "_last_recovery_" not in metric.family]
+        self.metrics += self.servers.wait(scrape)
+
     def ensure_consumer(self) -> None:
         body = json.dumps({"stream_name": "S", "config": {"durable_name": "C", "ack_policy": "explicit"}})
         nats_request(self.client, "$JS.API.CONSUMER.CREATE.S.C", "Nats-Msg-Id: 0", body)
@@ -197,6 +208,7 @@ class Probe:
         self.monitoring()
         self.jetstream()
         self.cli()
+        self.last_recovery()
         self.changes()
         self.unhealthy()
         self.logging()

@@ -30,7 +30,7 @@ ADMIN = {
     "node-request": "NodeChange",
     "node-response": "NodeReport",
     "nodes-response": "NodesReport",
-    "recovery-response": "RecoveryReport",
+    "recovery-response": "DetailedReport",
     "restart-check-response": "RestartCheck",
     "stream-delete-request": "StreamDelete",
     "stream-put-request": "StreamPut",
@@ -121,6 +121,8 @@ class Types:
             raise SurfaceError(f"messages.py finds no serde type {name}: update its tables if the type has moved")
         attributes, kind, body = self.items[name]
         container = serde_options(attributes)
+        if "from" in container and container["from"] == container.get("into"):
+            return self.schema(container["from"])
         if container.keys() & {"tag", "untagged", "transparent", "from", "try_from", "into"}:
             raise SurfaceError(f"messages.py does not support the serde representation of {name}")
         if kind == "struct":
@@ -148,7 +150,8 @@ class Types:
 
 
 def lines(source: Path) -> Iterator[str]:
-    admin = Types(rust(source, "node/src/admin/*.rs", "crds/src/*.rs", "operator/plan/src/wire.rs"))
+    details = ("crds/src/status/recovery.rs", "operator/plan/src/wire/*.rs")
+    admin = Types(rust(source, *details, "node/src/admin/*.rs", "crds/src/*.rs", "operator/plan/src/wire.rs"))
     nats = Types(rust(source, "node/protocol/src/*.rs", "node/protocol/src/api/*.rs"))
     for kind, table, types in (("admin", ADMIN, admin), ("nats", NATS, nats)):
         for message, name in table.items():

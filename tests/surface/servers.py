@@ -48,6 +48,7 @@ class Servers(ExitStack):
         super().__init__()
         self.directory = Path(self.enter_context(tempfile.TemporaryDirectory(prefix="headwater-surface-")))
         self.running: dict[str, subprocess.Popen[bytes]] = {}
+        self.commands: dict[str, tuple[str, list[str], dict[str, str]]] = {}
 
     def port(self) -> int:
         """Reserves a port: while it is bound here, the kernel assigns it to nobody, but a server can listen on it."""
@@ -61,6 +62,7 @@ class Servers(ExitStack):
             process = self.enter_context(subprocess.Popen([binary(program), *args], env=env, stdout=log, stderr=log))
         self.callback(process.kill)
         self.running[name] = process
+        self.commands[name] = (program, args, env)
 
     def start_nodes(self, environments: dict[str, dict[str, str]]) -> dict[str, dict[str, int]]:
         """Returns each node's ports by flag."""
@@ -87,6 +89,10 @@ class Servers(ExitStack):
     def stop(self, name: str) -> None:
         self.running[name].kill()
         self.running.pop(name).wait()
+
+    def restart(self, name: str) -> None:
+        self.stop(name)
+        self.start(name, *self.commands[name])
 
     def log(self, name: str) -> str:
         return (self.directory / f"{name}.log").read_text()

@@ -3,6 +3,7 @@
 //! Every scrape reads what the node knows anyway; nothing is counted twice for it.
 
 mod lag;
+mod last_recovery;
 
 use std::fmt::Debug;
 use std::hash::Hash;
@@ -60,9 +61,11 @@ pub(super) async fn get(State(admin): State<Arc<Admin>>) -> Result<Response, Ref
     node(&admin, &mut registry);
     wal(&admin, &mut registry);
     let groups = recovery::report(&admin.context).groups;
+    let details = recovery::details(&admin.context);
     let lag = lag::collect(&admin.context).await;
     let encoded = admin.context.aside(move |_| {
         replicas(&groups, &mut registry);
+        last_recovery::register(&groups, &details, &mut registry);
         lag::register(lag, &mut registry);
         let mut out = String::new();
         text::encode(&mut out, &registry).map(|()| out)

@@ -2,13 +2,19 @@
 
 use std::sync::Arc;
 
-use axum::Json;
 use axum::extract::State;
+use axum::response::{IntoResponse, Response};
+use axum::{Extension, Json};
 use headwater_core::ids::{LogIndex, StreamId};
 use headwater_crds::{ReplicaPhase, ReplicaRole, SyncMode};
-use headwater_plan::wire::{Durability, GroupReport, RecoveryReport, Snapshot, Voter, Watermarks};
+use headwater_plan::wire::{
+    DetailedReport, Durability, GroupReport, Loss, NodeDetails, RecoveryReport, ReplicaDetails, Snapshot, Voter,
+    Watermarks,
+};
+use headwater_protocol::rfc3339;
 
 use super::Admin;
+use super::peer::FromPeer;
 use crate::jetstream::convert;
 use crate::jetstream::streams::config_of;
 use crate::meta;
@@ -19,8 +25,22 @@ use crate::stream::report;
 const META_DURABILITY: Durability =
     Durability { sync_mode: SyncMode::Always, sync_interval_ms: None, allow_async_flush: true };
 
-pub(super) async fn get(State(admin): State<Arc<Admin>>) -> Json<RecoveryReport> {
-    Json(report(&admin.context))
+pub(super) async fn get(State(admin): State<Arc<Admin>>, peer: Option<Extension<FromPeer>>) -> Response {
+    let report = report(&admin.context);
+    if peer.is_some() {
+        // Peers only plan with it.
+        return Json(report).into_response();
+    }
+    let detailed = DetailedReport { report, details: details(&admin.context) };
+    admin.context.aside(move |_| Json(detailed).into_response()).await
+}
+
+/// The last recovery and the counts of every open replica.
+pub(super) fn details(context: &Context) -> NodeDetails {
+    let last_recovery = context.meta.replica.with(|inner| inner.recorder.last());
+    let catalog = (meta::GROUP.get(), ReplicaDetails { last_recovery, contents: None });
+    let streams = context.streams.all_local().into_iter().map(|replica| (replica.spec.group.get(), replica.details()));
+    streams.chain([catalog]).collect()
 }
 
 /// The report of this node.
@@ -45,6 +65,7 @@ pub(crate) fn report(context: &Arc<Context>) -> RecoveryReport {
 fn unopened_report(context: &Context, id: StreamId, why: Option<String>) -> Option<GroupReport> {
     let entry = context.meta.read(|c| c.stream(id).cloned())?;
     let desired = convert::durability(&config_of(&entry)).map(report::durability).unwrap_or(META_DURABILITY);
+    let lost = context.streams.lost_since(id).zip(why.clone());
     let (phase, phase_why) = match why {
         Some(_) => (ReplicaPhase::Failed, why),
         // A node whose catalogue has stopped opens nothing any more, for the same reason.
@@ -64,7 +85,7 @@ fn unopened_report(context: &Context, id: StreamId, why: Option<String>) -> Opti
         snapshot: None,
         phase,
         phase_why,
-        losses: Vec::new(),
+        losses: lost.map(|(since, why)| Loss::total(rfc3339::format(since.get()), why)).into_iter().collect(),
         effective: desired,
         desired,
         promise: desired,

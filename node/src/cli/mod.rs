@@ -21,6 +21,8 @@ use crate::config::{self, NodeArgs};
 const USAGE: u8 = 2;
 
 pub(crate) fn node(args: NodeArgs) -> ExitCode {
+    // Recoveries are timed from here.
+    crate::stream::recorder::Start::of_process();
     let config = match config::load(args) {
         Ok(config) => config,
         Err(problems) => {

@@ -11,16 +11,19 @@ use futures::future::BoxFuture;
 use headwater_core::catalog::{Catalog, CatalogEntry, CatalogResponse, NodeState};
 use headwater_core::ids::{LogIndex, RaftNodeId, StreamId};
 use headwater_core::recovery::{Phase, PhaseLatch, Progress};
+use headwater_crds::status::RecoveryCause;
 use headwater_storage::blocks::passes;
 use headwater_storage::checkpoint::{CHECKPOINT_FILE, MetaCheckpoint};
 use headwater_storage::disk::Disk;
 use headwater_storage::wal::Wal;
 use tokio::sync::Notify;
 
+use crate::identity::LastRunFacts;
 use crate::log_check;
 use crate::no_sync_mutex::NoSyncMutex;
 use crate::raft::transfer::{FileEntry, Outgoing, Staged};
 use crate::raft::{Committed, LogPos, Members, Replica, SnapshotHead};
+use crate::stream::recorder::{Found, Recorder, Start, cause_of};
 
 /// How often it is looked whether a checkpoint is written.
 const LOOK_EVERY: Duration = Duration::from_millis(2);
@@ -38,10 +41,25 @@ pub(crate) struct Inner {
     /// Streams that changed since they were last reconciled. `None` stands for all.
     to_reconcile: Option<BTreeSet<StreamId>>,
     pub(crate) phase: PhaseLatch,
+    pub(crate) recorder: Recorder,
+    /// The node started with an empty store.
+    is_new_store: bool,
+    /// Whether new entries were proposed here, as of the last tick.
+    leads: bool,
     pub(crate) failed: Option<String>,
 }
 
 impl Inner {
+    /// Filling an empty store is a repair only if the node had another one before.
+    fn finish_recovery(&mut self, own: u64) {
+        let Some(node) = self.catalog.node_by_incarnation(RaftNodeId::new(own)) else { return };
+        if self.is_new_store && node.past.is_empty() {
+            self.recorder.cancel();
+        } else {
+            self.recorder.finish("");
+        }
+    }
+
     fn mark(&mut self, id: StreamId) {
         if let Some(streams) = &mut self.to_reconcile {
             streams.insert(id);
@@ -81,6 +99,9 @@ impl MetaReplica {
                 writing: false,
                 to_reconcile: None,
                 phase,
+                recorder: Recorder::default(),
+                is_new_store: false,
+                leads: false,
                 failed: None,
             }),
             disk,
@@ -90,6 +111,18 @@ impl MetaReplica {
             changed: Notify::new(),
             persisted_moved: Notify::new(),
         }))
+    }
+
+    /// Starts to measure the catalog's recovery. Its checkpoint has a checksum but no digest.
+    pub(crate) fn begin_recovery(&self, last_run: LastRunFacts) {
+        let log_end = self.wal.group(super::GROUP).and_then(|group| group.last).unwrap_or_default();
+        let found = Found { persisted: self.persisted(), log_end, ..Found::default() };
+        let mut inner = self.inner.lock();
+        inner.is_new_store = !last_run.known;
+        inner
+            .recorder
+            .begin(if last_run.known { cause_of(last_run.stop) } else { RecoveryCause::Repair }, Start::of_process());
+        inner.recorder.opened(found);
     }
 
     /// Looks at the catalogue.
@@ -180,8 +213,12 @@ impl MetaReplica {
                         || inner.catalog.node_by_incarnation(RaftNodeId::new(own)).is_some() && !stays(own)
                 },
             };
+            inner.leads = raft.leader == Some(own);
             if inner.phase.observe(progress) {
                 tracing::info!(phase = inner.phase.phase().as_str(), "recovery of the catalogue");
+            }
+            if inner.phase.is_recovered() {
+                inner.finish_recovery(own);
             }
             inner.phase.barrier().is_some_and(|barrier| barrier > persisted)
         };
@@ -264,6 +301,8 @@ impl Replica for Arc<MetaReplica> {
             return Bytes::new();
         }
         inner.applied = Some(at);
+        let bytes = if inner.leads { 0 } else { what.size() };
+        inner.recorder.applied(at, bytes);
         match what {
             Committed::Blank => Bytes::new(),
             Committed::Members(members) => {
@@ -316,6 +355,7 @@ impl Replica for Arc<MetaReplica> {
 
     fn install(&self, head: SnapshotHead, staged: Staged) -> BoxFuture<'_, io::Result<()>> {
         Box::pin(async move {
+            self.inner.lock().recorder.installed(head.at.index, false);
             // One writer at a time: an older checkpoint must not land on top of this one.
             while std::mem::replace(&mut self.inner.lock().writing, true) {
                 tokio::time::sleep(LOOK_EVERY).await;
@@ -342,6 +382,10 @@ impl Replica for Arc<MetaReplica> {
             self.changed.notify_one();
             Ok(())
         })
+    }
+
+    fn fetched(&self, bytes: u64) {
+        self.inner.lock().recorder.fetched(bytes);
     }
 
     fn cannot_stage(&self, error: &io::Error) {

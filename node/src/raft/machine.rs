@@ -22,6 +22,16 @@ pub(crate) enum Committed<'a> {
     Members(&'a Members),
 }
 
+impl Committed<'_> {
+    /// Bytes of the command, if it is one.
+    pub(crate) fn size(&self) -> usize {
+        match self {
+            Self::Command(bytes) => bytes.len(),
+            Self::Blank | Self::Members(_) => 0,
+        }
+    }
+}
+
 /// The state *at `persisted`*: the only position a snapshot that leaves this replica ever has.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct SnapshotHead {
@@ -56,6 +66,8 @@ pub(crate) trait Replica: Send + Sync + 'static {
     fn pin(&self) -> io::Result<Option<(SnapshotHead, Box<dyn crate::raft::transfer::Outgoing>)>>;
     /// Replaces the state and its files by staged ones, which are completely on disk.
     fn install(&self, head: SnapshotHead, staged: crate::raft::transfer::Staged) -> BoxFuture<'_, io::Result<()>>;
+    /// A snapshot transfer brought this many bytes over the network.
+    fn fetched(&self, _bytes: u64) {}
     /// A snapshot on its way here cannot be written, for a reason that may pass.
     fn cannot_stage(&self, error: &io::Error);
     /// Resolves when there is room for what the next entries bring; `None` if there is.

@@ -361,6 +361,7 @@ impl Receiver {
             }
         })?;
         let transfer::Moved { received, reused } = moved;
+        member.replica.fetched(received);
         tracing::info!(group = header.group, received, reused, "snapshot came, in bytes");
         // Appends that were on their way longer may have come meanwhile.
         if has_up_to(&member.raft, vote, head.at).await {

@@ -12,7 +12,7 @@ use headwater_core::rejoin::Standing;
 
 use super::rejoin::{self, Ended};
 use super::replica::{Failure, ReplicaSpec, StreamReplica};
-use super::resize;
+use super::{recording, resize};
 use crate::format_level;
 use crate::jetstream::streams::config_of;
 use crate::node::Context;
@@ -64,6 +64,7 @@ pub(crate) async fn reconcile(context: &Arc<Context>) {
         }
         // Of one that is new to this node there may be something left on its disk.
         if (is_here || is_new) && context.streams.start_opening(entry.id) {
+            recording::begin_if_store_replaced(context, entry, is_new);
             tokio::spawn(keep_open(Arc::clone(context), entry.id));
         }
         if let Some(replica) = context.streams.local(entry.id.get()).filter(|r| r.leads()) {
@@ -104,6 +105,7 @@ async fn keep_open(context: Arc<Context>, id: StreamId) {
     // A node whose catalogue has stopped serves nothing.
     let is_barred = || context.stopping.is_cancelled() || context.meta.replica.failure().is_some();
     let mut rejoins = 0;
+    let mut is_first_attempt = true;
     while context.streams.is_wanted(id) && !is_barred() {
         let Some(entry) = context.meta.read(|c| c.stream(id).cloned()) else {
             pause(&context, LOOK_EVERY).await;
@@ -111,6 +113,9 @@ async fn keep_open(context: Arc<Context>, id: StreamId) {
         };
         let name = &entry.key.name;
         let (placed, file) = resize::placed_here(&context, &entry).await;
+        if std::mem::take(&mut is_first_attempt) && file.is_some() {
+            recording::begin_restart(&context, id);
+        }
         let own = match placed {
             PlacedHere::Member(own) => own,
             // Nothing was here, or what there was is gone by now.
@@ -130,12 +135,14 @@ async fn keep_open(context: Arc<Context>, id: StreamId) {
                 }
             },
             PlacedHere::Unclear => {
-                if context.meta.replica.is_current() && entry.members().count() == 1 {
+                let is_lost =
+                    |now: &StreamEntry| now.members().count() == 1 && recording::is_on_former_store(&context, now);
+                if context.meta.replica.is_current() && context.meta.read(|c| c.stream(id).is_some_and(is_lost)) {
                     let why = format!(
                         "this node has an empty disk in place of the one that held the only copy of {name}, whose messages \
                          are lost: delete the stream"
                     );
-                    context.streams.not_opened(id, why);
+                    context.streams.report_lost(id, why);
                 }
                 // Files may be newer than the catalogue here: that is to catch up first.
                 while !context.meta.replica.is_current() && !is_barred() {
@@ -167,9 +174,16 @@ async fn keep_open(context: Arc<Context>, id: StreamId) {
         }
         let (replica, standing) = match open(&context, &entry, spec_of(&entry, own)).await {
             Ok(opened) => opened,
-            Err(NotOpened { why, is_damage }) => {
+            Err(NotOpened { why, is_damage, is_lost }) => {
                 tracing::error!(stream = name, error = why, "replica not opened; its files stay as they are");
-                context.streams.not_opened(id, why);
+                if is_lost {
+                    context.streams.report_lost(id, why);
+                } else {
+                    context.streams.not_opened(id, why);
+                }
+                if is_damage {
+                    recording::begin_repair(&context, id);
+                }
                 if !(is_damage && may_rejoin(&entry, rejoins)) {
                     pause(&context, REOPEN_FAILED).await;
                 } else if rejoin::keep_out(&context, &entry, own, Standing::Damaged).await == Ended::NewMember {
@@ -262,6 +276,8 @@ async fn pause(context: &Context, time: Duration) {
 struct NotOpened {
     why: String,
     is_damage: bool,
+    /// The files of an R1 stream are gone.
+    is_lost: bool,
 }
 
 fn spec_of(entry: &StreamEntry, own: RaftNodeId) -> ReplicaSpec {
@@ -297,12 +313,20 @@ async fn open(
     spec: ReplicaSpec,
 ) -> Result<(Arc<StreamReplica>, Option<Standing>), NotOpened> {
     // What the others write may come here as soon as it is open.
-    format_level::follow(context).await.map_err(|why| NotOpened { why, is_damage: false })?;
+    format_level::follow(context).await.map_err(|why| NotOpened { why, is_damage: false, is_lost: false })?;
     let (context, entry) = (Arc::clone(context), entry.clone());
     // It reads every block of the stream.
     let opened = tokio::task::spawn_blocking(move || contain(|| super::open::open(&context, spec, &entry))).await;
-    let opened = opened.map_err(|e| e.to_string()).flatten().map_err(|why| NotOpened { why, is_damage: false })?;
-    opened.map_err(|e| NotOpened { why: e.to_string(), is_damage: e.is_damage() })
+    let opened = opened.map_err(|e| e.to_string()).flatten().map_err(|why| NotOpened {
+        why,
+        is_damage: false,
+        is_lost: false,
+    })?;
+    opened.map_err(|e| NotOpened {
+        why: e.to_string(),
+        is_damage: e.is_damage(),
+        is_lost: matches!(e, super::open::OpenError::Gone { .. }),
+    })
 }
 
 /// Runs the replica's Raft member, and reopens it on its storage when its task has died. Returns when the replica is

@@ -20,6 +20,8 @@ pub(crate) mod outgoing;
 mod publish;
 mod pumps;
 pub(crate) mod reads;
+pub(crate) mod recorder;
+mod recording;
 mod registry;
 mod regroup;
 pub(crate) mod rejoin;

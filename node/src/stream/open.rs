@@ -24,6 +24,7 @@ use super::replica::{ReplicaSpec, StreamReplica};
 use super::snapshot::SnapshotMark;
 use crate::node::Context;
 use crate::raft::{LogPos, Members};
+use crate::stream::recorder::Found;
 
 /// Frames of a stream kept in memory after they are written, in bytes: what consumers at the tail read.
 const CACHE_BYTES: usize = 8 << 20;
@@ -297,6 +298,13 @@ pub(crate) fn open(
         Losses::default()
     });
     let gone = opened.lost.take();
+    context.streams.recorder(spec.stream).lock().opened(Found {
+        persisted,
+        is_verified: opened.head.0.is_some() && gone.is_none(),
+        mark: mark.map(|mark| mark.at.index),
+        replayed: opened.state.applied().index.get().saturating_sub(persisted.get()),
+        log_end: log.as_ref().and_then(|group| group.last).unwrap_or_default(),
+    });
     let replica = StreamReplica::new(Arc::clone(context), spec, dir, file, opened, mark, phase);
     {
         let mut inner = replica.lock();

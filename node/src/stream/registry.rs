@@ -4,13 +4,14 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use headwater_core::ids::{GroupId, LogIndex, StreamId};
+use headwater_core::ids::{GroupId, LogIndex, StreamId, Timestamp};
 use headwater_core::rejoin::Standing;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
 use super::reads::FollowerReads;
 use super::replica::StreamReplica;
+use crate::stream::recorder::Recorder;
 use crate::transport::NodeId;
 
 /// More claims for unknown streams than this are not remembered.
@@ -35,6 +36,9 @@ struct Slot {
     kept_open: bool,
     /// Why it could not be opened.
     not_opened: Option<String>,
+    /// When it was found that the only replica belongs here and its files are gone.
+    lost_since: Option<Timestamp>,
+    recorder: Arc<Mutex<Recorder>>,
     /// Where its replica here stands, while it is kept out of its group.
     kept_out: Option<Standing>,
     /// The newest claim of leadership that was heard: term and node.
@@ -75,6 +79,8 @@ impl Streams {
             replica: None,
             kept_open: false,
             not_opened: None,
+            lost_since: None,
+            recorder: Arc::default(),
             kept_out: None,
             claim,
             only,
@@ -96,6 +102,7 @@ impl Streams {
     pub(crate) fn given_up(&self, id: StreamId) {
         if let Some(slot) = self.inner.lock().slots.get_mut(&id.get()) {
             (slot.replica, slot.kept_open, slot.not_opened, slot.kept_out) = (None, false, None, None);
+            (slot.lost_since, slot.recorder) = (None, Arc::default());
         }
     }
 
@@ -110,6 +117,7 @@ impl Streams {
         let Some(slot) = inner.slots.get_mut(&replica.spec.stream.get()) else { return false };
         slot.replica = Some(replica);
         slot.not_opened = None;
+        slot.lost_since = None;
         slot.since = Instant::now();
         slot.reads = FollowerReads::default();
         true
@@ -118,8 +126,26 @@ impl Streams {
     /// The replica here could not be opened.
     pub(crate) fn not_opened(&self, id: StreamId, why: String) {
         if let Some(slot) = self.inner.lock().slots.get_mut(&id.get()) {
-            slot.not_opened = Some(why);
+            (slot.not_opened, slot.lost_since) = (Some(why), None);
         }
+    }
+
+    /// The replica here cannot be opened because its files are gone, and the stream has no other.
+    pub(super) fn report_lost(&self, id: StreamId, why: String) {
+        if let Some(slot) = self.inner.lock().slots.get_mut(&id.get()) {
+            (slot.replica, slot.not_opened) = (None, Some(why));
+            slot.lost_since.get_or_insert_with(crate::clock::now);
+        }
+    }
+
+    /// When [`Streams::report_lost`] was first called, if it still holds.
+    pub(crate) fn lost_since(&self, id: StreamId) -> Option<Timestamp> {
+        self.inner.lock().slots.get(&id.get())?.lost_since
+    }
+
+    /// The recorder of the replica here. An unknown stream gets one that nobody reads.
+    pub(super) fn recorder(&self, id: StreamId) -> Arc<Mutex<Recorder>> {
+        self.inner.lock().slots.get(&id.get()).map(|slot| Arc::clone(&slot.recorder)).unwrap_or_default()
     }
 
     /// The replica here is kept out of its group, or is not any more.

@@ -37,6 +37,7 @@ use crate::panics::contain;
 use crate::raft::timing::Timing;
 use crate::raft::transfer::Staged;
 use crate::raft::{Committed, EffectiveSync, GroupKind, LogPos, Members, RaftGroup, Replica, Role, SnapshotHead};
+use crate::stream::recorder::Recorder;
 
 /// What a replica is opened from; the catalogue's record and this node's place in it.
 #[derive(Clone, Debug)]
@@ -152,6 +153,7 @@ pub(crate) struct StreamReplica {
     leader: AtomicU64,
     /// It has followed one: since it was opened, or before, as its files show.
     has_followed: AtomicBool,
+    pub(super) recorder: Arc<Mutex<Recorder>>,
     pub(crate) acks: AckWriter,
     pub(crate) dir: PathBuf,
 }
@@ -180,6 +182,7 @@ impl StreamReplica {
         let members = recovered.1.clone();
         let has_followed = AtomicBool::new(recovered.0.is_some());
         let replica = Arc::new(Self {
+            recorder: context.streams.recorder(spec.stream),
             spec,
             context,
             inner: NoSyncMutex::new(Inner {
@@ -745,6 +748,7 @@ impl Replica for Arc<StreamReplica> {
 
     fn apply(&self, at: LogPos, what: Committed<'_>) -> Bytes {
         let mut inner = self.lock();
+        let bytes = what.size();
         match what {
             Committed::Blank => {
                 if inner.left_from.take_if(|left| at.term > *left).is_some() {
@@ -764,6 +768,7 @@ impl Replica for Arc<StreamReplica> {
             }
             Committed::Command(frame) => self.apply_frame(&mut inner, at, frame),
         }
+        self.record_applied(&mut inner, at, bytes);
         Bytes::new()
     }
 
@@ -826,6 +831,7 @@ impl Replica for Arc<StreamReplica> {
                     inner.store = opened.store;
                     inner.members = head.members.clone();
                     inner.flushing.installed(&head);
+                    self.recorder.lock().installed(head.at.index, opened.lost.is_none());
                     self.adopt_durability(&mut inner);
                     tracing::info!(stream = self.spec.name, index = %head.at.index, "snapshot installed");
                     Ok(())
@@ -838,6 +844,10 @@ impl Replica for Arc<StreamReplica> {
                 }
             }
         })
+    }
+
+    fn fetched(&self, bytes: u64) {
+        self.recorder.lock().fetched(bytes);
     }
 
     fn cannot_stage(&self, error: &io::Error) {

@@ -58,6 +58,7 @@ impl StreamReplica {
                 raft.clear_staging(Arc::clone(&self.context.disk));
             }
         }
+        self.record_phase(&inner);
         if let Some(barrier) = inner.phase.barrier().filter(|b| *b > inner.flushing.persisted()) {
             inner.flushing.set_barrier(barrier);
         }

@@ -97,3 +97,17 @@ fn what_is_blocked_is_told_once_with_its_reason() {
       Stalled is True (ImmutableField) since 2026-01-01T00:00:00Z: as above
     ");
 }
+
+#[test]
+fn one_pod_that_holds_up_many_streams_is_listed_once() {
+    let mut all = objects(false);
+    let orders = all.streams[0].clone();
+    all.streams.extend((0..100).map(|n| {
+        let mut stream = orders.clone();
+        stream.metadata.name = Some(format!("s{n}"));
+        stream
+    }));
+    let text = blocked(&all);
+    assert_eq!(text.matches("headwater-2 is CatchingUp").count(), 1, "{text}");
+    assert!(text.contains("Stream s3 and 96 more\n") && text.contains("\nStream old\n"), "{text}");
+}

@@ -87,7 +87,7 @@ fn counts_cause_no_writes_when_idle_and_at_most_one_a_minute() {
 fn an_edit_leaves_ready_true_at_the_old_generation_unless_it_is_rejected() {
     let world = World::with(&wish(R3), 3);
     let before = report(&world, &wish(R3), None);
-    for edit in ["description: x", "maxMsgs: 5", "subjects: [other]", "allowAsyncFlush: false"] {
+    for edit in ["description: x", "maxMsgs: 5", "maxAge: 1h", "allowAsyncFlush: false"] {
         let mut wanted = wish(&format!("{R3}, {edit}"));
         wanted.generation = 2;
         let during = report(&world, &wanted, Some(&before));

@@ -2,6 +2,7 @@
 //! of a small cluster.
 
 mod interleavings;
+mod lost;
 mod pods;
 mod properties;
 mod table;

@@ -27,6 +27,7 @@ mod partitions;
 mod power;
 mod push;
 mod reclaim;
+mod records;
 mod recover;
 mod rejoin;
 mod removals;
