@@ -12,6 +12,7 @@ mod managed;
 mod overrides;
 mod revision;
 mod status;
+mod topology;
 
 pub use managed::{
     AuthSource, ImagePullPolicy, NetworkPolicySettings, NodeConfig, Quantity, QuantityError, RawObject, Resources,
@@ -23,6 +24,7 @@ pub use status::{
     ClusterOperation, ClusterOperationType, ClusterStep, GroupCount, NodeStatus, PodStatus, QuorumStatus,
     StreamClusterStatus,
 };
+pub use topology::{BalanceMode, TopologySettings};
 
 /// Desired state of the cluster.
 ///
@@ -109,7 +111,7 @@ pub use status::{
 )]
 #[x_kube(
     validation = Rule::new(
-        "!has(self.external) || !(has(self.replicas) || has(self.image) || has(self.imagePullPolicy) || has(self.imagePullSecrets) || has(self.storage) || has(self.resources) || has(self.affinity) || has(self.nodeSelector) || has(self.tolerations) || has(self.topologySpreadConstraints) || has(self.podLabels) || has(self.podAnnotations) || has(self.config) || has(self.tls) || has(self.auth) || has(self.rollout) || has(self.networkPolicy) || has(self.podTemplate) || has(self.service))"
+        "!has(self.external) || !(has(self.replicas) || has(self.image) || has(self.imagePullPolicy) || has(self.imagePullSecrets) || has(self.storage) || has(self.resources) || has(self.affinity) || has(self.nodeSelector) || has(self.tolerations) || has(self.topology) || has(self.topologySpreadConstraints) || has(self.podLabels) || has(self.podAnnotations) || has(self.config) || has(self.tls) || has(self.auth) || has(self.rollout) || has(self.networkPolicy) || has(self.podTemplate) || has(self.service))"
     ).message("external excludes every other field: nodes that run elsewhere are not the operator's to run").field_path(".external"),
     validation = Rule::new("has(self.external) == has(oldSelf.external)")
         .message("external can neither be added nor removed: data does not move between clusters; create another StreamCluster")
@@ -177,6 +179,10 @@ pub struct StreamClusterSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 16))]
     pub topology_spread_constraints: Option<Vec<RawObject>>,
+
+    /// Tags that a stream's `placement` can require, besides `host:NAME` and `zone:NAME`. A change restarts no pod.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub topology: Option<TopologySettings>,
 
     /// Additional pod labels.
     #[serde(default, skip_serializing_if = "Option::is_none")]

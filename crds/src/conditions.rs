@@ -129,6 +129,8 @@ words! {
         /// Messages that were confirmed are lost, or the stream was made anew although it had been there before. Present
         /// only when true.
         DataLost,
+        /// No Kubernetes node or zone holds a majority of the replicas of a stream or of the catalog.
+        ReplicasSpread,
     }
 }
 
@@ -239,6 +241,14 @@ words! {
         AllRecovered,
         /// A node has yet to recover.
         Recovering,
+        /// No failure domain holds a majority.
+        Spread,
+        /// One Kubernetes node or machine holds a majority.
+        MajorityOnOneHost,
+        /// One zone holds a majority.
+        MajorityInOneZone,
+        /// Some node's failure domains or tags are not known.
+        TopologyUnknown,
         /// A node rejects the content of a Secret, or would.
         SecretInvalid,
         /// A change failed on a canary pod, and pods are returning to the last good revision.

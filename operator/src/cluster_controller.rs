@@ -151,7 +151,11 @@ async fn look(context: &Context, watched: &StreamCluster, platform: Platform) ->
     }
     let generation = cluster.metadata.generation.unwrap_or(0);
     let published = cluster.status.as_ref();
-    let computed = cluster_status::report(generation, &sight.answers, sight.token.as_ref().copied(), published, now());
+    let mut computed =
+        cluster_status::report(generation, &sight.answers, sight.token.as_ref().copied(), published, now());
+    // External nodes have failure domains only if they were started with them.
+    let spread = Box::pin(crate::topology::reconcile(context, cluster, &sight, false)).await.condition;
+    computed.conditions.extend(Some(spread).filter(|spread| spread.status != ConditionStatus::Unknown));
     let outcome = outcome(&computed);
     publish(context, cluster, computed).await?;
     Ok(Next::new(outcome, if outcome == Outcome::Settled { AT_REST } else { IN_MOTION }))

@@ -38,6 +38,7 @@ mod run;
 mod stop;
 mod stream_controller;
 mod stream_pass;
+mod topology;
 mod watches;
 
 use cli::{Cli, Command, LogFormat, Settings};

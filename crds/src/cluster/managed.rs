@@ -255,6 +255,9 @@ pub struct NodeConfig {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 65535))]
     pub format_level: Option<i32>,
+    /// What the nodes rebalance automatically: `All` (leaders and replicas), `Leaders` or `None`. Default: All.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub balance: Option<super::BalanceMode>,
 }
 
 /// Where the certificate for clients is.

@@ -9,7 +9,10 @@ use serde::{Deserialize, Serialize};
 pub struct TopologySettings {
     /// Tags of every node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(length(max = 32), inner(length(min = 1, max = 384), regex(pattern = r"^[A-Za-z0-9][A-Za-z0-9._:/=-]*$")))]
+    #[schemars(
+        length(max = 32),
+        inner(length(min = 1, max = 384), regex(pattern = r"^[A-Za-z0-9][A-Za-z0-9._:/=-]*$"))
+    )]
     pub tags: Option<Vec<String>>,
 
     /// Label keys. Each one that a pod's Kubernetes node has becomes the tag `KEY:VALUE`. The operator needs

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use headwater_plan::Request;
+use headwater_plan::topology::{BalancePause, NodeTopology, TopologyReport};
 use headwater_plan::wire::{
     DetailedReport, Fence, FenceRequest, GroupRecover, GroupRecovered, Maintenance, NodeChange, NodeReport,
     NodesReport, RecoveryReport, RestartCheck, StreamReport,
@@ -170,6 +171,34 @@ impl AdminClient {
     /// `Transient` among others, while somebody else holds it.
     pub async fn fence(&self, node: &str, ask: &FenceRequest) -> Result<Fence, ClientError> {
         self.change(node, Method::POST, &["v1", "fence"], ask).await
+    }
+
+    /// `GET /v1/topology`.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn topology(&self, node: &str) -> Result<TopologyReport, ClientError> {
+        self.read(node, &["v1", "topology"]).await
+    }
+
+    /// `PUT /v1/nodes/{name}/topology`, through any `node`.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn assign_topology(&self, node: &str, name: &str, topology: &NodeTopology) -> Result<(), ClientError> {
+        let path = ["v1", "nodes", name, "topology"];
+        // The short deadline: callers repeat this, and must not be held up by a catalog without a quorum.
+        let IgnoredAny = self.call(node, Method::PUT, &path, Some(topology), READ_DEADLINE).await?;
+        Ok(())
+    }
+
+    /// `POST /v1/balance/pause`.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn pause_balancing(&self, node: &str, pause: &BalancePause) -> Result<(), ClientError> {
+        let IgnoredAny = self.call(node, Method::POST, &["v1", "balance", "pause"], Some(pause), READ_DEADLINE).await?;
+        Ok(())
     }
 
     /// `GET /v1/nodes`.
