@@ -88,6 +88,13 @@ spec:
               config:
                 description: Node configuration. A change triggers a rolling restart.
                 properties:
+                  balance:
+                    description: 'What the nodes rebalance automatically: `All` (leaders and replicas), `Leaders` or `None`. Default: All.'
+                    enum:
+                    - All
+                    - Leaders
+                    - None
+                    type: string
                   formatLevel:
                     description: |-
                       Highest disk and wire format level that the nodes use. Pin it before an upgrade to keep a rollback possible.
@@ -426,6 +433,30 @@ spec:
                   type: object
                 maxItems: 32
                 type: array
+              topology:
+                description: Tags that a stream's `placement` can require, besides `host:NAME` and `zone:NAME`. A change restarts no pod.
+                properties:
+                  tags:
+                    description: Tags of every node.
+                    items:
+                      maxLength: 384
+                      minLength: 1
+                      pattern: ^[A-Za-z0-9][A-Za-z0-9._:/=-]*$
+                      type: string
+                    maxItems: 32
+                    type: array
+                  tagsFromNodeLabels:
+                    description: |-
+                      Label keys. Each one that a pod's Kubernetes node has becomes the tag `KEY:VALUE`. The operator needs
+                      permission to get Nodes.
+                    items:
+                      maxLength: 317
+                      minLength: 1
+                      pattern: ^[A-Za-z0-9][A-Za-z0-9._/-]*$
+                      type: string
+                    maxItems: 32
+                    type: array
+                type: object
               topologySpreadConstraints:
                 description: |-
                   Topology spread constraints, as in a pod spec; one without `labelSelector` gets the cluster's selector.
@@ -439,7 +470,7 @@ spec:
             x-kubernetes-validations:
             - fieldPath: .external
               message: 'external excludes every other field: nodes that run elsewhere are not the operator''s to run'
-              rule: '!has(self.external) || !(has(self.replicas) || has(self.image) || has(self.imagePullPolicy) || has(self.imagePullSecrets) || has(self.storage) || has(self.resources) || has(self.affinity) || has(self.nodeSelector) || has(self.tolerations) || has(self.topologySpreadConstraints) || has(self.podLabels) || has(self.podAnnotations) || has(self.config) || has(self.tls) || has(self.auth) || has(self.rollout) || has(self.networkPolicy) || has(self.podTemplate) || has(self.service))'
+              rule: '!has(self.external) || !(has(self.replicas) || has(self.image) || has(self.imagePullPolicy) || has(self.imagePullSecrets) || has(self.storage) || has(self.resources) || has(self.affinity) || has(self.nodeSelector) || has(self.tolerations) || has(self.topology) || has(self.topologySpreadConstraints) || has(self.podLabels) || has(self.podAnnotations) || has(self.config) || has(self.tls) || has(self.auth) || has(self.rollout) || has(self.networkPolicy) || has(self.podTemplate) || has(self.service))'
             - fieldPath: .external
               message: 'external can neither be added nor removed: data does not move between clusters; create another StreamCluster'
               rule: has(self.external) == has(oldSelf.external)
