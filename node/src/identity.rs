@@ -19,6 +19,7 @@ use parking_lot::Mutex;
 use crate::config::NodeConfig;
 use crate::meta;
 use crate::no_sync_mutex::NoSyncMutex;
+use crate::repair::{Corruption, check_store};
 
 /// The node's hard state in memory; every change is on disk before the call returns.
 pub(crate) struct Identity {
@@ -213,6 +214,11 @@ pub(crate) fn open_store(config: &NodeConfig, last: &mut Option<LastRunFacts>) -
             config.format_level
         );
     }
+    if let Some(state) = &found {
+        let owner = &state.node_name;
+        ensure!(*owner == config.name, "--store-dir {shown} belongs to node {owner:?}, not to --name {}", config.name);
+        check_store(&*disk, &store, state.node_incarnation).with_context(|| format!("--store-dir {shown}"))?;
+    }
     let (note, log_failure) = FailureNote::open(&*disk, &store)
         .with_context(|| format!("--store-dir {shown}: the note on the log cannot be opened"))?;
     if let Some(why) = &log_failure {
@@ -235,9 +241,6 @@ pub(crate) fn open_store(config: &NodeConfig, last: &mut Option<LastRunFacts>) -
     });
     let was_member = found.as_ref().is_some_and(|s| s.cluster_id.is_some());
     let state = match found {
-        Some(s) if s.node_name != config.name => {
-            bail!("--store-dir {shown} belongs to node {:?}, not to --name {}", s.node_name, config.name);
-        }
         Some(s) => {
             let boot_epoch = next_epoch(s.boot_epoch);
             let doubts = s.doubts.started(last_run.stop, boot_epoch);
@@ -313,12 +316,13 @@ pub(crate) fn open_store(config: &NodeConfig, last: &mut Option<LastRunFacts>) -
         // The kernel tells once of what it could not write, be it for a process that is gone by now.
         note_failure(&note, &failure.to_string());
     }
-    let (wal, scan) = opened
-        .with_context(|| format!("--store-dir {shown}: the log cannot be opened (see `headwater inspect {shown}`)"))?;
+    let (wal, scan) = opened.with_context(|| format!("--store-dir {shown}: the log cannot be opened"))?;
     tracing::info!(end = ?scan.end, groups = scan.groups.len(), "log scanned");
     let last = |group| wal.group(group).and_then(|g| g.last).map_or(LogIndex::new(0), |p| p.index);
     if let Err(lost) = crate::log_check::check(&*disk, &store, !last_run.weak_since, last) {
-        bail!(lost_log(&shown, &lost.to_string()));
+        // Its threads must not outlive a repair.
+        wal.shutdown()?;
+        return Err(anyhow::Error::new(Corruption::EntriesLost(lost)).context(format!("--store-dir {shown}")));
     }
     // Only now: if this start had ended before the log was whole again, the next one would have had to be as careful.
     let state = HardState { os_boot_id: boot, mount_id: mount, log_segment: wal.newest_segment().get(), ..state };

@@ -27,6 +27,7 @@ mod panics;
 mod planner;
 mod raft;
 mod regroup;
+mod repair;
 mod space;
 mod stream;
 mod transport;

@@ -31,6 +31,7 @@ use crate::identity::{Identity, OpenedStore};
 use crate::jetstream::{self, Forwards};
 use crate::meta::{self, Meta, bootstrap};
 use crate::raft::{Directory, RaftGroup, RaftNet, Receiver};
+use crate::repair::{self, Repair};
 use crate::space::{self, Space};
 pub(crate) use crate::stream::Owner;
 use crate::stream::acks::AckWriter;
@@ -95,6 +96,7 @@ pub(crate) struct Context {
     heard_changed: Notify,
     /// Room on the store's file system, here and at the peers.
     pub(crate) space: Space,
+    pub(crate) repair: Repair,
     pub(crate) scrub: stream::scrub::ScrubStats,
     /// Held while members of groups are looked after: one pass at a time.
     pub(crate) keeping_members: tokio::sync::Mutex<()>,
@@ -368,8 +370,9 @@ impl Ports {
     }
 }
 
-/// Opens the store, once its disk has room for what a start writes. Until then nobody is kept waiting at a port.
-async fn open_store(config: &NodeConfig) -> anyhow::Result<(Ports, OpenedStore)> {
+/// Opens the store, waiting for free space or repairing it if needed. The ports are closed meanwhile.
+async fn open_store(config: &NodeConfig) -> anyhow::Result<(Ports, OpenedStore, Repair)> {
+    let mut repaired = Repair::default();
     let (mut ports, mut last) = (Some(Ports::bind(config)?), None);
     loop {
         match crate::identity::open_store(config, &mut last) {
@@ -382,9 +385,14 @@ async fn open_store(config: &NodeConfig) -> anyhow::Result<(Ports, OpenedStore)>
                 }
                 tokio::time::sleep(LOOK_FOR_ROOM).await;
             }
+            Err(error) if repair::is_corruption(&error) && !repaired.has_set_store_aside() => {
+                drop(ports.take());
+                repaired = Box::pin(repair::run(config, &error)).await?;
+                last = None;
+            }
             opened => {
                 let opened = opened?;
-                return Ok((ports.map_or_else(|| Ports::bind(config), Ok)?, opened));
+                return Ok((ports.map_or_else(|| Ports::bind(config), Ok)?, opened, repaired));
             }
         }
     }
@@ -401,7 +409,7 @@ pub(crate) async fn run(config: NodeConfig) -> anyhow::Result<ExitCode> {
     die_with_parent();
     crate::raft::timing::set_max_round_trip(config.max_round_trip_ms);
     let told_to_stop = stop_signal()?;
-    let (ports, opened) = tokio::select! {
+    let (ports, opened, repaired) = tokio::select! {
         opened = open_store(&config) => opened?,
         () = told_to_stop.cancelled() => return Ok(ExitCode::SUCCESS),
     };
@@ -473,6 +481,7 @@ pub(crate) async fn run(config: NodeConfig) -> anyhow::Result<ExitCode> {
         heard: Mutex::default(),
         heard_changed: Notify::new(),
         space: Space::default(),
+        repair: repaired,
         scrub: stream::scrub::ScrubStats::default(),
         keeping_members: tokio::sync::Mutex::default(),
         regrouping: tokio::sync::Mutex::default(),
@@ -515,6 +524,7 @@ pub(crate) async fn run(config: NodeConfig) -> anyhow::Result<ExitCode> {
     crate::watchdog::start(context.stopping.clone()).context("no thread for the watchdog")?;
     tokio::spawn(crate::raft::pace::keep(context.receiver.clone(), context.stopping.clone()));
     tokio::spawn(jetstream::events::watch_quorums(Arc::clone(&context)));
+    tokio::spawn(repair::delete_when_due(Arc::clone(&context)));
     tokio::spawn(space::watch(Arc::clone(&context)));
     tokio::spawn(stream::scrub::run(Arc::clone(&context)));
     tracing::info!(clients = %context.config.listen, http = %context.config.http, "serving");

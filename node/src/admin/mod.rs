@@ -24,6 +24,7 @@ mod process;
 mod query;
 mod recover;
 mod recovery;
+pub(crate) mod replace_check;
 mod restart_check;
 mod server;
 mod streams;
@@ -111,6 +112,7 @@ fn router(admin: Arc<Admin>) -> Router {
         .route("/v1/nodes", get(nodes::list))
         .route("/v1/nodes/{name}", get(nodes::get).delete(nodes::forget))
         .route("/v1/nodes/{name}/leave", post(nodes::leave))
+        .route("/v1/nodes/{name}/replace-check", get(replace_check::get))
         .route("/v1/nodes/{name}/stay", post(nodes::stay))
         .route(stream, get(streams::get).put(streams::put).delete(streams::delete))
         .route(&format!("{stream}/losses"), delete(losses::delete))

@@ -265,6 +265,10 @@ impl PeerHandler for Peers {
 
     fn on_bulk(&self, from: NodeId, bulk: BulkStream) {
         let Some(context) = self.context().filter(|context| !context.identity.is_lost(from)).cloned() else { return };
+        if bulk.header.starts_with(crate::repair::REQUEST) {
+            tokio::spawn(crate::repair::serve(context, from, bulk));
+            return;
+        }
         tokio::spawn(async move {
             if let Err(error) = context.receiver.on_bulk(bulk.header, bulk.stream).await {
                 tracing::warn!(from, %error, "snapshot transfer failed; the leader sends it again");

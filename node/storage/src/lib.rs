@@ -19,6 +19,7 @@ pub mod flusher;
 pub mod hard_state;
 pub mod loss_file;
 pub mod replica_file;
+pub mod set_aside;
 mod signed_json;
 pub mod wal;
 

@@ -4,6 +4,7 @@ mod features;
 mod lint;
 mod properties;
 mod records;
+mod replace;
 mod room;
 mod status;
 mod transcripts;

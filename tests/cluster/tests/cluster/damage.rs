@@ -331,10 +331,13 @@ fn b09_hole_in_the_newest_block_of_the_only_copy() {
     });
 }
 
-/// Every file of a node's store but for spares and the lock, which hold nothing.
+/// Every file of a node's store except those that hold no live data.
 fn store_files(dir: &Path, out: &mut Vec<PathBuf>) -> anyhow::Result<()> {
     for entry in std::fs::read_dir(dir).with_context(|| dir.display().to_string())? {
         let path = entry?.path();
+        if path.to_string_lossy().contains(".corrupt-") || path.ends_with("wal-truncated") {
+            continue;
+        }
         if path.is_dir() {
             store_files(&path, out)?;
         } else if path.metadata()?.len() > 0

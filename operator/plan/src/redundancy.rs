@@ -1,0 +1,136 @@
+//! Whether a cluster can do without one node's store. Self-repair and pod replacement both depend on this answer.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use headwater_crds::ReplicaRole;
+use serde::{Deserialize, Serialize};
+
+use crate::wire::{GroupReport, RecoveryReport};
+
+/// A leader that no quorum has answered for this long (ms) has lost it.
+const QUORUM_SILENT_MS: u64 = 3_000;
+/// How many risks a message spells out.
+const NAMED_MAX: usize = 3;
+
+/// `GET /v1/nodes/{name}/replace-check`, as answered by the catalog's leader.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReplaceCheck {
+    /// Whether the node is still connected to the catalog's leader.
+    pub up: bool,
+    /// Groups that lack a healthy voting quorum on the other nodes.
+    pub at_risk: Vec<Risk>,
+    /// The other nodes on which every replica is healthy.
+    pub healthy_nodes: Vec<String>,
+}
+
+/// A group that lacks a healthy voting quorum without the node.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Risk {
+    /// Name of the stream; empty for the catalog.
+    pub stream: String,
+    /// Whether the node's store holds a replica of it.
+    pub held: bool,
+    /// It has too few replicas, so waiting does not help.
+    pub permanent: bool,
+    /// The explanation, which continues a sentence that begins with the group's name.
+    pub why: String,
+}
+
+impl fmt::Display for Risk {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.stream.as_str() {
+            "" => write!(f, "the catalog {}", self.why),
+            stream => write!(f, "stream {} {}", stream.escape_debug(), self.why),
+        }
+    }
+}
+
+/// The first few risks, in one line.
+pub fn summary(risks: &[Risk]) -> String {
+    let mut parts: Vec<String> = risks.iter().take(NAMED_MAX).map(ToString::to_string).collect();
+    if risks.len() > NAMED_MAX {
+        parts.push(format!("and {} more", risks.len() - NAMED_MAX));
+    }
+    parts.join("; ")
+}
+
+/// One group, as the catalog records it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct PlacedGroup {
+    /// Group id.
+    pub group: u64,
+    /// Name of the stream; empty for the catalog.
+    pub stream: String,
+    /// The nodes that are meant to vote. They differ from the voters while a replica moves.
+    pub nodes: Vec<String>,
+    /// Whether the store in question holds a replica.
+    pub held: bool,
+}
+
+type Replica<'a> = (&'a RecoveryReport, &'a GroupReport);
+
+/// Checks every group against the reports of the nodes that answered. What is not reported counts as unhealthy.
+pub fn check(node: &str, up: bool, groups: &[PlacedGroup], reports: &[RecoveryReport]) -> ReplaceCheck {
+    let mut replicas: BTreeMap<u64, Vec<Replica<'_>>> = BTreeMap::new();
+    let mut healthy_nodes = BTreeSet::new();
+    for report in reports.iter().filter(|report| report.node != node) {
+        if report.groups.iter().all(|group| group.phase.serves()) {
+            healthy_nodes.insert(report.node.clone());
+        }
+        for group in &report.groups {
+            replicas.entry(group.group).or_default().push((report, group));
+        }
+    }
+    let mut at_risk = Vec::new();
+    for placed in groups {
+        let replicas = replicas.remove(&placed.group).unwrap_or_default();
+        let leader = leader(&replicas);
+        let healthy = leader.map(|leader| healthy_voters(leader, &replicas)).unwrap_or_default();
+        for name in placed.nodes.iter().filter(|name| !healthy.contains(name.as_str())) {
+            healthy_nodes.remove(name);
+        }
+        at_risk.extend(risk(node, placed, leader, &healthy));
+    }
+    at_risk.sort_by_key(|risk| !risk.permanent);
+    ReplaceCheck { up, at_risk, healthy_nodes: healthy_nodes.into_iter().collect() }
+}
+
+/// Whether this replica leads, and a quorum answers it. A Raft leader keeps its role when it loses its quorum.
+pub fn leads_a_quorum(group: &GroupReport) -> bool {
+    group.role == ReplicaRole::Leader
+        && (group.voters.len() == 1 || group.quorum_acked_ms.is_some_and(|ms| ms < QUORUM_SILENT_MS))
+}
+
+/// A healthy leader of the newest term, which therefore has every committed entry.
+fn leader<'a>(replicas: &[Replica<'a>]) -> Option<&'a GroupReport> {
+    let term = replicas.iter().map(|(_, group)| group.term).max()?;
+    replicas.iter().map(|(_, group)| *group).find(|g| g.term == term && g.phase.serves() && leads_a_quorum(g))
+}
+
+fn healthy_voters<'a>(leader: &GroupReport, replicas: &[Replica<'a>]) -> BTreeSet<&'a str> {
+    let mut healthy = BTreeSet::new();
+    for &(report, group) in replicas {
+        // By incarnation: a node that came back empty does not hold the vote of its old store.
+        if group.phase.serves() && leader.voters.iter().any(|voter| voter.node_id == report.node_id) {
+            healthy.insert(report.node.as_str());
+        }
+    }
+    healthy
+}
+
+fn risk(node: &str, placed: &PlacedGroup, leader: Option<&GroupReport>, healthy: &BTreeSet<&str>) -> Option<Risk> {
+    let is_here = placed.nodes.iter().any(|name| name == node);
+    let (permanent, why) = match (placed.nodes.len(), leader) {
+        (1, _) if is_here => (true, format!("has its only replica on {node}")),
+        (2, _) if is_here => (true, format!("has two replicas, and no quorum without {node}")),
+        (_, None) => (false, "has no leader with a quorum on the other nodes".to_owned()),
+        (planned, Some(leader)) => {
+            let healthy_planned = placed.nodes.iter().filter(|name| healthy.contains(name.as_str())).count();
+            let counts = [(healthy.len(), leader.voters.len()), (healthy_planned, planned)];
+            let (have, of) = counts.into_iter().find(|(have, of)| have * 2 <= *of)?;
+            (false, format!("has only {have} of {of} voters healthy on the other nodes"))
+        }
+    };
+    Some(Risk { stream: placed.stream.clone(), held: placed.held, permanent, why })
+}
