@@ -1,5 +1,7 @@
 //! Puts a cluster's objects in place, and says why one cannot be.
 
+mod secret_content;
+
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Secret};
 use k8s_openapi::api::events::v1::Event;
 use kube_client::api::{DeleteParams, DynamicObject, ListParams, Patch, PatchParams, PostParams, Preconditions};
@@ -198,7 +200,7 @@ fn last_refusal(events: &[Event]) -> Option<String> {
     last.note.clone().filter(|_| refused(last))
 }
 
-/// Checks that the Secrets that the spec names are there, with their keys: a pod would wait for them without a word.
+/// Checks that the Secrets that the spec names exist, and that a node would accept them.
 ///
 /// # Errors
 /// The API server's; what is missing is the inner error.
@@ -222,8 +224,12 @@ pub(crate) async fn check_secrets(
             Err(error) => return Err(error),
         };
         let data = secret.data.unwrap_or_default();
-        if let Some(missing) = keys.into_iter().find(|key| !data.contains_key(*key)) {
+        if let Some(missing) = keys.iter().find(|key| !data.contains_key(**key)) {
             return problem(format!("has no key {missing}"));
+        }
+        if let Err(why) = secret_content::validate(field, &keys, &data) {
+            let why = format!("{field}.secretName: Secret {namespace}/{name} is invalid: {why}");
+            return Ok(Err(Problem::new(ClusterReason::SecretInvalid, why)));
         }
     }
     Ok(Ok(()))

@@ -3,6 +3,9 @@
 //! The planner decides what happens to pods (`headwater_plan::roll`). Here its step is written into `status.operation`
 //! first, guarded by the version that was read, so that of two operators only one acts; then it is taken.
 
+mod details;
+mod rollout;
+
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -25,7 +28,8 @@ use headwater_plan::roll::{
 use headwater_plan::scale::{self, Electorate, ScaleStep, ScaleView};
 use headwater_plan::wire::Maintenance;
 
-use crate::apply::{self, Problem, apply, check_secrets, ensure_secret, refused_pods};
+use self::rollout::{Rollout, Wanted};
+use crate::apply::{self, Problem, apply, ensure_secret, refused_pods};
 use crate::cluster_controller::AT_REST;
 use crate::context::{Applied, Context};
 use crate::events::Reason;
@@ -34,7 +38,7 @@ use crate::objects::{code, said, write_status_at};
 use crate::observatory::{NodeOrder, Sight, TokenProblem, now};
 use crate::operation;
 use crate::ownership::is_ours;
-use crate::pods_status::{self, Findings};
+use crate::pods_status::{self, Details, Findings};
 use crate::reconcile::Next;
 use crate::resources::{self, Blueprint, Manifest, founders, generated_secrets};
 use crate::roll_news::{self, News};
@@ -128,6 +132,9 @@ struct Seen<'a> {
     view: &'a ClusterView,
     decision: &'a Decision,
     sizing: &'a ScaleStep,
+    rollout: &'a Rollout,
+    /// Why Kubernetes does not create a missing pod.
+    refused_pod: Option<&'a str>,
 }
 
 struct Pass<'a> {
@@ -142,7 +149,8 @@ impl Pass<'_> {
     async fn run(&self) -> kube_client::Result<Next> {
         let sets: Api<StatefulSet> = Api::namespaced(self.context.client.clone(), &self.namespace);
         let set = sets.get_opt(&self.name).await?.filter(|set| is_ours(&set.metadata, &self.name));
-        let problem = self.put_in_place(set.as_ref()).await?;
+        let mut rollout = Box::pin(self.resume_rollout(set.as_ref())).await?;
+        let problem = self.put_in_place(set.as_ref(), &rollout).await?;
         // The template may just have changed.
         let set = sets.get_opt(&self.name).await?.filter(|set| is_ours(&set.metadata, &self.name));
         let sight = self.context.observatory.look_anew(self.cluster).await;
@@ -150,10 +158,25 @@ impl Pass<'_> {
         let recorded = self.recorded();
         let sizing = self.sizing(set.as_ref(), &sight, recorded.as_ref()).await;
         let view = self.view(set.as_ref(), &sight, &sizing).await;
-        let decision = self.decide(&view, recorded.as_ref());
-        let seen = Seen { set: set.as_ref(), sight: &sight, view: &view, decision: &decision, sizing: &sizing };
+        // A pod that its StatefulSet asks for and Kubernetes refuses leaves no other trace.
+        let refusal = match view.pods.len() < view.replicas {
+            true => refused_pods(&self.context.client, &self.namespace, &self.name).await,
+            false => None,
+        };
+        let refused_pod = refusal.as_deref();
+        let (decision, unstored) =
+            Box::pin(self.steer(&mut rollout, (set.as_ref(), &*sight, &view), recorded.as_ref(), refused_pod)).await?;
+        let seen = Seen {
+            set: set.as_ref(),
+            sight: &sight,
+            view: &view,
+            decision: &decision,
+            sizing: &sizing,
+            rollout: &rollout,
+            refused_pod,
+        };
         let refused = self.limit_disruptions(&seen).await?;
-        self.report_and_act(&seen, recorded.as_ref(), problem.or(refused)).await
+        self.report_and_act(&seen, recorded.as_ref(), problem.or(unstored).or(refused)).await
     }
 
     fn blueprint<'b>(&'b self, set: Option<&'b StatefulSet>, replicas: i32) -> Blueprint<'b> {
@@ -171,20 +194,13 @@ impl Pass<'_> {
     }
 
     /// Applies what is not in place; says why something cannot be.
-    async fn put_in_place(&self, set: Option<&StatefulSet>) -> kube_client::Result<Option<Problem>> {
+    async fn put_in_place(&self, set: Option<&StatefulSet>, rollout: &Rollout) -> kube_client::Result<Option<Problem>> {
         let (client, spec) = (&self.context.client, &self.cluster.spec);
-        if let Err(why) = resources::check_overrides(spec) {
-            return Ok(Some(Problem::new(ClusterReason::InvalidSpec, why)));
-        }
-        if let Err(problem) = check_secrets(client, &self.namespace, spec).await? {
-            return Ok(Some(problem));
-        }
-        // How many there are changes in steps of its own, and not while a pod restarts.
-        let replicas = pods_wanted(set).unwrap_or_else(|| spec.replicas());
-        let mut manifests = match self.blueprint(set, replicas).manifests() {
-            Ok(manifests) => manifests,
-            Err(problem) => return Ok(Some(Problem::new(ClusterReason::InvalidSpec, problem.to_string()))),
+        let Wanted { set, others: mut manifests } = match Wanted::new(&self.current_blueprint(set), &rollout.secrets) {
+            Ok(wanted) => wanted,
+            Err(problem) => return Ok(Some(problem)),
         };
+        manifests.push(set.manifest(&rollout.state));
         // Its turn comes once the pods were seen; until then it stays as it is.
         manifests.extend(self.context.note(&self.uid, |note| {
             note.applied.as_ref().and_then(|done| done.manifests.iter().find(|manifest| is_budget(manifest)).cloned())
@@ -351,15 +367,15 @@ impl Pass<'_> {
         let published = self.cluster.status.as_ref().and_then(|status| status.operation.as_ref());
         let roll = decision.operation.as_ref().map(|operation| self.describe(operation, decision));
         let operation = roll.or_else(|| operation::of_sizing(sizing, published, now()));
-        // A pod that its StatefulSet asks for and Kubernetes refuses leaves no other trace.
-        let refused = match view.pods.len() < view.replicas {
-            true => refused_pods(&self.context.client, &self.namespace, &self.name).await,
-            false => None,
+        let details = Details {
+            revisions: seen.rollout.state.clone(),
+            loaded: details::loaded_configs(sight).await,
+            awaiting_autoscaler: self.awaiting_autoscaler(sight).await,
         };
         let findings = Findings {
             cluster: self.cluster,
             token: sight.token.as_ref().copied(),
-            refused: refused.as_deref(),
+            refused: seen.refused_pod,
             answers: &sight.answers,
             pods: &sight.pods,
             view,
@@ -367,7 +383,7 @@ impl Pass<'_> {
             problem: problem.as_ref(),
             operation: operation.as_ref(),
         };
-        let computed = pods_status::report(findings, now());
+        let computed = pods_status::report_with(findings, &details, now());
         let outcome = crate::cluster_controller::outcome(&computed);
         // Whatever is done next must be written down before.
         let scales = |operation: Option<&ClusterOperation>| {
@@ -389,6 +405,7 @@ impl Pass<'_> {
         self.leave_cordoned(sight, view).await;
         let pause = match outcome {
             Outcome::Settled => AT_REST,
+            Outcome::Stalled if decision.operation.is_some() && !decision.overdue => IN_MOTION,
             Outcome::Stalled => STALLED,
             Outcome::Progressing | Outcome::Blocked | Outcome::Error => IN_MOTION,
         };
@@ -404,8 +421,8 @@ impl Pass<'_> {
             ScaleStep::Forget { node } => NodeOrder::Forget(node),
             ScaleStep::Grow { to } | ScaleStep::Resume { to } | ScaleStep::Shrink { to, .. } => {
                 let replicas = i32::try_from(*to).unwrap_or(i32::MAX);
-                let manifests = self.blueprint(set, replicas).manifests().unwrap_or_default();
-                let set = manifests.into_iter().find(|manifest| manifest.resource.kind == StatefulSet::kind(&()));
+                let wanted = Wanted::new(&self.blueprint(set, replicas), &seen.rollout.secrets);
+                let set = wanted.ok().map(|wanted| wanted.set.manifest(&seen.rollout.state));
                 if let Some(set) = set
                     && let Err(problem) = apply(&self.context.client, &self.namespace, &set).await?
                 {

@@ -150,6 +150,8 @@ pub(crate) struct Note {
     pub(crate) leave_refused: Option<String>,
     /// The stage of its roll that somebody was told to look at.
     pub(crate) wait_told: Option<(Stage, Now)>,
+    /// Boot IDs of the canaries that have taken a test write.
+    pub(crate) test_writes: Vec<String>,
     /// The operator that it was left to.
     pub(crate) left_to: Option<String>,
     /// Nothing was to be done about it, nor awaited: what is remembered of its cluster will do for the next look.
@@ -180,6 +182,7 @@ impl Notes {
             step_refused: None,
             leave_refused: None,
             wait_told: None,
+            test_writes: Vec::new(),
             left_to: None,
             is_settled: false,
             touched: now,

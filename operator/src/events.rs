@@ -44,6 +44,7 @@ pub(crate) enum Reason {
     PodReplaced,
     PodRecovered,
     RollCompleted,
+    CanaryFailed,
     ScaledOut,
     NodeLeaving,
     NodeRemoved,
@@ -79,6 +80,7 @@ impl Reason {
             Self::PodEvicted | Self::OnlyPodEvicted => "PodEvicted",
             Self::PodReplaced => "PodReplaced",
             Self::PodRecovered => "PodRecovered",
+            Self::CanaryFailed => "CanaryFailed",
             Self::RollCompleted => "RollCompleted",
             Self::ScaledOut => "ScaledOut",
             Self::NodeLeaving => "NodeLeaving",
@@ -105,6 +107,7 @@ impl Reason {
             | Self::ClusterNotFound
             | Self::NodeUnreachable
             | Self::OnlyPodEvicted
+            | Self::CanaryFailed
             | Self::ReplicaFailed => EventType::Warning,
             Self::StreamCreated
             | Self::ConfigApplied

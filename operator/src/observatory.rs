@@ -2,6 +2,8 @@
 //!
 //! A hundred streams of one cluster share one round of questions, and one fence.
 
+mod test_write;
+
 use std::collections::{BTreeMap, HashMap};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;

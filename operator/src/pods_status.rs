@@ -1,5 +1,10 @@
 //! What its pods and their nodes mean for a StreamCluster's status. Pure.
 
+mod details;
+mod diagnosis;
+#[cfg(test)]
+mod diagnosis_tests;
+
 use k8s_openapi::api::core::v1::Pod;
 use kube_client::ResourceExt as _;
 
@@ -8,7 +13,7 @@ use headwater_crds::{
     ClusterOperation, ClusterReason, Condition, ConditionStatus, ConditionType, PodStatus, ReplicaPhase, ReplicaRole,
     StreamCluster, StreamClusterStatus,
 };
-use headwater_plan::roll::{ClusterView, Decision, PodState, PodView, RollStep};
+use headwater_plan::roll::{ClusterView, Decision, PodState, PodView, RollStep, container};
 use headwater_plan::wire::RecoveryReport;
 use headwater_plan::{NodeAnswer, Now};
 
@@ -17,8 +22,7 @@ use crate::cluster_status::{cluster_ids, format_level, full};
 use crate::observatory::TokenProblem;
 use crate::resources;
 
-/// How long a pod may wait for a machine and a volume before that is trouble (ms).
-const SCHEDULING_MS: i64 = 5_000;
+pub(crate) use details::Details;
 
 /// Everything that a status is made from.
 #[derive(Clone, Copy)]
@@ -40,8 +44,8 @@ pub(crate) struct Findings<'a> {
 }
 
 /// The whole status.
-pub(crate) fn report(found: Findings<'_>, now: Now) -> StreamClusterStatus {
-    let Findings { cluster, answers, pods, view, decision, .. } = found;
+pub(crate) fn report_with(found: Findings<'_>, details: &Details, now: Now) -> StreamClusterStatus {
+    let Findings { cluster, answers, pods, view, .. } = found;
     let (namespace, name) = (cluster.namespace().unwrap_or_default(), cluster.name_any());
     let published = cluster.status.as_ref();
     let count = |n: usize| i32::try_from(n).ok();
@@ -64,19 +68,17 @@ pub(crate) fn report(found: Findings<'_>, now: Now) -> StreamClusterStatus {
         replicas: count(pods.len()),
         ready_replicas: count(ready),
         recovered_replicas: count(recovered),
-        updated_replicas: count(
-            view.pods.iter().filter(|pod| !view.is_outdated(pod) && view.revision.is_some()).count(),
-        ),
+        updated_replicas: count(details.updated(found)),
         selector: Some(resources::selector(&name)),
         quorum: count(wanted)
             .zip(count(recovered))
             .zip(count(majority))
             .map(|((voters, healthy), majority)| QuorumStatus { voters, healthy, margin: healthy - majority }),
         operation: found.operation.cloned(),
-        pods: answers.iter().filter_map(|answer| pod_status(answer, found)).collect(),
-        rollout: None,
+        pods: answers.iter().filter_map(|answer| pod_status(answer, found)).map(|pod| details.describe(pod)).collect(),
+        rollout: Some(details.revisions.status()).filter(|status| !status.revision.is_empty()),
         nodes: Vec::new(),
-        conditions: conditions(found, Numbers { wanted, ready, recovered, majority }, decision, now),
+        conditions: conditions(found, Numbers { wanted, ready, recovered, majority }, details, now),
     }
 }
 
@@ -89,37 +91,70 @@ struct Numbers {
 }
 
 fn has_recovered(report: &RecoveryReport) -> bool {
-    !report.cluster_id.is_empty() && report.groups.iter().all(|group| group.phase.serves())
+    !report.cluster_id.is_empty() && report.live_groups().all(|group| group.phase.serves())
 }
 
 /// A condition's answer, with reason and message.
 type Answer = (ConditionStatus, &'static str, String);
 
-fn conditions(found: Findings<'_>, numbers: Numbers, decision: &Decision, now: Now) -> Vec<Condition> {
+fn conditions(found: Findings<'_>, numbers: Numbers, details: &Details, now: Now) -> Vec<Condition> {
+    let decision = found.decision;
     let old = found.cluster.status.as_ref().map(|status| status.conditions.as_slice()).unwrap_or_default();
     let generation = found.cluster.metadata.generation.unwrap_or(0);
     let at = now.to_string();
-    let trouble = trouble(found, now);
-    let awaited = awaited(found, numbers);
+    let pods = diagnosis::diagnose(found, details, now);
+    let trouble = details.explain(found, trouble(found, pods.fault));
+    let rollback = details.rollback(found);
+    let awaited = awaited(found, numbers, pods.wait);
     let stalled = stalled(decision, trouble.as_ref(), awaited.as_ref());
     let calm = |found: &Option<Problem>, otherwise: ClusterReason| match found {
         Some(Problem { reason, why }) => (ConditionStatus::True, reason.as_str(), why.clone()),
         None => (ConditionStatus::False, otherwise.as_str(), String::new()),
     };
+    // kstatus, which `helm --wait` uses, shows only the first of Reconciling and Stalled that is true.
+    let reconciling = match &stalled {
+        Some(stalled) => calm(&None, stalled.reason),
+        None => calm(&awaited, ClusterReason::Converged),
+    };
+    let mut ready = ready(found, numbers, trouble.as_ref(), awaited.as_ref());
+    let activity =
+        rollback.as_ref().map(|(stage, _)| *stage).or_else(|| activity(found, trouble.as_ref(), awaited.as_ref()));
+    if let Some(reason) = activity.filter(|_| ready.0 == ConditionStatus::True) {
+        ready.1 = reason.as_str();
+    }
+    let complete = match rollback {
+        Some((stage, cause)) => (ConditionStatus::False, stage.as_str(), cause.why),
+        None => rollout(found, decision),
+    };
     let answers: [(ConditionType, Answer); 5] = [
-        (ConditionType::Ready, ready(found, numbers, trouble.as_ref(), awaited.as_ref())),
-        (ConditionType::Reconciling, calm(&awaited, ClusterReason::Converged)),
+        (ConditionType::Ready, ready),
+        (ConditionType::Reconciling, reconciling),
         (ConditionType::Stalled, calm(&stalled, ClusterReason::NotStalled)),
         (ConditionType::Recovered, recovered(found.answers, numbers)),
-        (ConditionType::RolloutComplete, rollout(found, decision)),
+        (ConditionType::RolloutComplete, complete),
     ];
     let condition =
         |(kind, (status, reason, text)): (_, Answer)| Condition::new(kind, status, reason, text, generation, old, &at);
     answers.into_iter().map(condition).collect()
 }
 
+/// What the STATUS column shows for a cluster that serves, where that says more than a count of pods.
+fn activity(found: Findings<'_>, trouble: Option<&Problem>, awaited: Option<&Problem>) -> Option<ClusterReason> {
+    match trouble.map(|trouble| trouble.reason) {
+        reason @ Some(ClusterReason::NodeLost | ClusterReason::SecretInvalid) => reason,
+        Some(_) => (!full_and_ready(found).is_empty()).then_some(ClusterReason::VolumeProblem),
+        None => awaited.map(|awaited| awaited.reason),
+    }
+}
+
+/// The full volumes of ready pods. The others do not serve in any case.
+fn full_and_ready(found: Findings<'_>) -> Vec<String> {
+    let serves = |answer: &&NodeAnswer| found.view.pod(&answer.name).is_some_and(|pod| pod.state == PodState::Ready);
+    full(found.answers.iter().filter(serves))
+}
+
 /// What only a person can mend, or time that nobody can foretell.
-fn trouble(found: Findings<'_>, now: Now) -> Option<Problem> {
+fn trouble(found: Findings<'_>, broken: Option<Problem>) -> Option<Problem> {
     if let Some(problem) = found.problem.filter(|problem| !problem.is_beside()) {
         return Some(problem.clone());
     }
@@ -127,34 +162,9 @@ fn trouble(found: Findings<'_>, now: Now) -> Option<Problem> {
         let why = format!("the nodes belong to different clusters: {first} and {second}");
         return Some(Problem::new(ClusterReason::MixedClusters, why));
     }
-    let broken = found.view.pods.iter().find_map(|pod| broken(pod, found, now));
     let refused = || Some(Problem::new(ClusterReason::Refused, format!("Kubernetes makes no pod: {}", found.refused?)));
     let full = || Some(Problem::new(ClusterReason::VolumeProblem, full(found.answers).into_iter().next()?));
     broken.or_else(refused).or_else(|| token(found)).or_else(full).or_else(|| found.problem.cloned())
-}
-
-/// Why nothing runs in a pod, if so, and what would help.
-fn broken(pod: &PodView, found: Findings<'_>, now: Now) -> Option<Problem> {
-    let PodState::Broken { why } = &pod.state else { return None };
-    let object = found.pods.iter().find(|object| object.name_any() == pod.name);
-    let reason = broken_reason(why);
-    let created = object.and_then(|object| object.metadata.creation_timestamp.as_ref());
-    let age_ms = created.map_or(i64::MAX, |time| now.since_ms(Now::from_unix_ms(time.0.as_millisecond())));
-    if matches!(reason, ClusterReason::Unschedulable | ClusterReason::VolumeProblem) && age_ms < SCHEDULING_MS {
-        // Volumes are made while the pod waits for them.
-        return None;
-    }
-    let helps = match (reason, object.and_then(last_words)) {
-        (ClusterReason::PodFailed, Some(last)) => format!("it last said: {last}"),
-        (ClusterReason::PodFailed, None) => format!("see kubectl logs {} --previous", pod.name),
-        (ClusterReason::ImagePullFailed, _) if found.cluster.spec.image.is_none() => {
-            "it is the operator's own image: correct that, or set spec.image or spec.imagePullSecrets".to_owned()
-        }
-        (ClusterReason::ImagePullFailed, _) => "correct spec.image or spec.imagePullSecrets".to_owned(),
-        (ClusterReason::VolumeProblem, _) => format!("see kubectl describe pvc data-{}", pod.name),
-        _ => "add a machine that has room, or ask for less: spec.resources, affinity, nodeSelector".to_owned(),
-    };
-    Some(Problem::new(reason, format!("{}: {}; {helps}", pod.name, why.trim_end_matches('.'))))
 }
 
 /// Without a token that the nodes take, nothing can be changed.
@@ -171,30 +181,8 @@ fn token(found: Findings<'_>) -> Option<Problem> {
     }
 }
 
-/// The kubelet's and the scheduler's words, in ours.
-fn broken_reason(why: &str) -> ClusterReason {
-    let word = why.split(':').next().unwrap_or_default();
-    match word {
-        _ if word.contains("Image") || word == "RegistryUnavailable" => ClusterReason::ImagePullFailed,
-        "Unschedulable" if why.contains("PersistentVolumeClaim") || why.contains("persistent volume") => {
-            ClusterReason::VolumeProblem
-        }
-        "Unschedulable" => ClusterReason::Unschedulable,
-        _ => ClusterReason::PodFailed,
-    }
-}
-
-/// What a container said before it ended.
-fn last_words(pod: &Pod) -> Option<String> {
-    let container = pod.status.as_ref()?.container_statuses.as_ref()?.first()?;
-    let ended = container.last_state.as_ref()?.terminated.as_ref()?;
-    let text = ended.message.as_deref()?.trim();
-    // The last line of a log says what ended it.
-    text.lines().next_back().map(str::to_owned)
-}
-
 /// What is on its way.
-fn awaited(found: Findings<'_>, numbers: Numbers) -> Option<Problem> {
+fn awaited(found: Findings<'_>, numbers: Numbers, pod: Option<Problem>) -> Option<Problem> {
     if let Some(operation) = found.operation {
         let reason = match operation.r#type {
             headwater_crds::ClusterOperationType::Roll if operation.pod.is_none() => ClusterReason::RollBlocked,
@@ -206,10 +194,13 @@ fn awaited(found: Findings<'_>, numbers: Numbers) -> Option<Problem> {
         let why = operation.blocked_by.clone().unwrap_or_else(|| found.decision.step.to_string());
         return Some(Problem::new(reason, why));
     }
+    if pod.is_some() {
+        return pod;
+    }
     if numbers.ready < numbers.wanted {
         let never = found.cluster.status.as_ref().is_none_or(|status| status.cluster_id.is_none());
         let reason = if never { ClusterReason::Starting } else { ClusterReason::NodesMissing };
-        let unready: Vec<String> = found.answers.iter().filter_map(|answer| unready(answer, found.view)).collect();
+        let unready: Vec<String> = found.answers.iter().filter_map(|answer| unready(answer, found)).collect();
         let why = format!("{} of {} pods are ready; {}", numbers.ready, numbers.wanted, unready.join("; "));
         return Some(Problem::new(reason, why));
     }
@@ -218,7 +209,12 @@ fn awaited(found: Findings<'_>, numbers: Numbers) -> Option<Problem> {
 }
 
 /// Why a pod does not serve, if it does not.
-fn unready(answer: &NodeAnswer, view: &ClusterView) -> Option<String> {
+fn unready(answer: &NodeAnswer, found: Findings<'_>) -> Option<String> {
+    let view = found.view;
+    let object = found.pods.iter().find(|pod| pod.name_any() == answer.name);
+    if let Some(why) = view.pod(&answer.name).zip(object).and_then(|(pod, object)| diagnosis::lost_node(pod, object)) {
+        return Some(format!("{}: {why}", answer.name));
+    }
     let why = match view.pod(&answer.name).map(|pod| &pod.state) {
         Some(PodState::Ready) => return None,
         Some(PodState::Unready { why } | PodState::Broken { why }) => why.clone(),
@@ -232,8 +228,8 @@ fn recovering(answer: &NodeAnswer) -> Option<String> {
     match &answer.report {
         Ok(report) if has_recovered(report) => None,
         Ok(report) => {
-            let done = report.groups.iter().filter(|group| group.phase.serves()).count();
-            Some(format!("{}: {done} of {} groups recovered", answer.name, report.groups.len()))
+            let done = report.live_groups().filter(|group| group.phase.serves()).count();
+            Some(format!("{}: {done} of {} groups recovered", answer.name, report.live_groups().count()))
         }
         Err(why) => Some(format!("{}: {why}", answer.name)),
     }
@@ -241,9 +237,7 @@ fn recovering(answer: &NodeAnswer) -> Option<String> {
 
 fn ready(found: Findings<'_>, numbers: Numbers, trouble: Option<&Problem>, awaited: Option<&Problem>) -> Answer {
     let Numbers { wanted, ready, majority, .. } = numbers;
-    // Those that are not ready do not count in any case.
-    let serves = |answer: &&NodeAnswer| found.view.pod(&answer.name).is_some_and(|pod| pod.state == PodState::Ready);
-    let full = full(found.answers.iter().filter(serves));
+    let full = full_and_ready(found);
     if ready >= majority && ready.saturating_sub(full.len()) < majority {
         return (ConditionStatus::False, ClusterReason::VolumeProblem.as_str(), full.join("; "));
     }
@@ -319,7 +313,7 @@ fn pod_status(answer: &NodeAnswer, found: Findings<'_>) -> Option<PodStatus> {
         groups: report
             .and(count(groups.len()).zip(count(recovered)))
             .map(|(total, recovered)| GroupCount { total, recovered }),
-        message: unready(answer, found.view)
+        message: unready(answer, found)
             .map(|why| why[name.len() + 2..].to_owned())
             .or_else(|| answer.report.as_ref().err().cloned()),
         name,
@@ -334,7 +328,7 @@ pub(crate) fn led(report: &RecoveryReport) -> usize {
 
 /// The tags of the images that run, each once.
 fn versions(pods: &[Pod]) -> Option<String> {
-    let images = pods.iter().filter_map(|pod| pod.spec.as_ref()?.containers.first()?.image.as_deref());
+    let images = pods.iter().filter_map(|pod| container::spec(pod)?.image.as_deref());
     let mut versions: Vec<&str> = images.map(version).collect();
     versions.sort_unstable();
     versions.dedup();
@@ -347,6 +341,11 @@ fn version(image: &str) -> &str {
     // A colon before the last slash belongs to the registry's port.
     let last = name.rsplit('/').next().unwrap_or(name);
     last.split_once(':').map(|(_, tag)| tag).or(digest).unwrap_or("latest")
+}
+
+#[cfg(test)]
+fn report(found: Findings<'_>, now: Now) -> StreamClusterStatus {
+    report_with(found, &Details::default(), now)
 }
 
 #[cfg(test)]

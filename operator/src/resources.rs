@@ -8,6 +8,7 @@ mod network;
 mod overrides;
 mod platform;
 mod pods;
+mod revision;
 mod secrets;
 #[cfg(test)]
 mod tests;
@@ -23,6 +24,7 @@ pub(crate) use network::policy_name;
 pub(crate) use overrides::check_overrides;
 pub(crate) use platform::Platform;
 pub(crate) use pods::{claim_size, founders};
+pub(crate) use revision::WantedSet;
 pub(crate) use secrets::{GeneratedSecret, admin_secret, generated_secrets, keep_annotations};
 
 /// Label that every object of a cluster carries, with the cluster's name. Pods are selected by it alone: a label that a
@@ -70,7 +72,7 @@ impl Blueprint<'_> {
     /// What of the spec cannot be used.
     pub(crate) fn manifests(&self) -> Result<Vec<Manifest>, ConfigProblem> {
         let settings = config::settings(self)?;
-        let mut manifests = vec![pods::service_account(self), config::config_map(self, &settings)];
+        let mut manifests = vec![pods::service_account(self)];
         manifests.extend(network::services(self));
         manifests.extend(network::policy(self));
         manifests.push(pods::stateful_set(self, &settings));

@@ -98,6 +98,11 @@ pub(crate) fn between(old: &StreamClusterStatus, new: &StreamClusterStatus) -> V
             news.push(News::of(&pod, Reason::RollGranted, format!("{pod} is restarted next{then}")));
         }
     }
+    let failure = |status: &StreamClusterStatus| status.rollout.as_ref().and_then(|rollout| rollout.failure.clone());
+    if let Some(failed) = failure(new).filter(|failed| Some(failed) != failure(old).as_ref()) {
+        let note = format!("revision {} failed on {}: {}", failed.revision, failed.pod, failed.message);
+        news.push(News::of(&failed.pod, Reason::CanaryFailed, note));
+    }
     if let Some(why) = became(old, new, ConditionType::Stalled, ConditionStatus::True) {
         news.push(News::new(Reason::Stalled, why));
     }

@@ -9,12 +9,14 @@ docs/fault-coverage.md lists the faults.
 import contextlib
 import functools
 import json
+import os
 import random
 import ssl
 import tempfile
 import time
 from pathlib import Path
 
+import bad_changes
 from client import Client, LoginRefused, certificate, takes_changes
 from replica_files import interval_replica_is_kept
 from world import (CLUSTERS, IMAGE, LONGEST_GAP, NEXT_IMAGE, OPERATOR_SPACE, ROOT, SPACE, STREAMS, TIMEOUT, Failed, Ledgers, cluster_tool, condition,
@@ -75,7 +77,7 @@ def install(world, image=NEXT_IMAGE, **values):
     helm("upgrade", "--install", "headwater-operator", ROOT / "charts/headwater-operator", "--namespace", OPERATOR_SPACE,
          "--create-namespace", "--set", f"image.tag={image.rpartition(':')[2]},image.pullPolicy=Never")
     helm("upgrade", "--install", "headwater", ROOT / "charts/headwater", "--namespace", SPACE, "--create-namespace",
-         "--set-json", f"cluster={json.dumps({'imagePullPolicy': 'Never', **values})}")
+         "--set-json", f"cluster={json.dumps({'imagePullPolicy': 'Never', 'rollout': {'canaryDuration': '1s'}, **values})}")
     wait_until(TIMEOUT, "the StreamCluster object", world.cluster)
     kubectl("wait", "--for=condition=Ready", f"{CLUSTERS}/headwater", "-n", SPACE, "--timeout=180s", timeout=190)
     return time.monotonic() - begun
@@ -225,14 +227,13 @@ def b83_a_newer_build_is_rolled_out_by_operators_that_die(world):
 
 @under_load
 def b84_a_bad_image_is_repaired_by_the_next_good_one(world):
-    """an image that does not exist, and a build that is too old by now, stop at the first pod; status says why; the next good one repairs it"""
-    for image, reason in ((ABSENT, "ImagePullFailed"), (IMAGE, "PodFailed")):
-        patch(CLUSTERS, "headwater", {"image": image})
-        wait_until(60, f"status says {reason}", lambda: condition(world.cluster(), "Stalled")[1] == reason)
-        broken = [name for name, pod in world.pods().items() if pod["spec"]["containers"][0]["image"] == image]
-        expect(len(broken) == 1, f"pods with {image}: {broken}")
-    log = kubectl("logs", "-n", SPACE, broken[0])[0]
-    expect("format level" in log, f"the older build does not say what is wrong: {log[-500:]}")
+    """an image that does not exist, and a build that is too old by now, stop at the first pod and are rolled back; status says why"""
+    good = world.cluster()["status"]["rollout"]["revision"]
+    with one_at_a_time():
+        for image, reason, text in ((ABSENT, "ImagePullFailed", ABSENT), (IMAGE, "PodFailed", "format level")):
+            patch(CLUSTERS, "headwater", {"image": image})
+            bad_changes.stalled(reason, text)
+            bad_changes.rolled_back(world, good)
     patch(CLUSTERS, "headwater", {"image": None})
     wait_until(120, "every node runs the newer build", lambda: images(world) == {NEXT_IMAGE})
 
@@ -252,6 +253,7 @@ def b83_b88_a_roll_waits_and_goes_on(world):
     with one_at_a_time():
         kubectl("headwater", "roll", "--resume", "-n", SPACE)
         first = wait_until(60, "a pod is on its way", lambda: operation(world).get("pod"))
+        expect(condition(world.cluster(), "Ready")[1] == "Rolling", f"the STATUS column: {condition(world.cluster(), 'Ready')}")
         wait_until(60, "it restarts", lambda: uids(world).get(first) != before[first])
         tell_pod("crash", SPACE, next(name for name in before if name != first))
         shown = kubectl("headwater", "recovery", "--watch", "-n", SPACE, timeout=120)[0]
@@ -381,7 +383,8 @@ def b12_who_lost_its_disk_waits_for_who_has_the_messages(world):
         world.ledger.publish()
         kubectl("cordon", where[behind])
         kubectl("delete", "pod", behind, "-n", SPACE)
-        wait_until(TIMEOUT, "status says why it does not run", lambda: condition(world.cluster(), "Stalled")[1] == "Unschedulable")
+        wait_until(TIMEOUT, "status says why it does not run", lambda: "cordoned" in condition(world.cluster(), "Reconciling")[2])
+        expect(condition(world.cluster(), "Ready")[1] == "Draining", f"the STATUS column: {condition(world.cluster(), 'Ready')}")
         time.sleep(2)
         expect(not any(run["refused"] for run in world.ledger.rest().values()), "publishes were refused with two of three nodes")
         kubectl("cordon", where[newest])
@@ -397,7 +400,7 @@ def b12_who_lost_its_disk_waits_for_who_has_the_messages(world):
         found = condition(orders, "Ready")
         expect(found[0] != "True", f"the stream is said to be Ready without its messages: {found}")
         # Who is needed, in the stream's words and in the cluster's.
-        awaited = condition(orders, "Recovered")[2], condition(world.cluster(), "Stalled")[2]
+        awaited = condition(orders, "Recovered")[2], condition(world.cluster(), "Reconciling")[2]
         expect(f"{newest} does not answer" in awaited[0] and f"{newest}: Unschedulable" in awaited[1], f"{newest} is needed, and status says {awaited}")
         expect(not restarts(wiped) and not restarts(behind), "a node was restarted while it waited")
     finally:
@@ -474,6 +477,43 @@ def b94_five_nodes_and_three_again(world):
 # ---------------------------------------------------------------- what people get wrong, and Secrets
 
 @under_load
+def canary_with_a_rejected_value(world):
+    """a value that nodes reject stops at one pod and is rolled back; a second pod that is deleted meanwhile keeps its revision"""
+    return bad_changes.stops_at_one_pod(world, bad_changes.REJECTED_VALUE, "delete")
+
+
+@under_load
+@on_our_own
+def canary_that_rejects_writes(world):
+    """a minFreeSpace above the volume's size stops at one pod and is rolled back, while a second container is killed"""
+    return bad_changes.stops_at_one_pod(world, bad_changes.NO_WRITES, "kill")
+
+
+if os.environ.get("HEADWATER_LONG") == "1":
+    @under_load
+    def canary_with_a_bad_image(world):
+        """an image that does not exist stops at one pod and is rolled back, while a second pod is deleted"""
+        return bad_changes.stops_at_one_pod(world, bad_changes.BAD_IMAGE, "delete")
+
+    @under_load
+    def canary_with_too_little_memory(world):
+        """too little memory stops at one pod and is rolled back, while a second pod is deleted; status names the limit"""
+        return bad_changes.stops_at_one_pod(world, bad_changes.LOW_MEMORY, "delete")
+
+    @under_load
+    def canary_races_a_deleted_pod(world):
+        """a pod that is deleted together with the canary keeps its revision; rollout restart retries a failed revision"""
+        bad_changes.deletion_races_the_canary(world)
+
+    @case
+    @on_our_own
+    def broken_tls_secret(_world):
+        """pods restart with their last valid certificate while its Secret is broken or deleted, and status says so"""
+        with trial("broken"):
+            return bad_changes.broken_tls_secret("broken")
+
+
+@under_load
 def bad_input_is_told(world):
     """wrong image, missing Secret, no machine, no storage class, full volume, setting that nodes refuse: status says so"""
     wrong = {
@@ -482,7 +522,7 @@ def bad_input_is_told(world):
         "machine": ({"nodeSelector": {"disk": "floppy"}}, "Unschedulable", "node(s) didn't match"),
         "class": ({"storage": {"storageClassName": "floppy"}}, "VolumeProblem", "PersistentVolumeClaim"),
         "volume": ({"config": {"minFreeSpace": "1Pi"}}, "VolumeProblem", "is full"),
-        "setting": ({"config": {"scrubEvery": "1ms"}}, "PodFailed", "setting-0"),
+        "setting": ({"config": {"formatLevel": 99}}, "PodFailed", "setting-0"),
     }
     operators = world.pods(OPERATOR_SPACE, "app.kubernetes.io/name=headwater-operator")
     before = {name: restarts(name, OPERATOR_SPACE) for name in operators}

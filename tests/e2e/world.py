@@ -124,22 +124,31 @@ class Ledgers:
         "KEYS": ["--subject", "keys.{n}", "--rate", "10", "--history", "1"],
     }
 
-    def __init__(self):
+    def __init__(self, space=SPACE, ca=None):
+        """For the cluster in `space`; with the file of a CA, over TLS."""
+        self.space, home = space, LEDGER_SPACE if space == SPACE else space
         machine = json.loads(kubectl("get", "nodes", "-o", "json")[0])["items"][0]["metadata"]["labels"]["kubernetes.io/hostname"]
         labels = {"app": "ledger"}
-        server = f"nats://headwater.{SPACE}.svc:4222"
+        server = f"nats://headwater.{space}.svc:4222"
         containers = [{"name": stream.lower(), "image": AUDIT_IMAGE, "imagePullPolicy": "Never", "stdin": True,
                        "args": ["keep", "--servers", server, "--stream", stream, *flags]}
                       for stream, flags in self.STREAMS.items()]
-        kubectl("create", "namespace", LEDGER_SPACE)
+        if home != space:
+            kubectl("create", "namespace", home)
+        volumes = []
+        if ca:
+            kubectl("create", "configmap", "ca", "-n", home, f"--from-file=ca.crt={ca}")
+            volumes = [{"name": "ca", "configMap": {"name": "ca"}}]
+            for container in containers:
+                container.update(env=[{"name": "SSL_CERT_FILE", "value": "/ca/ca.crt"}], volumeMounts=[{"name": "ca", "mountPath": "/ca"}])
         kubectl("apply", "-f", "-", stdin=json.dumps({
-            "apiVersion": "apps/v1", "kind": "DaemonSet", "metadata": {"name": "ledger", "namespace": LEDGER_SPACE},
+            "apiVersion": "apps/v1", "kind": "DaemonSet", "metadata": {"name": "ledger", "namespace": home},
             "spec": {"selector": {"matchLabels": labels}, "template": {"metadata": {"labels": labels}, "spec": {
-                "nodeSelector": {"kubernetes.io/hostname": machine}, "containers": containers}}},
+                "nodeSelector": {"kubernetes.io/hostname": machine}, "containers": containers, "volumes": volumes}}},
         }))
-        kubectl("rollout", "status", "daemonset/ledger", "-n", LEDGER_SPACE, "--timeout=60s", timeout=70)
-        pod = json.loads(kubectl("get", "pods", "-n", LEDGER_SPACE, "-o", "json")[0])["items"][0]["metadata"]["name"]
-        attach = ["kubectl", "attach", "--quiet", "-i", "-n", LEDGER_SPACE, pod, "-c"]
+        kubectl("rollout", "status", "daemonset/ledger", "-n", home, "--timeout=60s", timeout=70)
+        pod = json.loads(kubectl("get", "pods", "-n", home, "-o", "json")[0])["items"][0]["metadata"]["name"]
+        attach = ["kubectl", "attach", "--quiet", "-i", "-n", home, pod, "-c"]
         self.attached = {stream: subprocess.Popen([*attach, stream.lower()], stdin=subprocess.PIPE, stdout=subprocess.PIPE)
                          for stream in self.STREAMS}
         self.machine = machine
@@ -177,7 +186,7 @@ class Ledgers:
 
         Returns how much that is.
         """
-        reports = self.order("audit " + ",".join(f"nats://{pod}.headwater-nodes.{SPACE}.svc:4222" for pod in pods))
+        reports = self.order("audit " + ",".join(f"nats://{pod}.headwater-nodes.{self.space}.svc:4222" for pod in pods))
         for stream, report in reports.items():
             expect(not report["counts"], f"{stream}: {report['counts']}: " + "; ".join(f["text"] for f in report["findings"][:5]))
             expect(report["confirmed"] >= self.confirmed[stream], f"the ledger of {stream} is a new one: {report}")

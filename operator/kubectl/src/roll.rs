@@ -11,7 +11,8 @@ use futures::future::join_all;
 use headwater_admin_client::AdminClient;
 use headwater_crds::{RolloutStrategy, StreamCluster};
 use headwater_plan::Now;
-use headwater_plan::roll::{self, ClusterView, Decision, NodeAnswers, PodView, RollStep, Settings};
+use headwater_plan::roll::revisions::Revisions;
+use headwater_plan::roll::{self, ClusterView, Decision, NodeAnswers, PodView, RollStep, Settings, Trial};
 
 use crate::nodes::{self, Node};
 use crate::objects::Kubernetes;
@@ -28,7 +29,7 @@ pub(crate) async fn dry_run(kubernetes: &Kubernetes, cluster: &StreamCluster) ->
     let (set, pods) = kubernetes.pods(name).await?;
     let answers = join_all(ways.iter().map(|node| ask(&client, node))).await;
     let now = now();
-    let pods = pods.iter().map(|pod| {
+    let views = pods.iter().map(|pod| {
         let name = pod.metadata.name.as_deref().unwrap_or_default();
         let answer = ways.iter().zip(&answers).find(|(node, _)| node.name == name).map(|(_, answer)| answer.clone());
         PodView::new(pod, answer.unwrap_or_else(|| NodeAnswers::none("it was not asked", now)), now)
@@ -37,7 +38,7 @@ pub(crate) async fn dry_run(kubernetes: &Kubernetes, cluster: &StreamCluster) ->
     let view = ClusterView {
         replicas: usize::try_from(cluster.spec.replicas()).unwrap_or_default(),
         revision: set.as_ref().and_then(roll::revision),
-        pods: pods.collect(),
+        pods: views.collect(),
         busy: None,
         settings: Settings {
             paused: rollout.is_paused(),
@@ -46,7 +47,18 @@ pub(crate) async fn dry_run(kubernetes: &Kubernetes, cluster: &StreamCluster) ->
             leader_transfer_timeout_ms: rollout.leader_transfer_timeout_ms(),
         },
     };
-    Ok(render(&roll::decide(&view, None, now)))
+    let mut state = set.as_ref().map(|set| Revisions::of(set, 1)).unwrap_or_default();
+    // A dry run sends no test write, and assumes that it would succeed.
+    let written: Vec<String> = view.pods.iter().filter_map(|pod| Some(pod.report(now).ok()?.boot_id.clone())).collect();
+    let trial = Trial { view: &view, pods: &pods, canary_ms: rollout.canary_duration_ms(), written: &written, now };
+    let planned = roll::decide(&trial.aim(&state), None, now);
+    let decision = trial.gate(&mut state, planned, None);
+    let Some(failure) = state.abandoned() else { return Ok(render(&decision)) };
+    let rest = match decision.step {
+        RollStep::Done => "every pod has the last good revision\n".to_owned(),
+        _ => render(&decision),
+    };
+    Ok(format!("revision {} failed on {}: {}\n{rest}", failure.revision, failure.pod, failure.message))
 }
 
 /// Only pods that the operator runs are its to restart.

@@ -12,19 +12,25 @@
 //! something is awaited. A shell writes it down before it acts, so two operators never act on different decisions.
 
 mod budget;
+mod canary;
 mod candidate;
+pub mod container;
 mod decide;
 mod fitness;
 mod lint;
 mod operation;
 mod pod;
+pub mod revisions;
 mod step;
+mod trial;
 mod view;
 
 pub use budget::{Budget, budget};
+pub use canary::PROVISIONING_MS;
 pub use decide::decide;
 pub use lint::{RollRule, RollViolation, lint};
 pub use operation::{Operation, PodRef, Stage};
 pub use pod::revision;
 pub use step::{Decision, RollStep, RollWait};
+pub use trial::Trial;
 pub use view::{ClusterView, LOOK_AGE_MAX_MS, NodeAnswers, PodState, PodView, Settings};

@@ -1,23 +1,19 @@
 //! `headwater.toml`: what all nodes of a cluster are told alike.
 
-use std::fmt::Write as _;
-
-use k8s_openapi::api::core::v1::ConfigMap;
 use serde_json::json;
-use sha2::{Digest as _, Sha256};
 use thiserror::Error;
 use toml::{Table, Value};
 
 use headwater_crds::cluster::{Quantity, QuantityError};
 
-use super::{Blueprint, CLIENT_PORT, CLUSTER_PORT, HTTP_PORT, Manifest, secrets};
+use super::{Blueprint, CLIENT_PORT, CLUSTER_PORT, HTTP_PORT, secrets};
 
-/// Name of the file, and of its key in the ConfigMap.
+/// Name of the file.
 pub(super) const FILE: &str = "headwater.toml";
 /// Folder of everything that a node reads at its start.
 pub(super) const FOLDER: &str = "/etc/headwater";
-/// Bytes of the hash that are kept: a change must be noticed, nobody attacks it.
-const HASH_BYTES: usize = 8;
+/// Pod annotation with the text of the file. As part of the pod, it cannot change under a pod that has not been rolled.
+pub(super) const ANNOTATION: &str = "headwater.dev/config";
 
 /// A setting that a node would refuse.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
@@ -27,13 +23,8 @@ pub(crate) struct ConfigProblem {
     why: QuantityError,
 }
 
-/// The text of the file, and what stands for it in the pods' template: with another text they are to be restarted.
-pub(super) struct Settings {
-    text: String,
-    pub(super) hash: String,
-}
-
-pub(super) fn settings(cluster: &Blueprint<'_>) -> Result<Settings, ConfigProblem> {
+/// The text of the file.
+pub(super) fn settings(cluster: &Blueprint<'_>) -> Result<String, ConfigProblem> {
     let mut table = Table::new();
     let mut set = |key: &str, value: Value| table.insert(key.to_owned(), value);
     set("listen", format!("0.0.0.0:{CLIENT_PORT}").into());
@@ -67,13 +58,7 @@ pub(super) fn settings(cluster: &Blueprint<'_>) -> Result<Settings, ConfigProble
     if let Some(level) = config.format_level {
         set("format-level", level.into());
     }
-    let text = table.to_string();
-    let hash = Sha256::digest(&text).iter().take(HASH_BYTES).fold(String::new(), |mut hash, byte| {
-        // Writing to a String does not fail.
-        let _ = write!(hash, "{byte:02x}");
-        hash
-    });
-    Ok(Settings { text, hash })
+    Ok(table.to_string())
 }
 
 /// The nodes that found the cluster. Those that are added later are not among them, so a new size restarts nobody.
@@ -115,16 +100,10 @@ fn files(cluster: &Blueprint<'_>) -> Vec<SecretFile> {
 
 /// What the folder is made of: the settings, and the files that they name.
 pub(super) fn sources(cluster: &Blueprint<'_>) -> Vec<serde_json::Value> {
-    let secret =
-        |file: SecretFile| json!({"secret": {"name": file.secret, "items": [{"key": file.key, "path": file.path}]}});
-    let settings = json!({"configMap": {"name": name(cluster), "items": [{"key": FILE, "path": FILE}]}});
+    // Optional: a pod must be able to start without a Secret that its node has a backup of. Otherwise the node exits.
+    let secret = |file: SecretFile| json!({"secret": {"name": file.secret, "optional": true, "items": [{"key": file.key, "path": file.path}]}});
+    let field = format!("metadata.annotations['{ANNOTATION}']");
+    let item = json!({"path": FILE, "fieldRef": {"apiVersion": "v1", "fieldPath": field}});
+    let settings = json!({"downwardAPI": {"items": [item]}});
     std::iter::once(settings).chain(files(cluster).into_iter().map(secret)).collect()
-}
-
-fn name(cluster: &Blueprint<'_>) -> String {
-    format!("{}-config", cluster.name)
-}
-
-pub(super) fn config_map(cluster: &Blueprint<'_>, settings: &Settings) -> Manifest {
-    cluster.manifest::<ConfigMap>(&name(cluster), json!({"data": {FILE: settings.text}}))
 }

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use headwater_crds::cluster::{Quantity, RawObject, Resources};
 use headwater_plan::roll::Budget;
 
-use super::config::{self, FILE, FOLDER, Settings};
+use super::config::{self, FILE, FOLDER};
 use super::overrides::overridden;
 use super::{Blueprint, CLIENT_PORT, CLUSTER_LABEL, CLUSTER_PORT, HTTP_PORT, Manifest, labels, match_labels, merge};
 
@@ -20,8 +20,6 @@ pub(crate) const FOUNDERS_ANNOTATION: &str = "headwater.dev/founders";
 /// On the StatefulSet: how large the volumes are to be. Its template of claims cannot be changed, and only by this is it
 /// another object once the spec asks for more.
 const VOLUME_SIZE_ANNOTATION: &str = "headwater.dev/volume-size";
-/// On the pods: stands for the settings that they were started with.
-const CONFIG_ANNOTATION: &str = "headwater.dev/config-hash";
 /// The user of distroless images; no other is in the image.
 const USER: u32 = 65532;
 /// Settings, secrets among them: for the group only.
@@ -65,7 +63,7 @@ pub(super) fn disruption_budget(cluster: &Blueprint<'_>, budget: Budget) -> Mani
     cluster.manifest::<PodDisruptionBudget>(cluster.name, json!({"spec": spec}))
 }
 
-pub(super) fn stateful_set(cluster: &Blueprint<'_>, settings: &Settings) -> Manifest {
+pub(super) fn stateful_set(cluster: &Blueprint<'_>, settings: &str) -> Manifest {
     let storage = cluster.spec.storage.clone().unwrap_or_default();
     let claim = json!({
         "apiVersion": "v1",
@@ -96,14 +94,14 @@ pub(super) fn stateful_set(cluster: &Blueprint<'_>, settings: &Settings) -> Mani
     cluster.manifest::<StatefulSet>(cluster.name, json!({"metadata": {"annotations": annotations}, "spec": spec}))
 }
 
-fn template(cluster: &Blueprint<'_>, settings: &Settings) -> Value {
+fn template(cluster: &Blueprint<'_>, settings: &str) -> Value {
     let spec = cluster.spec;
     let mut metadata = json!({
         "labels": spec.pod_labels,
         "annotations": {"kubectl.kubernetes.io/default-container": "node"},
     });
     merge(&mut metadata, json!({"annotations": spec.pod_annotations.clone().unwrap_or_default()}));
-    merge(&mut metadata, json!({"labels": labels(cluster.name), "annotations": {CONFIG_ANNOTATION: settings.hash}}));
+    merge(&mut metadata, json!({"labels": labels(cluster.name), "annotations": {(config::ANNOTATION): settings}}));
     json!({"metadata": metadata, "spec": {
         "serviceAccountName": cluster.name,
         "imagePullSecrets": spec.image_pull_secrets,
@@ -148,6 +146,8 @@ fn container(cluster: &Blueprint<'_>) -> Value {
             {"name": "HEADWATER_NAME", "valueFrom": {"fieldRef": {"fieldPath": "metadata.name"}}},
             {"name": "HEADWATER_CLIENT_ADVERTISE", "value": advertised(CLIENT_PORT)},
             {"name": "HEADWATER_CLUSTER_ADVERTISE", "value": advertised(CLUSTER_PORT)},
+            // Not in the file, where release 0.1.0 would reject it.
+            {"name": "HEADWATER_SECRETS_BACKUP_FILE", "value": format!("{STORE}/secrets.backup")},
         ],
         "ports": [port("client", CLIENT_PORT), port("cluster", CLUSTER_PORT), port("http", HTTP_PORT)],
         "resources": resources(spec.resources.as_ref()),

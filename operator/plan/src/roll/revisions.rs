@@ -1,0 +1,183 @@
+//! Which pod template a cluster's StatefulSet holds.
+//!
+//! A StatefulSet recreates a deleted pod from its current template. So it keeps the last good one during a rollout, and
+//! holds the wanted one only for a [`Window`]: while the one pod that is being rolled is replaced. This state is an
+//! annotation of the StatefulSet, written together with the template, so any operator process can continue from it.
+
+use k8s_openapi::api::apps::v1::StatefulSet;
+use k8s_openapi::api::core::v1::{Pod, PodTemplateSpec};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use headwater_crds::ClusterReason;
+use headwater_crds::cluster::{RolloutFailure, RolloutStatus};
+
+use super::container;
+use crate::time::Now;
+
+/// On the StatefulSet: [`Revisions`] as JSON.
+pub const STATE_ANNOTATION: &str = "headwater.dev/revisions";
+/// On a template and its pods: the revision.
+pub const REVISION_ANNOTATION: &str = "headwater.dev/revision";
+/// Set on the template by `kubectl rollout restart`, which owns it.
+const RESTART_ANNOTATION: &str = "kubectl.kubernetes.io/restartedAt";
+/// The revision of a template without the annotation, as release 0.1.0 wrote it.
+const UNVERSIONED: &str = "unversioned";
+
+/// The state of a cluster's rollout.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Revisions {
+    /// The revision that the spec describes.
+    pub wanted: String,
+    /// The last revision that worked; none until a new cluster has served.
+    pub good: Option<Good>,
+    /// The pod that is being replaced with one of the wanted revision.
+    pub window: Option<Window>,
+    /// Every pod has the wanted revision, so none is left to protect from it.
+    pub is_everywhere: bool,
+    /// The last failure, kept while its revision is wanted or any pod has it.
+    pub failure: Option<RolloutFailure>,
+    /// The last `kubectl rollout restart` that was seen. Another one retries a failed revision.
+    pub restarted_at: Option<String>,
+}
+
+/// A revision that worked.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Good {
+    /// Its name.
+    pub revision: String,
+    /// Its pod template, which includes the node configuration.
+    pub template: Value,
+    /// The highest format level at which it was seen to run.
+    pub format_level: u16,
+    /// The cluster's format level has risen beyond that.
+    pub is_obsolete: bool,
+}
+
+/// The replacement of one pod.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Window {
+    /// The pod's name.
+    pub pod: String,
+    /// The UID of the pod that is replaced; none if Kubernetes refuses to create pods of the last good revision.
+    pub uid: Option<String>,
+    /// When it opened, in milliseconds since 1970.
+    pub opened_unix_ms: i64,
+}
+
+impl Window {
+    /// Whether the pod that is replaced has not begun to terminate.
+    pub fn is_unused(&self, pods: &[Pod]) -> bool {
+        pods.iter().any(|pod| pod.metadata.uid == self.uid && pod.metadata.deletion_timestamp.is_none())
+    }
+
+    /// Whether the StatefulSet has yet to recreate this pod, and is about to create no other.
+    pub(super) fn is_exclusive(&self, pods: &[Pod], replicas: usize, now: Now) -> bool {
+        let (own, others): (Vec<&Pod>, Vec<&Pod>) =
+            pods.iter().partition(|pod| pod.metadata.name.as_ref() == Some(&self.pod));
+        // A pod past its grace period is stuck, as on a dead Kubernetes node, and must not block a repair.
+        let is_leaving = |pod: &&Pod| {
+            pod.metadata.deletion_timestamp.as_ref().is_some_and(|due| container::since_ms(due, now) < 30_000)
+        };
+        let others_stay = others.len() + 1 >= replicas && !others.iter().any(is_leaving);
+        let is_wanted = !own.is_empty() || others.len() < replicas;
+        is_wanted && own.iter().all(|pod| pod.metadata.uid == self.uid) && (others_stay || self.uid.is_none())
+    }
+}
+
+fn annotation<'a>(metadata: &'a ObjectMeta, key: &str) -> Option<&'a str> {
+    metadata.annotations.as_ref()?.get(key).map(String::as_str)
+}
+
+/// The revision of a pod or template.
+pub fn revision_of(metadata: &ObjectMeta) -> &str {
+    annotation(metadata, REVISION_ANNOTATION).unwrap_or(UNVERSIONED)
+}
+
+impl Revisions {
+    /// The state that a StatefulSet records. Without a record, the template of its pods becomes the last good revision.
+    pub fn of(set: &StatefulSet, format_level: u16) -> Self {
+        let mut template: PodTemplateSpec = set.spec.as_ref().map(|spec| spec.template.clone()).unwrap_or_default();
+        let metadata = template.metadata.get_or_insert_default();
+        let restarted_at = metadata.annotations.as_mut().and_then(|all| all.remove(RESTART_ANNOTATION));
+        let revision = revision_of(metadata).to_owned();
+        let recorded =
+            annotation(&set.metadata, STATE_ANNOTATION).and_then(|text| serde_json::from_str::<Self>(text).ok());
+        let mut state = recorded.unwrap_or_else(|| {
+            let has_pods = set.status.as_ref().is_some_and(|status| status.replicas > 0);
+            let template = serde_json::to_value(&template).ok().filter(|_| has_pods);
+            let good = template.map(|template| Good {
+                revision: revision.clone(),
+                template,
+                format_level,
+                is_obsolete: false,
+            });
+            Self { wanted: revision, good, ..Self::default() }
+        });
+        if state.restarted_at != restarted_at {
+            state.restarted_at = restarted_at;
+            state.failure = None;
+        }
+        state
+    }
+
+    /// Notes the revision that the spec describes.
+    pub fn want(&mut self, revision: &str) {
+        if self.wanted != revision {
+            revision.clone_into(&mut self.wanted);
+            self.window = None;
+            self.is_everywhere = false;
+        }
+    }
+
+    /// Whether the wanted revision has yet to prove itself against an earlier one.
+    pub fn is_unproven(&self) -> bool {
+        self.good.as_ref().is_some_and(|good| good.revision != self.wanted)
+    }
+
+    /// The revision to return to, if the wanted one is unproven and the format level allows it.
+    pub fn fallback(&self) -> Option<&Good> {
+        self.good.as_ref().filter(|good| good.revision != self.wanted && !good.is_obsolete)
+    }
+
+    /// Why the wanted revision was abandoned.
+    pub fn abandoned(&self) -> Option<&RolloutFailure> {
+        self.failure.as_ref().filter(|failure| failure.revision == self.wanted && self.fallback().is_some())
+    }
+
+    /// The revision that the StatefulSet must hold in place of the wanted one.
+    pub fn held(&self) -> Option<&Good> {
+        self.fallback().filter(|_| self.abandoned().is_some() || (self.window.is_none() && !self.is_everywhere))
+    }
+
+    /// Abandons the wanted revision.
+    pub fn fail(&mut self, pod: &str, reason: ClusterReason, message: String, now: Now) {
+        let (revision, pod) = (self.wanted.clone(), pod.to_owned());
+        self.failure =
+            Some(RolloutFailure { revision, pod, reason: reason.to_string(), message, time: now.to_string() });
+        self.window = None;
+        self.is_everywhere = false;
+    }
+
+    /// Closes the window once its pod is replaced, or as soon as another pod could be created in it.
+    pub fn follow(&mut self, pods: &[Pod], replicas: usize, now: Now) {
+        self.window = self.window.take().filter(|window| window.is_exclusive(pods, replicas, now));
+        self.is_everywhere = self.is_unproven()
+            && self.abandoned().is_none()
+            && (self.is_everywhere || pods.len() >= replicas)
+            && pods.iter().all(|pod| revision_of(&pod.metadata) == self.wanted);
+    }
+
+    /// `status.rollout`.
+    pub fn status(&self) -> RolloutStatus {
+        RolloutStatus {
+            revision: self.wanted.clone(),
+            last_good_revision: self.good.as_ref().filter(|good| !good.is_obsolete).map(|good| good.revision.clone()),
+            failure: self.abandoned().cloned(),
+        }
+    }
+}

@@ -1,0 +1,209 @@
+//! Revisions and canaries against a model of a StatefulSet, which recreates every pod from its current template.
+
+use k8s_openapi::api::core::v1::Pod;
+use proptest::prelude::*;
+use serde_json::json;
+
+use headwater_plan::Now;
+use headwater_plan::roll::revisions::{REVISION_ANNOTATION, Revisions};
+use headwater_plan::roll::{ClusterView, NodeAnswers, Operation, PodView, RollStep, Settings, Trial, decide, lint};
+use headwater_plan::wire::RestartCheck;
+
+const CANARY_S: i64 = 10;
+/// Revisions whose name says how their pods behave, and the reason that each fails with.
+const BAD: [(&str, &str); 6] = [
+    ("crashes", "PodFailed"),
+    ("late-oom", "PodFailed"),
+    ("no-image", "ImagePullFailed"),
+    ("full", "VolumeProblem"),
+    ("hangs", "DeadlineExceeded"),
+    ("unschedulable", "Unschedulable"),
+];
+
+struct Member {
+    revision: String,
+    created: i64,
+    gone_at: Option<i64>,
+}
+
+struct Model {
+    second: i64,
+    members: Vec<Member>,
+    state: Revisions,
+    operation: Option<Operation>,
+    format_level: u16,
+    takes_writes: bool,
+}
+
+fn at(second: i64) -> Now {
+    Now::from_unix_ms(second * 1_000)
+}
+
+impl Model {
+    fn new(pods: usize, first: &str, next: &str) -> Self {
+        let members = (0..pods).map(|_| Member { revision: first.to_owned(), created: 0, gone_at: None }).collect();
+        let mut state = Revisions::default();
+        state.want(first);
+        let mut model = Self { second: 0, members, state, operation: None, format_level: 2, takes_writes: true };
+        model.run(2);
+        model.state.want(next);
+        model
+    }
+
+    fn count(&self, revision: &str) -> usize {
+        self.members.iter().filter(|member| member.revision == revision).count()
+    }
+
+    fn observe(&self, ordinal: usize) -> (PodView, Pod) {
+        let Member { revision, created, gone_at } = &self.members[ordinal];
+        let (name, uid, since) = (format!("hw-{ordinal}"), format!("{ordinal}-{created}"), at(*created).to_string());
+        let (state, is_up) = match revision.as_str() {
+            "crashes" => (json!({"waiting": {"reason": "CrashLoopBackOff"}}), false),
+            "no-image" => (json!({"waiting": {"reason": "ImagePullBackOff"}}), false),
+            "late-oom" if self.second - created >= CANARY_S - 1 => {
+                (json!({"terminated": {"reason": "OOMKilled", "exitCode": 137}}), false)
+            }
+            "unschedulable" => (json!({}), false),
+            other => (json!({"running": {"startedAt": since}}), other != "hangs"),
+        };
+        let truth = |is: bool| if is { "True" } else { "False" };
+        let pod = json!({
+            "metadata": {"name": name, "uid": uid, "creationTimestamp": since,
+                "deletionTimestamp": gone_at.map(|second| at(second).to_string()),
+                "labels": {"controller-revision-hash": revision}, "annotations": {REVISION_ANNOTATION: revision}},
+            "status": {"containerStatuses": [{"name": "node", "state": state}], "conditions": [
+                {"type": "Ready", "status": truth(is_up), "lastTransitionTime": since},
+                {"type": "PodScheduled", "status": truth(revision != "unschedulable"), "reason": "Unschedulable"},
+            ]},
+        });
+        let pod: Pod = serde_json::from_value(pod).unwrap();
+        let mut node = NodeAnswers::none("connection refused", at(self.second));
+        if is_up {
+            let report = json!({"cluster_id": "c", "node": name, "node_id": "1", "boot_id": uid, "groups": [],
+                "space": {"free_bytes": 0, "min_free_bytes": 0, "is_low": revision == "full"}});
+            node.recovery = Ok(serde_json::from_value(report).unwrap());
+            node.restart = Ok(RestartCheck { safe: true, blocked: Vec::new() });
+        }
+        (PodView::new(&pod, node, at(self.second)), pod)
+    }
+
+    fn delete(&mut self, ordinal: usize) {
+        self.members[ordinal].gone_at.get_or_insert(self.second + 2);
+    }
+
+    /// One second: the StatefulSet's controller acts, then a newly started operator.
+    fn tick(&mut self) {
+        self.second += 1;
+        let (second, now) = (self.second, at(self.second));
+        let template = self.state.held().map_or(&self.state.wanted, |good| &good.revision).clone();
+        for member in self.members.iter_mut().filter(|member| member.gone_at == Some(second)) {
+            *member = Member { revision: template.clone(), created: second, gone_at: None };
+        }
+        let (views, pods): (Vec<PodView>, Vec<Pod>) = (0..self.members.len()).map(|n| self.observe(n)).unzip();
+        let written: Vec<String> = views.iter().filter(|_| self.takes_writes).map(|pod| pod.uid.clone()).collect();
+        let settings =
+            Settings { paused: false, manual: false, recovery_timeout_ms: 40_000, leader_transfer_timeout_ms: 1 };
+        let view = ClusterView { replicas: pods.len(), revision: Some(template), pods: views, busy: None, settings };
+        let trial = Trial { view: &view, pods: &pods, canary_ms: CANARY_S * 1_000, written: &written, now };
+        let mut state: Revisions = serde_json::from_value(json!(self.state)).unwrap();
+        trial.advance(&mut state, Some(&json!({})), self.format_level);
+        let (aimed, recorded) = (trial.aim(&state), self.operation.take());
+        let planned = decide(&aimed, recorded.as_ref(), now);
+        lint(&aimed, recorded.as_ref(), &planned, now).unwrap();
+        let decision = trial.gate(&mut state, planned, recorded.as_ref());
+        if state == self.state
+            && let RollStep::Evict { pod, .. } | RollStep::DeleteBroken { pod, .. } = &decision.step
+        {
+            self.delete(pod["hw-".len()..].parse().unwrap());
+        }
+        (self.state, self.operation) = (state, decision.operation);
+    }
+
+    fn run(&mut self, seconds: i64) {
+        (0..seconds).for_each(|_| self.tick());
+    }
+}
+
+#[test]
+fn each_pod_stays_up_for_the_canary_duration_before_the_next_is_rolled() {
+    let mut model = Model::new(3, "old", "new");
+    model.run(60);
+    let mut created: Vec<i64> = model.members.iter().map(|member| member.created).collect();
+    created.sort_unstable();
+    assert!(created.windows(2).all(|pair| pair[1] - pair[0] > CANARY_S), "{created:?}");
+    assert_eq!((model.count("new"), model.state.is_unproven(), model.operation), (3, false, None));
+}
+
+#[test]
+fn a_canary_that_takes_no_write_holds_the_rollout() {
+    let mut model = Model::new(3, "old", "new");
+    model.takes_writes = false;
+    model.run(100);
+    assert_eq!(model.count("new"), 1);
+}
+
+#[test]
+fn a_broken_cluster_is_repaired_by_the_next_revision() {
+    // The first never served; the second was good until all its pods failed.
+    for first in ["no-image", "late-oom"] {
+        let mut model = Model::new(3, first, first);
+        model.run(20);
+        model.state.want("new");
+        model.run(60);
+        assert_eq!((model.count("new"), model.state.is_unproven()), (3, false), "{first}");
+    }
+}
+
+#[test]
+fn there_is_no_rollback_once_the_format_level_has_risen() {
+    for (level, ends_with) in [(2, "old"), (3, "late-oom")] {
+        let mut model = Model::new(1, "old", "late-oom");
+        model.run(7);
+        assert_eq!(model.count("late-oom"), 1);
+        model.format_level = level;
+        model.run(40);
+        assert_eq!(model.count(ends_with), 1, "level {level}");
+        model.state.want("new");
+        model.run(40);
+        assert_eq!(model.state.status().last_good_revision.as_deref(), Some("new"), "level {level}");
+    }
+}
+
+#[test]
+fn a_statefulset_of_the_first_release_keeps_its_template() {
+    let annotations = json!({"headwater.dev/config-hash": "1", "kubectl.kubernetes.io/restartedAt": "then"});
+    let set = json!({"metadata": {}, "spec": {"template": {"metadata": {"annotations": annotations}}}, "status": {"replicas": 3}});
+    let mut state = Revisions::of(&serde_json::from_value(set).unwrap(), 2);
+    state.want("new");
+    assert_eq!(
+        state.held().unwrap().template,
+        json!({"metadata": {"annotations": {"headwater.dev/config-hash": "1"}}})
+    );
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(96))]
+
+    #[test]
+    fn bad_changes_stop_at_one_pod_whenever_another_is_deleted(
+        first in 0..BAD.len(),
+        second in 0..BAD.len(),
+        changed_at in 0..30_i64,
+        victim in 0..3_usize,
+        deleted_at in 0..16_i64,
+    ) {
+        let mut model = Model::new(3, "old", BAD[first].0);
+        for elapsed in 0..130 {
+            if elapsed == changed_at {
+                model.state.want(BAD[second].0);
+            }
+            if elapsed == deleted_at {
+                model.delete(victim);
+            }
+            model.tick();
+            prop_assert!(model.count("old") >= 2, "after {} s: {:?}", elapsed, model.state);
+        }
+        prop_assert_eq!(model.count("old"), 3, "{:?}", model.state);
+        prop_assert_eq!(model.state.abandoned().map(|failure| failure.reason.as_str()), Some(BAD[second].1));
+    }
+}

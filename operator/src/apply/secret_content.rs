@@ -1,0 +1,24 @@
+//! Validates the content of a TLS or auth Secret with the node's own parsers, before any pod is restarted with it.
+
+use std::collections::BTreeMap;
+
+use k8s_openapi::ByteString;
+
+use headwater_admin_client::{auth_file, credential_file, tls_files};
+
+/// Checks the Secret that `field` of the spec names. `keys` are in the order that the parser takes them.
+///
+/// # Errors
+/// The key that a node would reject, and why. No content is quoted.
+pub(crate) fn validate(field: &str, keys: &[&str], data: &BTreeMap<String, ByteString>) -> Result<(), String> {
+    let mut texts = Vec::new();
+    for &key in keys {
+        let bytes = data.get(key).map(|bytes| bytes.0.as_slice()).unwrap_or_default();
+        texts.push(credential_file::decode(bytes).map_err(|why| format!("{key}: {why}"))?);
+    }
+    let parsed = match field {
+        "tls" => tls_files::server_config(&texts).map(|_| ()),
+        _ => auth_file::parse(&texts.concat()).map(|_| ()).map_err(|why| (0, why)),
+    };
+    parsed.map_err(|(file, why)| format!("{}: {why}", keys.get(file).copied().unwrap_or(field)))
+}
