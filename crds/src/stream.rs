@@ -47,13 +47,13 @@ use crate::units;
         description = "Reason of the Ready condition"
     ),
     printcolumn(
-        name = "Async",
+        name = "Flush",
         type_ = "string",
         json_path = ".status.flush.mode",
         description = "Whether stores lag behind the WAL: Async, Sync or Draining"
     ),
     printcolumn(
-        name = "Sync",
+        name = "Sync-Mode",
         type_ = "string",
         json_path = ".status.promise.syncMode",
         description = "Sync mode of the weakest voter"
@@ -70,6 +70,10 @@ use crate::units;
         json_path = ".status.maxPersistLag",
         description = "Largest applied minus persisted index of a replica"
     ),
+    printcolumn(name = "Ready-Replicas", type_ = "string", json_path = ".status.readyReplicas"),
+    printcolumn(name = "Messages", type_ = "integer", json_path = ".status.messages"),
+    printcolumn(name = "Bytes", type_ = "integer", json_path = ".status.bytes"),
+    printcolumn(name = "Consumers", type_ = "integer", json_path = ".status.consumers"),
     printcolumn(name = "Age", type_ = "date", json_path = ".metadata.creationTimestamp"),
     printcolumn(
         name = "Name-On-Server",

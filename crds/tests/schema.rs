@@ -39,7 +39,22 @@ fn names_are_what_people_type() {
     };
     assert_eq!(
         columns(&stream["spec"]["versions"][0]),
-        ["Ready", "Status", "Async", "Sync", "Leader", "PersistLag", "Age", "Name-On-Server", "Subjects", "Replicas"]
+        [
+            "Ready",
+            "Status",
+            "Flush",
+            "Sync-Mode",
+            "Leader",
+            "PersistLag",
+            "Ready-Replicas",
+            "Messages",
+            "Bytes",
+            "Consumers",
+            "Age",
+            "Name-On-Server",
+            "Subjects",
+            "Replicas"
+        ]
     );
     let cluster = serde_json::to_value(crd::cluster()).unwrap();
     assert_eq!(cluster["metadata"]["name"], "streamclusters.headwater.dev");

@@ -188,7 +188,7 @@ fn same_node(answers: &[NodeAnswer]) -> Option<(&str, &str, &str)> {
 }
 
 fn recovering(answer: &NodeAnswer) -> Option<String> {
-    let groups = &answer.report.as_ref().ok()?.groups;
+    let groups: Vec<_> = answer.report.as_ref().ok()?.live_groups().collect();
     let done = groups.iter().filter(|group| group.phase == ReplicaPhase::Recovered).count();
     (done < groups.len()).then(|| format!("{}: {done} of {} groups recovered", answer.name, groups.len()))
 }

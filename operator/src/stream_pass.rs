@@ -83,7 +83,7 @@ async fn look(context: &Context, stream: &Stream) -> kube_client::Result<Next> {
     let sight = context.observatory.look(&cluster).await;
     let observed = pass.observe(&desired, &cluster, &sight).await;
     let planned = pass.plan(&desired, &observed);
-    let computed = status::report(&desired, &observed, &planned, pass.published(), now());
+    let computed = sight.stream_status(&desired, &observed, &planned, pass.published());
 
     if let Some(step) = &planned.step {
         return pass.take(step, &desired, &observed, &sight, computed).await;
@@ -206,7 +206,7 @@ impl<'a> Pass<'a> {
         let sight = self.context.observatory.look_within(&cluster, GLANCE_MAX_AGE).await;
         let observed = self.observe(&desired, &cluster, &sight).await;
         let planned = self.plan(&desired, &observed);
-        let computed = status::report(&desired, &observed, &planned, self.published(), now());
+        let computed = sight.stream_status(&desired, &observed, &planned, self.published());
         if planned.step.is_some() || self.pace(&planned, &computed).outcome != Outcome::Settled {
             return Ok(None);
         }
@@ -357,7 +357,7 @@ impl<'a> Pass<'a> {
             }
         };
         let held = Plan::wait(vec![waiting]);
-        let computed = status::report(desired, observed, &held, self.published(), now());
+        let computed = sight.stream_status(desired, observed, &held, self.published());
         let computed = if desired.deleting { self.explain_held(computed, &held) } else { computed };
         self.publish(computed).await?;
         Ok(next)
@@ -415,8 +415,9 @@ impl<'a> Pass<'a> {
     }
 
     /// Writes the status if that is due, and tells what changed.
-    async fn publish(&self, computed: StreamStatus) -> kube_client::Result<()> {
+    async fn publish(&self, mut computed: StreamStatus) -> kube_client::Result<()> {
         let published = self.published().cloned().unwrap_or_default();
+        self.context.events.publish_recoveries(&self.stream.object_ref(&()), &published, &mut computed).await;
         let written = self.context.note(&self.uid, |note| note.status_written);
         let since_ms = written.map_or(i64::MAX, |at| i64::try_from(at.elapsed().as_millis()).unwrap_or(i64::MAX));
         if !status::write_due(&published, &computed, since_ms) {

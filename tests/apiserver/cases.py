@@ -313,7 +313,7 @@ def the_columns_are_filled(world):
     settled("orders")
     out, _ = kubectl("get", STREAMS, "orders")
     head, row = (line.split() for line in out.splitlines()[:2])
-    expect(head == ["NAME", "READY", "STATUS", "ASYNC", "SYNC", "LEADER", "PERSISTLAG", "AGE"], f"columns {head}")
+    expect(head == ["NAME", "READY", "STATUS", "FLUSH", "SYNC-MODE", "LEADER", "PERSISTLAG", "READY-REPLICAS", "MESSAGES", "BYTES", "CONSUMERS", "AGE"], f"columns {head}")
     expect(row[:3] == ["orders", "True", "Available"] and row[5] in {n.name for n in world.nodes} and row[6].isdigit(), f"row {row}")
     out, _ = kubectl("get", STREAMS, "-o", "wide")
     expect("NAME-ON-SERVER" in out and "SUBJECTS" in out, out)

@@ -115,7 +115,7 @@ impl MetaReplica {
 
     /// Starts to measure the catalog's recovery. Its checkpoint has a checksum but no digest.
     pub(crate) fn begin_recovery(&self, last_run: LastRunFacts) {
-        let log_end = self.wal.group(super::GROUP).and_then(|group| group.last).unwrap_or_default();
+        let log_end = self.wal.group(super::GROUP).and_then(|group| group.last);
         let found = Found { persisted: self.persisted(), log_end, ..Found::default() };
         let mut inner = self.inner.lock();
         inner.is_new_store = !last_run.known;

@@ -303,7 +303,7 @@ pub(crate) fn open(
         is_verified: opened.head.0.is_some() && gone.is_none(),
         mark: mark.map(|mark| mark.at.index),
         replayed: opened.state.applied().index.get().saturating_sub(persisted.get()),
-        log_end: log.as_ref().and_then(|group| group.last).unwrap_or_default(),
+        log_end: log.as_ref().and_then(|group| group.last),
     });
     let replica = StreamReplica::new(Arc::clone(context), spec, dir, file, opened, mark, phase);
     {

@@ -52,13 +52,13 @@ pub(crate) struct Found {
     /// Operations that an R1 stream replayed from its blocks.
     pub(crate) replayed: u64,
     /// The end of the local Raft log.
-    pub(crate) log_end: LogPosition,
+    pub(crate) log_end: Option<LogPosition>,
 }
 
 struct Running {
     record: RecoveryRecord,
     began: Instant,
-    log_end: LogPosition,
+    log_end: Option<LogPosition>,
 }
 
 /// One replica's recovery in progress and its last completed one. It outlives a reopening of the replica.
@@ -86,7 +86,7 @@ impl Recorder {
             started_at,
             duration_ms: 0,
         };
-        let running = self.running.get_or_insert(Running { record, began, log_end: LogPosition::default() });
+        let running = self.running.get_or_insert(Running { record, began, log_end: None });
         if cause == RecoveryCause::Repair {
             running.record.cause = cause;
         }
@@ -108,7 +108,7 @@ impl Recorder {
     pub(crate) fn applied(&mut self, at: LogPosition, bytes: usize) {
         let Some(Running { record, log_end, .. }) = &mut self.running else { return };
         // An entry of a later term has replaced an uncommitted local one.
-        if at.index <= log_end.index && at.term <= log_end.term {
+        if log_end.is_some_and(|end| at.index <= end.index && at.term <= end.term) {
             record.entries_replayed += 1;
         } else {
             record.bytes_fetched += bytes as u64;
