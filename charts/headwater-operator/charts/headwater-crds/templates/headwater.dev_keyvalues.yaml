@@ -42,11 +42,11 @@ spec:
       type: string
     - description: 'Whether stores lag behind the WAL: Async, Sync or Draining'
       jsonPath: .status.flush.mode
-      name: Async
+      name: Flush
       type: string
     - description: Sync mode of the weakest voter
       jsonPath: .status.promise.syncMode
-      name: Sync
+      name: Sync-Mode
       type: string
     - description: Node that leads the stream
       jsonPath: .status.leader
@@ -55,6 +55,18 @@ spec:
     - description: Largest applied minus persisted index of a replica
       jsonPath: .status.maxPersistLag
       name: PersistLag
+      type: integer
+    - jsonPath: .status.readyReplicas
+      name: Ready-Replicas
+      type: string
+    - jsonPath: .status.messages
+      name: Messages
+      type: integer
+    - jsonPath: .status.bytes
+      name: Bytes
+      type: integer
+    - jsonPath: .status.consumers
+      name: Consumers
       type: integer
     - jsonPath: .metadata.creationTimestamp
       name: Age
