@@ -180,6 +180,7 @@ fn clusters_that_may_be_created() {
         json!({"replicas": 5, "storage": {"size": "1Ti", "storageClassName": "fast"}, "podLabels": {"team": "shop"}}),
         json!({"rollout": {"recoveryTimeout": "1h30m", "leaderTransferTimeout": "5s"}, "config": {"maxPayload": "8Mi"}}),
         json!({"config": {"maxPayload": 1_048_576}}),
+        json!({"config": {"maxRoundTrip": "500ms"}}),
         json!({"config": {"scrubEvery": "1s", "scrubRate": 0, "minFreeSpace": "1.5Gi"}}),
     ] {
         assert_eq!(cluster(&spec, None), "", "{spec}");
@@ -197,6 +198,8 @@ fn clusters_that_are_refused_with_a_message_that_names_the_field() {
         (json!({"podAnnotations": {"headwater.dev/x": "x"}}), "podAnnotations starting with headwater.dev/"),
         (json!({"rollout": {"recoveryTimeout": "1s"}}), "recoveryTimeout must be between 10s and 168h"),
         (json!({"config": {"maxPayload": "1Ti"}}), "config.maxPayload is a number of bytes from 1 to 32Mi"),
+        (json!({"config": {"maxRoundTrip": "199ms"}}), "from 200ms to 500ms"),
+        (json!({"config": {"maxRoundTrip": "501ms"}}), "from 200ms to 500ms"),
         (json!({"config": {"scrubEvery": "0s"}}), "config.scrubEvery must be at least 1s"),
         (json!({"config": {"scrubEvery": "999ms"}}), "config.scrubEvery must be at least 1s"),
         (json!({"config": {"scrubRate": "100m"}}), "config.scrubRate is a number of bytes"),

@@ -71,7 +71,8 @@ pub(crate) async fn start_meta(context: &Arc<Context>) -> anyhow::Result<()> {
         if tokio::time::Instant::now() >= warn_at {
             tracing::warn!(
                 ?next,
-                "still part of no cluster: are the nodes of --peers up, and is it the same on all of them?"
+                "still part of no cluster: to join one, --peers must list a running member; to bootstrap one, \
+                 all listed nodes must run with the same --peers"
             );
             warn_at += WAITS_LONG;
         }

@@ -94,7 +94,7 @@ impl AdminClient {
         Self { http: self.http.clone(), token }
     }
 
-    /// Whether the node takes clients and can create streams.
+    /// Whether the node takes clients, and reaches the leader of the catalog or of a stream.
     pub async fn is_ready(&self, node: &str) -> bool {
         self.read::<IgnoredAny>(node, &["readyz"]).await.is_ok()
     }

@@ -145,3 +145,10 @@ fn generated_secrets_differ_and_belong_to_nobody() {
     assert_ne!(token(&first), token(&second));
     assert_eq!(first.metadata.owner_references, None);
 }
+
+#[test]
+fn nodes_get_a_max_round_trip_only_if_the_spec_has_one() {
+    let objects = |text: &str| yaml(&blueprint(&spec(text)).manifests().unwrap());
+    assert!(objects("{config: {maxRoundTrip: 450ms}}").contains(r#"max-round-trip = "450ms""#));
+    assert!(!objects("{}").contains("max-round-trip"));
+}
