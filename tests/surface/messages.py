@@ -14,6 +14,7 @@ from schemas import Schema
 ADMIN = {
     "accountz-query-request": "AccountzQuery",
     "accstatz-query-request": "AccstatzQuery",
+    "config-response": "LoadedConfig",
     "connz-query-request": "ConnzQuery",
     "healthz-query-request": "HealthzQuery",
     "routez-query-request": "RoutezQuery",
@@ -150,7 +151,7 @@ class Types:
 
 
 def lines(source: Path) -> Iterator[str]:
-    details = ("crds/src/status/recovery.rs", "operator/plan/src/wire/*.rs")
+    details = ("operator/client/src/loaded_config.rs", "crds/src/status/recovery.rs", "operator/plan/src/wire/*.rs")
     admin = Types(rust(source, *details, "node/src/admin/*.rs", "crds/src/*.rs", "operator/plan/src/wire.rs"))
     nats = Types(rust(source, "node/protocol/src/*.rs", "node/protocol/src/api/*.rs"))
     for kind, table, types in (("admin", ADMIN, admin), ("nats", NATS, nats)):
