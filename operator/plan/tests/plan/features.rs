@@ -53,6 +53,7 @@ fn each_feature_is_created_and_adopted_without_drift() {
     for (spec, pointer, expected) in [
         ("retention: interest", "/retention", json!("interest")),
         ("retention: workqueue", "/retention", json!("workqueue")),
+        ("placement: {tags: [ssd, '!old']}", "/placement", json!({"tags": ["ssd", "!old"]})),
         ("firstSequence: 1000", "/first_seq", json!(1000)),
         ("allowMsgTtl: true", "/allow_msg_ttl", json!(true)),
         (MARKERS, "/subject_delete_marker_ttl", json!(60_000_000_000_i64)),
@@ -101,6 +102,17 @@ fn mappings_can_be_removed_from_own_and_adopted_streams() {
     for (mut world, spec) in [(created(MAPPINGS), ""), (unowned(MAPPINGS), "republish: {}, subjectTransform: {}")] {
         apply(&mut world, spec);
         assert_eq!((typed(&world).republish, typed(&world).subject_transform), (None, None));
+    }
+}
+
+#[test]
+fn a_placement_can_be_changed_and_removed() {
+    let ssd = "placement: {tags: [ssd]}";
+    for (mut world, removed) in [(created(ssd), ""), (unowned(ssd), "placement: {}")] {
+        apply(&mut world, "placement: {tags: [hdd]}");
+        assert_eq!(config(&world)["placement"], json!({"tags": ["hdd"]}));
+        apply(&mut world, removed);
+        assert_eq!(typed(&world).placement, None);
     }
 }
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 mod answers;
 mod applications;
+mod balance;
 mod basics;
 mod catch_up;
 mod consumers;
@@ -24,6 +25,7 @@ mod membership;
 mod mounts;
 mod operations;
 mod partitions;
+mod placement;
 mod power;
 mod push;
 mod reclaim;
