@@ -77,6 +77,10 @@ pub(crate) struct NodeArgs {
     /// check [default: 167772160, or a quarter of the file system if that is less]
     #[arg(long, env = "HEADWATER_MIN_FREE_SPACE", value_name = "BYTES", allow_negative_numbers = true)]
     pub(crate) min_free_space: Option<String>,
+    /// Reject new messages and streams when this node's file-backed replicas hold this many bytes of messages
+    /// [default: no limit]
+    #[arg(long, env = "HEADWATER_MAX_STORE_SIZE", value_name = "BYTES", allow_negative_numbers = true)]
+    pub(crate) max_store_size: Option<String>,
     /// Bytes per second at which the scrubber checks stored messages for corruption; 0 disables scrubbing
     /// [default: 8388608]
     #[arg(long, env = "HEADWATER_SCRUB_RATE", value_name = "BYTES", allow_negative_numbers = true)]
@@ -138,6 +142,8 @@ pub(crate) struct NodeConfig {
     pub(crate) max_payload: usize,
     /// Bytes; `None` is what [`headwater_core::space`] has.
     pub(crate) min_free_space: Option<u64>,
+    /// Bytes of messages in file-backed replicas.
+    pub(crate) max_store_size: Option<u64>,
     /// Bytes a second; 0 is never.
     pub(crate) scrub_rate: u64,
     pub(crate) scrub_every: Duration,
@@ -153,7 +159,7 @@ const SCRUB_EVERY: Duration = Duration::from_secs(24 * 3600);
 const MAX_PAYLOAD_LIMIT: u64 = 32 << 20;
 
 /// Keys that hold a number.
-const NUMBERS: [&str; 4] = ["max-payload", "min-free-space", "scrub-rate", "format-level"];
+const NUMBERS: [&str; 5] = ["max-payload", "max-store-size", "min-free-space", "scrub-rate", "format-level"];
 
 /// Reads the file, if one is named, beneath the flags. `Err` lists every problem.
 pub(crate) fn load(args: NodeArgs) -> Result<NodeConfig, Vec<String>> {
@@ -227,7 +233,7 @@ fn from_file(path: &Path) -> File {
 
 impl NodeArgs {
     /// Every setting that a file may hold, by its key.
-    fn fields(&mut self) -> [(&'static str, &mut Option<String>); 24] {
+    fn fields(&mut self) -> [(&'static str, &mut Option<String>); 25] {
         let Self {
             config: _,
             name,
@@ -246,6 +252,7 @@ impl NodeArgs {
             tls_ca_file,
             max_payload,
             min_free_space,
+            max_store_size,
             scrub_rate,
             scrub_every,
             format_level,
@@ -272,6 +279,7 @@ impl NodeArgs {
             ("tls-ca-file", tls_ca_file),
             ("max-payload", max_payload),
             ("min-free-space", min_free_space),
+            ("max-store-size", max_store_size),
             ("scrub-rate", scrub_rate),
             ("scrub-every", scrub_every),
             ("format-level", format_level),
@@ -416,6 +424,13 @@ fn validate(args: NodeArgs) -> Result<NodeConfig, Vec<String>> {
         }
         bytes
     });
+    let max_store_size = args.max_store_size.as_deref().and_then(|text| {
+        let bytes = text.parse::<u64>().ok().filter(|bytes| *bytes > 0);
+        if bytes.is_none() {
+            problems.push(format!("--max-store-size {text:?}: use a positive number of bytes, or omit it"));
+        }
+        bytes
+    });
     let scrub_rate = args.scrub_rate.map_or(SCRUB_RATE, |text| {
         text.parse().unwrap_or_else(|_| {
             problems.push(format!("--scrub-rate {text:?}: use a number of bytes a second, 0 for never"));
@@ -461,6 +476,7 @@ fn validate(args: NodeArgs) -> Result<NodeConfig, Vec<String>> {
             max_payload: usize::try_from(max_payload).expect("at most 32 MiB"),
             max_round_trip_ms,
             min_free_space,
+            max_store_size,
             scrub_rate,
             scrub_every,
             format_level,

@@ -8,7 +8,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use headwater_core::space::{Room, SpaceGuard, takes_messages};
+use headwater_core::space::{Room, SpaceGuard, is_at_cap, takes_messages};
+use headwater_core::stream::StorageKind;
 use headwater_plan::wire::StoreSpace;
 use parking_lot::Mutex;
 
@@ -31,6 +32,8 @@ pub(crate) mod kind {
 pub(crate) struct Space {
     was_seen: AtomicBool,
     is_low: AtomicBool,
+    /// `--max-store-size` is reached.
+    at_cap: AtomicBool,
     free: AtomicU64,
     floor: AtomicU64,
     /// Peers that have too little, as they said.
@@ -61,6 +64,9 @@ impl Space {
 
     /// Why nothing new is taken in, for people.
     pub(crate) fn why(&self) -> Option<String> {
+        if self.at_cap.load(Ordering::Relaxed) {
+            return Some("the store has reached --max-store-size: no new messages".to_owned());
+        }
         let (free, floor) = self.seen();
         self.is_low().then(|| {
             format!(
@@ -103,7 +109,11 @@ pub(crate) async fn watch(context: Arc<Context>) {
             Ok(seen) => {
                 let bytes = |blocks: u64| blocks.saturating_mul(seen.f_frsize);
                 let room = Room { free: bytes(seen.f_bavail), total: bytes(seen.f_blocks) };
-                let is_low = guard.observe(room);
+                let was_at_cap = context.space.at_cap.load(Ordering::Relaxed);
+                let cap = context.config.max_store_size;
+                let at_cap = cap.is_some_and(|cap| is_at_cap(stored_bytes(&context), cap, was_at_cap));
+                context.space.at_cap.store(at_cap, Ordering::Relaxed);
+                let is_low = guard.observe(room) || at_cap;
                 context.space.free.store(room.free, Ordering::Relaxed);
                 context.space.floor.store(guard.floor(room.total), Ordering::Relaxed);
                 context.space.is_low.store(is_low, Ordering::Release);
@@ -119,6 +129,7 @@ pub(crate) async fn watch(context: Arc<Context>) {
                 tracing::error!(
                     free,
                     floor,
+                    why = context.space.why().unwrap_or_default(),
                     "too little room on the store's file system: no new messages are taken in"
                 );
             } else {
@@ -142,6 +153,18 @@ pub(crate) async fn watch(context: Arc<Context>) {
             () = context.stopping.cancelled() => return,
         }
     }
+}
+
+/// Bytes of messages in this node's file-backed replicas.
+fn stored_bytes(context: &Context) -> u64 {
+    let mut bytes = 0;
+    for replica in context.streams.all_local() {
+        let inner = replica.lock();
+        if matches!(inner.state.settings().storage, StorageKind::File) {
+            bytes += inner.state.counts().bytes;
+        }
+    }
+    bytes
 }
 
 /// Groups are led where there is room, if there is any.

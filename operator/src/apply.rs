@@ -7,7 +7,7 @@ use k8s_openapi::api::events::v1::Event;
 use kube_client::api::{DeleteParams, DynamicObject, ListParams, Patch, PatchParams, PostParams, Preconditions};
 use kube_client::{Api, Client, ResourceExt as _};
 use serde_json::json;
-use tracing::{info, warn};
+use tracing::info;
 
 use headwater_crds::cluster::Quantity;
 use headwater_crds::{ClusterReason, StreamClusterSpec};
@@ -102,7 +102,7 @@ where
     }
 }
 
-/// Generates a Secret unless it exists. One that the user has provided is never changed.
+/// Generates a Secret unless it exists. An existing one is never changed.
 ///
 /// # Errors
 /// The API server's; a name conflict is the inner answer.
@@ -118,20 +118,8 @@ pub(crate) async fn ensure_secret(
         info!(namespace, secret = secret.name, "secret generated");
         return Ok(None);
     };
-    if !is_ours(&found.metadata, cluster) {
-        let has_key = found.data.is_some_and(|data| data.contains_key(secret.key));
-        return Ok((!has_key).then(|| conflict("Secret", &format!("{} (without the key {})", secret.name, secret.key))));
-    }
-    // Release 0.1.0 generated its Secrets without these.
-    let mut missing = resources::keep_annotations();
-    missing.retain(|key, _| !found.annotations().contains_key(key));
-    if !missing.is_empty() {
-        let patch = json!({"metadata": {"uid": found.uid(), "annotations": missing}});
-        if let Err(error) = api.patch(&secret.name, &PatchParams::default(), &Patch::Merge(&patch)).await {
-            warn!(namespace, secret = secret.name, %error, "cannot protect the Secret from pruning");
-        }
-    }
-    Ok(None)
+    let usable = is_ours(&found.metadata, cluster) || found.data.is_some_and(|data| data.contains_key(secret.key));
+    Ok((!usable).then(|| conflict("Secret", &format!("{} (without the key {})", secret.name, secret.key))))
 }
 
 /// Asks for larger volumes where the spec does. A StatefulSet's own template of claims cannot be changed.

@@ -168,6 +168,10 @@ pub(crate) fn full<'a>(answers: impl IntoIterator<Item = &'a NodeAnswer>) -> Vec
         let space = answer.report.as_ref().ok()?.space.filter(|space| space.is_low)?;
         let (free, least) = (space.free_bytes >> 20, space.min_free_bytes >> 20);
         let name = &answer.name;
+        // Up to an eighth above the reserve, a node may still be waiting for free space.
+        if space.free_bytes > space.min_free_bytes.saturating_add(space.min_free_bytes / 8) {
+            return Some(format!("the store of {name} is full: raise config.maxStoreSize, or remove messages"));
+        }
         Some(format!(
             "the volume of {name} is full: {free} MiB are free, {least} MiB must be for new messages; enlarge it, or remove messages"
         ))

@@ -25,7 +25,7 @@ pub(crate) use overrides::check_overrides;
 pub(crate) use platform::Platform;
 pub(crate) use pods::{claim_size, founders};
 pub(crate) use revision::WantedSet;
-pub(crate) use secrets::{GeneratedSecret, admin_secret, generated_secrets, keep_annotations};
+pub(crate) use secrets::{GeneratedSecret, admin_secret, generated_secrets};
 
 /// Label that every object of a cluster carries, with the cluster's name. Pods are selected by it alone: a label that a
 /// newer template adds is not on the pods that are yet to be restarted.

@@ -235,6 +235,11 @@ pub struct NodeConfig {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[x_kube(validation = Rule::new("!string(self).startsWith('-') && !string(self).endsWith('m')").message("config.minFreeSpace is a number of bytes, such as 0, 64Mi or 1G"))]
     pub min_free_space: Option<Quantity>,
+    /// New messages are rejected when a node's file-backed replicas hold this much. For volumes whose size is not
+    /// enforced. Default: no limit.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[x_kube(validation = Rule::new("!string(self).endsWith('m') && quantity(string(self)).compareTo(quantity('1')) >= 0").message("config.maxStoreSize must be a positive number of bytes"))]
+    pub max_store_size: Option<Quantity>,
     /// Bytes per second at which the scrubber checks stored messages for corruption; 0 disables it. Default: 8Mi.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[x_kube(validation = Rule::new("!string(self).startsWith('-') && !string(self).endsWith('m')").message("config.scrubRate is a number of bytes, such as 0, 64Mi or 1G"))]

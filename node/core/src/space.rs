@@ -50,6 +50,12 @@ impl SpaceGuard {
     }
 }
 
+/// Whether a store of `stored` bytes is at its `cap`. One that `was_full` must shrink by 1 % first, so that the state does
+/// not flap with every expired message.
+pub fn is_at_cap(stored: u64, cap: u64, was_full: bool) -> bool {
+    stored >= if was_full { cap - cap / 100 } else { cap }
+}
+
 /// Whether a stream takes messages: its leader and a majority of its voters must have room. `low` of `voters` have too
 /// little, the leader among them if `leader_is_low`.
 pub fn takes_messages(voters: usize, low: usize, leader_is_low: bool) -> bool {
@@ -61,6 +67,13 @@ mod tests {
     use super::*;
 
     const MIB: u64 = 1 << 20;
+
+    #[test]
+    fn a_full_store_resumes_a_little_below_its_cap() {
+        assert!(!is_at_cap(999, 1000, false) && is_at_cap(1000, 1000, false));
+        assert!(is_at_cap(990, 1000, true) && !is_at_cap(989, 1000, true));
+        assert!(!is_at_cap(0, 1, true));
+    }
 
     #[test]
     fn it_ends_a_little_above_where_it_began() {

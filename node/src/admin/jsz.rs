@@ -132,10 +132,11 @@ impl Usage {
     /// Dashboards divide `storage` by `max_storage`, so that is the size at which the node stops accepting messages.
     pub(super) fn config(&self, context: &Context) -> Value {
         let free = context.space.report().map(|space| space.free_bytes.saturating_sub(space.min_free_bytes));
+        let cap = context.config.max_store_size.unwrap_or(u64::MAX);
         json!({
             "store_dir": context.config.store_dir.display().to_string(),
             "max_memory": -1,
-            "max_storage": free.and_then(|free| i64::try_from(free.saturating_add(self.storage)).ok()).unwrap_or(-1),
+            "max_storage": free.and_then(|free| i64::try_from(free.saturating_add(self.storage).min(cap)).ok()).unwrap_or(-1),
         })
     }
 }

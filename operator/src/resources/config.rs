@@ -42,6 +42,7 @@ pub(super) fn settings(cluster: &Blueprint<'_>) -> Result<String, ConfigProblem>
     for (key, field, quantity) in [
         ("max-payload", "maxPayload", config.max_payload),
         ("min-free-space", "minFreeSpace", config.min_free_space),
+        ("max-store-size", "maxStoreSize", config.max_store_size),
         ("scrub-rate", "scrubRate", config.scrub_rate),
     ] {
         if let Some(bytes) = bytes(field, quantity)? {

@@ -27,7 +27,7 @@ pub(super) fn peers_secret(cluster: &str) -> String {
 }
 
 /// Argo CD counts an object with an instance label and no owner as part of that application, and would prune it.
-pub(crate) fn keep_annotations() -> BTreeMap<String, String> {
+fn keep_annotations() -> BTreeMap<String, String> {
     [("sync-options", "Prune=false,Delete=false"), ("compare-options", "IgnoreExtraneous")]
         .map(|(key, value)| (format!("argocd.argoproj.io/{key}"), value.to_owned()))
         .into()
