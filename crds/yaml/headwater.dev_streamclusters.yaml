@@ -120,6 +120,16 @@ spec:
                     x-kubernetes-validations:
                     - message: config.maxRoundTrip is a whole number of milliseconds from 200ms to 500ms
                       rule: self.matches('^([2-4][0-9][0-9]|500)ms$')
+                  maxStoreSize:
+                    description: |-
+                      New messages are rejected when a node's file-backed replicas hold this much. For volumes whose size is not
+                      enforced. Default: no limit.
+                    maxLength: 32
+                    pattern: ^[0-9]+(\.[0-9]+)?(m|k|M|G|T|P|Ki|Mi|Gi|Ti|Pi)?$
+                    x-kubernetes-int-or-string: true
+                    x-kubernetes-validations:
+                    - message: config.maxStoreSize must be a positive number of bytes
+                      rule: '!string(self).endsWith(''m'') && quantity(string(self)).compareTo(quantity(''1'')) >= 0'
                   minFreeSpace:
                     description: |-
                       New messages are rejected when a volume has less free space than this. Default: 160Mi, or a quarter of the
