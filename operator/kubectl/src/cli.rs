@@ -39,7 +39,7 @@ pub(crate) enum Command {
     TransferLeader(TransferArgs),
     /// Delete an R1 stream whose volume is lost, so that it can be recreated empty
     DiscardLost(crate::discard_lost::DiscardLostArgs),
-    /// Convert NACK Stream manifests (jetstream.nats.io) to Headwater manifests
+    /// Convert NACK manifests (jetstream.nats.io) to Headwater manifests
     Convert(ConvertArgs),
 }
 
@@ -110,7 +110,7 @@ pub(crate) struct ConvertArgs {
     /// StreamCluster that the converted streams refer to
     #[arg(long, default_value = headwater_crds::DEFAULT_CLUSTER, value_name = "NAME")]
     pub(crate) cluster: String,
-    /// Convert a stream even if dropping an unsupported field changes its behavior
+    /// Drop objects and fields that have no counterpart, even if that changes behavior
     #[arg(long)]
     pub(crate) accept_loss: bool,
 }

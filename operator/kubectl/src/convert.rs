@@ -1,20 +1,21 @@
-//! NACK's manifests as ours: `jetstream.nats.io` Streams become `headwater.dev` ones.
+//! NACK's manifests as ours: `jetstream.nats.io` objects become `headwater.dev` ones.
 //!
 //! What means the same keeps its name. What has no counterpart and does not change which messages a stream keeps is left
 //! out, and a comment and a warning say so. What does change that is an error, unless the caller accepts the loss.
 
 mod fields;
+mod kinds;
 #[cfg(test)]
 mod tests;
 
 use std::fmt;
 
-use headwater_crds::{Stream, StreamSpec};
-use headwater_plan::Desired;
+use headwater_crds::{GoDuration, StreamSpec};
 use serde::Deserialize as _;
 use serde_yaml::{Mapping, Value};
 
 use fields::{Fate, fate, says_nothing};
+use kinds::Kind;
 
 /// How to convert.
 #[derive(Clone, Debug)]
@@ -28,7 +29,7 @@ pub(crate) struct Options {
 /// The manifests, and what should be known about them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Converted {
-    /// YAML, one document per Stream.
+    /// YAML, one document per object.
     pub(crate) yaml: String,
     /// What was left out or spelled out, and why.
     pub(crate) warnings: Vec<Remark>,
@@ -54,9 +55,15 @@ impl fmt::Display for Remark {
 }
 
 /// Annotations that speak of the old object only.
-const STALE_ANNOTATIONS: [&str; 2] = ["kubectl.kubernetes.io/last-applied-configuration", "stream.nats.io/state"];
+const STALE_ANNOTATIONS: [&str; 5] = [
+    "consumer.nats.io/state",
+    "kv.nats.io/state",
+    "objectstore.nats.io/state",
+    "kubectl.kubernetes.io/last-applied-configuration",
+    "stream.nats.io/state",
+];
 
-/// Converts every Stream in `text`, be it of manifests or what `kubectl get -o yaml` printed.
+/// Converts every NACK object in `text`, be it of manifests or what `kubectl get -o yaml` printed.
 ///
 /// # Errors
 /// Everything that is wrong, in all documents at once; then nothing is converted.
@@ -75,7 +82,11 @@ pub(crate) fn convert(text: &str, options: &Options) -> Result<Converted, Vec<Re
         }
     }
     if work.problems.is_empty() && work.done.yaml.is_empty() {
-        work.problem("the input", "", "has no Stream of jetstream.nats.io".to_owned());
+        work.problem(
+            "the input",
+            "",
+            "has no Stream, Consumer, KeyValue or ObjectStore of jetstream.nats.io".to_owned(),
+        );
     }
     if work.problems.is_empty() { Ok(work.done) } else { Err(work.problems) }
 }
@@ -112,26 +123,32 @@ impl Work<'_> {
             (_, name) => name.unwrap_or("without a name").to_owned(),
         };
         let place = format!("{place} ({} {name})", if kind.is_empty() { "object" } else { kind });
-        match (group, kind) {
-            ("jetstream.nats.io", "Stream") => self.stream(&place, value),
-            ("jetstream.nats.io", "Consumer" | "KeyValue" | "ObjectStore") => {
-                let why = "left out: there is no such kind here; clients create it through the JetStream API";
-                self.warn(&place, "", why.to_owned());
+        let why = match (group, Kind::parse(kind)) {
+            ("jetstream.nats.io", Some(kind)) => return self.manifest(kind, &place, value),
+            ("jetstream.nats.io", None) if kind == "Account" => {
+                "a StreamCluster has one account and says how clients connect"
             }
-            ("jetstream.nats.io", "Account") => {
-                let why = "left out: a StreamCluster says how clients connect";
-                self.warn(&place, "", why.to_owned());
-            }
-            _ => self.warn(&place, "", "left out: it is not NACK's".to_owned()),
+            ("jetstream.nats.io", None) => "there is no such kind here",
+            _ => return self.warn(&place, "", "left out: it is not NACK's".to_owned()),
+        };
+        self.lose(&place, "", why);
+    }
+
+    /// Reports an object or field without a counterpart: as an error, unless the caller accepts the loss.
+    fn lose(&mut self, place: &str, field: &str, why: &str) {
+        if self.options.accept_loss {
+            self.warn(place, field, format!("left out: {why}"));
+        } else {
+            self.problem(place, field, format!("has no counterpart: {why}; --accept-loss converts the rest"));
         }
     }
 
-    fn stream(&mut self, place: &str, value: &Value) {
+    fn manifest(&mut self, kind: Kind, place: &str, value: &Value) {
         let problems = self.problems.len();
         let remarks = self.done.warnings.len();
         let metadata = self.metadata(place, value.get("metadata"));
         let spec = match value.get("spec") {
-            Some(Value::Mapping(spec)) => self.spec(place, spec),
+            Some(Value::Mapping(spec)) => self.spec(kind, place, spec),
             _ => {
                 self.problem(place, "spec", "is missing".to_owned());
                 return;
@@ -139,12 +156,12 @@ impl Work<'_> {
         };
         let mut object = Mapping::new();
         object.insert("apiVersion".into(), format!("{}/{}", headwater_crds::GROUP, headwater_crds::VERSION).into());
-        object.insert("kind".into(), "Stream".into());
+        object.insert("kind".into(), kind.name().into());
         object.insert("metadata".into(), metadata.into());
         object.insert("spec".into(), spec.into());
         let object = Value::Mapping(object);
         if self.problems.len() == problems {
-            self.check(place, &object);
+            self.check(kind, place, &object);
         }
         let comments: Vec<String> = self.done.warnings[remarks..]
             .iter()
@@ -160,11 +177,11 @@ impl Work<'_> {
     }
 
     /// Whether the operator would take it; the API server's rules are stricter in places and say so themselves.
-    fn check(&mut self, place: &str, object: &Value) {
-        match serde_yaml::from_value::<Stream>(object.clone()) {
+    fn check(&mut self, kind: Kind, place: &str, object: &Value) {
+        match kind.problems(object.clone()) {
             Err(why) => self.problem(place, "", why.to_string()),
-            Ok(stream) => {
-                for problem in Desired::from_stream(&stream).err().into_iter().flat_map(|problems| problems.0) {
+            Ok(problems) => {
+                for problem in problems.into_iter().flat_map(|problems| problems.0) {
                     self.problem(place, &problem.field, problem.message);
                 }
             }
@@ -190,7 +207,7 @@ impl Work<'_> {
         kept
     }
 
-    fn spec(&mut self, place: &str, old: &Mapping) -> Mapping {
+    fn spec(&mut self, kind: Kind, place: &str, old: &Mapping) -> Mapping {
         let mut spec = Mapping::new();
         let mut cluster = Mapping::new();
         cluster.insert("name".into(), self.options.cluster.clone().into());
@@ -198,12 +215,12 @@ impl Work<'_> {
         for (key, value) in old {
             let key = key.as_str().unwrap_or_default();
             let field = format!("spec.{key}");
-            match fate(key, value) {
+            match fate(kind, key, value) {
                 Fate::Nothing => {}
-                Fate::Same => self.copy(place, key, value.clone(), &mut spec),
+                Fate::Same => self.copy(kind, place, key, value.clone(), &mut spec),
                 Fate::Nested(names) => {
-                    let value = self.nested(place, &field, value, names);
-                    self.copy(place, key, value, &mut spec);
+                    let value = self.nested(kind, place, &field, value, names);
+                    self.copy(kind, place, key, value, &mut spec);
                 }
                 Fate::Becomes(new, new_value, why) => {
                     spec.insert(new.into(), new_value.into());
@@ -212,16 +229,19 @@ impl Work<'_> {
                     }
                 }
                 Fate::LeftOut(why) => self.warn(place, &field, format!("left out: {why}")),
-                Fate::Refused(why) if self.options.accept_loss => self.warn(place, &field, format!("left out: {why}")),
-                Fate::Refused(why) => {
-                    let way_out = "--accept-loss converts the rest";
-                    self.problem(place, &field, format!("has no counterpart: {why}; {way_out}"));
+                Fate::Refused(why) => self.lose(place, &field, why),
+                Fate::Nanoseconds(ns) => {
+                    self.copy(kind, place, key, GoDuration::from_nanos(ns).to_string().into(), &mut spec)
                 }
-                Fate::Unknown => self.problem(place, &field, "is no field of NACK's Stream".to_owned()),
+                Fate::Unknown => self.problem(place, &field, format!("is no field of NACK's {}", kind.name())),
             }
         }
-        self.drop_overridden(place, &mut spec);
-        if !spec.contains_key("storage") {
+        match kind {
+            Kind::Stream => self.drop_overridden(place, &mut spec),
+            Kind::Consumer => self.keep_consumer_behavior(place, &mut spec),
+            Kind::KeyValue | Kind::ObjectStore => {}
+        }
+        if kind == Kind::Stream && !spec.contains_key("storage") {
             spec.insert("storage".into(), "memory".into());
             let why = "was not set, which is memory to NACK and file here; with file, messages survive a restart of all nodes";
             self.warn(place, "spec.storage", why.to_owned());
@@ -234,10 +254,10 @@ impl Work<'_> {
     }
 
     /// Parses the field by itself first, so that a wrong type is reported with its name.
-    fn copy(&mut self, place: &str, key: &str, value: Value, spec: &mut Mapping) {
+    fn copy(&mut self, kind: Kind, place: &str, key: &str, value: Value, spec: &mut Mapping) {
         let alone = Mapping::from_iter([(key.into(), value)]);
-        match serde_yaml::from_value::<StreamSpec>(alone.clone().into()) {
-            Ok(_) => spec.extend(alone),
+        match kind.parse_spec(alone.clone().into()) {
+            Ok(()) => spec.extend(alone),
             Err(why) => {
                 let why = why.to_string();
                 self.problem(place, &format!("spec.{key}"), why.trim_start_matches(&format!("{key}: ")).to_owned());
@@ -246,7 +266,7 @@ impl Work<'_> {
     }
 
     /// The object with its fields renamed and the unset ones omitted.
-    fn nested(&mut self, place: &str, field: &str, old: &Value, names: &[(&str, &str)]) -> Value {
+    fn nested(&mut self, kind: Kind, place: &str, field: &str, old: &Value, names: &[(&str, &str)]) -> Value {
         let Value::Mapping(fields) = old else { return old.clone() };
         let mut new = Mapping::new();
         for (key, value) in fields {
@@ -254,10 +274,36 @@ impl Work<'_> {
             match names.iter().find(|(theirs, ours)| key == *theirs || key == *ours) {
                 Some(_) if says_nothing(value) => {}
                 Some(&(_, ours)) => drop(new.insert(ours.into(), value.clone())),
-                None => self.problem(place, &format!("{field}.{key}"), "is no field of NACK's Stream".to_owned()),
+                None if (field, key) == ("spec.placement", "cluster") => {
+                    self.warn(place, "spec.placement.cluster", "left out: clusterRef selects the cluster".to_owned());
+                }
+                None => {
+                    self.problem(place, &format!("{field}.{key}"), format!("is no field of NACK's {}", kind.name()))
+                }
             }
         }
         new.into()
+    }
+
+    /// Spells out NACK's default, and drops the settings that have no effect there and that our CRD rejects.
+    fn keep_consumer_behavior(&mut self, place: &str, spec: &mut Mapping) {
+        let is = |key: &str, word: &str| spec.get(key).and_then(Value::as_str) == Some(word);
+        let unused = [
+            ("ackWait", spec.contains_key("backoff"), "with backoff"),
+            ("optStartSeq", !is("deliverPolicy", "byStartSequence"), "with this deliverPolicy"),
+            ("optStartTime", !is("deliverPolicy", "byStartTime"), "with this deliverPolicy"),
+            ("deliverGroup", !spec.contains_key("deliverSubject"), "without deliverSubject"),
+            ("pinnedTtl", !is("priorityPolicy", "pinned_client"), "with this priorityPolicy"),
+        ];
+        for (key, is_unused, when) in unused {
+            if is_unused && spec.shift_remove(key).is_some() {
+                self.warn(place, &format!("spec.{key}"), format!("left out: it has no effect {when}"));
+            }
+        }
+        if !spec.contains_key("ackPolicy") {
+            spec.insert("ackPolicy".into(), "none".into());
+            self.warn(place, "spec.ackPolicy", "was not set, which is none to NACK and explicit here".to_owned());
+        }
     }
 
     /// With delete markers or schedules, nats-server silently overrides two settings that our CRD rejects.

@@ -78,10 +78,12 @@ async fn ask(cli: &Cli) -> anyhow::Result<ExitCode> {
         Command::Status(wide) => {
             let objects = kubernetes.read(*wide).await?;
             print(&objects.nothing().unwrap_or_else(|| show::status(&objects)))?;
+            print(&show::consumers::status(&objects, &kubernetes.consumers(*wide).await?))?;
         }
         Command::WhyBlocked(wide) => {
             let objects = kubernetes.read(*wide).await?;
-            let blocked = objects.nothing().unwrap_or_else(|| show::blocked(&objects));
+            let mut blocked = objects.nothing().unwrap_or_else(|| show::blocked(&objects));
+            blocked.push_str(&show::consumers::blocked(&objects, &kubernetes.consumers(*wide).await?));
             print(if blocked.is_empty() { "nothing is blocked\n" } else { &blocked })?;
         }
         Command::Recovery(args) => return recovery(&kubernetes, args).await,

@@ -1,5 +1,7 @@
 //! The API server: reading objects, and pausing a roll.
 
+mod kinds;
+
 use anyhow::Context as _;
 use headwater_admin_client::AdminToken;
 use k8s_openapi::api::apps::v1::StatefulSet;
@@ -44,7 +46,8 @@ impl Kubernetes {
             )
         };
         let clusters = clusters.list(&all).await.context("StreamClusters cannot be listed")?.items;
-        let streams = streams.list(&all).await.context("Streams cannot be listed")?.items;
+        let mut streams = streams.list(&all).await.context("Streams cannot be listed")?.items;
+        streams.extend(self.buckets(wide).await?);
         Ok(Objects { clusters, streams, everywhere: wide.all_namespaces, namespace: self.namespace.clone() })
     }
 
@@ -60,6 +63,9 @@ impl Kubernetes {
     }
 
     pub(crate) async fn stream(&self, name: &str) -> anyhow::Result<Stream> {
+        if name.contains('/') {
+            return self.bucket(name).await;
+        }
         let streams: Api<Stream> = Api::namespaced(self.client.clone(), &self.namespace);
         let found = streams.get_opt(name).await.with_context(|| format!("Stream {name} cannot be read"))?;
         found.with_context(|| format!("there is no Stream {name} in namespace {}", self.namespace))

@@ -1,5 +1,6 @@
 //! What objects say about themselves, as text.
 
+pub(crate) mod consumers;
 #[cfg(test)]
 mod tests;
 
@@ -172,8 +173,12 @@ pub(crate) fn blocked(objects: &Objects) -> String {
         .streams
         .iter()
         .map(|stream| (format!("Stream {}", objects.name(&stream.metadata)), stream_conditions(stream)));
+    causes(clusters.chain(streams))
+}
+
+fn causes<'a>(objects: impl Iterator<Item = (String, &'a [Condition])>) -> String {
     let mut text = String::new();
-    for (names, wrong) in by_cause(clusters.chain(streams)) {
+    for (names, wrong) in by_cause(objects) {
         let (named, more) = names.split_at(names.len().min(NAMED_MAX));
         let more = if more.is_empty() { String::new() } else { format!(" and {} more", more.len()) };
         text.push_str(&format!("{}{more}\n", named.join(", ")));

@@ -1,6 +1,8 @@
-//! What becomes of each field of NACK's `Stream` (jetstream.nats.io/v1beta2).
+//! What becomes of each field of NACK's kinds (jetstream.nats.io/v1beta2).
 
 use serde_yaml::Value;
+
+use super::kinds::Kind;
 
 /// What becomes of a field with that value.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -9,6 +11,8 @@ pub(super) enum Fate {
     Nothing,
     /// Same name, same meaning.
     Same,
+    /// A duration that NACK takes in nanoseconds.
+    Nanoseconds(i64),
     /// An object with the same name and meaning. Each pair is NACK's name for one of its fields, and ours.
     Nested(&'static [(&'static str, &'static str)]),
     /// Another field says it; with a remark if that is not quite the same.
@@ -25,17 +29,61 @@ const CONNECTION: &str = "the StreamCluster says where the stream is kept";
 const BY_CLIENT: &str =
     "set it with a NATS client, such as `nats stream edit`, once the stream exists; the operator leaves it alone";
 
-pub(super) fn fate(field: &str, value: &Value) -> Fate {
+pub(super) fn fate(kind: Kind, field: &str, value: &Value) -> Fate {
     match (field, value) {
         (_, Value::Null) => Fate::Nothing,
         ("preventDelete", Value::Bool(true)) => Fate::Becomes("deletionPolicy", "Retain", None),
         ("preventUpdate", Value::Bool(true)) => Fate::Becomes("updatePolicy", "CreateOnly", None),
         // An empty text is how NACK's CRD writes "unset".
         (_, Value::String(text)) if text.is_empty() => Fate::Nothing,
+        ("discardPerSubject" | "denyDelete" | "denyPurge" | "allowRollup" | "allowDirect", _)
+            if kind == Kind::Stream =>
+        {
+            Fate::Same
+        }
+        ("description" | "metadata", _) => Fate::Same,
+        _ if says_nothing(value) && fate(kind, field, &Value::Bool(true)) != Fate::Unknown => Fate::Nothing,
+        ("account" | "creds" | "nkey" | "servers" | "tls" | "tlsFirst" | "jsDomain", _) => Fate::LeftOut(CONNECTION),
+        _ => match kind {
+            Kind::Stream => of_stream(field, value),
+            Kind::Consumer => of_consumer(field, value),
+            Kind::KeyValue | Kind::ObjectStore => of_bucket(kind, field, value),
+        },
+    }
+}
+
+fn of_consumer(field: &str, value: &Value) -> Fate {
+    match field {
+        "optStartSeq" if value.as_i64() == Some(0) => Fate::Nothing,
+        "ackWait" if value.as_str() == Some("1ns") => Fate::LeftOut("1ns is NACK's default; the default here is 30s"),
+        "streamName" | "durableName" | "deliverPolicy" | "optStartSeq" | "optStartTime" | "filterSubject"
+        | "filterSubjects" | "ackPolicy" | "ackWait" | "backoff" | "maxDeliver" | "maxAckPending" | "replayPolicy"
+        | "sampleFreq" | "headersOnly" | "maxWaiting" | "maxRequestBatch" | "maxRequestExpires"
+        | "maxRequestMaxBytes" | "deliverSubject" | "deliverGroup" | "flowControl" | "heartbeatInterval"
+        | "rateLimitBps" | "inactiveThreshold" | "pauseUntil" | "priorityPolicy" | "priorityGroups" | "pinnedTtl"
+        | "replicas" | "memStorage" => Fate::Same,
+        _ => Fate::Unknown,
+    }
+}
+
+fn of_bucket(kind: Kind, field: &str, value: &Value) -> Fate {
+    match (field, value.as_i64()) {
+        ("bucket" | "ttl" | "maxBytes" | "storage" | "replicas", _) => Fate::Same,
+        ("placement" | "compression", _) => of_stream(field, value),
+        _ if kind != Kind::KeyValue => Fate::Unknown,
+        ("history" | "limitMarkerTtl", Some(0)) => Fate::Nothing,
+        ("limitMarkerTtl", Some(ns @ 1..)) => Fate::Nanoseconds(ns),
+        ("history" | "maxValueSize" | "limitMarkerTtl", _) => Fate::Same,
+        ("republish" | "mirror" | "sources", _) => of_stream(field, value),
+        _ => Fate::Unknown,
+    }
+}
+
+fn of_stream(field: &str, value: &Value) -> Fate {
+    match (field, value) {
         (
-            "name" | "description" | "subjects" | "retention" | "maxMsgs" | "maxBytes" | "maxMsgSize"
-            | "maxMsgsPerSubject" | "maxAge" | "discard" | "discardPerSubject" | "storage" | "replicas"
-            | "duplicateWindow" | "denyDelete" | "denyPurge" | "allowRollup" | "allowDirect" | "metadata",
+            "name" | "subjects" | "retention" | "maxMsgs" | "maxBytes" | "maxMsgSize" | "maxMsgsPerSubject" | "maxAge"
+            | "discard" | "storage" | "replicas" | "duplicateWindow",
             _,
         ) => Fate::Same,
         ("persistMode", Value::String(mode)) if mode == "async" => {
@@ -45,11 +93,9 @@ pub(super) fn fate(field: &str, value: &Value) -> Fate {
         ("firstSequence", Value::Number(first)) if first.as_f64().is_some_and(|first| first <= 1.0) => Fate::Nothing,
         ("compression", Value::String(kind)) if kind == "none" => Fate::Nothing,
         ("persistMode", Value::String(mode)) if mode == "default" => Fate::Nothing,
-        _ if says_nothing(value) && is_known(field) => Fate::Nothing,
-        ("account" | "creds" | "nkey" | "servers" | "tls" | "tlsFirst" | "jsDomain", _) => Fate::LeftOut(CONNECTION),
         ("maxConsumers" | "noAck" | "sealed" | "consumerLimits" | "allowAtomicPublish", _) => Fate::LeftOut(BY_CLIENT),
-        ("placement", _) => Fate::LeftOut("replicas are spread over the cluster's nodes"),
-        ("compression", _) => Fate::LeftOut("messages are kept uncompressed"),
+        ("placement", _) => Fate::Nested(&[("tags", "tags")]),
+        ("compression", _) => Fate::LeftOut("large payloads are always compressed"),
         ("mirrorDirect", _) => Fate::LeftOut("there are no mirrors"),
         ("mirror" | "sources", _) => Fate::Refused("the stream would stay empty"),
         ("subjectTransform", _) => Fate::Nested(&[("source", "source"), ("dest", "dest")]),
@@ -72,8 +118,4 @@ pub(super) fn says_nothing(value: &Value) -> bool {
         Value::Mapping(fields) => fields.values().all(says_nothing),
         Value::Bool(true) | Value::Number(_) | Value::Tagged(_) => false,
     }
-}
-
-fn is_known(field: &str) -> bool {
-    fate(field, &Value::Bool(true)) != Fate::Unknown
 }

@@ -147,9 +147,23 @@ items:
       - clicks
       storage: memory
       deletionPolicy: Delete
+    ---
+    # spec.ackPolicy: was not set, which is none to NACK and explicit here
+    apiVersion: headwater.dev/v1alpha1
+    kind: Consumer
+    metadata:
+      name: reader
+      namespace: web
+    spec:
+      clusterRef:
+        name: headwater
+      streamName: CLICKS
+      durableName: reader
+      ackPolicy: none
+      deletionPolicy: Delete
     ======
     document 1, item 1 (Stream web/clicks), spec.storage: was not set, which is memory to NACK and file here; with file, messages survive a restart of all nodes
-    document 1, item 2 (Consumer web/reader): left out: there is no such kind here; clients create it through the JetStream API
+    document 1, item 2 (Consumer web/reader), spec.ackPolicy: was not set, which is none to NACK and explicit here
     document 1, item 3 (ConfigMap other): left out: it is not NACK's
     ");
 }
@@ -181,8 +195,7 @@ fn what_would_make_another_stream_of_it_is_an_error_unless_accepted() {
     insta::assert_snapshot!(run(LOSSY, true), @r"
     # spec.mirror: left out: the stream would stay empty
     # spec.sources: left out: the stream would stay empty
-    # spec.compression: left out: messages are kept uncompressed
-    # spec.placement: left out: replicas are spread over the cluster's nodes
+    # spec.compression: left out: large payloads are always compressed
     # spec.persistMode: is syncMode: noWait here: confirmed before it is written
     # spec.noAck: left out: set it with a NATS client, such as `nats stream edit`, once the stream exists; the operator leaves it alone
     # spec.servers: left out: the StreamCluster says where the stream is kept
@@ -197,13 +210,15 @@ fn what_would_make_another_stream_of_it_is_an_error_unless_accepted() {
       subjects:
       - jobs
       storage: file
+      placement:
+        tags:
+        - ssd
       syncMode: noWait
       deletionPolicy: Delete
     ======
     document 1 (Stream jobs), spec.mirror: left out: the stream would stay empty
     document 1 (Stream jobs), spec.sources: left out: the stream would stay empty
-    document 1 (Stream jobs), spec.compression: left out: messages are kept uncompressed
-    document 1 (Stream jobs), spec.placement: left out: replicas are spread over the cluster's nodes
+    document 1 (Stream jobs), spec.compression: left out: large payloads are always compressed
     document 1 (Stream jobs), spec.persistMode: is syncMode: noWait here: confirmed before it is written
     document 1 (Stream jobs), spec.noAck: left out: set it with a NATS client, such as `nats stream edit`, once the stream exists; the operator leaves it alone
     document 1 (Stream jobs), spec.servers: left out: the StreamCluster says where the stream is kept
@@ -216,7 +231,7 @@ fn every_mistake_is_named_with_its_document_and_field() {
 apiVersion: jetstream.nats.io/v1beta2
 kind: Stream
 metadata: {name: a}
-spec: {storage: file, maxAge: 1d, replicas: three, maxMsg: 5}
+spec: {storage: file, maxAge: 1w, replicas: three, maxMsg: 5}
 ---
 apiVersion: jetstream.nats.io/v1beta2
 kind: Stream
@@ -230,7 +245,7 @@ metadata: {name: c}
 apiVersion: jetstream.nats.io/v1beta2
 kind: Stream
 metadata: {name: d}
-spec: {storage: file, maxAge: 1d, replicas: 9}
+spec: {storage: file, maxAge: 1w, replicas: 9}
 ---
 { not: [closed
 ";
@@ -242,16 +257,16 @@ spec: {storage: file, maxAge: 1d, replicas: 9}
     document 2 (Stream without a name), spec.storage: unknown variant `disk`, expected `file` or `memory`
     document 3 (Stream c), spec: is missing
     document 4 (Stream d), spec.replicas: must be between 1 and 5
-    document 4 (Stream d), spec.maxAge: "1d" has an unknown unit; the units are ns, us, ms, s, m and h (a day is 24h)
+    document 4 (Stream d), spec.maxAge: "1w" has an unknown unit; the units are ns, us, ms, s, m, h and d (a day is 24h)
     document 5: is not YAML: did not find expected ',' or ']' at line 22 column 1, while parsing a flow sequence at line 21 column 8
     "#);
     insta::assert_snapshot!(run("# nothing\n", false), @r"
     ERRORS
-    the input: has no Stream of jetstream.nats.io
+    the input: has no Stream, Consumer, KeyValue or ObjectStore of jetstream.nats.io
     ");
     insta::assert_snapshot!(run("kind: Pod\nmetadata: {name: p}\n", false), @r"
     ERRORS
-    the input: has no Stream of jetstream.nats.io
+    the input: has no Stream, Consumer, KeyValue or ObjectStore of jetstream.nats.io
     ");
 }
 
@@ -312,4 +327,40 @@ fn mistakes_in_subject_mappings_name_the_field() {
         let output = run_spec(spec);
         assert!(output.starts_with("ERRORS") && output.contains(expected), "{output}");
     }
+}
+
+fn nack(kind: &str, spec: &str) -> String {
+    format!("---\napiVersion: jetstream.nats.io/v1beta2\nkind: {kind}\nmetadata: {{name: x}}\nspec: {{{spec}}}\n")
+}
+
+#[test]
+fn consumers_and_buckets_keep_their_meaning() {
+    for (kind, theirs, ours) in [
+        ("KeyValue", "bucket: B, history: 0, limitMarkerTtl: 90000000000", "bucket: B, limitMarkerTtl: 1m30s"),
+        ("KeyValue", "history: 5, placement: {cluster: c, tags: [a]}", "history: 5, placement: {tags: [a]}"),
+        ("ObjectStore", "ttl: 1h, compression: true, servers: [], preventDelete: false", "ttl: 1h"),
+        ("Consumer", "streamName: S, ackWait: 1ns, optStartSeq: 7", "streamName: S, ackPolicy: none"),
+        (
+            "Consumer",
+            "streamName: S, ackPolicy: all, ackWait: 9s, backoff: [1s], deliverGroup: g",
+            "streamName: S, ackPolicy: all, backoff: [1s]",
+        ),
+    ] {
+        let parse = |text: &str| serde_yaml::from_str::<serde_json::Value>(text).unwrap();
+        let options = Options { cluster: "c".to_owned(), accept_loss: false };
+        let converted = parse(&convert(&nack(kind, theirs), &options).unwrap().yaml);
+        assert_eq!(converted["kind"], kind);
+        assert_eq!(converted["spec"], parse(&format!("{{{ours}, clusterRef: {{name: c}}, deletionPolicy: Delete}}")));
+    }
+}
+
+#[test]
+fn an_object_is_dropped_only_if_the_loss_is_accepted() {
+    for lossy in [nack("Account", ""), nack("StreamTemplate", ""), nack("KeyValue", "mirror: {name: A}")] {
+        let text = nack("ObjectStore", "") + &lossy;
+        let (strict, lenient) = (run(&text, false), run(&text, true));
+        assert!(strict.starts_with("ERRORS\ndocument 2") && strict.contains("--accept-loss"), "{strict}");
+        assert!(lenient.contains("kind: ObjectStore") && lenient.contains("left out"), "{lenient}");
+    }
+    assert!(run(&nack("ObjectStore", "history: 2"), true).contains("spec.history: is no field of NACK's ObjectStore"));
 }

@@ -1,0 +1,32 @@
+//! Consumers in `status` and `why-blocked`.
+
+use headwater_crds::{Condition, Consumer};
+
+use super::{Objects, awaits, causes, ready};
+use crate::table::Table;
+
+fn conditions(consumer: &Consumer) -> &[Condition] {
+    consumer.status.as_ref().map_or(&[], |status| &status.conditions)
+}
+
+/// A table that follows those of `objects`; empty without consumers.
+pub(crate) fn status(objects: &Objects, consumers: &[Consumer]) -> String {
+    let mut table = Table::new(&["CONSUMER", "STREAM", "READY", "STATUS", "PENDING", "AWAITS"]);
+    for consumer in consumers {
+        let [is_ready, reason] = ready(conditions(consumer));
+        let pending = consumer.status.as_ref().and_then(|status| status.pending);
+        table.row(vec![
+            objects.name(&consumer.metadata),
+            consumer.spec.stream_name.clone(),
+            is_ready,
+            reason,
+            pending.map(|count| count.to_string()).unwrap_or_default(),
+            awaits(conditions(consumer)),
+        ]);
+    }
+    if table.is_empty() { String::new() } else { format!("\n{}", table.render()) }
+}
+
+pub(crate) fn blocked(objects: &Objects, consumers: &[Consumer]) -> String {
+    causes(consumers.iter().map(|each| (format!("Consumer {}", objects.name(&each.metadata)), conditions(each))))
+}
