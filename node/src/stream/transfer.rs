@@ -68,6 +68,7 @@ impl StreamReplica {
             return transfer.await;
         }
         let term = raft.standing().term;
+        let _parked = self.park_pumps();
         let pause = Pause::begin(context, stream);
         let confirmed = until(|| pause.is_confirmed()).await;
         let answered = self.answer_in_flight().await;

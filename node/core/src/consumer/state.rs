@@ -258,7 +258,6 @@ impl ConsumerState {
     pub(super) fn apply_reset(&mut self, next: StreamSeq) {
         self.pending.clear();
         self.exhausted.clear();
-        self.last_per_subject_through = None;
         self.delivered = SequencePair { consumer: ConsumerSeq::default(), stream: before(next) };
     }
 

@@ -36,7 +36,32 @@ fn pump_of(inner: &mut Inner, consumer: ConsumerId) -> Option<&mut ConsumerPump>
     inner.leading.as_mut()?.pumps.set.wake(consumer)
 }
 
+/// Delivery resumes when this is dropped, if the replica still leads.
+pub(crate) struct Parked<'a>(&'a StreamReplica);
+
+impl Drop for Parked<'_> {
+    fn drop(&mut self) {
+        if let Some(leading) = &mut self.0.lock().leading {
+            leading.pumps.set.unpark();
+            self.0.pump_wake.notify_one();
+        }
+    }
+}
+
 impl StreamReplica {
+    /// Stops delivery and logs every consumer's position, so that the next leader continues exactly there.
+    pub(crate) fn park_pumps(&self) -> Parked<'_> {
+        let mut inner = self.lock();
+        let mut proposal = Proposal::default();
+        if let Some(leading) = &mut inner.leading {
+            encode_ops(&leading.pumps.set.park(crate::clock::now()), &mut proposal.body);
+        }
+        if !proposal.body.is_empty() {
+            self.propose_ops(&mut inner, proposal);
+        }
+        Parked(self)
+    }
+
     pub(crate) fn perform(&self, inner: &mut Inner, actions: Vec<(ConsumerId, PumpAction)>) {
         let (mut proposal, mut ack_subject) = (Proposal::default(), Vec::new());
         for (consumer, action) in actions {
@@ -130,6 +155,7 @@ impl StreamReplica {
                 headers.add_number("Nats-Pending-Messages", messages.into()).add_number("Nats-Pending-Bytes", bytes);
                 self.send_status(&to, None, &headers.finish());
             }
+            Notice::PauseEnded => self.advise_pause(name, state.config().pause_until),
             Notice::Pinned { group, id } => self.advise_pinned(name, &group, &id),
             Notice::Unpinned { group, reason } => self.advise_unpinned(name, &group, reason),
             Notice::AckSample { seq, cseq, deliveries, delay_ns } => {

@@ -126,6 +126,10 @@ pub struct ConsumerPump {
     /// The deliver subject changed: what was sent to the old one is due now.
     redeliver_all: bool,
     suspended_until: Option<Timestamp>,
+    /// Leadership is about to move, so nothing is delivered.
+    parked: bool,
+    /// The end of the pause that the last turn saw.
+    resumes_at: Option<Timestamp>,
     last_sent: ConsumerSeq,
     /// Each ack adds `sample_freq` percent, and each 100 make a sample.
     sample_credit: u32,
@@ -171,6 +175,8 @@ impl ConsumerPump {
             returned: BTreeMap::new(),
             redeliver_all: false,
             suspended_until: None,
+            parked: false,
+            resumes_at: None,
             last_sent: ConsumerSeq::default(),
             sample_credit: 0,
             notices: Vec::new(),
@@ -320,14 +326,12 @@ impl ConsumerPump {
         if self.backlog || self.resync || !self.acks.is_empty() {
             return Some(Timestamp::ZERO);
         }
-        let config = state.config();
-        let paused = config.pause_until.filter(|_| !self.requests.is_empty() && self.requests.paused());
         let inactive = self.inactive_at(state);
         [
             self.requests.deadline(),
             self.timers.next(state),
             inactive,
-            paused,
+            self.resumes_at,
             self.next_heartbeat(),
             self.paced_until,
             self.pin_expiry(),

@@ -47,6 +47,8 @@ pub enum Notice {
     FlowControl { to: Bytes, id: u64 },
     /// A pull request names a pin that is not current. `unserved` is messages and bytes, if it was already waiting.
     WrongPin { to: Bytes, unserved: Option<(u32, u64)> },
+    /// `pause_until` has passed.
+    PauseEnded,
     /// A client was pinned.
     Pinned { group: String, id: String },
     /// A client lost its pin.

@@ -71,7 +71,6 @@ pub(super) struct Requests {
     next_id: u64,
     /// Not later than the earliest deadline.
     deadline: Option<Timestamp>,
-    paused: bool,
 }
 
 impl Requests {
@@ -85,14 +84,6 @@ impl Requests {
 
     pub(super) fn deadline(&self) -> Option<Timestamp> {
         self.deadline.filter(|_| !self.open.is_empty())
-    }
-
-    pub(super) fn paused(&self) -> bool {
-        self.paused
-    }
-
-    pub(super) fn set_paused(&mut self, paused: bool) {
-        self.paused = paused;
     }
 
     /// Whether any request still wants messages.

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::super::op::ConsumerId;
+use super::super::op::{ConsumerId, ConsumerOp, DeliveredRun};
 use super::super::set::{ConsumerSet, REMOVED_MAX};
 use super::super::view::{LiveMessages, MessageView};
 use super::{ConsumerPump, Listeners, Notice, PumpAction};
@@ -34,6 +34,7 @@ pub struct PumpSet {
     swept: u64,
     /// The pump that was polled last: the next turn begins after it.
     polled: Option<ConsumerId>,
+    parked: bool,
 }
 
 /// Actions after which a turn polls no further pump, so that other work on the thread gets its share.
@@ -163,6 +164,24 @@ impl PumpSet {
         }
     }
 
+    /// Stops delivery for a planned leadership transfer, and returns the operations that log the positions kept in memory.
+    /// Without them, SDKs would resume a key listing by sequence, count old revisions as keys and end it early.
+    pub fn park(&mut self, now: Timestamp) -> Vec<ConsumerOp> {
+        self.parked = true;
+        let position = |pump: &ConsumerPump| {
+            let last = pump.local.as_ref().filter(|_| pump.returned.is_empty())?.delivered();
+            let runs = vec![DeliveredRun { seq: last.stream, cseq: last.consumer, len: 1 }];
+            (last.consumer.get() > 0).then_some(ConsumerOp::Delivered { id: pump.id, ts: now, runs })
+        };
+        self.slots.values().filter_map(|slot| position(&slot.pump)).collect()
+    }
+
+    /// Resumes delivery after a transfer that failed.
+    pub fn unpark(&mut self) {
+        self.parked = false;
+        self.due.extend(self.slots.keys());
+    }
+
     /// Closes requests whose subscriber is gone, if any subscription has changed since the last call.
     pub fn sweep(&mut self, listeners: &dyn Listeners, now: Timestamp) {
         let generation = listeners.generation();
@@ -197,6 +216,7 @@ impl PumpSet {
             && let Some(id) = self.take_due()
         {
             let (Some(slot), Some(state)) = (self.slots.get_mut(&id), consumers.get(id)) else { continue };
+            slot.pump.parked = self.parked;
             slot.pump.limit_turn(turn_max);
             slot.pump.poll_with(state, view, listeners, now, &mut actions);
             turn.actions.extend(actions.drain(..).map(|action| (id, action)));

@@ -7,7 +7,7 @@ use super::super::state::ConsumerState;
 use super::super::status::Status;
 use super::super::view::MessageView;
 use super::flight::delivered_runs;
-use super::notice::{Everyone, Listeners};
+use super::notice::{Everyone, Listeners, Notice};
 use super::requests::Ending;
 use super::{Ack, Assigned, ConsumerEvent, ConsumerPump, Cursor, PullRequest, PumpAction, Timers, Tracking};
 use crate::ids::{StreamSeq, Timestamp};
@@ -177,6 +177,8 @@ impl ConsumerPump {
     fn collect_due(&mut self, state: &ConsumerState, listeners: &dyn Listeners, now: Timestamp, decided: &mut Decided) {
         if std::mem::take(&mut self.redeliver_all) && state.pending_count() > 0 {
             decided.naks.entry(now).or_default().extend(state.iter_pending().map(|entry| entry.seq));
+            // New messages wait behind them.
+            self.resync = true;
         }
         while let Some(seq) = self.timers.pop_due(state, now) {
             let Some(entry) = state.pending(seq).filter(|_| self.is_free(seq)) else {
@@ -261,8 +263,15 @@ impl ConsumerPump {
         decided: &mut Decided,
         out: &mut Vec<PumpAction>,
     ) {
-        let paused = state.config().pause_until.is_some_and(|until| until > now);
-        self.requests.set_paused(paused);
+        let until = state.config().pause_until;
+        let before = std::mem::replace(&mut self.resumes_at, until.filter(|until| *until > now));
+        let paused = self.resumes_at.is_some();
+        if !paused && before.is_some() && before == until {
+            self.notices.push(Notice::PauseEnded);
+        }
+        if self.parked || self.resync {
+            return;
+        }
         if !self.returned.is_empty() && self.has_unsent() {
             // Those on their way may have to queue behind the returned ones.
             return;

@@ -275,3 +275,64 @@ fn an_interest_stream_removes_what_last_per_subject_passed_over() {
     assert_eq!(numbers(&leader.run(0)), [(2, 1, 1)]);
     assert_eq!(Vec::from_iter(leader.state.live_from(StreamSeq::FIRST)), [StreamSeq::new(2)]);
 }
+
+fn with_two_revisions(keys: usize) -> Leader {
+    let mut leader = Leader::new(Settings::default());
+    (0..2 * keys).for_each(|n| leader.publish(&format!("key.{}", n / 2), 1));
+    leader
+}
+
+#[test]
+fn a_key_listing_continues_across_a_planned_transfer() {
+    for moves in [true, false] {
+        let mut leader = with_two_revisions(3);
+        let id =
+            leader.create(json!({"deliver_policy": "last_per_subject", "ack_policy": "none", "mem_storage": true}));
+        leader.pull(id, "a", 1);
+        assert_eq!(numbers(&leader.run(0)), [(2, 1, 1)]);
+        let positions = leader.pumps.park(leader.now);
+        leader.propose_ops(&positions);
+        leader.pull(id, "a", 9);
+        assert_eq!(leader.run(SECOND), []);
+        if moves {
+            leader.start_pump(id);
+            leader.pull(id, "a", 9);
+        }
+        leader.pumps.unpark();
+        assert_eq!(numbers(&leader.run(0)), [(4, 2, 1), (6, 3, 1)]);
+    }
+}
+
+#[test]
+fn a_reset_keeps_last_per_subject() {
+    let mut leader = with_two_revisions(2);
+    let id = leader.create(json!({"deliver_policy": "last_per_subject"}));
+    leader.reset(id, StreamSeq::FIRST);
+    leader.pull(id, "a", 9);
+    assert_eq!(numbers(&leader.run(0)), [(2, 1, 1), (4, 2, 1)]);
+}
+
+#[test]
+fn the_end_of_a_pause_is_announced_once() {
+    let mut leader = with_messages(0, 1);
+    leader.create(json!({"pause_until": headwater_protocol::rfc3339::format(leader.now.get() + 3 * SECOND)}));
+    leader.run(2 * SECOND);
+    assert_eq!(leader.notices, []);
+    leader.run(60 * SECOND);
+    assert_eq!(leader.notices, [Notice::PauseEnded]);
+}
+
+#[test]
+fn a_new_deliver_subject_gets_unacknowledged_messages_before_new_ones() {
+    let mut leader = with_messages(2, 1);
+    let id = leader.create(json!({"deliver_subject": "old"}));
+    leader.run(0);
+    let state = leader.state.consumers().get(id).unwrap();
+    let update =
+        UpdateConsumer { config: state.config().clone(), config_json: state.config_json().replace("old", "new") };
+    leader.propose_ops(&[ConsumerOp::Update { id, update: Box::new(update) }]);
+    leader.publish("s", 1);
+    leader.commit();
+    leader.pumps.wake(id).unwrap().config_changed(leader.state.consumers().get(id).unwrap());
+    assert_eq!(numbers(&leader.run(0)), [(1, 3, 2), (2, 4, 2), (3, 5, 1)]);
+}
