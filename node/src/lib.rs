@@ -53,6 +53,10 @@ enum Command {
     /// Run a local development cluster and apply Stream manifests to it
     Dev(cli::dev::DevArgs),
     /// Show the recovery phase and the applied and persisted indexes of every replica
+    ///
+    /// Each replica's last recovery follows the table.
+    ///
+    /// Exit code: 0 if any node answered, or with --check if all did and every replica has recovered; 1 otherwise.
     Recovery(cli::recovery::RecoveryArgs),
     /// List or decommission nodes
     Nodes(cli::nodes::NodesArgs),

@@ -18,6 +18,7 @@ from pathlib import Path
 
 import bad_changes
 from client import Client, LoginRefused, certificate, takes_changes
+from lost_stream import volume_lost_with_r1_stream
 from replica_files import interval_replica_is_kept
 from world import (CLUSTERS, IMAGE, LONGEST_GAP, NEXT_IMAGE, OPERATOR_SPACE, ROOT, SPACE, STREAMS, TIMEOUT, Failed, Ledgers, cluster_tool, condition,
                    expect, forwarded, get, helm, kubectl, one_at_a_time, say, status_writes, told, wait_until)
@@ -337,6 +338,7 @@ def a_crashed_container_keeps_its_interval_replica(world):
             wait_until(90, f"the kubelet restarts {name}", lambda: restarts(name) > count)
             wait_until(90, "the restarted replica has recovered", lambda: (now := replica()).get("bootId", boot) != boot and now["phase"] == "Recovered")
             world.settled()
+        expect(replica()["lastRecovery"]["cause"] == "Crash", f"the crash is not on record: {replica()}")
         expect(uids(world) == pods, "a pod was replaced, not only its container")
     finally:
         set_durability(world, syncMode="always", syncInterval=None, allowAsyncFlush=True)
@@ -362,14 +364,17 @@ def b65_each_machine_is_drained(world):
 
 @under_load
 def b93_a_deleted_claim_comes_back_empty_and_catches_up(world):
-    """the volume claim and the pod of the first node are deleted: it comes back as a new member, with everything"""
+    """the volume claim and the pod of the first node are deleted: it comes back as a new member, and its lost R1 stream blocks no maintenance"""
     name = "headwater-0"
     def incarnation():
         return next(pod["nodeId"] for pod in world.cluster()["status"]["pods"] if pod["name"] == name)
     before = incarnation()
-    kubectl("delete", "pvc", f"data-{name}", "-n", SPACE, "--wait=false")
-    kubectl("delete", "pod", name, "-n", SPACE)
-    world.settled(180)
+    with volume_lost_with_r1_stream(name):
+        wait_until(180, "the cluster is as its spec says", world.at_rest)
+        wait_until(TIMEOUT, "a drain is allowed", lambda: kubectl("get", "pdb", "headwater", "-n", SPACE, "-o", "jsonpath={.status.disruptionsAllowed}")[0] == "1")
+        if "HEADWATER_LONG" in os.environ:
+            old = roll_everything(world)
+            wait_until(240, "every pod is rolled", lambda: not old.items() & uids(world).items() and world.at_rest())
     expect(incarnation() != before, f"{name} has an empty disk and is still incarnation {before}")
 
 

@@ -39,6 +39,7 @@ pub(crate) async fn run(kubernetes: &Kubernetes, args: &DiscardLostArgs) -> anyh
         };
         let delete = StreamDelete { owner: entry.owner, generation: entry.generation, fence };
         client.send(url, ACCOUNT, name, &Request::Delete(delete)).await?;
+        nodes::release_fence(&client, url).await;
         return Ok(format!("deleted the lost stream {name}; {next}\n"));
     }
     bail!("no reachable node reports a JetStream stream {name} as lost; nothing was deleted")

@@ -121,6 +121,11 @@ pub(crate) async fn fence(client: &AdminClient, url: &str) -> anyhow::Result<u64
     }
 }
 
+/// Gives the fence back, so that the operator need not wait for it to expire.
+pub(crate) async fn release_fence(client: &AdminClient, url: &str) {
+    let _expires_anyway = client.fence(url, &FenceRequest { holder: HOLDER.to_owned(), ttl_ms: 0 }).await;
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

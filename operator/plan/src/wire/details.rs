@@ -6,7 +6,7 @@ use headwater_crds::status::{LastRecovery, RecoveryCause};
 use headwater_protocol::rfc3339::ApiTime;
 use serde::{Deserialize, Serialize};
 
-use super::{GroupReport, RecoveryReport, StoreSpace};
+use super::{GroupReport, RecoveryReport, StoreSpace, id_text};
 
 /// A completed recovery of one replica. [`LastRecovery`] describes the fields.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
@@ -73,7 +73,7 @@ pub struct DetailedReport {
 struct Json {
     cluster_id: String,
     node: String,
-    #[serde(with = "super::id_text")]
+    #[serde(with = "id_text")]
     node_id: u64,
     boot_id: String,
     groups: Vec<Group>,
