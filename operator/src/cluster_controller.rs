@@ -139,6 +139,7 @@ async fn look(context: &Context, watched: &StreamCluster, platform: Platform) ->
         Claim::Theirs(other) => return leave_alone(context, cluster, &other).await,
     }
     if cluster.spec.external.is_none() {
+        Box::pin(crate::replace::reconcile(context, cluster)).await;
         return Box::pin(cluster_pass::reconcile(context, cluster)).await;
     }
     let sight = context.observatory.look(cluster).await;

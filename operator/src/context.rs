@@ -148,6 +148,8 @@ pub(crate) struct Note {
     pub(crate) step_refused: Option<String>,
     /// Why its nodes last refused to let one of them go.
     pub(crate) leave_refused: Option<String>,
+    /// Why an unattended replacement is blocked, as last reported.
+    pub(crate) replace_blocked: Option<String>,
     /// The stage of its roll that somebody was told to look at.
     pub(crate) wait_told: Option<(Stage, Now)>,
     /// Boot IDs of the canaries that have taken a test write.
@@ -181,6 +183,7 @@ impl Notes {
             applied: None,
             step_refused: None,
             leave_refused: None,
+            replace_blocked: None,
             wait_told: None,
             test_writes: Vec::new(),
             left_to: None,

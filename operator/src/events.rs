@@ -43,6 +43,8 @@ pub(crate) enum Reason {
     OnlyPodEvicted,
     PodReplaced,
     PodRecovered,
+    VolumeReplaced,
+    ReplaceBlocked,
     RollCompleted,
     CanaryFailed,
     ScaledOut,
@@ -79,6 +81,8 @@ impl Reason {
             Self::RollGranted => "RollGranted",
             Self::PodEvicted | Self::OnlyPodEvicted => "PodEvicted",
             Self::PodReplaced => "PodReplaced",
+            Self::VolumeReplaced => "VolumeReplaced",
+            Self::ReplaceBlocked => "ReplaceBlocked",
             Self::PodRecovered => "PodRecovered",
             Self::CanaryFailed => "CanaryFailed",
             Self::RollCompleted => "RollCompleted",
@@ -107,6 +111,8 @@ impl Reason {
             | Self::ClusterNotFound
             | Self::NodeUnreachable
             | Self::OnlyPodEvicted
+            | Self::VolumeReplaced
+            | Self::ReplaceBlocked
             | Self::CanaryFailed
             | Self::ReplicaFailed => EventType::Warning,
             Self::StreamCreated

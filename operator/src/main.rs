@@ -32,6 +32,7 @@ mod operation;
 mod ownership;
 mod pods_status;
 mod reconcile;
+mod replace;
 mod resources;
 mod roll_news;
 mod run;

@@ -312,12 +312,23 @@ pub struct Rollout {
     #[schemars(length(min = 2, max = 32), regex(pattern = r"^([0-9]+(\.[0-9]+)?(ms|s|m|h))+$"))]
     #[x_kube(validation = Rule::new("duration(self) >= duration('1s') && duration(self) <= duration('1h')").message("leaderTransferTimeout must be between 1s and 1h"))]
     pub leader_transfer_timeout: Option<String>,
+    /// Replace a pod, with an empty volume, once its Kubernetes node has not been Ready for this long, like `30m`. Only
+    /// if every stream has a healthy quorum elsewhere. Needs the operator's chart value `rbac.replacePods`. Default: never.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 2, max = 32), regex(pattern = r"^([0-9]+(\.[0-9]+)?(ms|s|m|h))+$"))]
+    #[x_kube(validation = Rule::new("duration(self) >= duration('10s')").message("replaceAfter must be at least 10s"))]
+    pub replace_after: Option<String>,
 }
 
 impl Rollout {
     /// Whether no pod may be restarted.
     pub fn is_paused(&self) -> bool {
         self.paused.unwrap_or(false)
+    }
+
+    /// How long a Kubernetes node must be dead before its pod is replaced (ms), if that is enabled.
+    pub fn replace_after_ms(&self) -> Option<i64> {
+        self.replace_after.as_deref().map(|text| milliseconds(Some(text), i64::MAX))
     }
 
     /// The strategy in force.

@@ -13,7 +13,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use axum::extract::State;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
-use headwater_crds::{ReplicaPhase, ReplicaRole};
+use headwater_crds::ReplicaPhase;
+use headwater_plan::redundancy::leads_a_quorum;
 use headwater_plan::wire::{GroupReport, LossKind};
 use prometheus_client::encoding::{EncodeLabelSet, text};
 use prometheus_client::metrics::counter::Counter;
@@ -25,6 +26,9 @@ use super::error::Refusal;
 use super::{Admin, recovery};
 
 const TEXT: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+
+/// A node exits when its WAL fails, so the next process reports the failure, for this long.
+const WAL_FAULT_SECONDS: u64 = 15 * 60;
 
 /// Every phase, so that the one a replica has left reads 0.
 const PHASES: [ReplicaPhase; 9] = [
@@ -110,11 +114,14 @@ fn node(admin: &Admin, registry: &mut Registry) {
     gauge(registry, "uptime_seconds", "Seconds since the node started", context.started.elapsed().as_secs());
     let meta = context.meta.state();
     gauge(registry, "meta_leader", "1 while this node leads the catalog", i64::from(context.meta.leads()));
-    let known = meta.as_ref().is_some_and(|m| m.leader.is_some());
-    gauge(registry, "meta_leader_known", "1 while the catalog has a leader", i64::from(known));
+    let known = meta.as_ref().is_some_and(|m| m.has_leader());
+    gauge(registry, "meta_leader_known", "1 while the catalog has a leader with a quorum", i64::from(known));
     let members = context.meta.current_nodes().len();
     gauge(registry, "members", "Nodes that belong to the cluster, this one included", members);
     gauge(registry, "peers_up", "Peers this node is connected to", context.transport.peers().len());
+    gauge(registry, "peers_corrupt", "Peers that are down with a corrupt store", crate::repair::corrupt_peers(context));
+    let set_aside = context.repair.set_aside_bytes();
+    gauge(registry, "store_set_aside_bytes", "Size of the corrupt stores that were set aside", set_aside);
     gauge(registry, "format_level", "Highest format level this node writes", context.format_level.get().get());
     let maintenance = admin.maintenance.remaining().map_or(0, |left| left.as_secs().max(1));
     gauge(registry, "maintenance_seconds", "Seconds of maintenance mode (no leadership) remaining", maintenance);
@@ -151,8 +158,21 @@ fn wal(admin: &Admin, registry: &mut Registry) {
     gauge(registry, "wal_segment_bytes", "Size of the WAL segment files that hold records", stats.segment_bytes);
     gauge(registry, "wal_queued_bytes", "Bytes queued for writing to the WAL", stats.queued_bytes);
     gauge(registry, "wal_unsynced_records", "WAL records written but not yet fsynced", stats.unsynced_records);
-    gauge(registry, "wal_failed", "1 once a WAL write or fsync has failed", i64::from(stats.failure.is_some()));
-    gauge(registry, "wal_damaged", "1 if WAL corruption was found at startup", i64::from(stats.damage.is_some()));
+    let is_recent = admin.context.started.elapsed().as_secs() < WAL_FAULT_SECONDS;
+    let failed = stats.failure.is_some() || (is_recent && admin.context.last_run.stop.log_failed);
+    gauge(
+        registry,
+        "wal_failed",
+        "1 for 15 minutes after a failed WAL write or fsync restarted the node",
+        i64::from(failed),
+    );
+    let damaged = stats.damage.is_some() || (is_recent && admin.context.repair.has_set_store_aside());
+    gauge(
+        registry,
+        "wal_damaged",
+        "1 if the WAL is corrupt, and for 15 minutes after a self-repair",
+        i64::from(damaged),
+    );
     counter(registry, "wal_writes", "Vectored writes to the WAL", stats.write_count);
     counter(registry, "wal_written_bytes", "Bytes written to the WAL", stats.written_bytes);
     counter(registry, "wal_syncs", "WAL fsync calls", stats.sync_count);
@@ -185,7 +205,7 @@ const PER_REPLICA: [PerReplica; 17] = [
         g.snapshot.map_or(0, |s| s.missing)
     }),
     ("replica_term", "Raft term", |g| g.term),
-    ("replica_leader", "1 while this replica is the leader", |g| u64::from(g.role == ReplicaRole::Leader)),
+    ("replica_leader", "1 while this replica is the leader and a quorum answers it", |g| u64::from(leads_a_quorum(g))),
     ("replica_damaged_messages", "Unreadable messages of an R1 stream whose loss has not been accepted", |g| {
         g.losses
             .iter()

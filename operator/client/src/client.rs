@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use headwater_plan::Request;
+use headwater_plan::redundancy::ReplaceCheck;
 use headwater_plan::topology::{BalancePause, NodeTopology, TopologyReport};
 use headwater_plan::wire::{
     DetailedReport, Fence, FenceRequest, GroupRecover, GroupRecovered, Maintenance, NodeChange, NodeReport,
@@ -129,6 +130,14 @@ impl AdminClient {
     /// See [`ClientError`].
     pub async fn restart_check(&self, node: &str) -> Result<RestartCheck, ClientError> {
         self.read(node, &["v1", "restart-check"]).await
+    }
+
+    /// `GET /v1/nodes/{name}/replace-check`, asked through `node`.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn replace_check(&self, node: &str, name: &str) -> Result<ReplaceCheck, ClientError> {
+        self.read(node, &["v1", "nodes", name, "replace-check"]).await
     }
 
     /// `POST /v1/maintenance`: the node hands over what it leads, and leads nothing for a while.

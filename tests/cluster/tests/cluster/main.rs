@@ -36,6 +36,7 @@ mod removals;
 mod resize;
 mod rolling;
 mod scale;
+mod self_repair;
 mod sequences;
 mod soak;
 mod stream_events;
