@@ -366,6 +366,17 @@ spec:
                     x-kubernetes-validations:
                     - message: recoveryTimeout must be between 10s and 168h
                       rule: duration(self) >= duration('10s') && duration(self) <= duration('168h')
+                  replaceAfter:
+                    description: |-
+                      Replace a pod, with an empty volume, once its Kubernetes node has not been Ready for this long, like `30m`. Only
+                      if every stream has a healthy quorum elsewhere. Needs the operator's chart value `rbac.replacePods`. Default: never.
+                    maxLength: 32
+                    minLength: 2
+                    pattern: ^([0-9]+(\.[0-9]+)?(ms|s|m|h))+$
+                    type: string
+                    x-kubernetes-validations:
+                    - message: replaceAfter must be at least 10s
+                      rule: duration(self) >= duration('10s')
                   strategy:
                     description: |-
                       `HealthGated` restarts each pod once that is safe. `Manual` restarts a leader's pod only after an administrator has
