@@ -108,6 +108,7 @@ class Probe:
         self.sample("admin recovery-response", self.recovery)
         self.sample("admin restart-check-response", lambda: self.call("GET", "/v1/restart-check"))
         self.sample("admin nodes-response", lambda: self.call("GET", "/v1/nodes"))
+        self.sample("admin topology-response", lambda: self.call("GET", "/v1/topology"))
         self.sample("admin error-response", lambda: self.call("GET", "/no-such-path", status=404))
         self.metrics += metrics.scraped(self.servers.wait(self.leader_metrics))
         self.samples.update(metrics.lines(list(metrics.scraped(request(self.operator, "GET", "/metrics")[1]))))

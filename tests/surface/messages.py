@@ -36,6 +36,9 @@ ADMIN = {
     "stream-delete-request": "StreamDelete",
     "stream-put-request": "StreamPut",
     "stream-response": "StreamReport",
+    "balance-pause-request": "BalancePause",
+    "topology-request": "NodeTopology",
+    "topology-response": "TopologyReport",
 }
 NATS = {
     "account-info-response": "AccountInfo",
@@ -152,7 +155,8 @@ class Types:
 
 def lines(source: Path) -> Iterator[str]:
     details = ("operator/client/src/loaded_config.rs", "crds/src/status/recovery.rs", "operator/plan/src/wire/*.rs")
-    admin = Types(rust(source, *details, "node/src/admin/*.rs", "crds/src/*.rs", "operator/plan/src/wire.rs"))
+    plan = ("operator/plan/src/topology.rs", "operator/plan/src/wire.rs")
+    admin = Types(rust(source, *details, "node/src/admin/*.rs", "crds/src/*.rs", *plan))
     nats = Types(rust(source, "node/protocol/src/*.rs", "node/protocol/src/api/*.rs"))
     for kind, table, types in (("admin", ADMIN, admin), ("nats", NATS, nats)):
         for message, name in table.items():
