@@ -69,6 +69,10 @@ pub(crate) struct NodeArgs {
     /// PEM CA bundle; clients must present a certificate signed by one of these CAs. Reloaded on change
     #[arg(long, env = "HEADWATER_TLS_CA_FILE", value_name = "FILE")]
     pub(crate) tls_ca_file: Option<String>,
+    /// File in which the node keeps the last valid content of its TLS, auth and admin token files, encrypted with the
+    /// cluster secret. The node starts with that content if one of them is missing or invalid
+    #[arg(long, env = "HEADWATER_SECRETS_BACKUP_FILE", value_name = "FILE")]
+    pub(crate) secrets_backup_file: Option<String>,
     /// Maximum message payload in bytes, up to 32 MiB [default: 1048576]
     // A negative number is no flag, and its refusal comes with those of the others.
     #[arg(long, env = "HEADWATER_MAX_PAYLOAD", value_name = "BYTES", allow_negative_numbers = true)]
@@ -139,6 +143,7 @@ pub(crate) struct NodeConfig {
     pub(crate) credentials: Option<Watched<Credentials>>,
     /// What clients are shown; without it they use no TLS.
     pub(crate) tls: Option<Watched<ClientTls>>,
+    pub(crate) secrets_backup: Option<PathBuf>,
     pub(crate) max_payload: usize,
     /// Bytes; `None` is what [`headwater_core::space`] has.
     pub(crate) min_free_space: Option<u64>,
@@ -233,7 +238,7 @@ fn from_file(path: &Path) -> File {
 
 impl NodeArgs {
     /// Every setting that a file may hold, by its key.
-    fn fields(&mut self) -> [(&'static str, &mut Option<String>); 25] {
+    fn fields(&mut self) -> [(&'static str, &mut Option<String>); 26] {
         let Self {
             config: _,
             name,
@@ -250,6 +255,7 @@ impl NodeArgs {
             tls_cert_file,
             tls_key_file,
             tls_ca_file,
+            secrets_backup_file,
             max_payload,
             min_free_space,
             max_store_size,
@@ -277,6 +283,7 @@ impl NodeArgs {
             ("tls-cert-file", tls_cert_file),
             ("tls-key-file", tls_key_file),
             ("tls-ca-file", tls_ca_file),
+            ("secrets-backup-file", secrets_backup_file),
             ("max-payload", max_payload),
             ("min-free-space", min_free_space),
             ("max-store-size", max_store_size),
@@ -384,23 +391,31 @@ fn validate(args: NodeArgs) -> Result<NodeConfig, Vec<String>> {
     let own_seed = peers.iter().find(|p| p.name == name).map_or_else(|| cluster_listen.to_string(), |p| p.addr.clone());
     let cluster_advertise = advertise("--cluster-advertise", args.cluster_advertise, own_seed);
 
-    let admin_tokens = args.admin_token_file.map(|path| {
-        let file = WatchedFile { flag: "--admin-token-file", path: path.into() };
-        Watched::open(vec![file], |texts| Ok(AdminTokens::parse(&texts[0])?))
-    });
     let cluster_secret = args.cluster_secret_file.map(|path| {
         let file = WatchedFile { flag: "--cluster-secret-file", path: path.into() };
         Watched::open(vec![file], |texts| Ok(ClusterSecret::parse(&texts[0])?))
     });
+    let secrets_backup = args.secrets_backup_file.filter(|path| !path.is_empty()).map(PathBuf::from);
+    if secrets_backup.is_some() && cluster_secret.is_none() {
+        problems.push("--cluster-secret-file: missing; --secrets-backup-file is encrypted with it".to_owned());
+    }
+    let backup = match (&secrets_backup, &cluster_secret) {
+        (Some(path), Some(Ok(secret))) => crate::secrets_backup::load(path, secret),
+        _ => crate::secrets_backup::Contents::new(),
+    };
+    let admin_tokens = args.admin_token_file.map(|path| {
+        let file = WatchedFile { flag: "--admin-token-file", path: path.into() };
+        Watched::open_or_restore(vec![file], |texts| Ok(AdminTokens::parse(&texts[0])?), &backup)
+    });
     let credentials = args.auth_file.map(|path| {
         let file = WatchedFile { flag: "--auth-file", path: path.into() };
-        Watched::open(vec![file], |texts| Ok(Credentials::parse(&texts[0])?))
+        Watched::open_or_restore(vec![file], |texts| Ok(Credentials::parse(&texts[0])?), &backup)
     });
     let tls = match (args.tls_cert_file, args.tls_key_file, args.tls_ca_file) {
         (Some(cert), Some(key), ca) => {
             let files = [("--tls-cert-file", Some(cert)), ("--tls-key-file", Some(key)), ("--tls-ca-file", ca)];
             let file = |(flag, path): (_, Option<String>)| Some(WatchedFile { flag, path: path?.into() });
-            Some(Watched::open(files.into_iter().filter_map(file).collect(), ClientTls::parse))
+            Some(Watched::open_or_restore(files.into_iter().filter_map(file).collect(), ClientTls::parse, &backup))
         }
         (None, None, None) => None,
         (None, _, _) => Some(Err("--tls-cert-file: missing; the other --tls flags need it".to_owned())),
@@ -473,6 +488,7 @@ fn validate(args: NodeArgs) -> Result<NodeConfig, Vec<String>> {
             cluster_secret,
             credentials,
             tls,
+            secrets_backup,
             max_payload: usize::try_from(max_payload).expect("at most 32 MiB"),
             max_round_trip_ms,
             min_free_space,

@@ -28,6 +28,7 @@ mod planner;
 mod raft;
 mod regroup;
 mod repair;
+mod secrets_backup;
 mod space;
 mod stream;
 mod transport;

@@ -12,6 +12,8 @@ use headwater_admin_client::loaded_config::LoadedFiles;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
+use crate::secrets_backup::Contents;
+
 /// How often the files are read. A change is taken when it is seen twice.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
@@ -58,7 +60,8 @@ pub(crate) struct Watched<T>(Arc<Inner<T>>);
 struct Inner<T> {
     files: Vec<WatchedFile>,
     parse: Parse<T>,
-    first: Vec<String>,
+    /// The texts that `now` was parsed from.
+    loaded: Mutex<Vec<String>>,
     now: watch::Sender<Arc<T>>,
     report: Mutex<LoadedFiles>,
 }
@@ -83,14 +86,47 @@ impl<T: Send + Sync + 'static> Watched<T> {
     /// The flag and the path of the file that cannot be used, and why.
     pub(crate) fn open(files: Vec<WatchedFile>, parse: Parse<T>) -> Result<Watched<T>, String> {
         let first = read(&files)?;
+        Self::from_texts(files, parse, first)
+    }
+
+    /// Like [`Self::open`], but falls back to the backup if the files cannot be used.
+    ///
+    /// # Errors
+    /// What is wrong with the files, if the backup does not have them.
+    pub(crate) fn open_or_restore(
+        files: Vec<WatchedFile>,
+        parse: Parse<T>,
+        backup: &Contents,
+    ) -> Result<Watched<T>, String> {
+        Self::open(files.clone(), parse).or_else(|why| {
+            let texts: Option<Vec<String>> = files.iter().map(|file| backup.get(file.flag).cloned()).collect();
+            let Some(Ok(restored)) = texts.map(|texts| Self::from_texts(files, parse, texts)) else { return Err(why) };
+            restored.0.report.lock().reload_error = Some(why);
+            Ok(restored)
+        })
+    }
+
+    fn from_texts(files: Vec<WatchedFile>, parse: Parse<T>, first: Vec<String>) -> Result<Watched<T>, String> {
         let now = parse(&first).map_err(|unusable| files[unusable.file].blame(unusable.why))?;
         let flags = files.iter().map(|file| file.flag.to_owned()).collect();
         let report = Mutex::new(LoadedFiles { flags, loaded_unix_ms: unix_ms(), ..LoadedFiles::default() });
-        Ok(Watched(Arc::new(Inner { files, parse, first, report, now: watch::Sender::new(Arc::new(now)) })))
+        Ok(Watched(Arc::new(Inner {
+            files,
+            parse,
+            loaded: Mutex::new(first),
+            report,
+            now: watch::Sender::new(Arc::new(now)),
+        })))
     }
 
     pub(crate) fn now(&self) -> Arc<T> {
         Arc::clone(&self.0.now.borrow())
+    }
+
+    /// The content in use, by flag.
+    pub(crate) fn contents(&self) -> Contents {
+        let texts = self.0.loaded.lock().clone();
+        self.0.files.iter().map(|file| file.flag.to_owned()).zip(texts).collect()
     }
 
     /// When the files were loaded, and whether the last reload failed.
@@ -105,7 +141,9 @@ impl<T: Send + Sync + 'static> Watched<T> {
 
     /// Keeps reading the files. What cannot be used is logged once, and what they held before stays in force.
     pub(crate) async fn follow(self) {
-        let mut seen: Texts = Ok(self.0.first.clone());
+        // After a start from the backup, the files are judged whatever they hold.
+        let is_restored = self.report().reload_error.is_some();
+        let mut seen: Texts = Ok(if is_restored { Vec::new() } else { self.0.loaded.lock().clone() });
         let mut judged = seen.clone();
         loop {
             tokio::time::sleep(LOOK_EVERY).await;
@@ -123,13 +161,14 @@ impl<T: Send + Sync + 'static> Watched<T> {
     }
 
     fn judge(&self, texts: &Texts) {
-        let Inner { files, parse, now, report, .. } = &*self.0;
+        let Inner { files, parse, now, report, loaded } = &*self.0;
         let blame = |unusable: Unusable| files[unusable.file].blame(unusable.why);
         match texts.as_ref().map_err(String::clone).and_then(|texts| parse(texts).map_err(blame)) {
             Ok(new) => {
                 let flags: Vec<&str> = files.iter().map(|file| file.flag).collect();
                 tracing::info!(files = flags.join(" "), "read again after a change");
                 now.send_replace(Arc::new(new));
+                *loaded.lock() = texts.clone().unwrap_or_default();
                 let mut report = report.lock();
                 report.loaded_unix_ms = unix_ms();
                 report.reloads += 1;

@@ -57,6 +57,7 @@ class Closed:
             self.secret(i).write_text(f"{secret}\n")
             self.cluster.flags.append([
                 "--cluster-secret-file", str(self.secret(i)), "--auth-file", str(self.auth),
+                "--secrets-backup-file", str(directory / f"backup{i + 1}"),
                 "--tls-cert-file", str(node), "--tls-key-file", str(node.with_suffix(".key"))])
 
     def secret(self, i):
@@ -145,6 +146,27 @@ class Closed:
                 return client.subject
         wait_until(10, "n1 shows the new certificate", lambda: subject() == "renewed")
 
+    def restarts_with_the_last_valid_files(self):
+        key, backup = self.directory / "node.key", self.directory / "backup1"
+        valid = key.read_text()
+        errors = lambda: [files["flags"][0] for files in json.loads(self.cluster.get(0, "/v1/config"))["files"] if files["reload_error"]]
+        expect(not errors(), f"rejected: {errors()}")
+        wait_until(10, "the renewal is backed up", lambda: backup.stat().st_mtime > key.stat().st_mtime)
+        expect(not re.search(b"password|PRIVATE", backup.read_bytes()), "the backup is not encrypted")
+        replace(key, "not a key")
+        self.auth.unlink()
+        wait_until(10, "both failed reloads are reported", lambda: errors() == ["--auth-file", "--tls-cert-file"])
+        self.cluster.kill(0)
+        self.cluster.start(0)
+        wait_until(20, "n1 is ready again", lambda: self.ready(0))
+        expect("headwater_config_reload_errors 2" in self.cluster.get(0, "/metrics"), "the metric does not count them")
+        with Client(self, 0) as client:
+            expect(client.subject == "renewed", f"the certificate of {client.subject}")
+        expect(self.run("pub", "x", "none", url=self.cluster.urls.split(",")[0]).returncode, "the revoked password is back")
+        replace(key, valid)
+        self.users(app="second password")
+        wait_until(10, "the corrected files are loaded", lambda: not errors())
+
     def hands_over_when_told_to_stop(self):
         leader = re.search(r"Leader: +n(\d)", self.must("stream", "info", "CLOSED", password="second password"))
         expect(leader, "the stream has no leader")
@@ -217,5 +239,6 @@ def security(t, binary, directory):
             ("clients need TLS and a login", closed.serves_who_may_connect_and_nobody_else),
             ("a change of the passwords is followed", closed.follows_a_change_of_the_passwords),
             ("a new certificate is shown", closed.shows_a_new_certificate),
+            ("a node restarts with its last valid files", closed.restarts_with_the_last_valid_files),
             ("a node that is told to stop hands over", closed.hands_over_when_told_to_stop),
         ], closed.logs)

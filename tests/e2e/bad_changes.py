@@ -121,7 +121,7 @@ def stops_at_one_pod(world: World, change: Change, how: str) -> str:
             canary = evicted(world)
             patch({"rollout": {"paused": True}})
             stalled(change.reason, change.text)
-            told("headwater", "CanaryFailed", contains=(canary, change.text), namespace=SPACE)
+            told("headwater", "CanaryFailed", "Warning", contains=(canary, change.text), namespace=SPACE)
             operators(0)
             with_quorum = gap(world, LONGEST_GAP)
             restart(next(name for name in world.pods() if name != canary), how)

@@ -36,8 +36,7 @@ impl Observatory {
             tokio::time::sleep(APPLY_POLL).await;
             let report = sight.nodes.recovery(&answer.url).await.map_err(|error| error.to_string())?;
             if report
-                .groups
-                .iter()
+                .live_groups()
                 .all(|group| due.get(&group.group).is_none_or(|due| group.watermarks.applied >= *due))
             {
                 return Ok(report.boot_id);
