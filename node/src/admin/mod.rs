@@ -7,6 +7,7 @@ mod address;
 mod call;
 mod clients;
 mod config;
+mod consumer_api;
 mod consumers;
 mod durability;
 mod error;
@@ -117,6 +118,11 @@ fn router(admin: Arc<Admin>) -> Router {
         .route(stream, get(streams::get).put(streams::put).delete(streams::delete))
         .route(&format!("{stream}/losses"), delete(losses::delete))
         .route(&format!("{stream}/durability/step"), post(durability::post))
+        .route(
+            "/v1/streams/{account}/{name}/consumers/{consumer}",
+            get(consumer_api::get).put(consumer_api::put).delete(consumer_api::delete),
+        )
+        .route("/v1/consumers", get(consumer_api::list))
         .fallback(unknown)
         .method_not_allowed_fallback(wrong_method)
         .with_state(admin)

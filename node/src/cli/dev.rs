@@ -1,6 +1,7 @@
 //! `headwater dev`: a cluster on this machine that keeps streams as manifests say. Kubernetes is not needed.
 
 pub(crate) mod keeper;
+mod kinds;
 pub(crate) mod manifests;
 
 use std::path::{Path, PathBuf};
@@ -42,8 +43,8 @@ pub(crate) struct DevArgs {
     /// Data directory [default: headwater/dev in the user's data directory]
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
-    /// File of Stream manifests, reloaded on change; repeatable. While any manifest is invalid, none is applied: the
-    /// cluster does not start or, if it is running, keeps its streams unchanged
+    /// File of Stream, Consumer, KeyValue and ObjectStore manifests, reloaded on change; repeatable. While any manifest
+    /// is invalid, none is applied: the cluster does not start or, if it is running, keeps its streams unchanged
     #[arg(short, long = "file", value_name = "FILE")]
     file: Vec<PathBuf>,
 }
@@ -126,7 +127,7 @@ fn take_over(keeper: &mut Keeper, manifests: Manifests) {
         println!("the streams are kept as the manifests said before");
         return;
     }
-    for line in keeper.set(manifests.streams) {
+    for line in keeper.set(manifests.streams).into_iter().chain(keeper.set_consumers(manifests.consumers)) {
         println!("{line}");
     }
 }

@@ -1,7 +1,7 @@
 //! Consumers through the API, at their stream's leader.
 
 mod control;
-mod create;
+pub(crate) mod create;
 
 use std::sync::Arc;
 

@@ -4,8 +4,9 @@ use std::time::{Duration, Instant};
 
 use futures::future::join_all;
 use headwater_admin_client::{AdminClient, ClientError, FailureClass, Member};
+use headwater_plan::consumer::{DesiredConsumer, ObservedConsumer};
 use headwater_plan::wire::FenceRequest;
-use headwater_plan::{NodeAnswer, Request, StreamView};
+use headwater_plan::{NodeAnswer, Request, Step, StreamView};
 
 use super::now;
 
@@ -56,6 +57,30 @@ impl Fleet {
             }
         }
         StreamView::Unknown { why: why.join("; ") }
+    }
+
+    /// A consumer, from the leader of its stream.
+    pub(crate) async fn consumer(&self, answers: &[NodeAnswer], desired: &DesiredConsumer) -> ObservedConsumer {
+        match desired.locate(answers, now()) {
+            Ok(url) => self.client.observe_consumer(url, desired).await,
+            Err((reason, why)) => ObservedConsumer::unknown(reason, why),
+        }
+    }
+
+    /// Takes a step of a consumer's plan.
+    pub(crate) async fn change_consumer(
+        &mut self,
+        answers: &[NodeAnswer],
+        step: &Step,
+        desired: &DesiredConsumer,
+        observed: &ObservedConsumer,
+    ) -> Result<(), ClientError> {
+        let fence = self.fence(answers).await?;
+        let result = self.client.change_consumer(step, desired, observed, fence).await;
+        if result.as_ref().is_err_and(|error| error.class() == FailureClass::Overtaken) {
+            self.fence = None;
+        }
+        result
     }
 
     /// The fencing number of this process: extended in time, asked anew when it may have run out.

@@ -1,6 +1,7 @@
 //! Keeps streams as manifests say, for `dev` and `demo`: look, plan, check the plan, take one step.
 
 use headwater_admin_client::{ClientError, FailureClass};
+use headwater_plan::consumer::{self, DesiredConsumer, text};
 use headwater_plan::{Desired, NodeAnswer, Observed, Plan, WaitingOn, assemble, lint, plan, render, request};
 
 use super::fleet::Fleet;
@@ -68,15 +69,32 @@ impl Reconciler {
             }
             Err(error) => Err(error),
         };
-        let taken = match result {
-            Ok(()) => Taken::Yes,
-            Err(error) => match error.class() {
-                FailureClass::Overtaken | FailureClass::NotFound => Taken::Overtaken,
-                FailureClass::Transient => Taken::NotNow(error),
-                FailureClass::Credentials | FailureClass::Terminal => Taken::Refused(error),
-            },
+        Pass { observed, plan, step: Some((words, taken(result))) }
+    }
+
+    /// Takes the next step of one consumer, if there is one.
+    pub(crate) async fn consumer_pass(&mut self, answers: &[NodeAnswer], desired: &DesiredConsumer) -> Pass {
+        let observed = self.fleet.consumer(answers, desired).await;
+        let plan = consumer::plan(desired, &observed, now());
+        let step = match &plan.step {
+            Some(step) => {
+                let result = self.fleet.change_consumer(answers, step, desired, &observed).await;
+                Some((text::step(step), taken(result)))
+            }
+            None => None,
         };
-        Pass { observed, plan, step: Some((words, taken)) }
+        Pass { observed: Observed::nothing("a consumer has no replicas of its own"), plan, step }
+    }
+}
+
+fn taken(result: Result<(), ClientError>) -> Taken {
+    match result {
+        Ok(()) => Taken::Yes,
+        Err(error) => match error.class() {
+            FailureClass::Overtaken | FailureClass::NotFound => Taken::Overtaken,
+            FailureClass::Transient => Taken::NotNow(error),
+            FailureClass::Credentials | FailureClass::Terminal => Taken::Refused(error),
+        },
     }
 }
 

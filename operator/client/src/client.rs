@@ -1,5 +1,7 @@
 //! A deadline on every call, bounded answers, and a token that does not show.
 
+mod consumers;
+
 use std::time::Duration;
 
 use headwater_plan::Request;

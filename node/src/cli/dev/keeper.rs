@@ -1,8 +1,9 @@
-//! Keeps the streams of the manifests, and says in lines what it does and what it waits for.
+//! Keeps the streams and consumers of the manifests, and says in lines what it does and what it waits for.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::time::{Duration, Instant};
 
+use headwater_plan::consumer::{DesiredConsumer, text};
 use headwater_plan::{Desired, Observed, Plan, WaitingOn};
 
 use crate::planner::{Pass, Reconciler, Taken};
@@ -17,18 +18,20 @@ struct Standing {
     said: String,
     refused: Option<(String, Instant)>,
     done: bool,
+    is_consumer: bool,
 }
 
 /// See the module's description.
 pub(crate) struct Keeper {
     reconciler: Reconciler,
     desired: Vec<Desired>,
+    consumers: Vec<DesiredConsumer>,
     standing: HashMap<String, Standing>,
 }
 
 impl Keeper {
     pub(crate) fn new(reconciler: Reconciler) -> Self {
-        Self { reconciler, desired: Vec::new(), standing: HashMap::new() }
+        Self { reconciler, desired: Vec::new(), consumers: Vec::new(), standing: HashMap::new() }
     }
 
     /// Takes over new manifests; returns what is to be said about streams that have none any more.
@@ -44,9 +47,18 @@ impl Keeper {
         gone
     }
 
-    /// Whether every stream was as its manifest says at the last look.
+    /// Like [`Self::set`], for consumers.
+    pub(crate) fn set_consumers(&mut self, consumers: Vec<DesiredConsumer>) -> Vec<String> {
+        let kept: HashSet<String> = consumers.iter().map(label).collect();
+        let old = std::mem::replace(&mut self.consumers, consumers);
+        let gone = old.iter().map(label).filter(|name| !kept.contains(name));
+        gone.map(|name| format!("{name}: in no manifest any more; the consumer stays")).collect()
+    }
+
+    /// Whether everything was as its manifest says at the last look.
     pub(crate) fn is_done(&self) -> bool {
-        self.desired.iter().all(|d| self.standing.get(&d.name).is_some_and(|s| s.done))
+        let mut names = self.desired.iter().map(|d| d.name.clone()).chain(self.consumers.iter().map(label));
+        names.all(|name| self.standing.get(&name).is_some_and(|s| s.done))
     }
 
     /// Gives the fence back, so that whoever keeps the streams next need not wait for its end.
@@ -57,18 +69,26 @@ impl Keeper {
     /// One look at every stream and at most one step for each. Returns what there is to say.
     pub(crate) async fn turn(&mut self) -> Vec<String> {
         let mut lines = Vec::new();
-        if self.desired.is_empty() {
+        if self.desired.is_empty() && self.consumers.is_empty() {
             return lines;
         }
         let answers = self.reconciler.look().await;
         for desired in &self.desired {
             let standing = self.standing.entry(desired.name.clone()).or_default();
-            if standing.refused.as_ref().is_some_and(|(_, at)| at.elapsed() < REFUSED_PAUSE) {
+            if standing.was_just_refused() {
                 continue;
             }
             let pass = self.reconciler.pass(&answers, desired).await;
             if let Some(line) = standing.note(&pass) {
                 lines.push(format!("{}: {line}", desired.name));
+            }
+        }
+        for desired in &self.consumers {
+            let standing = self.standing.entry(label(desired)).or_default();
+            standing.is_consumer = true;
+            if !standing.was_just_refused() {
+                let pass = self.reconciler.consumer_pass(&answers, desired).await;
+                lines.extend(standing.note(&pass).map(|line| format!("{}: {line}", label(desired))));
             }
         }
         if self.is_done() {
@@ -78,7 +98,16 @@ impl Keeper {
     }
 }
 
+/// A consumer's name in the output.
+pub(super) fn label(desired: &DesiredConsumer) -> String {
+    format!("{} > {}", desired.stream, desired.object.name)
+}
+
 impl Standing {
+    fn was_just_refused(&self) -> bool {
+        self.refused.as_ref().is_some_and(|(_, at)| at.elapsed() < REFUSED_PAUSE)
+    }
+
     /// What there is to say about a pass, if it was not said before.
     fn note(&mut self, pass: &Pass) -> Option<String> {
         self.done = pass.is_done();
@@ -99,7 +128,7 @@ impl Standing {
                 let line = format!("as its manifest says{}{leader}", promise(&pass.observed));
                 (line.clone(), line)
             }
-            None => (waiting_key(&pass.plan), waiting_text(&pass.plan)),
+            None => (waiting_key(&pass.plan), waiting_text(&pass.plan, self.is_consumer)),
         };
         if self.said == key {
             return None;
@@ -113,8 +142,9 @@ fn promise(observed: &Observed) -> String {
     observed.promise().map(|p| format!("; promise {p}")).unwrap_or_default()
 }
 
-fn waiting_text(plan: &Plan) -> String {
-    let texts: Vec<String> = plan.waiting.iter().map(|w| format!("waits: {w}")).collect();
+fn waiting_text(plan: &Plan, is_consumer: bool) -> String {
+    let describe = |w: &WaitingOn| if is_consumer { text::waiting(w) } else { w.to_string() };
+    let texts: Vec<String> = plan.waiting.iter().map(|w| format!("waits: {}", describe(w))).collect();
     texts.join("; ")
 }
 

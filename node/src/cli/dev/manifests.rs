@@ -1,14 +1,17 @@
-//! `Stream` manifests from files: several documents a file; every problem is told, with file, stream and field.
+//! Manifests from files: several documents a file; every problem is told, with file, object and field.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-use headwater_crds::{GROUP, Stream, StreamSpec, VERSION};
+use headwater_crds::{Consumer, GROUP, KeyValue, ObjectStore, Stream, VERSION};
 use headwater_plan::Desired;
+use headwater_plan::consumer::DesiredConsumer;
 use headwater_protocol::subject::FilterSet;
 use serde::Deserialize as _;
 use serde_yaml::{Mapping, Value};
+
+use super::kinds::{Kind, Valid};
 
 /// Largest file that is read (bytes): a manifest is about one KiB.
 const FILE_BYTES_MAX: usize = 4 << 20;
@@ -18,8 +21,9 @@ const BRACKETS_MAX: usize = 1000;
 /// What the files say.
 #[derive(Debug, Default)]
 pub(crate) struct Manifests {
-    /// Valid streams, by their name on the server.
+    /// Valid streams and buckets, by their name on the server.
     pub(crate) streams: Vec<Desired>,
+    pub(crate) consumers: Vec<DesiredConsumer>,
     /// Where each of `streams` is written.
     places: Vec<String>,
     /// What is wrong, or left aside; one line each.
@@ -115,11 +119,14 @@ impl Manifests {
                 continue;
             }
             match kind.as_str() {
-                "Stream" => self.stream(place, Stream::deserialize(again), &value),
+                "Stream" => self.object(place, Stream::deserialize(again), &value),
+                "Consumer" => self.object(place, Consumer::deserialize(again), &value),
+                "KeyValue" => self.object(place, KeyValue::deserialize(again), &value),
+                "ObjectStore" => self.object(place, ObjectStore::deserialize(again), &value),
                 "StreamCluster" => {
                     self.note(place, "a StreamCluster is for Kubernetes; this command runs its own".to_owned())
                 }
-                other => self.error(place, format!("kind: {other:?} is not Stream")),
+                other => self.error(place, format!("kind: {other:?} is not Stream, Consumer, KeyValue or ObjectStore")),
             }
         }
         if is_empty {
@@ -132,17 +139,29 @@ impl Manifests {
     fn compare(&mut self) {
         self.refuse_twins();
         self.refuse_overlaps();
+        self.refuse_twin_consumers();
     }
 
-    fn stream(&mut self, place: String, read: Result<Stream, serde_yaml::Error>, written: &Value) {
+    fn refuse_twin_consumers(&mut self) {
+        let mut owners: BTreeMap<String, Vec<String>> = BTreeMap::new();
+        for desired in &self.consumers {
+            owners.entry(super::keeper::label(desired)).or_default().push(desired.object.owner.to_string());
+        }
+        for (name, owners) in owners.into_iter().filter(|(_, owners)| owners.len() > 1) {
+            self.error(format!("consumer {name}"), format!("spec.durableName: is used by {}", owners.join(" and ")));
+        }
+    }
+
+    fn object<K: Kind>(&mut self, place: String, read: Result<K, serde_yaml::Error>, written: &Value) {
+        let kind = written["kind"].as_str().unwrap_or_default();
         let name = written.get("metadata").and_then(|metadata| metadata.get("name")).and_then(Value::as_str);
-        let place = name.map_or_else(|| place.clone(), |name| format!("{place} (Stream {name})"));
+        let place = name.map_or_else(|| place.clone(), |name| format!("{place} ({kind} {name})"));
         let before = self.remarks.len();
         let mut unreadable = Vec::new();
         let read = read.or_else(|first| {
             // The parser stops at the first field that it cannot read: each is tried alone, then the rest together.
             let first = first.to_string();
-            let (rest, problems) = without_unreadable_fields(written);
+            let (rest, problems) = without_unreadable_fields::<K>(written);
             for (field, problem) in problems {
                 let same = first.starts_with(&format!("{}:", problem.split(": ").next().unwrap_or_default()));
                 self.error(place.clone(), if same { first.clone() } else { problem });
@@ -150,26 +169,25 @@ impl Manifests {
             }
             serde_yaml::to_string(&rest).and_then(|text| serde_yaml::from_str(&text)).map_err(|_| first)
         });
-        let mut stream: Stream = match read {
-            Ok(stream) => stream,
+        let object: K = match read {
+            Ok(object) => object,
             Err(first) if unreadable.is_empty() => return self.error(place, first),
             Err(_) => return,
         };
-        if stream.metadata.name.is_none() {
+        if !object.has_name() {
             self.error(place.clone(), "metadata.name: is required".to_owned());
-            stream.metadata.name = Some("unnamed".to_owned());
         }
-        for field in unknown_fields(&stream, written).into_iter().filter(|field| !unreadable.contains(field)) {
+        for field in unknown_fields(&object, written).into_iter().filter(|field| !unreadable.contains(field)) {
             // A field that has no effect may be a misspelt one: the stream would not be what was meant.
             self.error(place.clone(), format!("spec.{field}: unknown"));
         }
-        stream.metadata.namespace.get_or_insert_with(|| "default".to_owned());
-        match Desired::from_stream(&stream) {
-            Ok(desired) if self.remarks.len() == before => {
+        match object.validate() {
+            Ok(_) if self.remarks.len() > before => {}
+            Ok(Valid::Stream(desired)) => {
                 self.streams.push(desired);
                 self.places.push(place);
             }
-            Ok(_) => {}
+            Ok(Valid::Consumer(desired)) => self.consumers.push(desired),
             Err(problems) => {
                 for problem in problems.0 {
                     // What a rule says about a field that could not be read is not about what was written.
@@ -256,12 +274,12 @@ fn check_size(text: &str) -> Result<(), String> {
 }
 
 /// The document without those fields of `spec` that cannot be read, and what is wrong with each.
-fn without_unreadable_fields(written: &Value) -> (Value, Vec<(String, String)>) {
+fn without_unreadable_fields<K: Kind>(written: &Value) -> (Value, Vec<(String, String)>) {
     let mut rest = written.clone();
     let mut problems = Vec::new();
     if let Some(spec) = rest.get_mut("spec").and_then(Value::as_mapping_mut) {
         spec.retain(|key, value| {
-            let found = unreadable(key, value);
+            let found = unreadable::<K>(key, value);
             let field = key.as_str().unwrap_or_default();
             problems.extend(found.iter().map(|problem| (field.to_owned(), format!("spec.{problem}"))));
             found.is_empty()
@@ -271,12 +289,12 @@ fn without_unreadable_fields(written: &Value) -> (Value, Vec<(String, String)>) 
 }
 
 /// What is wrong with one field of `spec`, item by item if it has some.
-fn unreadable(key: &Value, value: &Value) -> Vec<String> {
+fn unreadable<K: Kind>(key: &Value, value: &Value) -> Vec<String> {
     // By way of text: a plain `5` in a file may be a word, in a parsed document it is a number.
     let read = |value: Value| {
         let alone = Mapping::from_iter([(key.clone(), value)]);
         let text = serde_yaml::to_string(&alone).map_err(|error| error.to_string())?;
-        serde_yaml::from_str::<StreamSpec>(&text).map_err(|error| {
+        serde_yaml::from_str::<K::Spec>(&text).map_err(|error| {
             let text = error.to_string();
             // Where it stands in the text made above.
             text.rsplit_once(" at line ").map_or(text.as_str(), |(text, _)| text).to_owned()
@@ -304,11 +322,12 @@ fn unreadable(key: &Value, value: &Value) -> Vec<String> {
     if items.is_empty() { vec![named(whole)] } else { items.into_iter().map(named).collect() }
 }
 
-/// Fields of `spec` that a stream does not have. An API server would refuse them, too.
-fn unknown_fields(stream: &Stream, written: &Value) -> Vec<String> {
-    let known = serde_yaml::to_value(&stream.spec).unwrap_or_default();
-    let mut unknown = unknown_keys(&written["spec"], &known);
-    for field in ["subjectTransform", "republish"] {
+/// Fields of `spec` that the kind does not have. An API server would refuse them, too.
+fn unknown_fields(object: &impl Kind, written: &Value) -> Vec<String> {
+    let known = serde_yaml::to_value(object).unwrap_or_default();
+    let known = &known["spec"];
+    let mut unknown = unknown_keys(&written["spec"], known);
+    for field in ["subjectTransform", "republish", "placement"] {
         let nested = unknown_keys(&written["spec"][field], &known[field]);
         unknown.extend(nested.iter().map(|key| format!("{field}.{key}")));
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use headwater_core::consumer::{ConsumerOp, CreateConsumer, CreateOutcome, StartAt, UpdateConsumer};
 use headwater_core::format_level::FormatLevel;
 use headwater_core::stream::{Applied, StreamEvent, StreamView};
-use headwater_protocol::api::consumer::{ConsumerAction, CreateConsumerRequest};
+use headwater_protocol::api::consumer::{ConsumerAction, ConsumerInfo, CreateConsumerRequest};
 use headwater_protocol::api::consumer_config::ConsumerConfig;
 use headwater_protocol::api::consumer_rules::{
     ConsumerChange, decide_consumer_change, named_config, validate_consumer_config,
@@ -21,8 +21,31 @@ use crate::jetstream::streams::{command_error, leader_of};
 use crate::node::Context;
 use crate::stream::StreamReplica;
 
+/// Metadata key of the object that owns a consumer. Its prefix keeps it out of comparisons with a client's request.
+pub(crate) const META_OWNER: &str = "_nats.headwater.owner";
+
+/// Where a request comes from.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Author {
+    /// The JetStream API, where an update changes neither the owner nor a pause.
+    Client,
+    Admin,
+}
+
 pub(super) async fn create(context: &Arc<Context>, route: &ApiRoute<'_>, stream: &str, payload: &[u8]) -> Answer {
     let request = CreateConsumerRequest::parse(payload)?;
+    let info = apply(context, route, stream, request, Author::Client).await?;
+    ok(route, &info)
+}
+
+/// Creates or updates a consumer of a stream that this node leads.
+pub(crate) async fn apply(
+    context: &Arc<Context>,
+    route: &ApiRoute<'_>,
+    stream: &str,
+    request: CreateConsumerRequest,
+    author: Author,
+) -> Result<ConsumerInfo, ApiError> {
     let action = request.action;
     let generated = context.random_name();
     let named = named_config(route, request, &generated)?;
@@ -38,7 +61,7 @@ pub(super) async fn create(context: &Arc<Context>, route: &ApiRoute<'_>, stream:
     let depends_on_others = stream.retention == Retention::WorkQueue || stream.max_consumers > 0;
     let _one_at_a_time = if depends_on_others { Some(replica.changing_consumers.lock().await) } else { None };
     let mut is_new = false;
-    while let Some(op) = decide(&replica, &stream, config.clone(), action, config.name == generated)? {
+    while let Some(op) = decide(&replica, &stream, config.clone(), action, author, config.name == generated)? {
         let applied = replica.consumer_op(op).await.map_err(|e| command_error(&e))?;
         let outcome = create_outcome(&applied);
         is_new = matches!(outcome, Some(CreateOutcome::Created(_)));
@@ -51,7 +74,7 @@ pub(super) async fn create(context: &Arc<Context>, route: &ApiRoute<'_>, stream:
     if is_new {
         replica.with_pump(&config.name, |pump, _, _| pump.suspend(None));
     }
-    ok(route, &info)
+    Ok(info)
 }
 
 /// The operation that a validated request comes to; `None` if the consumer is as requested.
@@ -60,6 +83,7 @@ fn decide(
     stream: &StreamConfig,
     mut config: ConsumerConfig,
     action: ConsumerAction,
+    author: Author,
     has_generated_name: bool,
 ) -> Result<Option<ConsumerOp>, ApiError> {
     let inner = replica.lock();
@@ -67,12 +91,19 @@ fn decide(
     let existing = consumers.by_name(&config.name);
     let current: Option<ConsumerConfig> =
         existing.and_then(|(_, state)| serde_json::from_str(state.config_json()).ok());
-    if let Some(current) = &current {
-        // Only a pause request changes this.
-        config.pause_until = current.pause_until;
+    let owner = current.as_ref().and_then(|current| current.metadata.get(META_OWNER));
+    if author == Author::Client {
+        config.pause_until = current.as_ref().map_or(config.pause_until, |current| current.pause_until);
+        config.metadata.remove(META_OWNER);
+        config.metadata.extend(owner.map(|owner| (META_OWNER.to_owned(), owner.clone())));
     }
     if decide_consumer_change(current.as_ref(), &config, action)? == ConsumerChange::Unchanged {
-        return Ok(None);
+        if config.metadata.get(META_OWNER) == owner {
+            return Ok(None);
+        }
+        if action == ConsumerAction::Create {
+            return Err(error::CONSUMER_ALREADY_EXISTS);
+        }
     }
     if let Some(ConsumerConfig { deliver_subject: old, .. }) = &current
         && *old != config.deliver_subject
