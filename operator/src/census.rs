@@ -1,7 +1,7 @@
 //! What the watched objects say of themselves, as metrics. It is counted when somebody asks, so an object that is gone is
 //! gone from here too.
 
-use std::sync::OnceLock;
+use std::sync::{Mutex, OnceLock, PoisonError};
 
 use kube_runtime::reflector::Store;
 use prometheus_client::encoding::EncodeLabelSet;
@@ -10,9 +10,10 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
 use headwater_crds::{
-    ClusterReason, Condition, ConditionType, Reason, Stream, StreamCluster, StreamClusterSpec, StreamClusterStatus,
+    ClusterReason, Condition, ConditionType, Reason, StreamCluster, StreamClusterSpec, StreamClusterStatus,
 };
 
+use crate::kinds::{Object, Status as _};
 use crate::metrics::Kind;
 use crate::reconcile::Guarded;
 
@@ -36,10 +37,13 @@ struct PodLabels {
     state: &'static str,
 }
 
+/// Counts the conditions of one kind.
+type Counter = Box<dyn Fn(&Census) + Send>;
+
 /// The objects, and what is counted of them.
 #[derive(Default)]
 pub(crate) struct Census {
-    streams: OnceLock<Store<Guarded<Stream>>>,
+    kinds: Mutex<Vec<Counter>>,
     clusters: OnceLock<Store<Guarded<StreamCluster>>>,
     conditions: Family<ConditionLabels, Gauge>,
     operations: Family<OperationLabels, Gauge>,
@@ -64,18 +68,24 @@ impl Census {
     }
 
     /// Counts these from now on. Only a process that leads watches any.
-    pub(crate) fn follow(&self, streams: Store<Guarded<Stream>>, clusters: Store<Guarded<StreamCluster>>) {
-        // Called once; a second time would bring the same objects.
-        let _ = (self.streams.set(streams), self.clusters.set(clusters));
+    pub(crate) fn follow<K: Object>(&self, objects: Store<Guarded<K>>, clusters: Store<Guarded<StreamCluster>>) {
+        // Every kind brings the same clusters.
+        let _ = self.clusters.set(clusters);
+        self.kinds.lock().unwrap_or_else(PoisonError::into_inner).push(Box::new(move |census: &Self| {
+            for object in objects.state() {
+                if let Some(status) = object.0.as_ref().ok().and_then(K::published) {
+                    census.count_conditions(K::KIND, status.conditions());
+                }
+            }
+        }));
     }
 
     /// Counts anew.
     pub(crate) fn refresh(&self) {
         self.conditions.clear();
         self.operations.clear();
-        for stream in self.streams.get().map(Store::state).unwrap_or_default() {
-            let status = stream.0.as_ref().ok().and_then(|stream| stream.status.as_ref());
-            self.count_conditions(Kind::Stream, status.map_or(&[], |status| &status.conditions));
+        for count in self.kinds.lock().unwrap_or_else(PoisonError::into_inner).iter() {
+            count(self);
         }
         let mut pods = Pods::default();
         for cluster in self.clusters.get().map(Store::state).unwrap_or_default() {
@@ -112,7 +122,9 @@ impl Census {
 /// The reason, if it is one that this operator writes.
 fn reason(kind: Kind, text: &str) -> &'static str {
     let known = match kind {
-        Kind::Stream => Reason::ALL.iter().map(|reason| reason.as_str()).find(|reason| *reason == text),
+        Kind::Stream | Kind::Consumer | Kind::KeyValue | Kind::ObjectStore => {
+            Reason::ALL.iter().map(|reason| reason.as_str()).find(|reason| *reason == text)
+        }
         // What keeps both has the words of both.
         Kind::StreamCluster => {
             let own = ClusterReason::ALL.iter().map(|reason| reason.as_str());

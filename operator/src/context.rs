@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use k8s_openapi::NamespaceResourceScope;
 use kube_client::core::Resource;
-use kube_client::{Api, Client, ResourceExt as _};
+use kube_client::{Api, Client};
 use kube_runtime::reflector::{ObjectRef, Store};
 use tokio::time::Instant;
 
-use headwater_crds::{Stream, StreamCluster};
+use headwater_crds::StreamCluster;
 use headwater_plan::roll::Stage;
 use headwater_plan::{Now, Step};
 
@@ -92,9 +92,9 @@ impl Context {
         }
     }
 
-    /// The cluster that a stream names, as the watch remembers it; one that is being deleted counts as gone.
-    pub(crate) fn remembered_cluster(&self, stream: &Stream) -> Option<StreamCluster> {
-        let name = ObjectRef::new(&stream.spec.cluster_ref.name).within(&stream.namespace()?);
+    /// A cluster, as the watch remembers it; one that is being deleted counts as gone.
+    pub(crate) fn remembered_cluster(&self, namespace: &str, name: &str) -> Option<StreamCluster> {
+        let name = ObjectRef::new(name).within(namespace);
         let cluster = self.clusters.get()?.get(&name)?;
         let cluster = cluster.0.as_ref().ok().filter(|cluster| cluster.metadata.deletion_timestamp.is_none());
         cluster.cloned()

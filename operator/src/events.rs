@@ -31,6 +31,9 @@ pub(crate) enum Reason {
     DataLost,
     Recovered,
     StreamDeleted,
+    ConsumerCreated,
+    ConsumerRecreated,
+    ConsumerDeleted,
     DataRetained,
     FinalizerForced,
     ClusterGone,
@@ -72,6 +75,9 @@ impl Reason {
             Self::DataLost => "DataLost",
             Self::Recovered => "Recovered",
             Self::StreamDeleted => "StreamDeleted",
+            Self::ConsumerCreated => "ConsumerCreated",
+            Self::ConsumerRecreated => "ConsumerRecreated",
+            Self::ConsumerDeleted => "ConsumerDeleted",
             Self::DataRetained => "DataRetained",
             Self::FinalizerForced => "FinalizerForced",
             Self::ClusterGone => "ClusterGone",
@@ -106,6 +112,7 @@ impl Reason {
             | Self::RollBlocked
             | Self::Stalled
             | Self::DataLost
+            | Self::ConsumerRecreated
             | Self::FinalizerForced
             | Self::ClusterGone
             | Self::ClusterNotFound
@@ -125,6 +132,8 @@ impl Reason {
             | Self::LeaderTransferred
             | Self::Recovered
             | Self::StreamDeleted
+            | Self::ConsumerCreated
+            | Self::ConsumerDeleted
             | Self::DataRetained
             | Self::NodeReachable
             | Self::RollGranted

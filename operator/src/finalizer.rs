@@ -1,10 +1,13 @@
-//! When a Stream carries our finalizer, and when it goes.
+//! When an object carries our finalizer, and when it goes.
 //!
-//! Only a Stream whose deletion shall remove data needs one. Without the operator, every other Stream, and so every
-//! namespace of such Streams, can be deleted.
+//! Only an object whose deletion shall remove data needs one. Without the operator, every other object, and so every
+//! namespace of such objects, can be deleted.
 
-use headwater_crds::{DeletionPolicy, FORCE_FINALIZE_ANNOTATION, STREAM_FINALIZER, Stream};
+use headwater_crds::{DeletionPolicy, FORCE_FINALIZE_ANNOTATION, STREAM_FINALIZER};
 use kube_client::ResourceExt as _;
+
+use crate::events::Reason;
+use crate::kinds::Object;
 
 /// What is known of the StreamCluster object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,6 +26,29 @@ pub(crate) enum Release {
     Forced,
     /// There is no cluster object that could be asked any more.
     ClusterGone,
+    /// The object goes because its CRD is being deleted, which is no request to delete data.
+    DefinitionDeleted,
+}
+
+impl Release {
+    /// The event for a released object; `noun` is what it declared.
+    pub(crate) fn event(self, noun: &str) -> (Reason, String) {
+        match self {
+            Self::Retained => {
+                (Reason::DataRetained, format!("deletionPolicy Retain: the {noun} and its data stay on the server"))
+            }
+            Self::Forced => {
+                (Reason::FinalizerForced, format!("forced by annotation: the {noun} may still be on the server"))
+            }
+            Self::ClusterGone => (
+                Reason::ClusterGone,
+                format!("its StreamCluster is gone, so the {noun} and its data stay with the nodes"),
+            ),
+            Self::DefinitionDeleted => {
+                (Reason::DataRetained, format!("the CRD is being deleted: the {noun} and its data stay on the server"))
+            }
+        }
+    }
 }
 
 /// What to do about the finalizer before anything else.
@@ -43,10 +69,10 @@ pub(crate) enum Finality {
 }
 
 /// Decides from the object and from whether its cluster object exists.
-pub(crate) fn decide(stream: &Stream, cluster: ClusterObject) -> Finality {
-    let held = holds(stream);
-    let deletes = stream.spec.deletion() == DeletionPolicy::Delete;
-    if stream.metadata.deletion_timestamp.is_none() {
+pub(crate) fn decide(object: &impl Object, cluster: ClusterObject) -> Finality {
+    let held = holds(object);
+    let deletes = object.deletion() == DeletionPolicy::Delete;
+    if object.meta().deletion_timestamp.is_none() {
         return match (held, deletes) {
             (false, true) => Finality::Add,
             (true, false) => Finality::Drop,
@@ -57,7 +83,7 @@ pub(crate) fn decide(stream: &Stream, cluster: ClusterObject) -> Finality {
         Finality::Leave
     } else if !deletes {
         Finality::Remove(Release::Retained)
-    } else if stream.annotations().get(FORCE_FINALIZE_ANNOTATION).is_some_and(|value| value == "true") {
+    } else if object.annotations().get(FORCE_FINALIZE_ANNOTATION).is_some_and(|value| value == "true") {
         Finality::Remove(Release::Forced)
     } else if cluster == ClusterObject::Gone {
         Finality::Remove(Release::ClusterGone)
@@ -67,12 +93,14 @@ pub(crate) fn decide(stream: &Stream, cluster: ClusterObject) -> Finality {
 }
 
 /// Whether our finalizer is on the object.
-pub(crate) fn holds(stream: &Stream) -> bool {
-    stream.finalizers().iter().any(|name| name == STREAM_FINALIZER)
+pub(crate) fn holds(object: &impl Object) -> bool {
+    object.finalizers().iter().any(|name| name == STREAM_FINALIZER)
 }
 
 #[cfg(test)]
 mod tests {
+    use headwater_crds::Stream;
+
     use super::*;
 
     fn stream(policy: &str, held: bool, deleting: bool, forced: bool) -> Stream {

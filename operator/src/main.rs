@@ -1,4 +1,4 @@
-//! `headwater-operator`: watches `Stream` and `StreamCluster` objects and brings clusters to what they say.
+//! `headwater-operator`: watches the `headwater.dev` objects and brings clusters to what they say.
 //!
 //! A shell: it reads Kubernetes and the nodes, asks the planner (`headwater-plan`) for the next safe step, performs it and
 //! reports. Decisions are the planner's.
@@ -18,14 +18,19 @@ mod cluster_controller;
 mod cluster_pass;
 mod cluster_status;
 mod context;
+mod definitions;
 mod detect;
 mod events;
 mod eviction;
 mod finalizer;
 mod http;
+mod kinds;
 mod lease;
 mod metrics;
 mod news;
+mod object_controller;
+mod object_owner;
+mod object_pass;
 mod objects;
 mod observatory;
 mod operation;
@@ -37,8 +42,6 @@ mod resources;
 mod roll_news;
 mod run;
 mod stop;
-mod stream_controller;
-mod stream_pass;
 mod topology;
 mod watches;
 

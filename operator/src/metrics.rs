@@ -29,8 +29,14 @@ macro_rules! label_values {
 }
 
 label_values! {
-    /// Which of the two controllers.
-    Kind { Stream = "stream", StreamCluster = "streamcluster" }
+    /// Which controller.
+    Kind {
+        Stream = "stream",
+        StreamCluster = "streamcluster",
+        Consumer = "consumer",
+        KeyValue = "keyvalue",
+        ObjectStore = "objectstore",
+    }
 }
 
 label_values! {
@@ -56,6 +62,9 @@ label_values! {
         Fence = "fence",
         PutStream = "put_stream",
         DeleteStream = "delete_stream",
+        GetConsumer = "get_consumer",
+        ListConsumers = "list_consumers",
+        ChangeConsumer = "change_consumer",
         DurabilityStep = "durability_step",
         Leadership = "leadership",
         Maintenance = "maintenance",
@@ -94,23 +103,25 @@ struct StepLabels {
 }
 
 /// The planner's names for its steps. Each is counted from zero, so that the first one shows as an increase.
-const STEPS: [(Kind, &[&str]); 2] = [
-    (
-        Kind::Stream,
-        &[
-            "CreateStream",
-            "UpdateStream",
-            "Adopt",
-            "ProposeDurability",
-            "GrantDurability",
-            "TransferLeadership",
-            "DeleteStream",
-        ],
-    ),
+const STEPS: [(Kind, &[&str]); 5] = [
+    (Kind::Stream, STREAM_STEPS),
+    (Kind::KeyValue, STREAM_STEPS),
+    (Kind::ObjectStore, STREAM_STEPS),
+    (Kind::Consumer, &["CreateConsumer", "UpdateConsumer", "Adopt", "DeleteConsumer"]),
     (
         Kind::StreamCluster,
         &["Grant", "TransferLeaders", "Evict", "DeleteBroken", "Grow", "Stay", "Leave", "Shrink", "Forget"],
     ),
+];
+
+const STREAM_STEPS: &[&str] = &[
+    "CreateStream",
+    "UpdateStream",
+    "Adopt",
+    "ProposeDurability",
+    "GrantDurability",
+    "TransferLeadership",
+    "DeleteStream",
 ];
 
 /// All metrics of the process.

@@ -10,9 +10,11 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-use headwater_crds::{STREAM_FINALIZER, Stream};
+use headwater_crds::STREAM_FINALIZER;
 
 use crate::context::FIELD_MANAGER;
+use crate::definitions::storable_json;
+use crate::kinds::Object;
 
 /// Publishes the whole status that this operator owns. What it no longer contains disappears.
 ///
@@ -51,7 +53,7 @@ where
         "apiVersion": K::api_version(&()),
         "kind": K::kind(&()),
         "metadata": metadata,
-        "status": status,
+        "status": storable_json(&K::kind(&()), status),
     });
     let params = PatchParams::apply(FIELD_MANAGER).force();
     api.patch_status(&object.name_any(), &params, &Patch::Apply(&patch)).await?;
@@ -62,20 +64,20 @@ where
 ///
 /// # Errors
 /// The API server's; 409 when the object changed, 404 when it is gone.
-pub(crate) async fn set_finalizer(client: &Client, stream: &Stream, wanted: bool) -> kube_client::Result<()> {
-    let api: Api<Stream> = Api::namespaced(client.clone(), &stream.namespace().unwrap_or_default());
+pub(crate) async fn set_finalizer<K: Object>(client: &Client, object: &K, wanted: bool) -> kube_client::Result<()> {
+    let api: Api<K> = Api::namespaced(client.clone(), &object.namespace().unwrap_or_default());
     let mut finalizers: Vec<&str> =
-        stream.finalizers().iter().map(String::as_str).filter(|name| *name != STREAM_FINALIZER).collect();
+        object.finalizers().iter().map(String::as_str).filter(|name| *name != STREAM_FINALIZER).collect();
     if wanted {
         finalizers.push(STREAM_FINALIZER);
     }
     let patch = json!({"metadata": {
-        "uid": stream.uid(),
-        "resourceVersion": stream.resource_version(),
+        "uid": object.uid(),
+        "resourceVersion": object.resource_version(),
         "finalizers": finalizers,
     }});
     let params = PatchParams { field_manager: Some(FIELD_MANAGER.to_owned()), ..PatchParams::default() };
-    api.patch(&stream.name_any(), &params, &Patch::Merge(&patch)).await?;
+    api.patch(&object.name_any(), &params, &Patch::Merge(&patch)).await?;
     Ok(())
 }
 

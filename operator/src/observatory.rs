@@ -4,6 +4,8 @@
 
 mod test_write;
 
+mod consumers;
+
 use std::collections::{BTreeMap, HashMap};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -119,6 +121,7 @@ struct Memory {
     fence: Option<(Instant, u64)>,
     /// Last known name of the node at each URL, so that a silent node keeps its name.
     names: BTreeMap<String, String>,
+    consumers: consumers::Listings,
 }
 
 /// Asks nodes, and remembers for a moment.

@@ -4,18 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow};
-use kube_client::api::GetParams;
-use kube_client::core::{Request, Resource as _};
 use kube_client::{Api, Client, Config, Error, discovery};
-use serde_json::Value;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
 use headwater_admin_client::AdminClient;
-use headwater_crds::StreamCluster;
-use headwater_crds::crd::unknown_fields;
 
 use crate::claim::Claims;
 use crate::cli::{Settings, lease_name};
@@ -26,7 +21,7 @@ use crate::lease::{Elector, Timing};
 use crate::metrics::Metrics;
 use crate::observatory::Observatory;
 use crate::stop::until_stopped;
-use crate::{cluster_controller, stop, stream_controller};
+use crate::{cluster_controller, definitions, object_controller, stop};
 
 /// Longest wait for an answer of the API server to a call that must not be retried.
 const QUICK_TIMEOUT: Duration = Duration::from_secs(5);
@@ -96,7 +91,7 @@ async fn lead(
     };
     info!(namespace, transitions = held.transitions(), "leading");
     metrics.leading(held.transitions());
-    compare_crds(&quick).await;
+    definitions::follow(quick.clone()).await;
 
     let nodes = AdminClient::new(None).context("cannot build the client of the nodes' admin API")?;
     let context = Arc::new(Context::new(
@@ -138,7 +133,7 @@ async fn lead(
 }
 
 async fn controllers(context: Arc<Context>, stop: watch::Receiver<bool>) -> anyhow::Result<()> {
-    let streams = stream_controller::run(Arc::clone(&context), stop.clone());
+    let streams = object_controller::run(Arc::clone(&context), stop.clone());
     let clusters = cluster_controller::run(context, stop.clone());
     futures::future::join(streams, clusters).await;
     if *stop.borrow() {
@@ -168,24 +163,6 @@ async fn knock(client: &Client) {
             Err(error) => warn!(%error, "the Kubernetes API does not answer"),
         }
         sleep(KNOCK_PAUSE).await;
-    }
-}
-
-/// Says which fields of our kinds the API server lacks: it drops them from what users apply, and refuses them in status.
-async fn compare_crds(client: &Client) {
-    let group = format!("/openapi/v3/apis/{}", headwater_crds::GROUP);
-    let request = Request::new(group).get(&StreamCluster::version(&()), &GetParams::default());
-    let served = match request {
-        Ok(request) => client.request::<Value>(request).await,
-        Err(error) => Err(Error::BuildRequest(error)),
-    };
-    match served.map(|served| unknown_fields(&served)) {
-        Ok(missing) if missing.is_empty() => {}
-        Ok(missing) => {
-            let missing = missing.join(", ");
-            warn!(missing, "the installed CRDs are older than this operator: upgrade the headwater-crds chart");
-        }
-        Err(error) => warn!(%error, "cannot tell whether the installed CRDs are those of this operator"),
     }
 }
 
