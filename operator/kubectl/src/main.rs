@@ -7,6 +7,7 @@ mod discard_lost;
 mod nodes;
 mod objects;
 mod proxy;
+mod replace;
 mod roll;
 mod show;
 mod table;
@@ -87,6 +88,7 @@ async fn ask(cli: &Cli) -> anyhow::Result<ExitCode> {
             print(if blocked.is_empty() { "nothing is blocked\n" } else { &blocked })?;
         }
         Command::Recovery(args) => return recovery(&kubernetes, args).await,
+        Command::Replace(args) => print(&Box::pin(replace::run(&kubernetes, args)).await?)?,
         Command::Roll(args) => roll(&kubernetes, args).await?,
         Command::DiscardLost(args) => print(&discard_lost::run(&kubernetes, args).await?)?,
         Command::TransferLeader(args) => print(&transfer::run(&kubernetes, args).await?)?,

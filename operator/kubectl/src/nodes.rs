@@ -56,7 +56,7 @@ pub(crate) async fn all(kubernetes: &Kubernetes, cluster: &StreamCluster) -> any
     Ok(join_all(names.map(|name| reach(kubernetes, name))).await)
 }
 
-async fn reach(kubernetes: &Kubernetes, name: String) -> Node {
+pub(crate) async fn reach(kubernetes: &Kubernetes, name: String) -> Node {
     let mut command = Command::new("kubectl");
     if let Some(context) = &kubernetes.context {
         command.args(["--context", context]);

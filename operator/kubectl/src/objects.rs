@@ -21,7 +21,7 @@ const CLUSTER_LABEL: &str = "headwater.dev/cluster";
 
 /// The API server, and the namespace that is meant.
 pub(crate) struct Kubernetes {
-    client: Client,
+    pub(crate) client: Client,
     pub(crate) namespace: String,
     pub(crate) context: Option<String>,
 }

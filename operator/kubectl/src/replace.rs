@@ -45,7 +45,10 @@ pub(crate) async fn run(kubernetes: &Kubernetes, args: &ReplaceArgs) -> anyhow::
         Ok(check) => check.at_risk.iter().for_each(|risk| crate::tell(&format!("warning: {risk}\n"))),
         Err(why) => crate::tell(&format!("warning: the catalog could not be checked: {why}\n")),
     }
-    ensure!(decision.is_ok(), "{pod} is not replaced, because data could be lost. To replace it anyway, add --accept-loss");
+    ensure!(
+        decision.is_ok(),
+        "{pod} is not replaced, because data could be lost. To replace it anyway, add --accept-loss"
+    );
     let volume = target.volume();
     if args.dry_run {
         return Ok(format!("{pod} would be replaced, and PersistentVolume {volume} kept\n"));
