@@ -24,6 +24,9 @@ _PATHS = {
     "pvc": "/api/v1/namespaces/{}/persistentvolumeclaims",
     "quota": "/api/v1/namespaces/{}/resourcequotas",
     "statefulset": "/apis/apps/v1/namespaces/{}/statefulsets",
+    "consumers.headwater.dev": "/apis/headwater.dev/v1alpha1/namespaces/{}/consumers",
+    "keyvalues.headwater.dev": "/apis/headwater.dev/v1alpha1/namespaces/{}/keyvalues",
+    "objectstores.headwater.dev": "/apis/headwater.dev/v1alpha1/namespaces/{}/objectstores",
     "streamclusters.headwater.dev": "/apis/headwater.dev/v1alpha1/namespaces/{}/streamclusters",
     "streams.headwater.dev": "/apis/headwater.dev/v1alpha1/namespaces/{}/streams",
 }

@@ -269,6 +269,18 @@ class Dev:
         differs = {key for key in after if after[key] != before.get(key)} - {"metadata"}
         expect(differs == {"max_msgs"}, f"changed: {differs}")
 
+    def keeps_consumers_and_buckets(self):
+        text = "---\n".join(path.read_text() for path in (ROOT / "examples/consumer.yaml", ROOT / "examples/buckets.yaml", self.manifest))
+        self.write(text.replace("history:", "histroy:"))
+        wait_until(15, "the typo is named", lambda: "(KeyValue sessions): spec.histroy: unknown" in self.said())
+        self.write(text)
+        for name in ("ORDERS > billing", "KV_sessions", "OBJ_invoices"):
+            wait_until(30, f"{name} is done", lambda: f"{name}: as its manifest says" in self.said())
+        config = js_api(self.port, "STREAM.INFO.KV_sessions")["config"]
+        expect((config["max_age"], config["max_msg_size"]) == (7 * 86400 * 10**9, 65536), f"config {config}")
+        self.write(text.replace("maxDeliver: 5", "maxDeliver: 6"))
+        wait_until(30, "maxDeliver is 6", lambda: js_api(self.port, "CONSUMER.INFO.ORDERS.billing").get("config", {}).get("max_deliver") == 6)
+
     def stops_on_ctrl_c(self):
         self.process.send_signal(signal.SIGINT)
         try:
@@ -293,6 +305,7 @@ def dev(t, binary, directory):
         attempt_in_order(t, [
             ("dev makes the stream of its manifest", running.runs_three_nodes), ("dev follows an edit", running.follows_an_edit),
             ("dev names what is wrong with an edit and changes nothing", running.reports_a_broken_edit),
+            ("dev keeps consumers and buckets", running.keeps_consumers_and_buckets),
             ("dev stops on Ctrl-C, with its nodes", running.stops_on_ctrl_c), ("dev has its messages again", running.has_its_messages_again),
         ], running.said)
 

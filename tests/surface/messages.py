@@ -19,6 +19,9 @@ ADMIN = {
     "healthz-query-request": "HealthzQuery",
     "routez-query-request": "RoutezQuery",
     "subsz-query-request": "SubszQuery",
+    "consumer-response": "ConsumerReport",
+    "consumers-query-request": "ConsumersQuery",
+    "consumers-response": "ConsumerPage",
     "error-response": "ErrorBody",
     "durability-step-request": "DurabilityStep",
     "fence-request": "FenceRequest",
@@ -154,7 +157,7 @@ class Types:
 
 
 def lines(source: Path) -> Iterator[str]:
-    details = ("operator/client/src/loaded_config.rs", "crds/src/status/recovery.rs", "operator/plan/src/wire/*.rs")
+    details = ("operator/client/src/loaded_config.rs", "crds/src/status/recovery.rs", "operator/plan/src/wire/*.rs", "operator/plan/src/consumer/wire.rs")
     plan = ("operator/plan/src/topology.rs", "operator/plan/src/wire.rs")
     admin = Types(rust(source, *details, "node/src/admin/*.rs", "crds/src/*.rs", *plan))
     nats = Types(rust(source, "node/protocol/src/*.rs", "node/protocol/src/api/*.rs"))

@@ -28,7 +28,7 @@ spec:
     resourceRules:
       - apiGroups: [headwater.dev]
         apiVersions: [v1alpha1]
-        resources: [streams]
+        resources: [streams, consumers, keyvalues, objectstores]
         operations: [DELETE]
   matchConditions:
     {{- include "headwater-operator.guardConditions" . | nindent 4 }}
@@ -37,8 +37,9 @@ spec:
   validations:
     - expression: "false"
       messageExpression: >-
-        'with deletionPolicy Delete the messages go too'
-        {{- if eq .Values.deletionGuard.action "Deny" }} + '. To confirm: kubectl annotate streams.headwater.dev ' +
+        'with deletionPolicy Delete the ' + (request.kind.kind == 'Consumer' ? 'position goes too' : 'messages go too')
+        {{- if eq .Values.deletionGuard.action "Deny" }} + '. To confirm: kubectl annotate ' +
+        request.resource.resource + '.headwater.dev ' +
         oldObject.metadata.name + ' headwater.dev/confirm-delete=' + oldObject.metadata.name
         {{- end }}
 ---
