@@ -50,7 +50,7 @@ def patch(spec: Object) -> None:
 
 
 def revision(pod: Object) -> str:
-    return str(pod["metadata"]["annotations"]["headwater.dev/revision"])
+    return str(pod["metadata"]["annotations"].get("headwater.dev/revision", "unversioned"))
 
 
 def stalled(reason: str, text: str, space: str = SPACE) -> None:
@@ -161,6 +161,42 @@ def deletion_races_the_canary(world: World) -> None:
         rolled_back(world, good)
     finally:
         patch({"image": None})
+
+
+def refused_by_kubernetes(world: World) -> None:
+    """The first template is refused in the StatefulSet, the second only when a pod is created from it."""
+    good = world.cluster()["status"]["rollout"]["lastGoodRevision"]
+    for field, text in (("dnsPolicy", "dnsPolicy"), ("priorityClassName", "no PriorityClass")):
+        try:
+            patch({"podTemplate": {"spec": {field: "absent"}}})
+            stalled("Refused", text)
+            rolled_back(world, good)
+        finally:
+            patch({"podTemplate": None})
+
+
+def one_node(space: str) -> None:
+    """A single node has no peer to compare with, and growing it changes the template while pods are added."""
+
+    def change(**spec: Any) -> None:
+        common = {"imagePullPolicy": "Never", "rollout": {"canaryDuration": "1s"}}
+        create(space, "StreamCluster", "headwater", common | spec)
+
+    def shows(column: str, updated: int) -> None:
+        def probe() -> bool:
+            cluster = get(CLUSTERS, "headwater", space)
+            found = condition(cluster, "Ready")[1], cluster["status"].get("updatedReplicas")
+            expect(found == (column, updated), f"status is {cluster['status']}")
+            return True
+
+        wait_until(120, f"{column} with {updated} updated pods", probe)
+
+    change(replicas=1)
+    shows("Available", 1)
+    change(replicas=1, **NO_WRITES.spec)
+    shows("RolledBack", 0)
+    change(replicas=3)
+    shows("Available", 3)
 
 
 def issue_certificate(folder: Path, space: str) -> None:

@@ -510,6 +510,17 @@ if os.environ.get("HEADWATER_LONG") == "1":
         """a pod that is deleted together with the canary keeps its revision; rollout restart retries a failed revision"""
         bad_changes.deletion_races_the_canary(world)
 
+    @under_load
+    def canary_refused_by_kubernetes(world):
+        """a template or a pod that Kubernetes refuses is rolled back"""
+        bad_changes.refused_by_kubernetes(world)
+
+    @case
+    def canary_of_one_node(_world):
+        """a one-node cluster is rolled back too, and then grows to three"""
+        with trial("single"):
+            bad_changes.one_node("single")
+
     @case
     @on_our_own
     def broken_tls_secret(_world):
