@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use k8s_openapi::api::apps::v1::StatefulSet;
-use k8s_openapi::api::core::v1::{Node, ObjectReference, Pod};
+use k8s_openapi::api::core::v1::{ObjectReference, Pod};
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use kube_client::api::{DeleteParams, Preconditions};
@@ -383,7 +383,10 @@ impl Pass<'_> {
             problem: problem.as_ref(),
             operation: operation.as_ref(),
         };
-        let computed = pods_status::report_with(findings, &details, now());
+        let mut computed = pods_status::report_with(findings, &details, now());
+        let is_rolling = decision.operation.is_some();
+        let spread = Box::pin(crate::topology::reconcile(self.context, self.cluster, sight, is_rolling)).await;
+        computed.conditions.push(spread.condition);
         let outcome = crate::cluster_controller::outcome(&computed);
         // Whatever is done next must be written down before.
         let scales = |operation: Option<&ClusterOperation>| {
@@ -402,7 +405,7 @@ impl Pass<'_> {
         if may_resize(sizing, view.replicas, decision.operation.is_some(), problem.as_ref()) {
             return self.resize(seen).await;
         }
-        self.leave_cordoned(sight, view).await;
+        self.leave_cordoned(sight, view, &spread.cordoned).await;
         let pause = match outcome {
             Outcome::Settled => AT_REST,
             Outcome::Stalled if decision.operation.is_some() && !decision.overdue => IN_MOTION,
@@ -554,20 +557,7 @@ impl Pass<'_> {
 
     /// Has leadership moved away from machines that are about to be emptied. Best effort: a node that is stopped hands over
     /// as well, only later.
-    async fn leave_cordoned(&self, sight: &Sight, view: &ClusterView) {
-        let machines: Api<Node> = Api::all(self.context.quick.clone());
-        let mut cordoned = Vec::new();
-        for pod in &sight.pods {
-            let Some(machine) = pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref()) else { continue };
-            match machines.get_opt(machine).await {
-                Ok(node) if node.as_ref().and_then(|node| node.spec.as_ref()?.unschedulable) == Some(true) => {
-                    cordoned.push(pod.name_any())
-                }
-                Ok(_) => {}
-                // Without the right to read machines there is nothing to do here.
-                Err(_) => return,
-            }
-        }
+    async fn leave_cordoned(&self, sight: &Sight, view: &ClusterView, cordoned: &[String]) {
         if cordoned.is_empty() {
             return;
         }

@@ -59,6 +59,9 @@ pub(super) fn settings(cluster: &Blueprint<'_>) -> Result<String, ConfigProblem>
     if let Some(level) = config.format_level {
         set("format-level", level.into());
     }
+    if let Some(mode) = config.balance {
+        set("balance", mode.as_setting().into());
+    }
     Ok(table.to_string())
 }
 
