@@ -25,11 +25,14 @@ test: ## every tier: Rust, cluster, SDK, conformance, Kubernetes (docs/testing.m
 check: ## the quick one: Rust only
 	@tests/run rust
 
-upgrade: ## roll a loaded cluster from release 0.1.0 (built once, cached) to this tree's release build
+upgrade: ## roll a loaded cluster from release 0.1.0 (built once, cached) to this tree's release build, then `helm upgrade` on real Kubernetes nodes (needs root)
 	@$(CARGO) build --release --locked -q -p headwater
 	@released=$$(tests/release/build); \
 	  HEADWATER_FORMER_BIN=$$released HEADWATER_BIN=$(TARGET_DIR)/release/headwater \
 	  $(CARGO) test --workspace --locked -q --test cluster -- --nocapture --test-threads=1 upgrade::
+	@tests/tools/install all
+	@$(CARGO) build --workspace --bins --locked -q
+	@tests/e2e/upgrade
 
 # Only a KUBECONFIG that is named here: one of the environment may well be somebody's production.
 e2e: ## both charts on three real Kubernetes nodes, under load and audited, 6 minutes; needs root, or KUBECONFIG=file

@@ -42,6 +42,8 @@ pub(crate) async fn run(settings: &Settings) -> anyhow::Result<()> {
     if config.proxy_url.take().is_some() {
         warn!("not using the configured proxy: the operator connects directly to the API server and the nodes");
     }
+    config.read_timeout = Some(crate::watches::READ_TIMEOUT);
+    config.reset_reader_on_write = true;
     let client = Client::try_from(config.clone()).context("cannot build a Kubernetes client")?;
     // The default client retries 429 and 503 for minutes: a renewal that waits that long has outlived its deadline.
     let mut quick = config.clone();
