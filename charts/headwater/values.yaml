@@ -18,6 +18,14 @@ streams: {}
   #   subjects: [orders.>]
   #   replicas: 3
 
+# Consumer, KeyValue and ObjectStore objects, in the same form.
+consumers: {}
+  # billing: {streamName: ORDERS, filterSubject: orders.paid}
+keyValues: {}
+  # sessions: {history: 5, ttl: 7d, replicas: 3}
+objectStores: {}
+  # invoices: {maxBytes: 1Gi, replicas: 3}
+
 # The pod of `helm test`: it publishes to the cluster and reads back what was confirmed.
 test:
   # Default: the cluster's image, else headwater with the chart's appVersion.

@@ -20,12 +20,10 @@ pub fn schema() -> String {
             "fullnameOverride": {"type": "string", "maxLength": 50, "pattern": "^([a-z]([-a-z0-9]*[a-z0-9])?)?$"},
             "toolbox": toolbox(),
             "cluster": spec(&crd::cluster()),
-            "streams": {
-                "type": "object",
-                "description": "Stream objects: their names, and the spec of each.",
-                "propertyNames": {"maxLength": 253, "pattern": "^[a-z0-9]([-a-z0-9]*[a-z0-9])?$"},
-                "additionalProperties": spec(&crd::stream()),
-            },
+            "streams": objects(&crd::stream()),
+            "consumers": objects(&crd::consumer()),
+            "keyValues": objects(&crd::key_value()),
+            "objectStores": objects(&crd::object_store()),
             "test": {
                 "type": "object",
                 "additionalProperties": false,
@@ -59,6 +57,16 @@ fn toolbox() -> Value {
 
 fn pull_policy() -> Value {
     json!({"enum": ["", "Always", "IfNotPresent", "Never"]})
+}
+
+/// Objects of one kind, by name.
+fn objects(crd: &CustomResourceDefinition) -> Value {
+    json!({
+        "type": "object",
+        "description": format!("{} objects: their names, and the spec of each.", crd.spec.names.kind),
+        "propertyNames": {"maxLength": 253, "pattern": "^[a-z0-9]([-a-z0-9]*[a-z0-9])?$"},
+        "additionalProperties": spec(crd),
+    })
 }
 
 /// Schema of a kind's spec, without what only Kubernetes understands.

@@ -136,7 +136,7 @@ pub(crate) fn hold_deletion(
 ) {
     let old = published.map(|published| published.conditions.as_slice()).unwrap_or_default();
     let message = format!(
-        "the stream's data cannot be deleted yet: {why}; annotate this object with {FORCE_FINALIZE_ANNOTATION}=true to let it go and leave the data"
+        "the data cannot be deleted yet: {why}; annotate this object with {FORCE_FINALIZE_ANNOTATION}=true to let it go and leave the data"
     );
     let held = Condition::new(
         ConditionType::Reconciling,

@@ -89,6 +89,9 @@ fn standing(cluster: &Guarded<StreamCluster>) -> Option<u64> {
     let of = |kind| find(&status.conditions, kind).map(|found| (found.status.as_str(), found.reason.as_str()));
     let mut hasher = DefaultHasher::new();
     (&status.operator, of(ConditionType::Ready), of(ConditionType::Stalled)).hash(&mut hasher);
+    // A restart between two polls changes no condition, but brings recovery records and perhaps a lost volume.
+    status.nodes.iter().for_each(|node| node.boot_id.hash(&mut hasher));
+    status.pods.iter().for_each(|pod| pod.boot_id.hash(&mut hasher));
     Some(hasher.finish())
 }
 

@@ -56,6 +56,9 @@ headwater-operator:
     monitoring.alerts.enabled: [true, PrometheusRule alert="HeadwaterStreamWithoutLeader"]
 headwater:
   - fullnameOverride: [nats, StreamCluster metadata.name="nats", Stream clusterRef.name="nats"]
+    consumers: [{a: {streamName: S}}, Consumer spec.streamName="S", Consumer clusterRef.name="nats"]
+    keyValues: [{a: {ttl: 7d}}, KeyValue spec.ttl="7d"]
+    objectStores: [{a: {maxBytes: 10Gi}}, ObjectStore spec.maxBytes="10Gi"]
     streams: [{a: {replicas: 3}, b: {clusterRef: {name: other}}}, Stream spec.replicas=3, Stream clusterRef.name="other"]
     cluster:
       - imagePullPolicy: Never

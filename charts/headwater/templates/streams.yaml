@@ -1,7 +1,8 @@
-{{- range $name, $spec := .Values.streams }}
+{{- range $kind, $key := dict "Stream" "streams" "Consumer" "consumers" "KeyValue" "keyValues" "ObjectStore" "objectStores" }}
+{{- range $name, $spec := get $.Values $key | default dict }}
 ---
 apiVersion: headwater.dev/v1alpha1
-kind: Stream
+kind: {{ $kind }}
 metadata:
   name: {{ toYaml $name }}
   namespace: {{ toYaml $.Release.Namespace }}
@@ -9,4 +10,5 @@ metadata:
     {{- include "headwater.labels" $ | nindent 4 }}
 spec:
   {{- include "headwater.memberSpec" (list $ $spec) | nindent 2 }}
+{{- end }}
 {{- end }}

@@ -29,7 +29,7 @@ pub fn cluster_not_found(
     now: Now,
 ) -> StreamStatus {
     let text = format!(
-        "StreamCluster {cluster:?} does not exist in namespace {namespace:?}; create it there, or create this Stream anew with spec.clusterRef.name set to one that does"
+        "StreamCluster {cluster:?} does not exist in namespace {namespace:?}; create it there, or recreate this object with spec.clusterRef.name set to one that does"
     );
     blocked(generation, (ConditionStatus::False, Reason::ClusterNotFound, &text), None, previous, now)
 }

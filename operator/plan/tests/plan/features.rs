@@ -167,3 +167,13 @@ fn invalid_features_name_their_field() {
         assert!(problems.starts_with(expected), "{spec}: {problems}");
     }
 }
+
+#[test]
+fn rollups_on_a_stream_that_denies_purges_are_impossible() {
+    let denying = "denyPurge: true";
+    for rollups in ["allowRollup: true", "allowMsgSchedules: true", MARKERS] {
+        for planned in [next(&unowned(denying), rollups), next(&unowned(rollups), denying)] {
+            assert!(matches!(planned.stalled(), Some(WaitingOn::ImmutableField { .. })), "{rollups}: {planned:?}");
+        }
+    }
+}
