@@ -36,6 +36,8 @@ rbac:
   create: true
   # Secrets that the operator may get; empty for any in the watched namespaces. It never lists them.
   secretNames: []
+  # Let the operator patch PersistentVolumes and delete PVCs, which a StreamCluster's rollout.replaceAfter needs.
+  replacePods: false
   # Let the built-in roles view, edit and admin include Stream and StreamCluster.
   aggregate: true
 
@@ -63,7 +65,7 @@ monitoring:
   # Without metrics.service, the operator gets a PodMonitor too.
   monitors:
     enabled: false
-    interval: 30s
+    interval: 15s
     labels: {}
   # Needs the Prometheus Operator: a PrometheusRule.
   alerts:

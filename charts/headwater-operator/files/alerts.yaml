@@ -2,15 +2,55 @@
 # Each alert has its runbook in docs/runbooks/alerts.md, under its own name; tests/charts compares the two.
 # `stream` is empty for the catalogue, which every node keeps; `streamcluster` comes from the chart's PodMonitor.
 groups:
-  - name: headwater-streams
+  # These fire within a minute: 3 s to notice, a scrape interval of up to 30 s, 5 s to evaluate and 20 s pending.
+  - name: headwater-outages
+    interval: 5s
     rules:
+      - alert: HeadwaterClusterDown
+        expr: max by (namespace, streamcluster) (up{streamcluster!=""}) == 0
+        for: 20s
+        labels: {severity: critical}
+        annotations:
+          summary: Cluster {{ $labels.namespace }}/{{ $labels.streamcluster }} is down
+          description: Prometheus cannot scrape any of its nodes.
+      # Pods that are deleted or unscheduled are not scrape targets, so only the operator can report them.
+      - alert: HeadwaterClusterNotReady
+        expr: sum by (namespace) (headwater_operator_conditions{kind="streamcluster", condition="Ready", status="False", reason!~"Starting|NotReconciled"}) > 0
+        for: 20s
+        labels: {severity: critical}
+        annotations:
+          summary: A StreamCluster has no serving quorum
+          description: "{{ $value }} StreamClusters are not Ready. List them with kubectl headwater status -A."
+      - alert: HeadwaterCatalogueWithoutLeader
+        expr: max by (namespace, streamcluster) (headwater_meta_leader_known) == 0
+        for: 20s
+        labels: {severity: critical}
+        annotations:
+          summary: Cluster {{ $labels.namespace }}/{{ $labels.streamcluster }} has no quorum
+          description: The catalog has no leader with a quorum. Streams cannot be created or changed.
       - alert: HeadwaterStreamWithoutLeader
         expr: max by (namespace, streamcluster, stream) (headwater_replica_leader{stream!=""}) == 0
-        for: 1m
+        for: 20s
         labels: {severity: critical}
         annotations:
           summary: Stream {{ $labels.stream }} takes no messages
-          description: No replica of {{ $labels.stream }} in {{ $labels.namespace }}/{{ $labels.streamcluster }} leads.
+          description: No replica of {{ $labels.stream }} in {{ $labels.namespace }}/{{ $labels.streamcluster }} leads a quorum.
+      - alert: HeadwaterLogFailed
+        expr: headwater_wal_failed + headwater_wal_damaged > 0
+        labels: {severity: critical}
+        annotations:
+          summary: The WAL of {{ $labels.pod }} failed or was corrupt
+          description: "{{ $labels.pod }} restarted after a failed WAL write or fsync, or set a corrupt store aside. Check its disk."
+      - alert: HeadwaterStoreCorrupt
+        expr: max by (namespace, streamcluster) (headwater_peers_corrupt) > 0
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: A node of {{ $labels.namespace }}/{{ $labels.streamcluster }} cannot repair its corrupt store
+          description: The node stays down, because some of its data has no healthy quorum elsewhere.
+
+  - name: headwater-streams
+    rules:
       - alert: HeadwaterMessagesDamaged
         expr: max by (namespace, streamcluster, pod, stream) (headwater_replica_damaged_messages) > 0
         labels: {severity: critical}
@@ -47,13 +87,6 @@ groups:
 
   - name: headwater-nodes
     rules:
-      - alert: HeadwaterCatalogueWithoutLeader
-        expr: max by (namespace, streamcluster) (headwater_meta_leader_known) == 0
-        for: 1m
-        labels: {severity: critical}
-        annotations:
-          summary: Cluster {{ $labels.namespace }}/{{ $labels.streamcluster }} has no quorum
-          description: No node knows a leader of the catalogue. Streams cannot be made or changed.
       - alert: HeadwaterNodeMissing
         expr: max by (namespace, streamcluster) (headwater_members - 1 - headwater_peers_up) > 0
         for: 5m
@@ -61,12 +94,6 @@ groups:
         annotations:
           summary: A node of {{ $labels.namespace }}/{{ $labels.streamcluster }} is missing
           description: Up to {{ $value }} nodes cannot be reached by the others. One more may end a quorum.
-      - alert: HeadwaterLogFailed
-        expr: headwater_wal_failed + headwater_wal_damaged > 0
-        labels: {severity: critical}
-        annotations:
-          summary: The log of {{ $labels.pod }} is broken
-          description: A write or a sync of the log of {{ $labels.pod }} failed, or damage was found in it at start.
       - alert: HeadwaterStoreFull
         expr: headwater_store_low == 1
         for: 1m
