@@ -18,6 +18,7 @@ from pathlib import Path
 
 import bad_changes
 from client import Client, LoginRefused, certificate, takes_changes
+from dead_nodes import replace_two_pods
 from lost_stream import volume_lost_with_r1_stream
 from replica_files import interval_replica_is_kept
 from world import (CLUSTERS, IMAGE, LONGEST_GAP, NEXT_IMAGE, OPERATOR_SPACE, ROOT, SPACE, STREAMS, TIMEOUT, Failed, Ledgers, cluster_tool, condition,
@@ -282,6 +283,15 @@ def b83_b88_a_roll_waits_and_goes_on(world):
     for reason in ("RollGranted", "PodEvicted", "PodRecovered"):
         told("headwater", reason, contains=(first,), namespace=SPACE)
     told("headwater", "RollCompleted", namespace=SPACE)
+
+
+# Last in its shard, because it leaves two pods on one Kubernetes node.
+@under_load
+@on_our_own
+def pods_on_dead_nodes_are_replaced(world):
+    """rollout.replaceAfter and kubectl headwater replace wait for an R1 stream, keep the old volume, and survive the node's return"""
+    operator = wait_until(TIMEOUT, "an operator leads", lambda: leading_operator(world))
+    replace_two_pods(world, world.ledger.machine, get("pod", operator, OPERATOR_SPACE)["spec"]["nodeName"])
 
 
 # ---------------------------------------------------------------- durability
