@@ -59,7 +59,7 @@ soak: ## CYCLES=500 kills and power cuts of real nodes under load, audited (8 s 
 	  $(CARGO) test --locked -q -p headwater-cluster-tests --test cluster -- --nocapture --test-threads 1 applications::
 	@$(MAKE) --no-print-directory sweep
 	@$(MAKE) --no-print-directory e2e ONLY=rounds ROUNDS=$(or $(ROUNDS),50)
-	@HEADWATER_LONG=1 $(MAKE) --no-print-directory e2e ONLY=canary_,broken_tls
+	@HEADWATER_LONG=1 $(MAKE) --no-print-directory e2e ONLY=dead_nodes,canary_,broken_tls
 	@tests/tools/install all
 	@HEADWATER_LONG=1 tests/apiserver/run --only delete_and_apply_again
 	@tests/apiserver/cost
