@@ -62,6 +62,7 @@ soak: ## CYCLES=500 kills and power cuts of real nodes under load, audited (8 s 
 	@HEADWATER_LONG=1 $(MAKE) --no-print-directory e2e ONLY=dead_nodes,canary_,broken_tls
 	@tests/tools/install all
 	@HEADWATER_LONG=1 tests/apiserver/run --only delete_and_apply_again
+	@HEADWATER_LONG=1 tests/apiserver/run --shard kinds
 	@tests/apiserver/cost
 
 # The tests that have a long form: see `is_long` in tests/cluster/tests/cluster/main.rs.
