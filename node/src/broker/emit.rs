@@ -15,7 +15,7 @@ use super::{Broker, Inbound};
 
 /// Bytes that may wait for all streams together. Further messages are dropped, as for a slow subscriber.
 const SHARED_BYTES: usize = 64 << 20;
-/// Bytes that may wait for a stream even when others have used up [`SHARED_BYTES`].
+/// A stream with fewer bytes waiting may use a reserve of the same size again.
 const RESERVED_BYTES: usize = 4 << 20;
 /// Bytes handed to a stream before other tasks run.
 const TURN_BYTES: usize = 256 << 10;
@@ -68,7 +68,8 @@ impl Emitted {
             self.wake.notify_one();
             Queue::default()
         });
-        if *bytes >= SHARED_BYTES && queue.bytes >= RESERVED_BYTES {
+        let limit = if queue.bytes < RESERVED_BYTES { 2 * SHARED_BYTES } else { SHARED_BYTES };
+        if *bytes >= limit {
             queue.dropped += 1;
             return None;
         }
