@@ -1,17 +1,35 @@
 //! Handing leadership over: who takes it, and how long to wait for that.
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use futures::StreamExt;
 use headwater_core::catalog::NodeName;
 
 use crate::node::Context;
 use crate::raft::{GroupState, RaftGroup};
+use crate::stream::StreamReplica;
 use crate::transport::NodeId;
 
 /// A handed-over leadership must have moved within this time.
 const PATIENCE: Duration = Duration::from_secs(5);
 /// How often it is looked whether the chosen one can still take over.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
+/// Transfers that run at once when a node gives up all its streams.
+const CONCURRENT_TRANSFERS: usize = 32;
+
+/// Transfers every replicated stream that this node leads. Returns those that it still leads, with the reason.
+pub(crate) async fn hand_over_streams(
+    context: &Context,
+    preferred: Option<&NodeName>,
+) -> Vec<(Arc<StreamReplica>, String)> {
+    let mut transfers = Vec::new();
+    for replica in context.streams.all_local().into_iter().filter(|r| r.leads() && r.is_replicated()) {
+        transfers.push(async move { replica.hand_over(context, preferred).await.err().map(|why| (replica, why)) });
+    }
+    let failures: Vec<_> = futures::stream::iter(transfers).buffer_unordered(CONCURRENT_TRANSFERS).collect().await;
+    failures.into_iter().flatten().collect()
+}
 
 /// Hands the group to `preferred`, or to the follower that is closest behind; resolves when leadership has moved.
 pub(crate) async fn hand_over(

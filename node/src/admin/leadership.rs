@@ -45,11 +45,8 @@ pub(crate) async fn transfer(context: &Arc<Context>, body: &LeadershipTransfer) 
     let Some(stream) = &body.stream else {
         fence::verify(context, body.fence).await?;
         context.holds.pause(balance::AFTER_TRANSFER);
-        let led: Vec<_> = context.streams.all_local().into_iter().filter(|r| r.leads() && r.is_replicated()).collect();
-        for replica in led {
-            replica.hand_over(context, to.as_ref()).await.map_err(|why| busy(context, &replica, &why))?;
-        }
-        return Ok(Taken::Here);
+        let failures = crate::handover::hand_over_streams(context, to.as_ref()).await;
+        return failures.first().map_or(Ok(Taken::Here), |(replica, why)| Err(busy(context, replica, why)));
     };
     let id = context.streams.id_of(stream).ok_or_else(|| Refusal::not_found(format!("there is no stream {stream}")))?;
     match context.streams.owner(id) {

@@ -86,10 +86,8 @@ async fn tend(admin: Arc<Admin>) {
 }
 
 async fn hand_over_all(context: &Arc<Context>) {
-    for replica in context.streams.all_local().into_iter().filter(|r| r.leads() && r.is_replicated()) {
-        if let Err(why) = replica.hand_over(context, None).await {
-            tracing::debug!(stream = replica.spec.name, why, "still led here; tried again");
-        }
+    for (replica, why) in crate::handover::hand_over_streams(context, None).await {
+        tracing::debug!(stream = replica.spec.name, why, "still led here; tried again");
     }
     let Some(raft) = context.meta.raft().filter(|_| context.meta.leads()) else { return };
     let up = |id: &u64| *id != context.node_id && context.transport.is_up(*id);

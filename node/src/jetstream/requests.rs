@@ -21,6 +21,8 @@ use crate::transport::NodeId;
 
 /// How long a forwarded batch waits for the link that its acks need. Then it is stored without.
 const RETURN_LINK_TIMEOUT: Duration = Duration::from_secs(2);
+/// A held publish stops waiting for backpressure before it would expire. The hard limits still apply.
+const BACKPRESSURE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The stream's leader, if it can take requests from this node now.
 pub(super) fn leader(context: &Context, stream: u64) -> Owner {
@@ -111,10 +113,11 @@ impl Request for Publish {
         self.msg.bytes()
     }
 
-    fn attempt(&self, context: &Arc<Context>, stream: u64, _waited: Duration) -> Attempt {
+    fn attempt(&self, context: &Arc<Context>, stream: u64, waited: Duration) -> Attempt {
+        let may_wait = waited < BACKPRESSURE_TIMEOUT;
         match leader(context, stream) {
-            Owner::Here(replica) if replica.is_full() => Attempt::Later,
-            Owner::Node(node) if context.forwards.is_full(&context.transport, node) => Attempt::Later,
+            Owner::Here(replica) if may_wait && replica.is_full() => Attempt::Later,
+            Owner::Node(node) if may_wait && context.forwards.is_full(&context.transport, node) => Attempt::Later,
             leader => publish(context, &leader, self.from.as_ref(), stream, &self.msg.get()),
         }
     }

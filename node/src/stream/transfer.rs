@@ -29,6 +29,8 @@ const REQUEST_BYTES: usize = 4 << 20;
 
 /// After this long the transfer continues without the step: a leader with a stalled disk or peer must still step down.
 const STEP_TIMEOUT: Duration = Duration::from_secs(2);
+/// All steps between holding publishes and the transfer. Held publishes expire after 4 s.
+const QUIESCE_TIMEOUT: Duration = Duration::from_millis(2_500);
 const POLL_MAX: Duration = Duration::from_millis(20);
 
 /// False if the step timed out.
@@ -70,8 +72,9 @@ impl StreamReplica {
         let term = raft.standing().term;
         let _parked = self.park_pumps();
         let pause = Pause::begin(context, stream);
+        let deadline = tokio::time::Instant::now() + QUIESCE_TIMEOUT;
         let confirmed = until(|| pause.is_confirmed()).await;
-        let answered = self.answer_in_flight().await;
+        let answered = tokio::time::timeout_at(deadline, self.answer_in_flight()).await.unwrap_or(false);
         if !confirmed || !answered {
             tracing::warn!(stream = self.spec.name, confirmed, answered, "leadership moves with publishes in flight");
         }
