@@ -257,6 +257,6 @@ fn the_number_of_rules_is_the_number_tested() {
             _ => 0,
         }
     }
-    assert_eq!(count(&schema(&crd::stream())), 27);
-    assert_eq!(count(&schema(&crd::cluster())), 11);
+    assert_eq!(count(&schema(&crd::stream())), 28);
+    assert_eq!(count(&schema(&crd::cluster())), 18);
 }

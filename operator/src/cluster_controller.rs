@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures::{Stream, StreamExt as _};
 use k8s_openapi::NamespaceResourceScope;
 use k8s_openapi::api::apps::v1::StatefulSet;
-use k8s_openapi::api::core::v1::{ConfigMap, Pod, Service, ServiceAccount};
+use k8s_openapi::api::core::v1::{Pod, Service, ServiceAccount};
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use kube_client::core::{PartialObjectMeta, Resource};
@@ -63,7 +63,6 @@ pub(crate) async fn run(context: Arc<Context>, stop: watch::Receiver<bool>) {
         .watches_stream(parts::<Pod>(&context), |pod| cluster_of(&pod))
         .watches_stream(parts::<StatefulSet>(&context), drifted(&context))
         .watches_stream(parts::<Service>(&context), drifted(&context))
-        .watches_stream(parts::<ConfigMap>(&context), drifted(&context))
         .watches_stream(parts::<ServiceAccount>(&context), drifted(&context))
         .watches_stream(parts::<PodDisruptionBudget>(&context), drifted(&context))
         .watches_stream(parts::<NetworkPolicy>(&context), drifted(&context))

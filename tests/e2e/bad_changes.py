@@ -92,7 +92,7 @@ def evicted(world: World) -> str:
     return str(wait_until(60, "the canary is evicted", terminating))
 
 
-def gap(world: World, limit: float) -> float:
+def gap(world: Any, limit: float) -> float:
     """Ends one phase of publishing and starts the next."""
     runs = world.ledger.rest()
     world.ledger.publish()

@@ -147,7 +147,7 @@ class Ledgers:
                 "nodeSelector": {"kubernetes.io/hostname": machine}, "containers": containers, "volumes": volumes}}},
         }))
         kubectl("rollout", "status", "daemonset/ledger", "-n", home, "--timeout=60s", timeout=70)
-        pod = json.loads(kubectl("get", "pods", "-n", home, "-o", "json")[0])["items"][0]["metadata"]["name"]
+        pod = json.loads(kubectl("get", "pods", "-n", home, "-l", "app=ledger", "-o", "json")[0])["items"][0]["metadata"]["name"]
         attach = ["kubectl", "attach", "--quiet", "-i", "-n", home, pod, "-c"]
         self.attached = {stream: subprocess.Popen([*attach, stream.lower()], stdin=subprocess.PIPE, stdout=subprocess.PIPE)
                          for stream in self.STREAMS}

@@ -157,7 +157,12 @@ class Types:
 
 
 def lines(source: Path) -> Iterator[str]:
-    details = ("operator/client/src/loaded_config.rs", "crds/src/status/recovery.rs", "operator/plan/src/wire/*.rs", "operator/plan/src/consumer/wire.rs")
+    details = (
+        "operator/client/src/loaded_config.rs",
+        "crds/src/status/recovery.rs",
+        "operator/plan/src/wire/*.rs",
+        "operator/plan/src/consumer/wire.rs",
+    )
     plan = ("operator/plan/src/topology.rs", "operator/plan/src/wire.rs")
     admin = Types(rust(source, *details, "node/src/admin/*.rs", "crds/src/*.rs", *plan))
     nats = Types(rust(source, "node/protocol/src/*.rs", "node/protocol/src/api/*.rs"))
