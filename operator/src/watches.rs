@@ -6,7 +6,7 @@
 use std::fmt::Debug;
 use std::time::Duration;
 
-use futures::{Stream, TryStreamExt as _};
+use futures::{Stream, StreamExt as _, TryStreamExt as _};
 use kube_client::{Api, Resource};
 use kube_runtime::{WatchStreamExt as _, watcher};
 use serde::de::DeserializeOwned;
@@ -17,7 +17,10 @@ const WATCH_SECONDS: u32 = 20;
 /// reconnects without a log line. Twice this is under a minute: the first retry may draw a dead pooled connection.
 pub(crate) const READ_TIMEOUT: Duration = Duration::from_secs(24);
 
-/// A watcher with backoff that logs its errors.
+/// A watcher with backoff that logs its errors and yields none.
+///
+/// A controller pauses all its watches after an error in any, for twice as long each time. Eight that fail together
+/// would stop it for minutes.
 pub(crate) fn watch<K>(
     api: Api<K>,
     config: watcher::Config,
@@ -29,4 +32,5 @@ where
     watcher(api, config.timeout(WATCH_SECONDS))
         .inspect_err(move |error| warn!(%resource, %error, "watch failed; reconnecting"))
         .default_backoff()
+        .filter(|event| std::future::ready(event.is_ok()))
 }
