@@ -583,6 +583,7 @@ impl Pass<'_> {
 
     /// Writes the status if that is due; `now` if something is to be done next that it tells of.
     async fn publish(&self, computed: StreamClusterStatus, due: bool) -> kube_client::Result<()> {
+        let computed = crate::definitions::storable("StreamCluster", computed);
         let published = self.cluster.status.clone().unwrap_or_default();
         let recently =
             self.context.note(&self.uid, |note| note.status_written.is_some_and(|at| at.elapsed() < WORDING_PAUSE));

@@ -246,8 +246,8 @@ pub struct NodeConfig {
     pub scrub_rate: Option<Quantity>,
     /// Interval between the starts of two scrub passes. Default: 24h.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(length(min = 2, max = 32), regex(pattern = r"^([0-9]+(\.[0-9]+)?(ms|s|m|h))+$"))]
-    #[x_kube(validation = Rule::new("duration(self) >= duration('1s')").message("config.scrubEvery must be at least 1s; scrubRate: 0 disables scrubbing"))]
+    #[schemars(length(min = 2, max = 32), regex(pattern = r"^([1-9][0-9]{0,4}d)?([0-9]+(\.[0-9]+)?(ms|s|m|h))*$"))]
+    #[x_kube(validation = Rule::new("self.contains('d') || duration(self) >= duration('1s')").message("config.scrubEvery must be at least 1s; scrubRate: 0 disables scrubbing"))]
     pub scrub_every: Option<String>,
     /// Longest network round trip between two nodes, from 200ms to 500ms. A higher value makes failover slower. Nodes of
     /// release 0.1.0 do not start with it. Default: 200ms.
