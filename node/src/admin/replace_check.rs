@@ -7,6 +7,7 @@ use axum::Json;
 use axum::extract::{Path, Request, State};
 use futures::future::join_all;
 use headwater_core::catalog::{NodeName, StreamEntry};
+use headwater_core::ids::RaftNodeId;
 use headwater_plan::redundancy::{self, PlacedGroup, ReplaceCheck};
 use headwater_plan::wire::RecoveryReport;
 
@@ -17,7 +18,9 @@ use crate::node::Context;
 
 /// A node that takes longer to report counts as unhealthy.
 const REPORT_TIMEOUT: Duration = Duration::from_millis(1500);
-const LEADER_TIMEOUT: Duration = Duration::from_millis(2500);
+/// Time between the two rounds of reports, for entries in flight to arrive.
+const IN_FLIGHT: Duration = Duration::from_millis(250);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(4);
 
 pub(super) async fn get(
     State(admin): State<Arc<Admin>>,
@@ -44,9 +47,10 @@ pub(crate) async fn check(context: &Arc<Context>, name: &str) -> Result<ReplaceC
 
 async fn as_leader(context: &Arc<Context>, name: &str) -> Result<ReplaceCheck, Refusal> {
     let peers = context.transport.peers().into_iter().map(|hello| hello.node_id).collect::<Vec<_>>();
-    let asked = peers.into_iter().map(|id| peer::get::<RecoveryReport>(context, id, "/v1/recovery", REPORT_TIMEOUT));
-    let mut reports: Vec<RecoveryReport> = join_all(asked).await.into_iter().flatten().collect();
-    reports.push(recovery::report(context));
+    let earlier = collect(context, peers).await;
+    tokio::time::sleep(IN_FLIGHT).await;
+    let answered = earlier.iter().map(|report| report.node_id).filter(|id| *id != context.node_id).collect::<Vec<_>>();
+    let reports = collect(context, answered).await;
 
     // The catalog is read last, so that a stream created meanwhile is not overlooked.
     let state = context.meta.state().filter(|state| state.leads_a_majority() && state.commit_known);
@@ -60,12 +64,27 @@ async fn as_leader(context: &Arc<Context>, name: &str) -> Result<ReplaceCheck, R
         group: stream.group.get(),
         stream: stream.key.name.clone(),
         nodes: stream.replicas.iter().map(|replica| replica.node.as_str().to_owned()).collect(),
-        held: stream.members().any(|replica| stream.incarnation_of(replica) == incarnation),
+        held: is_held(stream, name, incarnation),
     };
     context.meta.read(|c| groups.extend(c.streams().map(placed)));
     let up =
         reports.iter().any(|report| report.node_id == incarnation.get()) || context.transport.is_up(incarnation.get());
-    Ok(redundancy::check(name, up, &groups, &reports))
+    Ok(redundancy::check(name, up, &groups, &earlier, &reports))
+}
+
+async fn collect(context: &Arc<Context>, peers: Vec<u64>) -> Vec<RecoveryReport> {
+    let asked = peers.into_iter().map(|id| peer::get::<RecoveryReport>(context, id, "/v1/recovery", REPORT_TIMEOUT));
+    let mut reports: Vec<RecoveryReport> = join_all(asked).await.into_iter().flatten().collect();
+    reports.push(recovery::report(context));
+    reports
+}
+
+/// An R1 memory stream has nothing in the store, nor has an R1 stream that was lost with an earlier one.
+fn is_held(stream: &StreamEntry, name: &str, incarnation: RaftNodeId) -> bool {
+    stream.replica_on(name).is_some_and(|replica| {
+        stream.members().count() > 1
+            || (stream.incarnation_of(replica) == incarnation && stream.config["storage"] != "memory")
+    })
 }
 
 fn unknown(name: &str) -> Refusal {

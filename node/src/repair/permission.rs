@@ -24,7 +24,7 @@ use crate::watched_files::Watched;
 pub(crate) const REQUEST: &[u8] = b"headwater-repair 1 ";
 /// Long enough for the peers to replace the leaders that this node had.
 const GIVE_UP_AFTER: Duration = Duration::from_secs(15);
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(4);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(7);
 const RETRY: Duration = Duration::from_millis(500);
 
 #[derive(Serialize, Deserialize)]

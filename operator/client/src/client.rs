@@ -139,7 +139,8 @@ impl AdminClient {
     /// # Errors
     /// See [`ClientError`].
     pub async fn replace_check(&self, node: &str, name: &str) -> Result<ReplaceCheck, ClientError> {
-        self.read(node, &["v1", "nodes", name, "replace-check"]).await
+        // It waits for two rounds of reports from all nodes.
+        self.call(node, Method::GET, &["v1", "nodes", name, "replace-check"], None::<&()>, CHANGE_DEADLINE).await
     }
 
     /// `POST /v1/maintenance`: the node hands over what it leads, and leads nothing for a while.

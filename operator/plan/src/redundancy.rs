@@ -29,7 +29,7 @@ pub struct ReplaceCheck {
 pub struct Risk {
     /// Name of the stream; empty for the catalog.
     pub stream: String,
-    /// Whether the node's store holds a replica of it.
+    /// Whether the node's store holds data of it.
     pub held: bool,
     /// It has too few replicas, so waiting does not help.
     pub permanent: bool,
@@ -64,14 +64,26 @@ pub struct PlacedGroup {
     pub stream: String,
     /// The nodes that are meant to vote. They differ from the voters while a replica moves.
     pub nodes: Vec<String>,
-    /// Whether the store in question holds a replica.
+    /// Whether the store in question holds data of it.
     pub held: bool,
 }
 
 type Replica<'a> = (&'a RecoveryReport, &'a GroupReport);
 
 /// Checks every group against the reports of the nodes that answered. What is not reported counts as unhealthy.
-pub fn check(node: &str, up: bool, groups: &[PlacedGroup], reports: &[RecoveryReport]) -> ReplaceCheck {
+///
+/// A follower counts only if it has everything that its leader had in the `earlier` reports, taken a moment before.
+/// Comparing within one round would fail for any busy stream.
+pub fn check(
+    node: &str,
+    up: bool,
+    groups: &[PlacedGroup],
+    earlier: &[RecoveryReport],
+    reports: &[RecoveryReport],
+) -> ReplaceCheck {
+    let leaders = earlier.iter().flat_map(|report| &report.groups).filter(|group| group.role == ReplicaRole::Leader);
+    let log_ends: BTreeMap<(u64, u64), u64> = leaders.map(|g| ((g.group, g.term), g.watermarks.accepted)).collect();
+    let log_end = |g: &GroupReport| log_ends.get(&(g.group, g.term)).copied().unwrap_or(g.watermarks.accepted);
     let mut replicas: BTreeMap<u64, Vec<Replica<'_>>> = BTreeMap::new();
     let mut healthy_nodes = BTreeSet::new();
     for report in reports.iter().filter(|report| report.node != node) {
@@ -86,7 +98,7 @@ pub fn check(node: &str, up: bool, groups: &[PlacedGroup], reports: &[RecoveryRe
     for placed in groups {
         let replicas = replicas.remove(&placed.group).unwrap_or_default();
         let leader = leader(&replicas);
-        let healthy = leader.map(|leader| healthy_voters(leader, &replicas)).unwrap_or_default();
+        let healthy = leader.map(|leader| healthy_voters(leader, log_end(leader), &replicas)).unwrap_or_default();
         for name in placed.nodes.iter().filter(|name| !healthy.contains(name.as_str())) {
             healthy_nodes.remove(name);
         }
@@ -108,11 +120,12 @@ fn leader<'a>(replicas: &[Replica<'a>]) -> Option<&'a GroupReport> {
     replicas.iter().map(|(_, group)| *group).find(|g| g.term == term && g.phase.serves() && leads_a_quorum(g))
 }
 
-fn healthy_voters<'a>(leader: &GroupReport, replicas: &[Replica<'a>]) -> BTreeSet<&'a str> {
+fn healthy_voters<'a>(leader: &GroupReport, log_end: u64, replicas: &[Replica<'a>]) -> BTreeSet<&'a str> {
     let mut healthy = BTreeSet::new();
     for &(report, group) in replicas {
+        let is_current = group.term == leader.term && group.watermarks.accepted >= log_end;
         // By incarnation: a node that came back empty does not hold the vote of its old store.
-        if group.phase.serves() && leader.voters.iter().any(|voter| voter.node_id == report.node_id) {
+        if is_current && group.phase.serves() && leader.voters.iter().any(|voter| voter.node_id == report.node_id) {
             healthy.insert(report.node.as_str());
         }
     }

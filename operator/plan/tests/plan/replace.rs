@@ -25,7 +25,7 @@ fn report(id: u64, size: u64) -> RecoveryReport {
 
 fn without_n1(nodes: &[u64], reports: &[RecoveryReport]) -> ReplaceCheck {
     let nodes = nodes.iter().map(|id| format!("n{id}")).collect();
-    check("n1", false, &[PlacedGroup { group: 7, stream: "S".into(), nodes, held: true }], reports)
+    check("n1", false, &[PlacedGroup { group: 7, stream: "S".into(), nodes, held: true }], reports, reports)
 }
 
 #[test]
@@ -45,7 +45,9 @@ fn a_store_is_redundant_only_with_a_leader_and_a_majority_elsewhere() {
 
 #[test]
 fn replicas_that_answer_but_cannot_vote_do_not_count() {
-    let faults: [fn(&mut [RecoveryReport]); 8] = [
+    let faults: [fn(&mut [RecoveryReport]); 10] = [
+        |r| r[0].groups[0].watermarks.accepted = 1,
+        |r| r[1].groups[0].term = 2,
         |r| r[1].groups[0].phase = ReplicaPhase::CatchingUp,
         |r| r[1].groups[0].phase = ReplicaPhase::Quarantined,
         |r| r[1].groups[0].term = 4,
@@ -65,6 +67,21 @@ fn replicas_that_answer_but_cannot_vote_do_not_count() {
     }
     let moving = without_n1(&[1, 2, 4], &healthy);
     assert_eq!(summary(&moving.at_risk), "stream S has only 1 of 3 voters healthy on the other nodes");
+}
+
+#[test]
+fn a_follower_of_a_busy_stream_must_have_what_its_leader_had_a_moment_before() {
+    let at = |id: u64, accepted: u64| {
+        let mut report = report(id, 3);
+        report.groups[0].watermarks.accepted = accepted;
+        report
+    };
+    let nodes = ["n1", "n2", "n3"].map(String::from).to_vec();
+    let groups = [PlacedGroup { group: 7, stream: "S".into(), nodes, held: true }];
+    for (follower, is_safe) in [(99, false), (100, true)] {
+        let found = check("n1", false, &groups, &[at(2, 100)], &[at(2, 150), at(3, follower)]);
+        assert_eq!(found.at_risk.is_empty(), is_safe, "{found:?}");
+    }
 }
 
 const TIMEOUT: Trigger = Trigger::Timeout { after_ms: 100, now: Now::from_unix_ms(1_000) };

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
+use async_nats::jetstream::stream::{Config, StorageType};
 use headwater_audit::Ledger;
 use headwater_cluster_tests::{Cluster, Load, LoadOptions};
 
@@ -51,7 +52,10 @@ async fn restart_and_recover(cluster: &mut Cluster, node: usize) -> anyhow::Resu
     cluster
         .until(LIMIT, "the node has recovered its replica", async |cluster: &mut Cluster| {
             let recovery = cluster.recovery(node).await?;
-            ensure!(recovery.stream("R3").is_some() && recovery.is_recovered(), "not yet");
+            ensure!(
+                ["", "R3"].into_iter().all(|name| recovery.stream(name).is_some_and(|g| g.phase == "Recovered")),
+                "not yet"
+            );
             Ok(())
         })
         .await
@@ -152,26 +156,30 @@ fn two_corrupt_nodes_of_three_both_keep_their_stores() {
     });
 }
 
+/// An R1 memory stream ended with the process, so it holds up neither the repair nor the cleanup.
 #[test]
 fn a_corrupt_store_gives_way_on_a_full_disk() {
     run_on(Cluster::on_small_disks(420 << 20), async |cluster| {
         let ledger = Ledger::new();
         start_load(cluster, &ledger).await?.finish().await?;
-        cluster.stop(0)?;
-        flip(&first_segment(cluster, 0)?)?;
-        let spare = cluster.nodes()[0].store().join("spare");
+        cluster.create_stream(Config { storage: StorageType::Memory, ..Cluster::stream_config("MEMORY", 1) }).await?;
+        let node = cluster.leader_of("MEMORY").await?;
+        cluster.stop(node)?;
+        flip(&first_segment(cluster, node)?)?;
+        let spare = cluster.nodes()[node].store().join("spare");
         fs::File::create(&spare)?.write_all_at(&vec![1; 8 << 20], 0)?;
-        cluster.disk(0).fill()?;
+        cluster.disk(node).fill()?;
         fs::remove_file(spare)?;
-        restart_and_recover(cluster, 0).await?;
-        ensure!(cluster.nodes()[0].log_text().contains("cannot hold two copies"), "nothing made way");
+        restart_and_recover(cluster, node).await?;
+        ensure!(cluster.nodes()[node].log_text().contains("cannot hold two copies"), "nothing made way");
         cluster
             .until(LIMIT, "the rest is deleted too", async |cluster: &mut Cluster| {
-                ensure!(set_aside(cluster, 0, "meta")? == 0, "still there");
+                ensure!(set_aside(cluster, node, "meta")? == 0, "still there");
                 Ok(())
             })
             .await?;
-        cluster.disk(0).free()?;
+        cluster.disk(node).free()?;
+        cluster.jetstream().await?.delete_stream("MEMORY").await?;
         cluster.wait_replicas("R3").await?;
         cluster.audit_each_leader("R3", &ledger).await
     });
