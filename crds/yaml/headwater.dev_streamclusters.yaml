@@ -144,11 +144,11 @@ spec:
                     description: 'Interval between the starts of two scrub passes. Default: 24h.'
                     maxLength: 32
                     minLength: 2
-                    pattern: ^([0-9]+(\.[0-9]+)?(ms|s|m|h))+$
+                    pattern: ^([1-9][0-9]{0,4}d)?([0-9]+(\.[0-9]+)?(ms|s|m|h))*$
                     type: string
                     x-kubernetes-validations:
                     - message: 'config.scrubEvery must be at least 1s; scrubRate: 0 disables scrubbing'
-                      rule: duration(self) >= duration('1s')
+                      rule: self.contains('d') || duration(self) >= duration('1s')
                   scrubRate:
                     description: 'Bytes per second at which the scrubber checks stored messages for corruption; 0 disables it. Default: 8Mi.'
                     maxLength: 32
