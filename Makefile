@@ -56,10 +56,10 @@ soak: ## CYCLES=500 kills and power cuts of real nodes under load, audited (8 s 
 	@HEADWATER_BIN=$(TARGET_DIR)/debug/headwater HEADWATER_SOAK_CYCLES=$(CYCLES) HEADWATER_SOAK_SEED=$(SEED) \
 	  $(CARGO) test --locked -q -p headwater-cluster-tests --test cluster -- --nocapture soak
 	@HEADWATER_BIN=$(TARGET_DIR)/debug/headwater HEADWATER_LONG=1 \
-	  $(CARGO) test --locked -q -p headwater-cluster-tests --test cluster -- --nocapture --test-threads 1 applications::
+	  $(CARGO) test --locked -q -p headwater-cluster-tests --test cluster -- --nocapture --test-threads 1 applications:: balance::leaders
 	@$(MAKE) --no-print-directory sweep
 	@$(MAKE) --no-print-directory e2e ONLY=rounds ROUNDS=$(or $(ROUNDS),50)
-	@HEADWATER_LONG=1 $(MAKE) --no-print-directory e2e ONLY=dead_nodes,canary_,broken_tls
+	@HEADWATER_LONG=1 $(MAKE) --no-print-directory e2e ONLY=dead_nodes,leaders_even,canary_,broken_tls
 	@tests/tools/install all
 	@HEADWATER_LONG=1 tests/apiserver/run --only delete_and_apply_again
 	@HEADWATER_LONG=1 tests/apiserver/run --shard kinds

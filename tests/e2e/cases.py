@@ -17,6 +17,7 @@ import time
 from pathlib import Path
 
 import bad_changes
+import spreading
 from client import Client, LoginRefused, certificate, takes_changes
 from dead_nodes import replace_two_pods
 from lost_stream import volume_lost_with_r1_stream
@@ -355,6 +356,12 @@ def a_crashed_container_keeps_its_interval_replica(world):
 
 
 # ---------------------------------------------------------------- machines and disks
+
+case(on_our_own(spreading.pods_spread_without_zone_labels))
+case(on_our_own(spreading.node_labels_become_zones_and_tags))
+if os.environ.get("HEADWATER_LONG"):
+    under_load(spreading.leaders_even_out_after_maintenance)
+
 
 @under_load
 def b65_each_machine_is_drained(world):
