@@ -71,9 +71,10 @@ def _replaced_while_dead(world: World, node: str, pod: str) -> Iterator[None]:
     try:
         if not LONG:
             # The node controller would write this after its 40 s grace period.
-            ready = {"type": "Ready", "status": "Unknown", "lastTransitionTime": time.strftime("%FT%TZ", time.gmtime())}
-            status = json.dumps({"status": {"conditions": [ready]}})
-            kubectl("patch", "node", node, "--subresource=status", "-p", status)
+            ready = {"type": "Ready", "lastTransitionTime": time.strftime("%FT%TZ", time.gmtime())}
+            for what, value in ((f"node/{node}", "Unknown"), (f"pod/{pod}", "False")):
+                status = json.dumps({"status": {"conditions": [ready | {"status": value}]}})
+                kubectl("patch", what, "-n", SPACE, "--subresource=status", "-p", status)
         wait_until(90, f"{node} is not Ready", lambda: not _is_ready(node))
         yield
         wait_until(90, f"{pod} has a new volume", lambda: _volume(pod) not in (None, old))

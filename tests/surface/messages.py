@@ -35,6 +35,7 @@ ADMIN = {
     "node-response": "NodeReport",
     "nodes-response": "NodesReport",
     "recovery-response": "DetailedReport",
+    "replace-check-response": "ReplaceCheck",
     "restart-check-response": "RestartCheck",
     "stream-delete-request": "StreamDelete",
     "stream-put-request": "StreamPut",

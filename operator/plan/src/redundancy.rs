@@ -87,7 +87,7 @@ pub fn check(
     let mut replicas: BTreeMap<u64, Vec<Replica<'_>>> = BTreeMap::new();
     let mut healthy_nodes = BTreeSet::new();
     for report in reports.iter().filter(|report| report.node != node) {
-        if report.groups.iter().all(|group| group.phase.serves()) {
+        if report.live_groups().all(|group| group.phase.serves()) {
             healthy_nodes.insert(report.node.clone());
         }
         for group in &report.groups {
@@ -97,6 +97,10 @@ pub fn check(
     let mut at_risk = Vec::new();
     for placed in groups {
         let replicas = replicas.remove(&placed.group).unwrap_or_default();
+        // An R1 stream that another node has already lost has nothing left to protect.
+        if !placed.held && replicas.iter().any(|(_, group)| group.is_lost()) {
+            continue;
+        }
         let leader = leader(&replicas);
         let healthy = leader.map(|leader| healthy_voters(leader, log_end(leader), &replicas)).unwrap_or_default();
         for name in placed.nodes.iter().filter(|name| !healthy.contains(name.as_str())) {

@@ -84,6 +84,18 @@ fn a_follower_of_a_busy_stream_must_have_what_its_leader_had_a_moment_before() {
     }
 }
 
+#[test]
+fn a_stream_that_another_node_has_already_lost_holds_nothing_up() {
+    let groups = [PlacedGroup { group: 7, stream: "S".into(), nodes: vec!["n2".into()], held: false }];
+    let mut reports = [report(2, 1)];
+    reports[0].groups[0].phase = ReplicaPhase::Failed;
+    assert_eq!(check("n1", false, &groups, &reports, &reports).at_risk.len(), 1, "failed, but not lost");
+    reports[0].groups[0].phase_why =
+        Some("this node has an empty disk in place of the one that held the only copy of ".into());
+    let found = check("n1", false, &groups, &reports, &reports);
+    assert!(found.at_risk.is_empty() && found.healthy_nodes == ["n2"], "{found:?}");
+}
+
 const TIMEOUT: Trigger = Trigger::Timeout { after_ms: 100, now: Now::from_unix_ms(1_000) };
 const COMMAND: Trigger = Trigger::Command { accept_loss: false };
 const CONFIRMED: Trigger = Trigger::Command { accept_loss: true };
