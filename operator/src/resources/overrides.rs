@@ -3,6 +3,8 @@
 #[cfg(test)]
 mod tests;
 
+use std::path::{Component, Path};
+
 use serde_json::{Map, Value, json};
 
 use headwater_crds::StreamClusterSpec;
@@ -133,9 +135,26 @@ fn check_node(path: &str, node: &Value) -> Result<(), String> {
     }
     check_fields(path, node, &[DIRECTIVE, "command", "args"])?;
     check_list(path, node, "env", &RESERVED_ENV)?;
-    check_list(path, node, "volumeMounts", &[STORE, config::FOLDER])?;
+    check_mounts(path, node)?;
     check_list(path, node, "ports", &["cluster", "http"])?;
     check_client_port(path, node, "containerPort")
+}
+
+/// A mount at or beneath the store or the settings would hide their files.
+fn check_mounts(path: &str, node: &Value) -> Result<(), String> {
+    check_list(path, node, "volumeMounts", &[])?;
+    for written in items(&node["volumeMounts"]).iter().filter_map(|mount| mount["mountPath"].as_str()) {
+        let path = format!("{path}.volumeMounts[{written}]");
+        // The kubelet resolves a relative path from the root.
+        let target = Path::new("/").join(written);
+        if target.components().any(|part| part == Component::ParentDir) {
+            return Err(format!("{path}: the path must not contain .."));
+        }
+        if target.starts_with(STORE) || target.starts_with(config::FOLDER) {
+            return Err(reserved(&path));
+        }
+    }
+    Ok(())
 }
 
 fn check_service(service: &Value) -> Result<(), String> {
@@ -168,7 +187,7 @@ fn check_list(path: &str, object: &Value, field: &str, forbidden: &[&str]) -> Re
     let (Some(list), Some(key)) = (object.get(field), merge_key(field)) else { return Ok(()) };
     for item in list.as_array().ok_or_else(|| format!("{path}.{field} must be a list"))? {
         let name = item[key].as_str().ok_or_else(|| format!("{path}.{field}: every item needs a {key}"))?;
-        if forbidden.contains(&name.trim_end_matches('/')) {
+        if forbidden.contains(&name) {
             return Err(reserved(&format!("{path}.{field}[{name}]")));
         }
     }

@@ -45,6 +45,9 @@ fn overrides_that_would_break_the_cluster_are_rejected_by_path() {
         (node("$patch: delete"), "containers[node].$patch cannot"),
         (node("env: [{name: HEADWATER_STORE_DIR, value: /tmp}]"), "env[HEADWATER_STORE_DIR] cannot"),
         (node("volumeMounts: [{name: x, mountPath: /data/}]"), "volumeMounts[/data/] cannot"),
+        (node("volumeMounts: [{name: x, mountPath: /data/wal}]"), "volumeMounts[/data/wal] cannot"),
+        (node("volumeMounts: [{name: x, mountPath: ./etc//headwater/a}]"), "headwater/a] cannot"),
+        (node("volumeMounts: [{name: x, mountPath: /tmp/../data}]"), "must not contain .."),
         (node("ports: [{name: client, containerPort: 1}]"), "ports[client].containerPort cannot"),
         ("podTemplate: {metadata: {labels: {headwater.dev/cluster: x}}}".to_owned(), "labels[headwater.dev/cluster]"),
         ("service: {metadata: {labels: {app.kubernetes.io/managed-by: x}}}".to_owned(), "service.metadata.labels["),
@@ -54,6 +57,7 @@ fn overrides_that_would_break_the_cluster_are_rejected_by_path() {
         let error = check_overrides(&spec(&yaml)).unwrap_err();
         assert!(error.contains(expected), "{yaml}: {error}");
     }
+    assert_eq!(check_overrides(&spec(&node("volumeMounts: [{name: x, mountPath: /database}]"))), Ok(()));
     assert_eq!(check_overrides(&spec(&node("ports: [{name: client, containerPort: 4222, hostPort: 4222}]"))), Ok(()));
 }
 
