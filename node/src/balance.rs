@@ -67,16 +67,16 @@ async fn round(context: &Context, balancer: &mut Balancer) -> Result<(), String>
     }
     let loads = try_join_all(nodes.values().map(|id| poll(context, *id))).await?;
     let reports: Reports = nodes.keys().cloned().zip(loads).collect();
-    let now_ms = u64::try_from(context.started.elapsed().as_millis()).unwrap_or(u64::MAX);
-    let moves = context.meta.read(|c| balancer.plan(c, &reports, now_ms));
+    let now_ms = || u64::try_from(context.started.elapsed().as_millis()).unwrap_or(u64::MAX);
+    let moves = context.meta.read(|c| balancer.plan(c, &reports, now_ms()));
     for batch in moves.chunks(CONCURRENCY) {
         let asked = batch.iter().map(|planned| ask(context, nodes[&planned.leader], Request::Move(planned.clone())));
         let results = join_all(asked).await;
         for (planned, result) in batch.iter().zip(&results) {
             if let Err(error) = result {
                 tracing::info!(stream = %planned.stream, to = %planned.to, %error, "a balancing move failed");
-                balancer.back_off(planned.stream);
             }
+            balancer.record(planned, result.is_ok(), now_ms());
         }
         if results.iter().any(Result::is_err) {
             // The rest of the plan may be stale too.

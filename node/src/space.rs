@@ -156,7 +156,7 @@ pub(crate) async fn watch(context: Arc<Context>) {
 }
 
 /// Bytes of messages in this node's file-backed replicas.
-fn stored_bytes(context: &Context) -> u64 {
+pub(crate) fn stored_bytes(context: &Context) -> u64 {
     let mut bytes = 0;
     for replica in context.streams.all_local() {
         let inner = replica.lock();

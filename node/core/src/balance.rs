@@ -18,6 +18,9 @@ use crate::ids::StreamId;
 pub const SETTLE_MS: u64 = 15_000;
 /// Streams that may copy data to a new replica at the same time.
 pub const REPLICA_MOVES_MAX: usize = 4;
+/// A target is left out for this long after a failed move, and twice as long after each further one.
+const BACKOFF_MS_MIN: u64 = 4_000;
+const BACKOFF_MS_MAX: u64 = 3_600_000;
 
 /// What the balancer may move to or from a node.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
@@ -41,6 +44,8 @@ pub struct NodeLoad {
     pub mode: Mode,
     /// Free bytes above the node's minimum.
     pub spare_bytes: u64,
+    /// Bytes left until the store reaches its configured maximum, if it has one.
+    pub quota_bytes: Option<u64>,
     /// The replicated streams that it leads.
     pub leads: Vec<Leadership>,
     /// Streams whose replica on this node is recovering or damaged.
@@ -88,12 +93,30 @@ pub struct Balancer {
     boots: Vec<String>,
     /// Each stream's term, and the time from which it counts as unchanged.
     terms: BTreeMap<StreamId, (u64, u64)>,
+    /// Targets whose last move failed: the length of their backoff, and its end.
+    backoffs: BTreeMap<NodeName, (u64, u64)>,
 }
 
 impl Balancer {
-    /// Restarts the settling time of a stream whose move failed.
-    pub fn back_off(&mut self, stream: StreamId) {
-        self.terms.remove(&stream);
+    /// Records the outcome of a move. A failure delays its stream and its target, which is then offered one move per
+    /// plan until one succeeds.
+    pub fn record(&mut self, made: &Move, succeeded: bool, now_ms: u64) {
+        if !succeeded {
+            self.terms.remove(&made.stream);
+        }
+        // Concurrent moves count as one failure.
+        if self.is_backing_off(&made.to, now_ms) {
+            return;
+        }
+        let previous = self.backoffs.remove(&made.to);
+        if !succeeded {
+            let delay = previous.map_or(BACKOFF_MS_MIN, |(delay, _)| (delay * 2).min(BACKOFF_MS_MAX));
+            self.backoffs.insert(made.to.clone(), (delay, now_ms + delay));
+        }
+    }
+
+    fn is_backing_off(&self, node: &NodeName, now_ms: u64) -> bool {
+        self.backoffs.get(node).is_some_and(|(_, until)| now_ms < *until)
     }
 
     /// The next moves, at most one per stream. `now_ms` is a monotonic time.
@@ -103,6 +126,7 @@ impl Balancer {
         if boots != self.boots {
             self.boots = boots;
             earlier.clear();
+            self.backoffs.clear();
         }
         // A deposed leader may still claim a stream.
         let mut newest: BTreeMap<StreamId, (&NodeName, &Leadership)> = BTreeMap::new();
@@ -121,11 +145,14 @@ impl Balancer {
             groups.push(Group { leader, led, is_settled: now_ms.saturating_sub(since) >= SETTLE_MS });
         }
         let active = catalog.active_nodes().filter_map(|node| reports.get_key_value(&node.name));
-        let nodes = active.filter(|(_, report)| report.mode != Mode::Off).collect();
+        let nodes =
+            active.filter(|(node, report)| report.mode != Mode::Off && !self.is_backing_off(node, now_ms)).collect();
         let view = View { catalog, reports, nodes, groups };
         let mut moves = leaders::plan(&view);
         let transferred: BTreeSet<StreamId> = moves.iter().map(|transfer| transfer.stream).collect();
         moves.extend(replicas::plan(&view, &transferred));
+        let mut probed = BTreeSet::new();
+        moves.retain(|planned| !self.backoffs.contains_key(&planned.to) || probed.insert(planned.to.clone()));
         moves
     }
 }

@@ -24,6 +24,7 @@ pub(super) fn report(context: &Context) -> NodeLoad {
         boot_id: context.boot_id.clone(),
         mode: mode(context),
         spare_bytes: context.space.report().map_or(0, |space| space.free_bytes.saturating_sub(space.min_free_bytes)),
+        quota_bytes: context.config.max_store_size.map(|cap| cap.saturating_sub(crate::space::stored_bytes(context))),
         ..NodeLoad::default()
     };
     for replica in context.streams.all_local() {
@@ -69,7 +70,8 @@ pub(super) fn is_changing_durability(replica: &StreamReplica) -> bool {
 /// Makes a move, unless what it was planned from has changed.
 pub(super) async fn execute(context: &Context, planned: &Move) -> Result<(), String> {
     let replica = context.streams.local(planned.stream.get()).ok_or("the stream has no replica here")?;
-    let led = leadership(context, &replica, &context.node_names());
+    let names = context.node_names();
+    let led = leadership(context, &replica, &names);
     let led = led.filter(|led| led.term == planned.term).ok_or("the leader has changed")?;
     if led.is_busy || mode(context) == Mode::Off {
         return Err("balancing is paused".to_owned());
@@ -81,6 +83,10 @@ pub(super) async fn execute(context: &Context, planned: &Move) -> Result<(), Str
         return Err("the leader is pinned, or the target has fallen behind".to_owned());
     }
     replica.hand_over(context, Some(&planned.to)).await?;
+    let elected = replica.raft_state().and_then(|state| names.get(&state.leader?));
+    if let Some(other) = elected.filter(|name| name.as_str() != planned.to.as_str()) {
+        return Err(format!("{other} won the election instead"));
+    }
     tracing::info!(stream = replica.spec.name, to = %planned.to, "balancing: leadership transferred");
     Ok(())
 }

@@ -32,7 +32,8 @@ pub(super) fn plan(view: &View<'_>, skipped: &BTreeSet<StreamId>) -> Vec<Move> {
     let mut nodes = Nodes::new();
     for (name, report) in view.nodes.iter().filter(|(_, report)| report.mode == Mode::All) {
         let (topology, replicas) = (view.catalog.topology(name), view.catalog.replicas_on(name));
-        nodes.insert(*name, Node { topology, replicas, spare_bytes: report.spare_bytes });
+        let spare_bytes = report.spare_bytes.min(report.quota_bytes.unwrap_or(u64::MAX));
+        nodes.insert(*name, Node { topology, replicas, spare_bytes });
     }
     let (mut moves, mut movable) = (Vec::new(), Vec::new());
     for group in &view.groups {
@@ -86,6 +87,8 @@ fn cancellation(view: &View<'_>, group: &Group<'_>, entry: &StreamEntry) -> Opti
 /// The most useful move of one of the stream's followers.
 fn best<'a>(nodes: &Nodes<'a>, group: &Group<'_>, entry: &StreamEntry) -> Option<Candidate<'a>> {
     let tags = entry.placement_tags();
+    // Free memory is not known, so only a shared failure domain justifies moving a memory stream.
+    let is_on_disk = entry.config["storage"] != "memory";
     let holders = || nodes.iter().filter(move |(name, _)| entry.replica_on(name.as_str()).is_some());
     let targets = nodes.iter().filter(|(name, node)| {
         entry.replica_on(name.as_str()).is_none()
@@ -99,7 +102,7 @@ fn best<'a>(nodes: &Nodes<'a>, group: &Group<'_>, entry: &StreamEntry) -> Option
             let others = || holders().filter(move |(name, _)| **name != from).map(|(_, node)| &node.topology);
             let (before, after) = (source.topology.overlap(others()), target.topology.overlap(others()));
             let load_difference = source.replicas.saturating_sub(target.replicas);
-            if after < before || (after == before && load_difference >= 2) {
+            if after < before || (after == before && load_difference >= 2 && is_on_disk) {
                 let bytes = Reverse(group.led.bytes);
                 best =
                     best.max(Some(Candidate { separates_domains: after < before, load_difference, bytes, from, to }));

@@ -210,14 +210,57 @@ fn unfinished_moves_use_up_the_budget_and_are_reversed_if_their_target_dies() {
 }
 
 #[test]
-fn a_node_gets_no_replica_that_it_has_no_space_for() {
-    let mut world = World::skewed(12);
+fn a_node_gets_no_replica_that_exceeds_its_disk_or_its_quota() {
+    for (spare, quota) in [(2 * STREAM_BYTES, None), (u64::MAX, Some(2 * STREAM_BYTES))] {
+        let mut world = World::skewed(12);
+        world.converge();
+        world.add_nodes(1);
+        world.node(3).spare_bytes = spare;
+        world.node(3).quota_bytes = quota;
+        let moves = world.plan();
+        world.start(&moves);
+        assert_eq!((moves.len(), world.plan().len()), (1, 0));
+    }
+}
+
+#[test]
+fn memory_streams_do_not_move_for_load() {
+    let mut world = World::skewed(0);
+    for _ in 0..6 {
+        let (id, config) = (world.add_stream(3, &[]), json!({"storage": "memory"}));
+        world.run(CatalogCommand::UpdateStream {
+            id,
+            subjects: Vec::new(),
+            config,
+            expected_generation: None,
+            owner: None,
+        });
+    }
     world.converge();
     world.add_nodes(1);
-    world.node(3).spare_bytes = 2 * STREAM_BYTES;
-    let moves = world.plan();
-    world.start(&moves);
-    assert_eq!((moves.len(), world.plan().len()), (1, 0));
+    assert!(world.plan().is_empty());
+}
+
+#[test]
+fn a_target_that_cannot_take_over_is_probed_ever_more_rarely() {
+    let mut world = World::skewed(30);
+    let mut failures = 0;
+    while world.now_ms < 600_000 {
+        for planned in world.plan_after(2_000) {
+            let succeeds = planned.to != name(2);
+            world.balancer.record(&planned, succeeds, world.now_ms);
+            failures += usize::from(!succeeds);
+            if succeeds {
+                world.start(&[planned]);
+            }
+        }
+    }
+    // The first plan's ten transfers, then one after 4, 8, ... 256 s.
+    assert_eq!((failures, world.leader_counts()), (17, vec![15, 15, 0]));
+    let probe = world.plan_after(BACKOFF_MS_MAX);
+    world.start(&probe);
+    world.balancer.record(&probe[0], true, world.now_ms);
+    assert_eq!((probe.len(), world.plan().len()), (1, 9));
 }
 
 #[test]

@@ -153,3 +153,36 @@ fn replicas_spread_to_new_nodes_and_zones() {
         Ok(())
     });
 }
+
+#[test]
+#[ignore = "waits out the settling time twice; `make soak` runs it"]
+fn a_move_to_a_node_that_dies_is_reversed() {
+    run_on(async { Cluster::founded_by(3, 4) }, async |cluster| {
+        cluster.set_env("HEADWATER_BALANCE", "all");
+        cluster.set_env("HEADWATER_TOPOLOGY_HOST", "shared");
+        for node in 0..3 {
+            cluster.restart(node)?;
+        }
+        cluster.wait_jetstream().await?;
+        cluster.create_stream(Cluster::stream_config("S", 3)).await?;
+        cluster.set_env("HEADWATER_TOPOLOGY_HOST", "own");
+        cluster.restart(3)?;
+        cluster
+            .until(MINUTE, "a move to n4 starts", async |cluster: &mut Cluster| {
+                ensure!(counts(cluster, "replicas").await?.get(3) == Some(&1));
+                Ok(())
+            })
+            .await?;
+        cluster.kill9(3)?;
+        cluster
+            .until(MINUTE, "the move is reversed", async |cluster: &mut Cluster| {
+                let report = cluster.recovery(0).await?;
+                let group = report.stream("S").context("n1 has no replica")?;
+                let is_whole = group.learners.is_empty() && group.voters.len() == 3;
+                ensure!(is_whole && counts(cluster, "replicas").await? == [1, 1, 1, 0], "{group:?}");
+                Ok(())
+            })
+            .await?;
+        cluster.wait_replicas("S").await
+    });
+}
