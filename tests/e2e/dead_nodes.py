@@ -48,7 +48,7 @@ def _replace(pod: str, *flags: str, ok: bool = True) -> str:
 def _create_r1_stream_on(pod: str) -> None:
     for number in range(6):
         name = f"single-{number}"
-        metadata = {"name": name, "labels": {"single": "yes"}}
+        metadata = {"name": name, "labels": {"single": "yes"}, "annotations": {"headwater.dev/confirm-delete": name}}
         spec = {"subjects": [name], "replicas": 1, "deletionPolicy": "Delete"}
         stream = {"apiVersion": "headwater.dev/v1alpha1", "kind": "Stream", "metadata": metadata, "spec": spec}
         kubectl("create", "-n", SPACE, "-f", "-", stdin=json.dumps(stream))

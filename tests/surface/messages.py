@@ -163,6 +163,7 @@ def lines(source: Path) -> Iterator[str]:
         "crds/src/status/recovery.rs",
         "operator/plan/src/wire/*.rs",
         "operator/plan/src/consumer/wire.rs",
+        "operator/plan/src/redundancy.rs",
     )
     plan = ("operator/plan/src/topology.rs", "operator/plan/src/wire.rs")
     admin = Types(rust(source, *details, "node/src/admin/*.rs", "crds/src/*.rs", *plan))
