@@ -68,9 +68,12 @@ impl Census {
     }
 
     /// Counts these from now on. Only a process that leads watches any.
-    pub(crate) fn follow<K: Object>(&self, objects: Store<Guarded<K>>, clusters: Store<Guarded<StreamCluster>>) {
-        // Every kind brings the same clusters.
+    pub(crate) fn follow_clusters(&self, clusters: Store<Guarded<StreamCluster>>) {
+        // Called once.
         let _ = self.clusters.set(clusters);
+    }
+
+    pub(crate) fn follow<K: Object>(&self, objects: Store<Guarded<K>>) {
         self.kinds.lock().unwrap_or_else(PoisonError::into_inner).push(Box::new(move |census: &Self| {
             for object in objects.state() {
                 if let Some(status) = object.0.as_ref().ok().and_then(K::published) {

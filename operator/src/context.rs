@@ -158,6 +158,8 @@ pub(crate) struct Note {
     pub(crate) left_to: Option<String>,
     /// Nothing was to be done about it, nor awaited: what is remembered of its cluster will do for the next look.
     pub(crate) is_settled: bool,
+    /// When this process first saw that it is being deleted.
+    pub(crate) deletion_seen: Option<Instant>,
     touched: Instant,
 }
 
@@ -188,6 +190,7 @@ impl Notes {
             test_writes: Vec::new(),
             left_to: None,
             is_settled: false,
+            deletion_seen: None,
             touched: now,
         });
         note.touched = now;

@@ -10,7 +10,7 @@ use kube_client::{Api, Client, Error};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep, sleep_until};
 use tracing::warn;
 
 use headwater_crds::crd::unknown_fields;
@@ -46,7 +46,7 @@ pub(crate) async fn until_listable<K: Object>(api: Api<K>) {
 ///
 /// # Errors
 /// The API server's. No data may be deleted then.
-pub(crate) async fn is_terminating<K: Object>(client: &Client) -> kube_client::Result<bool> {
+pub(crate) async fn is_terminating<K: Object>(client: &Client, deletion_seen: Instant) -> kube_client::Result<bool> {
     let plural = K::plural(&()).into_owned();
     let definitions: Api<CustomResourceDefinition> = Api::all(client.clone());
     match definitions.get_metadata(&format!("{plural}.{GROUP}")).await {
@@ -55,7 +55,7 @@ pub(crate) async fn is_terminating<K: Object>(client: &Client) -> kube_client::R
         Err(_) => {}
     }
     // An operator with a namespaced Role cannot read CRDs, but discovery drops `create` from a terminating kind.
-    sleep(DISCOVERY_LAG).await;
+    sleep_until(deletion_seen + DISCOVERY_LAG).await;
     let served = client.list_api_group_resources(&format!("{GROUP}/{VERSION}")).await?;
     Ok(!served.resources.iter().any(|kind| kind.name == plural && kind.verbs.iter().any(|verb| verb == "create")))
 }

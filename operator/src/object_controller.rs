@@ -1,9 +1,11 @@
 //! Watches Streams, KeyValues, ObjectStores and Consumers, and the StreamClusters that they wait for.
 
+use std::cell::RefCell;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::channel::mpsc;
 use futures::{FutureExt as _, StreamExt as _};
 use kube_client::ResourceExt;
 use kube_runtime::controller::{Action, Config, Controller};
@@ -26,27 +28,47 @@ const CONCURRENCY: u16 = 32;
 /// Longest reconcile: four node calls that each run into their deadline.
 const DEADLINE: Duration = Duration::from_secs(30);
 
+type Subscribers = RefCell<Vec<mpsc::UnboundedSender<Guarded<StreamCluster>>>>;
+
 /// Runs until `stop`, then until running reconciles have ended.
 pub(crate) async fn run(context: Arc<Context>, stop: watch::Receiver<bool>) {
-    futures::future::join_all([
-        control::<Stream>(Arc::clone(&context), stop.clone()).boxed_local(),
-        control::<KeyValue>(Arc::clone(&context), stop.clone()).boxed_local(),
-        control::<ObjectStore>(Arc::clone(&context), stop.clone()).boxed_local(),
-        control::<Consumer>(context, stop).boxed_local(),
-    ])
-    .await;
+    let subscribers = Subscribers::default();
+    let controllers = futures::future::join_all([
+        control::<Stream>(Arc::clone(&context), &subscribers, stop.clone()).boxed_local(),
+        control::<KeyValue>(Arc::clone(&context), &subscribers, stop.clone()).boxed_local(),
+        control::<ObjectStore>(Arc::clone(&context), &subscribers, stop.clone()).boxed_local(),
+        control::<Consumer>(Arc::clone(&context), &subscribers, stop).boxed_local(),
+    ]);
+    futures::future::select(watch_clusters(&context, &subscribers).boxed_local(), controllers).await;
 }
 
-async fn control<K: Object>(context: Arc<Context>, stop: watch::Receiver<bool>) {
+/// Keeps the cache of StreamClusters, and passes their changes to every controller that has started.
+async fn watch_clusters(context: &Context, subscribers: &Subscribers) {
+    let (reader, writer) = reflector::store::<Guarded<StreamCluster>>();
+    context.metrics.census.follow_clusters(reader.clone());
+    // Called once.
+    let _ = context.clusters.set(reader);
+    watches::watch(context.api::<Guarded<StreamCluster>>(), watcher::Config::default())
+        .modify(shrink)
+        .reflect(writer)
+        .touched_objects()
+        .predicate_filter(predicates::generation.combine(standing), kube_runtime::PredicateConfig::default())
+        .for_each(|changed| {
+            if let Ok(cluster) = changed {
+                subscribers.borrow_mut().retain(|subscriber| subscriber.unbounded_send(cluster.clone()).is_ok());
+            }
+            std::future::ready(())
+        })
+        .await;
+}
+
+async fn control<K: Object>(context: Arc<Context>, subscribers: &Subscribers, stop: watch::Receiver<bool>) {
     tokio::select! {
         () = definitions::until_listable(context.api::<K>()) => {}
         () = until_stopped(stop.clone()) => return,
     }
     let (reader, writer) = reflector::store::<Guarded<K>>();
-    let (known_clusters, clusters_writer) = reflector::store::<Guarded<StreamCluster>>();
-    context.metrics.census.follow(reader.clone(), known_clusters.clone());
-    // The first kind to start provides the cache for all.
-    let _ = context.clusters.set(known_clusters);
+    context.metrics.census.follow(reader.clone());
     // Status writes must not trigger a reconcile.
     let changed = predicates::generation.combine(predicates::finalizers).combine(predicates::annotations);
     let objects = watches::watch(context.api::<Guarded<K>>(), watcher::Config::default())
@@ -54,15 +76,12 @@ async fn control<K: Object>(context: Arc<Context>, stop: watch::Receiver<bool>) 
         .reflect(writer)
         .applied_objects()
         .predicate_filter(changed, kube_runtime::PredicateConfig::default());
-    let clusters = watches::watch(context.api::<Guarded<StreamCluster>>(), watcher::Config::default())
-        .modify(shrink)
-        .reflect(clusters_writer)
-        .touched_objects()
-        .predicate_filter(predicates::generation.combine(standing), kube_runtime::PredicateConfig::default());
+    let (subscriber, clusters) = mpsc::unbounded::<Guarded<StreamCluster>>();
+    subscribers.borrow_mut().push(subscriber);
     let waiting = reader.clone();
     Controller::for_stream(objects, reader)
         .with_config(Config::default().concurrency(CONCURRENCY))
-        .watches_stream(clusters, move |cluster| members(&cluster, &waiting))
+        .watches_stream(clusters.map(Ok), move |cluster| members(&cluster, &waiting))
         .graceful_shutdown_on(until_stopped(stop))
         .run(reconcile::<K>, after_failure::<K>, context)
         .for_each(|ended| async move {

@@ -113,9 +113,21 @@ impl<T: Target, K: Object<Target = T>> Pass<'_, K> {
             return Ok(Next::new(Outcome::Blocked, WITHOUT_CLUSTER));
         };
 
-        let sight = self.context.observatory.look(&cluster).await;
+        let mut sight = self.context.observatory.look(&cluster).await;
         let mut observed = self.observe(&target, &cluster, &sight, Freshness::Current).await;
-        let planned = self.plan(&target, &observed);
+        let mut planned = self.plan(&target, &observed);
+        if planned.step.is_some() && T::WAITS_FOR_ROLLS {
+            // The cache may not show yet that a roll has begun.
+            let Some(live) = self.live_cluster().await? else { return Ok(Next::new(Outcome::Progressing, AFTER_STEP)) };
+            if self.context.claims.of(&live).await != Claim::Ours {
+                return Ok(Next::new(Outcome::Settled, self.context.resync));
+            }
+            if live.metadata.resource_version != cluster.metadata.resource_version {
+                sight = self.context.observatory.look(&live).await;
+                observed = self.observe(&target, &live, &sight, Freshness::Current).await;
+                planned = self.plan(&target, &observed);
+            }
+        }
         if target.object().deleting && planned.is_done() {
             return self.finish_deletion(&target, T::entry(&mut observed)).await;
         }
@@ -146,12 +158,15 @@ impl<T: Target, K: Object<Target = T>> Pass<'_, K> {
 
     /// The object's StreamCluster; one that is being deleted counts as gone.
     async fn find_cluster(&self) -> kube_client::Result<Option<StreamCluster>> {
-        if !T::WAITS_FOR_ROLLS
-            && self.object.meta().deletion_timestamp.is_none()
+        if self.object.meta().deletion_timestamp.is_none()
             && let Some(cluster) = self.cached_cluster().await
         {
             return Ok(Some(cluster));
         }
+        self.live_cluster().await
+    }
+
+    async fn live_cluster(&self) -> kube_client::Result<Option<StreamCluster>> {
         let (name, namespace) = (self.object.cluster(), self.object.namespace().unwrap_or_default());
         let clusters: Api<StreamCluster> = Api::namespaced(self.context.client.clone(), &namespace);
         let found = clusters.get_opt(name).await?;
@@ -166,7 +181,8 @@ impl<T: Target, K: Object<Target = T>> Pass<'_, K> {
         let release = match finality {
             Finality::Keep => return Ok(None),
             Finality::Delete => {
-                if !definitions::is_terminating::<K>(&self.context.quick).await? {
+                let seen = self.context.note(&self.uid, |note| *note.deletion_seen.get_or_insert_with(Instant::now));
+                if !definitions::is_terminating::<K>(&self.context.quick, seen).await? {
                     return Ok(None);
                 }
                 Release::DefinitionDeleted
@@ -186,10 +202,16 @@ impl<T: Target, K: Object<Target = T>> Pass<'_, K> {
     /// The target is gone from the server, or was never this object's.
     async fn finish_deletion(&self, target: &T, entry: &StreamView) -> kube_client::Result<Next> {
         let noun = T::NOUN;
-        let StreamView::Present(server) = entry else {
-            return self.release(T::DELETED, format!("the {noun} is gone from the server")).await;
+        let owner = match entry {
+            StreamView::Absent => return self.release(T::DELETED, format!("the {noun} is gone from the server")).await,
+            StreamView::Unknown { .. } => {
+                return self
+                    .release(Reason::DataRetained, format!("this object never had a {noun}; nothing is deleted"))
+                    .await;
+            }
+            StreamView::Present(server) => &server.owner,
         };
-        let note = match &server.owner {
+        let note = match owner {
             Some(owner) if !owner.same(&target.object().owner) => {
                 format!("the {noun} on the server belongs to {owner}, and stays")
             }

@@ -20,7 +20,9 @@ use crate::{Now, Plan, ServerStream, Step, StreamView, WaitingOn, rollout};
 pub fn plan(desired: &DesiredConsumer, observed: &ObservedConsumer, now: Now) -> Plan {
     let object = &desired.object;
     if object.deleting {
-        return rollout::deletion(object, &observed.entry);
+        // Nodes without the admin routes cannot have created it.
+        let never_existed = observed.reason == Reason::Refused && !desired.was_seen;
+        return if never_existed { Plan::default() } else { rollout::deletion(object, &observed.entry) };
     }
     match &observed.entry {
         _ if object.paused => wait(WaitingOn::Paused),

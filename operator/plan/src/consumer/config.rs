@@ -39,6 +39,8 @@ pub struct DesiredConsumer {
     pub object: Desired,
     /// Name of its stream.
     pub stream: String,
+    /// Whether the status shows that the consumer has existed.
+    pub(super) was_seen: bool,
     /// The configuration keys that the manifest sets.
     keys: Map<String, Value>,
 }
@@ -67,7 +69,8 @@ impl DesiredConsumer {
         };
         keys.insert("name".to_owned(), json!(object.name));
         keys.insert("durable_name".to_owned(), json!(object.name));
-        let desired = Self { object, stream: spec.stream_name.clone(), keys };
+        let was_seen = consumer.status.as_ref().is_some_and(|status| status.created.is_some());
+        let desired = Self { object, was_seen, stream: spec.stream_name.clone(), keys };
         match completed(desired.new_config(), &Value::Null) {
             Ok(_) => Ok(desired),
             Err(message) => Err(Problems(vec![Problem { field: "spec".to_owned(), message }])),

@@ -1,6 +1,6 @@
 //! Buckets and consumers. The node's own rules complete or reject each consumer configuration that is sent.
 
-use headwater_crds::{ConsumerStatus, KeyValue, StreamSpec};
+use headwater_crds::{Consumer, ConsumerStatus, KeyValue, StreamSpec};
 use headwater_plan::consumer::wire::{ConsumerChange, ConsumerReport};
 use headwater_plan::consumer::{self, DesiredConsumer, ObservedConsumer, status, text};
 use headwater_plan::{Desired, Now};
@@ -107,6 +107,18 @@ fn update_policies_report_consumer_drift() {
     }
     assert_eq!(Server::with("maxDeliver: 2").reconcile(""), "update the consumer: max_deliver 2 → -1");
     assert!(Server(None).reconcile("updatePolicy: ObserveOnly").contains("forbids creating"));
+}
+
+#[test]
+fn old_nodes_block_a_deletion_only_if_the_consumer_has_existed() {
+    for created in [None, Some(NOW.to_string())] {
+        let status = Some(ConsumerStatus { created: created.clone(), ..ConsumerStatus::default() });
+        let manifest = Consumer { status, ..object::<Consumer>("streamName: S, deletionPolicy: Delete") };
+        let mut desired = DesiredConsumer::new(&manifest).unwrap();
+        desired.object.deleting = true;
+        assert_eq!(consumer::plan(&desired, &ObservedConsumer::unsupported(), NOW).is_done(), created.is_none());
+        assert!(!consumer::plan(&desired, &ObservedConsumer::unreachable(String::new()), NOW).is_done());
+    }
 }
 
 #[test]
