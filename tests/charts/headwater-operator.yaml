@@ -67,6 +67,11 @@ rules:
   - apiGroups: [""]
     resources: [nodes]
     verbs: [get]
+  # Data is kept when an object is deleted only because its CRD is.
+  - apiGroups: [apiextensions.k8s.io]
+    resources: [customresourcedefinitions]
+    resourceNames: [streams.headwater.dev, consumers.headwater.dev, keyvalues.headwater.dev, objectstores.headwater.dev]
+    verbs: [get]
   # Whether the operator that status names is still there: a cluster is run by one.
   - apiGroups: [coordination.k8s.io]
     resources: [leases]
