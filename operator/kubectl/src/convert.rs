@@ -7,6 +7,7 @@ mod fields;
 mod kinds;
 #[cfg(test)]
 mod tests;
+mod yaml;
 
 use std::fmt;
 
@@ -167,7 +168,7 @@ impl Work<'_> {
             .iter()
             .map(|remark| format!("# {}: {}\n", remark.field, remark.message.replace('\n', " ")))
             .collect();
-        match serde_yaml::to_string(&object) {
+        match yaml::to_string(&object) {
             Ok(yaml) => {
                 let divider = if self.done.yaml.is_empty() { "" } else { "---\n" };
                 self.done.yaml.push_str(&format!("{divider}{}{yaml}", comments.concat()));
