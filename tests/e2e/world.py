@@ -13,7 +13,7 @@ from pathlib import Path
 
 HERE = Path(__file__).resolve().parent
 ROOT = HERE.parent.parent
-sys.path.insert(0, str(ROOT / "tests/apiserver"))
+sys.path.insert(1, str(ROOT / "tests/apiserver"))  # after this directory: both have a `cases`
 
 from harness import TIMEOUT, Failed, Watch, condition, expect, get, kubectl, say, told, wait_until  # noqa: E402
 
