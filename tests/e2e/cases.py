@@ -287,7 +287,8 @@ def b83_b88_a_roll_waits_and_goes_on(world):
 
 
 # Last in its shard, because it leaves two pods on one Kubernetes node.
-@under_load
+# A publisher on the dead pod loses its connection: it waits out its pings, and may redial that pod before another.
+@functools.partial(under_load, longest_gap=LONGEST_GAP_OF_TWO)
 @on_our_own
 def pods_on_dead_nodes_are_replaced(world):
     """rollout.replaceAfter and kubectl headwater replace wait for an R1 stream, keep the old volume, and survive the node's return"""
