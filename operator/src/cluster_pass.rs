@@ -425,7 +425,17 @@ impl Pass<'_> {
             ScaleStep::Grow { to } | ScaleStep::Resume { to } | ScaleStep::Shrink { to, .. } => {
                 let replicas = i32::try_from(*to).unwrap_or(i32::MAX);
                 let wanted = Wanted::new(&self.blueprint(set, replicas), &seen.rollout.secrets);
-                let set = wanted.ok().map(|wanted| wanted.set.manifest(&seen.rollout.state));
+                let mut state = seen.rollout.state.clone();
+                if let Ok(wanted) = &wanted
+                    && wanted.set.revision != state.wanted
+                {
+                    // A single node grows. With its former peer list and an empty volume it would bootstrap a second cluster.
+                    let Some(committed) = state.committed_to(&wanted.set.revision) else {
+                        return Ok(Next::new(Outcome::Blocked, IN_MOTION));
+                    };
+                    state = committed;
+                }
+                let set = wanted.ok().map(|wanted| wanted.set.manifest(&state));
                 if let Some(set) = set
                     && let Err(problem) = apply(&self.context.client, &self.namespace, &set).await?
                 {
@@ -476,7 +486,10 @@ impl Pass<'_> {
     fn describe(&self, operation: &Operation, decision: &Decision) -> ClusterOperation {
         let refused = self.context.note(&self.uid, |note| note.step_refused.clone());
         let blocked_by = match &decision.step {
-            RollStep::Wait { why } => Some(why.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ")),
+            RollStep::Wait { why } => {
+                let refused = refused.filter(|_| operation.stage == roll::Stage::Evict);
+                Some(why.iter().map(ToString::to_string).chain(refused).collect::<Vec<_>>().join("; "))
+            }
             RollStep::Evict { .. } | RollStep::DeleteBroken { .. } | RollStep::TransferLeaders { .. } => refused,
             _ => None,
         };

@@ -21,7 +21,7 @@ use crate::ownership::is_numbered;
 use crate::resources::{self, Blueprint, Manifest, WantedSet};
 
 /// While a pod is being replaced, pods are polled at this interval, for this long per reconcile.
-const WINDOW_POLL: Duration = Duration::from_millis(100);
+const WINDOW_POLL: Duration = Duration::from_millis(200);
 const WINDOW_WATCH: Duration = Duration::from_secs(8);
 const TEST_WRITE_TIMEOUT: Duration = Duration::from_secs(4);
 
@@ -137,6 +137,9 @@ impl Pass<'_> {
         let missing = sight.answers.iter().find(|answer| view.pod(&answer.name).is_none());
         if let (Some(pod), Some(why), Ok(_)) = (missing, refused, &wanted) {
             trial.refused(state, &pod.name, why);
+        }
+        if self.context.note(&self.uid, |note| note.step_refused.is_some()) {
+            trial.eviction_refused(state);
         }
         let mut decision = self.decide(&trial.aim(state), recorded);
         match &wanted {

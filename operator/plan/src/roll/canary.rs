@@ -22,7 +22,7 @@ pub(super) enum Verdict {
     Failed(ClusterReason, String),
 }
 
-pub(super) fn judge(trial: &Trial<'_>, pod: &PodView, object: &Pod) -> Verdict {
+pub(super) fn judge(trial: &Trial<'_>, pod: &PodView, object: &Pod, was_full: bool) -> Verdict {
     let Trial { view, now, canary_ms, .. } = *trial;
     let timeout_ms = view.settings.recovery_timeout_ms;
     let uptime_ms = container::uptime_ms(object, now);
@@ -42,7 +42,15 @@ pub(super) fn judge(trial: &Trial<'_>, pod: &PodView, object: &Pod) -> Verdict {
     let report = pod.report(now).ok();
     if let Some(space) = report.and_then(|report| report.space).filter(|space| space.is_low) {
         let (free, least) = (space.free_bytes >> 20, space.min_free_bytes >> 20);
-        let why = format!("it rejects writes: {free} MiB are free, and config.minFreeSpace requires {least} MiB");
+        if was_full {
+            return Verdict::Pending(format!(
+                "canary {} rejects writes: its volume was full before the change",
+                pod.name
+            ));
+        }
+        let why = format!(
+            "it rejects writes: {free} MiB are free and {least} MiB must be; see config.minFreeSpace and maxStoreSize"
+        );
         return Verdict::Failed(ClusterReason::VolumeProblem, why);
     }
     let replica = |is: fn(ReplicaPhase) -> bool| fitness::recovering(pod, report?, is);
@@ -50,8 +58,12 @@ pub(super) fn judge(trial: &Trial<'_>, pod: &PodView, object: &Pod) -> Verdict {
         return Verdict::Failed(ClusterReason::PodFailed, why.to_string());
     }
     if let Some(why) = fitness::unfit(pod, now) {
+        // A node that cannot reach its peers may be ready, but its catalog never recovers.
+        let is_cut_off = report
+            .is_some_and(|report| report.groups.iter().any(|group| group.stream.is_empty() && !group.phase.serves()));
+        let waited_ms = if is_cut_off { uptime_ms.unwrap_or(0) } else { unready_ms(trial, object) };
         // An outage of the others is not the revision's fault.
-        let is_late = unready_ms(trial, object) > timeout_ms && trial.others_are_fit(pod);
+        let is_late = waited_ms > timeout_ms && trial.others_are_fit(pod);
         return match is_late {
             true => Verdict::Failed(ClusterReason::DeadlineExceeded, format!("after rollout.recoveryTimeout, {why}")),
             false => Verdict::Pending(why.to_string()),
@@ -73,7 +85,7 @@ fn readiness_age_ms(trial: &Trial<'_>, pod: &Pod) -> Option<i64> {
 }
 
 /// Zero for a ready pod, so that one missed answer does not fail a pod that has long been up.
-fn unready_ms(trial: &Trial<'_>, pod: &Pod) -> i64 {
+pub(super) fn unready_ms(trial: &Trial<'_>, pod: &Pod) -> i64 {
     let is_ready = container::condition(pod, "Ready").is_some_and(|ready| ready.status == "True");
     if is_ready { 0 } else { readiness_age_ms(trial, pod).unwrap_or(0) }
 }

@@ -41,6 +41,10 @@ pub struct Revisions {
     pub failure: Option<RolloutFailure>,
     /// The last `kubectl rollout restart` that was seen. Another one retries a failed revision.
     pub restarted_at: Option<String>,
+    /// Pods that rejected writes before they were rolled.
+    pub already_full: Vec<String>,
+    /// After a refused eviction, no window opens before this time, in milliseconds since 1970.
+    pub retry_unix_ms: i64,
 }
 
 /// A revision that worked.
@@ -49,12 +53,18 @@ pub struct Revisions {
 pub struct Good {
     /// Its name.
     pub revision: String,
-    /// Its pod template, which includes the node configuration.
+    /// Its pod template, which includes the node configuration. Null if it is not known.
     pub template: Value,
     /// The highest format level at which it was seen to run.
     pub format_level: u16,
     /// The cluster's format level has risen beyond that.
     pub is_obsolete: bool,
+}
+
+impl Good {
+    fn is_usable(&self) -> bool {
+        !self.is_obsolete && !self.template.is_null()
+    }
 }
 
 /// The replacement of one pod.
@@ -84,8 +94,12 @@ impl Window {
             pod.metadata.deletion_timestamp.as_ref().is_some_and(|due| container::since_ms(due, now) < 30_000)
         };
         let others_stay = others.len() + 1 >= replicas && !others.iter().any(is_leaving);
+        let is_stuck = own.iter().any(|pod| pod.metadata.deletion_timestamp.is_some() && !is_leaving(pod));
         let is_wanted = !own.is_empty() || others.len() < replicas;
-        is_wanted && own.iter().all(|pod| pod.metadata.uid == self.uid) && (others_stay || self.uid.is_none())
+        !is_stuck
+            && is_wanted
+            && own.iter().all(|pod| pod.metadata.uid == self.uid)
+            && (others_stay || self.uid.is_none())
     }
 }
 
@@ -108,8 +122,11 @@ impl Revisions {
         let recorded =
             annotation(&set.metadata, STATE_ANNOTATION).and_then(|text| serde_json::from_str::<Self>(text).ok());
         let mut state = recorded.unwrap_or_else(|| {
-            let has_pods = set.status.as_ref().is_some_and(|status| status.replicas > 0);
-            let template = serde_json::to_value(&template).ok().filter(|_| has_pods);
+            let template = set.status.as_ref().filter(|status| status.replicas > 0).map(|status| {
+                // A rollout that was left unfinished may have stalled on this very template.
+                let is_proven = status.updated_replicas == Some(status.replicas) && status.ready_replicas > Some(0);
+                serde_json::to_value(&template).ok().filter(|_| is_proven).unwrap_or_default()
+            });
             let good = template.map(|template| Good {
                 revision: revision.clone(),
                 template,
@@ -130,6 +147,7 @@ impl Revisions {
         if self.wanted != revision {
             revision.clone_into(&mut self.wanted);
             self.window = None;
+            self.retry_unix_ms = 0;
             self.is_everywhere = false;
         }
     }
@@ -141,7 +159,7 @@ impl Revisions {
 
     /// The revision to return to, if the wanted one is unproven and the format level allows it.
     pub fn fallback(&self) -> Option<&Good> {
-        self.good.as_ref().filter(|good| good.revision != self.wanted && !good.is_obsolete)
+        self.good.as_ref().filter(|good| good.revision != self.wanted && good.is_usable())
     }
 
     /// Why the wanted revision was abandoned.
@@ -152,6 +170,12 @@ impl Revisions {
     /// The revision that the StatefulSet must hold in place of the wanted one.
     pub fn held(&self) -> Option<&Good> {
         self.fallback().filter(|_| self.abandoned().is_some() || (self.window.is_none() && !self.is_everywhere))
+    }
+
+    /// The state after a change that must never be rolled back, or `None` while another change is on trial.
+    pub fn committed_to(&self, revision: &str) -> Option<Self> {
+        let restarted_at = self.restarted_at.clone();
+        self.fallback().is_none().then(|| Self { wanted: revision.to_owned(), restarted_at, ..Self::default() })
     }
 
     /// Abandons the wanted revision.
@@ -176,7 +200,7 @@ impl Revisions {
     pub fn status(&self) -> RolloutStatus {
         RolloutStatus {
             revision: self.wanted.clone(),
-            last_good_revision: self.good.as_ref().filter(|good| !good.is_obsolete).map(|good| good.revision.clone()),
+            last_good_revision: self.good.as_ref().filter(|good| good.is_usable()).map(|good| good.revision.clone()),
             failure: self.abandoned().cloned(),
         }
     }

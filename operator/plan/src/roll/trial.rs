@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use headwater_crds::ClusterReason;
 
-use super::canary::{Verdict, judge};
+use super::canary::{Verdict, judge, unready_ms};
 use super::operation::{Operation, Stage};
 use super::revisions::{Good, Revisions, Window, revision_of};
 use super::step::{Decision, RollStep, RollWait};
@@ -18,6 +18,11 @@ use crate::time::Now;
 
 /// A refusal to create a pod may be about the previous template for this long (ms).
 const REFUSAL_MS: i64 = 20_000;
+/// A window stays open this long while its eviction is refused, and then closed this long (ms).
+const EVICTION_MS: i64 = 10_000;
+const EVICTION_RETRY_MS: i64 = 60_000;
+/// A pod that is unready for longer is not merely restarting (ms).
+const RESTART_MS: i64 = 30_000;
 
 /// One observation of a cluster.
 #[derive(Clone, Copy, Debug)]
@@ -43,7 +48,10 @@ impl<'a> Trial<'a> {
         if !state.is_unproven() || state.abandoned().is_some() {
             return Vec::new();
         }
-        self.with_revision(&state.wanted).into_iter().map(|(pod, object)| (pod, judge(self, pod, object))).collect()
+        self.with_revision(&state.wanted)
+            .into_iter()
+            .map(|(pod, object)| (pod, judge(self, pod, object, state.already_full.contains(&pod.name))))
+            .collect()
     }
 
     fn is_majority(&self, pods: usize) -> bool {
@@ -89,7 +97,8 @@ impl<'a> Trial<'a> {
         }
         let Some(template) = template else { return };
         let serving = self.with_revision(&state.wanted).iter().filter(|(pod, _)| pod.state == PodState::Ready).count();
-        if (state.is_everywhere && self.is_majority(passed)) || (state.good.is_none() && self.is_majority(serving)) {
+        if (state.is_everywhere && passed >= self.view.replicas) || (state.good.is_none() && self.is_majority(serving))
+        {
             let (revision, template) = (state.wanted.clone(), template.clone());
             state.good = Some(Good { revision, template, format_level, is_obsolete: false });
             state.is_everywhere = false;
@@ -106,6 +115,22 @@ impl<'a> Trial<'a> {
             }
             Some(_) | None => {}
         }
+    }
+
+    /// Kubernetes refuses an eviction, so the window must not stay open for it.
+    pub fn eviction_refused(&self, state: &mut Revisions) {
+        let now = self.now.unix_ms();
+        if state
+            .window
+            .take_if(|window| window.is_unused(self.pods) && now - window.opened_unix_ms > EVICTION_MS)
+            .is_some()
+        {
+            state.retry_unix_ms = now + EVICTION_RETRY_MS;
+        }
+    }
+
+    fn is_full(&self, pod: &PodView) -> bool {
+        pod.report(self.now).is_ok_and(|report| report.space.is_some_and(|space| space.is_low))
     }
 
     /// The planner's view, in which exactly the pods that may be rolled next are outdated.
@@ -138,17 +163,32 @@ impl<'a> Trial<'a> {
             return None;
         }
         let is_down = matches!(pod.state, PodState::Unready { .. }) && pod.report(self.now).is_err();
-        if let Some(failure) = state.failure.as_ref().filter(|failure| failure.revision == revision) {
-            let is_stuck =
-                pod.name == failure.pod && fitness::unfit(pod, self.now).is_some() && self.others_are_fit(pod);
-            return (is_down || is_stuck).then(|| failure.message.clone());
+        let is_failed = state.failure.as_ref().is_some_and(|failure| failure.revision == revision);
+        let has_crashed = container::has_crashed(object) && container::uptime_ms(object, self.now).is_none();
+        let why =
+            || container::last_exit(object).unwrap_or_else(|| format!("it does not work with revision {revision}"));
+        if is_down && (is_failed || has_crashed) {
+            return Some(why());
         }
-        if container::has_crashed(object) && container::uptime_ms(object, self.now).is_none() {
-            return container::last_exit(object).filter(|_| is_down);
+        if state.good.as_ref().is_none_or(|good| good.revision == revision) {
+            return None;
         }
-        let is_superseded = state.good.as_ref().is_some_and(|good| good.revision != revision);
-        let is_late = container::age_ms(object, self.now) > self.view.settings.recovery_timeout_ms;
-        (is_down && is_superseded && is_late).then(|| "it does not answer, and its revision was superseded".to_owned())
+        // It may still vote, so it goes only while no other pod is in the middle of a restart.
+        let is_settled = |pod: &Pod| {
+            let since_ms = pod.metadata.deletion_timestamp.as_ref().map(|due| container::since_ms(due, self.now));
+            since_ms.unwrap_or_else(|| container::age_ms(pod, self.now)) > RESTART_MS
+                && !(1..=RESTART_MS).contains(&unready_ms(self, pod))
+        };
+        let all_settled = self.pods.len() >= self.view.replicas && self.pods.iter().all(is_settled);
+        let is_culprit = is_failed && state.failure.as_ref().is_some_and(|failure| failure.pod == pod.name);
+        let is_stuck = match (fitness::unfit(pod, self.now).is_some(), self.others_are_fit(pod)) {
+            (true, true) => is_culprit || all_settled,
+            (true, false) => all_settled && (is_culprit || pod.state != PodState::Ready),
+            // No eviction is granted while another pod is down, and no majority takes writes until this one is replaced.
+            (false, false) => all_settled && is_culprit && self.is_full(pod),
+            (false, true) => false,
+        };
+        is_stuck.then(why)
     }
 
     /// What the canaries have yet to show before `step` may be taken.
@@ -190,10 +230,19 @@ impl<'a> Trial<'a> {
         if state.fallback().is_none() || state.abandoned().is_some() {
             return decision;
         }
+        if matches!(decision.step, RollStep::Evict { .. }) && self.now.unix_ms() < state.retry_unix_ms {
+            let why = format!("the eviction of {pod} is retried every minute");
+            return Decision { step: RollStep::Wait { why: vec![RollWait::Busy { why }] }, ..decision };
+        }
         let fresh = Window { pod: pod.clone(), uid: Some(uid.clone()), opened_unix_ms: self.now.unix_ms() };
         let window = unused.filter(|open| open.uid == fresh.uid).unwrap_or(fresh);
         if state.window.is_some() || !window.is_exclusive(self.pods, self.view.replicas, self.now) {
             return self.hold(state, decision, recorded, "another pod is being recreated".to_owned());
+        }
+        let on_good = state.good.as_ref().map(|good| self.with_revision(&good.revision)).unwrap_or_default();
+        if let Some((before, _)) = on_good.into_iter().find(|(before, _)| before.name == window.pod) {
+            state.already_full.retain(|name| *name != window.pod);
+            state.already_full.extend(self.is_full(before).then(|| window.pod.clone()));
         }
         state.window = Some(window);
         decision

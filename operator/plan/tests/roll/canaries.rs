@@ -11,7 +11,8 @@ use headwater_plan::wire::RestartCheck;
 
 const CANARY_S: i64 = 10;
 /// Revisions whose name says how their pods behave, and the reason that each fails with.
-const BAD: [(&str, &str); 6] = [
+const BAD: [(&str, &str); 7] = [
+    ("unready", "DeadlineExceeded"),
     ("crashes", "PodFailed"),
     ("late-oom", "PodFailed"),
     ("no-image", "ImagePullFailed"),
@@ -33,6 +34,9 @@ struct Model {
     operation: Option<Operation>,
     format_level: u16,
     takes_writes: bool,
+    refuses_evictions: bool,
+    /// A pod that behaves as in the third field while it has the second as its revision.
+    quirk: Option<(usize, &'static str, &'static str)>,
 }
 
 fn at(second: i64) -> Now {
@@ -44,7 +48,16 @@ impl Model {
         let members = (0..pods).map(|_| Member { revision: first.to_owned(), created: 0, gone_at: None }).collect();
         let mut state = Revisions::default();
         state.want(first);
-        let mut model = Self { second: 0, members, state, operation: None, format_level: 2, takes_writes: true };
+        let mut model = Self {
+            second: 0,
+            members,
+            state,
+            operation: None,
+            format_level: 2,
+            takes_writes: true,
+            refuses_evictions: false,
+            quirk: None,
+        };
         model.run(2);
         model.state.want(next);
         model
@@ -57,7 +70,8 @@ impl Model {
     fn observe(&self, ordinal: usize) -> (PodView, Pod) {
         let Member { revision, created, gone_at } = &self.members[ordinal];
         let (name, uid, since) = (format!("hw-{ordinal}"), format!("{ordinal}-{created}"), at(*created).to_string());
-        let (state, is_up) = match revision.as_str() {
+        let quirk = self.quirk.filter(|quirk| (quirk.0, quirk.1) == (ordinal, revision.as_str()));
+        let (state, is_up) = match quirk.map_or(revision.as_str(), |quirk| quirk.2) {
             "crashes" => (json!({"waiting": {"reason": "CrashLoopBackOff"}}), false),
             "no-image" => (json!({"waiting": {"reason": "ImagePullBackOff"}}), false),
             "late-oom" if self.second - created >= CANARY_S - 1 => {
@@ -72,7 +86,7 @@ impl Model {
                 "deletionTimestamp": gone_at.map(|second| at(second).to_string()),
                 "labels": {"controller-revision-hash": revision}, "annotations": {REVISION_ANNOTATION: revision}},
             "status": {"containerStatuses": [{"name": "node", "state": state}], "conditions": [
-                {"type": "Ready", "status": truth(is_up), "lastTransitionTime": since},
+                {"type": "Ready", "status": truth(is_up && revision != "unready"), "lastTransitionTime": since},
                 {"type": "PodScheduled", "status": truth(revision != "unschedulable"), "reason": "Unschedulable"},
             ]},
         });
@@ -80,7 +94,7 @@ impl Model {
         let mut node = NodeAnswers::none("connection refused", at(self.second));
         if is_up {
             let report = json!({"cluster_id": "c", "node": name, "node_id": "1", "boot_id": uid, "groups": [],
-                "space": {"free_bytes": 0, "min_free_bytes": 0, "is_low": revision == "full"}});
+                "space": {"free_bytes": 0, "min_free_bytes": 0, "is_low": revision.starts_with("full")}});
             node.recovery = Ok(serde_json::from_value(report).unwrap());
             node.restart = Ok(RestartCheck { safe: true, blocked: Vec::new() });
         }
@@ -107,11 +121,15 @@ impl Model {
         let trial = Trial { view: &view, pods: &pods, canary_ms: CANARY_S * 1_000, written: &written, now };
         let mut state: Revisions = serde_json::from_value(json!(self.state)).unwrap();
         trial.advance(&mut state, Some(&json!({})), self.format_level);
+        if self.refuses_evictions {
+            trial.eviction_refused(&mut state);
+        }
         let (aimed, recorded) = (trial.aim(&state), self.operation.take());
         let planned = decide(&aimed, recorded.as_ref(), now);
         lint(&aimed, recorded.as_ref(), &planned, now).unwrap();
         let decision = trial.gate(&mut state, planned, recorded.as_ref());
         if state == self.state
+            && !self.refuses_evictions
             && let RollStep::Evict { pod, .. } | RollStep::DeleteBroken { pod, .. } = &decision.step
         {
             self.delete(pod["hw-".len()..].parse().unwrap());
@@ -172,13 +190,88 @@ fn there_is_no_rollback_once_the_format_level_has_risen() {
 #[test]
 fn a_statefulset_of_the_first_release_keeps_its_template() {
     let annotations = json!({"headwater.dev/config-hash": "1", "kubectl.kubernetes.io/restartedAt": "then"});
-    let set = json!({"metadata": {}, "spec": {"template": {"metadata": {"annotations": annotations}}}, "status": {"replicas": 3}});
+    let set = json!({"metadata": {}, "spec": {"template": {"metadata": {"annotations": annotations}}}, "status": {"replicas": 3, "updatedReplicas": 3, "readyReplicas": 2}});
     let mut state = Revisions::of(&serde_json::from_value(set).unwrap(), 2);
     state.want("new");
     assert_eq!(
         state.held().unwrap().template,
         json!({"metadata": {"annotations": {"headwater.dev/config-hash": "1"}}})
     );
+}
+
+#[test]
+fn the_template_of_an_unfinished_rollout_is_not_taken_as_good() {
+    let set = json!({"metadata": {}, "spec": {}, "status": {"replicas": 3, "updatedReplicas": 1, "readyReplicas": 2}});
+    let mut state = Revisions::of(&serde_json::from_value(set).unwrap(), 2);
+    state.want("new");
+    assert!(state.is_unproven() && state.fallback().is_none(), "{state:?}");
+}
+
+#[test]
+fn reverting_the_spec_replaces_a_canary_that_answers_but_is_never_ready() {
+    let mut model = Model::new(3, "old", "unready");
+    model.run(10);
+    assert_eq!(model.count("unready"), 1);
+    model.state.want("old");
+    model.run(40);
+    assert_eq!(model.count("old"), 3);
+}
+
+#[test]
+fn a_canary_that_rejects_writes_is_rolled_back_while_another_pod_stays_down() {
+    let mut model = Model::new(3, "old", "full");
+    model.run(5);
+    assert_eq!(model.count("full"), 1);
+    model.quirk = Some((0, "old", "hangs"));
+    model.run(60);
+    assert_eq!(model.count("old"), 3);
+}
+
+#[test]
+fn two_unready_pods_of_a_failed_revision_do_not_wait_for_each_other() {
+    let mut model = Model::new(3, "old", "unready");
+    model.run(10);
+    model.members[0].revision = "unready".to_owned();
+    model.state.fail("hw-2", headwater_crds::ClusterReason::PodFailed, String::new(), at(12));
+    model.run(90);
+    assert_eq!(model.count("old"), 3);
+}
+
+#[test]
+fn a_failure_on_the_last_pod_rolls_all_back() {
+    let mut model = Model::new(3, "old", "new");
+    model.quirk = Some((0, "new", "late-oom"));
+    model.run(38);
+    assert_eq!(model.count("new"), 3);
+    model.run(60);
+    assert_eq!(model.count("old"), 3);
+}
+
+#[test]
+fn a_volume_that_was_full_already_holds_the_rollout_without_failing_it() {
+    let mut model = Model::new(3, "full", "full-too");
+    model.run(60);
+    assert_eq!((model.count("full-too"), model.state.abandoned()), (1, None));
+}
+
+#[test]
+fn the_window_closes_when_its_pod_does_not_go() {
+    for is_refused in [true, false] {
+        let mut model = Model::new(3, "old", "new");
+        model.refuses_evictions = is_refused;
+        model.run(3);
+        assert!(model.state.window.is_some());
+        // A deletion that is already due never completes.
+        model.members[2].gone_at = (!is_refused).then_some(model.second);
+        model.run(40);
+        assert!(model.state.held().is_some(), "{:?}", model.state);
+    }
+}
+
+#[test]
+fn growing_a_single_node_leaves_nothing_to_roll_back_to() {
+    assert_eq!(Model::new(1, "old", "old").state.committed_to("grown").unwrap().good, None);
+    assert_eq!(Model::new(1, "old", "new").state.committed_to("grown"), None);
 }
 
 proptest! {
