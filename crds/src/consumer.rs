@@ -3,6 +3,7 @@
 //! Fields that a Stream also has take their validation from it when the CRD is generated.
 
 #![expect(unreachable_pub, reason = "the schema derive repeats each type, with its visibility, inside a function")]
+#![expect(clippy::duplicated_attributes, reason = "printer columns share types and priorities")]
 
 use std::collections::BTreeMap;
 

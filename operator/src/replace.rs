@@ -34,7 +34,7 @@ pub(crate) async fn reconcile(context: &Context, cluster: &StreamCluster) {
 /// Returns why a pod that is due was not replaced.
 async fn replace_one(context: &Context, cluster: &StreamCluster, after_ms: i64) -> kube_client::Result<Option<String>> {
     let namespace = cluster.namespace().unwrap_or_default();
-    let found = survey(&context.client, &namespace, &cluster.name_any()).await?;
+    let found = Box::pin(survey(&context.client, &namespace, &cluster.name_any())).await?;
     let mut blocked = None;
     for member in &found.members {
         let name = &member.name;

@@ -29,7 +29,8 @@ pub(crate) async fn run(kubernetes: &Kubernetes, args: &ReplaceArgs) -> anyhow::
     let (cluster, _) = pod.rsplit_once('-').with_context(|| format!("{pod} is not a pod name like headwater-2"))?;
     let is_managed = kubernetes.cluster(cluster).await?.spec.external.is_none();
     ensure!(is_managed, "StreamCluster {cluster} is external, so it has no pods");
-    let found = survey(&kubernetes.client, namespace, cluster).await.context("pods and volumes cannot be read")?;
+    let found =
+        Box::pin(survey(&kubernetes.client, namespace, cluster)).await.context("pods and volumes cannot be read")?;
     let member = found.members.iter().find(|member| member.name == *pod);
     let member = member.with_context(|| format!("StreamCluster {cluster} has no pod {pod}"))?;
     let target = found.targets.get(pod).with_context(|| format!("{pod} does not exist yet, or has no bound volume"))?;
