@@ -45,7 +45,7 @@ pub(crate) fn of_step(decision: &Decision, replicas: usize) -> Option<News> {
             Some(News::of(pod, Reason::PodEvicted, format!("{pod} restarts with the newest template{without}")))
         }
         RollStep::DeleteBroken { pod, why, .. } => {
-            Some(News::of(pod, Reason::PodReplaced, format!("{pod} did nothing and is made anew: {why}")))
+            Some(News::of(pod, Reason::PodReplaced, format!("{pod} is not serving and is being recreated: {why}")))
         }
         RollStep::Grant { .. } | RollStep::TransferLeaders { .. } | RollStep::Wait { .. } | RollStep::Done => None,
     }

@@ -27,11 +27,11 @@ pub(crate) struct Place {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// List clusters and streams, and what each is waiting for
+    /// List clusters, streams, buckets and consumers, and what each is waiting for
     Status(Wide),
     /// Show the recovery progress and the last recovery of every replica
     Recovery(RecoveryArgs),
-    /// Explain why clusters or streams are unhealthy or blocked
+    /// Explain why objects are unhealthy or blocked
     WhyBlocked(Wide),
     /// Preview, pause or resume a rolling restart
     Roll(RollArgs),
@@ -54,7 +54,7 @@ pub(crate) struct Wide {
 
 #[derive(Args, Debug)]
 pub(crate) struct RecoveryArgs {
-    /// Show only this Stream
+    /// Show only this object: a Stream's name, keyvalue/NAME or objectstore/NAME
     #[arg(value_name = "STREAM")]
     pub(crate) stream: Option<String>,
     #[command(flatten)]

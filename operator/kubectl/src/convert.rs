@@ -303,7 +303,11 @@ impl Work<'_> {
         }
         if !spec.contains_key("ackPolicy") {
             spec.insert("ackPolicy".into(), "none".into());
-            self.warn(place, "spec.ackPolicy", "was not set, which is none to NACK and explicit here".to_owned());
+            self.warn(
+                place,
+                "spec.ackPolicy",
+                "was not set, so it keeps the NACK default, none; the default here is explicit".to_owned(),
+            );
         }
     }
 

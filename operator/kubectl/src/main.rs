@@ -104,7 +104,10 @@ async fn recovery(kubernetes: &Kubernetes, args: &RecoveryArgs) -> anyhow::Resul
         if let Some(name) = &args.stream {
             objects.streams.retain(|stream| stream.metadata.name.as_ref() == Some(name));
             if objects.streams.is_empty() {
-                anyhow::bail!("there is no Stream {name} in {}", kubernetes.place(args.wide));
+                anyhow::bail!(
+                    "there is no Stream {name} in {}; use a name that `kubectl headwater status` lists",
+                    kubernetes.place(args.wide)
+                );
             }
         }
         let (text, recovered) = show::recovery(&objects);

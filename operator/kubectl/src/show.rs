@@ -67,7 +67,9 @@ fn awaits(conditions: &[Condition]) -> String {
     match (holds(ConditionType::Stalled), holds(ConditionType::Reconciling)) {
         (Some(stalled), _) => format!("you: {}", stalled.message),
         (None, Some(reconciling)) => reconciling.message.clone(),
-        (None, None) => String::new(),
+        (None, None) => {
+            holds(ConditionType::DataLost).map(|lost| format!("data was lost: {}", lost.message)).unwrap_or_default()
+        }
     }
 }
 

@@ -148,7 +148,7 @@ items:
       storage: memory
       deletionPolicy: Delete
     ---
-    # spec.ackPolicy: was not set, which is none to NACK and explicit here
+    # spec.ackPolicy: was not set, so it keeps the NACK default, none; the default here is explicit
     apiVersion: headwater.dev/v1alpha1
     kind: Consumer
     metadata:
@@ -163,7 +163,7 @@ items:
       deletionPolicy: Delete
     ======
     document 1, item 1 (Stream web/clicks), spec.storage: was not set, which is memory to NACK and file here; with file, messages survive a restart of all nodes
-    document 1, item 2 (Consumer web/reader), spec.ackPolicy: was not set, which is none to NACK and explicit here
+    document 1, item 2 (Consumer web/reader), spec.ackPolicy: was not set, so it keeps the NACK default, none; the default here is explicit
     document 1, item 3 (ConfigMap other): left out: it is not NACK's
     ");
 }

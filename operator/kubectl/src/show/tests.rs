@@ -70,6 +70,12 @@ fn status_has_a_line_for_each_object_and_what_it_waits_for() {
 }
 
 #[test]
+fn status_shows_lost_data_of_a_stream_that_is_available_again() {
+    let lost = "{type: DataLost, status: 'True', reason: Recreated, message: it was deleted, lastTransitionTime: '2026-01-01T00:00:00Z'}";
+    assert_eq!(awaits(&[serde_yaml::from_str(lost).unwrap()]), "data was lost: it was deleted");
+}
+
+#[test]
 fn recovery_has_a_line_for_each_replica_and_is_over_when_all_have_recovered() {
     let (text, over) = recovery(&objects(true));
     assert!(!over);
