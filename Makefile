@@ -56,7 +56,7 @@ soak: ## CYCLES=500 kills and power cuts of real nodes under load, audited (8 s 
 	@HEADWATER_BIN=$(TARGET_DIR)/debug/headwater HEADWATER_SOAK_CYCLES=$(CYCLES) HEADWATER_SOAK_SEED=$(SEED) \
 	  $(CARGO) test --locked -q -p headwater-cluster-tests --test cluster -- --nocapture soak
 	@HEADWATER_BIN=$(TARGET_DIR)/debug/headwater HEADWATER_LONG=1 \
-	  $(CARGO) test --locked -q -p headwater-cluster-tests --test cluster -- --nocapture --test-threads 1 --include-ignored applications:: balance::
+	  $(CARGO) test --locked -q -p headwater-cluster-tests --test cluster -- --nocapture --test-threads 1 applications:: balance::
 	@$(MAKE) --no-print-directory sweep
 	@$(MAKE) --no-print-directory e2e ONLY=rounds ROUNDS=$(or $(ROUNDS),50)
 	@HEADWATER_LONG=1 $(MAKE) --no-print-directory e2e ONLY=dead_nodes,leaders_even,canary_,broken_tls

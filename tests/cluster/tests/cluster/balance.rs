@@ -155,7 +155,6 @@ fn replicas_spread_to_new_nodes_and_zones() {
 }
 
 #[test]
-#[ignore = "waits out the settling time twice; `make soak` runs it"]
 fn a_move_to_a_node_that_dies_is_reversed() {
     run_on(async { Cluster::founded_by(3, 4) }, async |cluster| {
         cluster.set_env("HEADWATER_BALANCE", "all");
