@@ -898,8 +898,11 @@ def a_cluster_that_cannot_run_says_why(world):
     kubectl("create", "secret", "generic", "users", "--from-literal=auth.toml=token = 'x'")
     unschedulable = lambda why: [{"type": "PodScheduled", "status": "False", "reason": "Unschedulable", "message": why}]
     pods_say("ill", conditions=unschedulable("0/3 nodes are available: 3 Insufficient cpu."))
-    took.append(says_why("ill", "Unschedulable", "Insufficient cpu", "spec.resources"))
+    # An autoscaler may add a node, so this is not Stalled yet.
+    wait_until(BEFORE_RESYNC, "the wait is named", is_condition(CLUSTERS, "ill", "Ready", "False", "Unschedulable", contains=("Insufficient cpu",)))
+    expect(condition(get(CLUSTERS, "ill"), "Stalled")[0] == "False", "a pod that waits for capacity counts as a failure")
     pods_say("ill", conditions=unschedulable("pod has unbound immediate PersistentVolumeClaims"))
+    wait_until(60, "the provisioner has had its time", is_condition(CLUSTERS, "ill", "Stalled", "True", "VolumeProblem"))
     took.append(says_why("ill", "VolumeProblem", "kubectl describe pvc data-ill-0"))
     pods_say("ill", conditions=[], containerStatuses=container_says({"reason": "ImagePullBackOff", "message": "no such image"}))
     took.append(says_why("ill", "ImagePullFailed", "no such image", "spec.image"))
@@ -919,11 +922,11 @@ def a_cluster_that_cannot_run_says_why(world):
     apply({**pods("ill"), "metadata": {"name": "ill", "namespace": "tight"}})
     took.append(says_why("ill", "Refused", "exceeded quota", namespace="tight"))
     kubectl("delete", "namespace", "tight", "--wait=false")
-    apply(pods("wrong", config={"scrubRate": "100m"}))
-    took.append(says_why("wrong", "InvalidSpec", "config.scrubRate"))
+    answer = kubectl("apply", "-f", "-", stdin=json.dumps(pods("wrong", config={"scrubRate": "100m"})), ok=False)
+    expect("scrubRate" in answer[1], f"admission does not name the field: {answer}")
     apply(pods("odd", affinity={"nodeAffinty": {}}))
     took.append(says_why("odd", "Refused", "nodeAffinty"))
-    kubectl("delete", CLUSTERS, "wrong", "odd")
+    kubectl("delete", CLUSTERS, "odd")
     return ", ".join(took)
 
 
