@@ -31,7 +31,7 @@ upgrade: ## roll a loaded cluster from release 0.1.0 (built once, cached) to thi
 	  HEADWATER_FORMER_BIN=$$released HEADWATER_BIN=$(TARGET_DIR)/release/headwater \
 	  $(CARGO) test --workspace --locked -q --test cluster -- --nocapture --test-threads=1 upgrade::
 	@tests/tools/install all
-	@$(CARGO) build --workspace --bins --locked -q
+	@$(CARGO) build --workspace --bins --test cluster --locked -q
 	@tests/e2e/upgrade
 
 # Only a KUBECONFIG that is named here: one of the environment may well be somebody's production.
