@@ -241,7 +241,8 @@ def b84_a_bad_image_is_repaired_by_the_next_good_one(world):
     wait_until(120, "every node runs the newer build", lambda: images(world) == {NEXT_IMAGE})
 
 
-@under_load
+# A second pod crashes while the first restarts, so there is no quorum until the kubelet has restarted one.
+@functools.partial(under_load, longest_gap=LONGEST_GAP_OF_TWO)
 @on_our_own
 def b83_b88_a_roll_waits_and_goes_on(world):
     """a paused roll is resumed; it waits for a pod that crashes, goes on after 15 s without an API server, and past an operator that wakes up"""
