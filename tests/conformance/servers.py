@@ -182,7 +182,10 @@ class Cluster:
     def _wait_peers(self, deadline):
         """Until a stream with three replicas can be made: every node knows every other."""
         while True:
-            answer = js_api(self.client_ports[0], "STREAM.CREATE.READY", {"name": "READY", "subjects": ["ready.probe"], "num_replicas": 3})
+            try:
+                answer = js_api(self.client_ports[0], "STREAM.CREATE.READY", {"name": "READY", "subjects": ["ready.probe"], "num_replicas": 3})
+            except TimeoutError as error:  # nats-server drops requests while it redials its routes
+                answer = {"error": error}
             if "error" not in answer:
                 break
             if time.monotonic() > deadline:
