@@ -3,41 +3,14 @@
 //! All of it is in this library, `main.rs` only starts it; the fuzz targets reach the decoders here ([`decoders`]).
 #![cfg_attr(not(test), warn(clippy::print_stdout))]
 
-mod admin;
-mod advisory;
-mod balance;
-mod broker;
 mod cli;
-mod client;
-mod clock;
-mod config;
 #[doc(hidden)]
 pub mod decoders;
-mod format_level;
-mod handover;
-mod identity;
-mod jetstream;
-mod join;
-mod log_check;
-mod meta;
-mod mount;
-mod no_sync_mutex;
-mod node;
-mod panics;
-mod planner;
-mod raft;
-mod regroup;
-mod repair;
-mod secrets_backup;
-mod space;
-mod stream;
-mod transport;
-mod watchdog;
-mod watched_files;
 
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
+use headwater_server::config;
 
 /// A durable, replicated stream store that speaks the NATS protocol and the JetStream API.
 #[derive(Parser)]

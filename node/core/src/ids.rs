@@ -7,6 +7,9 @@ use serde::{Deserialize, Serialize};
 
 pub use crate::clock::Timestamp;
 
+/// The account of clients that are assigned to no other.
+pub const GLOBAL_ACCOUNT: &str = "$G";
+
 macro_rules! id {
     ($(#[$meta:meta])* $name:ident) => {
         $(#[$meta])*

@@ -15,14 +15,14 @@ use std::future::Future;
 use std::io::IsTerminal;
 use std::process::ExitCode;
 
-use crate::config::{self, NodeArgs};
+use headwater_server::config::{self, NodeArgs};
 
 /// Exit code for bad flags or settings, as clap has it.
 const USAGE: u8 = 2;
 
 pub(crate) fn node(args: NodeArgs) -> ExitCode {
     // Recoveries are timed from here.
-    crate::stream::recorder::Start::of_process();
+    headwater_server::stream::recorder::Start::of_process();
     let config = match config::load(args) {
         Ok(config) => config,
         Err(problems) => {
@@ -33,8 +33,8 @@ pub(crate) fn node(args: NodeArgs) -> ExitCode {
         }
     };
     telemetry("info");
-    crate::panics::end_on_panic();
-    run(crate::node::run(config))
+    headwater_server::panics::end_on_panic();
+    run(headwater_server::node::run(config))
 }
 
 /// Runs a command on one thread: the node's data thread, or a small client's only one.
@@ -56,7 +56,7 @@ pub(crate) fn run(command: impl Future<Output = anyhow::Result<ExitCode>>) -> Ex
 
 /// Logs to stderr; `HEADWATER_LOG` takes a filter, `HEADWATER_LOG_FORMAT=json` one object a line.
 pub(crate) fn telemetry(default: &str) {
-    let fallback = format!("{default},{}", crate::raft::LOG_FILTER);
+    let fallback = format!("{default},{}", headwater_raft::LOG_FILTER);
     let filter = tracing_subscriber::EnvFilter::try_from_env("HEADWATER_LOG")
         .unwrap_or_else(|_| tracing_subscriber::EnvFilter::new(fallback));
     let builder = tracing_subscriber::fmt()

@@ -11,7 +11,7 @@ use headwater_plan::wire::{DetailedReport, Durability, GroupReport, RecoveryRepo
 use serde_json::json;
 
 use super::table::Table;
-use crate::planner::{AdminClient, Member};
+use headwater_server::planner::{AdminClient, Member};
 
 /// Pause between two looks with `--watch`.
 const PACE: Duration = Duration::from_secs(1);

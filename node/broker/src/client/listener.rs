@@ -1,0 +1,125 @@
+//! Accepts client connections.
+
+use std::io;
+use std::time::Duration;
+
+use headwater_protocol::encode;
+use headwater_protocol::wire_error::WireError;
+use tokio::io::AsyncWriteExt as _;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::task::JoinSet;
+use tokio_util::sync::CancellationToken;
+
+use super::buffer::BufferPool;
+use super::session;
+use super::tls::TlsThread;
+use crate::Broker;
+
+/// After a failed accept (too many open files, say).
+const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+/// Clients that have not taken their last bytes by then are cut off.
+const CLOSE_PATIENCE: Duration = Duration::from_secs(5);
+/// Rejected clients that may hold a file descriptor while they read their error.
+const LINGERING_MAX: usize = 16;
+
+/// Serves clients on `listener` until `shutdown`, then lets every connection write what waits, and returns.
+pub async fn run(listener: std::net::TcpListener, broker: Broker, shutdown: CancellationToken) {
+    let listener = match listener.set_nonblocking(true).and_then(|()| TcpListener::from_std(listener)) {
+        Ok(listener) => listener,
+        Err(error) => {
+            tracing::error!(%error, "client listener cannot be used");
+            return;
+        }
+    };
+    // Where TLS is asked for, nobody is served without it.
+    let tls = match broker.tls().map(|_| TlsThread::start()).transpose() {
+        Ok(tls) => tls,
+        Err(error) => {
+            tracing::error!(%error, "no thread for TLS: clients cannot be served");
+            return;
+        }
+    };
+    let mut sessions = JoinSet::new();
+    let cut_off = CancellationToken::new();
+    let pool = BufferPool::default();
+    loop {
+        let accepted = tokio::select! {
+            () = shutdown.cancelled() => break,
+            accepted = listener.accept() => accepted,
+            // Reaped here, else ended sessions would pile up.
+            Some(_) = sessions.join_next() => continue,
+        };
+        match accepted {
+            Ok((stream, _)) => {
+                accept(stream, &broker, tls.as_ref(), &mut sessions, &pool, &shutdown, &cut_off);
+            }
+            Err(error) => {
+                tracing::warn!(%error, "client not accepted");
+                tokio::time::sleep(ACCEPT_PAUSE).await;
+            }
+        }
+    }
+    drop(listener);
+    let ended = tokio::time::timeout(CLOSE_PATIENCE, async { while sessions.join_next().await.is_some() {} });
+    if ended.await.is_err() {
+        cut_off.cancel();
+        while sessions.join_next().await.is_some() {}
+    }
+}
+
+fn accept(
+    stream: TcpStream,
+    broker: &Broker,
+    tls: Option<&TlsThread>,
+    sessions: &mut JoinSet<()>,
+    pool: &BufferPool,
+    shutdown: &CancellationToken,
+    cut_off: &CancellationToken,
+) {
+    if let Err(error) = stream.set_nodelay(true) {
+        tracing::debug!(%error, "client gone before it was served");
+        return;
+    }
+    let conn = broker.connect(stream.peer_addr().ok(), cut_off.child_token());
+    let (broker, pool, shutdown) = (broker.clone(), pool.clone(), shutdown.clone());
+    match (conn, tls.zip(broker.tls())) {
+        (Some(conn), None) => {
+            let (read, write) = stream.into_split();
+            sessions.spawn(session::run(read, write, conn, broker, pool, shutdown));
+        }
+        (Some(conn), Some((thread, tls))) => match thread.carry(stream, &tls.now()) {
+            Ok((plain, tunnel)) => {
+                let (read, write) = tokio::io::split(plain);
+                sessions.spawn(async move {
+                    session::run(read, write, conn, broker, pool, shutdown).await;
+                    tunnel.close().await;
+                });
+            }
+            Err(error) => {
+                tracing::debug!(%error, "client gone before it was served");
+                broker.disconnect(&conn);
+            }
+        },
+        (None, _) => {
+            let linger = sessions.len() < broker.limits().connections_max.saturating_add(LINGERING_MAX);
+            sessions.spawn(async move {
+                // The client learns why if it still listens.
+                let _ = tokio::time::timeout(session::LINGER, refuse(stream, &broker, linger)).await;
+            });
+        }
+    }
+}
+
+/// SDKs report an error only if it follows INFO, which also tells them of the other nodes.
+async fn refuse(mut stream: TcpStream, broker: &Broker, linger: bool) -> io::Result<()> {
+    let mut lines = Vec::new();
+    encode::info(&mut lines, &broker.server_info());
+    encode::err(&mut lines, &WireError::ConnectionsExceeded);
+    stream.write_all(&lines).await?;
+    stream.shutdown().await?;
+    if linger {
+        // Closing with the client's CONNECT unread would reset the connection and could discard the error.
+        tokio::io::copy(&mut stream, &mut tokio::io::sink()).await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,313 @@
+//! TLS for clients: done on a thread of its own, which hands the node plain bytes.
+//!
+//! ```text
+//!  client ──TLS──▶ socket ── carry, on the TLS thread ── pipe ──▶ session, on the data thread
+//! ```
+//!
+//! So a session without TLS costs what it did, and handshakes hold up no stream.
+
+use std::fmt;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use headwater_admin_client::tls_files;
+use headwater_protocol::encode;
+use headwater_protocol::wire_error::WireError;
+use rustls::ServerConfig;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream, copy_bidirectional_with_sizes};
+use tokio::net::TcpStream;
+use tokio::runtime::{Builder, Handle};
+use tokio::sync::oneshot;
+use tokio::task::JoinHandle;
+use tokio::time::timeout;
+use tokio_rustls::TlsAcceptor;
+
+use headwater_host::watched_files::Unusable;
+
+/// A client has this long for its handshake.
+pub const HANDSHAKE_DEADLINE: Duration = Duration::from_secs(2);
+/// What the session has written still reaches a client that takes it within this time.
+const CLOSING_MAX: Duration = Duration::from_secs(2);
+/// Bytes in each direction between the two threads, and in each buffer before and behind them: a client holds four of these
+/// for as long as it is connected.
+const PIPE_BYTES: usize = 16 << 10;
+/// First byte of a TLS handshake; no operation of NATS starts with it.
+const TLS_HANDSHAKE: u8 = 0x16;
+
+/// What clients are shown, and what they must show.
+pub struct ClientTls {
+    config: Arc<ServerConfig>,
+    pub asks_for_certificates: bool,
+}
+
+/// Holds a private key.
+impl fmt::Debug for ClientTls {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ClientTls").finish_non_exhaustive()
+    }
+}
+
+impl ClientTls {
+    /// From the texts of the files: certificate chain, private key, and the authorities of clients' certificates, if those
+    /// are asked for.
+    ///
+    /// # Errors
+    /// The file that cannot be used, and why.
+    pub fn parse(texts: &[String]) -> Result<ClientTls, Unusable> {
+        let config = tls_files::server_config(texts).map_err(|(file, why)| Unusable { file, why })?;
+        Ok(ClientTls { config: Arc::new(config), asks_for_certificates: texts.len() > 2 })
+    }
+}
+
+/// The thread that does the TLS of all clients. It ends when this is dropped.
+#[derive(Debug)]
+pub(super) struct TlsThread {
+    runtime: Handle,
+    _ends_with_this: oneshot::Sender<()>,
+}
+
+/// A client behind TLS. Dropping it cuts the client off.
+#[derive(Debug)]
+pub(super) struct Tunnel {
+    carrying: JoinHandle<()>,
+}
+
+impl Drop for Tunnel {
+    fn drop(&mut self) {
+        self.carrying.abort();
+    }
+}
+
+impl Tunnel {
+    /// Waits until what the session has written is with the client, for as long as the client may take.
+    pub(super) async fn close(mut self) {
+        // The task only fails by a panic, which its runtime has reported.
+        let _ = timeout(CLOSING_MAX, &mut self.carrying).await;
+    }
+}
+
+impl TlsThread {
+    pub(super) fn start() -> io::Result<TlsThread> {
+        let runtime = Builder::new_current_thread().enable_all().build()?;
+        let handle = runtime.handle().clone();
+        let (alive, ended) = oneshot::channel();
+        std::thread::Builder::new().name("client-tls".to_owned()).spawn(move || {
+            // An error says that the sender is gone, which is what is waited for.
+            let _gone: Result<(), _> = runtime.block_on(ended);
+        })?;
+        Ok(TlsThread { runtime: handle, _ends_with_this: alive })
+    }
+
+    /// Takes over a client's socket; the session gets the other end of a pipe.
+    pub(super) fn carry(&self, stream: TcpStream, tls: &ClientTls) -> io::Result<(DuplexStream, Tunnel)> {
+        let (near, far) = tokio::io::duplex(PIPE_BYTES);
+        let remote = stream.peer_addr()?;
+        // Its readiness is from now on watched by the other thread.
+        let stream = stream.into_std()?;
+        let acceptor = TlsAcceptor::from(Arc::clone(&tls.config));
+        let carrying = self.runtime.spawn(async move {
+            if let Err(error) = carry(stream, far, acceptor).await {
+                match error.kind() {
+                    // What a client does that goes, or that only looks whether the port is open.
+                    io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe => {
+                        tracing::debug!(%remote, %error, "client gone");
+                    }
+                    _ => tracing::info!(%remote, %error, "client closed: no TLS connection"),
+                }
+            }
+        });
+        Ok((near, Tunnel { carrying }))
+    }
+}
+
+async fn carry(stream: std::net::TcpStream, mut plain: DuplexStream, acceptor: TlsAcceptor) -> io::Result<()> {
+    let mut stream = TcpStream::from_std(stream)?;
+    // INFO goes out in the clear: it tells the client to begin.
+    let mut info = Vec::new();
+    while !info.ends_with(b"\n") {
+        if plain.read_buf(&mut info).await? == 0 {
+            return Ok(());
+        }
+    }
+    stream.write_all(&info).await?;
+    let slow = |_| io::Error::new(io::ErrorKind::TimedOut, "the handshake took too long");
+    let mut first = [0];
+    match timeout(HANDSHAKE_DEADLINE, stream.peek(&mut first)).await.map_err(slow)?? {
+        0 => return Ok(()),
+        _ if first[0] != TLS_HANDSHAKE => return refuse(stream).await,
+        _ => {}
+    }
+    let mut tls = timeout(HANDSHAKE_DEADLINE, acceptor.accept(stream)).await.map_err(slow)??;
+    copy_bidirectional_with_sizes(&mut tls, &mut plain, PIPE_BYTES, PIPE_BYTES).await?;
+    Ok(())
+}
+
+async fn refuse(mut stream: TcpStream) -> io::Result<()> {
+    let mut line = Vec::new();
+    encode::err(&mut line, &WireError::TlsRequired);
+    stream.write_all(&line).await?;
+    stream.shutdown().await?;
+    // Closed over unread bytes, the socket would be reset, and the client perhaps never see why.
+    let _ = timeout(CLOSING_MAX, tokio::io::copy(&mut stream, &mut tokio::io::sink())).await;
+    Err(io::Error::new(io::ErrorKind::InvalidData, "the client speaks no TLS"))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use headwater_admin_client::tls_files::certificates;
+    use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair};
+    use rustls::pki_types::pem::PemObject as _;
+    use rustls::pki_types::{PrivateKeyDer, ServerName};
+    use rustls::{ClientConfig, RootCertStore};
+    use tokio_rustls::TlsConnector;
+    use tokio_rustls::client::TlsStream;
+
+    use super::*;
+    use crate::ServerInfo;
+    use crate::client::tests::{Client, Server, serve};
+    use headwater_host::watched_files::{Watched, WatchedFile};
+
+    /// An authority, and what it has signed.
+    struct Authority(CertifiedIssuer<'static, KeyPair>);
+
+    /// A certificate and its key, in PEM form.
+    struct Signed {
+        certificate: String,
+        key: String,
+    }
+
+    impl Authority {
+        fn new() -> Authority {
+            let mut params = CertificateParams::new(vec![]).unwrap();
+            params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+            Authority(CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap())
+        }
+
+        fn sign(&self, name: &str) -> Signed {
+            let key = KeyPair::generate().unwrap();
+            let certificate = CertificateParams::new(vec![name.to_owned()]).unwrap().signed_by(&key, &self.0).unwrap();
+            Signed { certificate: certificate.pem(), key: key.serialize_pem() }
+        }
+
+        /// A client that trusts this authority.
+        fn client(&self, own: Option<&Signed>) -> TlsConnector {
+            let mut roots = RootCertStore::empty();
+            roots.add(self.0.as_ref().der().clone()).unwrap();
+            let provider = Arc::new(rustls::crypto::ring::default_provider());
+            let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions().unwrap();
+            let builder = builder.with_root_certificates(roots);
+            let config = match own {
+                None => builder.with_no_client_auth(),
+                Some(Signed { certificate, key }) => {
+                    let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).unwrap();
+                    builder.with_client_auth_cert(certificates(certificate).unwrap(), key).unwrap()
+                }
+            };
+            TlsConnector::from(Arc::new(config))
+        }
+    }
+
+    #[expect(clippy::disallowed_methods, reason = "settings, not a store")]
+    fn write(dir: &Path, files: &[(&str, &str)]) {
+        for (name, text) in files {
+            std::fs::write(dir.join(name), text).unwrap();
+        }
+    }
+
+    fn server(dir: &Path, files: &[(&'static str, &str)]) -> (Server, Watched<ClientTls>) {
+        write(dir, files);
+        let watched = files.iter().map(|(name, _)| WatchedFile { flag: name, path: dir.join(name) }).collect();
+        let tls = Watched::open(watched, ClientTls::parse).unwrap();
+        (serve(ServerInfo { tls: Some(tls.clone()), ..ServerInfo::new("SID", "one") }), tls)
+    }
+
+    async fn connect(server: &Server, connector: &TlsConnector) -> io::Result<Client<TlsStream<TcpStream>>> {
+        let (client, info) = Client::raw(server).await;
+        assert!(info.contains(r#""tls_required":true"#), "{info}");
+        let stream = connector.connect(ServerName::try_from("node").unwrap(), client.into_stream()).await?;
+        let mut client = Client::over(stream);
+        client.send("CONNECT {\"verbose\":false}\r\nPING\r\n").await;
+        // With TLS 1.3 a client hears only now that its certificate was refused.
+        let mut pong = [0; 6];
+        client.stream().read_exact(&mut pong).await?;
+        assert_eq!(&pong, b"PONG\r\n");
+        Ok(client)
+    }
+
+    #[tokio::test]
+    async fn clients_upgrade_after_info_and_large_messages_pass() {
+        let (dir, authority) = (tempfile::tempdir().unwrap(), Authority::new());
+        let Signed { certificate, key } = authority.sign("node");
+        let (server, _) = server(dir.path(), &[("cert", &certificate), ("key", &key)]);
+        let mut client = connect(&server, &authority.client(None)).await.unwrap();
+        let body = "b".repeat(1 << 20);
+        client.send("SUB a 1\r\n").await;
+        for _ in 0..5 {
+            client.send(&format!("PUB a {}\r\n{body}\r\n", body.len())).await;
+            client.expect(&format!("MSG a 1 {}\r\n{body}\r\n", body.len())).await;
+        }
+        // What waits for a client when the node stops reaches it.
+        let last = crate::Inbound { subject: b"a", reply: None, headers: b"", payload: b"bye" };
+        assert!(server.broker.publish(&last));
+        server.broker.close_clients();
+        client.expect_end("MSG a 1 3\r\nbye\r\n").await;
+        // Nobody gets in without TLS, or with a certificate that is not known.
+        let (mut plain, _) = Client::raw(&server).await;
+        plain.send("CONNECT {}\r\nPING\r\n").await;
+        plain.expect_end("-ERR 'Secure Connection - TLS Required'\r\n").await;
+        assert!(connect(&server, &Authority::new().client(None)).await.is_err());
+        headwater_transport::tests::until("all gone", || server.broker.stats().connections == 0).await;
+    }
+
+    #[tokio::test]
+    async fn only_clients_with_a_certificate_of_the_authority_are_served() {
+        let (dir, authority, clients) = (tempfile::tempdir().unwrap(), Authority::new(), Authority::new());
+        let Signed { certificate, key } = authority.sign("node");
+        let files = [("cert", certificate.as_str()), ("key", &key), ("ca", &clients.0.pem())];
+        let (server, _) = server(dir.path(), &files);
+        let (known, unknown) = (clients.sign("client"), authority.sign("client"));
+        connect(&server, &authority.client(Some(&known))).await.unwrap();
+        assert!(connect(&server, &authority.client(Some(&unknown))).await.is_err());
+        assert!(connect(&server, &authority.client(None)).await.is_err());
+        assert!(Client::raw(&server).await.1.contains(r#""tls_verify":true"#));
+    }
+
+    #[tokio::test]
+    async fn a_new_certificate_is_shown_to_new_clients() {
+        let (dir, old, new) = (tempfile::tempdir().unwrap(), Authority::new(), Authority::new());
+        let Signed { certificate, key } = old.sign("node");
+        let (server, tls) = server(dir.path(), &[("cert", &certificate), ("key", &key)]);
+        let following = tokio::spawn(tls.clone().follow());
+        let mut before = connect(&server, &old.client(None)).await.unwrap();
+        let Signed { certificate, key } = new.sign("node");
+        let mut changes = tls.subscribe();
+        write(dir.path(), &[("cert", &certificate), ("key", &key)]);
+        changes.changed().await.unwrap();
+        connect(&server, &new.client(None)).await.unwrap();
+        assert!(connect(&server, &old.client(None)).await.is_err());
+        before.expect_nothing().await;
+        following.abort();
+    }
+
+    #[test]
+    fn files_that_do_not_go_together_are_told_apart() {
+        let authority = Authority::new();
+        let (one, two) = (authority.sign("one"), authority.sign("two"));
+        let (cert, key, other) = (one.certificate.as_str(), one.key.as_str(), two.key.as_str());
+        for (texts, file, why) in [
+            (vec!["", key], 0, "holds no certificate in PEM form"),
+            (vec![key, key], 0, "holds no certificate in PEM form"),
+            (vec![cert, ""], 1, "holds no private key that can be read: there is none in PEM form"),
+            (vec![cert, &key[..90]], 1, "holds no private key that can be read: its END line is missing"),
+            (vec![cert, other], 1, "does not go with the certificate: "),
+            (vec![cert, key, ""], 2, "holds no certificate in PEM form"),
+        ] {
+            let texts: Vec<String> = texts.into_iter().map(str::to_owned).collect();
+            let unusable = ClientTls::parse(&texts).unwrap_err();
+            assert!(unusable.file == file && unusable.why.starts_with(why), "{unusable:?} instead of {why}");
+        }
+    }
+}

@@ -1,0 +1,118 @@
+//! What monitoring records about a connection. It is updated per socket read or write, never per message.
+
+use std::time::{Duration, Instant};
+
+use headwater_protocol::encode;
+use headwater_protocol::rfc3339::ApiTime;
+use headwater_protocol::wire_error::WireError;
+use serde_json::{Value, json};
+
+use super::{Conn, ConnHandle, GREETED};
+
+/// Listing a connection measures its round trip again if the last PING is older than this.
+const RTT_AGE_MAX: Duration = Duration::from_secs(60);
+
+#[derive(Debug, Default, Clone, Copy)]
+pub(crate) struct Activity {
+    /// The last message or subscription change. PING and PONG do not count.
+    pub(crate) last: Option<Instant>,
+    pub(crate) rtt: Option<Duration>,
+    pub(crate) close_reason: Option<&'static str>,
+    /// The connection's outgoing message count at its last write.
+    messages_written: u64,
+    pinged: Option<Instant>,
+    awaits_pong: bool,
+}
+
+impl Conn {
+    /// Records why the connection ends; the first reason counts.
+    pub(super) fn closing(&self, reason: &'static str) {
+        self.activity.lock().close_reason.get_or_insert(reason);
+    }
+
+    pub(super) fn note_write(&self) {
+        let messages = self.out.lock().messages;
+        let mut activity = self.activity.lock();
+        if std::mem::replace(&mut activity.messages_written, messages) != messages {
+            activity.last = Some(Instant::now());
+        }
+    }
+}
+
+impl ConnHandle {
+    /// Records why the connection ends, as `/connz` names it; the first reason counts.
+    pub fn closing(&self, reason: &'static str) {
+        self.0.closing(reason);
+    }
+
+    pub fn note_activity(&self) {
+        self.0.activity.lock().last = Some(Instant::now());
+    }
+
+    /// CONNECT answers INFO, which gives the first estimate of the round trip.
+    pub fn note_connect(&self) {
+        self.0.activity.lock().rtt.get_or_insert_with(|| self.0.started.elapsed());
+    }
+
+    /// Sends a PING and times its PONG.
+    pub fn ping(&self) {
+        let mut activity = self.0.activity.lock();
+        if !std::mem::replace(&mut activity.awaits_pong, true) {
+            activity.pinged = Some(Instant::now());
+        }
+        drop(activity);
+        self.send_control(encode::ping);
+    }
+
+    pub fn note_pong(&self) {
+        let mut activity = self.0.activity.lock();
+        if std::mem::take(&mut activity.awaits_pong) {
+            activity.rtt = activity.pinged.map(|at| at.elapsed());
+        }
+    }
+
+    /// A busy connection gets no keepalive PING, so its round trip is measured only while somebody monitors it.
+    pub(crate) fn refresh_rtt(&self) {
+        let Activity { pinged, awaits_pong, .. } = *self.0.activity.lock();
+        if self.0.has(GREETED) && !awaits_pong && pinged.unwrap_or(self.0.started).elapsed() > RTT_AGE_MAX {
+            self.ping();
+        }
+    }
+
+    /// The client as advisories describe it.
+    pub fn client_info(&self) -> Value {
+        let mut info = json!({
+            "start": ApiTime::from_ns(self.0.started_ns),
+            "host": self.remote().map(|remote| remote.ip().to_string()).unwrap_or_default(),
+            "id": self.id(),
+            "acc": headwater_core::ids::GLOBAL_ACCOUNT,
+            "kind": "Client",
+            "client_type": "nats",
+        });
+        let client = self.0.client.lock().clone();
+        for (key, value) in [("name", client.name), ("lang", client.lang), ("ver", client.version)] {
+            if !value.is_empty() {
+                info[key] = value.into();
+            }
+        }
+        if let Some(rtt) = self.0.activity.lock().rtt {
+            info["rtt"] = json!(rtt.as_nanos());
+        }
+        info
+    }
+}
+
+/// nats-server's name for closing a connection with this error.
+pub(super) fn close_reason(error: &WireError) -> &'static str {
+    match error {
+        WireError::AuthorizationViolation => "Authentication Failure",
+        WireError::AuthenticationTimeout => "Authentication Timeout",
+        WireError::StaleConnection => "Stale Connection",
+        WireError::PayloadTooLarge => "Maximum Message Payload Exceeded",
+        WireError::ControlLineTooLong => "Maximum Control Line Exceeded",
+        WireError::InvalidClientProtocol => "Bad Client Protocol Version",
+        WireError::NoRespondersRequiresHeaders => "No Responders Requires Headers",
+        WireError::ClientError => "Parse Error",
+        _ => "Protocol Violation",
+    }
+}

@@ -1,0 +1,212 @@
+//! Messages that the server itself publishes, such as advisories and republished messages.
+//!
+//! Subscribers get them at once. Each stream gets them through its own queue, because the sender may hold the lock of
+//! the very replica that stores them.
+
+use std::collections::{HashMap, VecDeque};
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tokio::sync::{Notify, oneshot};
+use tokio::task::JoinSet;
+
+use super::{Broker, Inbound};
+
+/// Bytes that may wait for all streams together. Further messages are dropped, as for a slow subscriber.
+const SHARED_BYTES: usize = 64 << 20;
+/// A stream with fewer bytes waiting may use a reserve of the same size again.
+const RESERVED_BYTES: usize = 4 << 20;
+/// Bytes handed to a stream before other tasks run.
+const TURN_BYTES: usize = 256 << 10;
+/// Reply subjects of [`Broker::store`]. No client can name one, as it has a space.
+const ACK_PREFIX: &str = "stored ";
+const ACK_TIMEOUT: Duration = Duration::from_secs(2);
+
+struct Queued {
+    subject: Bytes,
+    headers: Bytes,
+    payload: Bytes,
+}
+
+impl Queued {
+    fn len(&self) -> usize {
+        size_of::<Self>() + self.subject.len() + self.headers.len() + self.payload.len()
+    }
+}
+
+#[derive(Default)]
+struct Queue {
+    messages: VecDeque<Queued>,
+    bytes: usize,
+    dropped: u64,
+}
+
+#[derive(Default)]
+struct Queues {
+    by_stream: HashMap<u64, Queue>,
+    /// Streams whose queue has no task yet.
+    new: Vec<u64>,
+    bytes: usize,
+}
+
+/// Emitted messages on their way to streams.
+#[derive(Default)]
+pub(super) struct Emitted {
+    queues: Mutex<Queues>,
+    wake: Notify,
+    /// Who waits for a publish ack, by reply subject.
+    acks: Mutex<HashMap<Vec<u8>, oneshot::Sender<Bytes>>>,
+}
+
+impl Emitted {
+    /// Queues a message for a stream, and returns the bytes that wait for it; `None` if the message is dropped.
+    pub(super) fn push(&self, stream: u64, msg: &Inbound<'_>) -> Option<usize> {
+        let Queues { by_stream, new, bytes } = &mut *self.queues.lock();
+        let queue = by_stream.entry(stream).or_insert_with(|| {
+            new.push(stream);
+            self.wake.notify_one();
+            Queue::default()
+        });
+        let limit = if queue.bytes < RESERVED_BYTES { 2 * SHARED_BYTES } else { SHARED_BYTES };
+        if *bytes >= limit {
+            queue.dropped += 1;
+            return None;
+        }
+        let [subject, headers, payload] = [msg.subject, msg.headers, msg.payload].map(Bytes::copy_from_slice);
+        let queued = Queued { subject, headers, payload };
+        *bytes += queued.len();
+        queue.bytes += queued.len();
+        queue.messages.push_back(queued);
+        Some(queue.bytes)
+    }
+
+    /// Takes a message if it answers [`Broker::store`].
+    pub(super) fn take_ack(&self, msg: &Inbound<'_>) -> bool {
+        let is_ack = msg.subject.starts_with(ACK_PREFIX.as_bytes());
+        // An empty message is a status, such as "no responders".
+        if is_ack && let Some(waiter) = self.acks.lock().remove(msg.subject).filter(|_| !msg.payload.is_empty()) {
+            let _gave_up = waiter.send(Bytes::copy_from_slice(msg.payload));
+        }
+        is_ack
+    }
+
+    /// The next messages for a stream. `None` removes its empty queue.
+    fn take_turn(&self, stream: u64) -> Option<Vec<Queued>> {
+        let Queues { by_stream, bytes, .. } = &mut *self.queues.lock();
+        let queue = by_stream.get_mut(&stream)?;
+        let dropped = std::mem::take(&mut queue.dropped);
+        if dropped > 0 {
+            tracing::warn!(stream, dropped, "advisories or republished messages were dropped: the stream is too slow");
+        }
+        if queue.messages.is_empty() {
+            by_stream.remove(&stream);
+            return None;
+        }
+        let (mut turn, mut taken) = (Vec::new(), 0);
+        while let Some(queued) = queue.messages.pop_front_if(|_| taken < TURN_BYTES) {
+            taken += queued.len();
+            turn.push(queued);
+        }
+        queue.bytes -= taken;
+        *bytes -= taken;
+        Some(turn)
+    }
+}
+
+impl Broker {
+    /// Publishes to one stream and returns its publish ack, if one comes.
+    pub async fn store(&self, stream: u64, msg: &Inbound<'_>) -> Option<Bytes> {
+        let (jetstream, acks) = (self.jetstream()?, &self.inner.emitted.acks);
+        let reply = format!("{ACK_PREFIX}{:x}", rand::random::<u128>()).into_bytes();
+        let (waiter, ack) = oneshot::channel();
+        acks.lock().insert(reply.clone(), waiter);
+        let accepted = jetstream.publish(None, stream, &Inbound { reply: Some(&reply), ..*msg });
+        jetstream.turn_end();
+        if let Some(backpressure) = jetstream.room() {
+            backpressure.await;
+        }
+        let ack = if accepted { tokio::time::timeout(ACK_TIMEOUT, ack).await.ok() } else { None };
+        acks.lock().remove(&reply);
+        ack?.ok()
+    }
+
+    /// Hands emitted messages to their streams, in order and at most once. Never returns.
+    pub async fn store_emitted(self) {
+        let emitted = &self.inner.emitted;
+        let mut tasks = JoinSet::new();
+        loop {
+            emitted.wake.notified().await;
+            while tasks.try_join_next().is_some() {}
+            for stream in emitted.queues.lock().new.drain(..) {
+                tasks.spawn(self.clone().drain_emitted(stream));
+            }
+        }
+    }
+
+    async fn drain_emitted(self, stream: u64) {
+        while let Some(turn) = self.inner.emitted.take_turn(stream) {
+            let Some(jetstream) = self.jetstream() else { continue };
+            for Queued { subject, headers, payload } in &turn {
+                jetstream.publish(None, stream, &Inbound { subject, reply: None, headers, payload });
+            }
+            jetstream.turn_end();
+            match jetstream.room() {
+                Some(backpressure) => backpressure.await,
+                None => tokio::task::yield_now().await,
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::super::{BoxFuture, ConnHandle, JetStream, ServerInfo};
+    use super::*;
+    use headwater_transport::tests::until;
+
+    const STALLED: u64 = 1;
+    const HEALTHY: u64 = 2;
+
+    #[derive(Default)]
+    struct Streams(Mutex<Vec<u64>>);
+
+    impl JetStream for Streams {
+        fn service(&self, _: Option<&ConnHandle>, _: &Inbound<'_>) -> bool {
+            false
+        }
+        fn publish(&self, _: Option<&ConnHandle>, stream: u64, _: &Inbound<'_>) -> bool {
+            self.0.lock().push(stream);
+            true
+        }
+        fn turn_end(&self) {}
+        fn room(&self) -> Option<BoxFuture<'static, ()>> {
+            (self.0.lock().last() == Some(&STALLED)).then(|| Box::pin(std::future::pending()) as _)
+        }
+    }
+
+    #[tokio::test]
+    async fn a_stalled_stream_neither_delays_nor_drops_the_messages_of_others() {
+        let (broker, streams) = (Broker::new(ServerInfo::new("SID", "one")), Arc::new(Streams::default()));
+        broker.set_jetstream(Arc::clone(&streams) as _);
+        broker.add_stream(STALLED, &["stalled".to_owned()]);
+        broker.add_stream(HEALTHY, &["healthy".to_owned()]);
+        let payload = vec![0; 1 << 20];
+        let emit = |subject: &[u8]| {
+            broker.emit(subject, &Inbound { subject, reply: None, headers: &[], payload: &payload }).any
+        };
+        assert_eq!((0..70).filter(|_| emit(b"stalled")).count(), 64);
+        assert!(emit(b"healthy") && emit(b"healthy"));
+        tokio::spawn(broker.clone().store_emitted());
+        until("the healthy stream has its messages", || *streams.0.lock() == [STALLED, HEALTHY, HEALTHY]).await;
+    }
+
+    #[tokio::test]
+    async fn a_stream_does_not_bind_its_own_push_consumers() {
+        let broker = Broker::new(ServerInfo::new("SID", "one"));
+        broker.add_stream(1, &["to".to_owned()]);
+        assert_eq!([1, 2].map(|origin| broker.is_bound(origin, b"to", None)), [false, true]);
+    }
+}

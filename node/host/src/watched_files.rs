@@ -1,0 +1,255 @@
+//! Files that are read again when they change: secrets, credentials and certificates.
+//!
+//! Kubernetes swaps a symbolic link above mounted files, which file events miss; so what they hold is compared.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use headwater_admin_client::credential_file;
+use headwater_admin_client::loaded_config::LoadedFiles;
+use parking_lot::Mutex;
+use tokio::sync::watch;
+
+/// File contents by flag.
+pub type Contents = BTreeMap<String, String>;
+
+/// How often the files are read. A change is taken when it is seen twice.
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+
+/// One file, and the flag that names it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct WatchedFile {
+    pub flag: &'static str,
+    pub path: PathBuf,
+}
+
+impl WatchedFile {
+    /// Says what is wrong with this file.
+    fn blame(&self, why: impl fmt::Display) -> String {
+        format!("{} {}: {why}", self.flag, self.path.display())
+    }
+
+    fn read(&self) -> Result<String, String> {
+        let bytes = std::fs::read(&self.path).map_err(|error| self.blame(error))?;
+        credential_file::decode(&bytes).map_err(|error| self.blame(error))
+    }
+}
+
+/// What is wrong with one of the files.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Unusable {
+    /// Its place in the list of files.
+    pub file: usize,
+    pub why: String,
+}
+
+impl From<String> for Unusable {
+    /// For a list of one file.
+    fn from(why: String) -> Unusable {
+        Unusable { file: 0, why }
+    }
+}
+
+type Texts = Result<Vec<String>, String>;
+type Parse<T> = fn(&[String]) -> Result<T, Unusable>;
+
+/// What some files say together, now. Clones share it.
+pub struct Watched<T>(Arc<Inner<T>>);
+
+struct Inner<T> {
+    files: Vec<WatchedFile>,
+    parse: Parse<T>,
+    /// The texts that `now` was parsed from.
+    loaded: Mutex<Vec<String>>,
+    now: watch::Sender<Arc<T>>,
+    report: Mutex<LoadedFiles>,
+}
+
+impl<T> Clone for Watched<T> {
+    fn clone(&self) -> Self {
+        Watched(Arc::clone(&self.0))
+    }
+}
+
+/// The names of the files; what they hold is secret.
+impl<T> fmt::Debug for Watched<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Watched").field(&self.0.files).finish()
+    }
+}
+
+impl<T: Send + Sync + 'static> Watched<T> {
+    /// Reads the files for the first time.
+    ///
+    /// # Errors
+    /// The flag and the path of the file that cannot be used, and why.
+    pub fn open(files: Vec<WatchedFile>, parse: Parse<T>) -> Result<Watched<T>, String> {
+        let first = read(&files)?;
+        Self::from_texts(files, parse, first)
+    }
+
+    /// Like [`Self::open`], but falls back to the backup if the files cannot be used.
+    ///
+    /// # Errors
+    /// What is wrong with the files, if the backup does not have them.
+    pub fn open_or_restore(files: Vec<WatchedFile>, parse: Parse<T>, backup: &Contents) -> Result<Watched<T>, String> {
+        Self::open(files.clone(), parse).or_else(|why| {
+            let texts: Option<Vec<String>> = files.iter().map(|file| backup.get(file.flag).cloned()).collect();
+            let Some(Ok(restored)) = texts.map(|texts| Self::from_texts(files, parse, texts)) else { return Err(why) };
+            restored.0.report.lock().reload_error = Some(why);
+            Ok(restored)
+        })
+    }
+
+    fn from_texts(files: Vec<WatchedFile>, parse: Parse<T>, first: Vec<String>) -> Result<Watched<T>, String> {
+        let now = parse(&first).map_err(|unusable| files[unusable.file].blame(unusable.why))?;
+        let flags = files.iter().map(|file| file.flag.to_owned()).collect();
+        let report = Mutex::new(LoadedFiles { flags, loaded_unix_ms: unix_ms(), ..LoadedFiles::default() });
+        Ok(Watched(Arc::new(Inner {
+            files,
+            parse,
+            loaded: Mutex::new(first),
+            report,
+            now: watch::Sender::new(Arc::new(now)),
+        })))
+    }
+
+    pub fn now(&self) -> Arc<T> {
+        Arc::clone(&self.0.now.borrow())
+    }
+
+    /// The content in use, by flag.
+    pub fn contents(&self) -> Contents {
+        let texts = self.0.loaded.lock().clone();
+        self.0.files.iter().map(|file| file.flag.to_owned()).zip(texts).collect()
+    }
+
+    /// When the files were loaded, and whether the last reload failed.
+    pub fn report(&self) -> LoadedFiles {
+        self.0.report.lock().clone()
+    }
+
+    /// Tells of every change that was taken.
+    pub fn subscribe(&self) -> watch::Receiver<Arc<T>> {
+        self.0.now.subscribe()
+    }
+
+    /// Keeps reading the files. What cannot be used is logged once, and what they held before stays in force.
+    pub async fn follow(self) {
+        // After a start from the backup, the files are judged whatever they hold.
+        let is_restored = self.report().reload_error.is_some();
+        let mut seen: Texts = Ok(if is_restored { Vec::new() } else { self.0.loaded.lock().clone() });
+        let mut judged = seen.clone();
+        loop {
+            tokio::time::sleep(LOOK_EVERY).await;
+            let inner = Arc::clone(&self.0);
+            // A volume that hangs must hold up nobody.
+            let Ok(read) = tokio::task::spawn_blocking(move || read(&inner.files)).await else { return };
+            // Files that are being written, or swapped one after the other, look different the next time.
+            let settled = read == seen;
+            seen = read;
+            if settled && seen != judged {
+                judged.clone_from(&seen);
+                self.judge(&judged);
+            }
+        }
+    }
+
+    fn judge(&self, texts: &Texts) {
+        let Inner { files, parse, now, report, loaded } = &*self.0;
+        let blame = |unusable: Unusable| files[unusable.file].blame(unusable.why);
+        match texts.as_ref().map_err(String::clone).and_then(|texts| parse(texts).map_err(blame)) {
+            Ok(new) => {
+                let flags: Vec<&str> = files.iter().map(|file| file.flag).collect();
+                tracing::info!(files = flags.join(" "), "read again after a change");
+                now.send_replace(Arc::new(new));
+                *loaded.lock() = texts.clone().unwrap_or_default();
+                let mut report = report.lock();
+                report.loaded_unix_ms = unix_ms();
+                report.reloads += 1;
+                report.reload_error = None;
+            }
+            Err(why) => {
+                tracing::error!(why, "a changed file cannot be used: what it held before stays in force");
+                report.lock().reload_error = Some(why);
+            }
+        }
+    }
+}
+
+fn unix_ms() -> i64 {
+    i64::try_from(crate::clock::now().get() / 1_000_000).unwrap_or(i64::MAX)
+}
+
+fn read(files: &[WatchedFile]) -> Texts {
+    files.iter().map(WatchedFile::read).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use super::*;
+
+    fn number(texts: &[String]) -> Result<u32, Unusable> {
+        texts[0].trim().parse().map_err(|_| format!("{:?} is no number", texts[0]).into())
+    }
+
+    #[expect(clippy::disallowed_methods, reason = "a setting, not the store")]
+    fn write(path: &Path, text: &str) {
+        std::fs::write(path, text).unwrap();
+    }
+
+    #[tokio::test]
+    async fn a_swapped_link_is_noticed_and_a_bad_file_changes_nothing() {
+        let dir = tempfile::tempdir().unwrap();
+        for (version, text) in [("v1", "1"), ("v2", "2"), ("v3", "bad"), ("v4", "4")] {
+            std::fs::create_dir(dir.path().join(version)).unwrap();
+            write(&dir.path().join(version).join("file"), text);
+        }
+        // As kubelet does it: the file is a link into `..data`, and that is replaced by a rename.
+        let point_to = |version: &str| {
+            std::os::unix::fs::symlink(version, dir.path().join("..new")).unwrap();
+            rustix::fs::rename(dir.path().join("..new"), dir.path().join("..data")).unwrap();
+        };
+        point_to("v1");
+        let path = dir.path().join("file");
+        std::os::unix::fs::symlink("..data/file", &path).unwrap();
+        let watched = Watched::open(vec![WatchedFile { flag: "--number-file", path }], number).unwrap();
+        assert_eq!(*watched.now(), 1);
+        let mut changes = watched.subscribe();
+        let following = tokio::spawn(watched.clone().follow());
+        point_to("v2");
+        changes.changed().await.unwrap();
+        assert_eq!(*watched.now(), 2);
+        point_to("v3");
+        assert!(tokio::time::timeout(LOOK_EVERY * 4, changes.changed()).await.is_err());
+        assert_eq!(*watched.now(), 2);
+        point_to("v4");
+        changes.changed().await.unwrap();
+        assert_eq!(*watched.now(), 4);
+        following.abort();
+    }
+
+    #[test]
+    fn a_byte_order_mark_does_not_reach_the_parser() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        write(file.path(), "\u{feff}7");
+        let watched = Watched::open(vec![WatchedFile { flag: "--number-file", path: file.path().into() }], number);
+        assert_eq!(*watched.unwrap().now(), 7);
+    }
+
+    #[test]
+    fn what_cannot_be_used_is_told_with_its_flag_and_path() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("n");
+        let open = || Watched::open(vec![WatchedFile { flag: "--number-file", path: path.clone() }], number);
+        let missing = open().unwrap_err();
+        assert!(missing.starts_with(&format!("--number-file {}: No such file", path.display())), "{missing}");
+        write(&path, "x");
+        assert_eq!(open().unwrap_err(), format!("--number-file {}: \"x\" is no number", path.display()));
+    }
+}

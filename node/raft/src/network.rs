@@ -1,0 +1,458 @@
+//! openraft's network over the node's one link per peer: pipelined appends, unary heartbeats and votes, bulk snapshots.
+
+use std::collections::{HashMap, VecDeque};
+use std::future::Future;
+use std::io;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use bytes::{BufMut, Bytes, BytesMut};
+use futures::stream::Fuse;
+use futures::{Stream, StreamExt};
+use headwater_core::ids::{GroupId, LogIndex};
+use openraft::base::{BoxFuture, BoxStream};
+use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
+use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
+use openraft::raft::{
+    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
+};
+use parking_lot::Mutex;
+use tokio::io::AsyncReadExt;
+use tokio::time::{Instant, Sleep, sleep};
+
+use super::codec::{self, Reader};
+use super::heartbeats::Heartbeats;
+use super::machine::SnapshotBody;
+use super::transfer;
+use super::types::*;
+use headwater_transport::{Asked, NodeId, RequestError, Transport};
+
+/// Frame kinds on the peer link that belong to Raft.
+pub mod kind {
+    /// One append of a replication stream; answered in the stream's order.
+    pub const APPEND: u8 = 0x01;
+    /// A message: the stream has ended.
+    pub const APPEND_CLOSE: u8 = 0x02;
+    pub const APPEND_UNARY: u8 = 0x03;
+    pub const VOTE: u8 = 0x04;
+    pub const PRE_VOTE: u8 = 0x05;
+    pub const TRANSFER_LEADER: u8 = 0x06;
+    /// Entry-less appends of many groups; see [`super::super::heartbeats`].
+    pub const HEARTBEATS: u8 = 0x07;
+}
+
+/// A replication stream with no answer for this long is dead.
+const STREAM_IDLE: Duration = Duration::from_secs(10);
+/// Appends in flight on one stream.
+const STREAM_WINDOW: usize = 128;
+/// No further append leaves while so many bytes of a stream are in flight: far below what may wait for one peer.
+const STREAM_BYTES: usize = 16 << 20;
+/// An append without entries says only how far the group has committed. So long it waits for the next one, which says that
+/// too: a publisher that sends one message after the other would otherwise cost every follower two requests for each.
+const NEWS_WAITS: Duration = Duration::from_millis(1);
+
+/// Where a group's Raft ids live now; from the catalogue.
+pub trait Directory: Send + Sync + 'static {
+    fn node_of(&self, group: u64, raft_id: u64) -> Option<NodeId>;
+}
+
+/// Shared by all groups of the node.
+#[derive(Clone)]
+pub struct RaftNet {
+    pub(super) transport: Transport,
+    pub(super) directory: Arc<dyn Directory>,
+    heartbeats: Heartbeats,
+    next_stream: Arc<AtomicU64>,
+    /// By group: entries up to here are not kept any longer for members that are slow to take them.
+    releases: Arc<Mutex<HashMap<u64, LogIndex>>>,
+}
+
+impl RaftNet {
+    pub fn new(transport: Transport, directory: Arc<dyn Directory>) -> Self {
+        // Stream ids start anywhere: what is still on its way for a stream of an earlier boot must match none of this one.
+        let next_stream = Arc::new(AtomicU64::new(rand::random()));
+        Self { transport, directory, heartbeats: Heartbeats::default(), next_stream, releases: Arc::default() }
+    }
+
+    /// The log is too long: in these groups it is not kept up to these entries for members that are slow to take them;
+    /// they get a snapshot instead. openraft does not purge what a replication stream is to send, and ends a stream only
+    /// at an error. A stream to a member that is away has an error at each try.
+    pub fn release_log(&self, groups: impl Iterator<Item = (GroupId, LogIndex)>) {
+        *self.releases.lock() = groups.map(|(group, upto)| (group.get(), upto)).collect();
+    }
+
+    /// Whether the group's log is kept for a member that has it up to `matched`.
+    fn keeps_log_for(&self, group: u64, matched: Option<LogIndex>) -> bool {
+        self.releases.lock().get(&group).is_none_or(|upto| matched >= Some(*upto))
+    }
+}
+
+fn unreachable(why: impl std::fmt::Display) -> Unreachable<TypeConfig> {
+    Unreachable::new(&io::Error::other(why.to_string()))
+}
+
+pub(super) struct Factory {
+    pub(super) net: RaftNet,
+    pub(super) group: u64,
+}
+
+impl Factory {
+    fn client(&self, target: u64, heartbeat: bool) -> Client {
+        Client { net: self.net.clone(), group: self.group, target, heartbeat }
+    }
+}
+
+impl RaftNetworkFactory<TypeConfig> for Factory {
+    type Network = Client;
+
+    async fn new_client(&mut self, target: u64, _node: &openraft::EmptyNode) -> Client {
+        self.client(target, false)
+    }
+
+    async fn new_heartbeat_client(&mut self, target: u64, _node: &openraft::EmptyNode) -> Client {
+        self.client(target, true)
+    }
+}
+
+/// Talks to one member of one group.
+pub(super) struct Client {
+    net: RaftNet,
+    group: u64,
+    target: u64,
+    heartbeat: bool,
+}
+
+impl Client {
+    fn node(&self) -> Result<NodeId, Unreachable<TypeConfig>> {
+        self.net
+            .directory
+            .node_of(self.group, self.target)
+            .ok_or_else(|| unreachable(format!("no node hosts member {} of group {}", self.target, self.group)))
+    }
+
+    /// `group | target`, which every Raft message starts with.
+    fn head(&self) -> BytesMut {
+        let mut out = BytesMut::with_capacity(128);
+        out.put_u64_le(self.group);
+        out.put_u64_le(self.target);
+        out
+    }
+
+    /// Sends an entry-less append with those of other groups to the same peer.
+    async fn beat(
+        &self,
+        rpc: &AppendEntriesRequest<TypeConfig>,
+        patience: Duration,
+    ) -> Result<codec::AppendResult, RPCError<TypeConfig>> {
+        let (node, transport) = (self.node()?, self.net.transport.clone());
+        let request: BytesMut = codec::append_request(self.head(), rpc).iter().flatten().copied().collect();
+        let carry = move |body: Bytes| async move {
+            transport.request(node, kind::HEARTBEATS, &[body], patience).await.map_err(|e| e.to_string())
+        };
+        let answer = self.net.heartbeats.beat(node, request.freeze(), carry).await.map_err(unreachable)?;
+        codec::read_append_result(&mut Reader(answer)).map_err(bad)
+    }
+
+    async fn unary(&self, kind: u8, parts: &[Bytes], option: &RPCOption) -> Result<Reader, RPCError<TypeConfig>> {
+        let node = self.node()?;
+        match self.net.transport.request(node, kind, parts, option.hard_ttl()).await {
+            Ok(body) => Ok(Reader(body)),
+            Err(e) => Err(unreachable(e).into()),
+        }
+    }
+}
+
+fn bad(e: codec::BadMessage) -> RPCError<TypeConfig> {
+    NetworkError::new(&e).into()
+}
+
+impl RaftNetworkV2<TypeConfig> for Client {
+    type SnapshotData = SnapshotBody;
+
+    async fn append_entries(
+        &mut self,
+        rpc: AppendEntriesRequest<TypeConfig>,
+        option: RPCOption,
+    ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
+        let mut r = self.unary(kind::APPEND_UNARY, &codec::append_request(self.head(), &rpc), &option).await?;
+        Ok(codec::read_append_result(&mut r).map_err(bad)?.into())
+    }
+
+    fn stream_append<'s, S>(
+        &'s mut self,
+        mut input: S,
+        option: RPCOption,
+    ) -> BoxFuture<
+        's,
+        Result<BoxStream<'s, Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>>, RPCError<TypeConfig>>,
+    >
+    where
+        S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
+    {
+        Box::pin(async move {
+            if self.heartbeat {
+                // A heartbeat is one entry-less request: a whole stream (task, channel) on both sides would be waste.
+                let Some(rpc) = input.next().await else {
+                    return Ok(Box::pin(futures::stream::empty()) as BoxStream<'s, _>);
+                };
+                let result = self.beat(&rpc, option.hard_ttl()).await?;
+                return Ok(Box::pin(futures::stream::iter([Ok(result)])) as BoxStream<'s, _>);
+            }
+            let node = match self.node() {
+                Ok(node) => node,
+                Err(nowhere) => {
+                    // openraft waits after an error where it makes the next request, and nowhere else: whoever fails
+                    // without taking one is asked again at once, for ever.
+                    let _unsent = input.next().await;
+                    return Err(nowhere.into());
+                }
+            };
+            Ok(Box::pin(Pipeline::new(self.net.clone(), node, self.group, self.target, input)) as BoxStream<'s, _>)
+        })
+    }
+
+    async fn vote(
+        &mut self,
+        rpc: VoteRequest<TypeConfig>,
+        option: RPCOption,
+    ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
+        let mut out = self.head();
+        codec::put_vote_request(&mut out, &rpc);
+        let mut r = self.unary(kind::VOTE, &[out.freeze()], &option).await?;
+        codec::read_vote_response(&mut r).map_err(bad)
+    }
+
+    async fn pre_vote(
+        &mut self,
+        rpc: VoteRequest<TypeConfig>,
+        option: RPCOption,
+    ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
+        let mut out = self.head();
+        codec::put_vote_request(&mut out, &rpc);
+        let mut r = self.unary(kind::PRE_VOTE, &[out.freeze()], &option).await?;
+        codec::read_vote_response(&mut r).map_err(bad)
+    }
+
+    async fn transfer_leader(
+        &mut self,
+        req: TransferLeaderRequest<TypeConfig>,
+        option: RPCOption,
+    ) -> Result<TransferLeaderResponse<TypeConfig>, RPCError<TypeConfig>> {
+        let mut out = self.head();
+        codec::put_vote(&mut out, req.from_leader());
+        out.put_u64_le(*req.to_node_id());
+        codec::put_log_id(&mut out, req.last_log_id());
+        self.unary(kind::TRANSFER_LEADER, &[out.freeze()], &option).await?;
+        Ok(Ok(()))
+    }
+
+    async fn full_snapshot(
+        &mut self,
+        vote: Vote,
+        snapshot: openraft::alias::SnapshotOf<TypeConfig, SnapshotBody>,
+        cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
+        _option: RPCOption,
+    ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
+        let node = self.node()?;
+        let SnapshotBody::Pinned(body) = snapshot.snapshot else {
+            return Err(unreachable("only a pinned snapshot can be sent").into());
+        };
+        let at =
+            snapshot.meta.last_log_id.as_ref().map(from_log_id).ok_or_else(|| unreachable("a snapshot of nothing"))?;
+        let header = transfer::encode_header(&transfer::Header {
+            group: self.group,
+            target: self.target,
+            vote: (vote.leader_id().term, vote.leader_id().voted_for, vote.is_committed()),
+            head: (at, from_stored(&snapshot.meta.last_membership)),
+            files: body.files(),
+        });
+        let transport = self.net.transport.clone();
+        let transfer = async move {
+            let mut socket = transport.open_bulk(node, header).await?;
+            transfer::send(&mut socket, Arc::new(body)).await?;
+            let mut answer = [0; 17];
+            transfer::in_time(transfer::INSTALL_PATIENCE, socket.read_exact(&mut answer)).await?;
+            Reader(Bytes::copy_from_slice(&answer)).vote().map_err(io::Error::other)
+        };
+        tokio::select! {
+            sent = transfer => match sent {
+                Ok(vote) => Ok(SnapshotResponse::new(vote)),
+                Err(e) => Err(unreachable(e).into()),
+            },
+            closed = cancel => Err(closed.into()),
+        }
+    }
+}
+
+/// Sends requests as they come and yields their answers in order.
+///
+/// Both happen wherever openraft polls it: a task of its own for the requests would have to be woken for each of them.
+struct Pipeline<S> {
+    net: RaftNet,
+    node: NodeId,
+    group: u64,
+    target: u64,
+    /// This stream's number at the peer.
+    stream: u64,
+    input: Fuse<S>,
+    is_first: bool,
+    /// News of a commit alone: it goes with what comes next, if that is soon.
+    news: Option<AppendEntriesRequest<TypeConfig>>,
+    news_waits: Pin<Box<Sleep>>,
+    /// Requests without an answer and their bytes, oldest first.
+    asked: VecDeque<(Asked, usize)>,
+    asked_bytes: usize,
+    /// Why the last request could not be sent: told after the answers to those before it.
+    not_sent: Option<RequestError>,
+    /// Checked when it passes, so that it need not be set for each request.
+    idle: Pin<Box<Sleep>>,
+    /// When the last answer came, or, with none to wait for before it, when the oldest request left.
+    answered: Instant,
+    has_ended: bool,
+}
+
+impl<S> Pipeline<S>
+where
+    S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
+{
+    fn new(net: RaftNet, node: NodeId, group: u64, target: u64, input: S) -> Self {
+        let stream = net.next_stream.fetch_add(1, Ordering::Relaxed);
+        Self {
+            net,
+            node,
+            group,
+            target,
+            stream,
+            input: input.fuse(),
+            is_first: true,
+            news: None,
+            news_waits: Box::pin(sleep(NEWS_WAITS)),
+            asked: VecDeque::new(),
+            asked_bytes: 0,
+            not_sent: None,
+            idle: Box::pin(sleep(STREAM_IDLE)),
+            answered: Instant::now(),
+            has_ended: false,
+        }
+    }
+
+    fn send(&mut self, rpc: &AppendEntriesRequest<TypeConfig>) {
+        let mut head = BytesMut::with_capacity(160);
+        for n in [self.group, self.target, self.stream] {
+            head.put_u64_le(n);
+        }
+        head.put_u8(u8::from(std::mem::take(&mut self.is_first)));
+        let parts = codec::append_request(head, rpc);
+        match self.net.transport.ask(self.node, kind::APPEND, &parts) {
+            Ok(asked) => {
+                if self.asked.is_empty() {
+                    self.answered = Instant::now();
+                }
+                let bytes = parts.iter().map(Bytes::len).sum();
+                self.asked_bytes += bytes;
+                self.asked.push_back((asked, bytes));
+            }
+            Err(error) => self.not_sent = Some(error),
+        }
+    }
+
+    /// Sends what there is to send.
+    fn send_all(&mut self, cx: &mut Context<'_>) {
+        while self.not_sent.is_none() && self.asked.len() < STREAM_WINDOW && self.asked_bytes < STREAM_BYTES {
+            match self.input.poll_next_unpin(cx) {
+                // The answer to the last request answers all.
+                Poll::Ready(Some(rpc)) if rpc.entries.is_empty() && !self.is_first => {
+                    if self.news.replace(rpc).is_none() {
+                        self.news_waits.as_mut().reset(Instant::now() + NEWS_WAITS);
+                    }
+                }
+                Poll::Ready(Some(rpc)) => {
+                    self.news = None;
+                    self.send(&rpc);
+                }
+                Poll::Ready(None) | Poll::Pending => break,
+            }
+        }
+        if self.not_sent.is_none()
+            && self.news.is_some()
+            && (self.input.is_done() || self.news_waits.as_mut().poll(cx).is_ready())
+            && let Some(rpc) = self.news.take()
+        {
+            self.send(&rpc);
+        }
+    }
+
+    /// The oldest request's answer, or that none came for too long; `None` once all are answered and no more will come.
+    fn poll_answer(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Bytes, RequestError>>> {
+        let Some((oldest, bytes)) = self.asked.front_mut() else {
+            return match self.not_sent.take() {
+                Some(error) => Poll::Ready(Some(Err(error))),
+                None if self.input.is_done() => Poll::Ready(None),
+                None => Poll::Pending,
+            };
+        };
+        if let Poll::Ready(answer) = oldest.poll_answer(cx) {
+            self.asked_bytes -= *bytes;
+            self.asked.pop_front();
+            self.answered = Instant::now();
+            return Poll::Ready(Some(answer));
+        }
+        while self.idle.as_mut().poll(cx).is_ready() {
+            if self.answered.elapsed() >= STREAM_IDLE {
+                return Poll::Ready(Some(Err(RequestError::Timeout)));
+            }
+            self.idle.as_mut().reset(self.answered + STREAM_IDLE);
+        }
+        Poll::Pending
+    }
+}
+
+impl<S> Stream for Pipeline<S>
+where
+    S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
+{
+    type Item = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
+
+    fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        let this = self.get_mut();
+        if this.has_ended {
+            return Poll::Ready(None);
+        }
+        this.send_all(cx);
+        // An error, and no end: an end has openraft take up the order that began the stream, which may be older than the
+        // last purge, and the entries that it wants then are gone.
+        let result = match ready!(this.poll_answer(cx)) {
+            Some(Ok(body)) => codec::read_append_result(&mut Reader(body)).map_err(bad),
+            Some(Err(lost)) => Err(unreachable(lost).into()),
+            None => {
+                this.has_ended = true;
+                return Poll::Ready(None);
+            }
+        };
+        let result = result.and_then(|result| {
+            let matched = result.as_ref().ok().map(|id| id.as_ref().map(|id| LogIndex::new(id.index())));
+            match matched {
+                Some(at) if !this.net.keeps_log_for(this.group, at) => {
+                    Err(unreachable("it is too slow for the log to be kept for it").into())
+                }
+                _ => Ok(result),
+            }
+        });
+        this.has_ended = !matches!(result, Ok(Ok(_)));
+        Poll::Ready(Some(result))
+    }
+}
+
+impl<S> Drop for Pipeline<S> {
+    fn drop(&mut self) {
+        let mut out = BytesMut::with_capacity(16);
+        out.put_u64_le(self.group);
+        out.put_u64_le(self.stream);
+        // If the peer is down it has dropped the stream already.
+        let _down = self.net.transport.send(self.node, kind::APPEND_CLOSE, &[out.freeze()]);
+    }
+}

@@ -1,0 +1,69 @@
+//! One clock for all stream groups of the node. openraft has one in each member, which wakes it twelve times a second to
+//! see whether a heartbeat or an election is due: with a thousand quiet groups that is most of what the node does.
+//! Here the members that lead are told when a heartbeat is due, and only those that hear no leader have their own clock on.
+
+use std::time::Duration;
+
+use futures::FutureExt as _;
+use openraft::ServerState;
+use openraft::async_runtime::watch::WatchReceiver as _;
+use tokio_util::sync::CancellationToken;
+
+use super::group::GroupKind;
+use super::receiver::{Member, Receiver};
+use super::timing::Timing;
+
+/// Groups take turns, so that a thousand of them do not all want the data thread at once.
+const TURNS: u64 = 4;
+const TURN_MS: u64 = 100;
+/// Without a leader for this long a member looks after itself: one missed heartbeat and a bit, so that its clock is on well
+/// before an election may begin.
+const ALONE_AFTER: Duration = Duration::from_millis(TURNS * TURN_MS * 3 / 2);
+
+/// Runs until `stopping`.
+pub async fn keep(receiver: Receiver, stopping: CancellationToken) {
+    let mut turns = tokio::time::interval(Duration::from_millis(TURN_MS));
+    turns.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    for turn in (0..TURNS).cycle() {
+        tokio::select! {
+            _ = turns.tick() => {}
+            () = stopping.cancelled() => return,
+        }
+        for (group, member) in receiver.members() {
+            let every = Timing::of(member.kind).heartbeat_every / TURN_MS;
+            pace(&member, group % every == turn % every);
+        }
+    }
+}
+
+fn pace(member: &Member, is_due: bool) {
+    let leads = member.raft.server_metrics().borrow_watched().state == ServerState::Leader;
+    if member.kind == GroupKind::Stream {
+        member.raft.runtime_config().tick(!leads && !member.told.is_recent(ALONE_AFTER));
+    }
+    if leads && is_due {
+        // Never waits: a group whose queue is full has other messages on their way to its followers.
+        let _stopped = at_once(member.raft.trigger().heartbeat());
+    }
+}
+
+/// What `future` comes to if it need not wait. tokio lets a task do some hundred things at a time, and has all others wait:
+/// for somebody who does not, they would not happen.
+fn at_once<F: Future>(future: F) -> Option<F::Output> {
+    tokio::task::unconstrained(future).now_or_never()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_thousand_groups_hear_of_it_in_one_turn() {
+        let (tell, mut told) = tokio::sync::mpsc::channel(1000);
+        for group in 0..1000 {
+            assert!(matches!(at_once(tell.send(group)), Some(Ok(()))), "group {group}");
+        }
+        assert!(at_once(tell.send(1000)).is_none(), "it is full");
+        assert_eq!(told.recv().await, Some(0));
+    }
+}

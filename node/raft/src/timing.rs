@@ -1,0 +1,72 @@
+//! Raft's timeouts and leases, which follow from `--max-round-trip`.
+
+use std::ops::RangeInclusive;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use super::GroupKind;
+
+/// What `--max-round-trip` may be. The default is the lowest.
+pub const ROUND_TRIP_MS: RangeInclusive<u64> = 200..=500;
+
+/// By how much this process's setting exceeds the default.
+static EXTRA_MS: AtomicU64 = AtomicU64::new(0);
+
+/// Must be called before the first group starts.
+pub fn set_max_round_trip(ms: u64) {
+    EXTRA_MS.store(ms.saturating_sub(*ROUND_TRIP_MS.start()), Ordering::Relaxed);
+}
+
+/// All in milliseconds.
+pub struct Timing {
+    /// How often a heartbeat is due. One is in flight at a time, and a lease counts from when it was due, so a slow link
+    /// needs a shorter interval.
+    pub(super) heartbeat_every: u64,
+    /// No heartbeat goes to a follower that answered this recently.
+    pub(super) heartbeat_min_interval: u64,
+    pub(super) heartbeat_timeout: u64,
+    pub(super) election_min: u64,
+    /// Also how long a follower rejects candidates after it heard its leader.
+    pub(super) election_max: u64,
+    /// No other leader is elected within this time of a request that a quorum answered, whatever the others' setting.
+    pub lease: u64,
+}
+
+impl Timing {
+    pub fn of(kind: GroupKind) -> Self {
+        Self::with(kind, EXTRA_MS.load(Ordering::Relaxed))
+    }
+
+    fn with(kind: GroupKind, extra: u64) -> Self {
+        let (every, heartbeat_min_interval, min, max, margin) = match kind {
+            GroupKind::Meta => (200, 100, 700, 1200, 50),
+            GroupKind::Stream => (400, 300, 1000, 1500, 100),
+        };
+        let election_min = min + 2 * extra;
+        Self {
+            heartbeat_every: if extra == 0 { every } else { every / 2 },
+            heartbeat_min_interval,
+            heartbeat_timeout: 400 + extra,
+            election_min,
+            election_max: max + 3 * extra,
+            lease: u64::min(election_min, max) - margin,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_setting_is_valid_and_safe_beside_the_default() {
+        for kind in [GroupKind::Meta, GroupKind::Stream] {
+            for round_trip in ROUND_TRIP_MS {
+                let t = Timing::with(kind, round_trip - ROUND_TRIP_MS.start());
+                assert!(t.lease < Timing::with(kind, 0).election_max);
+                assert!(t.lease > 2 * round_trip + t.heartbeat_every);
+                // openraft's rule.
+                assert!(t.heartbeat_timeout * 77 / 64 + t.heartbeat_min_interval < t.election_min);
+            }
+        }
+    }
+}

@@ -1,0 +1,168 @@
+//! `/connz`, `/subsz`, `/accountz` and `/accstatz`: this node's clients.
+
+use std::sync::Arc;
+
+use axum::Json;
+use axum::extract::{Query, State};
+use axum::response::Response;
+use headwater_protocol::subject;
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::error::Refusal;
+use super::monitor::{now, respond, server_id};
+use super::{Admin, query};
+use crate::node::ACCOUNT;
+use headwater_broker::stats::{BrokerStats, ConnOrder, ConnSelection, ConnState, Paging};
+
+const SORT_ORDERS: &str = "cid, start, subs, pending, msgs_to, msgs_from, bytes_to, bytes_from, last, idle, uptime \
+                           or rtt; with state=closed also stop or reason";
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct ConnzQuery {
+    acc: String,
+    auth: String,
+    cid: String,
+    limit: String,
+    mqtt_client: String,
+    offset: String,
+    sort: String,
+    state: String,
+    subs: String,
+    user: String,
+}
+
+pub(super) async fn connz(State(admin): State<Arc<Admin>>, Query(q): Query<ConnzQuery>) -> Result<Response, Refusal> {
+    let state = match q.state.to_ascii_lowercase().as_str() {
+        "" | "open" => ConnState::Open,
+        "closed" => ConnState::Closed,
+        "any" | "all" => ConnState::Any,
+        _ => return Err(query::invalid("state", &q.state, "open, closed or any")),
+    };
+    let order = |name| ConnOrder::named(name, state).ok_or_else(|| query::invalid("sort", name, SORT_ORDERS));
+    let cid = Some(query::number::<u64>("cid", &q.cid)?).filter(|cid| *cid > 0);
+    let mut paging = query::paging(&q.offset, &q.limit)?;
+    if q.limit.is_empty() {
+        // Programs written for release 0.1.0 do not page.
+        paging.limit = paging.limit.max(admin.context.broker.stats().connections);
+    }
+    let selection = ConnSelection {
+        state,
+        cid,
+        user: query::text(&q.user).map(str::to_owned),
+        other_account: query::is_other_account(&q.acc),
+        mqtt_only: !q.mqtt_client.is_empty(),
+        order: query::text(&q.sort).map(order).transpose()?,
+        paging: if cid.is_some() { Paging { limit: 1, ..paging } } else { paging },
+        subs: query::subs(&q.subs)?,
+        show_user: query::flag("auth", &q.auth)?,
+    };
+    let page = respond(&admin.context, move |context| {
+        let mut out = context.broker.list_connections(&selection);
+        out["now"] = now();
+        out
+    });
+    Ok(page.await)
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct SubszQuery {
+    acc: String,
+    limit: String,
+    offset: String,
+    subs: String,
+    test: String,
+}
+
+pub(super) async fn subsz(State(admin): State<Arc<Admin>>, Query(q): Query<SubszQuery>) -> Result<Response, Refusal> {
+    let paging = query::paging(&q.offset, &q.limit)?;
+    let other_account = query::is_other_account(&q.acc);
+    let listed = query::flag("subs", &q.subs)? && !other_account;
+    if !q.test.is_empty() && !subject::is_valid_literal(q.test.as_bytes()) {
+        return Err(query::invalid("test", &q.test, "a subject without wildcards"));
+    }
+    let stats = if other_account { BrokerStats::default() } else { admin.context.broker.stats() };
+    let page = respond(&admin.context, move |context| {
+        let (total, list) =
+            if listed { context.broker.list_subscriptions(query::text(&q.test), paging) } else { (0, Vec::new()) };
+        let mut out = json!({
+            "server_id": server_id(context),
+            "now": now(),
+            "num_subscriptions": stats.subscriptions,
+            "num_inserts": stats.total_subscriptions,
+            "num_removes": stats.total_subscriptions.saturating_sub(stats.subscriptions as u64),
+            "total": total,
+            "offset": paging.offset,
+            "limit": paging.limit,
+        });
+        if !list.is_empty() {
+            let with_account = list.iter().map(|detail| {
+                let mut detail = json!(detail);
+                detail["account"] = ACCOUNT.into();
+                detail["account_tag"] = ACCOUNT.into();
+                detail
+            });
+            out["subscriptions_list"] = with_account.collect();
+        }
+        out
+    });
+    Ok(page.await)
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct AccountzQuery {
+    acc: String,
+}
+
+pub(super) async fn accountz(
+    State(admin): State<Arc<Admin>>,
+    Query(q): Query<AccountzQuery>,
+) -> Result<Json<Value>, Refusal> {
+    let mut out = json!({"server_id": server_id(&admin.context), "now": now()});
+    match q.acc.as_str() {
+        "" => out["accounts"] = json!([ACCOUNT]),
+        ACCOUNT => {
+            let stats = admin.context.broker.stats();
+            out["account_detail"] = json!({
+                "account_name": ACCOUNT,
+                "name_tag": ACCOUNT,
+                "expired": false,
+                "complete": true,
+                "jetstream_enabled": true,
+                "client_connections": stats.connections,
+                "subscriptions": stats.subscriptions,
+            });
+        }
+        other => return Err(query::invalid("acc", other, ACCOUNT)),
+    }
+    Ok(Json(out))
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct AccstatzQuery {
+    unused: String,
+}
+
+pub(super) async fn accstatz(
+    State(admin): State<Arc<Admin>>,
+    Query(q): Query<AccstatzQuery>,
+) -> Result<Json<Value>, Refusal> {
+    let stats = admin.context.broker.stats();
+    let account = (query::flag("unused", &q.unused)? || stats.connections > 0).then(|| {
+        json!({
+            "acc": ACCOUNT,
+            "name": ACCOUNT,
+            "conns": stats.connections,
+            "total_conns": stats.connections,
+            "num_subscriptions": stats.subscriptions,
+            "sent": {"msgs": stats.out_msgs, "bytes": stats.out_bytes},
+            "received": {"msgs": stats.in_msgs, "bytes": stats.in_bytes},
+            "slow_consumers": stats.slow_consumers,
+        })
+    });
+    Ok(Json(json!({"server_id": server_id(&admin.context), "now": now(), "account_statz": account.as_slice()})))
+}

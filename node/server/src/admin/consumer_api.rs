@@ -1,0 +1,225 @@
+//! `GET /v1/consumers`, and `GET`, `PUT` and `DELETE /v1/streams/{account}/{name}/consumers/{consumer}`.
+
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::sync::Arc;
+
+use axum::body::Bytes;
+use axum::extract::rejection::QueryRejection;
+use axum::extract::{Path, Query, State};
+use axum::http::{Method, Uri};
+use axum::response::{IntoResponse, Response};
+use axum::{Extension, Json};
+use headwater_core::catalog::StreamKey;
+use headwater_core::consumer::ConsumerOp;
+use headwater_plan::consumer::wire::{ConsumerPage, ConsumerReport};
+use headwater_plan::wire::{StreamDelete, StreamPut};
+use headwater_protocol::api::consumer::{ConsumerAction, ConsumerInfo, CreateConsumerRequest};
+use headwater_protocol::api::consumer_config::ConsumerConfig;
+use headwater_protocol::api::error;
+use headwater_protocol::api::level::META_SERVER_PREFIX;
+use headwater_protocol::api::route::ApiRoute;
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::call::Call;
+use super::consumers::TimeSlice;
+use super::error::Refusal;
+use super::peer::FromPeer;
+use super::streams::check_account;
+use super::{Admin, fence};
+use crate::jetstream::consumers::create::{self, Author, META_OWNER};
+use crate::jetstream::consumers::describe;
+use crate::jetstream::streams::ChangeError;
+use crate::node::{ACCOUNT, Context, Owner};
+use crate::stream::StreamReplica;
+use headwater_transport::NodeId;
+
+/// A page ends once its configurations reach this size: about a thousand ordinary consumers.
+const PAGE_CONFIG_BYTES: usize = 256 << 10;
+
+type Name = Path<(String, String, String)>;
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct ConsumersQuery {
+    /// `STREAM.CONSUMER`; neither name can contain a dot.
+    after: Option<String>,
+}
+
+pub(super) async fn list(
+    State(admin): State<Arc<Admin>>,
+    cursor: Result<Query<ConsumersQuery>, QueryRejection>,
+) -> Result<Json<ConsumerPage>, Refusal> {
+    let Query(cursor) = cursor.map_err(|why| Refusal::bad("bad_query", why.body_text()))?;
+    let after = cursor.after.as_deref().unwrap_or(".").split_once('.');
+    let after = after.ok_or_else(|| Refusal::bad("bad_query", "after must be STREAM.CONSUMER"))?;
+    let mut replicas = admin.context.streams.all_local();
+    replicas.retain(|replica| replica.spec.name.as_str() >= after.0 && replica.leads() && replica.leads_alone());
+    replicas.sort_by(|a, b| a.spec.name.cmp(&b.spec.name));
+    let (mut page, mut bytes, mut slice) = (ConsumerPage::default(), 0, TimeSlice::start());
+    for replica in replicas {
+        let limits = limits(&replica);
+        for name in names_after(&replica, after) {
+            slice.yield_if_spent().await;
+            let Some(info) = describe(&admin.context, &replica, &name).filter(|info| info.config.is_durable()) else {
+                continue;
+            };
+            let found = report(info, limits.clone());
+            bytes += found.config.to_string().len();
+            page.consumers.push(found);
+            if bytes >= PAGE_CONFIG_BYTES {
+                page.next = Some(format!("{}.{name}", replica.spec.name));
+                return Ok(Json(page));
+            }
+        }
+        slice.yield_if_spent().await;
+    }
+    Ok(Json(page))
+}
+
+fn names_after(replica: &StreamReplica, after: (&str, &str)) -> Vec<String> {
+    let inner = replica.lock();
+    let later = inner.state.consumers().iter_by_name().filter(|(name, _)| (replica.spec.name.as_str(), *name) > after);
+    later.map(|(name, _)| name.to_owned()).collect()
+}
+
+fn limits(replica: &StreamReplica) -> Value {
+    let config: Value = serde_json::from_str(replica.lock().state.config_json()).unwrap_or_default();
+    config["consumer_limits"].clone()
+}
+
+fn report(mut info: ConsumerInfo, limits: Value) -> ConsumerReport {
+    let owner = info.config.metadata.remove(META_OWNER);
+    info.config.metadata.retain(|key, _| !key.starts_with(META_SERVER_PREFIX));
+    let config = json!(info.config);
+    let mut hasher = DefaultHasher::new();
+    (config.to_string(), &owner, info.created).hash(&mut hasher);
+    ConsumerReport {
+        account: ACCOUNT.to_owned(),
+        stream: info.stream_name,
+        name: info.name,
+        config,
+        limits,
+        owner: owner.and_then(|owner| serde_json::from_str(&owner).ok()),
+        // Exact even for clients that read JSON numbers as doubles.
+        generation: (hasher.finish() >> 12) + 1,
+        created: info.created.to_string(),
+        num_pending: info.num_pending,
+        num_ack_pending: info.num_ack_pending,
+        num_redelivered: info.num_redelivered,
+    }
+}
+
+enum Leader {
+    Here(Arc<StreamReplica>),
+    At(NodeId),
+}
+
+/// The node that answers for a stream's consumers. Only the catalog's leader may say that there is no such stream.
+fn leader(context: &Context, account: &str, stream: &str) -> Result<Leader, Refusal> {
+    check_account(account, stream)?;
+    let id = context.meta.read(|c| c.stream_by_name(&StreamKey::new(ACCOUNT, stream)).map(|entry| entry.id.get()));
+    match id.map(|id| context.streams.owner(id)) {
+        Some(Owner::Here(replica)) if replica.leads_alone() => Ok(Leader::Here(replica)),
+        Some(Owner::Node(node)) => Ok(Leader::At(node)),
+        Some(_) => Err(Refusal::no_leader(format!("stream {stream} has no leader"))),
+        None if context.meta.leads() && context.meta.has_leader_lease() => {
+            Err(Refusal::not_found(format!("there is no stream {stream}")))
+        }
+        None => context.meta.leader().map(Leader::At).ok_or_else(|| Refusal::no_leader("the catalog has no leader")),
+    }
+}
+
+fn current(context: &Context, replica: &Arc<StreamReplica>, name: &str) -> Result<ConsumerReport, Refusal> {
+    let stream = &replica.spec.name;
+    match describe(context, replica, name) {
+        Some(info) => Ok(report(info, limits(replica))),
+        None if replica.leads() && replica.lock().state.consumers().id_of(name).is_none() => {
+            Err(Refusal::not_found(format!("stream {stream} has no consumer {name}")))
+        }
+        None => Err(Refusal::no_leader(format!("the leadership of stream {stream} is moving"))),
+    }
+}
+
+fn stale(generation: u64) -> Refusal {
+    Refusal::conflict("stale_generation", format!("the consumer no longer has generation {generation}"))
+}
+
+pub(super) async fn get(
+    State(admin): State<Arc<Admin>>,
+    Path((account, stream, name)): Name,
+    uri: Uri,
+    peer: Option<Extension<FromPeer>>,
+) -> Result<Response, Refusal> {
+    match leader(&admin.context, &account, &stream)? {
+        Leader::Here(replica) => Ok(Json(current(&admin.context, &replica, &name)?).into_response()),
+        Leader::At(node) => {
+            let call = Call {
+                method: Method::GET,
+                path: uri.path().to_owned(),
+                forwarded: peer.is_some(),
+                body: Bytes::new(),
+            };
+            admin.forward(&call, node).await
+        }
+    }
+}
+
+pub(super) async fn put(
+    State(admin): State<Arc<Admin>>,
+    Path((account, stream, name)): Name,
+    call: Call,
+) -> Result<Response, Refusal> {
+    let (context, put) = (&admin.context, call.parse::<StreamPut>()?);
+    let mut config: ConsumerConfig = headwater_protocol::json::from_value(put.config)
+        .map_err(|e| Refusal::bad("bad_config", format!("config is not a consumer configuration: {e}")))?;
+    let replica = match leader(context, &account, &stream)? {
+        Leader::Here(replica) => replica,
+        Leader::At(node) => return admin.forward(&call, node).await,
+    };
+    fence::verify(context, put.fence).await?;
+    let (action, owner) = if put.generation == 0 {
+        (ConsumerAction::Create, put.owner)
+    } else {
+        let current = current(context, &replica, &name)?;
+        if current.generation != put.generation {
+            return Err(stale(put.generation));
+        }
+        (ConsumerAction::Update, put.owner.or(current.owner))
+    };
+    config.metadata.remove(META_OWNER);
+    config.metadata.extend(owner.map(|owner| (META_OWNER.to_owned(), json!(owner).to_string())));
+    let request = CreateConsumerRequest { stream_name: stream.clone(), config, action, pedantic: false };
+    let route = ApiRoute::ConsumerDurableCreate { stream: &stream, consumer: &name };
+    match create::apply(context, &route, &stream, request, Author::Admin).await {
+        Ok(info) => Ok(Json(report(info, limits(&replica))).into_response()),
+        Err(e) if e == error::CONSUMER_ALREADY_EXISTS || e == error::CONSUMER_DOES_NOT_EXIST => {
+            Err(stale(put.generation))
+        }
+        Err(e) => Err(ChangeError::Api(e).into()),
+    }
+}
+
+pub(super) async fn delete(
+    State(admin): State<Arc<Admin>>,
+    Path((account, stream, name)): Name,
+    call: Call,
+) -> Result<Response, Refusal> {
+    let (context, delete) = (&admin.context, call.parse::<StreamDelete>()?);
+    let replica = match leader(context, &account, &stream)? {
+        Leader::Here(replica) => replica,
+        Leader::At(node) => return admin.forward(&call, node).await,
+    };
+    fence::verify(context, delete.fence).await?;
+    let id = replica.lock().state.consumers().id_of(&name);
+    let current = current(context, &replica, &name)?;
+    let id = id.filter(|_| current.generation == delete.generation).ok_or_else(|| stale(delete.generation))?;
+    match (&delete.owner, &current.owner) {
+        (None, None) => {}
+        (Some(asking), Some(owner)) if asking.same(owner) => {}
+        (_, Some(owner)) => return Err(Refusal::conflict("not_owner", format!("the consumer belongs to {owner}"))),
+        (_, None) => return Err(Refusal::conflict("not_owner", "the consumer has no owner")),
+    }
+    replica.consumer_op(ConsumerOp::Delete { id }).await?;
+    Ok(Json(json!({"deleted": true})).into_response())
+}

@@ -1,0 +1,89 @@
+//! Reads the consumers of a local replica for `/jsz` and `/metrics`.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use headwater_core::consumer::{ConsumerPump, SequencePair, StreamTraits, Tracking};
+use headwater_core::ids::Timestamp;
+use headwater_core::stream::{Retention, StreamView};
+use headwater_protocol::api::consumer::{ConsumerInfo, SequenceInfo};
+use headwater_protocol::api::consumer_config::ConsumerConfig;
+use headwater_protocol::rfc3339::ApiTime;
+
+use crate::node::Context;
+use crate::stream::StreamReplica;
+
+const SLICE: Duration = Duration::from_millis(1);
+
+/// Lets the data thread serve clients during a pass over thousands of streams or consumers.
+pub(super) struct TimeSlice(Instant);
+
+impl TimeSlice {
+    pub(super) fn start() -> Self {
+        Self(Instant::now())
+    }
+
+    pub(super) async fn yield_if_spent(&mut self) {
+        if self.0.elapsed() >= SLICE {
+            tokio::task::yield_now().await;
+            self.0 = Instant::now();
+        }
+    }
+}
+
+/// Every consumer whose state this replica has, by name.
+pub(super) async fn list(context: &Context, replica: &Arc<StreamReplica>, slice: &mut TimeSlice) -> Vec<ConsumerInfo> {
+    let names: Vec<String> = replica.lock().state.consumers().iter_by_name().map(|(name, _)| name.to_owned()).collect();
+    let mut found = Vec::with_capacity(names.len());
+    for name in names {
+        found.extend(
+            crate::jetstream::consumers::describe(context, replica, &name).or_else(|| at_follower(replica, &name)),
+        );
+        slice.yield_if_spent().await;
+    }
+    found
+}
+
+/// What this replica would report if it became the leader now. The lag must be right here too: after a failed search
+/// for the leader, KEDA keeps using the node that it asked first.
+fn at_follower(replica: &StreamReplica, name: &str) -> Option<ConsumerInfo> {
+    let replicated = replica.is_replicated();
+    let inner = replica.lock();
+    let state = &inner.state;
+    let (id, consumer) = state.consumers().by_name(name)?;
+    let traits = StreamTraits { replicated, limits_retention: state.settings().retention == Retention::Limits };
+    let tracking = Tracking::of(consumer.config(), traits);
+    if tracking == Tracking::Local {
+        return None;
+    }
+    let now = headwater_host::clock::now();
+    let view = StreamView { state, records: &inner.store, has_peers: replicated, unsettled: None };
+    let found = ConsumerPump::start(id, tracking, consumer, now).info(consumer, &view, now);
+    let config: ConsumerConfig = serde_json::from_str(consumer.config_json()).ok()?;
+    let time = |at: Timestamp| ApiTime::from_ns(at.get());
+    let sequences = |pair: SequencePair, at: Option<Timestamp>| SequenceInfo {
+        consumer_seq: pair.consumer.get(),
+        stream_seq: pair.stream.get().max(state.first_seq().get().saturating_sub(1)),
+        last_active: at.map(time),
+    };
+    Some(ConsumerInfo {
+        stream_name: replica.spec.name.clone(),
+        name: name.to_owned(),
+        created: time(consumer.created()),
+        config: config.for_response(),
+        delivered: sequences(found.delivered, found.last_delivered_at),
+        ack_floor: sequences(found.ack_floor, None),
+        num_ack_pending: found.num_ack_pending,
+        num_redelivered: found.num_redelivered,
+        num_pending: found.num_pending,
+        paused: found.paused_until.is_some(),
+        pause_remaining: found.paused_until.map_or(0, |until| i64::try_from(until.since_ns(now)).unwrap_or(i64::MAX)),
+        ts: time(now),
+        ..ConsumerInfo::default()
+    })
+}
+
+/// Whether this replica leads and a majority answers it. A leader that is cut off has stale numbers.
+pub(super) fn is_leader(replica: &StreamReplica) -> bool {
+    replica.leads() && replica.raft_state().is_none_or(|state| state.leads_a_majority())
+}

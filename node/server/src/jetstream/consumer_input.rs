@@ -1,0 +1,155 @@
+//! What clients send to a consumer, at its stream's leader: pulls, acks and flow control responses.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use headwater_core::consumer::{Ack, AckVerb, GroupRequest, PullRequest};
+use headwater_core::ids::{ConsumerSeq, StreamSeq};
+use headwater_protocol::ack::{AckKind, AckSubject, FlowSubject, parse_kind};
+use headwater_protocol::api::route::ApiRoute;
+use headwater_protocol::pull;
+use headwater_protocol::status::Status;
+
+use crate::node::Context;
+use crate::stream::StreamReplica;
+use headwater_broker::Inbound;
+
+/// Whether the subject is the reply subject of a delivery or a flow control request.
+pub(super) fn is_response(subject: &[u8]) -> bool {
+    subject.starts_with(b"$JS.ACK.") || subject.starts_with(FlowSubject::PREFIX.as_bytes())
+}
+
+/// The stream that such a subject names.
+pub(super) fn stream_of_response(subject: &[u8]) -> Option<&str> {
+    AckSubject::parse(subject).map(|ack| ack.stream).or_else(|| Some(FlowSubject::parse(subject)?.stream))
+}
+
+/// Hands a message to its consumer; false if there is none.
+pub(super) fn take(context: &Arc<Context>, replica: &Arc<StreamReplica>, msg: &Inbound<'_>) -> bool {
+    if let Some(ack) = AckSubject::parse(msg.subject) {
+        return take_ack(context, replica, &ack, msg);
+    }
+    if let Some(flow) = FlowSubject::parse(msg.subject) {
+        return replica.with_pump(flow.consumer, |pump, _, _| pump.on_flow_response(flow.id)).is_some();
+    }
+    match ApiRoute::parse(msg.subject) {
+        Some(ApiRoute::ConsumerMsgNext { consumer, .. }) => take_pull(context, replica, consumer, msg),
+        _ => false,
+    }
+}
+
+/// Takes an ack; false if its consumer is gone or takes none. Only the leader's word counts: without one, an ack gets
+/// no answer rather than a wrong one.
+fn take_ack(context: &Context, replica: &StreamReplica, ack: &AckSubject<'_>, msg: &Inbound<'_>) -> bool {
+    let kind = parse_kind(msg.payload);
+    let (verb, reply) = match kind {
+        AckKind::Ack => (Some(AckVerb::Ack), msg.reply),
+        AckKind::Nak { delay_ns } => (Some(AckVerb::Nak { delay_ns }), msg.reply),
+        AckKind::InProgress => (Some(AckVerb::Progress), msg.reply),
+        AckKind::Terminate { reason } => (Some(AckVerb::Term { reason: reason.map(str::to_owned) }), msg.reply),
+        // Its reply subject is where the next messages go: it gets no confirmation beside them.
+        AckKind::Next(_) => (Some(AckVerb::Ack), None),
+        AckKind::Unknown => (None, None),
+    };
+    let takes_acks = replica.with_pump(ack.consumer, |pump, state, _| {
+        let takes_acks = state.config().tracks_acks();
+        if takes_acks && let Some(verb) = verb {
+            let (seq, cseq) = (StreamSeq::new(ack.stream_seq), ConsumerSeq::new(ack.consumer_seq));
+            pump.on_ack(
+                Ack { seq, cseq, verb, reply: reply.map(Bytes::copy_from_slice) },
+                headwater_host::clock::now(),
+            );
+        }
+        takes_acks
+    });
+    match (takes_acks, kind, msg.reply) {
+        (None, ..) => !replica.leads(),
+        (Some(false), ..) => false,
+        (_, AckKind::Next(payload), _) => take_pull(context, replica, ack.consumer, &Inbound { payload, ..*msg }),
+        // It changes nothing, and whoever asks hears that it came, as from nats-server.
+        (_, AckKind::Unknown, Some(reply)) => {
+            context.broker.publish(&Inbound { subject: reply, reply: None, headers: &[], payload: &[] });
+            true
+        }
+        _ => true,
+    }
+}
+
+fn take_pull(context: &Context, replica: &StreamReplica, consumer: &str, msg: &Inbound<'_>) -> bool {
+    // A pull without an inbox has nowhere to deliver to.
+    let Some(reply) = msg.reply else { return true };
+    let pull = parse_pull(reply, msg);
+    let taken = replica.with_pump(consumer, |pump, _, _| match pump.deliver_subject() {
+        Some(_) => Err(Status::new(409, "Consumer is push based").block()),
+        None => pull.map(|(request, group)| pump.pull_in_group(request, group, headwater_host::clock::now())),
+    });
+    if let Some(Err(status)) = &taken {
+        context.broker.publish(&Inbound { subject: reply, reply: None, headers: status, payload: &[] });
+    }
+    taken.is_some()
+}
+
+/// The body of a pull, or of an ack that also pulls.
+fn pull_body<'a>(msg: &Inbound<'a>) -> Option<&'a [u8]> {
+    if is_response(msg.subject) {
+        return msg.payload.strip_prefix(b"+NEXT");
+    }
+    matches!(ApiRoute::parse(msg.subject), Some(ApiRoute::ConsumerMsgNext { .. })).then_some(msg.payload)
+}
+
+/// The `expires` of a valid pull.
+pub(super) fn expires(msg: &Inbound<'_>) -> Option<Duration> {
+    let pull = pull::PullRequest::parse_grouped(msg.headers, pull_body(msg)?).ok()?;
+    u64::try_from(pull.expires).ok().filter(|ns| *ns > 0).map(Duration::from_nanos)
+}
+
+/// The payload of a pull, with the time that it has already waited taken off its `expires`.
+pub(super) fn shorten_expiry(msg: &Inbound<'_>, waited: Duration) -> Option<Vec<u8>> {
+    let left = i64::try_from(expires(msg)?.saturating_sub(waited).as_nanos()).ok()?;
+    let body = pull_body(msg)?;
+    let mut fields: serde_json::Map<String, serde_json::Value> = serde_json::from_slice(body).ok()?;
+    // Zero would mean that it never expires.
+    fields.insert("expires".to_owned(), serde_json::Value::from(if left > 0 { left } else { -1 }));
+    // A heartbeat interval above half of `expires` is a bad request.
+    if let Some(heartbeat) = fields.get_mut("idle_heartbeat") {
+        *heartbeat = heartbeat.as_i64().unwrap_or(0).min(left / 2).into();
+    }
+    let mut payload = if is_response(msg.subject) { b"+NEXT ".to_vec() } else { Vec::new() };
+    serde_json::to_writer(&mut payload, &fields).ok()?;
+    Some(payload)
+}
+
+/// Ends a pull that expired before it reached its consumer, with status 408.
+pub(super) fn tell_expired(context: &Context, msg: &Inbound<'_>) {
+    let Ok(mut pull) = pull::PullRequest::parse_grouped(msg.headers, msg.payload) else { return };
+    pull.expires = -1;
+    if let (Some(reply), Some(status)) = (msg.reply, pull.over_before_it_began()) {
+        context.broker.publish(&Inbound { subject: reply, reply: None, headers: &status, payload: &[] });
+    }
+}
+
+/// The request and its priority fields, or the status that ends it at once.
+fn parse_pull(reply: &[u8], msg: &Inbound<'_>) -> Result<(PullRequest, Option<GroupRequest>), Vec<u8>> {
+    let parsed = pull::PullRequest::parse_grouped(msg.headers, msg.payload).map_err(|status| status.block())?;
+    if let Some(end) = parsed.over_before_it_began() {
+        return Err(end);
+    }
+    let positive = |n: i64| u64::try_from(n).ok().filter(|n| *n > 0);
+    let request = PullRequest {
+        reply: Bytes::copy_from_slice(reply),
+        batch: u32::try_from(parsed.batch).unwrap_or(u32::MAX),
+        no_wait: parsed.no_wait,
+        expires_ns: positive(parsed.expires),
+        max_bytes: positive(parsed.max_bytes),
+        heartbeat_ns: positive(parsed.idle_heartbeat),
+    };
+    let group = msg.payload.trim_ascii_start().starts_with(b"{").then(|| GroupRequest {
+        group: parsed.group,
+        pin: parsed.id,
+        min_pending: positive(parsed.min_pending).unwrap_or(0),
+        min_ack_pending: positive(parsed.min_ack_pending).unwrap_or(0),
+        priority: u8::try_from(parsed.priority).unwrap_or(u8::MAX),
+    });
+    Ok((request, group))
+}

@@ -1,0 +1,427 @@
+//! This node's copy of the catalogue.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use headwater_core::catalog::{Catalog, CatalogEntry, CatalogResponse, NodeState};
+use headwater_core::ids::{LogIndex, RaftNodeId, StreamId};
+use headwater_core::recovery::{Phase, PhaseLatch, Progress};
+use headwater_crds::status::RecoveryCause;
+use headwater_storage::blocks::passes;
+use headwater_storage::checkpoint::{CHECKPOINT_FILE, MetaCheckpoint};
+use headwater_storage::disk::Disk;
+use headwater_storage::wal::Wal;
+use tokio::sync::Notify;
+
+use crate::identity::LastRunFacts;
+use crate::log_check;
+use crate::no_sync_mutex::NoSyncMutex;
+use crate::stream::recorder::{Found, Recorder, Start, cause_of};
+use headwater_raft::transfer::{FileEntry, Outgoing, Staged};
+use headwater_raft::{Committed, LogPos, Members, Replica, SnapshotHead};
+
+/// How often it is looked whether a checkpoint is written.
+const LOOK_EVERY: Duration = Duration::from_millis(2);
+/// A checkpoint is written after this many entries, or one per stream if that is more, because it contains every
+/// stream. Quiet catalogs are written on the node's tick.
+const CHECKPOINT_ENTRIES: u64 = 64;
+
+pub(crate) struct Inner {
+    pub(crate) catalog: Catalog,
+    pub(crate) members: Members,
+    applied: Option<LogPos>,
+    persisted: Option<SnapshotHead>,
+    recovered: (Option<LogPos>, Members),
+    writing: bool,
+    /// Streams that changed since they were last reconciled. `None` stands for all.
+    to_reconcile: Option<BTreeSet<StreamId>>,
+    pub(crate) phase: PhaseLatch,
+    pub(crate) recorder: Recorder,
+    /// The node started with an empty store.
+    is_new_store: bool,
+    /// Whether new entries were proposed here, as of the last tick.
+    leads: bool,
+    pub(crate) failed: Option<String>,
+}
+
+impl Inner {
+    /// Filling an empty store is a repair only if the node had another one before.
+    fn finish_recovery(&mut self, own: u64) {
+        let Some(node) = self.catalog.node_by_incarnation(RaftNodeId::new(own)) else { return };
+        if self.is_new_store && node.past.is_empty() {
+            self.recorder.cancel();
+        } else {
+            self.recorder.finish("");
+        }
+    }
+
+    fn mark(&mut self, id: StreamId) {
+        if let Some(streams) = &mut self.to_reconcile {
+            streams.insert(id);
+        }
+    }
+}
+
+pub(crate) struct MetaReplica {
+    inner: NoSyncMutex<Inner>,
+    disk: Arc<dyn Disk>,
+    wal: Wal,
+    dir: PathBuf,
+    runtime: tokio::runtime::Handle,
+    /// The catalogue changed.
+    pub(crate) changed: Notify,
+    /// A checkpoint was published.
+    pub(crate) persisted_moved: Notify,
+}
+
+impl MetaReplica {
+    /// Opens the catalogue as of its checkpoint; the log brings it up to date.
+    pub(crate) fn open(disk: Arc<dyn Disk>, wal: Wal, dir: PathBuf, phase: PhaseLatch) -> io::Result<Arc<Self>> {
+        disk.create_dir_all(&dir)?;
+        let found = MetaCheckpoint::load(&*disk, &dir).map_err(io::Error::other)?;
+        let (catalog, head) = match &found {
+            Some(c) => (read_catalog(c)?, Some(head_of(c)?)),
+            None => (Catalog::default(), None),
+        };
+        let recovered = head.as_ref().map_or((None, Members::default()), |h| (Some(h.at), h.members.clone()));
+        Ok(Arc::new(Self {
+            inner: NoSyncMutex::new(Inner {
+                catalog,
+                members: recovered.1.clone(),
+                applied: recovered.0,
+                persisted: head,
+                recovered,
+                writing: false,
+                to_reconcile: None,
+                phase,
+                recorder: Recorder::default(),
+                is_new_store: false,
+                leads: false,
+                failed: None,
+            }),
+            disk,
+            wal,
+            dir,
+            runtime: tokio::runtime::Handle::current(),
+            changed: Notify::new(),
+            persisted_moved: Notify::new(),
+        }))
+    }
+
+    /// Starts to measure the catalog's recovery. Its checkpoint has a checksum but no digest.
+    pub(crate) fn begin_recovery(&self, last_run: LastRunFacts) {
+        let log_end = self.wal.group(super::GROUP).and_then(|group| group.last);
+        let found = Found { persisted: self.persisted(), log_end, ..Found::default() };
+        let mut inner = self.inner.lock();
+        inner.is_new_store = !last_run.known;
+        inner
+            .recorder
+            .begin(if last_run.known { cause_of(last_run.stop) } else { RecoveryCause::Repair }, Start::of_process());
+        inner.recorder.opened(found);
+    }
+
+    /// Looks at the catalogue.
+    pub(crate) fn read<T>(&self, f: impl FnOnce(&Catalog) -> T) -> T {
+        f(&self.inner.lock().catalog)
+    }
+
+    pub(crate) fn with<T>(&self, f: impl FnOnce(&mut Inner) -> T) -> T {
+        f(&mut self.inner.lock())
+    }
+
+    /// Has one stream reconciled with the catalog again.
+    pub(crate) fn reconcile_again(&self, id: StreamId) {
+        self.inner.lock().mark(id);
+        self.changed.notify_one();
+    }
+
+    /// The catalog's index, and the streams that changed since the last call. `None` stands for all.
+    pub(crate) fn take_changes(&self) -> (LogIndex, Option<BTreeSet<StreamId>>) {
+        let mut inner = self.inner.lock();
+        (inner.catalog.applied(), inner.to_reconcile.replace(BTreeSet::new()))
+    }
+
+    /// Stops this copy: what it holds stays as it is, and the node's member leaves the group.
+    pub(crate) fn fail(&self, why: String) {
+        let mut inner = self.inner.lock();
+        if inner.failed.is_some() {
+            return;
+        }
+        tracing::error!(why, "the catalogue stopped here: this node serves nothing until it is started again");
+        inner.phase.failed(why.clone());
+        inner.failed = Some(why);
+        drop(inner);
+        self.changed.notify_one();
+    }
+
+    /// As [`MetaReplica::fail`]: the cluster remembers more than this disk holds.
+    pub(crate) fn quarantine(&self, why: &str) {
+        self.inner.lock().phase.quarantined(why);
+        self.fail(why.to_owned());
+    }
+
+    /// The member is opened anew on its log while this process lives: what is applied stays applied.
+    pub(crate) fn reopen(&self) {
+        let mut inner = self.inner.lock();
+        if inner.applied.is_some() {
+            inner.recovered = (inner.applied, inner.members.clone());
+        }
+    }
+
+    /// Why this copy has stopped.
+    pub(crate) fn failure(&self) -> Option<String> {
+        self.inner.lock().failed.clone()
+    }
+
+    /// Whether this copy has caught up since the start, and so knows all that this node has ever gone by.
+    pub(crate) fn is_current(&self) -> bool {
+        matches!(self.inner.lock().phase.phase(), Phase::Persisting | Phase::Recovered)
+    }
+
+    pub(crate) fn applied(&self) -> Option<LogPos> {
+        self.inner.lock().applied
+    }
+
+    pub(crate) fn persisted(&self) -> LogIndex {
+        self.inner.lock().persisted.as_ref().map_or(LogIndex::new(0), |h| h.at.index)
+    }
+
+    /// Takes the phase forward, and writes the checkpoint that it waits for.
+    pub(crate) fn observe_phase(self: &Arc<Self>, own: u64, raft: &headwater_raft::GroupState) {
+        let waits = {
+            let mut inner = self.inner.lock();
+            let index = |at: Option<LogPos>| at.map_or(LogIndex::new(0), |p| p.index);
+            let (applied, persisted) = (index(inner.applied), index(inner.persisted.as_ref().map(|h| h.at)));
+            let progress = Progress {
+                applied,
+                persisted,
+                committed: LogIndex::new(raft.committed).max(applied),
+                leader_known: raft.commit_known,
+                // Beyond so many voters a node is a learner for good, and so is one that is to leave.
+                counts: raft.members.counts(own) || {
+                    let stays = |id: u64| {
+                        let node = inner.catalog.node_by_incarnation(RaftNodeId::new(id));
+                        node.is_some_and(|node| node.state == NodeState::Active)
+                    };
+                    let others = raft.members.voters().into_iter().filter(|id| *id != own && stays(*id)).count();
+                    others >= super::bootstrap::META_VOTERS_MAX
+                        || inner.catalog.node_by_incarnation(RaftNodeId::new(own)).is_some() && !stays(own)
+                },
+            };
+            inner.leads = raft.leader == Some(own);
+            if inner.phase.observe(progress) {
+                tracing::info!(phase = inner.phase.phase().as_str(), "recovery of the catalogue");
+            }
+            if inner.phase.is_recovered() {
+                inner.finish_recovery(own);
+            }
+            inner.phase.barrier().is_some_and(|barrier| barrier > persisted)
+        };
+        if waits {
+            self.checkpoint();
+        }
+    }
+
+    /// Writes a checkpoint if anything changed since the last one, once the log is synced that far.
+    pub(crate) fn checkpoint(self: &Arc<Self>) {
+        let (head, checkpoint) = {
+            let mut inner = self.inner.lock();
+            let Some(at) = inner.applied else { return };
+            if inner.writing || inner.failed.is_some() || inner.persisted.as_ref().is_some_and(|h| h.at == at) {
+                return;
+            }
+            inner.writing = true;
+            let head = SnapshotHead { at, members: inner.members.clone() };
+            (
+                head.clone(),
+                MetaCheckpoint {
+                    applied: at,
+                    membership: Bytes::from(serde_json::to_vec(&head.members).expect("plain data")),
+                    snapshot: Bytes::new(),
+                    image: Bytes::from(inner.catalog.image()),
+                },
+            )
+        };
+        let this = Arc::clone(self);
+        // The store may never be ahead of its log on disk.
+        self.wal.sync_barrier(
+            super::GROUP,
+            checkpoint.applied.index,
+            Box::new(move |synced| {
+                let runtime = this.runtime.clone();
+                runtime.spawn_blocking(move || {
+                    let synced = synced.map_err(io::Error::other);
+                    this.published(head, synced.and_then(|()| this.publish(&checkpoint)));
+                });
+            }),
+        );
+    }
+
+    fn publish(&self, checkpoint: &MetaCheckpoint) -> io::Result<()> {
+        checkpoint.publish(&*self.disk, &self.dir)?;
+        if let Err(error) = log_check::clear_installed(&*self.disk, &self.dir) {
+            tracing::warn!(%error, "tried again after the next checkpoint");
+        }
+        Ok(())
+    }
+
+    fn published(&self, head: SnapshotHead, result: io::Result<()>) {
+        let mut inner = self.inner.lock();
+        inner.writing = false;
+        match result {
+            Ok(()) => {
+                inner.persisted = Some(head);
+            }
+            // The log keeps everything meanwhile.
+            Err(error) if passes(&error) => {
+                tracing::warn!(%error, "the catalogue's checkpoint waits for room on the disk");
+            }
+            Err(error) => {
+                drop(inner);
+                self.fail(format!("the catalogue's checkpoint failed: {error}"));
+            }
+        }
+        self.persisted_moved.notify_one();
+    }
+}
+
+/// The replica as its Raft group's state machine.
+pub(crate) struct Machine(pub(crate) Arc<MetaReplica>);
+
+impl Replica for Machine {
+    fn recovered(&self) -> (Option<LogPos>, Members) {
+        self.0.inner.lock().recovered.clone()
+    }
+
+    fn apply(&self, at: LogPos, what: Committed<'_>) -> Bytes {
+        let mut inner = self.0.inner.lock();
+        if inner.failed.is_some() {
+            return Bytes::new();
+        }
+        inner.applied = Some(at);
+        let bytes = if inner.leads { 0 } else { what.size() };
+        inner.recorder.applied(at, bytes);
+        match what {
+            Committed::Blank => Bytes::new(),
+            Committed::Members(members) => {
+                inner.members = members.clone();
+                Bytes::new()
+            }
+            Committed::Command(bytes) => match CatalogEntry::decode(bytes) {
+                Ok(entry) => {
+                    let response: CatalogResponse = inner.catalog.apply(at.index, &entry);
+                    if let Some(id) = entry.command.stream(at.index) {
+                        inner.mark(id);
+                    } else if entry.command.changes_nodes() {
+                        inner.to_reconcile = None;
+                    }
+                    Bytes::from(serde_json::to_vec(&response).expect("plain data"))
+                }
+                Err(error) => {
+                    // A newer node wrote it: applying around it would make the catalogues differ.
+                    drop(inner);
+                    self.0.fail(format!("catalogue entry {}: {:#}", at.index, anyhow::Error::from(error)));
+                    Bytes::new()
+                }
+            },
+        }
+    }
+
+    fn applied_run(&self) {
+        let due = {
+            let inner = self.0.inner.lock();
+            let applied = inner.applied.map_or(0, |a| a.index.get());
+            let persisted = inner.persisted.as_ref().map_or(0, |h| h.at.index.get());
+            applied >= persisted + CHECKPOINT_ENTRIES.max(inner.catalog.stream_count() as u64)
+        };
+        if due {
+            self.0.checkpoint();
+        }
+        self.0.changed.notify_one();
+    }
+
+    fn snapshot(&self) -> Option<SnapshotHead> {
+        self.0.inner.lock().persisted.clone()
+    }
+
+    fn pin(&self) -> io::Result<Option<(SnapshotHead, Box<dyn Outgoing>)>> {
+        let Some(found) = MetaCheckpoint::load(&*self.0.disk, &self.0.dir).map_err(io::Error::other)? else {
+            return Ok(None);
+        };
+        Ok(Some((head_of(&found)?, Box::new(OneFile(found.encode())))))
+    }
+
+    fn install(&self, head: SnapshotHead, staged: Staged) -> BoxFuture<'_, io::Result<()>> {
+        Box::pin(async move {
+            self.0.inner.lock().recorder.installed(head.at.index, false);
+            // One writer at a time: an older checkpoint must not land on top of this one.
+            while std::mem::replace(&mut self.0.inner.lock().writing, true) {
+                tokio::time::sleep(LOOK_EVERY).await;
+            }
+            let this = Arc::clone(&self.0);
+            let read = tokio::task::spawn_blocking(move || {
+                let found = MetaCheckpoint::load(&*this.disk, &staged.dir)
+                    .map_err(io::Error::other)?
+                    .ok_or_else(|| io::Error::other("the staged catalogue has no checkpoint"))?;
+                let catalog = read_catalog(&found)?;
+                log_check::mark_installed(&*this.disk, &this.dir)?;
+                found.publish(&*this.disk, &this.dir)?;
+                Ok(catalog)
+            });
+            let read = read.await.map_err(io::Error::other).flatten();
+            let mut inner = self.0.inner.lock();
+            inner.writing = false;
+            inner.catalog = read?;
+            inner.to_reconcile = None;
+            inner.members = head.members.clone();
+            inner.applied = Some(head.at);
+            inner.persisted = Some(head);
+            drop(inner);
+            self.0.changed.notify_one();
+            Ok(())
+        })
+    }
+
+    fn fetched(&self, bytes: u64) {
+        self.0.inner.lock().recorder.fetched(bytes);
+    }
+
+    fn cannot_stage(&self, error: &io::Error) {
+        // The catalogue is small, and needed as long as it can be read: it catches up when there is room.
+        tracing::warn!(%error, "a snapshot of the catalogue cannot be written");
+    }
+
+    fn room(&self) -> Option<BoxFuture<'_, ()>> {
+        None
+    }
+}
+
+fn read_catalog(found: &MetaCheckpoint) -> io::Result<Catalog> {
+    Catalog::from_image(&found.image).map_err(|e| io::Error::new(io::ErrorKind::InvalidData, e))
+}
+
+fn head_of(found: &MetaCheckpoint) -> io::Result<SnapshotHead> {
+    let members = serde_json::from_slice(&found.membership)?;
+    Ok(SnapshotHead { at: found.applied, members })
+}
+
+/// The checkpoint as read; the file may be replaced meanwhile.
+struct OneFile(Vec<u8>);
+
+impl Outgoing for OneFile {
+    fn files(&self) -> Vec<FileEntry> {
+        vec![FileEntry { name: CHECKPOINT_FILE.to_owned(), bytes: self.0.len() as u64, identity: None }]
+    }
+
+    fn read(&self, _file: usize, offset: u64, buf: &mut [u8]) -> io::Result<()> {
+        let start = usize::try_from(offset).map_err(io::Error::other)?;
+        let part = self.0.get(start..start + buf.len()).ok_or(io::ErrorKind::UnexpectedEof)?;
+        buf.copy_from_slice(part);
+        Ok(())
+    }
+}

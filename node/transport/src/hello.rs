@@ -1,0 +1,277 @@
+//! The handshake in front of every node-to-node connection.
+//!
+//! ```text
+//!  dialer → acceptor   "HWP1" | purpose u8 | 0 0 0 | len u32 | hello JSON
+//!  acceptor → dialer   "HWP1" | status u8  | 0 0 0 | len u32 | hello JSON, or why not
+//!  dialer → acceptor   "HWP1" | status u8  | 0 0 0 | len u32 | nothing, or why not
+//! ```
+//!
+//! Either side can refuse the other; the reason is text for the log of both. Nodes of a cluster with a
+//! [secret] first prove that they know it.
+
+use std::io;
+
+use headwater_core::ban::Ban;
+use headwater_core::format_level::FormatLevel;
+use serde::{Deserialize, Serialize};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
+
+use super::NodeId;
+use super::secret::{self, ClusterSecret};
+
+const MAGIC: [u8; 4] = *b"HWP2";
+const PREAMBLE_BYTES: usize = 12;
+/// Longest hello or refusal a peer may send.
+const HELLO_BYTES_MAX: usize = 64 << 10;
+
+/// What a node says about itself at a handshake.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Hello {
+    /// `None` until the node has founded or joined a cluster.
+    #[serde(default)]
+    pub cluster_id: Option<String>,
+    pub node_name: String,
+    /// Unique for one life of a node's data.
+    pub node_id: NodeId,
+    #[serde(default)]
+    pub boot_epoch: u64,
+    /// The boot before this one, as the node's disk remembers it.
+    #[serde(default)]
+    pub last_boot_epoch: Option<u64>,
+    /// Where the node's log ended when this boot opened it: segment, and bytes of it.
+    #[serde(default)]
+    pub log_end: Option<(u64, u64)>,
+    /// `host:port` where clients reach this node.
+    #[serde(default)]
+    pub client_addr: String,
+    /// `host:port` where nodes reach this node.
+    #[serde(default)]
+    pub cluster_addr: String,
+    /// `host:port` of the admin and monitoring listener.
+    #[serde(default)]
+    pub http_addr: String,
+    /// The node holds no data and belongs to no cluster.
+    #[serde(default)]
+    pub empty: bool,
+    #[serde(default)]
+    pub version: String,
+    /// The newest formats that the node uses.
+    #[serde(default)]
+    pub format_level: FormatLevel,
+}
+
+/// What this node says.
+pub type LocalHello = Hello;
+/// What a peer said.
+pub type PeerHello = Hello;
+
+/// Why a node does not want another as its peer.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Refusal {
+    /// Dialing again may help.
+    #[error("{0}")]
+    Temporary(String),
+    /// The refused node's store must never take part again.
+    #[error("{0}")]
+    Banned(Ban),
+}
+
+impl From<String> for Refusal {
+    fn from(why: String) -> Refusal {
+        Refusal::Temporary(why)
+    }
+}
+
+/// What a connection is opened for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Purpose {
+    /// Frames, until one side closes.
+    Link,
+    /// One header, then raw bytes.
+    Bulk,
+}
+
+const PURPOSE_LINK: u8 = 0;
+const PURPOSE_BULK: u8 = 1;
+/// The dialer proves first that it knows the cluster's secret.
+pub(super) const PURPOSE_PROOF: u8 = 2;
+pub(super) const STATUS_OK: u8 = 0;
+const STATUS_REFUSED: u8 = 1;
+/// The dialer has another link to the same node, or reached itself: nothing worth a log line.
+const STATUS_NOT_NEEDED: u8 = 2;
+/// Refused, and for good.
+const STATUS_BANNED: u8 = 3;
+
+/// Why a handshake did not end in a connection.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum HandshakeError {
+    #[error("handshake failed")]
+    Io(#[from] io::Error),
+    #[error("the other side does not speak this protocol")]
+    NotAPeer,
+    #[error("hello of {0} bytes is above the limit")]
+    TooLong(usize),
+    #[error("hello cannot be read")]
+    Unreadable(#[from] serde_json::Error),
+    #[error("refused by the peer: {0}")]
+    RefusedByPeer(Refusal),
+    #[error("refused by this node: {0}")]
+    RefusedHere(Refusal),
+    #[error("not needed by the dialer")]
+    NotNeeded,
+    #[error("handshake took too long")]
+    TooSlow,
+    #[error("the dialer asks for a proof that this node cannot give")]
+    ProofAsked,
+}
+
+pub(super) async fn write_part(to: &mut (impl AsyncWrite + Unpin), code: u8, body: &[u8]) -> io::Result<()> {
+    let body = &body[..body.len().min(HELLO_BYTES_MAX)];
+    let mut bytes = Vec::with_capacity(PREAMBLE_BYTES + body.len());
+    bytes.extend_from_slice(&MAGIC);
+    bytes.extend_from_slice(&[code, 0, 0, 0]);
+    bytes.extend_from_slice(&u32::try_from(body.len()).unwrap_or(0).to_le_bytes());
+    bytes.extend_from_slice(body);
+    to.write_all(&bytes).await
+}
+
+pub(super) async fn read_part(from: &mut (impl AsyncRead + Unpin)) -> Result<(u8, Vec<u8>), HandshakeError> {
+    let mut preamble = [0; PREAMBLE_BYTES];
+    from.read_exact(&mut preamble).await?;
+    let [m0, m1, m2, m3, code, _, _, _, len @ ..] = preamble;
+    if [m0, m1, m2, m3] != MAGIC {
+        return Err(HandshakeError::NotAPeer);
+    }
+    let len = u32::from_le_bytes(len) as usize;
+    if len > HELLO_BYTES_MAX {
+        return Err(HandshakeError::TooLong(len));
+    }
+    let mut body = vec![0; len];
+    from.read_exact(&mut body).await?;
+    Ok((code, body))
+}
+
+fn refusal(code: u8, body: &[u8]) -> HandshakeError {
+    let body = String::from_utf8_lossy(body);
+    match code {
+        STATUS_NOT_NEEDED => HandshakeError::NotNeeded,
+        STATUS_BANNED => HandshakeError::RefusedByPeer(Refusal::Banned(Ban::decode(&body))),
+        _ => HandshakeError::RefusedByPeer(Refusal::Temporary(body.into_owned())),
+    }
+}
+
+/// A peer speaks for the node that has proved itself, and for no other.
+fn same_node(proven: Option<NodeId>, peer: PeerHello) -> Result<PeerHello, HandshakeError> {
+    match proven {
+        Some(node_id) if node_id != peer.node_id => Err(HandshakeError::NotAPeer),
+        _ => Ok(peer),
+    }
+}
+
+/// Dialer, steps 1 and 2: introduces this node and returns what the acceptor said of itself.
+pub(super) async fn introduce(
+    stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
+    purpose: Purpose,
+    local: &LocalHello,
+    secret: Option<&ClusterSecret>,
+) -> Result<PeerHello, HandshakeError> {
+    let proven = match secret {
+        Some(secret) => Some(secret::offer(stream, secret, local.node_id).await?),
+        None => None,
+    };
+    let code = match purpose {
+        Purpose::Link => PURPOSE_LINK,
+        Purpose::Bulk => PURPOSE_BULK,
+    };
+    write_part(stream, code, &serde_json::to_vec(local)?).await?;
+    match read_part(stream).await? {
+        (STATUS_OK, body) => same_node(proven, serde_json::from_slice(&body)?),
+        (code, body) => Err(refusal(code, &body)),
+    }
+}
+
+/// Dialer, step 3: the connection stands.
+pub(super) async fn confirm(stream: &mut (impl AsyncWrite + Unpin)) -> io::Result<()> {
+    write_part(stream, STATUS_OK, b"").await
+}
+
+/// Dialer, step 3, or acceptor, step 2: the connection is refused.
+pub(super) async fn refuse(stream: &mut (impl AsyncWrite + Unpin), refusal: &Refusal) -> io::Result<()> {
+    match refusal {
+        Refusal::Temporary(why) => write_part(stream, STATUS_REFUSED, why.as_bytes()).await,
+        Refusal::Banned(ban) => write_part(stream, STATUS_BANNED, ban.encode().as_bytes()).await,
+    }
+}
+
+/// Dialer, step 3: the connection is not needed.
+pub(super) async fn decline(stream: &mut (impl AsyncWrite + Unpin)) -> io::Result<()> {
+    write_part(stream, STATUS_NOT_NEEDED, b"").await
+}
+
+/// Acceptor, step 1: who is there, and what for.
+pub(super) async fn hear(
+    stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
+    own: NodeId,
+    secret: Option<&ClusterSecret>,
+) -> Result<(Purpose, PeerHello), HandshakeError> {
+    let proven = match secret {
+        Some(secret) => Some(secret::demand(stream, secret, own).await?),
+        None => None,
+    };
+    match hear_hello(stream).await {
+        Ok((purpose, peer)) => Ok((purpose, same_node(proven, peer)?)),
+        Err(HandshakeError::ProofAsked) if secret.is_none() => secret::cannot_prove(stream).await,
+        Err(error) => Err(error),
+    }
+}
+
+async fn hear_hello(stream: &mut (impl AsyncRead + Unpin)) -> Result<(Purpose, PeerHello), HandshakeError> {
+    let (code, body) = read_part(stream).await?;
+    let purpose = match code {
+        PURPOSE_LINK => Purpose::Link,
+        PURPOSE_BULK => Purpose::Bulk,
+        PURPOSE_PROOF => return Err(HandshakeError::ProofAsked),
+        _ => return Err(HandshakeError::NotAPeer),
+    };
+    Ok((purpose, serde_json::from_slice(&body)?))
+}
+
+/// Any bytes as a handshake, from either side: see `headwater::decoders`.
+///
+/// # Panics
+/// If the decoder contradicts itself.
+pub(super) fn decode_any(bytes: &[u8]) {
+    use futures::FutureExt as _;
+    // All bytes are there, so nothing waits.
+    let heard = hear_hello(&mut &bytes[..]).now_or_never().expect("reading from memory does not wait");
+    if let Ok((purpose, hello)) = heard {
+        let mut wire = Vec::new();
+        let code = if purpose == Purpose::Link { PURPOSE_LINK } else { PURPOSE_BULK };
+        let body = serde_json::to_vec(&hello).expect("a hello is plain data");
+        write_part(&mut wire, code, &body).now_or_never().expect("writing to memory does not wait").expect("memory");
+        let again = hear_hello(&mut &wire[..]).now_or_never().expect("reading from memory does not wait");
+        // What was escaped before may be longer now, and too long.
+        assert!(body.len() > HELLO_BYTES_MAX || again.is_ok_and(|again| again == (purpose, hello)));
+    }
+    if let Some(Ok((code, body))) = read_part(&mut &bytes[..]).now_or_never() {
+        let _ = refusal(code, &body).to_string();
+    }
+    // Whatever a stranger says, it does not know the secret.
+    let secret = ClusterSecret::parse("a secret of the fuzzer").expect("long enough");
+    let said = || tokio::io::join(bytes, tokio::io::sink());
+    let dialer = hear(&mut said(), 1, Some(&secret)).now_or_never().expect("reading from memory does not wait");
+    let acceptor = secret::offer(&mut said(), &secret, 1).now_or_never().expect("reading from memory does not wait");
+    assert!(dialer.is_err() && acceptor.is_err());
+}
+
+/// Acceptor, steps 2 and 3: answers and waits for the dialer's confirmation.
+pub(super) async fn answer(
+    stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
+    local: &LocalHello,
+) -> Result<(), HandshakeError> {
+    write_part(stream, STATUS_OK, &serde_json::to_vec(local)?).await?;
+    match read_part(stream).await? {
+        (STATUS_OK, _) => Ok(()),
+        (code, body) => Err(refusal(code, &body)),
+    }
+}

@@ -1,0 +1,213 @@
+//! The cluster's secret, and the proof that both ends of a connection know it.
+//!
+//! Where a node has a secret, this comes first on every connection, and nothing else is taken from who cannot do it:
+//!
+//! ```text
+//!  dialer → acceptor   nonce 32 B | node id u64
+//!  acceptor → dialer   nonce 32 B | node id u64 | for each secret: HMAC-SHA-256(secret, "acceptor" and both of the above)
+//!  dialer → acceptor   HMAC-SHA-256(secret, "dialer" and both of the above)
+//! ```
+//!
+//! each as a part of the [handshake](super::hello), which then goes on as between nodes without a secret. What is sent
+//! after it is neither signed nor encrypted.
+
+use std::fmt;
+
+use headwater_admin_client::credential_file::{BOM, credentials};
+use ring::hmac;
+use tokio::io::{AsyncRead, AsyncWrite};
+
+use super::NodeId;
+use super::hello::{HandshakeError, PURPOSE_PROOF, Refusal, STATUS_OK, read_part, refuse, write_part};
+
+/// A shorter line could be guessed from one recorded handshake.
+const SECRET_BYTES_MIN: usize = 16;
+/// Two are enough to replace one by the other.
+const SECRETS_MAX: usize = 8;
+const NONCE_BYTES: usize = 32;
+const PROOF_BYTES: usize = 32;
+const INTRODUCTION_BYTES: usize = NONCE_BYTES + 8;
+
+// Both sides log the same text.
+const DIFFERENT: &str = "the two nodes have different cluster secrets: every node needs the same --cluster-secret-file";
+const DIALER_HAS_NONE: &str =
+    "the dialing node has no cluster secret, the dialed one has: every node needs the same --cluster-secret-file";
+const ACCEPTOR_HAS_NONE: &str =
+    "the dialed node has no cluster secret, the dialing one has: every node needs the same --cluster-secret-file";
+
+/// What nodes of one cluster know, and others do not.
+pub struct ClusterSecret {
+    /// Two nodes need one in common.
+    keys: Vec<hmac::Key>,
+}
+
+/// Nothing of it is printed.
+impl fmt::Debug for ClusterSecret {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ClusterSecret").finish_non_exhaustive()
+    }
+}
+
+impl ClusterSecret {
+    /// One secret a line. While it is being replaced, the file holds the old and the new one.
+    ///
+    /// # Errors
+    /// What is wrong with which line.
+    pub fn parse(text: &str) -> Result<ClusterSecret, String> {
+        let secrets = credentials(text).map_err(|why| why.to_string())?;
+        if let Some((number, _)) = secrets.iter().find(|(_, secret)| secret.len() < SECRET_BYTES_MIN) {
+            return Err(format!("line {number}: shorter than {SECRET_BYTES_MIN} characters; use random ones"));
+        }
+        if secrets.len() > SECRETS_MAX {
+            return Err(format!("holds {} secrets, and may hold {SECRETS_MAX}", secrets.len()));
+        }
+        // Release 0.1.0 reads a byte order mark as part of the first secret. Without that key, a rolling upgrade would
+        // split a cluster whose file has one.
+        let with_bom = format!("{BOM}{}", secrets[0].1);
+        let secrets = secrets.iter().map(|(_, secret)| *secret).chain([with_bom.as_str()]);
+        let keys = secrets.map(|secret| hmac::Key::new(hmac::HMAC_SHA256, secret.as_bytes())).collect();
+        Ok(ClusterSecret { keys })
+    }
+
+    /// A proof with each secret: which of them the other side knows is not known yet.
+    fn prove(&self, said: &[u8]) -> Vec<u8> {
+        self.keys.iter().flat_map(|key| hmac::sign(key, said).as_ref().to_vec()).collect()
+    }
+
+    /// The secret with which one of the proofs was made. Compares in constant time.
+    fn common(&self, said: &[u8], proofs: &[u8]) -> Option<&hmac::Key> {
+        let proofs = proofs.chunks(PROOF_BYTES).take(SECRETS_MAX);
+        let made_with = |key: &&hmac::Key| proofs.clone().any(|proof| hmac::verify(key, said, proof).is_ok());
+        self.keys.iter().find(made_with)
+    }
+}
+
+/// What both sides have said of themselves.
+struct Said {
+    dialer: [u8; INTRODUCTION_BYTES],
+    acceptor: [u8; INTRODUCTION_BYTES],
+}
+
+impl Said {
+    /// The side is part of what is signed: nobody can be answered with a proof of their own.
+    fn by(&self, side: &str) -> Vec<u8> {
+        [b"headwater peer 1 ", side.as_bytes(), &self.dialer[..], &self.acceptor[..]].concat()
+    }
+}
+
+const DIALER: &str = "dialer  ";
+const ACCEPTOR: &str = "acceptor";
+
+fn introduction(own: NodeId) -> [u8; INTRODUCTION_BYTES] {
+    let mut introduction = [0; INTRODUCTION_BYTES];
+    let (nonce, id) = introduction.split_at_mut(NONCE_BYTES);
+    rand::RngCore::fill_bytes(&mut rand::rng(), nonce);
+    id.copy_from_slice(&own.to_le_bytes());
+    introduction
+}
+
+fn id_in(introduction: &[u8; INTRODUCTION_BYTES]) -> NodeId {
+    let [.., a, b, c, d, e, f, g, h] = *introduction;
+    NodeId::from_le_bytes([a, b, c, d, e, f, g, h])
+}
+
+/// Whoever has not proved anything yet cannot ban this node's disk.
+fn unproven(code: u8, why: &[u8]) -> HandshakeError {
+    let why = String::from_utf8_lossy(why).into_owned();
+    if code == STATUS_OK { HandshakeError::NotAPeer } else { HandshakeError::RefusedByPeer(why.into()) }
+}
+
+/// Tells the other side why, and this one.
+async fn turn_away<T>(stream: &mut (impl AsyncWrite + Unpin), why: &str) -> Result<T, HandshakeError> {
+    let refusal = Refusal::from(why.to_owned());
+    refuse(stream, &refusal).await?;
+    Err(HandshakeError::RefusedHere(refusal))
+}
+
+/// The dialer's side; the id of the node that has proved itself.
+pub(super) async fn offer(
+    stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
+    secret: &ClusterSecret,
+    own: NodeId,
+) -> Result<NodeId, HandshakeError> {
+    let dialer = introduction(own);
+    write_part(stream, PURPOSE_PROOF, &dialer).await?;
+    let (code, body) = read_part(stream).await?;
+    let Some((acceptor, proofs)) = body.split_first_chunk().filter(|_| code == STATUS_OK) else {
+        return Err(unproven(code, &body));
+    };
+    let said = Said { dialer, acceptor: *acceptor };
+    let Some(common) = secret.common(&said.by(ACCEPTOR), proofs) else {
+        return turn_away(stream, DIFFERENT).await;
+    };
+    write_part(stream, STATUS_OK, hmac::sign(common, &said.by(DIALER)).as_ref()).await?;
+    Ok(id_in(acceptor))
+}
+
+/// The acceptor's side; the id of the node that has proved itself.
+pub(super) async fn demand(
+    stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
+    secret: &ClusterSecret,
+    own: NodeId,
+) -> Result<NodeId, HandshakeError> {
+    let (purpose, body) = read_part(stream).await?;
+    let Some(dialer) = body.as_slice().try_into().ok().filter(|_| purpose == PURPOSE_PROOF) else {
+        return turn_away(stream, DIALER_HAS_NONE).await;
+    };
+    let said = Said { dialer, acceptor: introduction(own) };
+    let answer = [&said.acceptor[..], &secret.prove(&said.by(ACCEPTOR))].concat();
+    write_part(stream, STATUS_OK, &answer).await?;
+    let (code, proof) = read_part(stream).await?;
+    if code != STATUS_OK {
+        // In this node's words: a stranger writes nothing into its log.
+        return Err(HandshakeError::RefusedByPeer(DIFFERENT.to_owned().into()));
+    }
+    if secret.common(&said.by(DIALER), &proof).is_none() {
+        return turn_away(stream, DIFFERENT).await;
+    }
+    Ok(id_in(&dialer))
+}
+
+/// A node without a secret is asked for a proof.
+pub(super) async fn cannot_prove<T>(stream: &mut (impl AsyncWrite + Unpin)) -> Result<T, HandshakeError> {
+    turn_away(stream, ACCEPTOR_HAS_NONE).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_shared_comment_is_not_a_shared_secret() {
+        let file = |secret| ClusterSecret::parse(&format!("# Headwater cluster secret\n{secret}\n")).unwrap();
+        let proof = file("secret-a-0123456789").prove(b"said");
+        assert!(file("secret-a-0123456789").common(b"said", &proof).is_some());
+        assert!(file("secret-b-0123456789").common(b"said", &proof).is_none());
+    }
+
+    #[test]
+    fn a_released_node_that_read_a_byte_order_mark_stays_a_peer() {
+        let key = hmac::Key::new(hmac::HMAC_SHA256, "\u{feff}0123456789abcdef".as_bytes());
+        let (released, this) = (ClusterSecret { keys: vec![key] }, ClusterSecret::parse("0123456789abcdef").unwrap());
+        assert!(this.common(b"said", &released.prove(b"said")).is_some());
+        assert!(released.common(b"said", &this.prove(b"said")).is_some());
+    }
+
+    #[test]
+    fn a_secret_is_a_line_that_cannot_be_guessed() {
+        for (text, why) in [
+            ("", "the file is empty"),
+            (" \n\n", "the file is empty"),
+            ("\n0123456789abcdef\nshort\n", "line 3: shorter than 16 characters; use random ones"),
+        ] {
+            assert_eq!(ClusterSecret::parse(text).unwrap_err(), why);
+        }
+        let [one, two] =
+            ["0123456789abcdef\n", " 0123456789abcdef\r\n"].map(|text| ClusterSecret::parse(text).unwrap());
+        assert!(two.common(b"said", &one.prove(b"said")).is_some(), "blanks and line ends are none of it");
+        assert!(two.common(b"else", &one.prove(b"said")).is_none());
+        assert!(two.common(b"said", b"").is_none());
+        let many = "0123456789abcdef\n".repeat(9);
+        assert_eq!(ClusterSecret::parse(&many).unwrap_err(), "holds 9 secrets, and may hold 8");
+    }
+}
