@@ -21,6 +21,7 @@ pub mod hash;
 pub mod ids;
 pub mod interest;
 pub mod loss;
+pub mod memory;
 pub mod read_lease;
 pub mod recovery;
 pub mod regroup;

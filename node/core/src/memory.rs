@@ -1,0 +1,12 @@
+//! The memory budget of a node.
+//!
+//! Caches and queues are bounded by their [`Pool`]'s share of the limit. Everything else, such as indexes and
+//! consumers, is bounded by [`Pressure`]: the node measures its use and rejects [`Growth`] near the limit.
+
+mod budget;
+mod limits;
+mod pressure;
+
+pub use budget::{Charge, MemoryBudget, Pool};
+pub use limits::{Limit, Limits};
+pub use pressure::{Growth, Pressure};
