@@ -13,6 +13,8 @@ import subprocess
 import sys
 import tempfile
 import time
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 import bench
@@ -20,7 +22,17 @@ from feature_report import Results, Sample, Steps, tables
 
 HERE = Path(__file__).resolve().parent
 # Each scenario's number of nodes, which is also its streams' number of replicas.
-SCENARIOS = {"subjects": 1, "idle": 1, "overwrite": 3, "keys": 1, "push": 3, "workqueue": 3, "streams": 1, "object": 3}
+SCENARIOS = {
+    "subjects": 1,
+    "idle": 1,
+    "overwrite": 3,
+    "keys": 1,
+    "push": 3,
+    "workqueue": 3,
+    "streams": 1,
+    "object": 3,
+    "publish": 3,
+}
 
 
 def cpu_seconds(pid: int) -> float:
@@ -80,12 +92,15 @@ def run_client(command: list[str], servers: list[int]) -> Steps | None:
     return None if client.returncode else steps
 
 
-def run_scenario(args: argparse.Namespace, client: Path, scenario: str, server: str, binary: str) -> Steps | None:
+@contextmanager
+def scenario_servers(
+    args: argparse.Namespace, client: Path, nodes: int, server: str, binary: str
+) -> Iterator[tuple[bench.Cluster, list[str]]]:
+    """Starts fresh servers. Yields them and the client's command line, which lacks only the scenario."""
     # nats-server stores this metadata without acting on it.
     metadata = {"headwater.sync_mode": args.mode}
     if args.mode == "interval":
         metadata["headwater.sync_interval"] = "2m"
-    nodes = args.replicas or SCENARIOS[scenario]
     with (
         tempfile.TemporaryDirectory(dir=client.parent) as directory,
         bench.Cluster(server, binary, nodes, directory, sync_always=args.mode == "always") as cluster,
@@ -94,10 +109,16 @@ def run_scenario(args: argparse.Namespace, client: Path, scenario: str, server: 
         if nodes > 1:
             time.sleep(2)  # nats-server redials its routes after a second, and drops requests until then.
         flags = ["-servers", cluster.urls, "-scale", str(args.scale), "-metadata", json.dumps(metadata)]
-        steps = run_client([str(client), *flags, scenario], [process.pid for process in cluster.processes])
+        yield cluster, [str(client), *flags]
+        cluster.check_alive()
+
+
+def run_scenario(args: argparse.Namespace, client: Path, scenario: str, server: str, binary: str) -> Steps | None:
+    nodes = args.replicas or SCENARIOS[scenario]
+    with scenario_servers(args, client, nodes, server, binary) as (cluster, command):
+        steps = run_client([*command, scenario], [process.pid for process in cluster.processes if process])
         if steps is None:
             print(*map(cluster.log_tail, range(nodes)), sep="\n", file=sys.stderr)
-        cluster.check_alive()
         return steps
 
 

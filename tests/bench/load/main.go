@@ -1,4 +1,4 @@
-// Command load runs one scenario of features.py against running servers. It exits with an error if a result is wrong.
+// Command load runs one scenario of features.py or stalls.py against running servers. It fails if a result is wrong.
 //
 // Around each measured step it prints a line of JSON and waits for a line on standard input, so that the script can
 // sample the servers' resource use.
@@ -22,7 +22,7 @@ import (
 )
 
 const (
-	timeout     = 5 * time.Minute // of a whole scenario
+	timeout     = 5 * time.Minute // of a whole scenario, at scale 1
 	window      = 2000            // publishes in flight
 	batch       = 500             // messages per fetch
 	messageSize = 128
@@ -38,6 +38,16 @@ var scenarios = map[string]func(*bench){
 	"workqueue": drainWorkQueue,
 	"streams":   createStreams,
 	"object":    largeObject,
+	"publish":   publishes,
+
+	"bystander":     bystander,
+	"purge":         purges,
+	"cold":          largeStore,
+	"history":       lowerHistory,
+	"listing":       listSubjects,
+	"ids":           messageIDs,
+	"subscriptions": subscriptions,
+	"interest":      dropInterest,
 }
 
 type bench struct {
@@ -61,6 +71,7 @@ func main() {
 	if !known || *servers == "" {
 		log.Fatal("usage: load -servers URLS [-scale FACTOR] [-metadata JSON] SCENARIO")
 	}
+	timeout := timeout * time.Duration(max(1, *scale))
 	// Without a deadline, the SDK would apply its own of five seconds.
 	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
@@ -154,8 +165,12 @@ func (b *bench) payload(size int) []byte {
 	return data
 }
 
-// publish pipelines messages and checks every acknowledgement.
 func (b *bench) publish(count, size int, subject func(int) string) {
+	pipeline(count, func(i int) jetstream.PubAckFuture { return must(b.js.PublishAsync(subject(i), b.payload(size))) })
+}
+
+// pipeline keeps a window of publishes in flight and checks every acknowledgement.
+func pipeline(count int, send func(int) jetstream.PubAckFuture) {
 	var inFlight [window]jetstream.PubAckFuture
 	for i := range count + window {
 		slot := &inFlight[i%window]
@@ -167,7 +182,7 @@ func (b *bench) publish(count, size int, subject func(int) string) {
 			}
 		}
 		if i < count {
-			*slot = must(b.js.PublishAsync(subject(i), b.payload(size)))
+			*slot = send(i)
 		}
 	}
 }

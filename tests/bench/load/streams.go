@@ -78,3 +78,24 @@ func createStreams(b *bench) {
 	b.measure("create streams, last tenth", tenth, func() { create(tenth) })
 	expect("streams", must(b.js.AccountInfo(b.ctx)).Streams, 10*tenth)
 }
+
+// publishes sends messages of several sizes to a thousand subjects.
+func publishes(b *bench) {
+	stream := b.createStream(b.streamConfig("s"))
+	subject := func(i int) string { return fmt.Sprint("s.", i%1000) }
+	single, total := b.scaled(4000), 0
+	for range repeats {
+		b.measure("publish 128 B, one at a time", single, func() {
+			for i := range single {
+				must(b.js.Publish(b.ctx, subject(i), b.payload(messageSize)))
+			}
+		})
+		total += single
+		for _, load := range []struct{ size, count int }{{128, 200_000}, {1024, 80_000}, {16384, 6000}} {
+			count := b.scaled(load.count)
+			b.measure(fmt.Sprintf("publish %d B, pipelined", load.size), count, func() { b.publish(count, load.size, subject) })
+			total += count
+		}
+	}
+	expect("messages", int(b.state(stream).Msgs), total)
+}
