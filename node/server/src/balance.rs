@@ -3,7 +3,6 @@
 
 mod holds;
 mod local;
-pub(crate) mod settings;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -18,7 +18,6 @@ pub mod panics;
 pub mod planner;
 mod regroup;
 mod repair;
-mod secrets_backup;
 mod space;
 pub mod stream;
 mod watchdog;

@@ -545,7 +545,7 @@ async fn serve_clients(listener: std::net::TcpListener, context: Arc<Context>) {
 
 /// Secrets and certificates are read again when their files change.
 fn follow_files(config: &NodeConfig) {
-    tokio::spawn(crate::secrets_backup::keep(config.clone()));
+    tokio::spawn(crate::config::secrets_backup::keep(config.clone()));
     if let Some(tokens) = config.admin_tokens.clone() {
         tokio::spawn(tokens.follow());
     }

@@ -12,7 +12,7 @@ use serde::de::DeserializeOwned;
 use super::Admin;
 use super::error::Refusal;
 use super::peer::FromPeer;
-use super::token::AdminTokens;
+use crate::config::AdminTokens;
 use headwater_host::watched_files::Watched;
 
 /// Largest body that is read (bytes). Configurations are the largest bodies, a few kB.

@@ -29,7 +29,6 @@ pub(crate) mod replace_check;
 mod restart_check;
 mod server;
 mod streams;
-mod token;
 mod topology;
 
 use std::sync::Arc;
@@ -45,7 +44,6 @@ pub(crate) use error::Refusal;
 pub(crate) use leadership::transfer as leadership_transfer;
 pub(crate) use recovery::report as recovery_report;
 pub(crate) use streams::stream_report;
-pub(crate) use token::AdminTokens;
 
 use crate::node::Context;
 use headwater_transport::NodeId;

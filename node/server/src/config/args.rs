@@ -1,0 +1,172 @@
+//! The flags of `headwater node`, before validation.
+
+use std::path::PathBuf;
+
+use clap::Args;
+
+/// What `headwater node` takes. A flag wins over its environment variable, that over the file.
+#[derive(Args, Clone, Debug, Default)]
+pub struct NodeArgs {
+    /// TOML configuration file; its keys are the flag names without the leading dashes
+    #[arg(long, env = "HEADWATER_CONFIG", value_name = "FILE")]
+    pub(crate) config: Option<PathBuf>,
+    /// Node name (required); must be unique in the cluster and stable across restarts
+    #[arg(long, env = "HEADWATER_NAME", value_name = "NAME")]
+    pub(crate) name: Option<String>,
+    /// Listen address for NATS clients [default: 127.0.0.1:4222]
+    #[arg(long, env = "HEADWATER_LISTEN", value_name = "HOST:PORT")]
+    pub(crate) listen: Option<String>,
+    /// Listen address for the monitoring and admin HTTP API [default: 127.0.0.1:8222]
+    #[arg(long, env = "HEADWATER_HTTP", value_name = "HOST:PORT")]
+    pub(crate) http: Option<String>,
+    /// Listen address for traffic between nodes [default: 127.0.0.1:6222]
+    #[arg(long, env = "HEADWATER_CLUSTER_LISTEN", value_name = "HOST:PORT")]
+    pub(crate) cluster_listen: Option<String>,
+    /// Comma-separated NAME=HOST:PORT list of the nodes that bootstrap the cluster; must be identical on all of them at
+    /// every start. A node that is not listed joins through any listed node that is still a member.
+    /// Omit it for a single-node cluster
+    #[arg(long, env = "HEADWATER_PEERS", value_name = "LIST")]
+    pub(crate) peers: Option<String>,
+    /// Data directory (required)
+    #[arg(long, env = "HEADWATER_STORE_DIR", value_name = "DIR")]
+    pub(crate) store_dir: Option<String>,
+    /// Address advertised to clients [default: the listen address]
+    #[arg(long, env = "HEADWATER_CLIENT_ADVERTISE", value_name = "HOST:PORT")]
+    pub(crate) client_advertise: Option<String>,
+    /// Address advertised to other nodes [default: this node's address in --peers, or --cluster-listen]
+    #[arg(long, env = "HEADWATER_CLUSTER_ADVERTISE", value_name = "HOST:PORT")]
+    pub(crate) cluster_advertise: Option<String>,
+    /// File of bearer tokens for mutating admin requests, one per line; blank lines and # comments are skipped.
+    /// Reloaded on change. Without it, such requests must come from this host, use a loopback name, and not come from a
+    /// web page
+    #[arg(long, env = "HEADWATER_ADMIN_TOKEN_FILE", value_name = "FILE")]
+    pub(crate) admin_token_file: Option<String>,
+    /// File of shared secrets that authenticate nodes to each other, one per line; blank lines and # comments are
+    /// skipped. Two nodes connect only if they have a secret in common. Reloaded on change
+    #[arg(long, env = "HEADWATER_CLUSTER_SECRET_FILE", value_name = "FILE")]
+    pub(crate) cluster_secret_file: Option<String>,
+    /// TOML file of client credentials: a `token`, or `users` with `user` and `password` (plain text or bcrypt).
+    /// Reloaded on change. Without it, clients are not authenticated
+    #[arg(long, env = "HEADWATER_AUTH_FILE", value_name = "FILE")]
+    pub(crate) auth_file: Option<String>,
+    /// PEM certificate chain for client connections; makes TLS mandatory for clients. Reloaded on change
+    #[arg(long, env = "HEADWATER_TLS_CERT_FILE", value_name = "FILE")]
+    pub(crate) tls_cert_file: Option<String>,
+    /// PEM private key for --tls-cert-file. Reloaded on change
+    #[arg(long, env = "HEADWATER_TLS_KEY_FILE", value_name = "FILE")]
+    pub(crate) tls_key_file: Option<String>,
+    /// PEM CA bundle; clients must present a certificate signed by one of these CAs. Reloaded on change
+    #[arg(long, env = "HEADWATER_TLS_CA_FILE", value_name = "FILE")]
+    pub(crate) tls_ca_file: Option<String>,
+    /// File in which the node keeps the last valid content of its TLS, auth and admin token files, encrypted with the
+    /// cluster secret. The node starts with that content if one of them is missing or invalid
+    #[arg(long, env = "HEADWATER_SECRETS_BACKUP_FILE", value_name = "FILE")]
+    pub(crate) secrets_backup_file: Option<String>,
+    /// Maximum message payload in bytes, up to 32 MiB [default: 1048576]
+    // A negative number is no flag, and its refusal comes with those of the others.
+    #[arg(long, env = "HEADWATER_MAX_PAYLOAD", value_name = "BYTES", allow_negative_numbers = true)]
+    pub(crate) max_payload: Option<String>,
+    /// Reject new messages and streams when the store's file system has fewer free bytes than this; 0 disables the
+    /// check [default: 167772160, or a quarter of the file system if that is less]
+    #[arg(long, env = "HEADWATER_MIN_FREE_SPACE", value_name = "BYTES", allow_negative_numbers = true)]
+    pub(crate) min_free_space: Option<String>,
+    /// Reject new messages and streams when this node's file-backed replicas hold this many bytes of messages
+    /// [default: no limit]
+    #[arg(long, env = "HEADWATER_MAX_STORE_SIZE", value_name = "BYTES", allow_negative_numbers = true)]
+    pub(crate) max_store_size: Option<String>,
+    /// Bytes per second at which the scrubber checks stored messages for corruption; 0 disables scrubbing
+    /// [default: 8388608]
+    #[arg(long, env = "HEADWATER_SCRUB_RATE", value_name = "BYTES", allow_negative_numbers = true)]
+    pub(crate) scrub_rate: Option<String>,
+    /// Interval between the starts of two scrub passes, such as 12h [default: 24h]
+    #[arg(long, env = "HEADWATER_SCRUB_EVERY", value_name = "TIME")]
+    pub(crate) scrub_every: Option<String>,
+    /// Longest network round trip between two nodes, from 200ms to 500ms. A higher value makes failover slower
+    /// [default: 200ms]
+    #[arg(long, env = "HEADWATER_MAX_ROUND_TRIP", value_name = "TIME")]
+    pub(crate) max_round_trip: Option<String>,
+    /// Highest disk and wire format level that this node uses. The cluster adopts a level once every node supports it;
+    /// after that no node can be downgraded to a build or setting below it [default: the highest that this build
+    /// supports]
+    #[arg(long, env = "HEADWATER_FORMAT_LEVEL", value_name = "LEVEL", allow_negative_numbers = true)]
+    pub(crate) format_level: Option<String>,
+    /// Machine that this node runs on; replicas of a stream avoid sharing one
+    #[arg(long, env = "HEADWATER_TOPOLOGY_HOST", value_name = "NAME")]
+    pub(crate) topology_host: Option<String>,
+    /// Availability zone that this node runs in; replicas of a stream avoid sharing one
+    #[arg(long, env = "HEADWATER_TOPOLOGY_ZONE", value_name = "NAME")]
+    pub(crate) topology_zone: Option<String>,
+    /// Comma-separated tags that a stream's placement can require
+    #[arg(long, env = "HEADWATER_TAGS", value_name = "LIST")]
+    pub(crate) tags: Option<String>,
+    /// What is rebalanced automatically: all (leaders and replicas), leaders or none; use the same value on every node
+    /// [default: all]
+    #[arg(long, env = "HEADWATER_BALANCE", value_name = "MODE")]
+    pub(crate) balance: Option<String>,
+}
+
+impl NodeArgs {
+    /// Every setting that a file may hold, by its key.
+    pub(super) fn fields(&mut self) -> [(&'static str, &mut Option<String>); 26] {
+        let Self {
+            config: _,
+            name,
+            listen,
+            http,
+            cluster_listen,
+            peers,
+            store_dir,
+            client_advertise,
+            cluster_advertise,
+            admin_token_file,
+            cluster_secret_file,
+            auth_file,
+            tls_cert_file,
+            tls_key_file,
+            tls_ca_file,
+            secrets_backup_file,
+            max_payload,
+            min_free_space,
+            max_store_size,
+            scrub_rate,
+            scrub_every,
+            format_level,
+            max_round_trip,
+            topology_host,
+            topology_zone,
+            tags,
+            balance,
+        } = self;
+        [
+            ("name", name),
+            ("listen", listen),
+            ("http", http),
+            ("cluster-listen", cluster_listen),
+            ("peers", peers),
+            ("store-dir", store_dir),
+            ("client-advertise", client_advertise),
+            ("cluster-advertise", cluster_advertise),
+            ("admin-token-file", admin_token_file),
+            ("cluster-secret-file", cluster_secret_file),
+            ("auth-file", auth_file),
+            ("tls-cert-file", tls_cert_file),
+            ("tls-key-file", tls_key_file),
+            ("tls-ca-file", tls_ca_file),
+            ("secrets-backup-file", secrets_backup_file),
+            ("max-payload", max_payload),
+            ("min-free-space", min_free_space),
+            ("max-store-size", max_store_size),
+            ("scrub-rate", scrub_rate),
+            ("scrub-every", scrub_every),
+            ("format-level", format_level),
+            ("topology-host", topology_host),
+            ("topology-zone", topology_zone),
+            ("tags", tags),
+            ("balance", balance),
+            ("max-round-trip", max_round_trip),
+        ]
+    }
+}
+
+/// Keys that hold a number.
+pub(super) const NUMBERS: [&str; 5] = ["max-payload", "max-store-size", "min-free-space", "scrub-rate", "format-level"];

@@ -1,0 +1,66 @@
+//! Configuration of one node: flags, environment and file become one validated [`NodeConfig`].
+
+mod admin_tokens;
+mod args;
+mod file;
+pub(crate) mod secrets_backup;
+mod spread;
+#[cfg(test)]
+mod tests;
+mod validate;
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use headwater_broker::client::credentials::Credentials;
+use headwater_broker::client::tls::ClientTls;
+use headwater_core::format_level::FormatLevel;
+use headwater_host::watched_files::Watched;
+use headwater_transport::ClusterSecret;
+
+pub(crate) use self::admin_tokens::AdminTokens;
+pub use self::args::NodeArgs;
+pub use self::file::load;
+use self::spread::SpreadSettings;
+
+/// One seed: a name and where to dial it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Peer {
+    pub(crate) name: String,
+    pub(crate) addr: String,
+}
+
+/// Checked settings.
+#[derive(Clone, Debug)]
+pub struct NodeConfig {
+    pub(crate) name: String,
+    pub(crate) listen: SocketAddr,
+    pub(crate) http: SocketAddr,
+    pub(crate) cluster_listen: SocketAddr,
+    /// Empty for a cluster of one.
+    pub(crate) peers: Vec<Peer>,
+    pub(crate) store_dir: PathBuf,
+    pub(crate) client_advertise: String,
+    pub(crate) cluster_advertise: String,
+    /// What changing admin calls must carry.
+    pub(crate) admin_tokens: Option<Watched<AdminTokens>>,
+    /// What the other nodes must know.
+    pub(crate) cluster_secret: Option<Watched<ClusterSecret>>,
+    /// What clients must give.
+    pub(crate) credentials: Option<Watched<Credentials>>,
+    /// What clients are shown; without it they use no TLS.
+    pub(crate) tls: Option<Watched<ClientTls>>,
+    pub(crate) secrets_backup: Option<PathBuf>,
+    pub(crate) max_payload: usize,
+    /// Bytes; `None` is what [`headwater_core::space`] has.
+    pub(crate) min_free_space: Option<u64>,
+    /// Bytes of messages in file-backed replicas.
+    pub(crate) max_store_size: Option<u64>,
+    /// Bytes a second; 0 is never.
+    pub(crate) scrub_rate: u64,
+    pub(crate) scrub_every: Duration,
+    pub(crate) max_round_trip_ms: u64,
+    pub(crate) format_level: FormatLevel,
+    pub(crate) spread: SpreadSettings,
+}

@@ -1,0 +1,219 @@
+//! Validates the settings and reports every problem at once.
+
+use std::net::{SocketAddr, ToSocketAddrs as _};
+use std::path::PathBuf;
+use std::time::Duration;
+
+use headwater_broker::client::credentials::Credentials;
+use headwater_broker::client::tls::ClientTls;
+use headwater_core::format_level::FormatLevel;
+use headwater_host::watched_files::{Watched, WatchedFile};
+use headwater_raft::timing::ROUND_TRIP_MS;
+use headwater_transport::ClusterSecret;
+
+use super::{AdminTokens, NodeArgs, NodeConfig, Peer, SpreadSettings, secrets_backup};
+
+const SCRUB_RATE: u64 = 8 << 20;
+
+const SCRUB_EVERY: Duration = Duration::from_secs(24 * 3600);
+
+/// Largest payload that can be configured: a frame holds at least one message, and the wire frame is at most 64 MiB.
+const MAX_PAYLOAD_LIMIT: u64 = 32 << 20;
+
+pub(super) fn validate(args: NodeArgs) -> Result<NodeConfig, Vec<String>> {
+    let mut problems = Vec::new();
+    let spread = SpreadSettings::parse(&args, &mut problems);
+
+    let name = match args.name {
+        None => {
+            problems.push("--name: missing; give the node a name that stays the same at every start".to_owned());
+            String::new()
+        }
+        Some(n)
+            if n.is_empty()
+                || n.len() > 63
+                || n.bytes().any(|b| !(b.is_ascii_alphanumeric() || b"-_.".contains(&b))) =>
+        {
+            problems.push(format!("--name {n:?}: use 1 to 63 letters, digits, '-', '_' or '.'"));
+            n
+        }
+        Some(n) => n,
+    };
+    let mut socket = |flag: &str, given: Option<String>, default: &str| -> SocketAddr {
+        let text = given.unwrap_or_else(|| default.to_owned());
+        // Of a name's addresses the first of IPv4, as most clients take it.
+        let named = || text.to_socket_addrs().ok()?.min_by_key(SocketAddr::is_ipv6);
+        text.parse().ok().or_else(named).unwrap_or_else(|| {
+            problems.push(format!("{flag} {text:?}: not an address of this machine with a port, like 127.0.0.1:4222"));
+            SocketAddr::from(([127, 0, 0, 1], 0))
+        })
+    };
+    let listen = socket("--listen", args.listen, "127.0.0.1:4222");
+    let http = socket("--http", args.http, "127.0.0.1:8222");
+    let cluster_listen = socket("--cluster-listen", args.cluster_listen, "127.0.0.1:6222");
+    for (a, fa, b, fb) in [
+        (listen, "--listen", http, "--http"),
+        (listen, "--listen", cluster_listen, "--cluster-listen"),
+        (http, "--http", cluster_listen, "--cluster-listen"),
+    ] {
+        if a == b && a.port() != 0 {
+            problems.push(format!("{fb} {b}: the same address as {fa}"));
+        }
+    }
+
+    let mut peers = Vec::new();
+    for part in args.peers.as_deref().unwrap_or("").split(',').map(str::trim).filter(|p| !p.is_empty()) {
+        match part.split_once('=') {
+            Some((n, addr)) if !n.is_empty() && host_port(addr) => {
+                if peers.iter().any(|p: &Peer| p.name == n) {
+                    problems.push(format!("--peers: the name {n:?} stands twice"));
+                } else if let Some(other) = peers.iter().find(|p| p.addr == addr) {
+                    problems.push(format!("--peers: {n} and {} have the same address {addr}", other.name));
+                }
+                peers.push(Peer { name: n.to_owned(), addr: addr.to_owned() });
+            }
+            _ => problems.push(format!("--peers: {part:?} is not NAME=HOST:PORT")),
+        }
+    }
+    let is_listed = peers.iter().any(|p| p.name == name);
+    if !peers.is_empty() && !is_listed && args.cluster_advertise.is_none() && cluster_listen.ip().is_unspecified() {
+        problems.push(format!(
+            "--cluster-advertise: missing; --peers does not list {name}, so the others have to be told where it is: {cluster_listen} is every address"
+        ));
+    }
+
+    let store_dir = args.store_dir.filter(|dir| !dir.is_empty()).map(PathBuf::from).unwrap_or_else(|| {
+        problems.push("--store-dir: missing; name the folder that holds the node's data".to_owned());
+        PathBuf::new()
+    });
+    let mut advertise = |flag: &str, given: Option<String>, default: String| match given {
+        Some(a) if !host_port(&a) => {
+            problems.push(format!("{flag} {a:?}: not HOST:PORT"));
+            a
+        }
+        Some(a) => a,
+        None => default,
+    };
+    let client_advertise = advertise("--client-advertise", args.client_advertise, listen.to_string());
+    let own_seed = peers.iter().find(|p| p.name == name).map_or_else(|| cluster_listen.to_string(), |p| p.addr.clone());
+    let cluster_advertise = advertise("--cluster-advertise", args.cluster_advertise, own_seed);
+
+    let cluster_secret = args.cluster_secret_file.map(|path| {
+        let file = WatchedFile { flag: "--cluster-secret-file", path: path.into() };
+        Watched::open(vec![file], |texts| Ok(ClusterSecret::parse(&texts[0])?))
+    });
+    let secrets_backup = args.secrets_backup_file.filter(|path| !path.is_empty()).map(PathBuf::from);
+    if secrets_backup.is_some() && cluster_secret.is_none() {
+        problems.push("--cluster-secret-file: missing; --secrets-backup-file is encrypted with it".to_owned());
+    }
+    let backup = match (&secrets_backup, &cluster_secret) {
+        (Some(path), Some(Ok(secret))) => secrets_backup::load(path, secret),
+        _ => headwater_host::watched_files::Contents::new(),
+    };
+    let admin_tokens = args.admin_token_file.map(|path| {
+        let file = WatchedFile { flag: "--admin-token-file", path: path.into() };
+        Watched::open_or_restore(vec![file], |texts| Ok(AdminTokens::parse(&texts[0])?), &backup)
+    });
+    let credentials = args.auth_file.map(|path| {
+        let file = WatchedFile { flag: "--auth-file", path: path.into() };
+        Watched::open_or_restore(vec![file], |texts| Ok(Credentials::parse(&texts[0])?), &backup)
+    });
+    let tls = match (args.tls_cert_file, args.tls_key_file, args.tls_ca_file) {
+        (Some(cert), Some(key), ca) => {
+            let files = [("--tls-cert-file", Some(cert)), ("--tls-key-file", Some(key)), ("--tls-ca-file", ca)];
+            let file = |(flag, path): (_, Option<String>)| Some(WatchedFile { flag, path: path?.into() });
+            Some(Watched::open_or_restore(files.into_iter().filter_map(file).collect(), ClientTls::parse, &backup))
+        }
+        (None, None, None) => None,
+        (None, _, _) => Some(Err("--tls-cert-file: missing; the other --tls flags need it".to_owned())),
+        (_, None, _) => Some(Err("--tls-key-file: missing; the other --tls flags need it".to_owned())),
+    };
+    let admin_tokens = opened(admin_tokens, &mut problems);
+    let cluster_secret = opened(cluster_secret, &mut problems);
+    let credentials = opened(credentials, &mut problems);
+    let tls = opened(tls, &mut problems);
+    let max_payload = args.max_payload.as_deref().map_or(Some(1 << 20), |text| text.parse::<u64>().ok());
+    let max_payload = max_payload.filter(|bytes| (1..=MAX_PAYLOAD_LIMIT).contains(bytes)).unwrap_or_else(|| {
+        let given = args.max_payload.as_deref().unwrap_or_default();
+        problems.push(format!("--max-payload {given:?}: use a number from 1 to {MAX_PAYLOAD_LIMIT} (bytes)"));
+        0
+    });
+
+    let min_free_space = args.min_free_space.as_deref().and_then(|text| {
+        let bytes = text.parse::<u64>().ok();
+        if bytes.is_none() {
+            problems.push(format!("--min-free-space {text:?}: use a number of bytes, 0 for no limit"));
+        }
+        bytes
+    });
+    let max_store_size = args.max_store_size.as_deref().and_then(|text| {
+        let bytes = text.parse::<u64>().ok().filter(|bytes| *bytes > 0);
+        if bytes.is_none() {
+            problems.push(format!("--max-store-size {text:?}: use a positive number of bytes, or omit it"));
+        }
+        bytes
+    });
+    let scrub_rate = args.scrub_rate.map_or(SCRUB_RATE, |text| {
+        text.parse().unwrap_or_else(|_| {
+            problems.push(format!("--scrub-rate {text:?}: use a number of bytes a second, 0 for never"));
+            0
+        })
+    });
+    let scrub_every = args.scrub_every.map_or(SCRUB_EVERY, |text| {
+        let every = humantime::parse_duration(&text).ok().filter(|every| *every >= Duration::from_secs(1));
+        every.unwrap_or_else(|| {
+            problems.push(format!("--scrub-every {text:?}: use a time of a second or more, like 12h"));
+            SCRUB_EVERY
+        })
+    });
+    let max_round_trip_ms = args.max_round_trip.map_or(*ROUND_TRIP_MS.start(), |text| {
+        let ms = humantime::parse_duration(&text).ok().and_then(|time| u64::try_from(time.as_millis()).ok());
+        ms.filter(|ms| ROUND_TRIP_MS.contains(ms)).unwrap_or_else(|| {
+            problems.push(format!("--max-round-trip {text:?}: use a time from 200ms to 500ms"));
+            0
+        })
+    });
+    let format_level = args.format_level.map_or(FormatLevel::NEWEST, |text| {
+        let level = text.parse().ok().map(FormatLevel::new);
+        level.filter(|level| (FormatLevel::ONE..=FormatLevel::NEWEST).contains(level)).unwrap_or_else(|| {
+            problems.push(format!("--format-level {text:?}: this build knows 1 to {}", FormatLevel::NEWEST));
+            FormatLevel::NEWEST
+        })
+    });
+
+    if problems.is_empty() {
+        Ok(NodeConfig {
+            name,
+            listen,
+            http,
+            cluster_listen,
+            peers,
+            store_dir,
+            client_advertise,
+            cluster_advertise,
+            admin_tokens,
+            cluster_secret,
+            credentials,
+            tls,
+            secrets_backup,
+            max_payload: usize::try_from(max_payload).expect("at most 32 MiB"),
+            max_round_trip_ms,
+            min_free_space,
+            max_store_size,
+            scrub_rate,
+            scrub_every,
+            format_level,
+            spread,
+        })
+    } else {
+        Err(problems)
+    }
+}
+
+fn opened<T>(setting: Option<Result<T, impl ToString>>, problems: &mut Vec<String>) -> Option<T> {
+    setting?.map_err(|problem| problems.push(problem.to_string())).ok()
+}
+
+fn host_port(text: &str) -> bool {
+    text.rsplit_once(':').is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok_and(|p| p > 0))
+}
