@@ -19,9 +19,11 @@ use std::sync::Arc;
 #[cfg(debug_assertions)]
 mod faulty;
 mod real;
+#[cfg(any(test, feature = "sim"))]
 mod sim;
 
 pub use real::{NoSyncs, RealDisk};
+#[cfg(any(test, feature = "sim"))]
 pub use sim::{Fault, SimDisk};
 
 /// One directory entry.
@@ -51,6 +53,11 @@ pub trait Disk: Send + Sync {
 
     /// Atomically gives the file `from` the name `to`, replacing what was there. Both MUST be in one directory.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
+
+    /// Gives the file `from`, which MUST never change again, the additional name `to`. `Unsupported` by default.
+    fn hard_link(&self, _from: &Path, _to: &Path) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
 
     /// Removes a file name.
     fn remove(&self, path: &Path) -> io::Result<()>;

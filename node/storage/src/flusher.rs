@@ -4,6 +4,9 @@
 //! writes them, syncs each file once, and reports. The *checkpoint* lane takes what nobody waits for:
 //! large extents of replicated streams, and checkpoints, which first wait for the log.
 
+#[cfg(feature = "sim")]
+mod manual;
+
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -12,6 +15,8 @@ use std::thread::{self, JoinHandle};
 
 use headwater_core::ids::{GroupId, LogIndex};
 
+#[cfg(feature = "sim")]
+pub use self::manual::ManualLanes;
 use crate::blocks::{FlushDone, FlushError, FlushJob, FlushStage};
 use crate::disk::Disk;
 use crate::wal::{Wal, WalFailure, wait_for};
@@ -92,42 +97,50 @@ impl Drop for Flusher {
 
 fn run_commit(disk: &dyn Disk, queue: &Receiver<Work>, checkpoint: &Sender<Work>) {
     while let Ok(first) = queue.recv() {
-        let mut to_sync = Vec::new();
-        // Everything that is waiting shares this round.
-        for (mut job, mut done) in std::iter::once(first).chain(queue.try_iter()) {
-            match job.write(disk) {
-                Ok(()) if job.sync => to_sync.push((job, done)),
-                Ok(()) => done(job.stored()),
-                Err(error) => done(FlushDone { stream: job.stream(), stage: FlushStage::Failed(error) }),
-            }
+        commit_round(disk, first, queue, checkpoint);
+    }
+}
+
+fn commit_round(disk: &dyn Disk, first: Work, queue: &Receiver<Work>, checkpoint: &Sender<Work>) {
+    let mut to_sync = Vec::new();
+    // Everything that is waiting shares this round.
+    for (mut job, mut done) in std::iter::once(first).chain(queue.try_iter()) {
+        match job.write(disk) {
+            Ok(()) if job.sync => to_sync.push((job, done)),
+            Ok(()) => done(job.stored()),
+            Err(error) => done(FlushDone { stream: job.stream(), stage: FlushStage::Failed(error) }),
         }
-        for (mut job, mut done) in to_sync {
-            if let Err(error) = job.sync(disk) {
-                done(FlushDone { stream: job.stream(), stage: FlushStage::Failed(error) });
-                continue;
-            }
-            done(job.stored());
-            if job.checkpoint.is_some()
-                && let Err(unsent) = checkpoint.send((job, done))
-            {
-                refuse(unsent.0);
-            }
+    }
+    for (mut job, mut done) in to_sync {
+        if let Err(error) = job.sync(disk) {
+            done(FlushDone { stream: job.stream(), stage: FlushStage::Failed(error) });
+            continue;
+        }
+        done(job.stored());
+        if job.checkpoint.is_some()
+            && let Err(unsent) = checkpoint.send((job, done))
+        {
+            refuse(unsent.0);
         }
     }
 }
 
 fn run_checkpoint(disk: &dyn Disk, wal: &Wal, queue: &Receiver<Work>) {
-    let barrier = |group: GroupId, index: LogIndex| -> Result<(), WalFailure> {
-        wait_for(|done| wal.sync_barrier(group, index, done))
-    };
     // Linux keeps this by the thread; elsewhere it would be the whole process.
     #[cfg(target_os = "linux")]
     let _always_allowed = rustix::process::nice(CHECKPOINT_NICE);
-    while let Ok((mut job, mut done)) = queue.recv() {
-        if job.background {
-            job.run(disk, &barrier, &mut *done);
-        } else if let Some(second) = job.checkpoint(disk, &barrier) {
-            done(second);
-        }
+    while let Ok(work) = queue.recv() {
+        checkpoint_job(disk, wal, work);
+    }
+}
+
+fn checkpoint_job(disk: &dyn Disk, wal: &Wal, (mut job, mut done): Work) {
+    let barrier = |group: GroupId, index: LogIndex| -> Result<(), WalFailure> {
+        wait_for(|done| wal.sync_barrier(group, index, done))
+    };
+    if job.background {
+        job.run(disk, &barrier, &mut *done);
+    } else if let Some(second) = job.checkpoint(disk, &barrier) {
+        done(second);
     }
 }

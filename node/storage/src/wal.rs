@@ -27,6 +27,8 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use headwater_core::ids::{GroupId, LogIndex, LogPosition, Term};
 
+#[cfg(feature = "sim")]
+mod driven;
 mod failure;
 mod index;
 mod open;
@@ -41,6 +43,8 @@ mod tests;
 mod threads;
 mod types;
 
+#[cfg(feature = "sim")]
+pub use driven::drive_during;
 pub use failure::{Damage, WalError, WalFailure, WalReadError};
 pub use options::{FailureCallback, LastStop, WalOptions};
 pub use scan::{GroupScan, LogEnd, ScanEnd, SegmentScan, WalScan};
@@ -158,6 +162,10 @@ impl Wal {
         }
         drop(state);
         self.shared.write_here();
+        #[cfg(feature = "sim")]
+        if driven::is_driven() {
+            self.drive();
+        }
     }
 
     /// Saves the group's vote; `done` when it, and all the group appended before, is synced. In every mode.

@@ -457,6 +457,16 @@ impl Disk for SimDisk {
         done(&pass)
     }
 
+    fn hard_link(&self, from: &Path, to: &Path) -> io::Result<()> {
+        let source = *self.inner.lock().names.get(from).ok_or_else(|| not_found(from))?;
+        self.create(to)?;
+        // The file never changes again, so a copy of its inode behaves like a second name.
+        let mut inner = self.inner.lock();
+        let (target, copy) = (inner.names[to], inner.inodes[&source].clone());
+        inner.inodes.insert(target, copy);
+        Ok(())
+    }
+
     fn remove(&self, path: &Path) -> io::Result<()> {
         let mut inner = self.inner.lock();
         if !inner.names.contains_key(path) {

@@ -1,0 +1,177 @@
+//! Processes: sets of tasks that are paused and killed together.
+//!
+//! Tokio's watch channels and the standard hash maps wake tasks in an order that no seed controls. Wake-ups are
+//! therefore held until the running task yields, and then delivered in the order in which the tasks were created.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, Wake, Waker};
+
+use parking_lot::Mutex;
+use tokio::sim::Task;
+
+thread_local! {
+    static CURRENT: RefCell<Option<Process>> = const { RefCell::new(None) };
+    static HELD: RefCell<Vec<Arc<TaskWaker>>> = const { RefCell::new(Vec::new()) };
+    static TURN_DEPTH: Cell<u32> = const { Cell::new(0) };
+    static NEXT_TASK: Cell<u64> = const { Cell::new(0) };
+}
+
+/// One run of a program on a host. A task belongs to the process that spawned it.
+#[derive(Clone)]
+pub struct Process {
+    host: usize,
+    shared: Arc<Mutex<Shared>>,
+}
+
+#[derive(Default)]
+struct Shared {
+    state: State,
+    tasks: BTreeMap<u64, Waker>,
+}
+
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum State {
+    #[default]
+    Running,
+    Paused,
+    Killed,
+}
+
+impl Process {
+    pub fn new(host: usize) -> Self {
+        Self { host, shared: Arc::default() }
+    }
+
+    pub(crate) fn current() -> Option<Self> {
+        CURRENT.with_borrow(Clone::clone)
+    }
+
+    pub fn host(&self) -> usize {
+        self.host
+    }
+
+    /// Calls `work` as this process.
+    pub fn enter<T>(&self, work: impl FnOnce() -> T) -> T {
+        let _turn = Turn::begin(Some(self.clone()));
+        work()
+    }
+
+    /// Starts a task in this process.
+    pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        drop(self.enter(|| tokio::spawn(task)));
+    }
+
+    pub fn is_running(&self) -> bool {
+        self.shared.lock().state == State::Running
+    }
+
+    /// SIGSTOP.
+    pub fn pause(&self) {
+        self.set(State::Paused);
+    }
+
+    /// SIGCONT.
+    pub fn resume(&self) {
+        self.set(State::Running);
+    }
+
+    /// SIGKILL: no task is polled again. The tasks are dropped before the clock advances.
+    pub fn kill(&self) {
+        self.set(State::Killed);
+    }
+
+    fn set(&self, state: State) {
+        let mut shared = self.shared.lock();
+        if shared.state != state && shared.state != State::Killed {
+            shared.state = state;
+            shared.tasks.values().for_each(Waker::wake_by_ref);
+        }
+    }
+}
+
+/// Sets the current process and holds wake-ups until it is dropped.
+struct Turn {
+    outer: Option<Process>,
+}
+
+impl Turn {
+    fn begin(process: Option<Process>) -> Self {
+        TURN_DEPTH.set(TURN_DEPTH.get() + 1);
+        Self { outer: CURRENT.replace(process) }
+    }
+}
+
+impl Drop for Turn {
+    fn drop(&mut self) {
+        CURRENT.set(self.outer.take());
+        TURN_DEPTH.set(TURN_DEPTH.get() - 1);
+        if TURN_DEPTH.get() == 0 {
+            HELD.with_borrow_mut(|held| {
+                held.sort_unstable_by_key(|task| task.id);
+                held.drain(..).for_each(|task| task.tokio.wake_by_ref());
+            });
+        }
+    }
+}
+
+struct TaskWaker {
+    id: u64,
+    tokio: Waker,
+}
+
+impl Wake for TaskWaker {
+    fn wake(self: Arc<Self>) {
+        if TURN_DEPTH.get() == 0 {
+            self.tokio.wake_by_ref();
+        } else {
+            HELD.with_borrow_mut(|held| held.push(self));
+        }
+    }
+}
+
+pub(crate) fn adopt(task: Task) -> Task {
+    let id = NEXT_TASK.replace(NEXT_TASK.get() + 1);
+    Box::pin(Adopted { id, process: Process::current(), task: Some(task), waker: None })
+}
+
+struct Adopted {
+    id: u64,
+    process: Option<Process>,
+    task: Option<Task>,
+    waker: Option<Waker>,
+}
+
+impl Future for Adopted {
+    type Output = ();
+
+    fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
+        let Self { id, process, task, waker } = self.get_mut();
+        let waker = waker.get_or_insert_with(|| {
+            if let Some(process) = process {
+                process.shared.lock().tasks.insert(*id, cx.waker().clone());
+            }
+            Arc::new(TaskWaker { id: *id, tokio: cx.waker().clone() }).into()
+        });
+        match (process.as_ref().map_or(State::Running, |process| process.shared.lock().state), task) {
+            (State::Running, Some(task)) => {
+                let _turn = Turn::begin(process.clone());
+                task.as_mut().poll(&mut Context::from_waker(waker))
+            }
+            (State::Paused, _) => Poll::Pending,
+            _ => Poll::Ready(()),
+        }
+    }
+}
+
+impl Drop for Adopted {
+    fn drop(&mut self) {
+        let _turn = Turn::begin(self.process.clone());
+        self.task = None;
+        if let Some(process) = &self.process {
+            process.shared.lock().tasks.remove(&self.id);
+        }
+    }
+}
