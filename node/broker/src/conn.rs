@@ -2,13 +2,15 @@
 
 mod activity;
 
+use std::any::Any;
 use std::collections::HashMap;
 use std::fmt;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
-use std::sync::{Arc, Weak};
 use std::time::Instant;
 
+use headwater_core::ids::Account;
 use headwater_protocol::connect::ConnectOptions;
 use headwater_protocol::encode::{self, Address};
 use headwater_protocol::wire_error::WireError;
@@ -17,7 +19,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::outbox::{OutState, Outbox, Pushed, Taken};
 use super::subscription::Subscription;
-use super::{Inbound, Inner};
+use super::{Inbound, Router};
 use crate::client::credentials::Login;
 
 const HEADERS: u8 = 1;
@@ -50,7 +52,7 @@ pub(super) struct Conn {
     pub(super) in_bytes: AtomicU64,
     /// Cancelled when the connection must end now.
     pub(super) stop: CancellationToken,
-    pub(super) broker: Weak<Inner>,
+    pub(super) router: Router,
 }
 
 /// Subscriptions point back here, so only the id is printed.
@@ -74,7 +76,7 @@ impl Conn {
         remote: Option<SocketAddr>,
         pending_bytes_max: usize,
         stop: CancellationToken,
-        broker: Weak<Inner>,
+        router: Router,
     ) -> Conn {
         Conn {
             id,
@@ -91,7 +93,7 @@ impl Conn {
             in_messages: AtomicU64::new(0),
             in_bytes: AtomicU64::new(0),
             stop,
-            broker,
+            router,
         }
     }
 
@@ -136,9 +138,7 @@ impl Conn {
 
     /// Ends a connection that does not take its messages fast enough.
     pub(super) fn slow(&self, why: &'static str) {
-        if let Some(broker) = self.broker.upgrade() {
-            broker.slow_consumers.fetch_add(1, Ordering::Relaxed);
-        }
+        self.router.inner.node.slow_consumers.fetch_add(1, Ordering::Relaxed);
         self.closing(why);
         tracing::info!(client = self.id, why, "slow consumer closed");
         self.stop.cancel();
@@ -155,6 +155,11 @@ impl ConnHandle {
         self.0.id
     }
 
+    /// The account that the client belongs to.
+    pub fn account(&self) -> &Account {
+        &self.0.router.inner.account
+    }
+
     /// Where the client connected from.
     pub fn remote(&self) -> Option<SocketAddr> {
         self.0.remote
@@ -166,9 +171,20 @@ impl ConnHandle {
     }
 
     /// Writes a message to this connection's own subscription that matches `reply`. False when that subscription is
-    /// not the only taker of `reply`: then [`super::Broker::publish`] is the way.
+    /// not the only taker of `reply`: then [`super::Router::publish`] is the way.
     pub fn reply_direct(&self, reply: &[u8], headers: &[u8], payload: &[u8]) -> bool {
         self.deliver_direct(reply, &Inbound { subject: reply, reply: None, headers, payload })
+    }
+
+    /// The connection as an opaque token, for crates that do not depend on the broker. Does not allocate.
+    pub fn erase(&self) -> Arc<dyn Any + Send + Sync> {
+        Arc::<Conn>::clone(&self.0)
+    }
+
+    /// As [`ConnHandle::reply_direct`], for a token from [`ConnHandle::erase`].
+    pub fn reply_erased(conn: &(dyn Any + Send + Sync), reply: &[u8], headers: &[u8], payload: &[u8]) -> bool {
+        let msg = Inbound { subject: reply, reply: None, headers, payload };
+        conn.downcast_ref().is_some_and(|conn| Batch { conn, state: None }.deliver(reply, &msg))
     }
 
     /// As [`ConnHandle::reply_direct`], for a message that shows another subject than the inbox `to` it goes to.
@@ -178,7 +194,7 @@ impl ConnHandle {
 
     /// Several messages in a row under one lock. Nothing else of the broker may be called while the batch is held.
     pub fn batch(&self) -> Batch<'_> {
-        Batch { conn: &self.0, state: Some(self.0.out.lock()), broker: self.0.broker.upgrade() }
+        Batch { conn: &self.0, state: Some(self.0.out.lock()) }
     }
 
     pub fn set_options(&self, options: &ConnectOptions) {
@@ -265,15 +281,14 @@ impl ConnHandle {
 
 /// The output of one connection, locked for several messages in a row.
 pub struct Batch<'a> {
-    conn: &'a Arc<Conn>,
+    conn: &'a Conn,
     state: Option<parking_lot::MutexGuard<'a, OutState>>,
-    broker: Option<Arc<Inner>>,
 }
 
 impl Batch<'_> {
     /// As [`ConnHandle::deliver_direct`].
     pub fn deliver(&mut self, to: &[u8], msg: &Inbound<'_>) -> bool {
-        let Some(broker) = &self.broker else { return false };
+        let broker = &self.conn.router.inner;
         let generation = broker.generation.load(Ordering::Acquire);
         let state = self.state.get_or_insert_with(|| self.conn.out.lock());
         if let Some(subscription) = state.replies.get(to, generation).cloned() {

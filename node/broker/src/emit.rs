@@ -7,11 +7,12 @@ use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
+use headwater_core::ids::{Account, StreamId};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 use tokio::task::JoinSet;
 
-use super::{Broker, Inbound};
+use super::{Broker, Inbound, Router, Turn};
 
 /// Bytes that may wait for all streams together. Further messages are dropped, as for a slow subscriber.
 const SHARED_BYTES: usize = 64 << 20;
@@ -19,7 +20,7 @@ const SHARED_BYTES: usize = 64 << 20;
 const RESERVED_BYTES: usize = 4 << 20;
 /// Bytes handed to a stream before other tasks run.
 const TURN_BYTES: usize = 256 << 10;
-/// Reply subjects of [`Broker::store`]. No client can name one, as it has a space.
+/// Reply subjects of [`Router::store`]. No client can name one, as it has a space.
 const ACK_PREFIX: &str = "stored ";
 const ACK_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -44,9 +45,9 @@ struct Queue {
 
 #[derive(Default)]
 struct Queues {
-    by_stream: HashMap<u64, Queue>,
+    by_stream: HashMap<StreamId, Queue>,
     /// Streams whose queue has no task yet.
-    new: Vec<u64>,
+    new: Vec<(Account, StreamId)>,
     bytes: usize,
 }
 
@@ -61,10 +62,10 @@ pub(super) struct Emitted {
 
 impl Emitted {
     /// Queues a message for a stream, and returns the bytes that wait for it; `None` if the message is dropped.
-    pub(super) fn push(&self, stream: u64, msg: &Inbound<'_>) -> Option<usize> {
+    pub(super) fn push(&self, account: &Account, stream: StreamId, msg: &Inbound<'_>) -> Option<usize> {
         let Queues { by_stream, new, bytes } = &mut *self.queues.lock();
         let queue = by_stream.entry(stream).or_insert_with(|| {
-            new.push(stream);
+            new.push((account.clone(), stream));
             self.wake.notify_one();
             Queue::default()
         });
@@ -81,7 +82,7 @@ impl Emitted {
         Some(queue.bytes)
     }
 
-    /// Takes a message if it answers [`Broker::store`].
+    /// Takes a message if it answers [`Router::store`].
     pub(super) fn take_ack(&self, msg: &Inbound<'_>) -> bool {
         let is_ack = msg.subject.starts_with(ACK_PREFIX.as_bytes());
         // An empty message is a status, such as "no responders".
@@ -92,12 +93,12 @@ impl Emitted {
     }
 
     /// The next messages for a stream. `None` removes its empty queue.
-    fn take_turn(&self, stream: u64) -> Option<Vec<Queued>> {
+    fn take_turn(&self, stream: StreamId) -> Option<Vec<Queued>> {
         let Queues { by_stream, bytes, .. } = &mut *self.queues.lock();
         let queue = by_stream.get_mut(&stream)?;
         let dropped = std::mem::take(&mut queue.dropped);
         if dropped > 0 {
-            tracing::warn!(stream, dropped, "advisories or republished messages were dropped: the stream is too slow");
+            tracing::warn!(%stream, dropped, "advisories or republished messages were dropped: the stream is too slow");
         }
         if queue.messages.is_empty() {
             by_stream.remove(&stream);
@@ -114,23 +115,27 @@ impl Emitted {
     }
 }
 
-impl Broker {
+impl Router {
     /// Publishes to one stream and returns its publish ack, if one comes.
-    pub async fn store(&self, stream: u64, msg: &Inbound<'_>) -> Option<Bytes> {
-        let (jetstream, acks) = (self.jetstream()?, &self.inner.emitted.acks);
+    pub async fn store(&self, stream: StreamId, msg: &Inbound<'_>) -> Option<Bytes> {
+        let (jetstream, acks) = (self.inner.node.jetstream.get()?, &self.inner.node.emitted.acks);
         let reply = format!("{ACK_PREFIX}{:x}", rand::random::<u128>()).into_bytes();
         let (waiter, ack) = oneshot::channel();
         acks.lock().insert(reply.clone(), waiter);
-        let accepted = jetstream.publish(None, stream, &Inbound { reply: Some(&reply), ..*msg });
+        let mut turn = Turn::default();
+        let accepted =
+            jetstream.publish(&mut turn, &self.inner.account, None, stream, &Inbound { reply: Some(&reply), ..*msg });
         jetstream.turn_end();
-        if let Some(backpressure) = jetstream.room() {
+        if let Some(backpressure) = jetstream.backpressure(turn) {
             backpressure.await;
         }
         let ack = if accepted { tokio::time::timeout(ACK_TIMEOUT, ack).await.ok() } else { None };
         acks.lock().remove(&reply);
         ack?.ok()
     }
+}
 
+impl Broker {
     /// Hands emitted messages to their streams, in order and at most once. Never returns.
     pub async fn store_emitted(self) {
         let emitted = &self.inner.emitted;
@@ -138,20 +143,27 @@ impl Broker {
         loop {
             emitted.wake.notified().await;
             while tasks.try_join_next().is_some() {}
-            for stream in emitted.queues.lock().new.drain(..) {
-                tasks.spawn(self.clone().drain_emitted(stream));
+            for (account, stream) in emitted.queues.lock().new.drain(..) {
+                tasks.spawn(self.clone().drain_emitted(account, stream));
             }
         }
     }
 
-    async fn drain_emitted(self, stream: u64) {
-        while let Some(turn) = self.inner.emitted.take_turn(stream) {
+    async fn drain_emitted(self, account: Account, stream: StreamId) {
+        while let Some(batch) = self.inner.emitted.take_turn(stream) {
             let Some(jetstream) = self.jetstream() else { continue };
-            for Queued { subject, headers, payload } in &turn {
-                jetstream.publish(None, stream, &Inbound { subject, reply: None, headers, payload });
+            let mut turn = Turn::default();
+            for Queued { subject, headers, payload } in &batch {
+                jetstream.publish(
+                    &mut turn,
+                    &account,
+                    None,
+                    stream,
+                    &Inbound { subject, reply: None, headers, payload },
+                );
             }
             jetstream.turn_end();
-            match jetstream.room() {
+            match jetstream.backpressure(turn) {
                 Some(backpressure) => backpressure.await,
                 None => tokio::task::yield_now().await,
             }
@@ -177,7 +189,7 @@ mod tests {
         fn service(&self, _: Option<&ConnHandle>, _: &Inbound<'_>) -> bool {
             false
         }
-        fn publish(&self, _: Option<&ConnHandle>, stream: u64, _: &Inbound<'_>) -> bool {
+        fn publish(&self, _: Option<&ConnHandle>, stream: StreamId, _: &Inbound<'_>) -> bool {
             self.0.lock().push(stream);
             true
         }

@@ -6,6 +6,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use headwater_core::ids::StreamId;
 use headwater_core::interest::Sublist;
 use headwater_protocol::subject;
 
@@ -23,7 +24,7 @@ const ODD_FILTERS_MAX: usize = 256;
 pub(super) enum Taker {
     Client(u32),
     Peer(NodeId),
-    Stream(u64),
+    Stream(StreamId),
 }
 
 /// The index and what its entries stand for. Guarded by one lock, which is taken before any output lock.
@@ -32,7 +33,7 @@ pub(super) struct Interest {
     pub(super) index: Sublist<Taker>,
     pub(super) clients: Vec<Option<Arc<Subscription>>>,
     free_slots: Vec<u32>,
-    pub(super) streams: HashMap<u64, Vec<Box<[u8]>>>,
+    pub(super) streams: HashMap<StreamId, Vec<Box<[u8]>>>,
     pub(super) peers: HashMap<NodeId, Peer>,
     /// What this node's clients want, counted: peers hear of the first and the last only.
     pub(super) announced: HashMap<InterestKey, u32>,

@@ -9,23 +9,26 @@ pub mod conn;
 mod decode_any;
 mod emit;
 mod interest;
+mod jetstream;
 mod outbox;
 mod peer_wire;
 mod peers;
 mod reply_cache;
 pub mod route;
+mod router;
 pub mod stats;
 mod subscription;
 #[cfg(test)]
 mod tests;
 
+use std::borrow::Cow;
 use std::collections::HashMap;
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use futures::future::BoxFuture;
+use headwater_core::ids::Account;
 use headwater_protocol::decode::Limits;
 use headwater_protocol::encode;
 use headwater_protocol::info::Info;
@@ -35,11 +38,11 @@ use parking_lot::Mutex;
 use conn::Conn;
 pub use conn::ConnHandle;
 pub use decode_any::decode_any;
-use interest::{Interest, Taker};
+pub use jetstream::{Bottleneck, JetStream, Turn};
 pub use outbox::Taken;
 pub use route::RouteCache;
+pub use router::Router;
 use stats::Retired;
-use subscription::Subscription;
 
 use crate::client::credentials::{Credentials, Login};
 use crate::client::tls::{self, ClientTls};
@@ -54,19 +57,6 @@ pub struct Inbound<'a> {
     /// The whole `NATS/1.0` block, or empty.
     pub headers: &'a [u8],
     pub payload: &'a [u8],
-}
-
-/// What the broker asks of JetStream. Called on the data thread, without any lock of the broker held.
-pub trait JetStream: Send + Sync + 'static {
-    /// The subject starts with `$JS.`: an API request, an ack, flow control. False when nobody will handle it.
-    fn service(&self, from: Option<&ConnHandle>, msg: &Inbound<'_>) -> bool;
-    /// The message matches `stream`; `from` is `None` for a message of this node. True when it is accepted for storage
-    /// (the publisher is answered later), false when no leader is known, which counts as no responder.
-    fn publish(&self, from: Option<&ConnHandle>, stream: u64, msg: &Inbound<'_>) -> bool;
-    /// All operations of one socket read were handed over.
-    fn turn_end(&self);
-    /// Back-pressure: a future after which reading may go on.
-    fn room(&self) -> Option<BoxFuture<'static, ()>>;
 }
 
 /// What clients are told about this server.
@@ -154,6 +144,9 @@ impl Default for ClientLimits {
 #[derive(Clone)]
 pub struct Broker {
     inner: Arc<Inner>,
+    /// The peer protocol names no account, so only this one is routed between nodes.
+    global: Router,
+    accounts: Arc<Mutex<HashMap<Account, Router>>>,
 }
 
 struct Inner {
@@ -162,10 +155,6 @@ struct Inner {
     tls: Option<Watched<ClientTls>>,
     /// What every client is told; the connection's own fields are filled in for each.
     info: Mutex<Info>,
-    interest: Mutex<Interest>,
-    /// Changes with the index, under its lock.
-    generation: AtomicU64,
-    api_watchers: AtomicUsize,
     jetstream: OnceLock<Arc<dyn JetStream>>,
     transport: OnceLock<Transport>,
     conns: Mutex<HashMap<u64, Arc<Conn>>>,
@@ -174,26 +163,6 @@ struct Inner {
     slow_consumers: AtomicU64,
     retired: Retired,
     emitted: emit::Emitted,
-}
-
-impl Inner {
-    fn unsubscribe(&self, subscription: &Arc<Subscription>) {
-        let mut interest = self.interest.lock();
-        self.remove(&mut interest, subscription);
-        self.touch(&interest);
-    }
-
-    /// Takes a client's subscription out of the index and of its connection's table.
-    fn remove(&self, interest: &mut Interest, subscription: &Arc<Subscription>) {
-        if interest.remove_client(subscription) {
-            self.announce(interest, false, &subscription.filter, subscription.queue.as_deref());
-        }
-        let mut table = subscription.conn.subscriptions.lock();
-        // The client may have subscribed under the same sid again.
-        if table.get(&subscription.sid).is_some_and(|kept| Arc::ptr_eq(kept, subscription)) {
-            table.remove(&subscription.sid);
-        }
-    }
 }
 
 impl Broker {
@@ -231,9 +200,6 @@ impl Broker {
             credentials: server.credentials,
             tls: server.tls,
             info: Mutex::new(info),
-            interest: Mutex::default(),
-            generation: AtomicU64::new(1),
-            api_watchers: AtomicUsize::new(0),
             jetstream: OnceLock::new(),
             transport: OnceLock::new(),
             conns: Mutex::default(),
@@ -243,7 +209,17 @@ impl Broker {
             retired: Retired::default(),
             emitted: emit::Emitted::default(),
         };
-        Broker { inner: Arc::new(inner) }
+        let inner = Arc::new(inner);
+        Broker { global: Router::new(Account::GLOBAL, Arc::clone(&inner)), inner, accounts: Arc::default() }
+    }
+
+    /// The router of an account. The global account's costs no lock.
+    pub fn router(&self, account: &Account) -> Cow<'_, Router> {
+        if *account == Account::GLOBAL {
+            return Cow::Borrowed(&self.global);
+        }
+        let new = || Router::new(account.clone(), Arc::clone(&self.inner));
+        Cow::Owned(self.accounts.lock().entry(account.clone()).or_insert_with(new).clone())
     }
 
     /// Sets who stores messages; the first call counts.
@@ -303,33 +279,6 @@ impl Broker {
         self.inner.jetstream.get()
     }
 
-    /// Lets messages to `subjects` be stored by `stream`, in place of the subjects it had. Invalid ones are skipped.
-    pub fn add_stream(&self, stream: u64, subjects: &[String]) {
-        let mut interest = self.inner.interest.lock();
-        // Asked for at every look at the catalogue; each change costs every connection its cached routes.
-        let same = |kept: &Vec<Box<[u8]>>| kept.iter().map(|s| &**s).eq(subjects.iter().map(String::as_bytes));
-        if interest.streams.get(&stream).is_some_and(same) {
-            return;
-        }
-        remove_stream(&mut interest, stream);
-        let mut kept = Vec::with_capacity(subjects.len());
-        for subject in subjects {
-            if interest.insert(subject.as_bytes(), None, Taker::Stream(stream)) {
-                kept.push(subject.as_bytes().into());
-            } else {
-                tracing::warn!(stream, %subject, "stream subject is invalid");
-            }
-        }
-        interest.streams.insert(stream, kept);
-        self.inner.touch(&interest);
-    }
-
-    pub fn remove_stream(&self, stream: u64) {
-        let mut interest = self.inner.interest.lock();
-        remove_stream(&mut interest, stream);
-        self.inner.touch(&interest);
-    }
-
     /// Registers a client connection; `None` when there are too many.
     pub fn connect(&self, remote: Option<SocketAddr>, stop: tokio_util::sync::CancellationToken) -> Option<ConnHandle> {
         let mut conns = self.inner.conns.lock();
@@ -338,7 +287,7 @@ impl Broker {
         }
         let id = self.inner.last_conn.fetch_add(1, Ordering::Relaxed) + 1;
         let pending_bytes_max = self.inner.limits.pending_bytes_max;
-        let conn = Arc::new(Conn::new(id, remote, pending_bytes_max, stop, Arc::downgrade(&self.inner)));
+        let conn = Arc::new(Conn::new(id, remote, pending_bytes_max, stop, self.global.clone()));
         conns.insert(id, Arc::clone(&conn));
         Some(ConnHandle(conn))
     }
@@ -347,60 +296,11 @@ impl Broker {
     pub fn disconnect(&self, conn: &ConnHandle) {
         conn.close();
         conn.finish();
-        let subscriptions = std::mem::take(&mut *conn.0.subscriptions.lock());
-        if !subscriptions.is_empty() {
-            let mut interest = self.inner.interest.lock();
-            for subscription in subscriptions.values() {
-                self.inner.remove(&mut interest, subscription);
-            }
-            self.inner.touch(&interest);
-        }
+        conn.0.router.unsubscribe_all(conn);
         conn.0.out.lock().replies.clear();
         if self.inner.conns.lock().remove(&conn.0.id).is_some() {
             self.inner.retired.add(&conn.0);
         }
-    }
-
-    /// A client's SUB. A sid that is in use already keeps its subscription.
-    pub fn subscribe(
-        &self,
-        conn: &ConnHandle,
-        filter: &[u8],
-        queue: Option<&[u8]>,
-        sid: &[u8],
-    ) -> Result<(), WireError> {
-        if !headwater_protocol::subject::is_valid(filter) {
-            return Err(WireError::InvalidSubject);
-        }
-        {
-            let table = conn.0.subscriptions.lock();
-            if table.contains_key(sid) {
-                return Ok(());
-            }
-            if self.inner.limits.subscriptions_max.is_some_and(|max| table.len() >= max) {
-                return Err(WireError::SubscriptionsExceeded);
-            }
-        }
-        let subscription = Arc::new(Subscription::new(Arc::clone(&conn.0), filter, queue, sid));
-        let mut interest = self.inner.interest.lock();
-        if !interest.add_client(&subscription) {
-            return Err(WireError::InvalidSubject);
-        }
-        conn.0.subscriptions.lock().insert(sid.into(), subscription);
-        self.inner.announce(&mut interest, true, filter, queue);
-        self.inner.touch(&interest);
-        Ok(())
-    }
-
-    /// A client's UNSUB: at once, or after `max` deliveries counted from the start of the subscription.
-    pub fn unsubscribe(&self, conn: &ConnHandle, sid: &[u8], max: Option<u64>) {
-        let Some(subscription) = conn.0.subscriptions.lock().get(sid).cloned() else { return };
-        if max.is_some_and(|max| subscription.limit(max)) {
-            // Answers remembered for this subscription do not know of its maximum.
-            self.inner.touch(&self.inner.interest.lock());
-            return;
-        }
-        self.inner.unsubscribe(&subscription);
     }
 
     /// INFO as `conn` should see it.
@@ -410,7 +310,7 @@ impl Broker {
         info.client_ip = conn.0.remote.map(|remote| remote.ip().to_string()).unwrap_or_default();
         if connect_info {
             info.connect_info = true;
-            "$G".clone_into(&mut info.remote_account);
+            conn.account().as_str().clone_into(&mut info.remote_account);
         }
         info
     }
@@ -447,11 +347,5 @@ impl Broker {
         for conn in conns {
             ConnHandle(conn).finish();
         }
-    }
-}
-
-fn remove_stream(interest: &mut Interest, stream: u64) {
-    for filter in interest.streams.remove(&stream).unwrap_or_default() {
-        interest.remove(&filter, None, Taker::Stream(stream));
     }
 }

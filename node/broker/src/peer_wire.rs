@@ -14,15 +14,6 @@ use bytes::Bytes;
 
 use super::Inbound;
 
-/// Begins the full interest of the sender: what was known of it is forgotten. Entries follow, here and in deltas.
-pub(super) const KIND_SYNC: u8 = 0x10;
-/// Changes of the sender's interest.
-pub(super) const KIND_DELTA: u8 = 0x11;
-/// A message for subscribers of the receiving node.
-pub(super) const KIND_ROUTED: u8 = 0x12;
-/// The sender does not know the receiver's interest and asks for a sync.
-pub(super) const KIND_ASK_SYNC: u8 = 0x13;
-
 const NONE: u16 = u16::MAX;
 const PLAIN: u8 = 1;
 

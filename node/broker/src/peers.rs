@@ -9,10 +9,11 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 
+use super::Broker;
 use super::interest::{Interest, Taker};
 use super::peer_wire::{self, InterestKey};
-use super::{Broker, Inner};
-use headwater_transport::NodeId;
+use super::router::Routes;
+use headwater_transport::{Kind, NodeId};
 
 /// Bytes of interest that go into one message.
 const SYNC_BYTES_MAX: usize = 1 << 20;
@@ -29,7 +30,7 @@ pub(super) struct Peer {
     wants: HashSet<InterestKey>,
 }
 
-impl Inner {
+impl Routes {
     /// Counts one more or one fewer local subscription, and tells the peers when that is news.
     pub(super) fn announce(&self, interest: &mut Interest, begins: bool, filter: &[u8], queue: Option<&[u8]>) {
         let key = InterestKey::new(filter, queue);
@@ -57,31 +58,31 @@ impl Inner {
             interest.peers.iter().filter(|(_, p)| p.is_up && !p.is_told).map(|(n, _)| *n).collect();
         let told = interest.peers.iter_mut().filter(|(_, peer)| peer.is_up && peer.is_told);
         for (node, peer) in told {
-            peer.is_told = self.send(*node, peer_wire::KIND_DELTA, &delta);
+            peer.is_told = self.send(*node, Kind::InterestDelta, &delta);
         }
         for node in untold {
             self.sync(interest, node);
         }
     }
 
-    fn send(&self, to: NodeId, kind: u8, parts: &[Bytes]) -> bool {
-        self.transport.get().is_some_and(|transport| transport.send(to, kind, parts).is_ok())
+    fn send(&self, to: NodeId, kind: Kind, parts: &[Bytes]) -> bool {
+        self.node.transport.get().is_some_and(|transport| transport.send(to, kind, parts).is_ok())
     }
 
     /// Tells `node` everything that is wanted here. What does not fit its queue is made good at the next change.
     fn sync(&self, interest: &mut Interest, node: NodeId) {
         let Some(peer) = interest.peers.get_mut(&node) else { return };
-        let mut kind = peer_wire::KIND_SYNC;
+        let mut kind = Kind::InterestSync;
         let mut body = Vec::new();
         let mut is_told = true;
         for key in interest.announced.keys() {
             peer_wire::put_interest(&mut body, true, &key.filter, key.queue.as_deref());
             if body.len() >= SYNC_BYTES_MAX {
                 is_told &= self.send(node, kind, &[Bytes::from(std::mem::take(&mut body))]);
-                kind = peer_wire::KIND_DELTA;
+                kind = Kind::InterestDelta;
             }
         }
-        if kind == peer_wire::KIND_SYNC || !body.is_empty() {
+        if kind == Kind::InterestSync || !body.is_empty() {
             is_told &= self.send(node, kind, &[Bytes::from(body)]);
         }
         peer.is_told = is_told;
@@ -98,7 +99,7 @@ impl Inner {
             }
         });
         if !whole {
-            tracing::warn!(from, "peer sent unreadable interest");
+            tracing::warn!(%from, "peer sent unreadable interest");
         }
         for (begins, key) in changes {
             let queue = key.queue.as_deref();
@@ -123,57 +124,57 @@ impl Inner {
 impl Broker {
     /// A link to `node` stands: it is told what is wanted here.
     pub fn peer_up(&self, node: NodeId) {
-        let mut interest = self.inner.interest.lock();
+        let mut interest = self.global.inner.interest.lock();
         let peer = interest.peers.entry(node).or_default();
         peer.is_up = true;
         let is_known = peer.is_known;
-        self.inner.sync(&mut interest, node);
+        self.global.inner.sync(&mut interest, node);
         if !is_known {
-            self.inner.send(node, peer_wire::KIND_ASK_SYNC, &[]);
+            self.global.inner.send(node, Kind::InterestRequest, &[]);
         }
-        self.inner.touch(&interest);
+        self.global.inner.touch(&interest);
     }
 
     /// The link to `node` is gone: nothing can be sent there, so its interest does not count.
     pub fn peer_down(&self, node: NodeId) {
-        let mut interest = self.inner.interest.lock();
-        self.inner.forget(&mut interest, node);
+        let mut interest = self.global.inner.interest.lock();
+        self.global.inner.forget(&mut interest, node);
         interest.peers.remove(&node);
-        self.inner.touch(&interest);
+        self.global.inner.touch(&interest);
     }
 
     /// A broker message of a peer: kinds 0x10 to 0x1f.
-    pub fn on_peer_message(&self, from: NodeId, kind: u8, body: Bytes) {
+    pub fn on_peer_message(&self, from: NodeId, kind: Kind, body: Bytes) {
         match kind {
-            peer_wire::KIND_ROUTED => match peer_wire::read_routed(&body) {
-                Some(routed) => self.route_from_peer(&routed),
-                None => tracing::warn!(from, "peer sent an unreadable message"),
+            Kind::Routed => match peer_wire::read_routed(&body) {
+                Some(routed) => self.global.route_from_peer(&routed),
+                None => tracing::warn!(%from, "peer sent an unreadable message"),
             },
-            peer_wire::KIND_SYNC | peer_wire::KIND_DELTA => {
-                let mut interest = self.inner.interest.lock();
-                if kind == peer_wire::KIND_SYNC {
-                    self.inner.forget(&mut interest, from);
+            Kind::InterestSync | Kind::InterestDelta => {
+                let mut interest = self.global.inner.interest.lock();
+                if kind == Kind::InterestSync {
+                    self.global.inner.forget(&mut interest, from);
                     interest.peers.entry(from).or_default().is_known = true;
                 } else if !interest.peers.get(&from).is_some_and(|peer| peer.is_known) {
                     // A change to something unknown; the sync asked for will carry it.
                     return;
                 }
-                self.inner.learn(&mut interest, from, &body);
-                self.inner.touch(&interest);
+                self.global.inner.learn(&mut interest, from, &body);
+                self.global.inner.touch(&interest);
             }
-            peer_wire::KIND_ASK_SYNC => {
-                let mut interest = self.inner.interest.lock();
+            Kind::InterestRequest => {
+                let mut interest = self.global.inner.interest.lock();
                 if interest.peers.get(&from).is_some_and(|peer| peer.is_up) {
-                    self.inner.sync(&mut interest, from);
+                    self.global.inner.sync(&mut interest, from);
                 }
             }
-            _ => tracing::debug!(from, kind, "unknown broker message"),
+            _ => tracing::debug!(%from, ?kind, "unknown broker message"),
         }
     }
 
     /// Peers with a link, and how many filters each wants, by node id.
     pub fn peer_interest_counts(&self) -> Vec<(NodeId, usize)> {
-        let interest = self.inner.interest.lock();
+        let interest = self.global.inner.interest.lock();
         let up = interest.peers.iter().filter(|(_, peer)| peer.is_up);
         let mut counts: Vec<_> = up.map(|(node, peer)| (*node, peer.wants.len())).collect();
         counts.sort_unstable();
@@ -181,7 +182,7 @@ impl Broker {
     }
 }
 
-impl Inner {
+impl Routes {
     /// The index changed: answers remembered elsewhere are stale.
     pub(super) fn touch(&self, interest: &Interest) {
         let watchers = interest.api_watchers;

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
+use headwater_core::ids::StreamId;
 use headwater_core::interest::QueueGroup;
 use headwater_protocol::{status, subject};
 
@@ -12,9 +13,10 @@ pub use super::interest::watch::Watch;
 use super::interest::{Interest, Taker};
 use super::peer_wire::{self, Routed};
 use super::reply_cache::parent;
+use super::router::Routes;
 use super::subscription::Subscription;
-use super::{Broker, Inbound, Inner};
-use headwater_transport::NodeId;
+use super::{Inbound, Router, Turn};
+use headwater_transport::{Kind, NodeId};
 
 const API_PREFIX: &[u8] = b"$JS.";
 
@@ -32,15 +34,15 @@ pub struct Reach {
 pub struct RouteCache {
     subject: Vec<u8>,
     generation: u64,
-    stream: Option<u64>,
+    stream: Option<StreamId>,
 }
 
 impl RouteCache {
-    fn get(&self, subject: &[u8], generation: u64) -> Option<u64> {
+    fn get(&self, subject: &[u8], generation: u64) -> Option<StreamId> {
         self.stream.filter(|_| self.generation == generation && self.subject == subject)
     }
 
-    fn put(&mut self, subject: &[u8], generation: u64, stream: u64) {
+    fn put(&mut self, subject: &[u8], generation: u64, stream: StreamId) {
         self.subject.clear();
         self.subject.extend_from_slice(subject);
         self.generation = generation;
@@ -60,8 +62,8 @@ struct Scope<'a> {
 struct After {
     reach: Reach,
     /// Streams hardly ever overlap, so the first one needs no allocation.
-    stream: Option<u64>,
-    more_streams: Vec<u64>,
+    stream: Option<StreamId>,
+    more_streams: Vec<StreamId>,
     /// Nobody but `stream` wants the subject.
     stream_alone: bool,
     generation: u64,
@@ -69,7 +71,7 @@ struct After {
 }
 
 impl After {
-    fn streams(&self) -> impl Iterator<Item = u64> {
+    fn streams(&self) -> impl Iterator<Item = StreamId> {
         self.stream.iter().chain(&self.more_streams).copied()
     }
 
@@ -110,7 +112,7 @@ pub(super) struct SoleTaker<'a> {
     pub(super) parent: Option<&'a [u8]>,
 }
 
-impl Inner {
+impl Routes {
     /// Serves clients and peers, and collects the rest.
     fn walk(&self, to: &[u8], msg: &Inbound<'_>, scope: &Scope<'_>) -> After {
         let mut after = After::default();
@@ -193,12 +195,12 @@ impl Inner {
     }
 
     fn send_shares(&self, to: &[u8], msg: &Inbound<'_>, shares: &PeerShares<'_>, after: &mut After) {
-        let (Some(transport), false) = (self.transport.get(), shares.0.is_empty()) else { return };
+        let (Some(transport), false) = (self.node.transport.get(), shares.0.is_empty()) else { return };
         let body = peer_wire::routed_body(msg);
         for share in &shares.0 {
             let head = peer_wire::routed_head(to, share.plain, &share.queues, msg);
             let parts: [Bytes; 2] = [head, body.clone()];
-            if transport.send(share.node, peer_wire::KIND_ROUTED, &parts).is_ok() {
+            if transport.send(share.node, Kind::Routed, &parts).is_ok() {
                 let waiting = transport.queued_bytes(share.node);
                 after.reach.any = true;
                 after.reach.pending_bytes = after.reach.pending_bytes.max(waiting);
@@ -209,20 +211,20 @@ impl Inner {
     /// A number below `bound`, well enough spread to share work among queue members.
     fn random(&self, bound: usize) -> usize {
         // splitmix64: a counter, scrambled.
-        let mut z = self.random.fetch_add(0x9e37_79b9_7f4a_7c15, Ordering::Relaxed);
+        let mut z = self.node.random.fetch_add(0x9e37_79b9_7f4a_7c15, Ordering::Relaxed);
         z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
         ((z ^ (z >> 31)) % (bound.max(1) as u64)) as usize
     }
 
     /// The subscription of `conn` that takes `to`, if nobody else does.
-    pub(super) fn sole_taker<'a>(&self, conn: &Arc<Conn>, to: &'a [u8]) -> Option<SoleTaker<'a>> {
+    pub(super) fn sole_taker<'a>(&self, conn: &Conn, to: &'a [u8]) -> Option<SoleTaker<'a>> {
         let mut guard = self.interest.lock();
         let interest = &mut *guard;
         let hits = interest.index.matches(to);
         let ([Taker::Client(slot)], true) = (hits.plain.as_slice(), hits.queues.is_empty()) else { return None };
         let subscription = interest.clients[*slot as usize].clone()?;
-        if !Arc::ptr_eq(&subscription.conn, conn) {
+        if subscription.conn.id != conn.id {
             return None;
         }
         let generation = self.generation.load(Ordering::Acquire);
@@ -247,18 +249,25 @@ fn locals_from(group: &QueueGroup<Taker>, start: usize) -> impl Iterator<Item = 
     behind.iter().chain(before).filter_map(local)
 }
 
-impl Broker {
+impl Router {
     /// A publish of a client. Returns a connection that lags so far behind that the publisher should pause for it.
-    pub fn publish_from(&self, from: &ConnHandle, cache: &mut RouteCache, msg: &Inbound<'_>) -> Option<ConnHandle> {
-        let jetstream = self.inner.jetstream.get();
+    pub(crate) fn publish_from(
+        &self,
+        turn: &mut Turn,
+        from: &ConnHandle,
+        cache: &mut RouteCache,
+        msg: &Inbound<'_>,
+    ) -> Option<ConnHandle> {
+        let jetstream = self.inner.node.jetstream.get();
+        let account = &self.inner.account;
         let mut serviced = false;
         if msg.subject.starts_with(API_PREFIX) {
-            serviced = jetstream.is_some_and(|js| js.service(Some(from), msg));
+            serviced = jetstream.is_some_and(|js| js.service(turn, account, Some(from), msg));
             if serviced && self.inner.api_watchers.load(Ordering::Relaxed) == 0 {
                 return None;
             }
         } else if let Some(stream) = cache.get(msg.subject, self.inner.generation.load(Ordering::Acquire)) {
-            if !jetstream.is_some_and(|js| js.publish(Some(from), stream, msg)) {
+            if !jetstream.is_some_and(|js| js.publish(turn, account, Some(from), stream, msg)) {
                 self.tell_no_responders(from, msg);
             }
             return None;
@@ -271,7 +280,7 @@ impl Broker {
             && subject::is_valid_literal(msg.subject)
         {
             for stream in after.streams() {
-                reached |= js.publish(Some(from), stream, msg);
+                reached |= js.publish(turn, account, Some(from), stream, msg);
             }
             if after.stream_alone
                 && let Some(stream) = after.stream
@@ -288,35 +297,35 @@ impl Broker {
     /// Routes a message of this node to subscribers here and on other nodes; false when nobody is interested.
     /// Streams do not store it.
     pub fn publish(&self, msg: &Inbound<'_>) -> bool {
-        self.inner.emitted.take_ack(msg) || self.deliver(msg.subject, msg).any
+        self.inner.node.emitted.take_ack(msg) || self.deliver(msg.subject, msg).any
     }
 
-    /// As [`Broker::publish`], for a message that shows another subject than the one it is sent `to`.
+    /// As [`Router::publish`], for a message that shows another subject than the one it is sent `to`.
     pub fn deliver(&self, to: &[u8], msg: &Inbound<'_>) -> Reach {
         let after = self.inner.walk(to, msg, &Scope { from: None, chosen: None });
         after.reach
     }
 
-    /// As [`Broker::deliver`], and streams that capture `to` store the message a moment later, at most once. May be
+    /// As [`Router::deliver`], and streams that capture `to` store the message a moment later, at most once. May be
     /// called under a replica's lock.
     pub fn emit(&self, to: &[u8], msg: &Inbound<'_>) -> Reach {
         self.emit_except(None, to, msg)
     }
 
-    /// As [`Broker::emit`] for a message out of stream `origin`, which must not store it again: its subjects may have
+    /// As [`Router::emit`] for a message out of stream `origin`, which must not store it again: its subjects may have
     /// come to cover `to` since that was checked.
-    pub fn emit_except(&self, origin: Option<u64>, to: &[u8], msg: &Inbound<'_>) -> Reach {
+    pub fn emit_except(&self, origin: Option<StreamId>, to: &[u8], msg: &Inbound<'_>) -> Reach {
         let after = self.inner.walk(to, msg, &Scope { from: None, chosen: None });
         let streams =
             after.streams().filter(|stream| Some(*stream) != origin && subject::is_valid_literal(msg.subject));
-        match streams.filter_map(|stream| self.inner.emitted.push(stream, msg)).max() {
+        match streams.filter_map(|stream| self.inner.node.emitted.push(&self.inner.account, stream, msg)).max() {
             Some(queued) => Reach { any: true, pending_bytes: after.reach.pending_bytes.max(queued) },
             None => after.reach,
         }
     }
 
     /// The stream that captures `subject`.
-    pub fn stream_for(&self, subject: &[u8]) -> Option<u64> {
+    pub fn stream_for(&self, subject: &[u8]) -> Option<StreamId> {
         let stream = |taker: &Taker| if let Taker::Stream(stream) = taker { Some(*stream) } else { None };
         self.inner.interest.lock().index.plain_subscribers(subject).find_map(stream)
     }

@@ -34,7 +34,7 @@ impl PeerHandler for Glue {
     fn on_down(&self, node_id: NodeId) {
         self.broker.peer_down(node_id);
     }
-    fn on_message(&self, from: NodeId, kind: u8, body: Bytes) {
+    fn on_message(&self, from: NodeId, kind: Kind, body: Bytes) {
         self.broker.on_peer_message(from, kind, body);
     }
     fn on_request(&self, _: NodeId, _: u8, _: Bytes, respond: Respond) {

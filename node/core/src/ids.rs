@@ -10,6 +10,31 @@ pub use crate::clock::Timestamp;
 /// The account of clients that are assigned to no other.
 pub const GLOBAL_ACCOUNT: &str = "$G";
 
+/// An account: a namespace of subjects and streams. Cheap to clone.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Account(Option<std::sync::Arc<str>>);
+
+impl Account {
+    /// The account named [`GLOBAL_ACCOUNT`].
+    pub const GLOBAL: Self = Self(None);
+
+    /// The account with this name.
+    pub fn new(name: &str) -> Self {
+        Self((name != GLOBAL_ACCOUNT).then(|| name.into()))
+    }
+
+    /// Its name.
+    pub fn as_str(&self) -> &str {
+        self.0.as_deref().unwrap_or(GLOBAL_ACCOUNT)
+    }
+}
+
+impl std::fmt::Display for Account {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(self.as_str())
+    }
+}
+
 macro_rules! id {
     ($(#[$meta:meta])* $name:ident) => {
         $(#[$meta])*
@@ -92,6 +117,25 @@ id!(
     /// A length in bytes.
     ByteLen
 );
+
+impl std::fmt::LowerHex for RaftNodeId {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        std::fmt::LowerHex::fmt(&self.0, f)
+    }
+}
+
+impl std::fmt::UpperHex for RaftNodeId {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        std::fmt::UpperHex::fmt(&self.0, f)
+    }
+}
+
+impl LogIndex {
+    /// How many entries this index is behind `other`; zero if it is not.
+    pub const fn lag_behind(self, other: Self) -> u64 {
+        other.0.saturating_sub(self.0)
+    }
+}
 
 impl StreamSeq {
     /// Sequence of the first message of a fresh stream.

@@ -4,6 +4,7 @@
 //! in the WAL the record carries index and term, and the payload is the same.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use headwater_core::ids::{GroupId, RaftNodeId};
 use openraft::EntryPayload;
 use openraft::entry::RaftEntry;
 use openraft::raft::{AppendEntriesRequest, StreamAppendError, VoteRequest, VoteResponse};
@@ -20,7 +21,7 @@ const SHARED_BYTES_MIN: usize = 32 << 10;
 /// A message that does not parse; the peer speaks another version or the bytes are damaged.
 #[derive(Debug, thiserror::Error)]
 #[error("bad raft message: {0}")]
-pub struct BadMessage(&'static str);
+pub(crate) struct BadMessage(&'static str);
 
 /// Bounds-checked reading: network input never panics.
 pub(super) struct Reader(pub(super) Bytes);
@@ -37,6 +38,11 @@ impl Reader {
         self.need(4)?;
         Ok(self.0.get_u32_le())
     }
+    /// The group and member that a request is for.
+    pub(super) fn address(&mut self) -> Result<(GroupId, RaftNodeId), BadMessage> {
+        Ok((GroupId::new(self.u64()?), RaftNodeId::new(self.u64()?)))
+    }
+
     pub(super) fn u64(&mut self) -> Result<u64, BadMessage> {
         self.need(8)?;
         Ok(self.0.get_u64_le())
@@ -95,11 +101,7 @@ pub(super) fn entry_payload(entry: &Entry) -> (u8, Bytes) {
         EntryPayload::Blank => (ENTRY_BLANK, Bytes::new()),
         EntryPayload::Normal(command) => (ENTRY_COMMAND, command.0.clone()),
         EntryPayload::Membership(membership) => {
-            let members = Members {
-                at: None,
-                configs: membership.get_joint_config().clone(),
-                nodes: membership.nodes().map(|(id, _)| *id).collect(),
-            };
+            let members = from_stored(&StoredMembership::new(None, membership.clone()));
             (ENTRY_MEMBERS, Bytes::from(serde_json::to_vec(&members).expect("a membership is plain data")))
         }
     }

@@ -1,13 +1,14 @@
 //! One member of one Raft group: start, propose, change members, observe, stop.
 
 use std::collections::BTreeSet;
+use std::error::Error;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use headwater_core::ids::{GroupId, LogIndex};
+use headwater_core::ids::{GroupId, LogIndex, RaftNodeId, Term};
 use headwater_storage::disk::Disk;
 use headwater_storage::wal::Wal;
 use openraft::ChangeMembers;
@@ -76,7 +77,7 @@ fn config(kind: GroupKind, group: GroupId, log_entries_to_keep: u64) -> openraft
 pub struct GroupParams {
     pub kind: GroupKind,
     pub group: GroupId,
-    pub raft_id: u64,
+    pub raft_id: RaftNodeId,
     pub wal: Wal,
     pub sync: Arc<EffectiveSync>,
     pub replica: Arc<dyn Replica>,
@@ -118,11 +119,31 @@ pub enum WriteError {
     Unknown(String),
 }
 
+/// Why a change of members or of the leader failed.
+#[derive(Debug, thiserror::Error)]
+pub enum GroupError {
+    /// The group is running, but this member does not lead it or another change is in progress.
+    #[error("{0}")]
+    Rejected(Box<dyn Error + Send + Sync>),
+    /// The group's task has ended.
+    #[error("{0}")]
+    Stopped(Box<dyn Error + Send + Sync>),
+}
+
+impl<E: Error + Send + Sync + 'static> From<RaftError<TypeConfig, E>> for GroupError {
+    fn from(error: RaftError<TypeConfig, E>) -> Self {
+        match error {
+            RaftError::APIError(error) => Self::Rejected(error.into()),
+            RaftError::Fatal(error) => Self::Stopped(error.into()),
+        }
+    }
+}
+
 /// What openraft stands on at one member.
 pub(super) struct Storage {
     pub(super) kind: GroupKind,
     pub(super) group: GroupId,
-    pub(super) raft_id: u64,
+    pub(super) raft_id: RaftNodeId,
     pub(super) wal: Wal,
     pub(super) sync: Arc<EffectiveSync>,
     pub(super) replica: Arc<dyn Replica>,
@@ -158,7 +179,7 @@ where
     let log = LogStore::open(wal, group, found.as_ref(), sync, persisted).map_err(|e| fail(e.to_string()))?;
     let config = config(kind, group, log_entries_to_keep).validate().map_err(|e| fail(e.to_string()))?;
     let machine = Machine::new(replica, closed);
-    Raft::new(raft_id, Arc::new(config), net, log, machine).await.map_err(|e| fail(e.to_string()))
+    Raft::new(raft_id.get(), Arc::new(config), net, log, machine).await.map_err(|e| fail(e.to_string()))
 }
 
 /// Removes a log that has another entry where the files stand. They came as a snapshot from a leader, so what this member
@@ -183,7 +204,7 @@ pub struct RaftGroup {
     raft: Raft,
     receiver: Receiver,
     group: GroupId,
-    raft_id: u64,
+    raft_id: RaftNodeId,
     told: Arc<Told>,
     /// Last index of the log when the member was opened.
     opened_at: u64,
@@ -194,7 +215,7 @@ impl RaftGroup {
     /// Opens the member. Replays `(persisted, committed]` before it returns, if the committed index was saved.
     pub async fn start(params: GroupParams) -> Result<Self, StartError> {
         let GroupParams { kind, group, raft_id, wal, sync, replica, net, receiver, staging, own_files } = params;
-        let net = Factory { net, group: group.get() };
+        let net = Factory { net, group };
         let closed = Arc::<AtomicBool>::default();
         let member = Arc::clone(&replica);
         let log_entries_to_keep = LOG_ENTRIES_TO_KEEP;
@@ -205,7 +226,7 @@ impl RaftGroup {
         let opened_at = raft.metrics().borrow_watched().last_log_index.unwrap_or(0);
         let incoming = Incoming::new(staging, own_files);
         receiver.add(
-            group.get(),
+            group,
             Member { id: raft_id, kind, raft: raft.clone(), replica: member, told: Arc::clone(&told), incoming },
         );
         Ok(Self { raft, receiver, group, raft_id, told, opened_at, closed })
@@ -215,17 +236,17 @@ impl RaftGroup {
         self.group
     }
 
-    pub fn raft_id(&self) -> u64 {
+    pub fn raft_id(&self) -> RaftNodeId {
         self.raft_id
     }
 
     /// Founds the group with these voters. Only the first call on an empty group has an effect.
-    pub async fn initialize(&self, voters: BTreeSet<u64>) -> Result<(), String> {
+    pub async fn initialize(&self, voters: BTreeSet<RaftNodeId>) -> Result<(), GroupError> {
         let members: std::collections::BTreeMap<u64, openraft::EmptyNode> =
-            voters.into_iter().map(|v| (v, openraft::EmptyNode::new())).collect();
+            voters.into_iter().map(|v| (v.get(), openraft::EmptyNode::new())).collect();
         match self.raft.initialize(members).await {
             Ok(()) | Err(RaftError::APIError(openraft::errors::InitializeError::NotAllowed(_))) => Ok(()),
-            Err(e) => Err(e.to_string()),
+            Err(e) => Err(e.into()),
         }
     }
 
@@ -245,7 +266,8 @@ impl RaftGroup {
     pub async fn stand_early(self, may: impl Fn() -> bool + Send) {
         let voters: Vec<u64> =
             self.raft.metrics().borrow_watched().membership_config.membership().voter_ids().collect();
-        let (Some(place), Ok(count)) = (voters.iter().position(|id| *id == self.raft_id), u32::try_from(voters.len()))
+        let (Some(place), Ok(count)) =
+            (voters.iter().position(|id| *id == self.raft_id.get()), u32::try_from(voters.len()))
         else {
             return;
         };
@@ -266,7 +288,7 @@ impl RaftGroup {
     }
 
     /// Proposes a frame for exactly this term; `done` is called once, on the data thread.
-    pub async fn propose(&self, term: u64, frame: Bytes, done: impl FnOnce(Proposed) + Send + 'static) {
+    pub async fn propose(&self, term: Term, frame: Bytes, done: impl FnOnce(Proposed) + Send + 'static) {
         let responder = CallbackResponder::new(move |result: Option<openraft::raft::ClientWriteResult<TypeConfig>>| {
             done(match result {
                 Some(Ok(_)) => Proposed::Applied,
@@ -274,7 +296,7 @@ impl RaftGroup {
                 Some(Err(_)) | None => Proposed::Unknown,
             });
         });
-        if let Err(error) = self.raft.write(Command(frame)).responder(responder).with_leader(term).await {
+        if let Err(error) = self.raft.write(Command(frame)).responder(responder).with_leader(term.get()).await {
             tracing::warn!(group = %self.group, %error, "the group does not take proposals");
         }
     }
@@ -312,8 +334,9 @@ impl RaftGroup {
             // openraft remembers the last leader for as long as nobody stands for election.
             leader: m
                 .current_leader
-                .filter(|id| *id == self.raft_id || self.told.is_recent(Duration::from_millis(QUORUM_SILENT_MS))),
-            term: m.current_term,
+                .filter(|id| *id == self.raft_id.get() || self.told.is_recent(Duration::from_millis(QUORUM_SILENT_MS)))
+                .map(RaftNodeId::new),
+            term: Term::new(m.current_term),
             quorum_ack_ms: m.last_quorum_acked.map(|at| elapsed_ms(&*at)),
         }
     }
@@ -323,31 +346,31 @@ impl RaftGroup {
         let Standing { role, leader, term, quorum_ack_ms } = self.standing_in(&m);
         let index = |id: &Option<LogId>| id.as_ref().map_or(0, openraft::LogId::index);
         let committed = index(&m.local_committed).max(index(&m.cluster_committed)).max(self.told.commit());
-        let of_term = m.cluster_committed.as_ref().is_some_and(|id| id.committed_leader_id().term == term);
+        let of_term = m.cluster_committed.as_ref().is_some_and(|id| id.committed_leader_id().term == term.get());
         GroupState {
             role,
             leader,
             term,
-            accepted: m.last_log_index.unwrap_or(0),
-            committed,
+            accepted: LogIndex::new(m.last_log_index.unwrap_or(0)),
+            committed: LogIndex::new(committed),
             commit_known: match role {
                 // A leader that restarted within its term goes on leading with the commit index it had saved.
                 Role::Leader => of_term && committed >= self.opened_at,
                 _ => m.current_leader.is_some() && self.told.commit() > 0,
             },
-            applied: index(&m.last_applied),
+            applied: LogIndex::new(index(&m.last_applied)),
             members: from_stored(&m.membership_config),
             matched: m
                 .replication
                 .iter()
                 .flatten()
-                .map(|(id, at)| (*id, at.as_ref().map_or(0, openraft::LogId::index)))
+                .map(|(id, at)| (RaftNodeId::new(*id), LogIndex::new(index(at))))
                 .collect(),
             heard_ms: m
                 .heartbeat
                 .iter()
                 .flatten()
-                .filter_map(|(id, at)| Some((*id, elapsed_ms(&**at.as_ref()?))))
+                .filter_map(|(id, at)| Some((RaftNodeId::new(*id), elapsed_ms(&**at.as_ref()?))))
                 .collect(),
             quorum_ack_ms,
         }
@@ -376,28 +399,32 @@ impl RaftGroup {
         let _stopped = self.raft.trigger().purge_log(upto.get()).await;
     }
 
-    pub async fn add_learner(&self, id: u64) -> Result<(), String> {
-        self.raft.add_learner(id, openraft::EmptyNode::new(), false).await.map(|_| ()).map_err(|e| e.to_string())
+    pub async fn add_learner(&self, id: RaftNodeId) -> Result<(), GroupError> {
+        self.raft.add_learner(id.get(), openraft::EmptyNode::new(), false).await.map(|_| ()).map_err(GroupError::from)
     }
 
     /// Makes exactly `voters` the voters; members that are not among them leave.
-    pub async fn set_voters(&self, voters: BTreeSet<u64>) -> Result<(), String> {
+    pub async fn set_voters(&self, voters: BTreeSet<RaftNodeId>) -> Result<(), GroupError> {
         self.raft
-            .change_membership(ChangeMembers::ReplaceAllVoters(voters), false)
+            .change_membership(ChangeMembers::ReplaceAllVoters(to_raw(&voters)), false)
             .await
             .map(|_| ())
-            .map_err(|e| e.to_string())
+            .map_err(GroupError::from)
     }
 
     /// Removes learners that no longer belong.
-    pub async fn remove_learners(&self, ids: BTreeSet<u64>) -> Result<(), String> {
-        self.raft.change_membership(ChangeMembers::RemoveNodes(ids), false).await.map(|_| ()).map_err(|e| e.to_string())
+    pub async fn remove_learners(&self, ids: BTreeSet<RaftNodeId>) -> Result<(), GroupError> {
+        self.raft
+            .change_membership(ChangeMembers::RemoveNodes(to_raw(&ids)), false)
+            .await
+            .map(|_| ())
+            .map_err(GroupError::from)
     }
 
     /// Asks `to` to take over; returns whether this member has stopped leading within `wait`.
-    pub async fn transfer_leader(&self, to: u64, wait: Duration) -> Result<bool, String> {
-        self.raft.trigger().transfer_leader(to).await.map_err(|e| e.to_string())?;
-        let id = self.raft_id;
+    pub async fn transfer_leader(&self, to: RaftNodeId, wait: Duration) -> Result<bool, GroupError> {
+        self.raft.trigger().transfer_leader(to.get()).await.map_err(|e| GroupError::Stopped(e.into()))?;
+        let id = self.raft_id.get();
         let moved = self
             .raft
             .wait(Some(wait))
@@ -410,14 +437,14 @@ impl RaftGroup {
     pub fn clear_staging(&self, disk: Arc<dyn Disk>) {
         let (receiver, group) = (self.receiver.clone(), self.group);
         tokio::spawn(async move {
-            if let Err(error) = receiver.clear_staging(group.get(), disk).await {
+            if let Err(error) = receiver.clear_staging(group, disk).await {
                 tracing::warn!(%group, %error, "what is left of a snapshot cannot be removed; the next start tries again");
             }
         });
     }
 
     pub async fn shutdown(&self) {
-        self.receiver.remove(self.group.get());
+        self.receiver.remove(self.group);
         self.closed.store(true, Ordering::Release);
         if let Err(error) = self.raft.shutdown().await {
             tracing::warn!(group = %self.group, %error, "the group's task had died");
@@ -442,7 +469,6 @@ impl GroupWatch {
 mod tests {
     use std::path::Path;
 
-    use headwater_core::ids::Term;
     use headwater_storage::disk::SimDisk;
     use headwater_storage::wal::{AppendBatch, Need, WalEntry, WalOptions};
 

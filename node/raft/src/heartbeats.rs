@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::codec::{BadMessage, Reader};
-use headwater_transport::NodeId;
+use headwater_transport::{NodeId, Rejection};
 
 /// How long a heartbeat waits for others to the same peer: far below any election timeout, and below the heartbeat's own
 /// timeout.
@@ -26,7 +26,7 @@ const ANSWERED: u8 = 0;
 const NOT_ANSWERED: u8 = 1;
 
 /// What became of one heartbeat: an append result's bytes, or why there are none.
-pub(super) type Answer = Result<Bytes, String>;
+pub(super) type Answer = Result<Bytes, Rejection>;
 
 struct Beat {
     request: Bytes,
@@ -58,10 +58,10 @@ impl Heartbeats {
                 tokio::time::sleep(GATHER).await;
                 let beats = this.0.lock().remove(&node).unwrap_or_default();
                 let answers = carry(encode_requests(&beats)).await;
-                let mut answers = answers.and_then(|body| read_answers(body).map_err(|e| e.to_string()));
+                let mut answers = answers.and_then(|body| read_answers(body).map_err(Rejection::failed));
                 for beat in beats.into_iter().rev() {
                     let answer = match &mut answers {
-                        Ok(answers) => answers.pop().unwrap_or_else(|| Err("the peer left it out".to_owned())),
+                        Ok(answers) => answers.pop().unwrap_or_else(|| Err(Rejection::failed("the peer left it out"))),
                         Err(why) => Err(why.clone()),
                     };
                     // The group may have stopped meanwhile.
@@ -69,7 +69,7 @@ impl Heartbeats {
                 }
             });
         }
-        answered.await.unwrap_or_else(|_| Err("the frame was not sent".to_owned()))
+        answered.await.unwrap_or_else(|_| Err(Rejection::failed("the frame was not sent")))
     }
 }
 
@@ -104,12 +104,12 @@ pub(super) fn encode_answers(answers: &[Answer]) -> Bytes {
     out.put_u32_le(count(answers.len()));
     for answer in answers {
         let (status, bytes) = match answer {
-            Ok(result) => (ANSWERED, &result[..]),
-            Err(why) => (NOT_ANSWERED, why.as_bytes()),
+            Ok(result) => (ANSWERED, result.clone()),
+            Err(why) => (NOT_ANSWERED, Bytes::from(why.to_string())),
         };
         out.put_u8(status);
         out.put_u32_le(count(bytes.len()));
-        out.extend_from_slice(bytes);
+        out.extend_from_slice(&bytes);
     }
     out.freeze()
 }
@@ -122,7 +122,7 @@ pub(super) fn read_answers(body: Bytes) -> Result<Vec<Answer>, BadMessage> {
         let bytes = r.bytes(len)?;
         answers.push(match status {
             ANSWERED => Ok(bytes),
-            _ => Err(String::from_utf8_lossy(&bytes).into_owned()),
+            _ => Err(Rejection::decode(&bytes)),
         });
     }
     Ok(answers)
@@ -138,8 +138,9 @@ mod tests {
 
     /// A peer that answers each request with its own bytes, except `odd`.
     fn echo(body: Bytes) -> Answer {
-        let requests = read_requests(body).map_err(|e| e.to_string())?;
-        let answer = |request: Bytes| if request == "odd" { Err("no such group".to_owned()) } else { Ok(request) };
+        let requests = read_requests(body).map_err(Rejection::failed)?;
+        let answer =
+            |request: Bytes| if request == "odd" { Err(Rejection::failed("no such group")) } else { Ok(request) };
         Ok(encode_answers(&requests.into_iter().map(answer).collect::<Vec<_>>()))
     }
 
@@ -159,17 +160,20 @@ mod tests {
         }
         assert_eq!(frames.load(Ordering::Relaxed), 2, "one frame to each of two peers");
         let (good, odd) = tokio::join!(beat(1, "even".into()), beat(1, "odd".into()));
-        assert_eq!((good, odd), (Ok(Bytes::from("even")), Err("no such group".to_owned())));
+        assert_eq!((good, odd), (Ok(Bytes::from("even")), Err(Rejection::failed("no such group"))));
         assert_eq!(frames.load(Ordering::Relaxed), 3);
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_lost_frame_and_a_short_answer_are_errors_of_each() {
         let heartbeats = Heartbeats::default();
-        let lost = |_| async { Err("the link is down".to_owned()) };
+        let lost = |_| async { Err(Rejection::failed("the link is down")) };
         let (one, two) =
             tokio::join!(heartbeats.beat(7, Bytes::from("a"), lost), heartbeats.beat(7, Bytes::from("b"), lost));
-        assert_eq!((one, two), (Err("the link is down".to_owned()), Err("the link is down".to_owned())));
+        assert_eq!(
+            (one, two),
+            (Err(Rejection::failed("the link is down")), Err(Rejection::failed("the link is down")))
+        );
         let short = |_| async { Ok(Bytes::from_static(&[1, 0, 0, 0, 0, 9])) };
         assert!(heartbeats.beat(7, Bytes::from("a"), short).await.is_err());
         let none = |_| async { Ok(encode_answers(&[])) };

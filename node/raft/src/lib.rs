@@ -25,9 +25,9 @@ mod types;
 pub const LOG_FILTER: &str = "openraft=error,openraft::raft::raft_inner=off";
 
 pub use decode_any::decode_any;
-pub use group::{GroupKind, GroupParams, Proposed, RaftGroup, StartError, WriteError};
+pub use group::{GroupError, GroupKind, GroupParams, Proposed, RaftGroup, StartError, WriteError};
 pub use log_store::EffectiveSync;
 pub use machine::{Committed, Replica, SnapshotHead};
-pub use network::{Directory, RaftNet, kind};
+pub use network::{Directory, RaftNet};
 pub use receiver::Receiver;
 pub use types::{GroupState, LogPos, Members, Role, Standing};

@@ -40,7 +40,7 @@ pub struct SnapshotHead {
 }
 
 /// What travels as a snapshot.
-pub enum SnapshotBody {
+pub(crate) enum SnapshotBody {
     /// Of a snapshot that openraft only has to know the position of. It asks for the current one before a transfer.
     Unpinned,
     /// At the sender: pinned files and the checkpoint that covers them.
@@ -75,7 +75,7 @@ pub trait Replica: Send + Sync + 'static {
 }
 
 #[derive(Clone)]
-pub struct Machine {
+pub(crate) struct Machine {
     replica: Arc<dyn Replica>,
     /// Position of the newest snapshot openraft was given.
     given: Option<LogPos>,

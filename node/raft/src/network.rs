@@ -12,7 +12,7 @@ use std::time::Duration;
 use bytes::{BufMut, Bytes, BytesMut};
 use futures::stream::Fuse;
 use futures::{Stream, StreamExt};
-use headwater_core::ids::{GroupId, LogIndex};
+use headwater_core::ids::{GroupId, LogIndex, RaftNodeId};
 use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
@@ -29,21 +29,7 @@ use super::heartbeats::Heartbeats;
 use super::machine::SnapshotBody;
 use super::transfer;
 use super::types::*;
-use headwater_transport::{Asked, NodeId, RequestError, Transport};
-
-/// Frame kinds on the peer link that belong to Raft.
-pub mod kind {
-    /// One append of a replication stream; answered in the stream's order.
-    pub const APPEND: u8 = 0x01;
-    /// A message: the stream has ended.
-    pub const APPEND_CLOSE: u8 = 0x02;
-    pub const APPEND_UNARY: u8 = 0x03;
-    pub const VOTE: u8 = 0x04;
-    pub const PRE_VOTE: u8 = 0x05;
-    pub const TRANSFER_LEADER: u8 = 0x06;
-    /// Entry-less appends of many groups; see [`super::super::heartbeats`].
-    pub const HEARTBEATS: u8 = 0x07;
-}
+use headwater_transport::{Asked, Kind, NodeId, Rejection, RequestError, Transport};
 
 /// A replication stream with no answer for this long is dead.
 const STREAM_IDLE: Duration = Duration::from_secs(10);
@@ -57,7 +43,7 @@ const NEWS_WAITS: Duration = Duration::from_millis(1);
 
 /// Where a group's Raft ids live now; from the catalogue.
 pub trait Directory: Send + Sync + 'static {
-    fn node_of(&self, group: u64, raft_id: u64) -> Option<NodeId>;
+    fn node_of(&self, group: GroupId, raft_id: RaftNodeId) -> Option<NodeId>;
 }
 
 /// Shared by all groups of the node.
@@ -68,7 +54,7 @@ pub struct RaftNet {
     heartbeats: Heartbeats,
     next_stream: Arc<AtomicU64>,
     /// By group: entries up to here are not kept any longer for members that are slow to take them.
-    releases: Arc<Mutex<HashMap<u64, LogIndex>>>,
+    releases: Arc<Mutex<HashMap<GroupId, LogIndex>>>,
 }
 
 impl RaftNet {
@@ -82,11 +68,11 @@ impl RaftNet {
     /// they get a snapshot instead. openraft does not purge what a replication stream is to send, and ends a stream only
     /// at an error. A stream to a member that is away has an error at each try.
     pub fn release_log(&self, groups: impl Iterator<Item = (GroupId, LogIndex)>) {
-        *self.releases.lock() = groups.map(|(group, upto)| (group.get(), upto)).collect();
+        *self.releases.lock() = groups.collect();
     }
 
     /// Whether the group's log is kept for a member that has it up to `matched`.
-    fn keeps_log_for(&self, group: u64, matched: Option<LogIndex>) -> bool {
+    fn keeps_log_for(&self, group: GroupId, matched: Option<LogIndex>) -> bool {
         self.releases.lock().get(&group).is_none_or(|upto| matched >= Some(*upto))
     }
 }
@@ -97,12 +83,12 @@ fn unreachable(why: impl std::fmt::Display) -> Unreachable<TypeConfig> {
 
 pub(super) struct Factory {
     pub(super) net: RaftNet,
-    pub(super) group: u64,
+    pub(super) group: GroupId,
 }
 
 impl Factory {
     fn client(&self, target: u64, heartbeat: bool) -> Client {
-        Client { net: self.net.clone(), group: self.group, target, heartbeat }
+        Client { net: self.net.clone(), group: self.group, target: RaftNodeId::new(target), heartbeat }
     }
 }
 
@@ -121,8 +107,8 @@ impl RaftNetworkFactory<TypeConfig> for Factory {
 /// Talks to one member of one group.
 pub(super) struct Client {
     net: RaftNet,
-    group: u64,
-    target: u64,
+    group: GroupId,
+    target: RaftNodeId,
     heartbeat: bool,
 }
 
@@ -137,8 +123,8 @@ impl Client {
     /// `group | target`, which every Raft message starts with.
     fn head(&self) -> BytesMut {
         let mut out = BytesMut::with_capacity(128);
-        out.put_u64_le(self.group);
-        out.put_u64_le(self.target);
+        out.put_u64_le(self.group.get());
+        out.put_u64_le(self.target.get());
         out
     }
 
@@ -151,13 +137,13 @@ impl Client {
         let (node, transport) = (self.node()?, self.net.transport.clone());
         let request: BytesMut = codec::append_request(self.head(), rpc).iter().flatten().copied().collect();
         let carry = move |body: Bytes| async move {
-            transport.request(node, kind::HEARTBEATS, &[body], patience).await.map_err(|e| e.to_string())
+            transport.request(node, Kind::Heartbeats, &[body], patience).await.map_err(Rejection::failed)
         };
         let answer = self.net.heartbeats.beat(node, request.freeze(), carry).await.map_err(unreachable)?;
         codec::read_append_result(&mut Reader(answer)).map_err(bad)
     }
 
-    async fn unary(&self, kind: u8, parts: &[Bytes], option: &RPCOption) -> Result<Reader, RPCError<TypeConfig>> {
+    async fn unary(&self, kind: Kind, parts: &[Bytes], option: &RPCOption) -> Result<Reader, RPCError<TypeConfig>> {
         let node = self.node()?;
         match self.net.transport.request(node, kind, parts, option.hard_ttl()).await {
             Ok(body) => Ok(Reader(body)),
@@ -178,7 +164,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
         rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let mut r = self.unary(kind::APPEND_UNARY, &codec::append_request(self.head(), &rpc), &option).await?;
+        let mut r = self.unary(Kind::AppendUnary, &codec::append_request(self.head(), &rpc), &option).await?;
         Ok(codec::read_append_result(&mut r).map_err(bad)?.into())
     }
 
@@ -222,7 +208,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         let mut out = self.head();
         codec::put_vote_request(&mut out, &rpc);
-        let mut r = self.unary(kind::VOTE, &[out.freeze()], &option).await?;
+        let mut r = self.unary(Kind::Vote, &[out.freeze()], &option).await?;
         codec::read_vote_response(&mut r).map_err(bad)
     }
 
@@ -233,7 +219,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         let mut out = self.head();
         codec::put_vote_request(&mut out, &rpc);
-        let mut r = self.unary(kind::PRE_VOTE, &[out.freeze()], &option).await?;
+        let mut r = self.unary(Kind::PreVote, &[out.freeze()], &option).await?;
         codec::read_vote_response(&mut r).map_err(bad)
     }
 
@@ -246,7 +232,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
         codec::put_vote(&mut out, req.from_leader());
         out.put_u64_le(*req.to_node_id());
         codec::put_log_id(&mut out, req.last_log_id());
-        self.unary(kind::TRANSFER_LEADER, &[out.freeze()], &option).await?;
+        self.unary(Kind::TransferLeader, &[out.freeze()], &option).await?;
         Ok(Ok(()))
     }
 
@@ -294,8 +280,8 @@ impl RaftNetworkV2<TypeConfig> for Client {
 struct Pipeline<S> {
     net: RaftNet,
     node: NodeId,
-    group: u64,
-    target: u64,
+    group: GroupId,
+    target: RaftNodeId,
     /// This stream's number at the peer.
     stream: u64,
     input: Fuse<S>,
@@ -319,7 +305,7 @@ impl<S> Pipeline<S>
 where
     S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
 {
-    fn new(net: RaftNet, node: NodeId, group: u64, target: u64, input: S) -> Self {
+    fn new(net: RaftNet, node: NodeId, group: GroupId, target: RaftNodeId, input: S) -> Self {
         let stream = net.next_stream.fetch_add(1, Ordering::Relaxed);
         Self {
             net,
@@ -342,12 +328,12 @@ where
 
     fn send(&mut self, rpc: &AppendEntriesRequest<TypeConfig>) {
         let mut head = BytesMut::with_capacity(160);
-        for n in [self.group, self.target, self.stream] {
+        for n in [self.group.get(), self.target.get(), self.stream] {
             head.put_u64_le(n);
         }
         head.put_u8(u8::from(std::mem::take(&mut self.is_first)));
         let parts = codec::append_request(head, rpc);
-        match self.net.transport.ask(self.node, kind::APPEND, &parts) {
+        match self.net.transport.ask(self.node, Kind::Append, &parts) {
             Ok(asked) => {
                 if self.asked.is_empty() {
                     self.answered = Instant::now();
@@ -450,9 +436,9 @@ where
 impl<S> Drop for Pipeline<S> {
     fn drop(&mut self) {
         let mut out = BytesMut::with_capacity(16);
-        out.put_u64_le(self.group);
+        out.put_u64_le(self.group.get());
         out.put_u64_le(self.stream);
         // If the peer is down it has dropped the stream already.
-        let _down = self.net.transport.send(self.node, kind::APPEND_CLOSE, &[out.freeze()]);
+        let _down = self.net.transport.send(self.node, Kind::AppendClose, &[out.freeze()]);
     }
 }

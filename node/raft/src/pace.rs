@@ -31,7 +31,7 @@ pub async fn keep(receiver: Receiver, stopping: CancellationToken) {
         }
         for (group, member) in receiver.members() {
             let every = Timing::of(member.kind).heartbeat_every / TURN_MS;
-            pace(&member, group % every == turn % every);
+            pace(&member, group.get() % every == turn % every);
         }
     }
 }

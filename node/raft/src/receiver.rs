@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use bytes::{Bytes, BytesMut};
 use futures::FutureExt;
 use futures::future::{BoxFuture, join_all};
+use headwater_core::ids::{GroupId, RaftNodeId};
 use headwater_storage::blocks::passes;
 use headwater_storage::disk::Disk;
 use openraft::errors::RaftError;
@@ -22,13 +23,12 @@ use tokio::task::unconstrained;
 use tokio_util::sync::CancellationToken;
 
 use super::codec::{self, AppendResult, Reader};
-use super::group::GroupKind;
+use super::group::{GroupError, GroupKind};
 use super::heartbeats;
 use super::machine::Replica;
-use super::network::kind;
 use super::transfer;
 use super::types::*;
-use headwater_transport::{NodeId, Respond};
+use headwater_transport::{Kind, NodeId, Rejection, Respond};
 
 /// Requests of one replication stream that wait for openraft; its sender has half as many in flight.
 const STREAM_WINDOW: usize = 256;
@@ -36,10 +36,31 @@ const STREAM_WINDOW: usize = 256;
 /// How long one group may take over a heartbeat that came in a frame with others.
 const HEARTBEAT_ANSWER_MAX: Duration = Duration::from_millis(100);
 
+/// Why a Raft request was not served.
+#[derive(Debug, thiserror::Error)]
+enum NotServed {
+    #[error(transparent)]
+    Malformed(#[from] codec::BadMessage),
+    #[error(transparent)]
+    Group(#[from] GroupError),
+    #[error("member {target} of group {group} is not here")]
+    NoMember { group: GroupId, target: RaftNodeId },
+    #[error("conflict at the start of the log")]
+    ConflictAtStart,
+    #[error("the stream has ended here")]
+    StreamEnded,
+    #[error("the stream has ended here, or too much of it waits")]
+    StreamFull,
+    #[error("the group is slow to answer")]
+    Slow,
+    #[error("unknown raft request {}", *.0 as u8)]
+    NotARequest(Kind),
+}
+
 /// A group that is open here.
 #[derive(Clone)]
 pub(super) struct Member {
-    pub(super) id: u64,
+    pub(super) id: RaftNodeId,
     pub(super) kind: GroupKind,
     pub(super) raft: Raft,
     pub(super) replica: Arc<dyn Replica>,
@@ -142,13 +163,13 @@ impl Append {
         Self { commit, prev, last, response }
     }
 
-    async fn result(self, told: &Told) -> Result<AppendResult, String> {
-        let result = match self.response.await.map_err(|error| error.to_string())? {
+    async fn result(self, told: &Told) -> Result<AppendResult, NotServed> {
+        let result = match self.response.await.map_err(GroupError::from)? {
             AppendEntriesResponse::Success => Ok(self.last),
             AppendEntriesResponse::PartialSuccess(matched) => Ok(matched),
             AppendEntriesResponse::Conflict => match self.prev {
                 Some(prev) => Err(StreamAppendError::Conflict(prev)),
-                None => return Err("conflict at the start of the log".to_owned()),
+                None => return Err(NotServed::ConflictAtStart),
             },
             AppendEntriesResponse::HigherVote(vote) => Err(StreamAppendError::HigherVote(vote)),
         };
@@ -164,19 +185,19 @@ type Request = (Append, Respond);
 
 /// A replication stream: the member it is for, its sender's number for it, and who answers its requests.
 struct Feed {
-    target: u64,
+    target: RaftNodeId,
     stream: u64,
     raft: Raft,
     queue: mpsc::Sender<Request>,
 }
 
 /// By sender and group: a leader has one stream to a member, so a newer one takes the place of the older.
-type Streams = HashMap<(NodeId, u64), Feed>;
+type Streams = HashMap<(NodeId, GroupId), Feed>;
 
 /// Routes Raft messages to this node's groups.
 #[derive(Clone)]
 pub struct Receiver {
-    members: Arc<Mutex<HashMap<u64, Member>>>,
+    members: Arc<Mutex<HashMap<GroupId, Member>>>,
     streams: Arc<Mutex<Streams>>,
 }
 
@@ -185,23 +206,23 @@ impl Receiver {
         Self { members: Arc::default(), streams: Arc::default() }
     }
 
-    pub(super) fn add(&self, group: u64, member: Member) {
+    pub(super) fn add(&self, group: GroupId, member: Member) {
         self.members.lock().insert(group, member);
     }
 
-    pub(super) fn remove(&self, group: u64) {
+    pub(super) fn remove(&self, group: GroupId) {
         if let Some(member) = self.members.lock().remove(&group) {
             member.incoming.newest.lock().cancel();
         }
     }
 
     /// Every member here, by its group.
-    pub(super) fn members(&self) -> Vec<(u64, Member)> {
+    pub(super) fn members(&self) -> Vec<(GroupId, Member)> {
         self.members.lock().iter().map(|(group, member)| (*group, member.clone())).collect()
     }
 
     /// Removes what snapshots on their way to the group's member here have left, once none is on its way.
-    pub(super) async fn clear_staging(&self, group: u64, disk: Arc<dyn Disk>) -> io::Result<()> {
+    pub(super) async fn clear_staging(&self, group: GroupId, disk: Arc<dyn Disk>) -> io::Result<()> {
         let incoming = self.members.lock().get(&group).map(|member| Arc::clone(&member.incoming));
         match incoming {
             Some(incoming) => incoming.clear(disk).await,
@@ -210,7 +231,7 @@ impl Receiver {
     }
 
     /// The member a message is for. A message for another incarnation of this node finds nobody: ids are never reused.
-    fn member(&self, group: u64, target: u64) -> Option<Member> {
+    fn member(&self, group: GroupId, target: RaftNodeId) -> Option<Member> {
         self.members.lock().get(&group).filter(|m| m.id == target).cloned()
     }
 
@@ -221,14 +242,14 @@ impl Receiver {
     /// An APPEND_CLOSE frame: the sender has ended a stream.
     pub fn on_close(&self, from: NodeId, body: Bytes) {
         let mut r = Reader(body);
-        let (Ok(group), Ok(stream)) = (r.u64(), r.u64()) else {
-            tracing::warn!(from, "the end of a replication stream does not parse");
+        let (Ok(group), Ok(stream)) = (r.u64().map(GroupId::new), r.u64()) else {
+            tracing::warn!(%from, "the end of a replication stream does not parse");
             return;
         };
         self.end(from, group, stream);
     }
 
-    fn end(&self, from: NodeId, group: u64, stream: u64) {
+    fn end(&self, from: NodeId, group: GroupId, stream: u64) {
         let mut streams = self.streams.lock();
         if streams.get(&(from, group)).is_some_and(|feed| feed.stream == stream) {
             streams.remove(&(from, group));
@@ -236,18 +257,18 @@ impl Receiver {
     }
 
     /// An append of a replication stream. Must not block: it runs on the data thread between socket reads.
-    fn append(&self, from: NodeId, body: Bytes, respond: Respond) -> Result<(), (Respond, String)> {
+    fn append(&self, from: NodeId, body: Bytes, respond: Respond) -> Result<(), (Respond, NotServed)> {
         let mut r = Reader(body);
-        let parsed = (|| Ok::<_, codec::BadMessage>((r.u64()?, r.u64()?, r.u64()?, r.u8()? != 0)))();
+        let parsed = (|| Ok::<_, codec::BadMessage>((r.address()?, r.u64()?, r.u8()? != 0)))();
         let parsed = parsed.and_then(|head| Ok((head, codec::read_append_request(&mut r)?)));
-        let ((group, target, stream, is_first), request) = match parsed {
+        let (((group, target), stream, is_first), request) = match parsed {
             Ok(parsed) => parsed,
-            Err(error) => return Err((respond, error.to_string())),
+            Err(error) => return Err((respond, error.into())),
         };
         let mut streams = self.streams.lock();
         if is_first {
             let Some(member) = self.member(group, target) else {
-                return Err((respond, format!("member {target} of group {group} is not here")));
+                return Err((respond, NotServed::NoMember { group, target }));
             };
             let (queue, requests) = mpsc::channel(STREAM_WINDOW);
             streams.insert((from, group), Feed { target, stream, raft: member.raft, queue });
@@ -258,74 +279,73 @@ impl Receiver {
             });
         }
         let feed = streams.get(&(from, group)).filter(|feed| (feed.target, feed.stream) == (target, stream));
-        let Some(feed) = feed else { return Err((respond, "the stream has ended here".to_owned())) };
+        let Some(feed) = feed else { return Err((respond, NotServed::StreamEnded)) };
         if let Ok(place) = feed.queue.try_reserve() {
             place.send((Append::new(&feed.raft, request), respond));
             return Ok(());
         }
         // What follows must not be taken without this one.
         streams.remove(&(from, group));
-        Err((respond, "the stream has ended here, or too much of it waits".to_owned()))
+        Err((respond, NotServed::StreamFull))
     }
 
     /// A Raft request.
-    pub fn on_request(&self, from: NodeId, kind: u8, body: Bytes, respond: Respond) {
-        if kind == kind::APPEND {
+    pub fn on_request(&self, from: NodeId, kind: Kind, body: Bytes, respond: Respond) {
+        if kind == Kind::Append {
             if let Err((respond, why)) = self.append(from, body, respond) {
-                respond.send(Err(why));
+                respond.send(Err(Rejection::failed(why)));
             }
             return;
         }
         let this = self.clone();
         spawn(async move {
             let answer = match kind {
-                kind::HEARTBEATS => this.answer_heartbeats(body).await,
+                Kind::Heartbeats => this.answer_heartbeats(body).await,
                 _ => this.answer(kind, Reader(body)).await,
             };
-            respond.send(answer.map(|b| vec![b]));
+            respond.send(answer.map(|b| vec![b]).map_err(Rejection::failed));
         });
     }
 
     /// Answers each heartbeat of a frame; a group that is slow to answer holds the others up for no longer than this.
-    async fn answer_heartbeats(&self, body: Bytes) -> Result<Bytes, String> {
-        let requests = heartbeats::read_requests(body).map_err(|e| e.to_string())?;
+    async fn answer_heartbeats(&self, body: Bytes) -> Result<Bytes, NotServed> {
+        let requests = heartbeats::read_requests(body)?;
         let answers = join_all(requests.into_iter().map(|request| async {
-            let answer = self.answer(kind::APPEND_UNARY, Reader(request));
+            let answer = self.answer(Kind::AppendUnary, Reader(request));
             let answer = tokio::time::timeout(HEARTBEAT_ANSWER_MAX, answer).await;
-            answer.unwrap_or_else(|_| Err("the group is slow to answer".to_owned()))
+            answer.unwrap_or(Err(NotServed::Slow)).map_err(Rejection::failed)
         }));
         Ok(heartbeats::encode_answers(&answers.await))
     }
 
-    async fn answer(&self, kind: u8, mut r: Reader) -> Result<Bytes, String> {
-        let text = |e: &dyn std::fmt::Display| e.to_string();
-        let (group, target) = (r.u64().map_err(|e| text(&e))?, r.u64().map_err(|e| text(&e))?);
+    async fn answer(&self, kind: Kind, mut r: Reader) -> Result<Bytes, NotServed> {
+        let (group, target) = r.address()?;
         let Some(Member { raft, told, .. }) = self.member(group, target) else {
-            return Err(format!("member {target} of group {group} is not here"));
+            return Err(NotServed::NoMember { group, target });
         };
         let mut out = BytesMut::with_capacity(64);
         match kind {
-            kind::APPEND_UNARY => {
-                let request = codec::read_append_request(&mut r).map_err(|e| text(&e))?;
+            Kind::AppendUnary => {
+                let request = codec::read_append_request(&mut r)?;
                 let result = Append::new(&raft, request).result(&told).await?;
                 codec::put_append_result(&mut out, &result);
             }
-            kind::VOTE => {
-                let request = codec::read_vote_request(&mut r).map_err(|e| text(&e))?;
-                codec::put_vote_response(&mut out, &raft.vote(request).await.map_err(|e| text(&e))?);
+            Kind::Vote => {
+                let request = codec::read_vote_request(&mut r)?;
+                codec::put_vote_response(&mut out, &raft.vote(request).await.map_err(GroupError::from)?);
             }
-            kind::PRE_VOTE => {
-                let request = codec::read_vote_request(&mut r).map_err(|e| text(&e))?;
-                codec::put_vote_response(&mut out, &raft.pre_vote(request).await.map_err(|e| text(&e))?);
+            Kind::PreVote => {
+                let request = codec::read_vote_request(&mut r)?;
+                codec::put_vote_response(&mut out, &raft.pre_vote(request).await.map_err(GroupError::from)?);
             }
-            kind::TRANSFER_LEADER => {
-                let from = r.vote().map_err(|e| text(&e))?;
-                let to = r.u64().map_err(|e| text(&e))?;
-                let last = r.log_id().map_err(|e| text(&e))?;
+            Kind::TransferLeader => {
+                let from = r.vote()?;
+                let to = r.u64()?;
+                let last = r.log_id()?;
                 let taken = raft.handle_transfer_leader(TransferLeaderRequest::new(from, to, last)).await;
-                taken.map_err(|e| text(&e))?.map_err(|e| text(&e))?;
+                taken.map_err(|e| GroupError::Stopped(e.into()))?.map_err(|e| GroupError::Rejected(e.into()))?;
             }
-            other => return Err(format!("unknown raft request {other}")),
+            other => return Err(NotServed::NotARequest(other)),
         }
         Ok(out.freeze())
     }
@@ -362,7 +382,7 @@ impl Receiver {
         })?;
         let transfer::Moved { received, reused } = moved;
         member.replica.fetched(received);
-        tracing::info!(group = header.group, received, reused, "snapshot came, in bytes");
+        tracing::info!(group = %header.group, received, reused, "snapshot came, in bytes");
         // Appends that were on their way longer may have come meanwhile.
         if has_up_to(&member.raft, vote, head.at).await {
             return socket.write_all(&answer(&vote)).await;
@@ -381,7 +401,7 @@ async fn serve_stream(told: &Told, mut requests: mpsc::Receiver<Request>) {
     while let Some((append, respond)) = requests.recv().await {
         let result = match append.result(told).await {
             Ok(result) => result,
-            Err(why) => return respond.send(Err(why)),
+            Err(why) => return respond.send(Err(Rejection::failed(why))),
         };
         let mut out = BytesMut::with_capacity(48);
         codec::put_append_result(&mut out, &result);

@@ -9,7 +9,7 @@ use std::io;
 use std::sync::mpsc::sync_channel;
 
 use bytes::Bytes;
-use headwater_core::ids::{GroupId, LogIndex, Term};
+use headwater_core::ids::{GroupId, LogIndex, RaftNodeId, Term};
 use headwater_storage::wal::{AppendBatch, Done, Need, Wal, WalEntry};
 
 use super::codec::{self, ENTRY_MEMBERS};
@@ -47,8 +47,8 @@ pub fn copy_log(wal: &Wal, from: GroupId, to: GroupId, base: Option<LogPos>) -> 
 pub fn go_on_alone(
     wal: &Wal,
     group: GroupId,
-    founder: u64,
-    learners: &BTreeSet<u64>,
+    founder: RaftNodeId,
+    learners: &BTreeSet<RaftNodeId>,
     seen: Option<Bytes>,
 ) -> io::Result<LogPos> {
     let last = wal.group(group).and_then(|log| log.last);
@@ -57,7 +57,7 @@ pub fn go_on_alone(
         None => 0,
     };
     let term = voted.max(last.map_or(0, |last| last.term.get())) + 1;
-    wait(|done| wal.vote(group, codec::vote_bytes(&Vote::new(term, founder)), done))?;
+    wait(|done| wal.vote(group, codec::vote_bytes(&Vote::new(term, founder.get())), done))?;
     let members = Members {
         at: None,
         configs: vec![[founder].into()],

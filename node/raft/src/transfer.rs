@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
-use headwater_core::ids::Term;
+use headwater_core::ids::{GroupId, RaftNodeId, Term};
 use headwater_storage::arrivals;
 use headwater_storage::disk::RealDisk;
 use serde::{Deserialize, Serialize};
@@ -63,8 +63,8 @@ pub struct Staged {
 
 #[derive(Serialize, Deserialize)]
 pub(super) struct Header {
-    pub(super) group: u64,
-    pub(super) target: u64,
+    pub(super) group: GroupId,
+    pub(super) target: RaftNodeId,
     pub(super) vote: (u64, u64, bool),
     pub(super) head: (super::LogPos, super::Members),
     pub(super) files: Vec<FileEntry>,

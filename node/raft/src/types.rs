@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use bytes::Bytes;
-use headwater_core::ids::{LogIndex, Term};
+use headwater_core::ids::{LogIndex, RaftNodeId, Term};
 use openraft::impls::leader_id_std;
 use openraft::raft::responder::Responder;
 use serde::{Deserialize, Serialize};
@@ -96,7 +96,7 @@ pub(super) type SnapshotMeta = openraft::alias::SnapshotMetaOf<TypeConfig>;
 
 pub use headwater_core::ids::LogPosition as LogPos;
 
-pub fn log_pos(term: u64, index: u64) -> LogPos {
+pub(crate) fn log_pos(term: u64, index: u64) -> LogPos {
     LogPos { term: Term::new(term), index: LogIndex::new(index) }
 }
 
@@ -104,17 +104,17 @@ pub fn log_pos(term: u64, index: u64) -> LogPos {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Members {
     pub at: Option<LogPos>,
-    pub configs: Vec<BTreeSet<u64>>,
-    pub nodes: BTreeSet<u64>,
+    pub configs: Vec<BTreeSet<RaftNodeId>>,
+    pub nodes: BTreeSet<RaftNodeId>,
 }
 
 impl Members {
-    pub fn voters(&self) -> BTreeSet<u64> {
+    pub fn voters(&self) -> BTreeSet<RaftNodeId> {
         self.configs.iter().flatten().copied().collect()
     }
 
     /// Whether a member votes, whoever of the others fails next. While the voters are changing that hangs on those before, too.
-    pub fn counts(&self, id: u64) -> bool {
+    pub fn counts(&self, id: RaftNodeId) -> bool {
         !self.is_joint() && self.voters().contains(&id)
     }
 
@@ -141,8 +141,8 @@ pub(super) const QUORUM_SILENT_MS: u64 = 3_000;
 #[derive(Clone, Copy, Debug)]
 pub struct Standing {
     pub role: Role,
-    pub leader: Option<u64>,
-    pub term: u64,
+    pub leader: Option<RaftNodeId>,
+    pub term: Term,
     /// Milliseconds since a quorum last answered the leader.
     pub quorum_ack_ms: Option<u64>,
 }
@@ -151,19 +151,19 @@ pub struct Standing {
 #[derive(Clone, Debug)]
 pub struct GroupState {
     pub role: Role,
-    pub leader: Option<u64>,
-    pub term: u64,
+    pub leader: Option<RaftNodeId>,
+    pub term: Term,
     /// The last log entry (`accepted`), committed and applied indexes; 0 when there is none.
-    pub accepted: u64,
-    pub committed: u64,
+    pub accepted: LogIndex,
+    pub committed: LogIndex,
     /// Whether `committed` is what a leader told in this boot, not just what this member had saved.
     pub commit_known: bool,
-    pub applied: u64,
+    pub applied: LogIndex,
     pub members: Members,
     /// At the leader: the last log index each other member is known to hold.
-    pub matched: Vec<(u64, u64)>,
+    pub matched: Vec<(RaftNodeId, LogIndex)>,
     /// At the leader: milliseconds since each other member last answered; none for one that never did.
-    pub heard_ms: Vec<(u64, u64)>,
+    pub heard_ms: Vec<(RaftNodeId, u64)>,
     /// Milliseconds since a quorum last answered the leader.
     pub quorum_ack_ms: Option<u64>,
 }
@@ -192,19 +192,27 @@ pub(super) fn from_log_id(id: &LogId) -> LogPos {
     log_pos(id.committed_leader_id().term, id.index())
 }
 
+/// Member ids as openraft has them.
+pub(super) fn to_raw(ids: &BTreeSet<RaftNodeId>) -> BTreeSet<u64> {
+    ids.iter().map(|id| id.get()).collect()
+}
+
 pub(super) fn to_stored(members: &Members) -> StoredMembership {
-    let nodes: std::collections::BTreeMap<u64, openraft::EmptyNode> =
-        members.nodes.iter().map(|id| (*id, openraft::EmptyNode::new())).collect();
+    let configs = members.configs.iter().map(to_raw).collect();
     StoredMembership::new(
         members.at.map(to_log_id),
-        openraft::Membership::new_with_defaults(members.configs.clone(), nodes.into_keys()),
+        openraft::Membership::new_with_defaults(configs, to_raw(&members.nodes)),
     )
 }
 
 pub(super) fn from_stored(stored: &StoredMembership) -> Members {
     Members {
         at: stored.log_id().as_ref().map(from_log_id),
-        configs: stored.get_joint_config().clone(),
-        nodes: stored.nodes().map(|(id, _)| *id).collect(),
+        configs: stored
+            .get_joint_config()
+            .iter()
+            .map(|ids| ids.iter().copied().map(RaftNodeId::new).collect())
+            .collect(),
+        nodes: stored.nodes().map(|(id, _)| RaftNodeId::new(*id)).collect(),
     }
 }

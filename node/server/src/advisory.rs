@@ -1,5 +1,6 @@
 //! JetStream advisories: JSON events under `$JS.EVENT.`, for subscribers and for streams that capture them.
 
+use headwater_core::ids::Account;
 use headwater_protocol::rfc3339::ApiTime;
 use serde_json::Value;
 
@@ -14,9 +15,11 @@ pub(crate) fn publish(broker: &Broker, subject: &str, kind: &str, fields: impl F
 /// As [`publish`], for any subject and a type of `io.nats.jetstream.<schema>`.
 pub(crate) fn publish_event(broker: &Broker, subject: &str, schema: &str, fields: impl FnOnce() -> Value) {
     let subject = subject.as_bytes();
-    if broker.is_wanted(subject) {
+    if broker.router(&Account::GLOBAL).is_wanted(subject) {
         let payload = body(schema, fields());
-        broker.emit(subject, &Inbound { subject, reply: None, headers: &[], payload: payload.as_bytes() });
+        broker
+            .router(&Account::GLOBAL)
+            .emit(subject, &Inbound { subject, reply: None, headers: &[], payload: payload.as_bytes() });
     }
 }
 

@@ -13,16 +13,14 @@ use futures::future::{join_all, try_join_all};
 use headwater_core::balance::{Balancer, Mode, Move, NodeLoad, Reports};
 use headwater_core::catalog::NodeName;
 use headwater_core::format_level::FormatLevel;
-use headwater_core::ids::StreamId;
+use headwater_core::ids::{StreamId, Term};
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::holds::{AFTER_TRANSFER, Holds};
 use crate::node::Context;
 use crate::stream::StreamReplica;
-use headwater_transport::NodeId;
+use headwater_transport::{Kind, NodeId};
 
-/// The frame kind of a [`Request`] on the peer link.
-pub(crate) const KIND: u8 = 0x3f;
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Longer than a leadership transfer may take.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(8);
@@ -38,7 +36,7 @@ enum Request {
     /// An administrator made the receiver the leader of this term.
     Pin {
         stream: StreamId,
-        term: u64,
+        term: Term,
         expires: bool,
     },
 }
@@ -59,7 +57,7 @@ pub(crate) async fn run(context: Arc<Context>) {
 
 async fn round(context: &Context, balancer: &mut Balancer) -> Result<(), String> {
     let mut nodes: BTreeMap<NodeName, NodeId> =
-        context.meta.read(|c| c.nodes().map(|node| (node.name.clone(), node.incarnation.get())).collect());
+        context.meta.read(|c| c.nodes().map(|node| (node.name.clone(), node.incarnation)).collect());
     nodes.retain(|_, id| *id == context.node_id || context.transport.is_up(*id));
     if nodes.len() < 2 {
         return Ok(());
@@ -95,10 +93,10 @@ async fn ask(context: &Context, node: NodeId, request: Request) -> Result<Bytes,
         return answer(context, request).await;
     }
     let body = Bytes::from(serde_json::to_vec(&request).expect("plain data"));
-    context.transport.request(node, KIND, &[body], REQUEST_TIMEOUT).await.map_err(|e| e.to_string())
+    context.transport.request(node, Kind::Balance, &[body], REQUEST_TIMEOUT).await.map_err(|e| e.to_string())
 }
 
-/// Serves [`KIND`].
+/// Serves [`Kind::Balance`].
 pub(crate) async fn serve(context: &Context, body: Bytes) -> Result<Vec<Bytes>, String> {
     let request: Request = serde_json::from_slice(&body).map_err(|e| e.to_string())?;
     Ok(vec![answer(context, request).await?])

@@ -15,14 +15,9 @@ use headwater_core::format_level::{FormatLevel, next_level};
 use headwater_core::ids::RaftNodeId;
 
 use crate::node::Context;
-use headwater_transport::NodeId;
+use headwater_transport::{Kind, NodeId};
 
 const CALL_PATIENCE: Duration = Duration::from_secs(5);
-
-pub(crate) mod kind {
-    /// `level u16 | step u8`: is the node ready for newer formats (0); its disk may hold them from now on (1).
-    pub(crate) const LEVEL: u8 = 0x3b;
-}
 
 /// The level that the catalogue has for the cluster, once this node's disk says that it may hold it. Cheap to ask at every
 /// message; clones share it.
@@ -148,7 +143,7 @@ async fn raise(context: &Arc<Context>, steps: &[Step]) {
             return;
         }
     }
-    let ready: BTreeSet<RaftNodeId> = members.into_iter().map(RaftNodeId::new).collect();
+    let ready: BTreeSet<RaftNodeId> = members.into_iter().collect();
     match context.meta.write(None, CatalogCommand::RaiseFormatLevel { to: next, ready }).await {
         Ok(CatalogResponse::Refused(why)) => tracing::info!(%why, "the format level does not rise yet"),
         Ok(_) => tracing::info!(level = %next, "every node is ready: the cluster's format level has risen"),
@@ -163,7 +158,7 @@ async fn ready(context: &Arc<Context>, node: NodeId, level: FormatLevel, step: S
     }
     let [low, high] = level.get().to_le_bytes();
     let body = Bytes::copy_from_slice(&[low, high, step as u8]);
-    let answer = context.transport.request(node, kind::LEVEL, &[body], CALL_PATIENCE).await;
+    let answer = context.transport.request(node, Kind::FormatLevel, &[body], CALL_PATIENCE).await;
     answer.map(|_| ()).map_err(|e| format!("{node}: {e}"))
 }
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use headwater_core::catalog::NodeName;
+use headwater_core::ids::{LogIndex, RaftNodeId};
 
 use crate::node::Context;
 use crate::stream::StreamReplica;
@@ -38,8 +39,8 @@ pub(crate) async fn hand_over(
     preferred: Option<&NodeName>,
 ) -> Result<(), &'static str> {
     // A name nobody has becomes 0, which is nobody's id.
-    let preferred = preferred.map(|name| context.meta.read(|c| c.node(name).map_or(0, |n| n.incarnation.get())));
-    hand_over_where(context, raft, |node| preferred.is_none_or(|preferred| preferred == node)).await
+    let preferred = preferred.map(|name| context.meta.read(|c| c.node(name).map(|n| n.incarnation)));
+    hand_over_where(context, raft, |node| preferred.is_none_or(|preferred| preferred == Some(node))).await
 }
 
 /// Hands the group to the follower that is closest behind, of those on nodes that are `wanted`.
@@ -48,11 +49,11 @@ pub(crate) async fn hand_over_where(
     raft: &RaftGroup,
     wanted: impl Fn(NodeId) -> bool,
 ) -> Result<(), &'static str> {
-    let able = |id: u64| {
+    let able = |id: RaftNodeId| {
         let node = context.node_of(id);
         context.transport.is_up(node) && !context.is_leaving(node)
     };
-    let fit = |id: u64| wanted(context.node_of(id)) && able(id);
+    let fit = |id: RaftNodeId| wanted(context.node_of(id)) && able(id);
     let to = successor(&raft.state(), raft.raft_id(), fit).ok_or("no follower that is up can take over")?;
     let lost = async {
         while able(to) {
@@ -78,9 +79,9 @@ pub(crate) async fn hand_over_where(
 }
 
 /// The voter to hand over to: of those that are fit for it, whoever has most of the log.
-fn successor(state: &GroupState, own: u64, fit: impl Fn(u64) -> bool) -> Option<u64> {
-    let matched = |id: u64| state.matched.iter().find(|(m, _)| *m == id).map_or(0, |(_, at)| *at);
-    let fit = |id: &u64| *id != own && fit(*id);
+fn successor(state: &GroupState, own: RaftNodeId, fit: impl Fn(RaftNodeId) -> bool) -> Option<RaftNodeId> {
+    let matched = |id: RaftNodeId| state.matched.iter().find(|(m, _)| *m == id).map_or(LogIndex::new(0), |(_, at)| *at);
+    let fit = |id: &RaftNodeId| *id != own && fit(*id);
     state.members.voters().into_iter().filter(fit).max_by_key(|id| (matched(*id), std::cmp::Reverse(*id)))
 }
 

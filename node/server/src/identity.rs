@@ -7,13 +7,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use anyhow::{Context as _, bail, ensure};
 use headwater_core::ban::Ban;
 use headwater_core::format_level::FormatLevel;
-use headwater_core::ids::LogIndex;
+use headwater_core::ids::{LogIndex, RaftNodeId};
 use headwater_core::recovery::{Doubts, PhaseLatch, RecoveryPlan, Stop};
 use headwater_storage::disk::{Disk, LockGuard, real_disk};
 use headwater_storage::failure_note::FailureNote;
 use headwater_storage::flusher::Flusher;
 use headwater_storage::hard_state::{DATA_FOLDERS, HardState, empty_store, lock_store};
 use headwater_storage::wal::{LastStop, LogEnd, Wal, WalError, WalFailure, WalOptions};
+use headwater_transport::NodeId;
 use parking_lot::Mutex;
 
 use crate::config::NodeConfig;
@@ -62,8 +63,8 @@ pub(crate) struct OpenedStore {
 }
 
 impl Identity {
-    pub(crate) fn node_id(&self) -> u64 {
-        self.state.lock().node_incarnation
+    pub(crate) fn node_id(&self) -> NodeId {
+        RaftNodeId::new(self.state.lock().node_incarnation)
     }
 
     pub(crate) fn boot_epoch(&self) -> u64 {
@@ -127,20 +128,21 @@ impl Identity {
     }
 
     /// A person has declared these nodes lost for good: nothing is heard from them again. Durable when this returns.
-    pub(crate) fn declare_lost(&self, incarnations: &BTreeSet<u64>) -> anyhow::Result<()> {
-        self.change(|s| s.lost.extend(incarnations)).context("the lost nodes could not be saved")?;
+    pub(crate) fn declare_lost(&self, incarnations: &BTreeSet<RaftNodeId>) -> anyhow::Result<()> {
+        self.change(|s| s.lost.extend(incarnations.iter().map(|id| id.get())))
+            .context("the lost nodes could not be saved")?;
         self.any_lost.store(!self.lost().is_empty(), Ordering::Release);
         Ok(())
     }
 
     /// Incarnations that a person has declared lost.
-    pub(crate) fn lost(&self) -> BTreeSet<u64> {
-        self.state.lock().lost.clone()
+    pub(crate) fn lost(&self) -> BTreeSet<RaftNodeId> {
+        self.state.lock().lost.iter().copied().map(NodeId::new).collect()
     }
 
     /// Whether a person has declared this incarnation lost.
-    pub(crate) fn is_lost(&self, incarnation: u64) -> bool {
-        self.any_lost.load(Ordering::Acquire) && self.state.lock().lost.contains(&incarnation)
+    pub(crate) fn is_lost(&self, incarnation: NodeId) -> bool {
+        self.any_lost.load(Ordering::Acquire) && self.state.lock().lost.contains(&incarnation.get())
     }
 
     /// The cluster refuses this store for good; it is not started again.

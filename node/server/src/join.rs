@@ -8,7 +8,6 @@ use anyhow::{Context as _, bail};
 use bytes::Bytes;
 use headwater_core::catalog::{CatalogCommand, CatalogResponse, NodeEntry, NodeName, NodeState, Replica};
 use headwater_core::durability::SyncMode;
-use headwater_core::ids::RaftNodeId;
 use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
 
@@ -18,7 +17,7 @@ use crate::meta::{self, bootstrap, membership};
 use crate::node::{self, Context};
 use crate::stream::resize;
 use headwater_raft::{EffectiveSync, GroupKind, GroupParams, RaftGroup, Role};
-use headwater_transport::{NodeId, PeerHello};
+use headwater_transport::{Kind, NodeId, PeerHello};
 
 const CALL_PATIENCE: Duration = Duration::from_secs(5);
 const RETRY: Duration = Duration::from_millis(200);
@@ -167,7 +166,7 @@ async fn found(context: &Arc<Context>, voters: Vec<(String, NodeId)>) -> anyhow:
     for (_, node) in voters.iter().filter(|(_, id)| *id != context.node_id) {
         // Whoever cannot be told now is told on every tick.
         if let Err(error) = invite(context, *node).await {
-            tracing::debug!(node, error, "invitation not taken");
+            tracing::debug!(%node, error, "invitation not taken");
         }
     }
     // The first votes were requested before the others could give them.
@@ -190,7 +189,7 @@ async fn ask_to_join(context: &Arc<Context>, told: &mut Option<String>) {
     for peer in context.transport.peers() {
         let newcomer = Newcomer { node_id: context.node_id, name: context.config.name.clone() };
         let body = Bytes::from(serde_json::to_vec(&newcomer).expect("plain data"));
-        match context.transport.request(peer.node_id, meta::kind::JOIN, &[body], CALL_PATIENCE).await {
+        match context.transport.request(peer.node_id, Kind::Join, &[body], CALL_PATIENCE).await {
             Ok(_) => return,
             Err(error) => {
                 let error = error.to_string();
@@ -210,7 +209,7 @@ pub(crate) async fn serve_join(context: &Arc<Context>, body: Bytes) -> Result<Ve
         return Err("it is part of no cluster itself".to_owned());
     }
     // By its name it would take the place of one that runs, and of its data.
-    let known = context.meta.read(|c| c.node(&NodeName::new(&*newcomer.name)).map(|node| node.incarnation.get()));
+    let known = context.meta.read(|c| c.node(&NodeName::new(&*newcomer.name)).map(|node| node.incarnation));
     if known.is_some_and(|id| id != newcomer.node_id && (id == context.node_id || context.transport.is_up(id))) {
         return Err(format!(
             "a node called {} runs already: this one needs another --name, or that one to stop",
@@ -228,7 +227,7 @@ pub(crate) async fn serve_join(context: &Arc<Context>, body: Bytes) -> Result<Ve
     })?;
     let command = CatalogCommand::RegisterNode {
         name: NodeName::new(hello.node_name.clone()),
-        incarnation: RaftNodeId::new(hello.node_id),
+        incarnation: hello.node_id,
         addresses: headwater_core::catalog::Addresses {
             client: hello.client_addr.clone(),
             cluster: hello.cluster_addr.clone(),
@@ -268,7 +267,7 @@ async fn invite(context: &Arc<Context>, node: NodeId) -> Result<(), String> {
     let body = Bytes::from(serde_json::to_vec(&intro).expect("plain data"));
     context
         .transport
-        .request(node, meta::kind::FOUND, &[body], CALL_PATIENCE)
+        .request(node, Kind::Bootstrap, &[body], CALL_PATIENCE)
         .await
         .map(|_| ())
         .map_err(|e| e.to_string())
@@ -330,7 +329,7 @@ pub(crate) fn tick(context: &Arc<Context>, count: u64) {
         let Ok(_alone) = context.keeping_members.try_lock() else { return };
         for node in empty {
             if let Err(error) = invite(&context, node).await {
-                tracing::debug!(node, error, "invitation not taken");
+                tracing::debug!(%node, error, "invitation not taken");
             }
         }
         keep_meta_members(&context).await;
@@ -346,13 +345,12 @@ async fn keep_meta_members(context: &Arc<Context>) {
     let Some(raft) = context.meta.raft().filter(|_| context.meta.leads()) else { return };
     let state = raft.state();
     let forgotten = |n: &NodeEntry| (n.state == NodeState::Removed).then_some(n.incarnation);
-    let mut past: BTreeSet<NodeId> = context
-        .meta
-        .read(|c| c.nodes().flat_map(|n| n.past.iter().copied().chain(forgotten(n))).map(RaftNodeId::get).collect());
+    let mut past: BTreeSet<NodeId> =
+        context.meta.read(|c| c.nodes().flat_map(|n| n.past.iter().copied().chain(forgotten(n))).collect());
     let lost: BTreeSet<NodeId> = context.identity.lost();
     let unsaid = context.meta.read(|c| {
-        let is_unsaid = |id: &&NodeId| c.node_by_incarnation(RaftNodeId::new(**id)).is_some_and(|n| !n.is_lost());
-        lost.iter().filter(is_unsaid).map(|id| RaftNodeId::new(*id)).collect::<BTreeSet<_>>()
+        let is_unsaid = |id: &&NodeId| c.node_by_incarnation(**id).is_some_and(|n| !n.is_lost());
+        lost.iter().filter(is_unsaid).map(|id| *id).collect::<BTreeSet<_>>()
     });
     if !unsaid.is_empty() {
         // Every node must know whom a person has declared lost. Said again in a second if it did not take.
@@ -363,7 +361,7 @@ async fn keep_meta_members(context: &Arc<Context>) {
     let nodes: Vec<MetaNode> = context.meta.read(|c| {
         let is_up = |id| id == context.node_id || context.transport.is_up(id);
         let node = |n: &NodeEntry| {
-            let id = n.incarnation.get();
+            let id = n.incarnation;
             MetaNode { id, stays: n.state == NodeState::Active, is_up: is_up(id) }
         };
         c.nodes().map(node).filter(|node| !past.contains(&node.id)).collect()

@@ -11,7 +11,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use futures::future::join_all;
 use headwater_core::ban::Ban;
 use headwater_core::catalog::{Addresses, CatalogCommand, CatalogResponse, NodeName, NodeState, StreamEntry};
-use headwater_core::ids::{Generation, RaftNodeId, StreamId};
+use headwater_core::ids::{Generation, GroupId, RaftNodeId, StreamId, Term};
 use headwater_protocol::api::stream::StreamInfo;
 use headwater_storage::disk::{Disk, NoSyncs};
 use headwater_storage::flusher::Flusher;
@@ -36,7 +36,7 @@ use crate::stream::acks::AckWriter;
 use crate::stream::{self, Streams};
 use headwater_broker::Broker;
 use headwater_raft::{Directory, RaftGroup, RaftNet, Receiver};
-use headwater_transport::{NodeId, PeerHandler, Target, Transport};
+use headwater_transport::{Kind, NodeId, PeerHandler, Target, Transport};
 
 /// The only account at this stage.
 pub(crate) const ACCOUNT: &str = headwater_core::ids::GLOBAL_ACCOUNT;
@@ -50,19 +50,6 @@ const LEAVING_HEARD_IN: Duration = Duration::from_millis(100);
 const HANDOVER_PATIENCE: Duration = Duration::from_secs(5);
 /// Grace for writing what is applied to the stores at a stop.
 const FLUSH_PATIENCE: Duration = Duration::from_secs(20);
-
-mod kind {
-    /// `stream u64 | term u64`: the sender leads this stream.
-    pub(super) const LEADS: u8 = 0x2a;
-    /// `stream u64 | generation u64 | raft id u64`: a replica has drained past the barrier.
-    pub(super) const DRAINED: u8 = 0x28;
-    /// The sender is about to stop: it takes no leadership any more.
-    pub(super) const LEAVING: u8 = 0x2d;
-    /// `boot epoch u64 | segment u64 | offset u64`: up to here the sender's log is synced.
-    pub(super) const SYNCED: u8 = 0x2e;
-    /// A stream's name; answered by its description from its leader.
-    pub(super) const STREAM_INFO: u8 = 0x2b;
-}
 
 /// Everything that the node's parts share.
 pub(crate) struct Context {
@@ -129,14 +116,14 @@ impl Context {
     }
 
     /// The node that a group's member is on.
-    pub(crate) fn node_of(&self, raft_id: u64) -> NodeId {
+    pub(crate) fn node_of(&self, raft_id: RaftNodeId) -> NodeId {
         self.members.node_of(raft_id)
     }
 
     /// Node names by incarnation, and by the Raft ids of replicas that have rejoined.
     pub(crate) fn node_names(&self) -> HashMap<NodeId, String> {
         let mut names: HashMap<NodeId, String> =
-            self.meta.read(|c| c.nodes().map(|n| (n.incarnation.get(), n.name.as_str().to_owned())).collect());
+            self.meta.read(|c| c.nodes().map(|n| (n.incarnation, n.name.as_str().to_owned())).collect());
         for (id, node) in &*self.members.0.read() {
             if let Some(name) = names.get(node).cloned() {
                 names.insert(*id, name);
@@ -162,7 +149,7 @@ impl Context {
                 !self.transport.is_up(node) || self.is_leaving(node)
             }
         };
-        self.meta.read(|c| c.nodes().filter(|n| is_away(n.incarnation.get())).map(|n| n.name.clone()).collect())
+        self.meta.read(|c| c.nodes().filter(|n| is_away(n.incarnation)).map(|n| n.name.clone()).collect())
     }
 
     /// A name nobody else has.
@@ -192,19 +179,19 @@ impl Context {
     }
 
     /// Tells every peer that this node leads a stream.
-    pub(crate) fn claim_leadership(&self, stream: StreamId, term: u64) {
-        self.streams.claimed(stream.get(), term, self.node_id);
+    pub(crate) fn claim_leadership(&self, stream: StreamId, term: Term) {
+        self.streams.claimed(stream, term, self.node_id);
         for peer in self.transport.peers() {
             self.send_claim(peer.node_id, stream, term);
         }
     }
 
-    fn send_claim(&self, to: NodeId, stream: StreamId, term: u64) {
+    fn send_claim(&self, to: NodeId, stream: StreamId, term: Term) {
         let mut out = BytesMut::with_capacity(16);
         out.put_u64_le(stream.get());
-        out.put_u64_le(term);
+        out.put_u64_le(term.get());
         // A peer that is down hears it when it comes up.
-        let _down = self.transport.send(to, kind::LEADS, &[out.freeze()]);
+        let _down = self.transport.send(to, Kind::Leads, &[out.freeze()]);
     }
 
     pub(crate) fn report_drained(&self, leader: NodeId, stream: StreamId, generation: Generation, replica: RaftNodeId) {
@@ -213,7 +200,7 @@ impl Context {
             out.put_u64_le(n);
         }
         // Reported again on the next tick.
-        let _down = self.transport.send(leader, kind::DRAINED, &[out.freeze()]);
+        let _down = self.transport.send(leader, Kind::Drained, &[out.freeze()]);
     }
 
     /// Tells every peer how far this node's log is synced: whoever hears it will not accept less of it later.
@@ -225,13 +212,13 @@ impl Context {
         let out = out.freeze();
         for peer in self.transport.peers() {
             // A peer that is down hears it when it comes up.
-            let _down = self.transport.send(peer.node_id, kind::SYNCED, std::slice::from_ref(&out));
+            let _down = self.transport.send(peer.node_id, Kind::Synced, std::slice::from_ref(&out));
         }
     }
 
     pub(crate) async fn ask_stream_info(&self, node: NodeId, stream: &str) -> Option<StreamInfo> {
         let name = Bytes::copy_from_slice(stream.as_bytes());
-        let body = self.transport.request(node, kind::STREAM_INFO, &[name], Duration::from_secs(2)).await.ok()?;
+        let body = self.transport.request(node, Kind::StreamInfo, &[name], Duration::from_secs(2)).await.ok()?;
         serde_json::from_slice(&body).ok()
     }
 
@@ -281,16 +268,16 @@ impl Context {
     }
 
     /// Writes acks of a stream that has no replica here.
-    pub(crate) fn ack_writer(&self, stream: u64) -> Option<AckWriter> {
-        let name = self.meta.read(|c| c.stream(StreamId::new(stream)).map(|s| s.key.name.clone()))?;
+    pub(crate) fn ack_writer(&self, stream: StreamId) -> Option<AckWriter> {
+        let name = self.meta.read(|c| c.stream(stream).map(|s| s.key.name.clone()))?;
         Some(AckWriter::new(self.broker.clone(), self.transport.clone(), &name))
     }
 
     /// Ends what is left of links from nodes that were forgotten while they ran: at the next word they are told so.
     fn hang_up_on_forgotten(&self) {
-        let forgotten: BTreeSet<NodeId> = self.meta.read(|c| {
-            c.nodes().filter(|node| node.state == NodeState::Removed).map(|node| node.incarnation.get()).collect()
-        });
+        let forgotten: BTreeSet<NodeId> = self
+            .meta
+            .read(|c| c.nodes().filter(|node| node.state == NodeState::Removed).map(|node| node.incarnation).collect());
         for node in forgotten {
             self.transport.hang_up(node);
         }
@@ -311,7 +298,7 @@ impl Context {
             }
             for caller in self.transport.callers() {
                 // Two with one name: the one that runs keeps its place.
-                let known = c.node(&NodeName::new(&*caller.node_name)).map(|node| node.incarnation.get());
+                let known = c.node(&NodeName::new(&*caller.node_name)).map(|node| node.incarnation);
                 if known.is_none_or(|id| id == caller.node_id || !self.transport.is_up(id)) {
                     targets.insert(caller.node_name, caller.cluster_addr);
                 }
@@ -325,24 +312,24 @@ impl Context {
 
 /// Which node a member of a group is on. Its Raft id is the node's incarnation, unless it has rejoined: those are here.
 #[derive(Default)]
-pub(crate) struct MemberNodes(RwLock<HashMap<u64, NodeId>>);
+pub(crate) struct MemberNodes(RwLock<HashMap<RaftNodeId, NodeId>>);
 
 impl MemberNodes {
     /// Takes in what the catalogue says of a stream.
     pub(crate) fn know(&self, entry: &StreamEntry) {
         if !entry.rejoined.is_empty() {
             let mut known = self.0.write();
-            known.extend(entry.rejoined.iter().map(|(id, rejoined)| (id.get(), rejoined.incarnation.get())));
+            known.extend(entry.rejoined.iter().map(|(id, rejoined)| (*id, rejoined.incarnation)));
         }
     }
 
-    fn node_of(&self, raft_id: u64) -> NodeId {
+    fn node_of(&self, raft_id: RaftNodeId) -> NodeId {
         self.0.read().get(&raft_id).copied().unwrap_or(raft_id)
     }
 }
 
 impl Directory for MemberNodes {
-    fn node_of(&self, _group: u64, raft_id: u64) -> Option<NodeId> {
+    fn node_of(&self, _group: GroupId, raft_id: RaftNodeId) -> Option<NodeId> {
         Some(MemberNodes::node_of(self, raft_id))
     }
 }
@@ -415,7 +402,7 @@ pub async fn run(config: NodeConfig) -> anyhow::Result<ExitCode> {
     };
     let identity = Arc::clone(&opened.identity);
     let node_id = identity.node_id();
-    tracing::info!(node = config.name, node_id, boot = identity.boot_epoch(), store = %config.store_dir.display(), "starting");
+    tracing::info!(node = config.name, %node_id, boot = identity.boot_epoch(), store = %config.store_dir.display(), "starting");
 
     follow_files(&config);
     let peers = Arc::new(Peers::default());
@@ -678,7 +665,7 @@ async fn stop(context: &Arc<Context>, clients: JoinHandle<()>) {
     context.broker.lame_duck();
     for peer in context.transport.peers() {
         // Who does not hear it finds out when the link goes.
-        let _down = context.transport.send(peer.node_id, kind::LEAVING, &[]);
+        let _down = context.transport.send(peer.node_id, Kind::Leaving, &[]);
     }
     // Peers that are being stopped too say so within moments, and then are not waited for.
     tokio::time::sleep(LEAVING_HEARD_IN).await;
@@ -769,7 +756,7 @@ pub(crate) async fn register_once(context: &Arc<Context>) -> Result<bool, String
     let (tags, zone) = (topology.registered_tags(), topology.zone.clone());
     let current = context.meta.read(|c| {
         c.node(&name).is_some_and(|n| {
-            n.incarnation.get() == context.node_id
+            n.incarnation == context.node_id
                 && n.addresses == addresses
                 && n.boot_epoch == epoch
                 && n.tags == tags
@@ -781,7 +768,7 @@ pub(crate) async fn register_once(context: &Arc<Context>) -> Result<bool, String
     }
     let command = CatalogCommand::RegisterNode {
         name,
-        incarnation: RaftNodeId::new(context.node_id),
+        incarnation: context.node_id,
         addresses,
         boot_epoch: epoch,
         last_boot_epoch: Some(context.last_run.boot_epoch),

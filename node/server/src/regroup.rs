@@ -12,7 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::join_all;
 use headwater_core::catalog::{CatalogCommand, CatalogRefusal, CatalogResponse, NodeName, Replica, StreamEntry};
-use headwater_core::ids::{GroupId, LogIndex, LogPosition, RaftNodeId};
+use headwater_core::ids::{GroupId, LogIndex, LogPosition, RaftNodeId, StreamId};
 use headwater_core::regroup::{Known, Member, Order, RegroupRefusal, decide};
 use headwater_core::rejoin::Standing;
 use serde::{Deserialize, Serialize};
@@ -21,19 +21,11 @@ use crate::meta::{self, MetaError};
 use crate::node::Context;
 use crate::stream::rejoin;
 use headwater_raft::{GroupState, RaftGroup, Role, refound};
-use headwater_transport::NodeId;
+use headwater_transport::{Kind, NodeId};
 
 const ASK_PATIENCE: Duration = Duration::from_secs(2);
 /// Within the patience of who gives the order, together with the asking.
 const CATALOGUE_PATIENCE: Duration = Duration::from_secs(3);
-
-/// Frame kinds on the peer link.
-pub(crate) mod kind {
-    /// `group u64`; answered by [`super::Said`] as JSON.
-    pub(crate) const GROUP_STANDING: u8 = 0x38;
-    /// JSON list of incarnations that are lost for good; answered when that is on disk.
-    pub(crate) const DECLARE_LOST: u8 = 0x39;
-}
 
 /// Why the order was not carried out.
 #[derive(Debug, thiserror::Error)]
@@ -62,7 +54,7 @@ pub(crate) enum NotRegrouped {
 #[derive(Clone, Copy, Serialize, Deserialize)]
 struct Said {
     standing: Option<Standing>,
-    committed: u64,
+    committed: LogIndex,
     heard_ms: Option<u64>,
 }
 
@@ -75,7 +67,7 @@ pub(crate) struct Plan {
     pub(crate) given_up: Vec<NodeName>,
 }
 
-/// Serves [`kind::GROUP_STANDING`].
+/// Serves [`Kind::GroupStanding`].
 pub(crate) fn serve_standing(context: &Context, body: &Bytes) -> Result<Vec<Bytes>, String> {
     let group = body.get(..8).and_then(|b| b.try_into().ok()).map(u64::from_le_bytes).ok_or("no group given")?;
     let said = said(context, GroupId::new(group));
@@ -87,7 +79,7 @@ fn said(context: &Context, group: GroupId) -> Said {
     let state = raft.as_ref().map(RaftGroup::state);
     Said {
         standing,
-        committed: state.as_ref().map_or(0, |state| state.committed),
+        committed: state.as_ref().map_or(LogIndex::new(0), |state| state.committed),
         heard_ms: raft.zip(state).and_then(|(raft, state)| heard_ms(&raft, &state)),
     }
 }
@@ -115,8 +107,9 @@ fn stream_said(context: &Context, group: GroupId) -> (Option<Standing>, Option<R
     let Some(stream) = context.meta.read(|c| c.streams().find(|s| s.group == group).map(|s| s.id.get())) else {
         return (None, None);
     };
-    let raft = context.streams.local(stream).filter(|replica| !replica.is_stopped()).and_then(|r| r.raft());
-    (rejoin::standing(context, stream), raft)
+    let raft =
+        context.streams.local(StreamId::new(stream)).filter(|replica| !replica.is_stopped()).and_then(|r| r.raft());
+    (rejoin::standing(context, StreamId::new(stream)), raft)
 }
 
 fn log_end(context: &Context, group: GroupId) -> LogPosition {
@@ -135,7 +128,7 @@ async fn ask(
             Some(said(context, group))
         } else {
             let parts = std::slice::from_ref(&body);
-            let answer = context.transport.request(*node, kind::GROUP_STANDING, parts, ASK_PATIENCE).await;
+            let answer = context.transport.request(*node, Kind::GroupStanding, parts, ASK_PATIENCE).await;
             answer.ok().and_then(|answer| serde_json::from_slice(&answer).ok())
         };
         let is_up = *node == context.node_id || context.transport.is_up(*node);
@@ -158,12 +151,13 @@ async fn plan(
     let source = standings.iter().find(|member| member.raft_id == source_id).map(|member| member.node.clone());
     let of_source = heard.iter().find(|(member, _)| member.raft_id == source_id).and_then(|(_, said)| *said);
     // Any of them may know of a commit.
-    let committed = heard.iter().filter_map(|(_, said)| said.map(|said| said.committed)).max().unwrap_or(0);
+    let committed =
+        heard.iter().filter_map(|(_, said)| said.map(|said| said.committed)).max().unwrap_or(LogIndex::new(0));
     let given_up = standings.iter().filter(|member| !order.named.contains(&member.node));
     Ok(Plan {
         source: source.unwrap_or_else(|| NodeName::new("?")),
         source_id,
-        known: Known { last, committed: LogIndex::new(committed), heard_ms: of_source.and_then(|said| said.heard_ms) },
+        known: Known { last, committed: committed, heard_ms: of_source.and_then(|said| said.heard_ms) },
         given_up: given_up.map(|member| member.node.clone()).collect(),
     })
 }
@@ -179,7 +173,7 @@ pub(crate) async fn plan_stream(
     if !entry.is_replicated() {
         return Err(NotRegrouped::OneReplica(entry.key.name));
     }
-    let members: Vec<_> = entry.members().map(|r| (r.node.clone(), r.raft_id, entry.incarnation_of(r).get())).collect();
+    let members: Vec<_> = entry.members().map(|r| (r.node.clone(), r.raft_id, entry.incarnation_of(r))).collect();
     let plan = plan(context, group, &members, order).await?;
     Ok((entry, plan))
 }
@@ -228,9 +222,9 @@ pub(crate) fn random_id() -> RaftNodeId {
 pub(crate) async fn plan_catalogue(context: &Context, order: &Order) -> Result<Plan, NotRegrouped> {
     let state = context.meta.state().ok_or(NotRegrouped::NoSuchGroup(meta::GROUP))?;
     let names = context.node_names();
-    let name = |id: u64| names.get(&id).cloned().unwrap_or_else(|| id.to_string());
+    let name = |id: RaftNodeId| names.get(&id).cloned().unwrap_or_else(|| id.to_string());
     let voters = state.members.voters().into_iter();
-    let members: Vec<_> = voters.map(|id| (NodeName::new(name(id)), RaftNodeId::new(id), id)).collect();
+    let members: Vec<_> = voters.map(|id| (NodeName::new(name(id)), id, id)).collect();
     plan(context, meta::GROUP, &members, order).await
 }
 
@@ -239,11 +233,11 @@ pub(crate) async fn regroup_catalogue(context: &Arc<Context>, plan: &Plan, order
     let _alone = context.regrouping.try_lock().map_err(|_| NotRegrouped::Busy)?;
     let state = context.meta.state().ok_or(NotRegrouped::NoSuchGroup(meta::GROUP))?;
     let names = context.node_names();
-    let is_named = |id: &u64| names.get(id).is_some_and(|name| order.named.iter().any(|n| n.as_str() == name));
-    let stays = |id: &u64| *id == context.node_id || is_named(id);
-    let lost: BTreeSet<u64> = state.members.voters().into_iter().filter(|id| !stays(id)).collect();
+    let is_named = |id: &RaftNodeId| names.get(id).is_some_and(|name| order.named.iter().any(|n| n.as_str() == name));
+    let stays = |id: &RaftNodeId| *id == context.node_id || is_named(id);
+    let lost: BTreeSet<RaftNodeId> = state.members.voters().into_iter().filter(|id| !stays(id)).collect();
     // Learners stay as they are; one that is down hears of it when it comes back.
-    let left: BTreeSet<u64> = state.members.nodes.iter().copied().filter(|id| !lost.contains(id)).collect();
+    let left: BTreeSet<RaftNodeId> = state.members.nodes.iter().copied().filter(|id| !lost.contains(id)).collect();
     declare_lost(context, &left, &lost).await?;
     tracing::warn!(
         last = %plan.known.last.index,
@@ -272,12 +266,16 @@ pub(crate) async fn regroup_catalogue(context: &Arc<Context>, plan: &Plan, order
 }
 
 /// Has every node that is left write down who is lost, this one last.
-async fn declare_lost(context: &Arc<Context>, left: &BTreeSet<u64>, lost: &BTreeSet<u64>) -> Result<(), NotRegrouped> {
+async fn declare_lost(
+    context: &Arc<Context>,
+    left: &BTreeSet<RaftNodeId>,
+    lost: &BTreeSet<RaftNodeId>,
+) -> Result<(), NotRegrouped> {
     let names = context.node_names();
     let body = Bytes::from(serde_json::to_vec(lost).expect("plain data"));
     let told = left.iter().filter(|node| context.transport.is_up(**node)).map(|node| async {
         let parts = std::slice::from_ref(&body);
-        let answer = context.transport.request(*node, kind::DECLARE_LOST, parts, ASK_PATIENCE).await;
+        let answer = context.transport.request(*node, Kind::DeclareLost, parts, ASK_PATIENCE).await;
         let name = names.get(node).cloned().unwrap_or_else(|| node.to_string());
         answer.map_err(|e| NotRegrouped::NotDeclared(NodeName::new(name), e.to_string()))
     });
@@ -290,9 +288,9 @@ async fn declare_lost(context: &Arc<Context>, left: &BTreeSet<u64>, lost: &BTree
     declared.map_err(|e| NotRegrouped::NotDeclared(own, format!("{e:#}")))
 }
 
-/// Serves [`kind::DECLARE_LOST`].
+/// Serves [`Kind::DeclareLost`].
 pub(crate) async fn serve_declare_lost(context: &Arc<Context>, body: &Bytes) -> Result<Vec<Bytes>, String> {
-    let lost: BTreeSet<u64> = serde_json::from_slice(body).map_err(|e| e.to_string())?;
+    let lost: BTreeSet<RaftNodeId> = serde_json::from_slice(body).map_err(|e| e.to_string())?;
     if lost.contains(&context.node_id) {
         return Err("this node is not lost".to_owned());
     }

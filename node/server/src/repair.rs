@@ -9,7 +9,6 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use anyhow::{Context as _, bail};
-use headwater_core::ids::RaftNodeId;
 use headwater_core::space::FLOOR_BYTES;
 use headwater_storage::disk::real_disk;
 use headwater_storage::hard_state::{HardState, lock_store};
@@ -45,7 +44,7 @@ impl Repair {
 
 /// How many members are down with a corrupt store. They serve no metrics, so their peers report them.
 pub(crate) fn corrupt_peers(context: &Context) -> usize {
-    let is_current = |id: NodeId| context.meta.read(|c| c.node_by_incarnation(RaftNodeId::new(id)).is_some());
+    let is_current = |id: NodeId| context.meta.read(|c| c.node_by_incarnation(id).is_some());
     let mut peers = context.repair.corrupt_peers.lock();
     peers.retain(|id| is_current(*id) && context.is_member(*id) && !context.transport.is_up(*id));
     peers.len()

@@ -8,24 +8,19 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use headwater_core::ids::RaftNodeId;
 use headwater_core::space::{Room, SpaceGuard, is_at_cap, takes_messages};
 use headwater_core::stream::StorageKind;
 use headwater_plan::wire::StoreSpace;
 use parking_lot::Mutex;
 
 use crate::node::Context;
-use headwater_transport::NodeId;
+use headwater_transport::{Kind, NodeId};
 
 /// How often the file system is asked: a fast disk writes some 100 MB in that time.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 /// The peers are told again after so many looks, for those that came meanwhile.
 const TELL_AGAIN: u64 = 4;
-
-/// Frame kinds on the peer link.
-pub(crate) mod kind {
-    /// `u8`: 1 while the sender's file system has too little room.
-    pub(crate) const LOW_SPACE: u8 = 0x3a;
-}
 
 /// What is known of it.
 #[derive(Default)]
@@ -87,7 +82,7 @@ impl Space {
     }
 }
 
-/// Takes [`kind::LOW_SPACE`].
+/// Takes [`Kind::LowSpace`].
 pub(crate) fn on_low_space(context: &Context, from: NodeId, body: &[u8]) {
     if context.space.heard(from, body.first() == Some(&1)) {
         for replica in context.streams.all_local().into_iter().filter(|replica| replica.leads()) {
@@ -140,7 +135,7 @@ pub(crate) async fn watch(context: Arc<Context>) {
             let body = Bytes::copy_from_slice(&[u8::from(is_low)]);
             for peer in context.transport.peers() {
                 // A peer that is down hears it when it comes up.
-                let _down = context.transport.send(peer.node_id, kind::LOW_SPACE, std::slice::from_ref(&body));
+                let _down = context.transport.send(peer.node_id, Kind::LowSpace, std::slice::from_ref(&body));
             }
             if is_low {
                 hand_over_all(&context).await;
@@ -182,7 +177,7 @@ async fn hand_over_all(context: &Arc<Context>) {
 }
 
 /// Whether a group with these voters takes messages at a leader here.
-pub(crate) fn has_room(context: &Context, voters: &BTreeSet<u64>) -> bool {
+pub(crate) fn has_room(context: &Context, voters: &BTreeSet<RaftNodeId>) -> bool {
     let low = voters.iter().filter(|id| context.space.lacks(context, context.node_of(**id))).count();
     takes_messages(voters.len().max(1), low, context.space.is_low())
 }

@@ -14,7 +14,7 @@ use super::frame::{FrameBuffer, Role};
 use super::hello::{self, HandshakeError, PeerHello, Purpose};
 use super::keepalive::Pulse;
 use super::outqueue::OutQueue;
-use super::{BulkStream, Inner, NodeId, QUEUE_BYTES_MAX};
+use super::{BulkStream, Inner, Kind, NodeId, QUEUE_BYTES_MAX, Rejection, Response};
 
 /// Longest header in front of a bulk stream.
 pub(super) const BULK_HEADER_BYTES_MAX: usize = 1 << 20;
@@ -28,15 +28,15 @@ pub struct Respond {
 
 impl Respond {
     /// Sends the answer. Nothing is reported when the requester is gone by now.
-    pub fn send(mut self, answer: Result<Vec<Bytes>, String>) {
+    pub fn send(mut self, answer: Response) {
         self.deliver(answer);
     }
 
-    fn deliver(&mut self, answer: Result<Vec<Bytes>, String>) {
+    fn deliver(&mut self, answer: Response) {
         let Some(out) = self.out.take() else { return };
         let pushed = match answer {
             Ok(parts) => out.push(Role::Response, 0, self.id, &parts),
-            Err(why) => out.push(Role::ResponseError, 0, self.id, &[Bytes::from(why)]),
+            Err(why) => out.push(Role::ResponseError, 0, self.id, &[Bytes::from(why.to_string())]),
         };
         if let Err(why) = pushed {
             // Small enough to pass unless the link is closed, in which case the requester knows already.
@@ -48,7 +48,7 @@ impl Respond {
 
 impl Drop for Respond {
     fn drop(&mut self) {
-        self.deliver(Err("the request was dropped".to_owned()));
+        self.deliver(Err(Rejection::Dropped));
     }
 }
 
@@ -119,8 +119,8 @@ async fn serve_bulk(inner: &Inner, mut stream: TcpStream, from: NodeId) {
     let header = timeout(inner.timing.handshake_max, read_bulk_header(&mut stream)).await;
     match header {
         Ok(Ok(header)) => inner.handler.on_bulk(from, BulkStream { header, stream }),
-        Ok(Err(error)) => tracing::debug!(from, %error, "bulk connection without header"),
-        Err(_) => tracing::debug!(from, "bulk connection without header"),
+        Ok(Err(error)) => tracing::debug!(%from, %error, "bulk connection without header"),
+        Err(_) => tracing::debug!(%from, "bulk connection without header"),
     }
 }
 
@@ -193,10 +193,16 @@ async fn receive(
                 return Ok(());
             }
             match frame.role {
-                Role::OneWay => inner.handler.on_message(from, frame.kind, frame.body),
+                Role::OneWay => match Kind::from_byte(frame.kind) {
+                    Some(kind) => inner.handler.on_message(from, kind, frame.body),
+                    None => tracing::warn!(%from, kind = frame.kind, "unknown message from a peer"),
+                },
                 Role::Request => {
                     let respond = Respond { out: Some(Arc::clone(out)), id: frame.id };
-                    inner.handler.on_request(from, frame.kind, frame.body, respond);
+                    match Kind::from_byte(frame.kind) {
+                        Some(kind) => inner.handler.on_request(from, kind, frame.body, respond),
+                        None => respond.send(Err(Rejection::UnknownRequest(frame.kind))),
+                    }
                 }
                 Role::Ping => {
                     // A full queue already holds bytes the peer will hear.

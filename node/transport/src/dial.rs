@@ -20,7 +20,7 @@ use super::hello::{self, HandshakeError, PeerHello, Purpose};
 use super::keepalive::{Pulse, Timing};
 use super::outqueue::OutQueue;
 use super::pending::PendingRequests;
-use super::{Inner, NodeId, QUEUE_BYTES_MAX, RequestError, Target};
+use super::{Inner, NodeId, QUEUE_BYTES_MAX, Rejection, RequestError, Target};
 
 /// Resolved addresses of one target tried per dial.
 const ADDRESSES_MAX: usize = 4;
@@ -224,7 +224,7 @@ impl Dialer {
         let node_id = link.peer.node_id;
         inner.links.lock().insert(node_id, Arc::clone(&link));
         self.linked.store(true, Ordering::Relaxed);
-        tracing::info!(peer = %link.peer.node_name, node_id, addr = %link.addr, "peer link up");
+        tracing::info!(peer = %link.peer.node_name, %node_id, addr = %link.addr, "peer link up");
         inner.handler.on_up(&link.peer);
         let (mut read, mut write) = stream.into_split();
         let ended = tokio::select! {
@@ -246,8 +246,8 @@ impl Dialer {
         }
         link.pending.lose();
         match ended {
-            Ok(()) => tracing::info!(peer = %link.peer.node_name, node_id, "peer link closed"),
-            Err(error) => tracing::info!(peer = %link.peer.node_name, node_id, %error, "peer link lost"),
+            Ok(()) => tracing::info!(peer = %link.peer.node_name, %node_id, "peer link closed"),
+            Err(error) => tracing::info!(peer = %link.peer.node_name, %node_id, %error, "peer link lost"),
         }
         inner.handler.on_down(node_id);
     }
@@ -305,7 +305,7 @@ async fn receive(inner: &Inner, read: &mut OwnedReadHalf, link: &Link) -> io::Re
             match frame.role {
                 Role::Response => link.pending.answer(frame.id, Ok(frame.body)),
                 Role::ResponseError => {
-                    let why = String::from_utf8_lossy(&frame.body).into_owned();
+                    let why = Rejection::decode(&frame.body);
                     link.pending.answer(frame.id, Err(RequestError::Remote(why)));
                 }
                 Role::Pong => {}

@@ -259,8 +259,10 @@ pub(super) fn decode_any(bytes: &[u8]) {
     // Whatever a stranger says, it does not know the secret.
     let secret = ClusterSecret::parse("a secret of the fuzzer").expect("long enough");
     let said = || tokio::io::join(bytes, tokio::io::sink());
-    let dialer = hear(&mut said(), 1, Some(&secret)).now_or_never().expect("reading from memory does not wait");
-    let acceptor = secret::offer(&mut said(), &secret, 1).now_or_never().expect("reading from memory does not wait");
+    let dialer =
+        hear(&mut said(), NodeId::new(1), Some(&secret)).now_or_never().expect("reading from memory does not wait");
+    let acceptor =
+        secret::offer(&mut said(), &secret, NodeId::new(1)).now_or_never().expect("reading from memory does not wait");
     assert!(dialer.is_err() && acceptor.is_err());
 }
 

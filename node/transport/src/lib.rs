@@ -10,12 +10,14 @@ mod dial;
 mod frame;
 mod hello;
 mod keepalive;
+mod kind;
 mod one_shot;
 mod outqueue;
 mod pending;
+mod rejection;
 mod secret;
 #[cfg(test)]
-pub mod tests;
+mod tests;
 
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, HashSet};
@@ -43,13 +45,15 @@ use frame::Role;
 use hello::HandshakeError;
 pub use hello::{LocalHello, PeerHello, Refusal};
 pub use keepalive::Timing;
+pub use kind::Kind;
 pub use one_shot::ask_once;
 use outqueue::NotQueued;
 use pending::Waiting;
-pub use secret::ClusterSecret;
+pub use rejection::{Rejection, Response};
+pub use secret::{ClusterSecret, InvalidSecret};
 
-/// Node incarnation: random, unique for one life of a node's data.
-pub type NodeId = u64;
+/// Node incarnation: random, unique for one life of a node's data. It is also the node's member id in the meta group.
+pub type NodeId = headwater_core::ids::RaftNodeId;
 
 /// Bytes that may wait for one peer.
 const QUEUE_BYTES_MAX: usize = 64 << 20;
@@ -77,9 +81,9 @@ pub trait PeerHandler: Send + Sync + 'static {
     /// The outgoing link to the node is gone.
     fn on_down(&self, node_id: NodeId);
     /// A one-way message; `body` is a slice of the read buffer, so what is kept for long should be copied.
-    fn on_message(&self, from: NodeId, kind: u8, body: Bytes);
+    fn on_message(&self, from: NodeId, kind: Kind, body: Bytes);
     /// A request; `respond` may be used at any time.
-    fn on_request(&self, from: NodeId, kind: u8, body: Bytes, respond: Respond);
+    fn on_request(&self, from: NodeId, kind: Kind, body: Bytes, respond: Respond);
     /// All frames of one socket read were handed over.
     fn on_turn_end(&self, from: NodeId);
     /// A peer opened a bulk connection.
@@ -132,7 +136,7 @@ pub enum RequestError {
     #[error("link lost before the answer")]
     LinkLost,
     #[error("{0}")]
-    Remote(String),
+    Remote(Rejection),
 }
 
 /// A request that was sent; its answer is dropped with it.
@@ -294,19 +298,23 @@ impl Transport {
     }
 
     /// Queues a one-way message. Parts of 4 KiB and more are not copied.
-    pub fn send(&self, to: NodeId, kind: u8, parts: &[Bytes]) -> Result<(), Unreachable> {
+    pub fn send(&self, to: NodeId, kind: Kind, parts: &[Bytes]) -> Result<(), Unreachable> {
         let link = self.inner.link(to)?;
         link.said();
-        Ok(link.out.push(Role::OneWay, kind, 0, parts)?)
+        Ok(link.out.push(Role::OneWay, kind as u8, 0, parts)?)
     }
 
     /// Queues a request, behind everything queued for that node before. Parts are as for [`Transport::send`].
-    pub fn ask(&self, to: NodeId, kind: u8, parts: &[Bytes]) -> Result<Asked, RequestError> {
+    pub fn ask(&self, to: NodeId, kind: Kind, parts: &[Bytes]) -> Result<Asked, RequestError> {
         let link = self.inner.link(to).map_err(RequestError::Unreachable)?;
         let (id, answer) = link.pending.register().ok_or(RequestError::LinkLost)?;
         let asked = Asked { link, id, answer };
         asked.link.said();
-        asked.link.out.push(Role::Request, kind, id, parts).map_err(|why| RequestError::Unreachable(why.into()))?;
+        asked
+            .link
+            .out
+            .push(Role::Request, kind as u8, id, parts)
+            .map_err(|why| RequestError::Unreachable(why.into()))?;
         Ok(asked)
     }
 
@@ -314,7 +322,7 @@ impl Transport {
     pub async fn request(
         &self,
         to: NodeId,
-        kind: u8,
+        kind: Kind,
         parts: &[Bytes],
         timeout: Duration,
     ) -> Result<Bytes, RequestError> {

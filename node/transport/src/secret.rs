@@ -35,6 +35,17 @@ const DIALER_HAS_NONE: &str =
 const ACCEPTOR_HAS_NONE: &str =
     "the dialed node has no cluster secret, the dialing one has: every node needs the same --cluster-secret-file";
 
+/// Why a cluster secret file cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub enum InvalidSecret {
+    #[error(transparent)]
+    File(Box<dyn std::error::Error + Send + Sync>),
+    #[error("line {line}: shorter than {SECRET_BYTES_MIN} characters; use random ones")]
+    TooShort { line: usize },
+    #[error("holds {0} secrets, and may hold {SECRETS_MAX}")]
+    TooMany(usize),
+}
+
 /// What nodes of one cluster know, and others do not.
 pub struct ClusterSecret {
     /// Two nodes need one in common.
@@ -53,13 +64,13 @@ impl ClusterSecret {
     ///
     /// # Errors
     /// What is wrong with which line.
-    pub fn parse(text: &str) -> Result<ClusterSecret, String> {
-        let secrets = credentials(text).map_err(|why| why.to_string())?;
+    pub fn parse(text: &str) -> Result<ClusterSecret, InvalidSecret> {
+        let secrets = credentials(text).map_err(|why| InvalidSecret::File(why.into()))?;
         if let Some((number, _)) = secrets.iter().find(|(_, secret)| secret.len() < SECRET_BYTES_MIN) {
-            return Err(format!("line {number}: shorter than {SECRET_BYTES_MIN} characters; use random ones"));
+            return Err(InvalidSecret::TooShort { line: *number });
         }
         if secrets.len() > SECRETS_MAX {
-            return Err(format!("holds {} secrets, and may hold {SECRETS_MAX}", secrets.len()));
+            return Err(InvalidSecret::TooMany(secrets.len()));
         }
         // Release 0.1.0 reads a byte order mark as part of the first secret. Without that key, a rolling upgrade would
         // split a cluster whose file has one.
@@ -102,13 +113,13 @@ fn introduction(own: NodeId) -> [u8; INTRODUCTION_BYTES] {
     let mut introduction = [0; INTRODUCTION_BYTES];
     let (nonce, id) = introduction.split_at_mut(NONCE_BYTES);
     rand::RngCore::fill_bytes(&mut rand::rng(), nonce);
-    id.copy_from_slice(&own.to_le_bytes());
+    id.copy_from_slice(&own.get().to_le_bytes());
     introduction
 }
 
 fn id_in(introduction: &[u8; INTRODUCTION_BYTES]) -> NodeId {
     let [.., a, b, c, d, e, f, g, h] = *introduction;
-    NodeId::from_le_bytes([a, b, c, d, e, f, g, h])
+    NodeId::new(u64::from_le_bytes([a, b, c, d, e, f, g, h]))
 }
 
 /// Whoever has not proved anything yet cannot ban this node's disk.
@@ -200,7 +211,7 @@ mod tests {
             (" \n\n", "the file is empty"),
             ("\n0123456789abcdef\nshort\n", "line 3: shorter than 16 characters; use random ones"),
         ] {
-            assert_eq!(ClusterSecret::parse(text).unwrap_err(), why);
+            assert_eq!(ClusterSecret::parse(text).unwrap_err().to_string(), why);
         }
         let [one, two] =
             ["0123456789abcdef\n", " 0123456789abcdef\r\n"].map(|text| ClusterSecret::parse(text).unwrap());
@@ -208,6 +219,6 @@ mod tests {
         assert!(two.common(b"else", &one.prove(b"said")).is_none());
         assert!(two.common(b"said", b"").is_none());
         let many = "0123456789abcdef\n".repeat(9);
-        assert_eq!(ClusterSecret::parse(&many).unwrap_err(), "holds 9 secrets, and may hold 8");
+        assert_eq!(ClusterSecret::parse(&many).unwrap_err().to_string(), "holds 9 secrets, and may hold 8");
     }
 }

@@ -15,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 use super::buffer::{BufferPool, ReadBuffer};
 use super::credentials::{Credentials, Login};
 use super::writer;
-use crate::{Broker, ConnHandle, Inbound, RouteCache};
+use crate::{Broker, ConnHandle, Inbound, RouteCache, Turn};
 use headwater_host::watched_files::Watched;
 
 /// A publisher pauses at most this long per read for a subscriber that lags.
@@ -32,6 +32,7 @@ struct Session {
     /// The client said that it knows headers.
     headers: bool,
     routes: RouteCache,
+    turn: Turn,
     pings_unanswered: u32,
     crowded: Option<ConnHandle>,
     in_messages: u64,
@@ -94,6 +95,7 @@ pub(super) async fn run(
         pedantic: defaults.pedantic,
         headers: defaults.headers,
         routes: RouteCache::default(),
+        turn: Turn::default(),
         pings_unanswered: 0,
         crowded: None,
         in_messages: 0,
@@ -202,7 +204,7 @@ impl Session {
 
     /// Waits where the node needs time before it reads on, and lets others have their turn.
     async fn between_turns(&mut self, buffer: &ReadBuffer) {
-        if let Some(room) = self.broker.jetstream().and_then(|js| js.room()) {
+        if let Some(room) = self.broker.jetstream().and_then(|js| js.backpressure(std::mem::take(&mut self.turn))) {
             room.await;
         }
         if let Some(crowded) = self.crowded.take() {
@@ -279,13 +281,13 @@ impl Session {
             }
             ClientOp::Sub { subject, queue, sid } => {
                 self.subscriptions_changed = true;
-                if let Err(error) = self.broker.subscribe(&self.conn, subject, queue, sid) {
+                if let Err(error) = self.conn.0.router.subscribe(&self.conn, subject, queue, sid) {
                     return self.tell(error);
                 }
             }
             ClientOp::Unsub { sid, max } => {
                 self.subscriptions_changed = true;
-                self.broker.unsubscribe(&self.conn, sid, max);
+                self.conn.0.router.unsubscribe(&self.conn, sid, max);
             }
             ClientOp::Ping => {
                 self.conn.send_control(encode::pong);
@@ -322,7 +324,7 @@ impl Session {
             return;
         }
         self.confirm();
-        if let Some(crowded) = self.broker.publish_from(&self.conn, &mut self.routes, msg) {
+        if let Some(crowded) = self.conn.0.router.publish_from(&mut self.turn, &self.conn, &mut self.routes, msg) {
             self.crowded = Some(crowded);
         }
     }

@@ -482,7 +482,7 @@ impl JetStream for Recorder {
         }
         true
     }
-    fn publish(&self, from: Option<&ConnHandle>, stream: u64, msg: &Inbound<'_>) -> bool {
+    fn publish(&self, from: Option<&ConnHandle>, stream: StreamId, msg: &Inbound<'_>) -> bool {
         if self.leaderless.load(Ordering::Relaxed) {
             return false;
         }

@@ -1,11 +1,12 @@
 //! Tells a push consumer when a subscription to its deliver subject begins or ends, on any node.
 
+use headwater_core::ids::StreamId;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use super::Taker;
-use crate::Broker;
+use crate::Router;
 
 /// Called under the interest lock, so it must not call the broker.
 type OnChange = Arc<dyn Fn() + Send + Sync>;
@@ -23,14 +24,14 @@ impl Watches {
 
 /// Ends the watch when dropped.
 pub struct Watch {
-    broker: Broker,
+    router: Router,
     subject: Box<[u8]>,
     on_change: OnChange,
 }
 
 impl Drop for Watch {
     fn drop(&mut self) {
-        let watches = &mut self.broker.inner.interest.lock().watches.0;
+        let watches = &mut self.router.inner.interest.lock().watches.0;
         let Some(watching) = watches.get_mut(&self.subject) else { return };
         watching.retain(|other| !Arc::ptr_eq(other, &self.on_change));
         if watching.is_empty() {
@@ -39,16 +40,16 @@ impl Drop for Watch {
     }
 }
 
-impl Broker {
+impl Router {
     /// Calls `on_change` whenever a subscription to exactly `subject` begins or ends.
     pub fn watch(&self, subject: &[u8], on_change: OnChange) -> Watch {
         self.inner.interest.lock().watches.0.entry(subject.into()).or_default().push(Arc::clone(&on_change));
-        Watch { broker: self.clone(), subject: subject.into(), on_change }
+        Watch { router: self.clone(), subject: subject.into(), on_change }
     }
 
     /// Whether exactly `subject` has a subscriber in `group`, or a plain one without a group. A wildcard does not
     /// count, as in nats-server: watching `>` must not drain push consumers. Nor does their own stream, `origin`.
-    pub fn is_bound(&self, origin: u64, subject: &[u8], group: Option<&[u8]>) -> bool {
+    pub fn is_bound(&self, origin: StreamId, subject: &[u8], group: Option<&[u8]>) -> bool {
         let interest = self.inner.interest.lock();
         interest.index.literal_subscribers(subject, group).iter().any(|taker| match taker {
             Taker::Client(_) => true,

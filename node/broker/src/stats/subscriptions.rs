@@ -14,7 +14,8 @@ impl Broker {
     /// How many client subscriptions match the subject `test` (all, without one), and one page of them.
     pub fn list_subscriptions(&self, test: Option<&str>, paging: Paging) -> (usize, Vec<SubscriptionDetail>) {
         // Matching and formatting happen outside the lock, which every publish needs.
-        let mut all: Vec<Arc<Subscription>> = self.inner.interest.lock().clients.iter().flatten().cloned().collect();
+        let mut all: Vec<Arc<Subscription>> =
+            self.global.inner.interest.lock().clients.iter().flatten().cloned().collect();
         if let Some(test) = test {
             all.retain(|subscription| subject::matches(&subscription.filter, test.as_bytes()));
         }
@@ -25,7 +26,7 @@ impl Broker {
     pub fn peer_subscriptions(&self, node: NodeId) -> Vec<(String, Option<String>)> {
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         let mut found = Vec::new();
-        self.inner.interest.lock().index.for_each(|filter, queue, taker| {
+        self.global.inner.interest.lock().index.for_each(|filter, queue, taker| {
             if *taker == Taker::Peer(node) {
                 found.push((text(filter), queue.map(text)));
             }

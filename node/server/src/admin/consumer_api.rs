@@ -118,7 +118,7 @@ enum Leader {
 /// The node that answers for a stream's consumers. Only the catalog's leader may say that there is no such stream.
 fn leader(context: &Context, account: &str, stream: &str) -> Result<Leader, Refusal> {
     check_account(account, stream)?;
-    let id = context.meta.read(|c| c.stream_by_name(&StreamKey::new(ACCOUNT, stream)).map(|entry| entry.id.get()));
+    let id = context.meta.read(|c| c.stream_by_name(&StreamKey::new(ACCOUNT, stream)).map(|entry| entry.id));
     match id.map(|id| context.streams.owner(id)) {
         Some(Owner::Here(replica)) if replica.leads_alone() => Ok(Leader::Here(replica)),
         Some(Owner::Node(node)) => Ok(Leader::At(node)),

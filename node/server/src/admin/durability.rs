@@ -74,7 +74,7 @@ async fn grant(context: &Context, replica: &Arc<StreamReplica>, step: &Durabilit
         return Err(stale(step.generation, generation));
     }
     let names = context.node_names();
-    let is_named = |id: &RaftNodeId| names.get(&id.get()).is_some_and(|n| n == node);
+    let is_named = |id: &RaftNodeId| names.get(&id).is_some_and(|n| n == node);
     let Some(voter) = replica.voters().into_iter().find(is_named) else {
         return Err(Refusal::conflict("not_a_voter", format!("{node} does not vote in {}", replica.spec.name)));
     };

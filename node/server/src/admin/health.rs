@@ -8,7 +8,6 @@ use std::sync::atomic::Ordering;
 use axum::Json;
 use axum::extract::{Query, State};
 use axum::http::StatusCode;
-use headwater_core::ids::RaftNodeId;
 use headwater_crds::ReplicaPhase;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -140,7 +139,7 @@ pub(super) async fn readyz(State(admin): State<Arc<Admin>>) -> Health {
         return health;
     }
     let meta = &admin.context.meta;
-    let is_known = meta.read(|c| c.node_by_incarnation(RaftNodeId::new(admin.context.node_id)).is_some());
+    let is_known = meta.read(|c| c.node_by_incarnation(admin.context.node_id).is_some());
     let has_leader = meta.state().is_some_and(|state| state.has_leader()) || reach::serves_a_stream(&admin.context);
     let health = ready(meta.replica.failure(), has_leader, is_known);
     match reach::awaited_peer(&admin.context) {

@@ -288,7 +288,7 @@ pub(super) fn meta_cluster(context: &Context) -> Value {
         "leader": state.leader.and_then(|id| names.get(&id)),
         "peer": format!("{:x}", context.node_id),
         "cluster_size": state.members.nodes.len(),
-        "pending": state.accepted.saturating_sub(state.applied),
+        "pending": state.applied.lag_behind(state.accepted),
         "replicas": peers_of(context, &state),
     })
 }

@@ -28,7 +28,7 @@ pub(super) async fn post(State(admin): State<Arc<Admin>>, call: Call) -> Result<
 
 /// Hands over if `from` is this node; otherwise names the node that must.
 pub(crate) async fn transfer(context: &Arc<Context>, body: &LeadershipTransfer) -> Result<Taken, Refusal> {
-    let known = |name: &str| context.meta.read(|c| c.node(&NodeName::new(name)).map(|n| n.incarnation.get()));
+    let known = |name: &str| context.meta.read(|c| c.node(&NodeName::new(name)).map(|n| n.incarnation));
     let from = known(&body.from).ok_or_else(|| Refusal::not_found(format!("there is no node {}", body.from)))?;
     if let Some(to) = &body.to
         && known(to).is_none()

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use axum::Json;
 use axum::extract::State;
+use headwater_core::ids::RaftNodeId;
 use headwater_plan::wire::Maintenance;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
@@ -90,10 +91,10 @@ async fn hand_over_all(context: &Arc<Context>) {
         tracing::debug!(stream = replica.spec.name, why, "still led here; tried again");
     }
     let Some(raft) = context.meta.raft().filter(|_| context.meta.leads()) else { return };
-    let up = |id: &u64| *id != context.node_id && context.transport.is_up(*id);
+    let up = |id: &RaftNodeId| *id != context.node_id && context.transport.is_up(*id);
     let Some(to) = raft.state().members.voters().into_iter().find(up) else { return };
     if let Err(why) = raft.transfer_leader(to, Duration::from_secs(2)).await {
-        tracing::debug!(why, "the catalogue is still led here; tried again");
+        tracing::debug!(%why, "the catalogue is still led here; tried again");
     }
 }
 

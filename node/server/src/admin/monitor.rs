@@ -115,7 +115,7 @@ pub(super) async fn varz(State(admin): State<Arc<Admin>>) -> Json<Value> {
 fn connect_urls(context: &Context) -> Vec<String> {
     let mut nodes: Vec<_> = context.meta.read(|c| {
         let members = c.nodes().filter(|n| n.state != NodeState::Removed);
-        members.map(|n| (n.incarnation.get(), reachable(n, &n.addresses.client))).collect()
+        members.map(|n| (n.incarnation, reachable(n, &n.addresses.client))).collect()
     });
     nodes.retain(|(id, _)| *id == context.node_id || context.transport.is_up(*id));
     nodes.sort_by_key(|(id, _)| *id != context.node_id);

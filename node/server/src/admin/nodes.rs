@@ -14,6 +14,7 @@ use headwater_core::catalog::{
     Catalog, CatalogCommand, CatalogResponse, FenceNumber, NodeEntry, NodeName, NodeState, Replica, StreamEntry,
 };
 use headwater_core::format_level::FormatLevel;
+use headwater_core::ids::RaftNodeId;
 use headwater_plan::wire::{self, CatalogueRole, NodeChange, NodeReport, NodesReport, StreamWait};
 use serde_json::json;
 
@@ -128,8 +129,8 @@ fn wire_state(state: NodeState) -> wire::NodeState {
 }
 
 fn describe(context: &Context, catalog: &Catalog, node: &NodeEntry) -> NodeReport {
-    let id = node.incarnation.get();
-    let is_up = |id: u64| id == context.node_id || context.transport.is_up(id);
+    let id = node.incarnation;
+    let is_up = |id: RaftNodeId| id == context.node_id || context.transport.is_up(id);
     let catalogue = match context.meta.state() {
         Some(state) if state.members.voters().contains(&id) => CatalogueRole::Voter,
         Some(state) if state.members.nodes.contains(&id) => CatalogueRole::Learner,
@@ -137,7 +138,7 @@ fn describe(context: &Context, catalog: &Catalog, node: &NodeEntry) -> NodeRepor
     };
     let held = || catalog.streams().filter(|stream| stream.replica_on(node.name.as_str()).is_some());
     let down: BTreeSet<NodeName> =
-        catalog.nodes().filter(|node| !is_up(node.incarnation.get())).map(|node| node.name.clone()).collect();
+        catalog.nodes().filter(|node| !is_up(node.incarnation)).map(|node| node.name.clone()).collect();
     let wait = |stream: &StreamEntry| StreamWait {
         account: stream.key.account.clone(),
         stream: stream.key.name.clone(),
@@ -151,7 +152,7 @@ fn describe(context: &Context, catalog: &Catalog, node: &NodeEntry) -> NodeRepor
     };
     NodeReport {
         name: node.name.to_string(),
-        node_id: id,
+        node_id: id.get(),
         state: wire_state(node.state),
         client: node.addresses.client.clone(),
         cluster: node.addresses.cluster.clone(),

@@ -14,7 +14,6 @@ use axum::http::{Method, StatusCode};
 use axum::response::Response;
 use bytes::{Buf, Bytes};
 use headwater_core::catalog::{NodeEntry, NodeState};
-use headwater_core::ids::RaftNodeId;
 use headwater_plan::wire::ErrorBody;
 use headwater_protocol::json;
 use serde::{Deserialize, Serialize};
@@ -24,10 +23,8 @@ use super::Admin;
 use super::call::Call;
 use super::error::Refusal;
 use crate::node::Context;
-use headwater_transport::{NodeId, RequestError};
+use headwater_transport::{Kind, NodeId, RequestError};
 
-/// The request's kind on the peer link.
-pub(crate) const KIND: u8 = 0x2c;
 /// Longest wait for the other node: it may have to wait for its quorum.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(12);
 /// Largest answer that is passed on (bytes). A report is about 500 bytes a group.
@@ -68,7 +65,7 @@ async fn ask(
     let body = String::from_utf8(body.to_vec()).map_err(|_| PeerError::Refused("the body is not JSON".to_owned()))?;
     let call = PeerCall { method: method.to_string(), path: path.to_owned(), body };
     let call = Bytes::from(serde_json::to_vec(&call).expect("plain data"));
-    let mut answer = context.transport.request(node, KIND, &[call], limit).await?;
+    let mut answer = context.transport.request(node, Kind::AdminCall, &[call], limit).await?;
     let malformed = || PeerError::Malformed("no status".to_owned());
     if answer.len() < 2 {
         return Err(malformed());
@@ -129,7 +126,7 @@ impl Admin {
     /// Passes a call on, once.
     pub(super) async fn forward(self: &Arc<Self>, call: &Call, node: NodeId) -> Result<Response, Refusal> {
         let context = &self.context;
-        let entry = context.meta.read(|c| c.node_by_incarnation(RaftNodeId::new(node)).cloned());
+        let entry = context.meta.read(|c| c.node_by_incarnation(node).cloned());
         let Some(NodeEntry { name, .. }) = entry.filter(|n| n.state != NodeState::Removed) else {
             return Err(Refusal::no_leader(format!("node {node} leads, and the catalogue does not know it")));
         };

@@ -55,7 +55,7 @@ async fn catalogue(admin: &Arc<Admin>, body: &GroupRecover, order: &Order, call:
     let context = &admin.context;
     let plan = regroup::plan_catalogue(context, order).await?;
     if plan.source.as_str() != context.config.name {
-        return admin.forward(call, plan.source_id.get()).await;
+        return admin.forward(call, plan.source_id).await;
     }
     let mut answer = answer(meta::GROUP, "", &plan);
     answer.lost_streams = context.meta.read(|c| {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
-use headwater_core::ids::{LogIndex, StreamId};
+use headwater_core::ids::{LogIndex, RaftNodeId, StreamId};
 use headwater_crds::{ReplicaPhase, ReplicaRole, SyncMode};
 use headwater_plan::wire::{
     DetailedReport, Durability, GroupReport, Loss, NodeDetails, RecoveryReport, ReplicaDetails, Snapshot, Voter,
@@ -53,7 +53,7 @@ pub(crate) fn report(context: &Arc<Context>) -> RecoveryReport {
     RecoveryReport {
         cluster_id: context.identity.cluster_id().unwrap_or_default(),
         node: context.config.name.clone(),
-        node_id: context.node_id,
+        node_id: context.node_id.get(),
         boot_id: context.boot_id.clone(),
         groups,
         space: context.space.report(),
@@ -99,7 +99,7 @@ fn unopened_report(context: &Context, id: StreamId, why: Option<String>) -> Opti
 
 fn meta_report(context: &Context) -> GroupReport {
     let names = context.node_names();
-    let name = |id: u64| match names.get(&id) {
+    let name = |id: RaftNodeId| match names.get(&id) {
         Some(name) => name.clone(),
         None if id == context.node_id => context.config.name.clone(),
         None => id.to_string(),
@@ -118,12 +118,12 @@ fn meta_report(context: &Context) -> GroupReport {
         persisted,
         stored: persisted,
         applied: applied.max(persisted),
-        committed: raft.as_ref().map_or(applied, |r| r.committed).max(applied).min(accepted),
+        committed: raft.as_ref().map_or(applied, |r| r.committed.get()).max(applied).min(accepted),
         accepted,
         synced: at(wal.synced).min(accepted),
         written: at(wal.written).min(accepted),
     };
-    let voters: Vec<u64> = raft.as_ref().map_or_else(Vec::new, |r| r.members.voters().into_iter().collect());
+    let voters: Vec<RaftNodeId> = raft.as_ref().map_or_else(Vec::new, |r| r.members.voters().into_iter().collect());
     let learners = raft.as_ref().map_or_else(Vec::new, |r| {
         r.members.nodes.iter().filter(|id| !voters.contains(id)).map(|id| name(*id)).collect()
     });
@@ -134,7 +134,7 @@ fn meta_report(context: &Context) -> GroupReport {
         account: String::new(),
         role: raft.as_ref().map_or(ReplicaRole::Unknown, |r| report::role(r.role)),
         leader: raft.as_ref().and_then(|r| r.leader).map(name),
-        term: raft.as_ref().map_or(0, |r| r.term),
+        term: raft.as_ref().map_or(0, |r| r.term.get()),
         watermarks,
         snapshot: Some(Snapshot { index: persisted, r#async: false, missing: 0 }),
         phase,
@@ -148,7 +148,13 @@ fn meta_report(context: &Context) -> GroupReport {
         quorum_acked_ms: raft.as_ref().and_then(|r| r.quorum_ack_ms),
         voters: voters
             .iter()
-            .map(|id| Voter { node: name(*id), node_id: *id, effective: META_DURABILITY, generation: 0, granted: None })
+            .map(|id| Voter {
+                node: name(*id),
+                node_id: id.get(),
+                effective: META_DURABILITY,
+                generation: 0,
+                granted: None,
+            })
             .collect(),
         learners,
     }

@@ -49,7 +49,11 @@ async fn as_leader(context: &Arc<Context>, name: &str) -> Result<ReplaceCheck, R
     let peers = context.transport.peers().into_iter().map(|hello| hello.node_id).collect::<Vec<_>>();
     let earlier = collect(context, peers).await;
     tokio::time::sleep(IN_FLIGHT).await;
-    let answered = earlier.iter().map(|report| report.node_id).filter(|id| *id != context.node_id).collect::<Vec<_>>();
+    let answered = earlier
+        .iter()
+        .map(|report| RaftNodeId::new(report.node_id))
+        .filter(|id| *id != context.node_id)
+        .collect::<Vec<_>>();
     let reports = collect(context, answered).await;
 
     // The catalog is read last, so that a stream created meanwhile is not overlooked.
@@ -67,12 +71,11 @@ async fn as_leader(context: &Arc<Context>, name: &str) -> Result<ReplaceCheck, R
         held: is_held(stream, name, incarnation),
     };
     context.meta.read(|c| groups.extend(c.streams().map(placed)));
-    let up =
-        reports.iter().any(|report| report.node_id == incarnation.get()) || context.transport.is_up(incarnation.get());
+    let up = reports.iter().any(|report| report.node_id == incarnation.get()) || context.transport.is_up(incarnation);
     Ok(redundancy::check(name, up, &groups, &earlier, &reports))
 }
 
-async fn collect(context: &Arc<Context>, peers: Vec<u64>) -> Vec<RecoveryReport> {
+async fn collect(context: &Arc<Context>, peers: Vec<RaftNodeId>) -> Vec<RecoveryReport> {
     let asked = peers.into_iter().map(|id| peer::get::<RecoveryReport>(context, id, "/v1/recovery", REPORT_TIMEOUT));
     let mut reports: Vec<RecoveryReport> = join_all(asked).await.into_iter().flatten().collect();
     reports.push(recovery::report(context));

@@ -33,7 +33,7 @@ async fn ask(admin: &Admin) -> Reports {
     let context = &admin.context;
     let others: Vec<(String, NodeId)> = context.meta.read(|c| {
         let others = c.nodes().filter(|n| n.state != NodeState::Removed && n.name.as_str() != context.config.name);
-        others.map(|n| (n.name.as_str().to_owned(), n.incarnation.get())).collect()
+        others.map(|n| (n.name.as_str().to_owned(), n.incarnation)).collect()
     });
     let asked = others.into_iter().map(|(name, node)| async move {
         let report = peer::get(context, node, "/v1/recovery", DEADLINE).await;

@@ -8,6 +8,7 @@ use axum::Json;
 use axum::extract::{Path, State};
 use headwater_core::catalog::{CatalogCommand, CatalogResponse, NodeName, NodeState, Topology};
 use headwater_core::format_level::FormatLevel;
+use headwater_core::ids::StreamId;
 use headwater_plan::topology::{BalancePause, NodeSpread, NodeTopology, TopologyReport, concentrations};
 
 use super::Admin;
@@ -31,7 +32,7 @@ pub(super) async fn get(State(admin): State<Arc<Admin>>) -> Json<TopologyReport>
         }
         let mut nodes = Vec::new();
         for node in c.nodes().filter(|node| node.state != NodeState::Removed) {
-            if catalog_voters.contains(&node.incarnation.get()) {
+            if catalog_voters.contains(&node.incarnation) {
                 groups.entry("").or_default().insert(node.name.as_str());
             }
             nodes.push(NodeSpread {
@@ -39,7 +40,7 @@ pub(super) async fn get(State(admin): State<Arc<Admin>>) -> Json<TopologyReport>
                 effective: to_wire(c.topology(&node.name)),
                 assigned: to_wire(c.assigned_topology(&node.name)),
                 replicas: c.replicas_on(&node.name) as u64,
-                leaders: leaders.get(&node.incarnation.get()).copied().unwrap_or(0),
+                leaders: leaders.get(&node.incarnation).copied().unwrap_or(0),
             });
         }
         let domains = nodes.iter().map(|node| (node.name.clone(), node.effective.clone())).collect();
@@ -48,8 +49,8 @@ pub(super) async fn get(State(admin): State<Arc<Admin>>) -> Json<TopologyReport>
 }
 
 fn leader_counts(context: &Context) -> HashMap<NodeId, u64> {
-    let streams: Vec<u64> =
-        context.meta.read(|c| c.streams().filter(|s| s.is_replicated()).map(|s| s.id.get()).collect());
+    let streams: Vec<StreamId> =
+        context.meta.read(|c| c.streams().filter(|s| s.is_replicated()).map(|s| s.id).collect());
     let mut counts = HashMap::new();
     for stream in streams {
         let leader = match context.streams.owner(stream) {

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
-use headwater_core::ids::StreamId;
+use headwater_core::ids::{StreamId, Term};
 use parking_lot::Mutex;
 
 /// How long the balancer respects a transfer that names no single stream or no target.
@@ -14,7 +14,7 @@ pub(crate) struct Holds {
     paused_until: Mutex<Option<Instant>>,
     maintenance_until: Mutex<Option<Instant>>,
     /// The pinned term, and when the pin expires.
-    pins: Mutex<HashMap<StreamId, (u64, Option<Instant>)>>,
+    pins: Mutex<HashMap<StreamId, (Term, Option<Instant>)>>,
 }
 
 impl Holds {
@@ -33,11 +33,11 @@ impl Holds {
         *self.paused_until.lock() > now || *self.maintenance_until.lock() > now
     }
 
-    pub(super) fn pin(&self, stream: StreamId, term: u64, expires: bool) {
+    pub(super) fn pin(&self, stream: StreamId, term: Term, expires: bool) {
         self.pins.lock().insert(stream, (term, expires.then(|| Instant::now() + AFTER_TRANSFER)));
     }
 
-    pub(super) fn is_pinned(&self, stream: StreamId, term: u64) -> bool {
+    pub(super) fn is_pinned(&self, stream: StreamId, term: Term) -> bool {
         let pin = self.pins.lock().get(&stream).copied();
         pin.is_some_and(|(pinned, until)| pinned == term && until.is_none_or(|until| until > Instant::now()))
     }

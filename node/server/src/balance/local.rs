@@ -4,6 +4,7 @@ use std::collections::HashMap;
 
 use headwater_core::balance::{Leadership, Mode, Move, NodeLoad};
 use headwater_core::catalog::{CatalogCommand, CatalogResponse, NodeName, Replica};
+use headwater_core::ids::RaftNodeId;
 
 use crate::node::Context;
 use crate::stream::StreamReplica;
@@ -18,7 +19,7 @@ fn mode(context: &Context) -> Mode {
 }
 
 pub(super) fn report(context: &Context) -> NodeLoad {
-    context.holds.retain_pins(|stream| context.streams.local(stream.get()).is_some());
+    context.holds.retain_pins(|stream| context.streams.local(stream).is_some());
     let names = context.node_names();
     let mut load = NodeLoad {
         boot_id: context.boot_id.clone(),
@@ -37,22 +38,22 @@ pub(super) fn report(context: &Context) -> NodeLoad {
     load
 }
 
-fn leadership(context: &Context, replica: &StreamReplica, names: &HashMap<u64, String>) -> Option<Leadership> {
+fn leadership(context: &Context, replica: &StreamReplica, names: &HashMap<RaftNodeId, String>) -> Option<Leadership> {
     if !replica.leads() {
         return None;
     }
     let state = replica.raft_state()?;
-    let is_current = |voter: &u64| {
-        *voter != replica.spec.raft_id.get()
+    let is_current = |voter: &RaftNodeId| {
+        *voter != replica.spec.raft_id
             && state.heard_ms.iter().any(|(id, ms)| id == voter && *ms < SILENCE_MS_MAX)
-            && state.matched.iter().any(|(id, at)| id == voter && at + LAG_ENTRIES_MAX >= state.committed)
+            && state.matched.iter().any(|(id, at)| id == voter && at.lag_behind(state.committed) <= LAG_ENTRIES_MAX)
     };
     let current = state.members.voters().into_iter().filter(is_current);
     let followers = current.filter_map(|voter| names.get(&voter).cloned()).map(NodeName::new).collect();
     let bytes = replica.lock().state.bytes();
     Some(Leadership {
         stream: replica.spec.stream,
-        term: state.term,
+        term: state.term.get(),
         bytes,
         is_pinned: context.holds.is_pinned(replica.spec.stream, state.term),
         is_busy: is_changing_durability(replica),
@@ -69,7 +70,7 @@ pub(super) fn is_changing_durability(replica: &StreamReplica) -> bool {
 
 /// Makes a move, unless what it was planned from has changed.
 pub(super) async fn execute(context: &Context, planned: &Move) -> Result<(), String> {
-    let replica = context.streams.local(planned.stream.get()).ok_or("the stream has no replica here")?;
+    let replica = context.streams.local(planned.stream).ok_or("the stream has no replica here")?;
     let names = context.node_names();
     let led = leadership(context, &replica, &names);
     let led = led.filter(|led| led.term == planned.term).ok_or("the leader has changed")?;

@@ -100,7 +100,7 @@ pub(super) fn validate(args: NodeArgs) -> Result<NodeConfig, Vec<String>> {
 
     let cluster_secret = args.cluster_secret_file.map(|path| {
         let file = WatchedFile { flag: "--cluster-secret-file", path: path.into() };
-        Watched::open(vec![file], |texts| Ok(ClusterSecret::parse(&texts[0])?))
+        Watched::open(vec![file], |texts| Ok(ClusterSecret::parse(&texts[0]).map_err(|why| why.to_string())?))
     });
     let secrets_backup = args.secrets_backup_file.filter(|path| !path.is_empty()).map(PathBuf::from);
     if secrets_backup.is_some() && cluster_secret.is_none() {

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use headwater_core::format_level::FormatLevel;
+use headwater_core::ids::RaftNodeId;
 use headwater_core::stream::StorageKind;
 use headwater_protocol::api::account::{AccountInfo, AccountLimits, ApiStats};
 use headwater_protocol::api::envelope::Success;
@@ -12,10 +13,11 @@ use headwater_protocol::api::error;
 use headwater_protocol::api::page::StreamListRequest;
 use headwater_protocol::api::route::ApiRoute;
 use headwater_protocol::api::stream_config::Storage;
+use headwater_transport::Kind;
 use serde::{Deserialize, Serialize};
 
 use super::api::{Answer, ok};
-use super::{kind, stream_info};
+use super::stream_info;
 use crate::node::Context;
 
 /// A node that takes longer to report its usage is left out.
@@ -43,7 +45,7 @@ async fn led_here(context: &Context) -> Usage {
     while context.started.elapsed() < USAGE_TIMEOUT
         && let Some((id, _)) = opening()
     {
-        context.streams.progress(Some(id.get())).await;
+        context.streams.progress(Some(id)).await;
     }
     let mut usage = Usage::default();
     for replica in context.streams.all_local().iter().filter(|replica| replica.leads() && replica.leads_alone()) {
@@ -53,7 +55,7 @@ async fn led_here(context: &Context) -> Usage {
     usage
 }
 
-/// Answers [`kind::USAGE`].
+/// Answers [`Kind::Usage`].
 pub(crate) async fn serve_usage(context: &Context) -> Vec<Bytes> {
     vec![serde_json::to_vec(&led_here(context).await).expect("plain data").into()]
 }
@@ -61,7 +63,7 @@ pub(crate) async fn serve_usage(context: &Context) -> Vec<Bytes> {
 /// The usage of all streams, with one request per node.
 async fn by_node(context: &Context) -> Vec<Usage> {
     let asked = context.transport.peers().into_iter().map(|peer| async move {
-        let body = context.transport.request(peer.node_id, kind::USAGE, &[], USAGE_TIMEOUT).await.ok()?;
+        let body = context.transport.request(peer.node_id, Kind::Usage, &[], USAGE_TIMEOUT).await.ok()?;
         serde_json::from_slice::<Usage>(&body).ok()
     });
     let (here, peers) = tokio::join!(led_here(context), futures::future::join_all(asked));
@@ -99,7 +101,7 @@ pub(crate) async fn info(context: &Arc<Context>, route: &ApiRoute<'_>) -> Answer
 pub(crate) async fn meta_stepdown(context: &Arc<Context>, route: &ApiRoute<'_>) -> Answer {
     let Some(raft) = context.meta.raft() else { return Err(error::CLUSTER_NOT_AVAILABLE) };
     let state = raft.state();
-    let up = |id: &u64| *id != context.node_id && context.transport.is_up(*id);
+    let up = |id: &RaftNodeId| *id != context.node_id && context.transport.is_up(*id);
     let Some(to) = state.members.voters().into_iter().find(up) else { return Err(error::CLUSTER_NO_PEERS) };
     match raft.transfer_leader(to, Duration::from_secs(5)).await {
         Ok(true) => ok(route, &Success::YES),

@@ -4,16 +4,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
+use headwater_core::ids::Account;
 use headwater_protocol::api::envelope;
 use headwater_protocol::api::error::{self, ApiError};
 use headwater_protocol::api::level;
 use headwater_protocol::api::route::ApiRoute;
 
 use super::held::OwnedMessage;
-use super::{account, consumers, events, kind, messages, requests, stream_info, streams};
+use super::{account, consumers, events, messages, requests, stream_info, streams};
 use crate::node::{Context, Owner};
 use headwater_broker::{ConnHandle, Inbound};
-use headwater_transport::{NodeId, RequestError};
+use headwater_transport::{Kind, NodeId, RequestError};
 
 /// A request is passed on at most so often: leadership may move while it travels.
 const HOPS_MAX: u8 = 3;
@@ -46,7 +47,12 @@ pub(crate) fn serve_client(context: &Arc<Context>, from: Option<&ConnHandle>, ms
             make_visible(&context, &route).await;
         }
         if let Some(reply) = msg.reply {
-            context.broker.publish(&Inbound { subject: reply, reply: None, headers: &[], payload: &body });
+            context.broker.router(&Account::GLOBAL).publish(&Inbound {
+                subject: reply,
+                reply: None,
+                headers: &[],
+                payload: &body,
+            });
         }
         // Stored messages stay out of the audit trail.
         if failed || !matches!(route, ApiRoute::StreamMsgGet { .. }) {
@@ -93,13 +99,13 @@ async fn call(context: &Arc<Context>, hops: u8, subject: &[u8], headers: &[u8], 
             },
             Place::Node(node) if hops < HOPS_MAX => {
                 let request = encode(hops + 1, subject, headers, payload);
-                match context.transport.request(node, kind::API_CALL, &[request], CALL_PATIENCE).await {
+                match context.transport.request(node, Kind::ApiCall, &[request], CALL_PATIENCE).await {
                     Ok(body) if !body.is_empty() => return body,
                     Ok(_) => {}
                     Err(RequestError::LinkLost | RequestError::Timeout) if !is_repeatable(&route) => {
                         return fail(&error::outcome_unknown());
                     }
-                    Err(error) => tracing::debug!(%error, node, "api call to a peer failed"),
+                    Err(error) => tracing::debug!(%error, %node, "api call to a peer failed"),
                 }
             }
             Place::Node(_) | Place::Nobody => {}

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use headwater_core::consumer::{Ack, AckVerb, GroupRequest, PullRequest};
-use headwater_core::ids::{ConsumerSeq, StreamSeq};
+use headwater_core::ids::{Account, ConsumerSeq, StreamSeq};
 use headwater_protocol::ack::{AckKind, AckSubject, FlowSubject, parse_kind};
 use headwater_protocol::api::route::ApiRoute;
 use headwater_protocol::pull;
@@ -69,7 +69,12 @@ fn take_ack(context: &Context, replica: &StreamReplica, ack: &AckSubject<'_>, ms
         (_, AckKind::Next(payload), _) => take_pull(context, replica, ack.consumer, &Inbound { payload, ..*msg }),
         // It changes nothing, and whoever asks hears that it came, as from nats-server.
         (_, AckKind::Unknown, Some(reply)) => {
-            context.broker.publish(&Inbound { subject: reply, reply: None, headers: &[], payload: &[] });
+            context.broker.router(&Account::GLOBAL).publish(&Inbound {
+                subject: reply,
+                reply: None,
+                headers: &[],
+                payload: &[],
+            });
             true
         }
         _ => true,
@@ -85,7 +90,12 @@ fn take_pull(context: &Context, replica: &StreamReplica, consumer: &str, msg: &I
         None => pull.map(|(request, group)| pump.pull_in_group(request, group, headwater_host::clock::now())),
     });
     if let Some(Err(status)) = &taken {
-        context.broker.publish(&Inbound { subject: reply, reply: None, headers: status, payload: &[] });
+        context.broker.router(&Account::GLOBAL).publish(&Inbound {
+            subject: reply,
+            reply: None,
+            headers: status,
+            payload: &[],
+        });
     }
     taken.is_some()
 }
@@ -125,7 +135,12 @@ pub(super) fn tell_expired(context: &Context, msg: &Inbound<'_>) {
     let Ok(mut pull) = pull::PullRequest::parse_grouped(msg.headers, msg.payload) else { return };
     pull.expires = -1;
     if let (Some(reply), Some(status)) = (msg.reply, pull.over_before_it_began()) {
-        context.broker.publish(&Inbound { subject: reply, reply: None, headers: &status, payload: &[] });
+        context.broker.router(&Account::GLOBAL).publish(&Inbound {
+            subject: reply,
+            reply: None,
+            headers: &status,
+            payload: &[],
+        });
     }
 }
 

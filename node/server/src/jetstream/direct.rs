@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use headwater_core::ids::{StreamSeq, Timestamp};
+use headwater_core::ids::{Account, StreamSeq, Timestamp};
 use headwater_core::stream::{Damaged, Records, StreamState};
 use headwater_protocol::api::level;
 use headwater_protocol::api::route::ApiRoute;
@@ -55,7 +55,12 @@ impl<'a> Outbox<'a> {
             held.push((headers.to_vec(), payload.to_vec()));
             return true;
         }
-        self.context.broker.publish(&Inbound { subject: self.reply, reply: None, headers, payload })
+        self.context.broker.router(&Account::GLOBAL).publish(&Inbound {
+            subject: self.reply,
+            reply: None,
+            headers,
+            payload,
+        })
     }
 
     fn take(self) -> Vec<Held> {
@@ -73,7 +78,12 @@ async fn release(context: &Context, replica: &Arc<StreamReplica>, reply: &[u8], 
         return;
     }
     for (headers, payload) in held {
-        context.broker.publish(&Inbound { subject: reply, reply: None, headers: &headers, payload: &payload });
+        context.broker.router(&Account::GLOBAL).publish(&Inbound {
+            subject: reply,
+            reply: None,
+            headers: &headers,
+            payload: &payload,
+        });
     }
 }
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use futures::future::BoxFuture;
+use headwater_core::ids::{Account, StreamId};
 use headwater_protocol::api::route::ApiRoute;
 use parking_lot::Mutex;
 
@@ -15,7 +16,7 @@ use super::{api, consumer_input};
 use crate::node::{Context, Owner};
 use crate::stream::forward::read_batch;
 use crate::stream::{StreamReplica, reads};
-use headwater_broker::{ConnHandle, Inbound, JetStream};
+use headwater_broker::{ConnHandle, Inbound, JetStream, Turn};
 use headwater_transport::NodeId;
 
 /// A connection waits at most this long for room before it is read on. Then its publishes are refused while there is
@@ -79,7 +80,7 @@ impl Service {
 }
 
 impl JetStream for Service {
-    fn service(&self, from: Option<&ConnHandle>, msg: &Inbound<'_>) -> bool {
+    fn service(&self, _turn: &mut Turn, _account: &Account, from: Option<&ConnHandle>, msg: &Inbound<'_>) -> bool {
         let context = &self.context;
         if consumer_input::is_response(msg.subject) {
             return to_stream(context, msg, Origin::Client(from.cloned()), |key| self.note_held(key));
@@ -96,7 +97,14 @@ impl JetStream for Service {
         }
     }
 
-    fn publish(&self, from: Option<&ConnHandle>, stream: u64, msg: &Inbound<'_>) -> bool {
+    fn publish(
+        &self,
+        _turn: &mut Turn,
+        _account: &Account,
+        from: Option<&ConnHandle>,
+        stream: StreamId,
+        msg: &Inbound<'_>,
+    ) -> bool {
         let context = &self.context;
         let attempt = context.held.in_order(stream, Lane::Publish, || {
             let leader = requests::leader(context, stream);
@@ -115,7 +123,7 @@ impl JetStream for Service {
         self.context.forwards.turn_end(&self.context);
     }
 
-    fn room(&self) -> Option<BoxFuture<'static, ()>> {
+    fn backpressure(&self, _turn: Turn) -> Option<BoxFuture<'static, ()>> {
         let Pressed { replicas, forwards, held } = std::mem::take(&mut *self.pressed.lock());
         let log = self.wrote.swap(false, Ordering::Relaxed) && !self.context.wal.has_room();
         if replicas.is_empty() && forwards.is_none() && held.is_none() && !log {
@@ -241,7 +249,7 @@ pub(crate) fn on_service(context: &Arc<Context>, body: &[u8]) {
 pub(crate) fn on_publish_batch(context: &Arc<Context>, from: NodeId, body: Bytes) {
     let bytes = body.len();
     let Ok((stream, number, messages)) = read_batch(body) else {
-        tracing::warn!(from, "publish batch from a peer does not parse");
+        tracing::warn!(%from, "publish batch from a peer does not parse");
         return;
     };
     let batch = Batch { from, number, messages, bytes };

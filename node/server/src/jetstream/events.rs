@@ -104,7 +104,7 @@ pub(crate) async fn watch_quorums(context: Arc<Context>) {
         let before = std::mem::take(&mut healthy_at);
         for replica in context.streams.all_local().into_iter().filter(|replica| !replica.is_stopped()) {
             let (id, Some(state)) = (replica.spec.stream, replica.raft_state()) else { continue };
-            let is_healthy = state.has_leader() || context.streams.is_starting(id.get());
+            let is_healthy = state.has_leader() || context.streams.is_starting(id);
             match is_healthy.then(Instant::now).or_else(|| before.get(&id).copied()) {
                 Some(at) if at.elapsed() >= QUORUM_LOST_AFTER => quorum_lost(&replica, &state),
                 Some(at) => {
@@ -119,7 +119,7 @@ pub(crate) async fn watch_quorums(context: Arc<Context>) {
 /// The leader announces the loss. If it is gone, the first of the members that can still reach each other does.
 fn quorum_lost(replica: &StreamReplica, state: &GroupState) {
     let (context, stream) = (&replica.context, &replica.spec.name);
-    let mut earlier = state.members.nodes.range(..replica.spec.raft_id.get());
+    let mut earlier = state.members.nodes.range(..replica.spec.raft_id);
     if state.role == Role::Leader || !earlier.any(|id| context.transport.is_up(context.node_of(*id))) {
         let fields = || json!({ "stream": stream, "replicas": members(context, state) });
         advisory::publish(&context.broker, &format!("STREAM.QUORUM_LOST.{stream}"), "stream_quorum_lost", fields);

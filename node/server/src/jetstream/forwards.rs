@@ -4,16 +4,16 @@ use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use headwater_core::ids::StreamId;
 use headwater_protocol::fast_ingest;
 use parking_lot::Mutex;
 
 use super::requests::{is_no_ack, reject_publish};
 use crate::node::Context;
-use crate::stream::acks::PUBLISH_BATCH;
 use crate::stream::forward::{BatchBuilder, Fate, read_acks, read_batch};
 use crate::stream::reads;
 use headwater_broker::{ConnHandle, Inbound};
-use headwater_transport::{NodeId, Transport};
+use headwater_transport::{Kind, NodeId, Transport};
 
 /// A batch is sent when it has this many bytes, or at the end of the turn.
 const BATCH_BYTES: usize = 256 << 10;
@@ -28,7 +28,7 @@ struct Waiting {
 }
 
 struct Open {
-    stream: u64,
+    stream: StreamId,
     number: u64,
     builder: BatchBuilder,
     waiting: Vec<Option<Waiting>>,
@@ -36,7 +36,7 @@ struct Open {
 
 struct Sent {
     node: NodeId,
-    stream: u64,
+    stream: StreamId,
     bytes: usize,
     at: Instant,
     waiting: Vec<Option<Waiting>>,
@@ -44,7 +44,7 @@ struct Sent {
 }
 
 struct Inner {
-    open: HashMap<(NodeId, u64), Open>,
+    open: HashMap<(NodeId, StreamId), Open>,
     sent: HashMap<u64, Sent>,
     /// Starts anywhere: acks of a batch that an earlier boot of this node sent must not match one of this boot.
     next: u64,
@@ -70,7 +70,7 @@ impl Forwards {
         &self,
         context: &Context,
         node: NodeId,
-        stream: u64,
+        stream: StreamId,
         from: Option<&ConnHandle>,
         msg: &Inbound<'_>,
     ) -> bool {
@@ -116,7 +116,7 @@ impl Forwards {
     }
 
     /// Whether a batch of the stream that left by `at` still lacks acks.
-    pub(super) fn awaits_acks(&self, stream: u64, at: Instant) -> bool {
+    pub(super) fn awaits_acks(&self, stream: StreamId, at: Instant) -> bool {
         self.inner.lock().sent.values().any(|sent| sent.stream == stream && sent.at <= at)
     }
 
@@ -188,7 +188,7 @@ fn send(inner: &mut Inner, context: &Context, node: NodeId, open: Open) {
     let bytes = open.builder.finish();
     let left = open.waiting.iter().flatten().count();
     let len = bytes.len();
-    if context.transport.send(node, PUBLISH_BATCH, std::slice::from_ref(&bytes)).is_err() {
+    if context.transport.send(node, Kind::PublishBatch, std::slice::from_ref(&bytes)).is_err() {
         let (_, _, messages) = read_batch(bytes).expect("built above");
         for (m, waiting) in messages.iter().zip(&open.waiting) {
             let reply = waiting.as_ref().map(|w| &w.reply[..]).or(m.fast_reply.as_deref());

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use headwater_core::ids::StreamId;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -58,9 +59,9 @@ pub(super) trait Request: Send + 'static {
     fn expires(&self) -> Option<Duration> {
         None
     }
-    fn attempt(&self, context: &Arc<Context>, stream: u64, waited: Duration) -> Attempt;
+    fn attempt(&self, context: &Arc<Context>, stream: StreamId, waited: Duration) -> Attempt;
     /// Tells the sender that nothing was done.
-    fn reject(&self, context: &Context, stream: u64, waited: Duration);
+    fn reject(&self, context: &Context, stream: StreamId, waited: Duration);
 }
 
 /// A message that outlives its connection's read buffer.
@@ -115,7 +116,7 @@ impl Queue {
 }
 
 /// A stream and a lane.
-pub(super) type Key = (u64, Lane);
+pub(super) type Key = (StreamId, Lane);
 
 /// The requests that wait on this node.
 #[derive(Default)]
@@ -127,7 +128,7 @@ pub(crate) struct Held {
 
 impl Held {
     /// Makes a first attempt, unless that would overtake a request that waits.
-    pub(super) fn in_order(&self, stream: u64, lane: Lane, attempt: impl FnOnce() -> Attempt) -> Attempt {
+    pub(super) fn in_order(&self, stream: StreamId, lane: Lane, attempt: impl FnOnce() -> Attempt) -> Attempt {
         if self.has_queue((stream, lane)) { Attempt::Later } else { attempt() }
     }
 
@@ -164,14 +165,14 @@ impl Held {
         if next.is_none()
             && let Some(Queue { rejected: rejected @ 1.., .. }) = queues.remove(&key)
         {
-            tracing::warn!(stream_id = key.0, lane = ?key.1, rejected, "requests that waited for a stream were rejected");
+            tracing::warn!(stream_id = %key.0, lane = ?key.1, rejected, "requests that waited for a stream were rejected");
         }
         next
     }
 }
 
 /// Retries a request until it is taken, and rejects it otherwise.
-pub(super) fn hold(context: &Arc<Context>, stream: u64, lane: Lane, request: impl Request) {
+pub(super) fn hold(context: &Arc<Context>, stream: StreamId, lane: Lane, request: impl Request) {
     let held = &context.held;
     let mut queues = held.queues.lock();
     let queue = queues.entry((stream, lane)).or_insert_with(|| {

@@ -37,15 +37,3 @@ pub fn decode_any(bytes: &[u8]) {
         None => {}
     }
 }
-
-/// Frame kinds on the peer link that belong to JetStream.
-pub(crate) mod kind {
-    /// One message for the stream's leader: pull requests, acks, direct gets.
-    pub(crate) const SERVICE: u8 = 0x22;
-    /// An API request, answered with the response body.
-    pub(crate) const API_CALL: u8 = 0x26;
-    /// Answered with the usage of the streams that the node leads, as JSON. Format level 3.
-    pub(crate) const USAGE: u8 = 0x34;
-    /// `step u64 | stream u64 | pause u64 | term u64 | leader u64`; see [`super::pauses`]. Format level 3.
-    pub(crate) const TRANSFER: u8 = 0x48;
-}

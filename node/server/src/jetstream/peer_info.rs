@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use headwater_core::ids::RaftNodeId;
 use headwater_protocol::api::stream::{ClusterInfo, PeerInfo};
 
 use crate::node::Context;
@@ -21,11 +22,11 @@ pub(crate) fn cluster_info(context: &Context, replica: &StreamReplica, raft: Opt
             if let Some(entry) = c.stream(replica.spec.stream).filter(|entry| entry.group == replica.spec.group) {
                 // A node whose replica is being replaced is listed once.
                 let is_listed =
-                    |id: u64| state.members.nodes.iter().any(|m| context.node_of(*m) == context.node_of(id));
-                ids.extend(entry.replicas.iter().map(|r| r.raft_id.get()).filter(|id| !is_listed(*id)));
+                    |id: RaftNodeId| state.members.nodes.iter().any(|m| context.node_of(*m) == context.node_of(id));
+                ids.extend(entry.replicas.iter().map(|r| r.raft_id).filter(|id| !is_listed(*id)));
             }
         });
-        ids.remove(&replica.spec.raft_id.get());
+        ids.remove(&replica.spec.raft_id);
         peers(context, state, &ids)
     });
     ClusterInfo {
@@ -38,10 +39,9 @@ pub(crate) fn cluster_info(context: &Context, replica: &StreamReplica, raft: Opt
 }
 
 /// These members, sorted by name.
-pub(crate) fn peers(context: &Context, state: &GroupState, ids: &BTreeSet<u64>) -> Vec<PeerInfo> {
+pub(crate) fn peers(context: &Context, state: &GroupState, ids: &BTreeSet<RaftNodeId>) -> Vec<PeerInfo> {
     let names = context.node_names();
-    let peer = |&id: &u64| {
-        let of = |all: &[(u64, u64)]| all.iter().find(|(member, _)| *member == id).map(|(_, value)| *value);
+    let peer = |&id: &RaftNodeId| {
         let node = context.node_of(id);
         let (matched, heard, offline) = if node == context.node_id {
             (state.accepted, Some(0), false)
@@ -49,11 +49,15 @@ pub(crate) fn peers(context: &Context, state: &GroupState, ids: &BTreeSet<u64>) 
             // Only the leader knows how far the others are.
             (state.accepted, state.leader.map(|_| 0), !context.transport.is_up(node))
         } else {
-            (of(&state.matched).unwrap_or(0), of(&state.heard_ms), !context.transport.is_up(node))
+            (
+                value_of(&state.matched, id).unwrap_or_default(),
+                value_of(&state.heard_ms, id),
+                !context.transport.is_up(node),
+            )
         };
-        let lag = state.accepted.saturating_sub(matched);
+        let lag = matched.lag_behind(state.accepted);
         // A replica adds redundancy only once its own log says that it votes.
-        let votes = state.members.counts(id) && state.members.at.is_none_or(|at| at.index.get() <= matched);
+        let votes = state.members.counts(id) && state.members.at.is_none_or(|at| at.index.get() <= matched.get());
         PeerInfo {
             name: names.get(&id).cloned().unwrap_or_else(|| id.to_string()),
             current: votes && !offline && lag <= LAG_ENTRIES_MAX && heard.is_some_and(|ms| ms <= SILENT_MS_MAX),
@@ -66,4 +70,8 @@ pub(crate) fn peers(context: &Context, state: &GroupState, ids: &BTreeSet<u64>) 
     let mut peers: Vec<PeerInfo> = ids.iter().map(peer).collect();
     peers.sort_by(|a, b| a.name.cmp(&b.name));
     peers
+}
+
+fn value_of<T: Copy>(all: &[(RaftNodeId, T)], id: RaftNodeId) -> Option<T> {
+    all.iter().find(|(member, _)| *member == id).map(|(_, value)| *value)
 }

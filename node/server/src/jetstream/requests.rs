@@ -4,20 +4,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use headwater_core::ids::StreamId;
+use headwater_core::ids::{Account, LogIndex, StreamId};
 use headwater_core::read_lease::ReadFrom;
 use headwater_protocol::fast_ingest;
 use headwater_protocol::status::no_responders;
 
 use super::held::{Attempt, Lane, OwnedMessage, Request};
 use super::pauses::is_paused;
-use super::{consumer_input, direct, dispatch, kind};
+use super::{consumer_input, direct, dispatch};
 use crate::node::{Context, Owner};
-use crate::stream::acks::{AckTo, PUBLISH_ACKS};
+use crate::stream::acks::AckTo;
 use crate::stream::forward::{AckBuilder, Fate, Forwarded};
 use crate::stream::{not_ready, reads};
 use headwater_broker::{ConnHandle, Inbound};
-use headwater_transport::NodeId;
+use headwater_transport::{Kind, NodeId};
 
 /// How long a forwarded batch waits for the link that its acks need. Then it is stored without.
 const RETURN_LINK_TIMEOUT: Duration = Duration::from_secs(2);
@@ -25,7 +25,7 @@ const RETURN_LINK_TIMEOUT: Duration = Duration::from_secs(2);
 const BACKPRESSURE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The stream's leader, if it can take requests from this node now.
-pub(super) fn leader(context: &Context, stream: u64) -> Owner {
+pub(super) fn leader(context: &Context, stream: StreamId) -> Owner {
     let owner = match context.streams.owner(stream) {
         // After a transfer, the replica here may learn of the new leader later than this node does.
         Owner::Node(_) | Owner::Nobody if context.pauses.is_recent(stream) => match context.streams.claim(stream) {
@@ -41,7 +41,7 @@ pub(super) fn leader(context: &Context, stream: u64) -> Owner {
     }
 }
 
-fn without_leader(context: &Context, stream: u64) -> Attempt {
+fn without_leader(context: &Context, stream: StreamId) -> Attempt {
     if context.streams.is_starting(stream) || context.pauses.is_recent(stream) {
         Attempt::Later
     } else {
@@ -57,18 +57,26 @@ fn taken_if(taken: bool) -> Attempt {
 pub(super) fn tell_no_responders(context: &Context, from: Option<&ConnHandle>, msg: &Inbound<'_>) {
     if let Some(reply) = msg.reply.filter(|_| from.is_none_or(ConnHandle::wants_no_responders)) {
         let headers = no_responders(msg.subject);
-        context.broker.publish(&Inbound { subject: reply, reply: None, headers: &headers, payload: &[] });
+        context.broker.router(&Account::GLOBAL).publish(&Inbound {
+            subject: reply,
+            reply: None,
+            headers: &headers,
+            payload: &[],
+        });
     }
 }
 
 /// Whether the stream never replies to publishers, because the reply subject is meant for a service.
-pub(super) fn is_no_ack(context: &Context, stream: u64) -> bool {
-    context.meta.read(|c| c.stream(StreamId::new(stream)).is_some_and(|entry| entry.config["no_ack"] == true))
+pub(super) fn is_no_ack(context: &Context, stream: StreamId) -> bool {
+    context.meta.read(|c| c.stream(stream).is_some_and(|entry| entry.config["no_ack"] == true))
 }
 
 /// Answers a publish that reached no leader with status 503, unless somebody else may reply to it.
-pub(super) fn reject_publish(context: &Context, stream: u64, from: Option<&ConnHandle>, msg: &Inbound<'_>) {
-    if msg.reply.is_some() && !is_no_ack(context, stream) && !context.broker.has_interest(msg.subject) {
+pub(super) fn reject_publish(context: &Context, stream: StreamId, from: Option<&ConnHandle>, msg: &Inbound<'_>) {
+    if msg.reply.is_some()
+        && !is_no_ack(context, stream)
+        && !context.broker.router(&Account::GLOBAL).has_interest(msg.subject)
+    {
         tell_no_responders(context, from, msg);
     }
 }
@@ -78,7 +86,7 @@ pub(super) fn publish(
     context: &Context,
     leader: &Owner,
     from: Option<&ConnHandle>,
-    stream: u64,
+    stream: StreamId,
     msg: &Inbound<'_>,
 ) -> Attempt {
     if is_paused(context, stream) {
@@ -113,7 +121,7 @@ impl Request for Publish {
         self.msg.bytes()
     }
 
-    fn attempt(&self, context: &Arc<Context>, stream: u64, waited: Duration) -> Attempt {
+    fn attempt(&self, context: &Arc<Context>, stream: StreamId, waited: Duration) -> Attempt {
         let may_wait = waited < BACKPRESSURE_TIMEOUT;
         match leader(context, stream) {
             Owner::Here(replica) if may_wait && replica.is_full() => Attempt::Later,
@@ -122,7 +130,7 @@ impl Request for Publish {
         }
     }
 
-    fn reject(&self, context: &Context, stream: u64, _waited: Duration) {
+    fn reject(&self, context: &Context, stream: StreamId, _waited: Duration) {
         reject_publish(context, stream, self.from.as_ref(), &self.msg.get());
     }
 }
@@ -137,7 +145,7 @@ pub(super) struct Batch {
 
 impl Batch {
     /// Tells the publishers that nothing was stored from message `first` on.
-    fn reject_from(&self, context: &Context, stream: u64, first: u32) {
+    fn reject_from(&self, context: &Context, stream: StreamId, first: u32) {
         self.answer_from(context, first, &if is_no_ack(context, stream) { Fate::Unknown } else { not_ready() });
         for m in &self.messages[first as usize..] {
             let fast = Inbound { subject: &m.subject, reply: m.fast_reply.as_deref(), headers: &[], payload: &[] };
@@ -150,7 +158,7 @@ impl Batch {
     }
 
     /// Links are one-way, and after a restart the one for the acks may come up second.
-    fn waits_for_return_link(&self, context: &Context, stream: u64, waited: Duration) -> bool {
+    fn waits_for_return_link(&self, context: &Context, stream: StreamId, waited: Duration) -> bool {
         !context.transport.is_up(self.from)
             && self.wants_acks()
             && waited < RETURN_LINK_TIMEOUT
@@ -164,7 +172,7 @@ impl Batch {
             acks.push(message, fate);
         }
         // If the link is down, the other node has already given up the batch.
-        let _down = context.transport.send(self.from, PUBLISH_ACKS, &[acks.finish()]);
+        let _down = context.transport.send(self.from, Kind::PublishAcks, &[acks.finish()]);
     }
 }
 
@@ -173,7 +181,7 @@ impl Request for Batch {
         self.bytes + size_of_val(self.messages.as_slice())
     }
 
-    fn attempt(&self, context: &Arc<Context>, stream: u64, waited: Duration) -> Attempt {
+    fn attempt(&self, context: &Arc<Context>, stream: StreamId, waited: Duration) -> Attempt {
         let replica = match leader(context, stream) {
             Owner::Here(_) if self.waits_for_return_link(context, stream, waited) => return Attempt::Later,
             // After a transfer, all nodes release their held publishes at once.
@@ -181,7 +189,7 @@ impl Request for Batch {
             Owner::Here(replica) => replica,
             Owner::Node(_) => return Attempt::Rejected,
             // A stream's id is the catalog index of its creation.
-            Owner::Nobody if !context.streams.has_reconciled(stream) => return Attempt::Later,
+            Owner::Nobody if !context.streams.has_reconciled(LogIndex::new(stream.get())) => return Attempt::Later,
             Owner::Nobody => return without_leader(context, stream),
         };
         if self.wants_acks() && replica.lock().state.settings().no_ack {
@@ -204,7 +212,7 @@ impl Request for Batch {
         Attempt::Taken
     }
 
-    fn reject(&self, context: &Context, stream: u64, _waited: Duration) {
+    fn reject(&self, context: &Context, stream: StreamId, _waited: Duration) {
         self.reject_from(context, stream, 0);
     }
 }
@@ -234,14 +242,14 @@ impl Request for Call {
         consumer_input::expires(&msg).filter(|_| !consumer_input::is_response(msg.subject))
     }
 
-    fn attempt(&self, context: &Arc<Context>, stream: u64, waited: Duration) -> Attempt {
+    fn attempt(&self, context: &Arc<Context>, stream: StreamId, waited: Duration) -> Attempt {
         let msg = self.msg.get();
         let shortened = consumer_input::shorten_expiry(&msg, waited);
         let payload = shortened.as_deref().unwrap_or(msg.payload);
         serve(context, stream, self.lane, &self.origin, &Inbound { payload, ..msg })
     }
 
-    fn reject(&self, context: &Context, _stream: u64, waited: Duration) {
+    fn reject(&self, context: &Context, _stream: StreamId, waited: Duration) {
         let msg = self.msg.get();
         match &self.origin {
             _ if self.expires().is_some_and(|expires| waited >= expires) => consumer_input::tell_expired(context, &msg),
@@ -253,7 +261,13 @@ impl Request for Call {
 }
 
 /// One attempt of a [`Call`].
-pub(super) fn serve(context: &Arc<Context>, stream: u64, lane: Lane, origin: &Origin, msg: &Inbound<'_>) -> Attempt {
+pub(super) fn serve(
+    context: &Arc<Context>,
+    stream: StreamId,
+    lane: Lane,
+    origin: &Origin,
+    msg: &Inbound<'_>,
+) -> Attempt {
     if matches!(origin, Origin::Client(_)) && is_paused(context, stream) {
         return Attempt::Later;
     }
@@ -273,7 +287,7 @@ pub(super) fn serve(context: &Arc<Context>, stream: u64, lane: Lane, origin: &Or
     if attempt == Attempt::Rejected && consumer_input::is_response(msg.subject) { Attempt::Taken } else { attempt }
 }
 
-fn read(context: &Arc<Context>, stream: u64, origin: &Origin, msg: &Inbound<'_>) -> Attempt {
+fn read(context: &Arc<Context>, stream: StreamId, origin: &Origin, msg: &Inbound<'_>) -> Attempt {
     let follower = context.streams.local(stream).filter(|r| r.is_replicated() && !r.leads() && r.serves_reads());
     if let Some(replica) = &follower {
         match replica.read_from() {
@@ -292,5 +306,5 @@ fn read(context: &Arc<Context>, stream: u64, origin: &Origin, msg: &Inbound<'_>)
 }
 
 fn forward(context: &Context, to: NodeId, origin: &Origin, msg: &Inbound<'_>) -> bool {
-    matches!(origin, Origin::Client(_)) && context.transport.send(to, kind::SERVICE, &[dispatch::encode(msg)]).is_ok()
+    matches!(origin, Origin::Client(_)) && context.transport.send(to, Kind::Service, &[dispatch::encode(msg)]).is_ok()
 }

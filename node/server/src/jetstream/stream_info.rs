@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use headwater_core::catalog::StreamEntry;
-use headwater_core::ids::{Generation, StreamId, StreamSeq};
+use headwater_core::ids::{Generation, LogIndex, StreamSeq};
 use headwater_core::stream::Records;
 use headwater_protocol::api::error::{self, ApiError};
 use headwater_protocol::api::page::{
@@ -50,7 +50,7 @@ pub(crate) async fn ready_info(context: &Arc<Context>, entry: &StreamEntry) -> R
         if context.meta.read(|c| c.stream(entry.id).is_none()) {
             return Err(error::STREAM_NOT_FOUND);
         }
-        context.streams.progress(Some(entry.id.get())).await;
+        context.streams.progress(Some(entry.id)).await;
     }
 }
 
@@ -77,11 +77,13 @@ async fn await_leader(context: &Context, stream: &str) -> Owner {
         let owner = id.map_or(Owner::Nobody, |id| leader(context, id));
         let waits = id.is_none_or(|id| match &owner {
             Owner::Here(replica) => {
-                let wanted = context.meta.read(|c| c.stream(StreamId::new(id)).map(|entry| entry.generation));
+                let wanted = context.meta.read(|c| c.stream(id).map(|entry| entry.generation));
                 !replica.leads_alone() || Some(replica.lock().state.generation()) < wanted
             }
             Owner::Node(_) => false,
-            Owner::Nobody => !context.streams.has_reconciled(id) || context.streams.is_starting(id),
+            Owner::Nobody => {
+                !context.streams.has_reconciled(LogIndex::new(id.get())) || context.streams.is_starting(id)
+            }
         });
         if !waits || Instant::now() >= deadline {
             return owner;

@@ -11,7 +11,7 @@ use headwater_core::catalog::{
     StreamKey,
 };
 use headwater_core::format_level::FormatLevel;
-use headwater_core::ids::{Generation, StreamSeq};
+use headwater_core::ids::{Generation, StreamId, StreamSeq};
 use headwater_core::stream::{Command, Purge, Rejection};
 use headwater_protocol::api::envelope::Success;
 use headwater_protocol::api::error::{self, ApiError};
@@ -68,8 +68,8 @@ impl From<ChangeError> for ApiError {
 }
 
 /// The id of a stream, also if it was created too recently to be open.
-pub(super) fn id_in_catalog(context: &Context, stream: &str) -> Option<u64> {
-    context.meta.read(|c| c.stream_by_name(&StreamKey::new(ACCOUNT, stream)).map(|entry| entry.id.get()))
+pub(super) fn id_in_catalog(context: &Context, stream: &str) -> Option<StreamId> {
+    context.meta.read(|c| c.stream_by_name(&StreamKey::new(ACCOUNT, stream)).map(|entry| entry.id))
 }
 
 /// The leader of a stream, which is here; otherwise why it is not.
@@ -183,7 +183,7 @@ fn placed<T>(
 ) -> Result<T, ChangeError> {
     let down = context.unreachable_nodes();
     let low: BTreeSet<NodeName> = context.meta.read(|c| {
-        let lacks = |node: &&NodeEntry| context.space.lacks(context, node.incarnation.get());
+        let lacks = |node: &&NodeEntry| context.space.lacks(context, node.incarnation);
         c.nodes().filter(lacks).map(|node| node.name.clone()).collect()
     });
     let found = with(down.union(&low).cloned().collect()).or_else(|_| with(low));

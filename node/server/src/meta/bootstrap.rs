@@ -4,12 +4,13 @@
 //! asked might hold the cluster's data. So a wiped node never starts a second cluster. Nor does one that the peers do not
 //! list: it asks them to take it in, for as long as it takes.
 
+use headwater_transport::NodeId;
 use std::collections::BTreeMap;
 
 /// What one configured peer said.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Heard {
-    Empty { node_id: u64 },
+    Empty { node_id: NodeId },
     Member { cluster_id: String },
 }
 
@@ -17,7 +18,7 @@ pub(crate) enum Heard {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Move {
     /// Found the cluster with these voters: this node has the first name of all.
-    Found { voters: Vec<(String, u64)> },
+    Found { voters: Vec<(String, NodeId)> },
     /// Every peer is empty and `founder` will found the cluster.
     AwaitFounder { founder: String },
     /// This node is none of those that found a cluster, and has heard of none: ask the others to take it in, as they may
@@ -34,7 +35,7 @@ pub(crate) enum Move {
 /// At most so many voters; further nodes join as learners of the catalogue.
 pub(crate) const META_VOTERS_MAX: usize = 5;
 
-pub(crate) fn decide(own_name: &str, own_id: u64, seeds: &[String], heard: &BTreeMap<String, Heard>) -> Move {
+pub(crate) fn decide(own_name: &str, own_id: NodeId, seeds: &[String], heard: &BTreeMap<String, Heard>) -> Move {
     let mut clusters: Vec<String> = heard
         .values()
         .filter_map(|h| match h {
@@ -58,7 +59,7 @@ pub(crate) fn decide(own_name: &str, own_id: u64, seeds: &[String], heard: &BTre
     if !missing.is_empty() {
         return Move::Ask { missing };
     }
-    let mut nodes: Vec<(String, u64)> = heard
+    let mut nodes: Vec<(String, NodeId)> = heard
         .iter()
         .filter_map(|(name, h)| match h {
             Heard::Empty { node_id } if seeds.contains(name) => Some((name.clone(), *node_id)),

@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::{Buf, Bytes};
 use headwater_core::format_level::FormatLevel;
 use headwater_core::ids::LogIndex;
+use headwater_transport::Kind;
 use tokio::time::{sleep, timeout};
 
 use crate::node::Context;
@@ -53,11 +54,11 @@ async fn leader_index(context: &Context) -> Option<LogIndex> {
         sleep(COMMIT_DELAY).await;
         return None;
     }
-    let mut body = context.transport.request(leader, super::kind::APPLIED, &[], LEADER_TIMEOUT).await.ok()?;
+    let mut body = context.transport.request(leader, Kind::CatalogApplied, &[], LEADER_TIMEOUT).await.ok()?;
     body.try_get_u64_le().ok().map(LogIndex::new)
 }
 
-/// Answers [`super::kind::APPLIED`].
+/// Answers [`Kind::CatalogApplied`].
 pub(crate) fn serve_applied(context: &Context) -> Vec<Bytes> {
     vec![Bytes::copy_from_slice(&context.meta.read(|c| c.applied()).get().to_le_bytes())]
 }

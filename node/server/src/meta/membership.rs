@@ -3,14 +3,15 @@
 use std::collections::BTreeSet;
 
 use super::bootstrap::META_VOTERS_MAX;
+use headwater_core::ids::{LogIndex, RaftNodeId};
 use headwater_raft::GroupState;
 
 /// One membership change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Change {
-    AddLearner(u64),
-    SetVoters(BTreeSet<u64>),
-    RemoveLearners(BTreeSet<u64>),
+    AddLearner(RaftNodeId),
+    SetVoters(BTreeSet<RaftNodeId>),
+    RemoveLearners(BTreeSet<RaftNodeId>),
     /// This leader is to go: one of those that stay takes over first.
     HandOver,
 }
@@ -21,15 +22,15 @@ const CAUGHT_UP_ENTRIES: u64 = 16;
 /// Who is to be a member of the catalogue's group, and how.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct MetaMembers {
-    pub(crate) voters: BTreeSet<u64>,
+    pub(crate) voters: BTreeSet<RaftNodeId>,
     /// They get the catalogue, and have no say in it.
-    pub(crate) learners: BTreeSet<u64>,
+    pub(crate) learners: BTreeSet<RaftNodeId>,
 }
 
 /// A node of the catalogue, as its leader sees it.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct MetaNode {
-    pub(crate) id: u64,
+    pub(crate) id: RaftNodeId,
     /// It has not been told to leave.
     pub(crate) stays: bool,
     pub(crate) is_up: bool,
@@ -38,10 +39,14 @@ pub(crate) struct MetaNode {
 /// Every node is a member, and up to [`META_VOTERS_MAX`] of those that stay vote. A voter keeps its vote until it leaves or
 /// is one of `past`, which are no node's any more; founders vote before they are among the `nodes`. Who leaves does so once
 /// most of the others are up.
-pub(crate) fn meta_members(voters: &BTreeSet<u64>, past: &BTreeSet<u64>, nodes: &[MetaNode]) -> MetaMembers {
-    let known = |id: &u64| nodes.iter().find(|node| node.id == *id);
-    let valid: BTreeSet<u64> = voters.difference(past).copied().collect();
-    let mut wanted: BTreeSet<u64> =
+pub(crate) fn meta_members(
+    voters: &BTreeSet<RaftNodeId>,
+    past: &BTreeSet<RaftNodeId>,
+    nodes: &[MetaNode],
+) -> MetaMembers {
+    let known = |id: &RaftNodeId| nodes.iter().find(|node| node.id == *id);
+    let valid: BTreeSet<RaftNodeId> = voters.difference(past).copied().collect();
+    let mut wanted: BTreeSet<RaftNodeId> =
         valid.iter().copied().filter(|id| known(id).is_none_or(|node| node.stays)).collect();
     for node in nodes.iter().filter(|node| node.stays && node.is_up) {
         if wanted.len() < META_VOTERS_MAX {
@@ -57,7 +62,11 @@ pub(crate) fn meta_members(voters: &BTreeSet<u64>, past: &BTreeSet<u64>, nodes: 
 
 /// The next change of a group that this member leads, towards exactly `wanted` voters, and `learners` beside them. `None`:
 /// nothing to do, or a change is under way, or somebody has still to catch up.
-pub(crate) fn next_change(state: &GroupState, wanted: &BTreeSet<u64>, learners: &BTreeSet<u64>) -> Option<Change> {
+pub(crate) fn next_change(
+    state: &GroupState,
+    wanted: &BTreeSet<RaftNodeId>,
+    learners: &BTreeSet<RaftNodeId>,
+) -> Option<Change> {
     let members = &state.members;
     if wanted.is_empty() {
         return None;
@@ -73,11 +82,11 @@ pub(crate) fn next_change(state: &GroupState, wanted: &BTreeSet<u64>, learners: 
     if voters != *wanted {
         // Where there are to be fewer, those that stay must have everything: they are all there is then.
         let are_fewer = wanted.len() < voters.len();
-        let caught_up = |id: &u64| {
+        let caught_up = |id: &RaftNodeId| {
             (voters.contains(id) && !are_fewer)
                 || state.leader == Some(*id)
                 // One that was never heard has nothing, however short the log.
-                || state.matched.iter().any(|(m, at)| m == id && *at > 0 && at + CAUGHT_UP_ENTRIES >= state.accepted)
+                || state.matched.iter().any(|(m, at)| m == id && *at > LogIndex::new(0) && at.lag_behind(state.accepted) <= CAUGHT_UP_ENTRIES)
         };
         if !wanted.iter().all(caught_up) {
             return None;
@@ -89,13 +98,13 @@ pub(crate) fn next_change(state: &GroupState, wanted: &BTreeSet<u64>, learners: 
             Some(_) => Change::HandOver,
         });
     }
-    let is_stale = |id: &u64| !wanted.contains(id) && !learners.contains(id);
-    let stale: BTreeSet<u64> = members.nodes.difference(&voters).copied().filter(is_stale).collect();
+    let is_stale = |id: &RaftNodeId| !wanted.contains(id) && !learners.contains(id);
+    let stale: BTreeSet<RaftNodeId> = members.nodes.difference(&voters).copied().filter(is_stale).collect();
     (!stale.is_empty()).then_some(Change::RemoveLearners(stale))
 }
 
 /// Those of `ids` that are no members, and never again: the membership without them is committed.
-pub(crate) fn have_left(state: &GroupState, ids: &BTreeSet<u64>) -> BTreeSet<u64> {
+pub(crate) fn have_left(state: &GroupState, ids: &BTreeSet<RaftNodeId>) -> BTreeSet<RaftNodeId> {
     if state.members.is_joint() || !is_committed(state) {
         return BTreeSet::new();
     }
@@ -104,7 +113,7 @@ pub(crate) fn have_left(state: &GroupState, ids: &BTreeSet<u64>) -> BTreeSet<u64
 
 /// Whether the membership that this member goes by is the group's for good.
 fn is_committed(state: &GroupState) -> bool {
-    state.members.at.is_none_or(|at| at.index.get() <= state.committed)
+    state.members.at.is_none_or(|at| at.index.get() <= state.committed.get())
 }
 
 #[cfg(test)]
@@ -115,7 +124,7 @@ mod tests {
     use super::*;
     use headwater_raft::{LogPos, Members, Role};
 
-    fn next(state: &GroupState, wanted: &BTreeSet<u64>) -> Option<Change> {
+    fn next(state: &GroupState, wanted: &BTreeSet<RaftNodeId>) -> Option<Change> {
         next_change(state, wanted, &BTreeSet::new())
     }
 
@@ -246,7 +255,7 @@ mod tests {
             past in proptest::collection::btree_set(20_u64..22, 0..2),
         ) {
             let nodes: Vec<MetaNode> = nodes.into_iter().map(|(id, (stays, is_up))| node(id, stays, is_up)).collect();
-            let before: BTreeSet<u64> = voters.union(&past).copied().collect();
+            let before: BTreeSet<RaftNodeId> = voters.union(&past).copied().collect();
             let members = meta_members(&before, &past, &nodes);
             prop_assert!(!members.voters.is_empty() && members.voters.is_disjoint(&past));
             prop_assert!(members.voters.is_disjoint(&members.learners));

@@ -51,8 +51,8 @@ pub(crate) struct Inner {
 
 impl Inner {
     /// Filling an empty store is a repair only if the node had another one before.
-    fn finish_recovery(&mut self, own: u64) {
-        let Some(node) = self.catalog.node_by_incarnation(RaftNodeId::new(own)) else { return };
+    fn finish_recovery(&mut self, own: RaftNodeId) {
+        let Some(node) = self.catalog.node_by_incarnation(own) else { return };
         if self.is_new_store && node.past.is_empty() {
             self.recorder.cancel();
         } else {
@@ -192,7 +192,7 @@ impl MetaReplica {
     }
 
     /// Takes the phase forward, and writes the checkpoint that it waits for.
-    pub(crate) fn observe_phase(self: &Arc<Self>, own: u64, raft: &headwater_raft::GroupState) {
+    pub(crate) fn observe_phase(self: &Arc<Self>, own: RaftNodeId, raft: &headwater_raft::GroupState) {
         let waits = {
             let mut inner = self.inner.lock();
             let index = |at: Option<LogPos>| at.map_or(LogIndex::new(0), |p| p.index);
@@ -200,17 +200,17 @@ impl MetaReplica {
             let progress = Progress {
                 applied,
                 persisted,
-                committed: LogIndex::new(raft.committed).max(applied),
+                committed: raft.committed.max(applied),
                 leader_known: raft.commit_known,
                 // Beyond so many voters a node is a learner for good, and so is one that is to leave.
                 counts: raft.members.counts(own) || {
-                    let stays = |id: u64| {
-                        let node = inner.catalog.node_by_incarnation(RaftNodeId::new(id));
+                    let stays = |id: RaftNodeId| {
+                        let node = inner.catalog.node_by_incarnation(id);
                         node.is_some_and(|node| node.state == NodeState::Active)
                     };
                     let others = raft.members.voters().into_iter().filter(|id| *id != own && stays(*id)).count();
                     others >= super::bootstrap::META_VOTERS_MAX
-                        || inner.catalog.node_by_incarnation(RaftNodeId::new(own)).is_some() && !stays(own)
+                        || inner.catalog.node_by_incarnation(own).is_some() && !stays(own)
                 },
             };
             inner.leads = raft.leader == Some(own);

@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 
 use headwater_raft::timing::Timing;
 use headwater_raft::{GroupKind, GroupState, RaftGroup, Role, WriteError};
-use headwater_transport::{NodeId, Transport};
+use headwater_transport::{Kind, NodeId, Transport};
 
 /// How long a write looks for a leader before it gives up.
 const WRITE_PATIENCE: Duration = Duration::from_secs(5);
@@ -77,7 +77,7 @@ impl Meta {
         self.state().is_some_and(|state| {
             let has_quorum = state.members.voters().len() == 1
                 || state.quorum_ack_ms.is_some_and(|ms| ms < Timing::of(GroupKind::Meta).lease);
-            let has_applied = self.replica.applied().is_some_and(|at| at.term.get() == state.term);
+            let has_applied = self.replica.applied().is_some_and(|at| at.term == state.term);
             state.role == Role::Leader && state.commit_known && has_quorum && has_applied
         })
     }
@@ -120,7 +120,7 @@ impl Meta {
             return self.write_here(&raft, entry).await;
         }
         let leader = self.leader().ok_or(MetaError::NoLeader)?;
-        match self.transport.request(leader, super::kind::WRITE, &[entry], WRITE_PATIENCE).await {
+        match self.transport.request(leader, Kind::CatalogWrite, &[entry], WRITE_PATIENCE).await {
             Ok(body) => match body.split_first() {
                 Some((1, _)) => Ok(body.slice(1..)),
                 _ => Err(MetaError::NoLeader),
@@ -152,7 +152,7 @@ impl Meta {
         self.read(|c| {
             c.nodes()
                 .filter(|n| n.state != headwater_core::catalog::NodeState::Removed && !n.is_lost())
-                .map(|n| n.incarnation.get())
+                .map(|n| n.incarnation)
                 .collect()
         })
     }

@@ -7,17 +7,18 @@ use bytes::Bytes;
 use headwater_core::ban::Ban;
 use headwater_core::catalog::{CatalogRefusal, NodeName, NodeState};
 use headwater_core::format_level::FormatLevel;
-use headwater_core::ids::{Generation, RaftNodeId};
+use headwater_core::ids::{Generation, RaftNodeId, StreamId, Term};
 use headwater_storage::wal::LogEnd;
 
-use super::{Context, kind};
+use super::Context;
 use crate::config::NodeConfig;
 use crate::identity::Identity;
 use crate::meta::{self, bootstrap};
-use crate::stream::acks::{PUBLISH_ACKS, PUBLISH_BATCH};
 use crate::{format_level, jetstream, regroup, space, stream};
 use headwater_host::watched_files::Watched;
-use headwater_transport::{BulkStream, ClusterSecret, LocalHello, NodeId, PeerHandler, PeerHello, Refusal, Respond};
+use headwater_transport::{
+    BulkStream, ClusterSecret, Kind, LocalHello, NodeId, PeerHandler, PeerHello, Refusal, Rejection, Respond,
+};
 
 /// How often it is looked whether the catalogue's log has been read.
 const CATALOGUE_LOOK: Duration = Duration::from_millis(100);
@@ -66,7 +67,7 @@ impl Peers {
         }
         // Before it can vote: a disk that has forgotten a vote could give it twice.
         let Some(context) = context else { return Ok(()) };
-        let (name, id) = (NodeName::new(peer.node_name.clone()), RaftNodeId::new(peer.node_id));
+        let (name, id) = (NodeName::new(peer.node_name.clone()), peer.node_id);
         let admitted = context.meta.read(|c| c.admits(&name, id, peer.boot_epoch, peer.last_boot_epoch));
         let seen = context.logs_seen.lock().get(&peer.node_id).copied();
         let lost = seen.and_then(|seen| seen.contradicts(peer));
@@ -142,7 +143,7 @@ impl PeerHandler for Peers {
         context.broker.peer_up(peer.node_id);
         context.leaving.lock().remove(&peer.node_id);
         for replica in context.streams.all_local().into_iter().filter(|r| r.leads()) {
-            let term = replica.raft().map_or(1, |r| r.state().term);
+            let term = replica.raft().map_or(Term::new(1), |r| r.state().term);
             context.send_claim(peer.node_id, replica.spec.stream, term);
         }
         context.catalogue_changed();
@@ -157,35 +158,35 @@ impl PeerHandler for Peers {
         context.leaving.lock().remove(&node);
     }
 
-    fn on_message(&self, from: NodeId, message: u8, body: Bytes) {
+    fn on_message(&self, from: NodeId, message: Kind, body: Bytes) {
         let Some(context) = self.context().filter(|context| !context.identity.is_lost(from)) else { return };
         let n = |at: usize| body.get(at..at + 8).and_then(|b| b.try_into().ok()).map(u64::from_le_bytes);
         match message {
-            headwater_raft::kind::APPEND_CLOSE => context.receiver.on_close(from, body),
-            0x10..=0x1f => context.broker.on_peer_message(from, message, body),
-            PUBLISH_BATCH => jetstream::on_publish_batch(context, from, body),
-            PUBLISH_ACKS => context.forwards.on_acks(context, from, body),
-            jetstream::kind::SERVICE => jetstream::on_service(context, &body),
-            jetstream::kind::TRANSFER => jetstream::pauses::on_message(context, from, body),
-            kind::LEADS => {
-                if let (Some(stream), Some(term)) = (n(0), n(8)) {
+            Kind::AppendClose => context.receiver.on_close(from, body),
+            _ if message.is_broker() => context.broker.on_peer_message(from, message, body),
+            Kind::PublishBatch => jetstream::on_publish_batch(context, from, body),
+            Kind::PublishAcks => context.forwards.on_acks(context, from, body),
+            Kind::Service => jetstream::on_service(context, &body),
+            Kind::TransferStep => jetstream::pauses::on_message(context, from, body),
+            Kind::Leads => {
+                if let (Some(stream), Some(term)) = (n(0).map(StreamId::new), n(8).map(Term::new)) {
                     context.streams.claimed(stream, term, from);
                 }
             }
-            kind::LEAVING => {
+            Kind::Leaving => {
                 context.leaving.lock().insert(from);
             }
-            kind::SYNCED => {
+            Kind::Synced => {
                 if let (Some(boot_epoch), Some(segment), Some(offset)) = (n(0), n(8), n(16)) {
                     let now = LogSeen { boot_epoch, synced: (segment, offset) };
                     context.logs_seen.lock().insert(from, now);
                 }
             }
-            space::kind::LOW_SPACE => space::on_low_space(context, from, &body),
-            stream::rejoin::kind::START_OVER => stream::rejoin::on_start_over(context, &body),
-            kind::DRAINED => {
+            Kind::LowSpace => space::on_low_space(context, from, &body),
+            Kind::StartOver => stream::rejoin::on_start_over(context, &body),
+            Kind::Drained => {
                 if let (Some(stream), Some(generation), Some(replica)) = (n(0), n(8), n(16))
-                    && let Some(leader) = context.streams.local(stream).filter(|r| r.leads())
+                    && let Some(leader) = context.streams.local(StreamId::new(stream)).filter(|r| r.leads())
                 {
                     tokio::spawn(async move {
                         // The replica reports again if it did not take.
@@ -193,67 +194,87 @@ impl PeerHandler for Peers {
                     });
                 }
             }
-            other => tracing::warn!(from, kind = other, "unknown message from a peer"),
+            other => tracing::warn!(%from, kind = ?other, "unknown message from a peer"),
         }
     }
 
-    fn on_request(&self, from: NodeId, request: u8, body: Bytes, respond: Respond) {
+    fn on_request(&self, from: NodeId, request: Kind, body: Bytes, respond: Respond) {
         let Some(context) = self.context().cloned() else {
-            respond.send(Err("the node is starting".to_owned()));
+            respond.send(Err(Rejection::Starting));
             return;
         };
         // A link that was up when its node was declared lost.
         if context.identity.is_lost(from) {
-            return respond.send(Err(CatalogRefusal::NodeLost.to_string()));
+            return respond.send(Err(Rejection::failed(CatalogRefusal::NodeLost)));
         }
         match request {
-            0x01..=0x0f => context.receiver.on_request(from, request, body, respond),
-            meta::kind::WRITE => {
-                tokio::spawn(async move { respond.send(context.meta.serve_write(body).await) });
+            _ if request.is_raft() => context.receiver.on_request(from, request, body, respond),
+            Kind::CatalogWrite => {
+                tokio::spawn(
+                    async move { respond.send(context.meta.serve_write(body).await.map_err(Rejection::failed)) },
+                );
             }
-            jetstream::kind::API_CALL => {
-                tokio::spawn(async move { respond.send(jetstream::serve_api_call(&context, body).await) });
+            Kind::ApiCall => {
+                tokio::spawn(async move {
+                    respond.send(jetstream::serve_api_call(&context, body).await.map_err(Rejection::failed))
+                });
             }
-            jetstream::kind::USAGE => {
+            Kind::Usage => {
                 tokio::spawn(async move { respond.send(Ok(jetstream::serve_usage(&context).await)) });
             }
-            meta::kind::APPLIED => respond.send(Ok(meta::catch_up::serve_applied(&context))),
-            stream::transfer::OPEN_BATCHES => respond.send(stream::transfer::serve_open_batches(&context, body)),
-            stream::reads::READ_INDEX => respond.send(stream::reads::serve_read_index(&context, body)),
-            stream::rejoin::kind::STANDING => respond.send(stream::rejoin::serve_standing(&context, &body)),
-            stream::rejoin::kind::REMOVE_LEARNER => {
-                tokio::spawn(async move { respond.send(stream::rejoin::serve_remove_learner(&context, &body).await) });
+            Kind::CatalogApplied => respond.send(Ok(meta::catch_up::serve_applied(&context))),
+            Kind::OpenBatches => {
+                respond.send(stream::transfer::serve_open_batches(&context, body).map_err(Rejection::failed))
             }
-            regroup::kind::GROUP_STANDING => respond.send(regroup::serve_standing(&context, &body)),
-            regroup::kind::DECLARE_LOST => {
-                tokio::spawn(async move { respond.send(regroup::serve_declare_lost(&context, &body).await) });
+            Kind::ReadIndex => respond.send(stream::reads::serve_read_index(&context, body).map_err(Rejection::failed)),
+            Kind::Standing => respond.send(stream::rejoin::serve_standing(&context, &body).map_err(Rejection::failed)),
+            Kind::RemoveLearner => {
+                tokio::spawn(async move {
+                    respond.send(stream::rejoin::serve_remove_learner(&context, &body).await.map_err(Rejection::failed))
+                });
             }
-            kind::STREAM_INFO => {
+            Kind::GroupStanding => respond.send(regroup::serve_standing(&context, &body).map_err(Rejection::failed)),
+            Kind::DeclareLost => {
+                tokio::spawn(async move {
+                    respond.send(regroup::serve_declare_lost(&context, &body).await.map_err(Rejection::failed))
+                });
+            }
+            Kind::StreamInfo => {
                 let (name, context) = (String::from_utf8_lossy(&body).into_owned(), Arc::clone(&context));
                 tokio::spawn(async move {
                     let info = jetstream::serve_info(&context, &name).await;
                     respond.send(match info {
                         Some(info) => Ok(vec![Bytes::from(serde_json::to_vec(&info).expect("plain data"))]),
-                        None => Err("not led here".to_owned()),
+                        None => Err(Rejection::NotLeader),
                     });
                 });
             }
-            crate::admin::peer::KIND => {
-                tokio::spawn(async move { respond.send(crate::admin::peer::serve(context, body).await) });
+            Kind::AdminCall => {
+                tokio::spawn(async move {
+                    respond.send(crate::admin::peer::serve(context, body).await.map_err(Rejection::failed))
+                });
             }
-            crate::balance::KIND => {
-                tokio::spawn(async move { respond.send(crate::balance::serve(&context, body).await) });
+            Kind::Balance => {
+                tokio::spawn(async move {
+                    respond.send(crate::balance::serve(&context, body).await.map_err(Rejection::failed))
+                });
             }
-            format_level::kind::LEVEL => {
-                tokio::spawn(async move { respond.send(format_level::serve(&context, body).await) });
+            Kind::FormatLevel => {
+                tokio::spawn(async move {
+                    respond.send(format_level::serve(&context, body).await.map_err(Rejection::failed))
+                });
             }
-            meta::kind::JOIN => {
-                tokio::spawn(async move { respond.send(crate::join::serve_join(&context, body).await) });
+            Kind::Join => {
+                tokio::spawn(async move {
+                    respond.send(crate::join::serve_join(&context, body).await.map_err(Rejection::failed))
+                });
             }
-            meta::kind::FOUND => {
-                tokio::spawn(async move { respond.send(crate::join::serve_found(&context, from, body).await) });
+            Kind::Bootstrap => {
+                tokio::spawn(async move {
+                    respond.send(crate::join::serve_found(&context, from, body).await.map_err(Rejection::failed))
+                });
             }
-            other => respond.send(Err(format!("unknown request {other:#x}"))),
+            other => respond.send(Err(Rejection::UnknownRequest(other as u8))),
         }
     }
 
@@ -271,7 +292,7 @@ impl PeerHandler for Peers {
         }
         tokio::spawn(async move {
             if let Err(error) = context.receiver.on_bulk(bulk.header, bulk.stream).await {
-                tracing::warn!(from, %error, "snapshot transfer failed; the leader sends it again");
+                tracing::warn!(%from, %error, "snapshot transfer failed; the leader sends it again");
             }
         });
     }

@@ -109,7 +109,7 @@ impl Keeper {
 
     /// Whether the stream is as its configuration wants, by what is known here.
     fn is_settled(&self, entry: &StreamEntry) -> bool {
-        match self.context.streams.local(entry.id.get()) {
+        match self.context.streams.local(entry.id) {
             Some(replica) => in_sync_here(&replica, entry),
             None => self.settled.get(&entry.id) == Some(&entry.generation),
         }
@@ -120,7 +120,7 @@ impl Keeper {
         let context = &self.context;
         let nodes: Vec<(String, String, NodeId)> = context.meta.read(|c| {
             let current = c.nodes().filter(|n| n.state != NodeState::Removed);
-            current.map(|n| (n.name.as_str().to_owned(), admin::admin_url(n), n.incarnation.get())).collect()
+            current.map(|n| (n.name.as_str().to_owned(), admin::admin_url(n), n.incarnation)).collect()
         });
         join_all(nodes.into_iter().map(|(name, url, node)| async move {
             let report = if node == context.node_id {

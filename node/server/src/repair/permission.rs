@@ -7,7 +7,7 @@ use anyhow::Context as _;
 use futures::future::join_all;
 use headwater_core::catalog::Verdict;
 use headwater_core::format_level::FormatLevel;
-use headwater_core::ids::{RaftNodeId, StreamId};
+use headwater_core::ids::StreamId;
 use headwater_plan::redundancy::summary;
 use headwater_storage::hard_state::HardState;
 use serde::{Deserialize, Serialize};
@@ -83,7 +83,7 @@ pub(crate) async fn serve(context: Arc<Context>, from: NodeId, mut bulk: BulkStr
 }
 
 async fn answer(context: &Arc<Context>, from: NodeId, streams: &[u64]) -> Answer {
-    let Some(name) = context.meta.read(|c| c.node_by_incarnation(RaftNodeId::new(from)).map(|n| n.name.clone())) else {
+    let Some(name) = context.meta.read(|c| c.node_by_incarnation(from).map(|n| n.name.clone())) else {
         return Answer::NotYet("the catalog does not list this store as a member".to_owned());
     };
     context.repair.corrupt_peers.lock().insert(from);

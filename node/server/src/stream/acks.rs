@@ -6,17 +6,14 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use headwater_core::ids::Account;
 use headwater_core::stream::Republished;
 use headwater_protocol::fast_ingest;
 
 use super::fast::BatchMessage;
 use super::forward::{AckBuilder, Fate};
 use headwater_broker::{Broker, ConnHandle, Inbound};
-use headwater_transport::{NodeId, Transport};
-
-/// Frame kinds of forwarded publishes.
-pub(crate) const PUBLISH_BATCH: u8 = 0x20;
-pub(crate) const PUBLISH_ACKS: u8 = 0x21;
+use headwater_transport::{Kind, NodeId, Transport};
 
 /// Where an ack goes.
 #[derive(Clone)]
@@ -117,7 +114,12 @@ impl AckWriter {
             return;
         }
         // Somebody else listens on the reply subject; if nobody does any more, the ack has nowhere to go.
-        self.broker.publish(&Inbound { subject: reply, reply: None, headers: &[], payload: json });
+        self.broker.router(&Account::GLOBAL).publish(&Inbound {
+            subject: reply,
+            reply: None,
+            headers: &[],
+            payload: json,
+        });
     }
 
     /// Answers one publisher at once: refusals and known duplicates.
@@ -171,13 +173,13 @@ impl AckWriter {
     fn republish(&self, copy: &Republished, fate: &Fate) {
         if matches!(fate, Fate::Stored { .. }) {
             let Republished { subject, headers, payload, .. } = copy;
-            self.broker.emit(subject, &Inbound { subject, reply: None, headers, payload });
+            self.broker.router(&Account::GLOBAL).emit(subject, &Inbound { subject, reply: None, headers, payload });
         }
     }
 
     fn send(&self, node: NodeId, acks: AckBuilder) {
         // If the link is down the other node has given the batch up already.
-        let _down = self.transport.send(node, PUBLISH_ACKS, &[acks.finish()]);
+        let _down = self.transport.send(node, Kind::PublishAcks, &[acks.finish()]);
     }
 
     /// Writes a fate that came back from the leader's node.

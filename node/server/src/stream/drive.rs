@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use headwater_core::ids::{Ordinal, Term};
+use headwater_core::ids::{Ordinal, RaftNodeId, Term};
 
 use super::forward::Fate;
 use super::leading::{CommandFate, Leading};
@@ -50,7 +50,7 @@ impl StreamReplica {
             // Once something of the leader's term is applied, a majority has all that it began with: not before may this
             // member stand for election, or the longest log could be lost after all.
             is_out = self.sits_out() || self.is_kept_out();
-            let is_led = is_out && state.leader.is_some() && self.lock().state.applied().term.get() == state.term;
+            let is_led = is_out && state.leader.is_some() && self.lock().state.applied().term == state.term;
             if is_led && self.sits_out() {
                 self.sit_out(false);
                 raft.stand_for_election(true);
@@ -75,7 +75,7 @@ impl StreamReplica {
     }
 
     fn is_kept_out(&self) -> bool {
-        self.context.streams.kept_out(self.spec.stream.get()).is_some()
+        self.context.streams.kept_out(self.spec.stream).is_some()
     }
 
     /// Starts or ends leading as Raft says.
@@ -87,21 +87,21 @@ impl StreamReplica {
         let leads = now.role == Role::Leader;
         self.follow(now.leader.map(|id| self.context.node_of(id)));
         match &inner.leading {
-            Some(leading) if !leads || leading.term.get() != now.term => self.stop_leading(&mut inner),
+            Some(leading) if !leads || leading.term != now.term => self.stop_leading(&mut inner),
             _ => {}
         }
         // A sequencer starts from a state in which everything committed before its term is applied: Raft's own first
         // entry of the term is the last of that.
         let may_lead = leads && !self.is_intake_closed();
-        if may_lead && inner.leading.is_none() && inner.state.applied().term.get() == now.term {
-            let term = Term::new(now.term);
+        if may_lead && inner.leading.is_none() && inner.state.applied().term == now.term {
+            let term = now.term;
             inner.leading = Some(Leading::new(&inner.state, term));
             self.start_pumps(&mut inner);
             // A leader with too little room hands over to one that must know of the others' from its first message on.
             self.look_for_room();
             self.set_leads(true);
             drop(inner);
-            tracing::info!(stream = self.spec.name, term = now.term, "leading");
+            tracing::info!(stream = self.spec.name, term = %now.term, "leading");
             self.announce_leadership(now.term);
             self.wake.notify_one();
             self.pump_wake.notify_one();
@@ -118,7 +118,7 @@ impl StreamReplica {
         while self.leads_alone() || !is_heard_soon(raft.standing()) {
             let Some((term, ordinal, frame)) = self.next_sealed() else { return true };
             let this = Arc::clone(self);
-            raft.propose(term.get(), frame, move |fate| this.proposal_ended(term, ordinal, &fate)).await;
+            raft.propose(term, frame, move |fate| this.proposal_ended(term, ordinal, &fate)).await;
         }
         false
     }
@@ -167,16 +167,16 @@ impl StreamReplica {
     }
 
     /// Founds the group if nobody else does: the placement's first replica at once, the others after a while.
-    pub(crate) async fn found(self: Arc<Self>, raft: RaftGroup, voters: BTreeSet<u64>, first: bool) {
+    pub(crate) async fn found(self: Arc<Self>, raft: RaftGroup, voters: BTreeSet<RaftNodeId>, first: bool) {
         if !first {
             tokio::time::sleep(Duration::from_secs(3)).await;
         }
         let state = raft.state();
-        if raft.is_initialized().await || state.term > 0 || !voters.contains(&raft.raft_id()) {
+        if raft.is_initialized().await || state.term > Term::new(0) || !voters.contains(&raft.raft_id()) {
             return;
         }
         if let Err(error) = raft.initialize(voters).await {
-            tracing::warn!(stream = self.spec.name, error, "the group could not be founded from here");
+            tracing::warn!(stream = self.spec.name, %error, "the group could not be founded from here");
         }
     }
 }

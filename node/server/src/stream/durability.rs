@@ -50,7 +50,7 @@ impl StreamReplica {
         if !self.is_replicated() {
             return vec![self.spec.raft_id];
         }
-        inner.members.voters().into_iter().map(RaftNodeId::new).collect()
+        inner.members.voters().into_iter().collect()
     }
 
     /// One replica may move to the settings of `generation`.

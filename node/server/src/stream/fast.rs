@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use headwater_core::fast_batch::{FastBatch, Settled, Told};
-use headwater_core::ids::{StreamSeq, Timestamp};
+use headwater_core::ids::{Account, StreamSeq, Timestamp};
 use headwater_core::stream::Settings;
 use headwater_protocol::api::error::{self, ApiError};
 use headwater_protocol::fast_ingest::{self, FastReply, ID_LEN_MAX, Operation};
@@ -89,7 +89,7 @@ impl BatchMessage {
         }
         let reply = fast_ingest::reply_of(&self.batch.stem, self.number, self.operation);
         // A publisher that is gone has nothing to hear.
-        broker.publish(&Inbound { subject: &reply, reply: None, headers: &[], payload });
+        broker.router(&Account::GLOBAL).publish(&Inbound { subject: &reply, reply: None, headers: &[], payload });
     }
 }
 

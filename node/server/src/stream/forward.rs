@@ -6,6 +6,7 @@
 //! level 3) by `len u32 | value`.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use headwater_core::ids::StreamId;
 use headwater_protocol::fast_ingest;
 
 /// The message's publisher waits for an ack.
@@ -32,9 +33,9 @@ pub(crate) struct BatchBuilder {
 const COUNT_AT: usize = 16;
 
 impl BatchBuilder {
-    pub(crate) fn new(stream: u64, batch: u64) -> Self {
+    pub(crate) fn new(stream: StreamId, batch: u64) -> Self {
         let mut out = BytesMut::with_capacity(4096);
-        out.put_u64_le(stream);
+        out.put_u64_le(stream.get());
         out.put_u64_le(batch);
         out.put_u32_le(0);
         Self { out, count: 0 }
@@ -91,7 +92,7 @@ fn short(b: &mut Bytes) -> Result<Bytes, BadBatch> {
 }
 
 /// Stream, batch number and messages.
-pub(crate) fn read_batch(mut b: Bytes) -> Result<(u64, u64, Vec<Forwarded>), BadBatch> {
+pub(crate) fn read_batch(mut b: Bytes) -> Result<(StreamId, u64, Vec<Forwarded>), BadBatch> {
     need(&b, 20)?;
     let (stream, batch, count) = (b.get_u64_le(), b.get_u64_le(), b.get_u32_le());
     let mut messages = Vec::with_capacity((count as usize).min(b.len() / 11 + 1));
@@ -111,7 +112,7 @@ pub(crate) fn read_batch(mut b: Bytes) -> Result<(u64, u64, Vec<Forwarded>), Bad
         }
         messages.push(Forwarded { wants_ack: flags == WANTS_ACK, subject, headers, payload, fast_reply });
     }
-    Ok((stream, batch, messages))
+    Ok((StreamId::new(stream), batch, messages))
 }
 
 /// What became of one forwarded message.

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use headwater_core::catalog::{NodeName, PlacedHere, Regrouped, Replica, StreamEntry, Verdict};
-use headwater_core::ids::{GroupId, RaftNodeId, StreamId};
+use headwater_core::ids::{Account, GroupId, RaftNodeId, StreamId, Term};
 use headwater_core::recovery::{PhaseLatch, RecoveryPlan};
 use headwater_core::rejoin::Standing;
 
@@ -50,12 +50,12 @@ pub(crate) async fn reconcile(context: &Arc<Context>) {
         let only = entry.replicas.first().filter(|_| !entry.is_replicated());
         // One whose disk was replaced has it no more.
         let has_it = |replica: &&Replica| context.meta.read(|c| c.hosts(entry, replica));
-        let only = only.filter(has_it).map(|replica| entry.incarnation_of(replica).get());
+        let only = only.filter(has_it).map(|replica| entry.incarnation_of(replica));
         let only = only.filter(|node| *node != context.node_id);
         let is_new = context.streams.know(entry.id, &entry.key.name, only);
-        context.broker.add_stream(entry.id.get(), &entry.subjects);
+        context.broker.router(&Account::GLOBAL).add_stream(entry.id, &entry.subjects);
         let is_here = entry.replica_on(&context.config.name).is_some();
-        if let Some(replica) = context.streams.local(entry.id.get()) {
+        if let Some(replica) = context.streams.local(entry.id) {
             if !is_here {
                 replica.make_way("the stream has its replicas on other nodes".to_owned());
             } else if replica.spec.group != entry.group {
@@ -67,7 +67,7 @@ pub(crate) async fn reconcile(context: &Arc<Context>) {
             recording::begin_if_store_replaced(context, entry, is_new);
             tokio::spawn(keep_open(Arc::clone(context), entry.id));
         }
-        if let Some(replica) = context.streams.local(entry.id.get()).filter(|r| r.leads()) {
+        if let Some(replica) = context.streams.local(entry.id).filter(|r| r.leads()) {
             adopt(&replica, entry);
         }
     }
@@ -77,7 +77,7 @@ pub(crate) async fn reconcile(context: &Arc<Context>) {
 
 impl StreamReplica {
     /// Announces this replica as the leader of `term`, and has it adopt the catalog's configuration.
-    pub(super) fn announce_leadership(&self, term: u64) {
+    pub(super) fn announce_leadership(&self, term: Term) {
         self.context.claim_leadership(self.spec.stream, term);
         self.context.meta.replica.reconcile_again(self.spec.stream);
         crate::jetstream::events::stream_leader_elected(self);
@@ -332,7 +332,7 @@ async fn open(
 /// Runs the replica's Raft member, and reopens it on its storage when its task has died. Returns when the replica is
 /// closed or has failed; the member has stopped then.
 async fn supervise(replica: &Arc<StreamReplica>, entry: &StreamEntry) {
-    let voters: BTreeSet<u64> = entry.replicas.iter().map(|r| r.raft_id.get()).collect();
+    let voters: BTreeSet<RaftNodeId> = entry.replicas.iter().map(|r| r.raft_id).collect();
     let first = entry.replicas.first().is_some_and(|r| r.raft_id == replica.spec.raft_id);
     let mut wait = REOPEN.0;
     loop {
@@ -343,7 +343,7 @@ async fn supervise(replica: &Arc<StreamReplica>, entry: &StreamEntry) {
         let started = RaftGroup::start(GroupParams {
             kind: GroupKind::Stream,
             group: replica.spec.group,
-            raft_id: replica.spec.raft_id.get(),
+            raft_id: replica.spec.raft_id,
             wal: context.wal.clone(),
             sync: Arc::clone(&replica.sync),
             replica: Arc::new(super::replica::Machine(Arc::clone(replica))),
@@ -408,7 +408,7 @@ fn adopt(replica: &Arc<StreamReplica>, entry: &StreamEntry) {
     tokio::spawn(async move {
         let adopted = replica.adopt_config(&config_of(&entry), entry.generation).await;
         replica.adopting_done();
-        replica.context.streams.signal_progress(entry.id.get());
+        replica.context.streams.signal_progress(entry.id);
         if let Err(error) = adopted {
             tracing::debug!(stream = entry.key.name, %error, "configuration not adopted yet");
             tokio::time::sleep(Duration::from_millis(100)).await;
@@ -420,7 +420,7 @@ fn adopt(replica: &Arc<StreamReplica>, entry: &StreamEntry) {
 
 /// The catalogue no longer lists the stream: stop serving it. Data goes only on a removal record.
 async fn close(context: &Arc<Context>, id: StreamId) {
-    context.broker.remove_stream(id.get());
+    context.broker.router(&Account::GLOBAL).remove_stream(id);
     let Some(replica) = context.streams.forget(id) else { return };
     replica.close();
     if let Some(raft) = replica.raft() {

@@ -23,7 +23,7 @@ impl StreamReplica {
         self.start_pumps(&mut inner);
         self.set_leads(true);
         drop(inner);
-        self.announce_leadership(term.get());
+        self.announce_leadership(term);
         self.seal_locally();
     }
 

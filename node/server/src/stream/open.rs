@@ -113,7 +113,7 @@ fn take_place(
         }
         return Ok(file);
     }
-    let is_first = spec.raft_id.get() == context.node_id;
+    let is_first = spec.raft_id == context.node_id;
     if found.is_some() || !is_first {
         // First the files, then the log, then the name of the new member: a crash between any two repeats all of it.
         folders::remove(disk, dir)?;

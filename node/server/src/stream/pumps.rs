@@ -12,7 +12,7 @@ use headwater_core::consumer::{
     ConsumerEffects, ConsumerId, ConsumerPump, ConsumerState, CreateOutcome, EndReason, PumpSet, StreamTraits, Tracking,
 };
 use headwater_core::frame::Frame;
-use headwater_core::ids::Timestamp;
+use headwater_core::ids::{Account, Timestamp};
 use headwater_core::stream::{Applied, Retention, StreamEvent, StreamState, StreamView};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -75,7 +75,7 @@ impl StreamReplica {
                 wake.rebound.lock().push(id);
                 wake.notify_one();
             });
-            pumps.watches.insert(id, self.context.broker.watch(subject, on_change));
+            pumps.watches.insert(id, self.context.broker.router(&Account::GLOBAL).watch(subject, on_change));
         }
         pumps.set.insert(pump, state.last_seq());
     }

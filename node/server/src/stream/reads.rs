@@ -5,15 +5,13 @@ use std::time::Duration;
 
 use bytes::{Buf, Bytes};
 use headwater_core::format_level::FormatLevel;
-use headwater_core::ids::{LogIndex, StreamSeq};
+use headwater_core::ids::{LogIndex, StreamId, StreamSeq};
 use headwater_core::read_lease::{LEASE, ReadFrom, ReadIndex, ReadLease};
+use headwater_transport::Kind;
 
 use super::forward::Fate;
 use super::{Owner, StreamReplica};
 use crate::node::Context;
-
-/// `stream u64`, answered with `index u64 | seq u64` by a leader that holds its lease. Format level 3.
-pub(crate) const READ_INDEX: u8 = 0x33;
 
 /// The pause after a failed renewal.
 const RETRY: Duration = Duration::from_millis(20);
@@ -27,12 +25,12 @@ pub(super) struct FollowerReads {
 }
 
 /// A client of this node may learn of a change to the stream. Its next read must reflect that.
-pub(crate) fn note_change(context: &Context, stream: u64) {
+pub(crate) fn note_change(context: &Context, stream: StreamId) {
     context.streams.with_reads(stream, |reads| reads.lease.changed(context.started.elapsed()));
 }
 
 /// As [`note_change`], for publish acks from the leader.
-pub(crate) fn note_acks<'a>(context: &Context, stream: u64, fates: impl Iterator<Item = &'a Fate>) {
+pub(crate) fn note_acks<'a>(context: &Context, stream: StreamId, fates: impl Iterator<Item = &'a Fate>) {
     context.streams.with_reads(stream, |reads| {
         for fate in fates {
             match fate {
@@ -50,10 +48,11 @@ pub(crate) fn note_acks<'a>(context: &Context, stream: u64, fates: impl Iterator
     });
 }
 
-/// Answers [`READ_INDEX`].
+/// Answers [`Kind::ReadIndex`].
 pub(crate) fn serve_read_index(context: &Context, mut body: Bytes) -> Result<Vec<Bytes>, String> {
     let stream = body.try_get_u64_le().map_err(|_| "not a stream id")?;
-    let replica = context.streams.local(stream).filter(|replica| replica.leads_alone()).ok_or("not led here")?;
+    let replica =
+        context.streams.local(StreamId::new(stream)).filter(|replica| replica.leads_alone()).ok_or("not led here")?;
     let inner = replica.lock();
     // Messages in flight count, because the follower does not see the acks of fast-ingest batches.
     let seq = inner.leading.as_ref().ok_or("not led here")?.admission.last_seq();
@@ -68,7 +67,7 @@ impl StreamReplica {
             let state = &self.lock().state;
             ReadIndex { index: state.applied().index, seq: state.last_seq() }
         };
-        let decided = self.context.streams.with_reads(self.spec.stream.get(), |reads| {
+        let decided = self.context.streams.with_reads(self.spec.stream, |reads| {
             if reads.lease.needs_renewal(now) && !std::mem::replace(&mut reads.is_renewing, true) {
                 tokio::spawn(Arc::clone(self).renew_read_lease());
             }
@@ -78,7 +77,7 @@ impl StreamReplica {
     }
 
     async fn renew_read_lease(self: Arc<Self>) {
-        let (streams, id) = (&self.context.streams, self.spec.stream.get());
+        let (streams, id) = (&self.context.streams, self.spec.stream);
         let asks = self.context.format_level.allows(FormatLevel::STREAM_FEATURES);
         let confirmed = if asks { self.ask_read_index().await } else { self.last_heartbeat() };
         if let Some((at, index)) = confirmed {
@@ -92,10 +91,10 @@ impl StreamReplica {
     }
 
     async fn ask_read_index(&self) -> Option<(Duration, ReadIndex)> {
-        let (context, id) = (&self.context, self.spec.stream.get());
+        let (context, id) = (&self.context, self.spec.stream);
         let Owner::Node(leader) = context.streams.owner(id) else { return None };
-        let (asked_at, request) = (context.started.elapsed(), Bytes::copy_from_slice(&id.to_le_bytes()));
-        let mut body = context.transport.request(leader, READ_INDEX, &[request], LEASE / 2).await.ok()?;
+        let (asked_at, request) = (context.started.elapsed(), Bytes::copy_from_slice(&id.get().to_le_bytes()));
+        let mut body = context.transport.request(leader, Kind::ReadIndex, &[request], LEASE / 2).await.ok()?;
         let (index, seq) = (body.try_get_u64_le().ok()?, body.try_get_u64_le().ok()?);
         Some((asked_at, ReadIndex { index: LogIndex::new(index), seq: StreamSeq::new(seq) }))
     }
@@ -104,6 +103,6 @@ impl StreamReplica {
     fn last_heartbeat(&self) -> Option<(Duration, ReadIndex)> {
         let raft = self.raft()?;
         let sent_at = self.context.started.elapsed().saturating_sub(raft.leader_heard()? + HEARTBEAT_AGE);
-        Some((sent_at, ReadIndex { index: LogIndex::new(raft.state().committed), seq: StreamSeq::ZERO }))
+        Some((sent_at, ReadIndex { index: raft.state().committed, seq: StreamSeq::ZERO }))
     }
 }

@@ -13,7 +13,7 @@ use crate::node::Context;
 /// Whether the catalog places a replica on a store that this node had before its current one.
 pub(super) fn is_on_former_store(context: &Context, entry: &StreamEntry) -> bool {
     let here = entry.replica_on(&context.config.name);
-    here.is_some_and(|replica| entry.incarnation_of(replica).get() != context.node_id)
+    here.is_some_and(|replica| entry.incarnation_of(replica) != context.node_id)
 }
 
 /// Begins a repair if the replica takes the place of one on this node's former store. A replica of a new stream, or one

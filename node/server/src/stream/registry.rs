@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use headwater_core::ids::{GroupId, LogIndex, StreamId, Timestamp};
+use headwater_core::ids::{GroupId, LogIndex, StreamId, Term, Timestamp};
 use headwater_core::rejoin::Standing;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
@@ -42,7 +42,7 @@ struct Slot {
     /// Where its replica here stands, while it is kept out of its group.
     kept_out: Option<Standing>,
     /// The newest claim of leadership that was heard: term and node.
-    claim: Option<(u64, NodeId)>,
+    claim: Option<(Term, NodeId)>,
     /// The only node of a stream with one replica.
     only: Option<NodeId>,
     /// When the stream became known here, or its replica was last opened.
@@ -53,10 +53,10 @@ struct Slot {
 
 #[derive(Default)]
 struct Inner {
-    slots: HashMap<u64, Slot>,
-    names: HashMap<String, u64>,
+    slots: HashMap<StreamId, Slot>,
+    names: HashMap<String, StreamId>,
     /// Claims for streams that this node's copy of the catalogue does not have yet: each is made once.
-    early_claims: HashMap<u64, (u64, NodeId)>,
+    early_claims: HashMap<StreamId, (Term, NodeId)>,
 }
 
 /// See the module's description.
@@ -71,10 +71,10 @@ impl Streams {
     /// Makes a stream known; a replica that is already open stays. True if it was not known before.
     pub(crate) fn know(&self, id: StreamId, name: &str, only: Option<NodeId>) -> bool {
         let mut inner = self.inner.lock();
-        let is_new = !inner.slots.contains_key(&id.get());
-        let claim = inner.early_claims.remove(&id.get());
-        inner.names.insert(name.to_owned(), id.get());
-        let slot = inner.slots.entry(id.get()).or_insert_with(|| Slot {
+        let is_new = !inner.slots.contains_key(&id);
+        let claim = inner.early_claims.remove(&id);
+        inner.names.insert(name.to_owned(), id);
+        let slot = inner.slots.entry(id).or_insert_with(|| Slot {
             name: name.to_owned(),
             replica: None,
             kept_open: false,
@@ -95,12 +95,12 @@ impl Streams {
     /// True for the one caller that is to open the replica here and keep it open.
     pub(crate) fn start_opening(&self, id: StreamId) -> bool {
         let mut inner = self.inner.lock();
-        inner.slots.get_mut(&id.get()).is_some_and(|slot| !std::mem::replace(&mut slot.kept_open, true))
+        inner.slots.get_mut(&id).is_some_and(|slot| !std::mem::replace(&mut slot.kept_open, true))
     }
 
     /// The stream has no replica here any more, and no task keeps one open.
     pub(crate) fn given_up(&self, id: StreamId) {
-        if let Some(slot) = self.inner.lock().slots.get_mut(&id.get()) {
+        if let Some(slot) = self.inner.lock().slots.get_mut(&id) {
             (slot.replica, slot.kept_open, slot.not_opened, slot.kept_out) = (None, false, None, None);
             (slot.lost_since, slot.recorder) = (None, Arc::default());
         }
@@ -108,13 +108,13 @@ impl Streams {
 
     /// Whether the stream is still known.
     pub(crate) fn is_wanted(&self, id: StreamId) -> bool {
-        self.inner.lock().slots.contains_key(&id.get())
+        self.inner.lock().slots.contains_key(&id)
     }
 
     /// The replica here is open, in place of the one before it. False if the stream is gone: then it is not.
     pub(crate) fn open(&self, replica: Arc<StreamReplica>) -> bool {
         let mut inner = self.inner.lock();
-        let Some(slot) = inner.slots.get_mut(&replica.spec.stream.get()) else { return false };
+        let Some(slot) = inner.slots.get_mut(&replica.spec.stream) else { return false };
         slot.replica = Some(replica);
         slot.not_opened = None;
         slot.lost_since = None;
@@ -125,14 +125,14 @@ impl Streams {
 
     /// The replica here could not be opened.
     pub(crate) fn not_opened(&self, id: StreamId, why: String) {
-        if let Some(slot) = self.inner.lock().slots.get_mut(&id.get()) {
+        if let Some(slot) = self.inner.lock().slots.get_mut(&id) {
             (slot.not_opened, slot.lost_since) = (Some(why), None);
         }
     }
 
     /// The replica here cannot be opened because its files are gone, and the stream has no other.
     pub(super) fn report_lost(&self, id: StreamId, why: String) {
-        if let Some(slot) = self.inner.lock().slots.get_mut(&id.get()) {
+        if let Some(slot) = self.inner.lock().slots.get_mut(&id) {
             (slot.replica, slot.not_opened) = (None, Some(why));
             slot.lost_since.get_or_insert_with(headwater_host::clock::now);
         }
@@ -140,23 +140,23 @@ impl Streams {
 
     /// When [`Streams::report_lost`] was first called, if it still holds.
     pub(crate) fn lost_since(&self, id: StreamId) -> Option<Timestamp> {
-        self.inner.lock().slots.get(&id.get())?.lost_since
+        self.inner.lock().slots.get(&id)?.lost_since
     }
 
     /// The recorder of the replica here. An unknown stream gets one that nobody reads.
     pub(super) fn recorder(&self, id: StreamId) -> Arc<Mutex<Recorder>> {
-        self.inner.lock().slots.get(&id.get()).map(|slot| Arc::clone(&slot.recorder)).unwrap_or_default()
+        self.inner.lock().slots.get(&id).map(|slot| Arc::clone(&slot.recorder)).unwrap_or_default()
     }
 
     /// The replica here is kept out of its group, or is not any more.
     pub(crate) fn keep_out(&self, id: StreamId, standing: Option<Standing>) {
-        if let Some(slot) = self.inner.lock().slots.get_mut(&id.get()) {
+        if let Some(slot) = self.inner.lock().slots.get_mut(&id) {
             slot.kept_out = standing;
         }
     }
 
     /// Where the replica here stands, if it is kept out of its group.
-    pub(crate) fn kept_out(&self, id: u64) -> Option<Standing> {
+    pub(crate) fn kept_out(&self, id: StreamId) -> Option<Standing> {
         self.inner.lock().slots.get(&id)?.kept_out
     }
 
@@ -164,28 +164,28 @@ impl Streams {
     pub(crate) fn unopened(&self) -> Vec<(StreamId, Option<String>)> {
         let inner = self.inner.lock();
         let unopened = inner.slots.iter().filter(|(_, slot)| slot.kept_open && slot.replica.is_none());
-        unopened.map(|(id, slot)| (StreamId::new(*id), slot.not_opened.clone())).collect()
+        unopened.map(|(id, slot)| (*id, slot.not_opened.clone())).collect()
     }
 
     /// Forgets a stream; its replica, if there was one here.
     pub(crate) fn forget(&self, id: StreamId) -> Option<Arc<StreamReplica>> {
         let mut inner = self.inner.lock();
-        let slot = inner.slots.remove(&id.get())?;
-        if inner.names.get(&slot.name) == Some(&id.get()) {
+        let slot = inner.slots.remove(&id)?;
+        if inner.names.get(&slot.name) == Some(&id) {
             inner.names.remove(&slot.name);
         }
         slot.replica
     }
 
     pub(crate) fn known(&self) -> Vec<StreamId> {
-        self.inner.lock().slots.keys().map(|id| StreamId::new(*id)).collect()
+        self.inner.lock().slots.keys().map(|id| *id).collect()
     }
 
-    pub(crate) fn id_of(&self, name: &str) -> Option<u64> {
+    pub(crate) fn id_of(&self, name: &str) -> Option<StreamId> {
         self.inner.lock().names.get(name).copied()
     }
 
-    pub(crate) fn local(&self, id: u64) -> Option<Arc<StreamReplica>> {
+    pub(crate) fn local(&self, id: StreamId) -> Option<Arc<StreamReplica>> {
         self.inner.lock().slots.get(&id)?.replica.clone()
     }
 
@@ -201,7 +201,7 @@ impl Streams {
         all
     }
 
-    pub(crate) fn owner(&self, id: u64) -> Owner {
+    pub(crate) fn owner(&self, id: StreamId) -> Owner {
         let inner = self.inner.lock();
         let Some(slot) = inner.slots.get(&id) else { return Owner::Nobody };
         let replica = slot.replica.as_ref();
@@ -219,7 +219,7 @@ impl Streams {
     }
 
     /// Whether the stream is being created or opened, so that a request had better wait for its leader than fail.
-    pub(crate) fn is_starting(&self, id: u64) -> bool {
+    pub(crate) fn is_starting(&self, id: StreamId) -> bool {
         let inner = self.inner.lock();
         let Some(slot) = inner.slots.get(&id).filter(|slot| slot.not_opened.is_none()) else { return false };
         let is_opening = match &slot.replica {
@@ -232,7 +232,7 @@ impl Streams {
 
     /// Resolves when the stream may have a new leader, configuration or read lease. `None` is a stream that is not known
     /// here yet.
-    pub(crate) async fn progress(&self, id: Option<u64>) {
+    pub(crate) async fn progress(&self, id: Option<StreamId>) {
         let progress = id.and_then(|id| Some(Arc::clone(&self.inner.lock().slots.get(&id)?.progress)));
         let signalled = async {
             match progress {
@@ -244,7 +244,7 @@ impl Streams {
     }
 
     /// Wakes the callers of [`Streams::progress`].
-    pub(crate) fn signal_progress(&self, id: u64) {
+    pub(crate) fn signal_progress(&self, id: StreamId) {
         if let Some(slot) = self.inner.lock().slots.get(&id) {
             slot.progress.notify_waiters();
         }
@@ -261,27 +261,27 @@ impl Streams {
     }
 
     /// Whether the catalog is in effect here up to `index`.
-    pub(crate) fn has_reconciled(&self, index: u64) -> bool {
-        *self.reconciled.borrow() >= Some(LogIndex::new(index))
+    pub(crate) fn has_reconciled(&self, index: LogIndex) -> bool {
+        *self.reconciled.borrow() >= Some(index)
     }
 
     pub(super) fn set_reconciled(&self, index: LogIndex) {
         self.reconciled.send_replace(Some(index));
     }
 
-    pub(super) fn with_reads<T>(&self, id: u64, f: impl FnOnce(&mut FollowerReads) -> T) -> Option<T> {
+    pub(super) fn with_reads<T>(&self, id: StreamId, f: impl FnOnce(&mut FollowerReads) -> T) -> Option<T> {
         self.inner.lock().slots.get_mut(&id).map(|slot| f(&mut slot.reads))
     }
 
     /// Term and node of the newest leader that announced itself.
-    pub(crate) fn claim(&self, id: u64) -> Option<(u64, NodeId)> {
+    pub(crate) fn claim(&self, id: StreamId) -> Option<(Term, NodeId)> {
         self.inner.lock().slots.get(&id)?.claim
     }
 
     /// A node says that it leads a stream.
-    pub(crate) fn claimed(&self, id: u64, term: u64, node: NodeId) {
+    pub(crate) fn claimed(&self, id: StreamId, term: Term, node: NodeId) {
         let mut inner = self.inner.lock();
-        let is_newer = |known: Option<(u64, NodeId)>| known.is_none_or(|(known, _)| known <= term);
+        let is_newer = |known: Option<(Term, NodeId)>| known.is_none_or(|(known, _)| known <= term);
         if let Some(slot) = inner.slots.get_mut(&id) {
             if is_newer(slot.claim) {
                 slot.claim = Some((term, node));

@@ -8,6 +8,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use headwater_core::catalog::Regrouped;
+use headwater_core::ids::RaftNodeId;
 use headwater_storage::checkpoint::Checkpoint;
 use headwater_storage::disk::Disk;
 use headwater_storage::replica_file::ReplicaFile;
@@ -43,7 +44,7 @@ pub(super) fn take_over(
         let seen = wal.group(regrouped.from).and_then(|log| log.vote);
         refound::copy_log(wal, regrouped.from, spec.group, base).map_err(failed)?;
         let founder = regrouped.founder.get();
-        let at = refound::go_on_alone(wal, spec.group, founder, &[].into(), seen).map_err(failed)?;
+        let at = refound::go_on_alone(wal, spec.group, RaftNodeId::new(founder), &[].into(), seen).map_err(failed)?;
         tracing::info!(stream = spec.name, group = %spec.group, from = %regrouped.from, entry = %at.index, "founds its group");
         if let Some(mut checkpoint) = checkpoint {
             checkpoint.state.group = spec.group;

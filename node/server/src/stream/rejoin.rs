@@ -18,23 +18,11 @@ use headwater_storage::replica_file::ReplicaFile;
 use super::replica::StreamReplica;
 use crate::node::Context;
 use headwater_raft::refound::last_members;
-use headwater_transport::NodeId;
+use headwater_transport::{Kind, NodeId};
 
 /// How often the others are asked.
 const ASK_EVERY: Duration = Duration::from_secs(1);
 const ASK_PATIENCE: Duration = Duration::from_secs(2);
-
-/// Frame kinds on the peer link.
-pub(crate) mod kind {
-    /// `stream u64`; answered by this node's [`super::Standing`] as JSON.
-    pub(crate) const STANDING: u8 = 0x2f;
-    /// `stream u64 | may stand for election u8`: replicas that are kept out take part again with the logs as they are.
-    /// A member that runs without a quorum starts over, so that it assumes nothing of them.
-    pub(crate) const START_OVER: u8 = 0x30;
-    /// `stream u64 | raft id u64`: a member without a vote wants to come back as a new one. Answered, with nothing, once the
-    /// group goes on without it.
-    pub(crate) const REMOVE_LEARNER: u8 = 0x31;
-}
 
 /// How a time out of the group ended.
 #[derive(Debug, PartialEq, Eq)]
@@ -47,8 +35,8 @@ pub(super) enum Ended {
     Gone,
 }
 
-/// This node's answer to [`kind::STANDING`]: `None` while the replica is being opened.
-pub(crate) fn standing(context: &Context, stream: u64) -> Option<Standing> {
+/// This node's answer to [`Kind::Standing`]: `None` while the replica is being opened.
+pub(crate) fn standing(context: &Context, stream: StreamId) -> Option<Standing> {
     let replica = context.streams.local(stream).filter(|r| !r.is_stopped());
     let leads = replica.as_ref().and_then(|r| r.raft_state()).is_some_and(|state| state.leads_a_majority());
     // Once all go on and it leads, nobody is to go on with less beside it.
@@ -58,12 +46,12 @@ pub(crate) fn standing(context: &Context, stream: u64) -> Option<Standing> {
     }
     let replica = replica?;
     let is_rejoining = context.meta.read(|c| {
-        let entry = c.stream(StreamId::new(stream))?;
+        let entry = c.stream(stream)?;
         Some(entry.rejoined.get(&replica.spec.raft_id).is_some_and(|rejoined| !rejoined.votes))
     })?;
     let raft = replica.raft_state();
     // The catalogue hears a moment later who votes.
-    let votes = raft.as_ref().is_some_and(|raft| raft.members.voters().contains(&replica.spec.raft_id.get()));
+    let votes = raft.as_ref().is_some_and(|raft| raft.members.voters().contains(&replica.spec.raft_id));
     if is_rejoining && !votes {
         return Some(Standing::Rejoining);
     }
@@ -83,35 +71,40 @@ pub(super) fn log_end(replica: &StreamReplica) -> LogPosition {
 #[derive(Serialize, Deserialize)]
 struct Answer(Option<Standing>);
 
-/// Serves [`kind::STANDING`].
+/// Serves [`Kind::Standing`].
 pub(crate) fn serve_standing(context: &Context, body: &Bytes) -> Result<Vec<Bytes>, String> {
     let stream = body.get(..8).and_then(|b| b.try_into().ok()).map(u64::from_le_bytes).ok_or("no stream given")?;
-    let answer = serde_json::to_vec(&Answer(standing(context, stream))).expect("plain data");
+    let answer = serde_json::to_vec(&Answer(standing(context, StreamId::new(stream)))).expect("plain data");
     Ok(vec![Bytes::from(answer)])
 }
 
-/// Takes [`kind::START_OVER`].
+/// Takes [`Kind::StartOver`].
 pub(crate) fn on_start_over(context: &Context, body: &Bytes) {
     let stream = body.get(..8).and_then(|b| b.try_into().ok()).map(u64::from_le_bytes);
-    let Some(replica) = stream.and_then(|stream| context.streams.local(stream)) else { return };
+    let Some(replica) = stream.and_then(|stream| context.streams.local(StreamId::new(stream))) else { return };
     if !replica.raft_state().is_some_and(|state| state.leads_a_majority()) {
         replica.start_over(body.get(8) == Some(&1));
     }
 }
 
-/// Serves [`kind::REMOVE_LEARNER`].
+/// Serves [`Kind::RemoveLearner`].
 pub(crate) async fn serve_remove_learner(context: &Context, body: &Bytes) -> Result<Vec<Bytes>, String> {
     let number = |at: usize| body.get(at..at + 8).and_then(|b| b.try_into().ok()).map(u64::from_le_bytes);
     let (Some(stream), Some(learner)) = (number(0), number(8)) else {
         return Err("no stream and member given".to_owned());
     };
-    let raft = context.streams.local(stream).filter(|r| r.leads()).and_then(|r| r.raft()).ok_or("not led here")?;
+    let raft = context
+        .streams
+        .local(StreamId::new(stream))
+        .filter(|r| r.leads())
+        .and_then(|r| r.raft())
+        .ok_or("not led here")?;
     let members = raft.state().members;
-    if members.is_joint() || members.voters().contains(&learner) {
+    if members.is_joint() || members.voters().contains(&RaftNodeId::new(learner)) {
         return Err("it votes, or is about to".to_owned());
     }
-    if members.nodes.contains(&learner) {
-        raft.remove_learners([learner].into()).await?;
+    if members.nodes.contains(&RaftNodeId::new(learner)) {
+        raft.remove_learners([RaftNodeId::new(learner)].into()).await.map_err(|error| error.to_string())?;
     }
     Ok(vec![])
 }
@@ -192,26 +185,27 @@ async fn leave_group(
     body.put_u64_le(entry.id.get());
     body.put_u64_le(own.get());
     let node = entry.incarnation_of(leader).get();
-    let answer = context.transport.request(node, kind::REMOVE_LEARNER, &[body.freeze()], ASK_PATIENCE).await;
+    let answer =
+        context.transport.request(RaftNodeId::new(node), Kind::RemoveLearner, &[body.freeze()], ASK_PATIENCE).await;
     answer.map(drop).map_err(|e| e.to_string())
 }
 
 /// Whether the replica's own log, or its checkpoint, gives it a vote: the catalogue hears of that later.
 async fn votes_by_its_log(context: &Arc<Context>, id: StreamId, own: RaftNodeId) -> bool {
-    let Some(replica) = context.streams.local(id.get()) else { return false };
+    let Some(replica) = context.streams.local(id) else { return false };
     let (wal, group) = (context.wal.clone(), replica.spec.group);
     let (members, persisted) = {
         let inner = replica.lock();
         (inner.members.clone(), inner.flushing.persisted())
     };
     let newest = tokio::task::spawn_blocking(move || last_members(&wal, group, persisted)).await;
-    newest.ok().flatten().unwrap_or(members).voters().contains(&own.get())
+    newest.ok().flatten().unwrap_or(members).voters().contains(&own)
 }
 
 /// What a person sees of it.
 fn show(context: &Context, entry: &StreamEntry, why: Standing, next: &Next) {
     // A damaged replica's phase says what is damaged.
-    let Some(replica) = context.streams.local(entry.id.get()).filter(|_| why != Standing::Damaged) else { return };
+    let Some(replica) = context.streams.local(entry.id).filter(|_| why != Standing::Damaged) else { return };
     let waits = match next {
         Next::Wait { silent } => {
             let of = |id: &RaftNodeId| entry.members().find(|replica| replica.raft_id == *id);
@@ -252,7 +246,10 @@ pub(super) async fn ask(
     let others = entry.members().filter(|replica| replica.raft_id != own);
     join_all(others.map(|replica| async {
         let node = entry.incarnation_of(replica).get();
-        let asked = context.transport.request(node, kind::STANDING, std::slice::from_ref(&body), ASK_PATIENCE).await;
+        let asked = context
+            .transport
+            .request(RaftNodeId::new(node), Kind::Standing, std::slice::from_ref(&body), ASK_PATIENCE)
+            .await;
         let answer = asked.ok().and_then(|answer| serde_json::from_slice::<Answer>(&answer).ok());
         (replica.raft_id, answer.and_then(|Answer(standing)| standing))
     }))
@@ -270,12 +267,12 @@ fn tell_to_start_over(
     for replica in entry.members() {
         // Of those that may have lost something, some have gone on before.
         if matches!(others.get(&replica.raft_id), Some(Some(Standing::Sound { .. } | Standing::MayHaveLost { .. }))) {
-            let node: NodeId = entry.incarnation_of(replica).get();
+            let node: NodeId = entry.incarnation_of(replica);
             let mut out = BytesMut::with_capacity(9);
             out.put_u64_le(entry.id.get());
             out.put_u8(u8::from(replica.raft_id == leader));
             // One that went away meanwhile starts over anyway.
-            let _down = context.transport.send(node, kind::START_OVER, &[out.freeze()]);
+            let _down = context.transport.send(node, Kind::StartOver, &[out.freeze()]);
         }
     }
 }

@@ -15,7 +15,7 @@ use futures::future::BoxFuture;
 use headwater_core::consumer::{EndReason, PumpAction};
 use headwater_core::durability::{Durability, SyncMode};
 use headwater_core::frame::{Frame, FrameKind};
-use headwater_core::ids::{GroupId, LogIndex, LogPosition, Ordinal, RaftNodeId, StreamId, StreamSeq, Term};
+use headwater_core::ids::{Account, GroupId, LogIndex, LogPosition, Ordinal, RaftNodeId, StreamId, StreamSeq, Term};
 use headwater_core::recovery::{Phase, PhaseLatch};
 use headwater_core::stream::{Applied, Outcome, StreamEvent, StreamState};
 use headwater_storage::FileError;
@@ -266,7 +266,7 @@ impl StreamReplica {
     pub(crate) fn look_for_room(&self) {
         self.log_is_stuck.store(self.context.wal.queued_bytes() >= LOG_QUEUE_BYTES_MAX, Ordering::Release);
         let voters = self.raft_state().map(|raft| raft.members.voters());
-        let voters = voters.unwrap_or_else(|| [self.spec.raft_id.get()].into());
+        let voters = voters.unwrap_or_else(|| [self.spec.raft_id].into());
         self.short_of_room.store(!crate::space::has_room(&self.context, &voters), Ordering::Release);
     }
 
@@ -313,12 +313,12 @@ impl StreamReplica {
         self.leads.store(leads, Ordering::Release);
     }
 
-    pub(crate) fn followed_leader(&self) -> Option<u64> {
-        Some(self.leader.load(Ordering::Acquire)).filter(|id| *id != 0)
+    pub(crate) fn followed_leader(&self) -> Option<RaftNodeId> {
+        Some(self.leader.load(Ordering::Acquire)).filter(|id| *id != 0).map(RaftNodeId::new)
     }
 
-    pub(crate) fn follow(&self, leader: Option<u64>) {
-        self.leader.store(leader.unwrap_or(0), Ordering::Release);
+    pub(crate) fn follow(&self, leader: Option<RaftNodeId>) {
+        self.leader.store(leader.unwrap_or(RaftNodeId::new(0)).get(), Ordering::Release);
         if leader.is_some() {
             self.has_followed.store(true, Ordering::Release);
         }
@@ -651,7 +651,12 @@ impl StreamReplica {
         for Answers { acks, command, confirmed_acks } in inner.gate.open(stored, synced) {
             self.acks.release(acks);
             for to in confirmed_acks {
-                self.context.broker.publish(&Inbound { subject: &to, reply: None, headers: &[], payload: &[] });
+                self.context.broker.router(&Account::GLOBAL).publish(&Inbound {
+                    subject: &to,
+                    reply: None,
+                    headers: &[],
+                    payload: &[],
+                });
             }
             if let Some((waiter, fate)) = command {
                 // The proposer may have given up.
@@ -766,7 +771,7 @@ impl Replica for Machine {
             }
             Committed::Members(members) => {
                 inner.members = members.clone();
-                inner.state.members_changed(at, |replica| members.nodes.contains(&replica.get()));
+                inner.state.members_changed(at, |replica| members.nodes.contains(&replica));
                 inner.store.advance(at.index);
             }
             Committed::Command(frame) => self.0.apply_frame(&mut inner, at, frame),

@@ -1,6 +1,6 @@
 //! What a replica says of itself: watermarks, phase, snapshot, durability.
 
-use headwater_core::ids::LogIndex;
+use headwater_core::ids::{LogIndex, RaftNodeId};
 use headwater_core::recovery::Phase;
 use headwater_core::watermark::Watermarks;
 use headwater_crds::{ReplicaPhase, ReplicaRole};
@@ -92,7 +92,7 @@ impl StreamReplica {
             applied,
             // What is applied was committed, whatever Raft's figures, which come late; and a leader may tell of more
             // than this replica has.
-            committed: LogIndex::new(raft.committed).max(applied).min(accepted),
+            committed: raft.committed.max(applied).min(accepted),
             accepted,
             synced: at(wal.synced),
             written: at(wal.written),
@@ -115,18 +115,18 @@ impl StreamReplica {
         let acting = |d: headwater_core::durability::Durability| {
             durability(d.effective(self.is_replicated(), storage).durability)
         };
-        let voter_ids: Vec<u64> = match &raft {
+        let voter_ids: Vec<RaftNodeId> = match &raft {
             Some(r) => r.members.voters().into_iter().collect(),
-            None => vec![self.spec.raft_id.get()],
+            None => vec![self.spec.raft_id],
         };
-        let ids = || voter_ids.iter().map(|id| headwater_core::ids::RaftNodeId::new(*id));
-        let name = |id: u64| names.get(&id).cloned().unwrap_or_else(|| id.to_string());
+        let ids = || voter_ids.iter().map(|id| *id);
+        let name = |id: RaftNodeId| names.get(&id).cloned().unwrap_or_else(|| id.to_string());
         let voters = ids()
             .map(|id| {
                 let known = state.replicas().get(&id);
                 wire::Voter {
-                    node: name(id.get()),
-                    node_id: context.node_of(id.get()),
+                    node: name(id),
+                    node_id: context.node_of(id).get(),
                     effective: acting(state.effective(id)),
                     generation: known.map_or(state.generation(), |k| k.generation).get(),
                     granted: known.and_then(|k| k.granted).map(headwater_core::ids::Generation::get),
@@ -161,7 +161,7 @@ impl StreamReplica {
                 Some(r) => r.leader.map(name),
                 None => Some(context.config.name.clone()),
             },
-            term: raft.as_ref().map_or(super::local::LOCAL_TERM.get(), |r| r.term),
+            term: raft.as_ref().map_or(super::local::LOCAL_TERM.get(), |r| r.term.get()),
             watermarks: wire_marks(&marks),
             snapshot: Some(snapshot),
             phase: replica_phase,

@@ -20,6 +20,7 @@ use headwater_storage::checkpoint::Checkpoint;
 use headwater_storage::disk::Disk;
 use headwater_storage::loss_file;
 use headwater_storage::replica_file::ReplicaFile;
+use headwater_transport::NodeId;
 
 use super::folders;
 use super::open::{OpenError, clear_log, dir_of};
@@ -41,7 +42,7 @@ pub(super) async fn placed_here(context: &Arc<Context>, entry: &StreamEntry) -> 
     let found = tokio::task::spawn_blocking(move || ReplicaFile::load(&*disk, &store, id)).await;
     let is_current = context.meta.replica.is_current();
     let name = &context.config.name;
-    let at = |found| entry.at(name, RaftNodeId::new(context.node_id), found, is_current);
+    let at = |found| entry.at(name, context.node_id, found, is_current);
     match found {
         Ok(Ok(found)) => (at(found.map(|file| file.raft_id)), found),
         // Opening it says what is wrong with it.
@@ -122,7 +123,7 @@ pub(super) async fn ask_to_leave(context: &Arc<Context>, entry: &StreamEntry, fi
 /// Takes a stream that is led here one step closer to the replicas that it is to have. Called once a second.
 pub(crate) async fn keep_members(context: &Arc<Context>, replica: &Arc<StreamReplica>) {
     let (id, name) = (replica.spec.stream, &replica.spec.name);
-    let ids = |replicas: &[Replica]| replicas.iter().map(|r| r.raft_id.get()).collect::<BTreeSet<u64>>();
+    let ids = |replicas: &[Replica]| replicas.iter().map(|r| r.raft_id).collect::<BTreeSet<RaftNodeId>>();
     let placed = context.meta.read(|c| {
         let entry = c.stream(id).filter(|entry| entry.group == replica.spec.group)?;
         let stays = |replica: &Replica| !c.must_move(entry, replica);
@@ -152,7 +153,7 @@ pub(crate) async fn keep_members(context: &Arc<Context>, replica: &Arc<StreamRep
     say_who_votes(context, id, &state).await;
     let left = membership::have_left(&state, &leaving);
     if !left.is_empty() {
-        let raft_ids = left.into_iter().map(RaftNodeId::new).collect();
+        let raft_ids = left;
         // Said again in a second if it did not take.
         let _again = context.meta.write(None, CatalogCommand::MembersLeft { id, raft_ids }).await;
     }
@@ -194,8 +195,8 @@ async fn begin(context: &Arc<Context>, replica: &Arc<StreamReplica>, entry: &Str
 /// Streams of the cluster that have a replica which is catching up.
 fn are_moving(context: &Context) -> usize {
     context.meta.read(|c| {
-        let is_up = |node: u64| node == context.node_id || context.transport.is_up(node);
-        let catches_up = |rejoined: &Rejoined| !rejoined.votes && is_up(rejoined.incarnation.get());
+        let is_up = |node: NodeId| node == context.node_id || context.transport.is_up(node);
+        let catches_up = |rejoined: &Rejoined| !rejoined.votes && is_up(rejoined.incarnation);
         c.streams().filter(|entry| entry.rejoined.values().any(catches_up)).count()
     })
 }
@@ -210,7 +211,7 @@ pub(crate) async fn carry_out(raft: &RaftGroup, change: Change, of: &str) {
         Change::HandOver => Ok(()),
     };
     if let Err(error) = result {
-        tracing::warn!(group = of, error, "membership change not made; tried again");
+        tracing::warn!(group = of, %error, "membership change not made; tried again");
     }
 }
 
@@ -222,7 +223,7 @@ async fn say_who_votes(context: &Context, id: StreamId, state: &GroupState) {
     let voters = state.members.voters();
     let new: Vec<RaftNodeId> = context.meta.read(|c| {
         let rejoined = c.stream(id).into_iter().flat_map(|entry| &entry.rejoined);
-        rejoined.filter(|(id, r)| !r.votes && voters.contains(&id.get())).map(|(id, _)| *id).collect()
+        rejoined.filter(|(id, r)| !r.votes && voters.contains(&id)).map(|(id, _)| *id).collect()
     });
     for raft_id in new {
         // Said again in a second if it did not take.
@@ -258,7 +259,7 @@ impl StreamReplica {
     async fn leave_group(self: Arc<Self>) {
         let Some(raft) = self.raft() else { return };
         self.close_intake();
-        let is_applied = |state: &GroupState| self.lock().state.applied().index.get() >= state.accepted;
+        let is_applied = |state: &GroupState| self.lock().state.applied().index.get() >= state.accepted.get();
         while !is_applied(&raft.state()) && !self.is_stopped() {
             tokio::time::sleep(LOOK_EVERY).await;
         }

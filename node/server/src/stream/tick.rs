@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use headwater_core::catalog::NodeName;
-use headwater_core::ids::{Generation, LogIndex};
+use headwater_core::ids::Generation;
 use headwater_core::recovery::{Phase, Progress};
 use headwater_core::stream::TimerRound;
 
@@ -44,13 +44,13 @@ impl StreamReplica {
         let progress = Progress {
             applied,
             persisted: inner.flushing.persisted(),
-            committed: raft.as_ref().map_or(applied, |r| LogIndex::new(r.committed)).max(applied),
+            committed: raft.as_ref().map_or(applied, |r| r.committed).max(applied),
             leader_known: match &raft {
                 Some(r) => r.commit_known,
                 // A replicated stream whose group does not run yet has heard nothing.
                 None => !self.is_replicated(),
             },
-            counts: raft.as_ref().is_none_or(|r| r.members.counts(self.spec.raft_id.get())),
+            counts: raft.as_ref().is_none_or(|r| r.members.counts(self.spec.raft_id)),
         };
         if inner.phase.observe(progress) {
             tracing::info!(stream = self.spec.name, phase = inner.phase.phase().as_str(), "recovery");

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use headwater_core::format_level::FormatLevel;
 use headwater_core::frame::FrameKind;
+use headwater_core::ids::RaftNodeId;
 
 use super::StreamReplica;
 use super::forward::{BatchBuilder, read_batch};
@@ -16,10 +17,8 @@ use super::gate::Need;
 use crate::jetstream::pauses::{Pause, has_backlog, is_paused};
 use crate::node::Context;
 use headwater_raft::RaftGroup;
-use headwater_transport::NodeId;
+use headwater_transport::{Kind, NodeId};
 
-/// A request to the new leader, laid out as a publish batch whose number says what it holds. Format level 3.
-pub(crate) const OPEN_BATCHES: u8 = 0x49;
 /// The messages of uncommitted atomic batches.
 const ATOMIC: u64 = 0;
 /// Name, reply stem and progress of each fast-ingest batch.
@@ -50,10 +49,10 @@ impl StreamReplica {
     pub(crate) async fn with_publishes_held(
         &self,
         raft: &RaftGroup,
-        to: u64,
+        to: RaftNodeId,
         transfer: BoxFuture<'_, Result<(), &'static str>>,
     ) -> Result<(), &'static str> {
-        let (context, stream) = (&*self.context, self.spec.stream.get());
+        let (context, stream) = (&*self.context, self.spec.stream);
         if !context.format_level.allows(FormatLevel::STREAM_FEATURES) {
             return transfer.await;
         }
@@ -123,14 +122,14 @@ impl StreamReplica {
         .await
     }
 
-    /// The bodies of the [`OPEN_BATCHES`] requests.
+    /// The bodies of the [`Kind::OpenBatches`] requests.
     fn open_batches(&self) -> Vec<Bytes> {
         let inner = self.lock();
         let Some(leading) = &inner.leading else { return Vec::new() };
         let mut requests: Vec<(u64, BatchBuilder)> = Vec::new();
         let mut add = |kind: u64, parts: [&[u8]; 3]| {
             if requests.last().is_none_or(|(last, builder)| *last != kind || builder.len() >= REQUEST_BYTES) {
-                requests.push((kind, BatchBuilder::new(self.spec.stream.get(), kind)));
+                requests.push((kind, BatchBuilder::new(self.spec.stream, kind)));
             }
             requests.last_mut().expect("pushed above").1.push(None, parts[0], parts[1], parts[2]);
         };
@@ -143,7 +142,7 @@ impl StreamReplica {
 
     async fn send_open_batches(&self, to: NodeId, requests: Vec<Bytes>) {
         for body in requests {
-            if let Err(error) = self.context.transport.request(to, OPEN_BATCHES, &[body], STEP_TIMEOUT).await {
+            if let Err(error) = self.context.transport.request(to, Kind::OpenBatches, &[body], STEP_TIMEOUT).await {
                 tracing::warn!(stream = self.spec.name, %error, "open batches did not reach the new leader");
                 return;
             }
@@ -151,7 +150,7 @@ impl StreamReplica {
     }
 }
 
-/// Answers [`OPEN_BATCHES`].
+/// Answers [`Kind::OpenBatches`].
 pub(crate) fn serve_open_batches(context: &Context, body: Bytes) -> Result<Vec<Bytes>, String> {
     let (stream, kind, messages) = read_batch(body).map_err(|e| e.to_string())?;
     let replica = context.streams.local(stream).ok_or("not led here")?;

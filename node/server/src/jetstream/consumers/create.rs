@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use headwater_core::consumer::{ConsumerOp, CreateConsumer, CreateOutcome, StartAt, UpdateConsumer};
 use headwater_core::format_level::FormatLevel;
+use headwater_core::ids::Account;
 use headwater_core::stream::{Applied, StreamEvent, StreamView};
 use headwater_protocol::api::consumer::{ConsumerAction, ConsumerInfo, CreateConsumerRequest};
 use headwater_protocol::api::consumer_config::ConsumerConfig;
@@ -107,7 +108,7 @@ fn decide(
     }
     if let Some(ConsumerConfig { deliver_subject: old, .. }) = &current
         && *old != config.deliver_subject
-        && replica.context.broker.has_interest(old.as_bytes())
+        && replica.context.broker.router(&Account::GLOBAL).has_interest(old.as_bytes())
     {
         return Err(error::CONSUMER_NAME_IN_USE);
     }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use headwater_core::consumer::{ConsumerConfig, ConsumerEvent, ConsumerId};
-use headwater_core::ids::{ConsumerSeq, StreamId, StreamSeq, Term, Timestamp};
+use headwater_core::ids::{Account, ConsumerSeq, StreamSeq, Term, Timestamp};
 use headwater_core::stream::PubRefusal;
 use headwater_protocol::headers::HeaderBuilder;
 use headwater_protocol::rfc3339::ApiTime;
@@ -144,15 +144,15 @@ impl StreamReplica {
     /// Publishes an event that has taken effect.
     pub(super) fn advise_event(&self, consumer: &str, event: &ConsumerEvent) {
         let (broker, subject) = (&self.context.broker, self.event_subject(consumer, event));
-        if !broker.is_wanted(subject.as_bytes()) {
+        if !broker.router(&Account::GLOBAL).is_wanted(subject.as_bytes()) {
             return;
         }
         let body = self.event_body(consumer, event);
         let msg = Inbound { subject: subject.as_bytes(), reply: None, headers: &[], payload: body.as_bytes() };
         if event.is_dead_letter() {
-            broker.publish(&msg);
+            broker.router(&Account::GLOBAL).publish(&msg);
         } else {
-            broker.emit(msg.subject, &msg);
+            broker.router(&Account::GLOBAL).emit(msg.subject, &msg);
         }
     }
 
@@ -184,11 +184,9 @@ impl StreamReplica {
     /// One attempt; false if another may succeed where this one did not.
     async fn try_store(&self, msg: &Inbound<'_>) -> bool {
         let context = &self.context;
-        let Some(stream) = context.broker.stream_for(msg.subject) else { return true };
-        let Some(ack) = context.broker.store(stream, msg).await else {
-            return context
-                .meta
-                .read(|c| c.stream(StreamId::new(stream)).is_some_and(|entry| entry.config["no_ack"] == true));
+        let Some(stream) = context.broker.router(&Account::GLOBAL).stream_for(msg.subject) else { return true };
+        let Some(ack) = context.broker.router(&Account::GLOBAL).store(stream, msg).await else {
+            return context.meta.read(|c| c.stream(stream).is_some_and(|entry| entry.config["no_ack"] == true));
         };
         let ack: Value = serde_json::from_slice(&ack).unwrap_or_default();
         let Some(error) = ack.get("error") else { return true };

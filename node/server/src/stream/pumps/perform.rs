@@ -7,6 +7,7 @@ use headwater_core::consumer::{
     encode_ops,
 };
 use headwater_core::frame::FrameKind;
+use headwater_core::ids::Account;
 use headwater_core::stream::{Command, Damaged, Records};
 use headwater_protocol::ack::{AckSubject, FlowSubject};
 use headwater_protocol::headers::{HeaderBuilder, name as header_name};
@@ -128,7 +129,7 @@ impl StreamReplica {
     }
 
     fn send_status(&self, to: &[u8], reply: Option<&[u8]>, headers: &[u8]) {
-        self.context.broker.publish(&Inbound { subject: to, reply, headers, payload: &[] });
+        self.context.broker.router(&Account::GLOBAL).publish(&Inbound { subject: to, reply, headers, payload: &[] });
     }
 
     pub(super) fn send_notice(self: &Arc<Self>, inner: &Inner, consumer: ConsumerId, notice: Notice) {
@@ -229,9 +230,9 @@ impl StreamReplica {
         };
         let broker = &self.context.broker;
         Ok(Some(if pump.is_bound() {
-            broker.emit_except(Some(self.spec.stream.get()), &delivery.to, &msg)
+            broker.router(&Account::GLOBAL).emit_except(Some(self.spec.stream), &delivery.to, &msg)
         } else {
-            broker.deliver(&delivery.to, &msg)
+            broker.router(&Account::GLOBAL).deliver(&delivery.to, &msg)
         }))
     }
 

@@ -1,0 +1,44 @@
+//! How the broker reaches streams.
+
+use futures::future::BoxFuture;
+use headwater_core::ids::{Account, StreamId};
+use headwater_transport::NodeId;
+
+use crate::{ConnHandle, Inbound};
+
+/// What the broker asks of JetStream. Called on the data thread, with no lock of the broker held.
+pub trait JetStream: Send + Sync + 'static {
+    /// Handles a subject that starts with `$JS.`: an API request, an ack or flow control. False if nothing will.
+    fn service(&self, turn: &mut Turn, account: &Account, from: Option<&ConnHandle>, msg: &Inbound<'_>) -> bool;
+    /// Handles a message that `stream` captures; `from` is `None` if the node itself published it. True if it is
+    /// accepted and will be answered later. False counts as no responder.
+    fn publish(
+        &self,
+        turn: &mut Turn,
+        account: &Account,
+        from: Option<&ConnHandle>,
+        stream: StreamId,
+        msg: &Inbound<'_>,
+    ) -> bool;
+    /// All operations of a turn have been handed over.
+    fn turn_end(&self);
+    /// What the publisher must wait for before its next turn, if anything.
+    fn backpressure(&self, turn: Turn) -> Option<BoxFuture<'static, ()>>;
+}
+
+/// What one publisher's operations ran into since it last read from its socket.
+#[derive(Debug, Default)]
+pub struct Turn {
+    pub wrote_wal: bool,
+    pub blocked_on: Vec<Bottleneck>,
+}
+
+/// A full queue that a publisher has to wait for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Bottleneck {
+    Replica(StreamId),
+    Link(NodeId),
+    HeldPublishes(StreamId),
+    HeldReads(StreamId),
+    HeldConsumerInput(StreamId),
+}
