@@ -35,7 +35,7 @@ pub enum GroupKind {
 /// Log entries kept behind `persisted`, so that a follower that was briefly away catches up from the log: at most 64 MiB
 /// of them, as a frame is at most 256 KiB, unless single messages are larger. Who was away for longer gets the blocks
 /// that it does not have. Given up where they keep the log's segments of all others.
-const LOG_ENTRIES_TO_KEEP: u64 = 256;
+pub(super) const LOG_ENTRIES_TO_KEEP: u64 = 256;
 
 /// After a start of all nodes nobody has a leader. The members ask for votes one after the other, so long apart, rather
 /// than each after an election timeout.
@@ -215,10 +215,10 @@ impl RaftGroup {
     /// Opens the member. Replays `(persisted, committed]` before it returns, if the committed index was saved.
     pub async fn start(params: GroupParams) -> Result<Self, StartError> {
         let GroupParams { kind, group, raft_id, wal, sync, replica, net, receiver, staging, own_files } = params;
+        let log_entries_to_keep = net.log_entries_to_keep;
         let net = Factory { net, group };
         let closed = Arc::<AtomicBool>::default();
         let member = Arc::clone(&replica);
-        let log_entries_to_keep = LOG_ENTRIES_TO_KEEP;
         let storage =
             Storage { kind, group, raft_id, wal, sync, replica, closed: Arc::clone(&closed), log_entries_to_keep };
         let raft = open_raft(storage, net).await?;

@@ -13,6 +13,7 @@ mod network;
 pub mod pace;
 mod receiver;
 pub mod refound;
+mod runtime;
 #[cfg(test)]
 mod suite;
 pub mod timing;

@@ -51,6 +51,7 @@ pub trait Directory: Send + Sync + 'static {
 pub struct RaftNet {
     pub(super) transport: Transport,
     pub(super) directory: Arc<dyn Directory>,
+    pub(super) log_entries_to_keep: u64,
     heartbeats: Heartbeats,
     next_stream: Arc<AtomicU64>,
     /// By group: entries up to here are not kept any longer for members that are slow to take them.
@@ -60,8 +61,21 @@ pub struct RaftNet {
 impl RaftNet {
     pub fn new(transport: Transport, directory: Arc<dyn Directory>) -> Self {
         // Stream ids start anywhere: what is still on its way for a stream of an earlier boot must match none of this one.
-        let next_stream = Arc::new(AtomicU64::new(rand::random()));
-        Self { transport, directory, heartbeats: Heartbeats::default(), next_stream, releases: Arc::default() }
+        let next_stream = Arc::new(AtomicU64::new(tokio::random()));
+        Self {
+            transport,
+            directory,
+            log_entries_to_keep: super::group::LOG_ENTRIES_TO_KEEP,
+            heartbeats: Heartbeats::default(),
+            next_stream,
+            releases: Arc::default(),
+        }
+    }
+
+    /// Sets how many log entries a group keeps behind `persisted` for lagging followers.
+    #[must_use]
+    pub fn keeping(self, log_entries_to_keep: u64) -> Self {
+        Self { log_entries_to_keep, ..self }
     }
 
     /// The log is too long: in these groups it is not kept up to these entries for members that are slow to take them;

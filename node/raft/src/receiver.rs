@@ -5,14 +5,14 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll, Waker};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use futures::FutureExt;
 use futures::future::{BoxFuture, join_all};
 use headwater_core::ids::{GroupId, RaftNodeId};
 use headwater_storage::blocks::passes;
-use headwater_storage::disk::Disk;
+use headwater_storage::disk::{Disk, RealDisk};
 use openraft::errors::RaftError;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, StreamAppendError, TransferLeaderRequest};
 use parking_lot::Mutex;
@@ -20,6 +20,7 @@ use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 use tokio::task::unconstrained;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::codec::{self, AppendResult, Reader};
@@ -197,13 +198,19 @@ type Streams = HashMap<(NodeId, GroupId), Feed>;
 /// Routes Raft messages to this node's groups.
 #[derive(Clone)]
 pub struct Receiver {
+    disk: Arc<dyn Disk>,
     members: Arc<Mutex<HashMap<GroupId, Member>>>,
     streams: Arc<Mutex<Streams>>,
 }
 
 impl Receiver {
     pub fn new() -> Self {
-        Self { members: Arc::default(), streams: Arc::default() }
+        Self::staging_on(Arc::new(RealDisk))
+    }
+
+    /// A receiver that stages incoming snapshots on `disk`.
+    pub fn staging_on(disk: Arc<dyn Disk>) -> Self {
+        Self { disk, members: Arc::default(), streams: Arc::default() }
     }
 
     pub(super) fn add(&self, group: GroupId, member: Member) {
@@ -372,11 +379,12 @@ impl Receiver {
             transfer::want_nothing(&mut socket).await?;
             return socket.write_all(&answer(&vote)).await;
         }
+        let staging = transfer::Staging { disk: Arc::clone(&self.disk), dir: staging.clone() };
         let received = transfer::receive(&mut socket, &header.files, staging.clone(), own_files.clone(), &newest);
         let (staged, moved) = received.await.inspect_err(|error| {
             if passes(error) {
                 // It may be what fills the disk. There is nothing to give up if not even a file had come.
-                let _nothing = transfer::staging::give_up(staging);
+                let _nothing = staging.abandon();
                 member.replica.cannot_stage(error);
             }
         })?;

@@ -10,6 +10,8 @@
 //! What an earlier transfer has brought, before a start of the receiver, too, or the replica that the snapshot replaces has
 //! anyway, is not wanted again, if it can be told to be the same.
 
+mod staging;
+
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -17,13 +19,12 @@ use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use headwater_core::ids::{GroupId, RaftNodeId, Term};
-use headwater_storage::arrivals;
-use headwater_storage::disk::RealDisk;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_util::sync::CancellationToken;
 
+pub(super) use self::staging::Staging;
 use super::machine::SnapshotHead;
 
 /// Copied and read at a time.
@@ -181,12 +182,12 @@ pub(super) struct Moved {
     pub(super) reused: u64,
 }
 
-/// Receives what is missing of `files` into `dir`, which then holds them and nothing else, all synced. `own` is the folder
+/// Receives what is missing of `files` into `staging`, which then holds them and nothing else, all synced. `own` is the folder
 /// of the replica that they will replace. Ends early once it is superseded.
 pub(super) async fn receive(
     socket: &mut TcpStream,
     files: &[FileEntry],
-    dir: PathBuf,
+    staging: Staging,
     own: Option<PathBuf>,
     superseded: &CancellationToken,
 ) -> io::Result<(Staged, Moved)> {
@@ -196,163 +197,37 @@ pub(super) async fn receive(
             return Err(io::Error::other(format!("snapshot file {} of {} bytes", file.name, file.bytes)));
         }
     }
-    let (here, entries) = (dir.clone(), files.to_vec());
-    let kept = tokio::task::spawn_blocking(move || staging::prepare(&here, own.as_deref(), &entries));
-    let mut kept = kept.await.map_err(io::Error::other)??;
+    let entries = files.to_vec();
+    let mut kept = staging.run(move |staging| staging.prepare(own.as_deref(), &entries)).await?;
     let missing = |(_, file): &(usize, &FileEntry)| !kept.contains(file);
     let wanted = Wanted { files: files.iter().enumerate().filter(missing).map(|(index, _)| index).collect() };
     let mut moved = Moved { received: 0, reused: kept.iter().map(|file| file.bytes).sum() };
     unless(superseded, want(socket, &wanted)).await?;
     for index in wanted.files {
         let file = &files[index];
-        let path = dir.join(&file.name);
-        let mut left = file.bytes;
-        let mut writer = tokio::task::spawn_blocking(move || staging::StagedFile::create(&path))
-            .await
-            .map_err(io::Error::other)??;
-        while left > 0 {
-            let n = usize::try_from(left.min(CHUNK_BYTES as u64)).expect("at most a chunk");
+        let name = file.name.clone();
+        let writer = staging.run(move |staging| staging.create(&name)).await?;
+        for offset in (0..file.bytes).step_by(CHUNK_BYTES) {
+            let n = usize::try_from((file.bytes - offset).min(CHUNK_BYTES as u64)).expect("at most a chunk");
             let mut buf = vec![0; n];
             unless(superseded, in_time(CHUNK_PATIENCE, socket.read_exact(&mut buf))).await?;
-            writer = tokio::task::spawn_blocking(move || writer.append(&buf)).await.map_err(io::Error::other)??;
-            left -= n as u64;
+            let writer = Arc::clone(&writer);
+            staging.run(move |_| writer.write_at(offset, &buf)).await?;
         }
         moved.received += file.bytes;
-        // What may change could not be told from another one later.
-        let note = file.identity.is_some().then(|| {
+        // Only immutable files are recorded, because a later transfer could not recognize the others.
+        let arrived = file.identity.is_some().then(|| {
             kept.push(file.clone());
-            (dir.clone(), kept.clone())
+            kept.clone()
         });
-        tokio::task::spawn_blocking(move || {
-            writer.finish()?;
-            note.map_or(Ok(()), |(dir, kept)| arrivals::save(&RealDisk, &dir, &kept))
-        })
-        .await
-        .map_err(io::Error::other)??;
-    }
-    let done = dir.clone();
-    tokio::task::spawn_blocking(move || staging::hand_over(&done)).await.map_err(io::Error::other)??;
-    Ok((Staged { dir }, moved))
-}
-
-/// Blocking file work of the receiver.
-pub(super) mod staging {
-    use std::fs;
-    use std::io::{self, Write};
-    use std::path::{Path, PathBuf};
-
-    use headwater_core::stream::BlockIndex;
-    use headwater_storage::arrivals::{self, ARRIVALS_FILE};
-    use headwater_storage::blocks::INDEX_EXTENSION;
-    use headwater_storage::disk::RealDisk;
-
-    use super::FileEntry;
-
-    /// Leaves in `dir` what is wanted and came with earlier transfers, and adds what can be taken over from the replica's
-    /// own folder. Returns what is there then.
-    pub(super) fn prepare(dir: &Path, own: Option<&Path>, wanted: &[FileEntry]) -> io::Result<Vec<FileEntry>> {
-        // A power cut may have taken names, and never what was in a file that is noted.
-        let is_here =
-            |file: &FileEntry| fs::metadata(dir.join(&file.name)).is_ok_and(|found| found.len() == file.bytes);
-        let mut kept = arrivals::load(&RealDisk, dir);
-        kept.retain(|file| wanted.contains(file) && is_here(file));
-        clear(dir, dir, &kept)?;
-        fs::create_dir_all(dir)?;
-        for file in wanted {
-            let Some(own) = own.filter(|_| file.identity.is_some() && !kept.contains(file)) else { continue };
-            if take_over(own, dir, file).unwrap_or(false) {
-                kept.push(file.clone());
-            }
-        }
-        // Before another file can come under the name of one that is noted.
-        arrivals::save(&RealDisk, dir, &kept)?;
-        Ok(kept)
-    }
-
-    /// What is there is not worth the room that it takes: the next start of the replica removes it.
-    pub(crate) fn give_up(dir: &Path) -> io::Result<()> {
-        fs::remove_file(dir.join(ARRIVALS_FILE))
-    }
-
-    /// Makes the folder one of a replica, and nothing else.
-    pub(super) fn hand_over(dir: &Path) -> io::Result<()> {
-        fs::remove_file(dir.join(ARRIVALS_FILE))?;
-        sync_tree(dir)
-    }
-
-    /// Removes all files below `root` but these.
-    fn clear(root: &Path, dir: &Path, keep: &[FileEntry]) -> io::Result<()> {
-        let entries = match fs::read_dir(dir) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-            entries => entries?,
+        let finish = move |staging: &Staging| {
+            writer.sync_data()?;
+            arrived.map_or(Ok(()), |arrived| staging.record(&arrived))
         };
-        for entry in entries {
-            let path = entry?.path();
-            if path.is_dir() {
-                clear(root, &path, keep)?;
-            } else if !keep
-                .iter()
-                .map(|file| root.join(&file.name))
-                .any(|kept| path == kept || path == kept.with_extension(INDEX_EXTENSION))
-            {
-                fs::remove_file(&path)?;
-            }
-        }
-        Ok(())
+        staging.run(finish).await?;
     }
-
-    /// Gives a file of the replica's own folder, which never changes again, a second name in the staging folder; with the
-    /// index that says so. False if it is not there, or is another one.
-    fn take_over(own: &Path, dir: &Path, file: &FileEntry) -> io::Result<bool> {
-        let (source, index) = (own.join(&file.name), own.join(&file.name).with_extension(INDEX_EXTENSION));
-        let bytes = fs::read(&index)?;
-        BlockIndex::decode(&bytes).map_err(io::Error::other)?;
-        let is_same = BlockIndex::identity(&bytes, bytes.len() as u64) == file.identity;
-        if !is_same || fs::metadata(&source)?.len() != file.bytes {
-            return Ok(false);
-        }
-        let target = dir.join(&file.name);
-        if let Some(parent) = target.parent() {
-            fs::create_dir_all(parent)?;
-        }
-        fs::hard_link(&index, target.with_extension(INDEX_EXTENSION))?;
-        fs::hard_link(&source, &target)?;
-        Ok(true)
-    }
-
-    pub(super) struct StagedFile(fs::File);
-
-    impl StagedFile {
-        pub(super) fn create(path: &PathBuf) -> io::Result<Self> {
-            if let Some(parent) = path.parent() {
-                fs::create_dir_all(parent)?;
-            }
-            // It may be another name of a file that a replica uses.
-            match fs::remove_file(path) {
-                Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-                _ => {}
-            }
-            fs::File::create_new(path).map(Self)
-        }
-        pub(super) fn append(mut self, bytes: &[u8]) -> io::Result<Self> {
-            self.0.write_all(bytes)?;
-            Ok(self)
-        }
-        pub(super) fn finish(self) -> io::Result<()> {
-            self.0.sync_all()
-        }
-    }
-
-    /// Names exist only once their folder is synced (I-7).
-    fn sync_tree(dir: &Path) -> io::Result<()> {
-        for entry in fs::read_dir(dir)? {
-            let entry = entry?;
-            if entry.file_type()?.is_dir() {
-                sync_tree(&entry.path())?;
-            }
-        }
-        fs::File::open(dir)?.sync_all()
-    }
+    staging.run(Staging::finish).await?;
+    Ok((Staged { dir: staging.dir }, moved))
 }
 
 pub(super) fn head_of(header: &Header) -> SnapshotHead {
@@ -365,6 +240,7 @@ mod tests {
 
     use headwater_core::ids::StreamId;
     use headwater_core::stream::{BlockIndex, BlockIndexBuilder};
+    use headwater_storage::disk::{Disk as _, RealDisk};
     use tokio::net::TcpListener;
 
     use super::*;
@@ -394,8 +270,8 @@ mod tests {
         }
     }
 
-    fn write(path: &PathBuf, bytes: &[u8]) {
-        staging::StagedFile::create(path).and_then(|file| file.append(bytes)).unwrap();
+    fn write(path: &Path, bytes: &[u8]) {
+        RealDisk.create(path).and_then(|file| file.write_at(0, bytes)).unwrap();
     }
 
     fn index(block: u64) -> BlockIndex {
@@ -426,8 +302,8 @@ mod tests {
         let body: Arc<Box<dyn Outgoing>> = Arc::new(Box::new(Files { entries: entries.clone(), breaks }));
         let sender = tokio::spawn(async move { send(&mut TcpStream::connect(address).await?, body).await });
         let (mut socket, _) = listener.accept().await?;
-        let moved =
-            receive(&mut socket, &entries, dir.to_owned(), own.map(Path::to_owned), &CancellationToken::new()).await;
+        let staging = Staging { disk: Arc::new(RealDisk), dir: dir.to_owned() };
+        let moved = receive(&mut socket, &entries, staging, own.map(Path::to_owned), &CancellationToken::new()).await;
         sender.await.map_err(io::Error::other)?.and(moved).map(|(_, moved)| moved)
     }
 

@@ -7,7 +7,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use rand::Rng as _;
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
 use tokio::net::tcp::OwnedReadHalf;
@@ -163,7 +162,7 @@ impl Dialer {
             let calls = inner.incoming.lock().values().any(|(peer, ..)| peer.node_name == target.name);
             // Whoever has a link to here runs: only the way to it is not known yet.
             let pause = if calls { backoff.min(CALLER_PAUSE_MAX) } else { backoff };
-            let pause = pause.mul_f64(rand::rng().random_range(0.75..1.25));
+            let pause = pause.mul_f64(0.75 + (tokio::random() % 500) as f64 / 1000.0);
             backoff = (backoff * 2).min(inner.timing.backoff_max);
             tokio::select! {
                 () = self.stop.cancelled() => return,

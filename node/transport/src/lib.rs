@@ -230,6 +230,20 @@ impl Transport {
 
     /// As [`Transport::start`], with other keep-alive and redial times.
     pub fn start_with(listen: std::net::TcpListener, handler: Arc<dyn PeerHandler>, timing: Timing) -> Transport {
+        let listening = listen.set_nonblocking(true).and_then(|()| tokio::net::TcpListener::from_std(listen));
+        Transport::launch(listening, handler, timing)
+    }
+
+    /// As [`Transport::start`], on a listener of the runtime, which may be simulated.
+    pub fn start_on(listener: tokio::net::TcpListener, handler: Arc<dyn PeerHandler>) -> Transport {
+        Transport::launch(Ok(listener), handler, Timing::default())
+    }
+
+    fn launch(
+        listening: io::Result<tokio::net::TcpListener>,
+        handler: Arc<dyn PeerHandler>,
+        timing: Timing,
+    ) -> Transport {
         let inner = Arc::new(Inner {
             handler,
             timing,
@@ -242,7 +256,6 @@ impl Transport {
             refusals: Mutex::default(),
             stop: CancellationToken::new(),
         });
-        let listening = listen.set_nonblocking(true).and_then(|()| tokio::net::TcpListener::from_std(listen));
         match listening {
             Ok(listener) => {
                 tokio::spawn(accept::run(Arc::clone(&inner), listener));
@@ -292,7 +305,8 @@ impl Transport {
         }
         for target in missing {
             let dialer = Dialer::new(target, inner.stop.child_token());
-            inner.runtime.spawn(Arc::clone(&dialer).run(Arc::clone(inner)));
+            let _runtime = inner.runtime.enter();
+            tokio::spawn(Arc::clone(&dialer).run(Arc::clone(inner)));
             dialers.push(dialer);
         }
     }
