@@ -10,6 +10,7 @@ pub mod balance;
 pub mod ban;
 pub mod catalog;
 pub mod clock;
+pub mod cluster;
 pub mod codec;
 pub mod consumer;
 pub mod durability;

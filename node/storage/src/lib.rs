@@ -17,6 +17,8 @@ mod envelope;
 pub mod failure_note;
 pub mod flusher;
 pub mod hard_state;
+pub mod identity;
+pub mod layout;
 pub mod loss_file;
 pub mod replica_file;
 pub mod set_aside;

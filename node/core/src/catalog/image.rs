@@ -43,6 +43,23 @@ impl Catalog {
         serde_json::to_vec(&outgoing).expect("keys are strings and numbers, so this always serializes")
     }
 
+    /// Captures the state without copying the streams, so that another thread can encode its [`Self::image`].
+    pub fn deferred_image(&self) -> impl FnOnce() -> Vec<u8> + Send + use<> {
+        let captured = Self {
+            cluster_id: self.cluster_id.clone(),
+            nodes: self.nodes.clone(),
+            streams: self.streams.clone(),
+            removals: self.removals.clone(),
+            fence: self.fence.clone(),
+            topologies: self.topologies.clone(),
+            // Derived, and not part of the image.
+            names: Default::default(),
+            index: Default::default(),
+            ..*self
+        };
+        move || captured.image()
+    }
+
     /// Reads an image.
     pub fn from_image(image: &[u8]) -> Result<Self, MalformedImage> {
         let Incoming { version, catalog } = serde_json::from_slice(image)?;

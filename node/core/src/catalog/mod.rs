@@ -17,6 +17,7 @@ mod node;
 pub mod placement;
 mod resize;
 mod stream;
+mod table;
 mod topology;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -47,7 +48,7 @@ pub struct Catalog {
     /// Log time: the highest seen, so it never goes back.
     clock: Timestamp,
     nodes: BTreeMap<NodeName, NodeEntry>,
-    streams: BTreeMap<StreamId, StreamEntry>,
+    streams: table::StreamTable,
     removals: BTreeMap<StreamId, Removal>,
     groups_given: u64,
     fence: Fence,
@@ -128,6 +129,11 @@ impl Catalog {
     /// All live streams, by id.
     pub fn streams(&self) -> impl Iterator<Item = &StreamEntry> {
         self.streams.values()
+    }
+
+    /// The live streams from `first` on, by id, for a scan in several steps.
+    pub fn streams_from(&self, first: StreamId) -> impl Iterator<Item = &StreamEntry> {
+        self.streams.values_from(first)
     }
 
     /// The number of live streams.

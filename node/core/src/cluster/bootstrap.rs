@@ -1,0 +1,200 @@
+//! The first step of a node with an empty store.
+//!
+//! A cluster is bootstrapped only if every seed reports an empty store, because a seed that is unreachable may hold the
+//! data. So a wiped node never starts a second cluster. A node that is not a seed only ever asks to join.
+
+use std::collections::BTreeMap;
+
+use super::membership::META_VOTERS_MAX;
+use crate::ids::RaftNodeId;
+
+/// What one configured peer said.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Heard {
+    Empty { node_id: RaftNodeId },
+    Member { cluster_id: String },
+}
+
+/// The next move.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Move {
+    /// Bootstrap the cluster with these voters. The seed whose name sorts first does so.
+    Found { voters: Vec<(String, RaftNodeId)> },
+    /// Every peer is empty and `founder` will bootstrap the cluster.
+    AwaitFounder { founder: String },
+    /// This node is not a seed and knows of no cluster. It asks to join, as the seeds may have formed one by now.
+    AwaitCluster,
+    /// A cluster exists: ask to join it as a new incarnation.
+    Join { cluster_id: String },
+    /// These peers have not answered yet.
+    Ask { missing: Vec<String> },
+    /// Peers belong to different clusters: an administrator must fix the configuration.
+    Refuse { clusters: Vec<String> },
+}
+
+/// Decides from what each peer, by name, said in its handshake.
+pub fn decide(own_name: &str, own_id: RaftNodeId, seeds: &[String], heard: &BTreeMap<String, Heard>) -> Move {
+    let mut clusters: Vec<String> = heard
+        .values()
+        .filter_map(|h| match h {
+            Heard::Member { cluster_id } => Some(cluster_id.clone()),
+            Heard::Empty { .. } => None,
+        })
+        .collect();
+    clusters.sort();
+    clusters.dedup();
+    match clusters.as_slice() {
+        [] => {}
+        [cluster_id] => return Move::Join { cluster_id: cluster_id.clone() },
+        _ => return Move::Refuse { clusters },
+    }
+
+    let is_listed = seeds.is_empty() || seeds.iter().any(|seed| seed == own_name);
+    if !is_listed {
+        return Move::AwaitCluster;
+    }
+    let missing: Vec<String> = seeds.iter().filter(|s| *s != own_name && !heard.contains_key(*s)).cloned().collect();
+    if !missing.is_empty() {
+        return Move::Ask { missing };
+    }
+    let mut nodes: Vec<(String, RaftNodeId)> = heard
+        .iter()
+        .filter_map(|(name, h)| match h {
+            Heard::Empty { node_id } if seeds.contains(name) => Some((name.clone(), *node_id)),
+            _ => None,
+        })
+        .chain([(own_name.to_owned(), own_id)])
+        .collect();
+    nodes.sort();
+    nodes.dedup();
+    match nodes.first() {
+        Some((founder, _)) if founder == own_name => {
+            nodes.truncate(META_VOTERS_MAX);
+            Move::Found { voters: nodes }
+        }
+        Some((founder, _)) => Move::AwaitFounder { founder: founder.clone() },
+        None => Move::Ask { missing: Vec::new() },
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn seeds(names: &[&str]) -> Vec<String> {
+        names.iter().map(|n| (*n).to_owned()).collect()
+    }
+    fn empty(id: u64) -> Heard {
+        Heard::Empty { node_id: RaftNodeId::new(id) }
+    }
+    fn member(id: &str) -> Heard {
+        Heard::Member { cluster_id: id.into() }
+    }
+
+    #[test]
+    fn a_cluster_is_founded_once_and_only_when_all_are_empty() {
+        let all = seeds(&["n1", "n2", "n3"]);
+        let ask = decide("n1", RaftNodeId::new(1), &all, &BTreeMap::from([("n2".into(), empty(2))]));
+        assert_eq!(ask, Move::Ask { missing: seeds(&["n3"]) });
+        let heard =
+            |ids: &[(&str, u64)]| ids.iter().map(|(n, i)| ((*n).to_owned(), empty(*i))).collect::<BTreeMap<_, _>>();
+        let found = decide("n1", RaftNodeId::new(1), &all, &heard(&[("n2", 2), ("n3", 3)]));
+        assert_eq!(
+            found,
+            Move::Found {
+                voters: vec![
+                    ("n1".into(), RaftNodeId::new(1)),
+                    ("n2".into(), RaftNodeId::new(2)),
+                    ("n3".into(), RaftNodeId::new(3))
+                ]
+            }
+        );
+        assert_eq!(
+            decide("n2", RaftNodeId::new(2), &all, &heard(&[("n1", 1), ("n3", 3)])),
+            Move::AwaitFounder { founder: "n1".into() }
+        );
+    }
+
+    #[test]
+    fn a_wiped_node_joins_even_if_a_peer_is_missing() {
+        let heard = BTreeMap::from([("n2".to_owned(), member("c"))]);
+        assert_eq!(
+            decide("n1", RaftNodeId::new(1), &seeds(&["n1", "n2", "n3"]), &heard),
+            Move::Join { cluster_id: "c".into() }
+        );
+    }
+
+    #[test]
+    fn a_wiped_node_alone_waits_for_ever() {
+        let all = seeds(&["n1", "n2", "n3"]);
+        assert_eq!(
+            decide("n1", RaftNodeId::new(1), &all, &BTreeMap::new()),
+            Move::Ask { missing: seeds(&["n2", "n3"]) }
+        );
+    }
+
+    #[test]
+    fn two_clusters_are_refused() {
+        let heard = BTreeMap::from([("n2".to_owned(), member("a")), ("n3".to_owned(), member("b"))]);
+        assert_eq!(
+            decide("n1", RaftNodeId::new(1), &seeds(&["n1", "n2", "n3"]), &heard),
+            Move::Refuse { clusters: seeds(&["a", "b"]) }
+        );
+    }
+
+    #[test]
+    fn a_cluster_of_one_founds_itself() {
+        assert_eq!(
+            decide("n1", RaftNodeId::new(1), &[], &BTreeMap::new()),
+            Move::Found { voters: vec![("n1".into(), RaftNodeId::new(1))] }
+        );
+    }
+
+    #[test]
+    fn who_is_not_listed_never_founds() {
+        let all = seeds(&["n1", "n2"]);
+        let heard = BTreeMap::from([("n1".to_owned(), empty(1)), ("n2".to_owned(), empty(2))]);
+        assert_eq!(decide("n0", RaftNodeId::new(9), &all, &heard), Move::AwaitCluster);
+        assert_eq!(decide("n0", RaftNodeId::new(9), &all, &BTreeMap::new()), Move::AwaitCluster);
+        let heard = BTreeMap::from([("n2".to_owned(), member("c"))]);
+        assert_eq!(decide("n0", RaftNodeId::new(9), &all, &heard), Move::Join { cluster_id: "c".into() });
+        // Those who found do not wait for others, and do not give them a vote unasked.
+        let heard = BTreeMap::from([("n0".to_owned(), empty(9)), ("n2".to_owned(), empty(2))]);
+        assert_eq!(
+            decide("n1", RaftNodeId::new(1), &all, &heard),
+            Move::Found { voters: vec![("n1".into(), RaftNodeId::new(1)), ("n2".into(), RaftNodeId::new(2))] }
+        );
+    }
+
+    proptest! {
+        /// Whatever each of some empty nodes has heard of the others, at most one founds, with the listed ones only; once a
+        /// member was heard, nobody who heard it does.
+        #[test]
+        fn at_most_one_founds(
+            nodes in 1_usize..7,
+            listed in 1_usize..7,
+            knows in proptest::collection::vec(any::<bool>(), 49),
+            members in proptest::collection::vec(prop::bool::weighted(0.1), 7),
+        ) {
+            let name = |n: usize| format!("n{n}");
+            let all: Vec<String> = (0..listed).map(name).collect();
+            let mut founders = Vec::new();
+            for own in (0..nodes).filter(|n| !members[*n]) {
+                let heard: BTreeMap<String, Heard> = (0..nodes)
+                    .filter(|other| *other != own && knows[own * 7 + other])
+                    .map(|other| (name(other), if members[other] { member("c") } else { empty(other as u64 + 1) }))
+                    .collect();
+                if let Move::Found { voters } = decide(&name(own), RaftNodeId::new(own as u64 + 1), &all, &heard) {
+                    prop_assert!(heard.values().all(|heard| *heard != member("c")));
+                    prop_assert!(own < listed);
+                    prop_assert_eq!(voters.len(), listed.min(META_VOTERS_MAX));
+                    prop_assert!(voters.iter().all(|(name, _)| all.contains(name)));
+                    founders.push(own);
+                }
+            }
+            prop_assert!(founders.len() <= 1, "{:?} found", founders);
+        }
+    }
+}

@@ -1,0 +1,9 @@
+//! Decisions about the cluster's nodes: who bootstraps it, who may connect, who votes on the catalog, and which nodes
+//! get new replicas.
+
+pub mod admission;
+pub mod bootstrap;
+pub mod membership;
+pub mod placement;
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,122 @@
+//! The hard state of a running node. Reads never wait for the disk. Every change blocks until it is durable.
+
+use std::collections::BTreeSet;
+use std::error::Error as _;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use headwater_core::ban::Ban;
+use headwater_core::format_level::FormatLevel;
+use headwater_core::ids::{RaftNodeId, Timestamp};
+use headwater_core::recovery::Doubts;
+use parking_lot::Mutex;
+
+use crate::FileError;
+use crate::disk::{Disk, LockGuard};
+use crate::hard_state::HardState;
+
+/// Owns the store's lock and its [`HardState`].
+pub struct Identity {
+    disk: Arc<dyn Disk>,
+    store: PathBuf,
+    /// Never held during IO.
+    state: Mutex<HardState>,
+    saving: Mutex<()>,
+    /// Lets [`Identity::is_lost`], which runs for every peer message, skip the lock.
+    any_lost: AtomicBool,
+    _lock: Box<dyn LockGuard>,
+}
+
+/// Why the hard state did not change. The text is complete, because it is sent to peers.
+#[derive(Debug, thiserror::Error)]
+pub enum IdentityError {
+    #[error("{what} could not be saved: {cause}{}", cause.source().map(|io| format!(": {io}")).unwrap_or_default())]
+    NotSaved { what: &'static str, cause: FileError },
+    #[error("already part of cluster {0}")]
+    OtherCluster(String),
+}
+
+impl Identity {
+    /// `state` must be what the store holds.
+    pub fn new(disk: Arc<dyn Disk>, store: PathBuf, state: HardState, lock: Box<dyn LockGuard>) -> Self {
+        let any_lost = AtomicBool::new(!state.lost.is_empty());
+        Self { disk, store, state: Mutex::new(state), saving: Mutex::default(), any_lost, _lock: lock }
+    }
+
+    /// The store's incarnation.
+    pub fn node_id(&self) -> RaftNodeId {
+        RaftNodeId::new(self.state.lock().node_incarnation)
+    }
+
+    pub fn boot_epoch(&self) -> u64 {
+        self.state.lock().boot_epoch
+    }
+
+    pub fn cluster_id(&self) -> Option<String> {
+        self.state.lock().cluster_id.clone()
+    }
+
+    /// The earlier boots that may have lost unsynced writes.
+    pub fn doubts(&self) -> Doubts {
+        self.state.lock().doubts
+    }
+
+    /// The incarnations that an administrator has declared lost.
+    pub fn lost(&self) -> BTreeSet<RaftNodeId> {
+        self.state.lock().lost.iter().copied().map(RaftNodeId::new).collect()
+    }
+
+    pub fn is_lost(&self, node: RaftNodeId) -> bool {
+        self.any_lost.load(Ordering::Acquire) && self.state.lock().lost.contains(&node.get())
+    }
+
+    /// From now on the store may hold formats up to `level`, and no older build opens it.
+    pub fn allow_formats(&self, level: FormatLevel) -> Result<(), IdentityError> {
+        if level <= self.state.lock().format_level {
+            return Ok(());
+        }
+        self.change("the format level", |state| state.format_level = state.format_level.max(level))
+    }
+
+    /// Of two clusters that invite the node at the same time, the first wins.
+    pub fn join_cluster(&self, cluster_id: &str) -> Result<(), IdentityError> {
+        let ours = self
+            .change("the cluster id", |state| state.cluster_id.get_or_insert_with(|| cluster_id.to_owned()).clone())?;
+        if ours == cluster_id { Ok(()) } else { Err(IdentityError::OtherCluster(ours)) }
+    }
+
+    /// Must succeed before anything is acknowledged without fsync, or a power loss could go unnoticed.
+    pub fn record_weak_promise(&self, now: Timestamp) -> Result<(), IdentityError> {
+        if self.state.lock().weak_since.is_some() {
+            return Ok(());
+        }
+        self.change("the hard state", |state| state.weak_since = Some(now))
+    }
+
+    /// Shuts these nodes out permanently.
+    pub fn declare_lost(&self, nodes: &BTreeSet<RaftNodeId>) -> Result<(), IdentityError> {
+        self.change("the lost nodes", |state| state.lost.extend(nodes.iter().map(|node| node.get())))?;
+        self.any_lost.fetch_or(!nodes.is_empty(), Ordering::Release);
+        Ok(())
+    }
+
+    /// The next start acts on the ban.
+    pub fn record_ban(&self, ban: &Ban) -> Result<(), IdentityError> {
+        self.change("the ban", |state| state.refused = Some(ban.encode()))
+    }
+
+    /// Everything is synced, so the next start may trust the files.
+    pub fn record_clean_stop(&self) -> Result<(), IdentityError> {
+        self.change("the clean stop", |state| (state.clean_stop, state.weak_since) = (true, None))
+    }
+
+    fn change<T>(&self, what: &'static str, change: impl FnOnce(&mut HardState) -> T) -> Result<T, IdentityError> {
+        let _exclusive = self.saving.lock();
+        let mut next = self.state.lock().clone();
+        let result = change(&mut next);
+        next.save(&*self.disk, &self.store).map_err(|cause| IdentityError::NotSaved { what, cause })?;
+        *self.state.lock() = next;
+        Ok(result)
+    }
+}
