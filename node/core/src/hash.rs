@@ -1,8 +1,19 @@
-//! One fixed hash for in-memory tables, and the mixer of the state digest.
-//!
-//! No seed and no platform difference, so nothing a replica decides can depend on it by accident.
-//! Colliding keys can be crafted by someone who may already create subjects at will; they then cost
-//! themselves look-up time, not correctness.
+//! A seeded hash for in-memory tables, and fixed hashes for digests and anything stored.
+
+use std::hash::{BuildHasher, Hash};
+use std::sync::LazyLock;
+
+use hashbrown::DefaultHashBuilder;
+
+/// Hashes a key that a client chose, with foldhash and a seed that differs between processes.
+///
+/// The value must not be stored or sent, and no result may depend on it (I-10).
+#[inline]
+pub fn seeded<K: Hash + ?Sized>(key: &K) -> u64 {
+    static HASHER: LazyLock<DefaultHashBuilder> = LazyLock::new(DefaultHashBuilder::default);
+    // Mixed once more, because a table chooses its shard by the middle bits.
+    fold(HASHER.hash_one(key), K0)
+}
 
 const K0: u64 = 0x9e37_79b9_7f4a_7c15;
 const K1: u64 = 0xd6e8_feb8_6659_fd93;
@@ -18,7 +29,7 @@ fn read(bytes: &[u8]) -> u64 {
     u64::from_le_bytes(raw)
 }
 
-/// Hash of a byte string.
+/// A hash of a byte string that is the same in every process. Tables use [`seeded`].
 pub fn bytes(input: &[u8]) -> u64 {
     let mut state = fold(input.len() as u64 ^ K0, K1);
     let mut chunks = input.chunks_exact(16);

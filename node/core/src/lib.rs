@@ -8,6 +8,7 @@
 
 pub mod balance;
 pub mod ban;
+pub mod budget;
 pub mod catalog;
 pub mod clock;
 pub mod cluster;
@@ -32,4 +33,5 @@ pub mod seq_set;
 pub mod space;
 pub mod stream;
 pub mod subject_index;
+pub mod table;
 pub mod watermark;
