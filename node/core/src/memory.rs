@@ -4,9 +4,13 @@
 //! consumers, is bounded by [`Pressure`]: the node measures its use and rejects [`Growth`] near the limit.
 
 mod budget;
+mod group;
 mod limits;
 mod pressure;
+#[cfg(test)]
+mod tests;
 
 pub use budget::{Charge, MemoryBudget, Pool};
+pub use group::GroupBudget;
 pub use limits::{Limit, Limits};
 pub use pressure::{Growth, Pressure};

@@ -5,6 +5,7 @@ mod image;
 mod leader;
 mod many;
 mod model;
+mod pressure;
 mod pump_rules;
 mod state_rules;
 mod world;

@@ -69,6 +69,7 @@ pub struct MemoryBudget {
     limit: AtomicU64,
     used: AtomicU64,
     pressure: AtomicU8,
+    peer_pressure: AtomicU8,
     pools: [AtomicUsize; Pool::ALL.len()],
     rejections: [AtomicU64; Growth::ALL.len()],
     limit_rejections: [AtomicU64; Limit::ALL.len()],
@@ -82,6 +83,7 @@ impl MemoryBudget {
             limit: limit.into(),
             used: AtomicU64::default(),
             pressure: AtomicU8::default(),
+            peer_pressure: AtomicU8::default(),
             pools: Default::default(),
             rejections: Default::default(),
             limit_rejections: Default::default(),
@@ -124,6 +126,16 @@ impl MemoryBudget {
     /// The pressure at the last measurement.
     pub fn pressure(&self) -> Pressure {
         Pressure::from_code(self.pressure.load(Relaxed))
+    }
+
+    /// The highest pressure on any other node. It limits what every node holds: the catalog and subscriptions.
+    pub fn peer_pressure(&self) -> Pressure {
+        Pressure::from_code(self.peer_pressure.load(Relaxed))
+    }
+
+    /// Records the highest pressure on any other node.
+    pub fn set_peer_pressure(&self, pressure: Pressure) {
+        self.peer_pressure.store(pressure.code(), Relaxed);
     }
 
     /// Whether this node has memory for `growth`. Counts a rejection if not.

@@ -72,7 +72,7 @@ pub enum Growth {
     Consumer,
     /// A consumer that expires when idle, as clients create for reading.
     Reader,
-    /// A further waiting pull on a consumer that already has one.
+    /// A further waiting pull on a consumer that already has several.
     Pull,
     /// A request that has to wait in a queue.
     Request,

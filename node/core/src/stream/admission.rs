@@ -4,6 +4,7 @@
 mod batch;
 mod checks;
 mod counter;
+mod growth;
 mod outlook;
 mod scheduling;
 mod timers;
@@ -29,6 +30,7 @@ use super::state::StreamState;
 use crate::frame::{Compressor, FrameBuilder, FrameFull, FrameKind, HEADER_LEN, RECORD_HEADER_LEN, RecordFlags};
 use crate::hash::mix64;
 use crate::ids::{Ordinal, StreamId, StreamSeq, Term, Timestamp};
+use crate::memory::GroupBudget;
 
 /// An open frame is sealed when the next message would bring it above this, in bytes.
 pub const FRAME_BYTES_TARGET: usize = 256 << 10;
@@ -126,6 +128,7 @@ pub struct Admission {
     republished: VecDeque<(Ordinal, Republished)>,
     /// The counter value that the newest message stored.
     last_total: Option<IBig>,
+    budget: Option<GroupBudget>,
 }
 
 /// Where the sequencer stood before an atomic batch.
@@ -148,7 +151,7 @@ impl Admission {
         // The Begin must come after every ordinal that this term has seen.
         let unused = if term == self.term { self.next_ordinal } else { Ordinal::new(1) };
         let compressor = self.compressor.take();
-        *self = Self { compressor, ..Self::start(state, term, unused) };
+        *self = Self { compressor, budget: self.budget.take(), ..Self::start(state, term, unused) };
     }
 
     fn start(state: &StreamState, term: Term, unused: Ordinal) -> Self {
@@ -172,6 +175,7 @@ impl Admission {
             timers: timers::Timers::default(),
             republished: VecDeque::new(),
             last_total: None,
+            budget: None,
         };
         admission.begin(state);
         admission

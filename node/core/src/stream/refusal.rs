@@ -89,15 +89,21 @@ pub enum PubRefusal {
     /// Discard new per subject: `max_msgs_per_subject`.
     #[error("maximum messages per subject exceeded")]
     MaxMessagesPerSubject,
-    /// The message breaks a rule of counters, schedules or the subject transform.
+    /// The message breaks a rule of counters, schedules, the subject transform or the memory budget.
     #[error(transparent)]
     Feature(#[from] FeatureError),
 }
 
-/// A broken rule of counters, schedules or subject transforms. The discriminant is JetStream's error code.
+/// A broken rule of counters, schedules, transforms or the memory budget. The discriminant is JetStream's error code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum FeatureError {
+    /// A node that holds a replica has no memory for the message.
+    #[error("insufficient resources: a node of this stream is near its memory limit")]
+    MemoryLimit = 10_023,
+    /// The duplicate window holds as many ids as the node allows.
+    #[error("maximum message ids in the duplicate window exceeded")]
+    MessageIdLimit = 10_077,
     /// The transformed subject has a wildcard or an empty token, or is too long.
     #[error("stream transform: the result is not a valid subject")]
     TransformResult = 10_156,
@@ -141,6 +147,7 @@ impl PubRefusal {
     pub const fn code(&self) -> u16 {
         match self {
             Self::NotReady | Self::NoRoom | Self::MaxMessages | Self::MaxBytes | Self::MaxMessagesPerSubject => 503,
+            Self::Feature(FeatureError::MemoryLimit | FeatureError::MessageIdLimit) => 503,
             Self::StreamNotFound => 404,
             Self::Rollup(_) => 500,
             Self::TooManyBatches => 429,

@@ -135,7 +135,7 @@ impl ConsumerPump {
             }
             self.ready.pop_front();
         }
-        if config.tracks_acks() && config.max_ack_pending.is_some_and(|most| ack_pending >= u64::from(most)) {
+        if config.tracks_acks() && ack_pending >= self.ack_pending_max(config) {
             return None;
         }
         Some((self.cursor.peek(state, view)?, Source::New))

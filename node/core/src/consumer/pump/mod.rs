@@ -15,6 +15,7 @@ mod hand_out;
 mod inactivity;
 mod notice;
 mod pacing;
+mod pressure;
 mod priority;
 mod push;
 mod requests;
@@ -44,6 +45,7 @@ use super::options::Options;
 use super::state::{ConsumerState, SequencePair};
 use super::view::MessageView;
 use crate::ids::{ConsumerSeq, StreamSeq, Timestamp};
+use crate::memory::GroupBudget;
 
 /// A delivery decided on and not yet sent.
 #[derive(Clone, Copy, Debug)]
@@ -136,6 +138,7 @@ pub struct ConsumerPump {
     notices: Vec<Notice>,
     last_activity: Timestamp,
     last_ack_at: Option<Timestamp>,
+    budget: Option<GroupBudget>,
 }
 
 impl ConsumerPump {
@@ -182,6 +185,7 @@ impl ConsumerPump {
             notices: Vec::new(),
             last_activity: now,
             last_ack_at: None,
+            budget: None,
         }
     }
 

@@ -8,6 +8,7 @@ use super::super::set::{ConsumerSet, REMOVED_MAX};
 use super::super::view::{LiveMessages, MessageView};
 use super::{ConsumerPump, Listeners, Notice, PumpAction};
 use crate::ids::{StreamSeq, Timestamp};
+use crate::memory::GroupBudget;
 
 #[derive(Debug)]
 struct Slot {
@@ -35,12 +36,18 @@ pub struct PumpSet {
     /// The pump that was polled last: the next turn begins after it.
     polled: Option<ConsumerId>,
     parked: bool,
+    budget: Option<GroupBudget>,
 }
 
 /// Actions after which a turn polls no further pump, so that other work on the thread gets its share.
 const TURN_ACTIONS_MAX: usize = 4096;
 
 impl PumpSet {
+    /// Makes the pumps that are inserted from now on obey `budget`.
+    pub fn set_budget(&mut self, budget: GroupBudget) {
+        self.budget = Some(budget);
+    }
+
     /// Whether there is no pump.
     pub fn is_empty(&self) -> bool {
         self.slots.is_empty()
@@ -52,7 +59,8 @@ impl PumpSet {
     }
 
     /// Adds or replaces a pump. `last_seq` is the stream's.
-    pub fn insert(&mut self, pump: ConsumerPump, last_seq: StreamSeq) {
+    pub fn insert(&mut self, mut pump: ConsumerPump, last_seq: StreamSeq) {
+        pump.budget.clone_from(&self.budget);
         let id = pump.id();
         self.remove(id);
         self.slots.insert(id, Box::new(Slot { pump, deadline: None, last_match: last_seq, had_pending: false }));

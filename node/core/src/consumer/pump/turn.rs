@@ -225,6 +225,10 @@ impl ConsumerPump {
             }
             let refusal = match self.requests.refusal(&request, state.config()) {
                 Some(refusal) => Some(refusal),
+                // As at `max_waiting`, a client that expects heartbeats gets no status and asks again.
+                None if !self.has_memory_for_pull() => {
+                    Some((request.heartbeat_ns.unwrap_or(0) == 0).then_some(Status::ExceededMaxWaiting))
+                }
                 None => self.no_wait_refusal(&request, state, view).map(Some),
             };
             match refusal {

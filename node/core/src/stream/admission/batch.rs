@@ -12,11 +12,12 @@ use headwater_protocol::headers::HeaderBuilder;
 use super::super::Records;
 use super::super::headers::PublishHeaders;
 use super::super::limits::Settings;
-use super::super::refusal::PubRefusal;
+use super::super::refusal::{FeatureError, PubRefusal};
 use super::super::state::StreamState;
 use super::{Admission, Admitted, BatchPart, Decision, Publish, Refused};
 use crate::frame::RecordFlags;
 use crate::ids::{StreamSeq, Timestamp};
+use crate::memory::Growth;
 
 /// Most messages of a batch, as in nats-server.
 pub const BATCH_MESSAGES_MAX: u64 = 1_000;
@@ -181,6 +182,10 @@ impl Admission {
             return Err(self.refuse(PubRefusal::NotReady));
         }
         let settings = self.in_flight.settings.as_ref().map_or(state.settings(), |(_, settings)| settings);
+        if settings.allow_atomic && self.budget.as_ref().is_some_and(|budget| !budget.admit(Growth::Message)) {
+            self.batches.give_up(id, AbandonReason::Incomplete);
+            return Err(self.refuse(FeatureError::MemoryLimit.into()));
+        }
         let kept = self.batches.add(settings, publish, found, id).map_err(|why| self.refuse(why))?;
         let Some(kept) = kept else {
             let seq = StreamSeq::ZERO;

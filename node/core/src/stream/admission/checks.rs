@@ -80,8 +80,9 @@ impl Admission {
         }
         let stored = plan.rewritten(publish);
         check_size(self.settings(state), &stored)?;
-        plan.net = self.check_limits(state, records, &stored, found.rollup.is_some())?;
-        Ok(Decision::Store(plan))
+        let net = self.check_limits(state, records, &stored, found.rollup.is_some())?;
+        self.check_growth(state, &stored, plan.flags)?;
+        Ok(Decision::Store(Plan { net, ..plan }))
     }
 
     fn duplicate(&self, state: &StreamState, id: &[u8], ts: Timestamp, window_ns: u64) -> Option<Admitted> {

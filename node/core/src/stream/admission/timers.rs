@@ -9,6 +9,7 @@ use headwater_protocol::headers::HeaderBuilder;
 use super::{Admission, Plan, Publish};
 use crate::frame::RecordFlags;
 use crate::ids::{Ordinal, StreamSeq, Timestamp};
+use crate::memory::Growth;
 use crate::stream::in_flight::Net;
 use crate::stream::{Command, Expire, ExpireListed, PubRefusal, Records, StreamState, headers, stored_len};
 
@@ -65,17 +66,28 @@ impl Admission {
         } else {
             self.expire_by_age(state, records, round.now).map(Command::Expire)
         };
-        if let Some(command) = expiry
+        if let Some(command) = expiry.or_else(|| self.expire_ids(state, round.now))
             && self.propose(state, command, round.now).is_err()
         {
             self.timers = Timers::default();
         }
-        if !round.is_full {
+        if !round.is_full && self.pressure().admits(Growth::Message) {
             self.fire_schedules(state, records, round.now);
         }
         let has_acted = before != (self.next_ordinal, self.last_seq);
         self.timers.round = self.newest_in_flight().filter(|_| has_acted);
         has_acted
+    }
+
+    /// An expiry that only advances the log's time, for a round in which no message is due.
+    fn expire_ids(&self, state: &StreamState, now: Timestamp) -> Option<Command> {
+        self.has_stale_ids(state, now).then(|| {
+            if state.settings().allow_msg_ttl {
+                Command::ExpireListed(ExpireListed { now, age_from: state.age_from, seqs: Vec::new() })
+            } else {
+                Command::Expire(Expire { now, max_count: EXPIRE_COUNT_MAX })
+            }
+        })
     }
 
     /// Messages stored up to the returned time are too old. `None` if it is known that there are none.

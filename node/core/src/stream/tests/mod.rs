@@ -4,6 +4,7 @@ mod admission;
 mod apply;
 mod batches;
 mod features;
+mod growth;
 mod invariants;
 mod model;
 mod timer_model;

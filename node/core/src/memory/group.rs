@@ -1,0 +1,42 @@
+//! The budget as the leader of one stream sees it.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicU8;
+use std::sync::atomic::Ordering::Relaxed;
+
+use super::{Growth, MemoryBudget, Pressure};
+
+/// A node's budget, combined with the pressure on the other nodes of one stream. Followers must apply whatever the
+/// leader admits, so the fullest node decides. Clones share their state.
+#[derive(Clone, Debug)]
+pub struct GroupBudget {
+    node: Arc<MemoryBudget>,
+    peers: Arc<AtomicU8>,
+}
+
+impl GroupBudget {
+    /// The budget of a stream whose other nodes report no pressure.
+    pub fn new(node: Arc<MemoryBudget>) -> Self {
+        Self { node, peers: Arc::default() }
+    }
+
+    /// This node's budget.
+    pub fn node(&self) -> &Arc<MemoryBudget> {
+        &self.node
+    }
+
+    /// Records the highest pressure among the stream's other nodes.
+    pub fn set_peer_pressure(&self, pressure: Pressure) {
+        self.peers.store(pressure.code(), Relaxed);
+    }
+
+    /// The highest pressure among the stream's nodes.
+    pub fn pressure(&self) -> Pressure {
+        self.node.pressure().max(Pressure::from_code(self.peers.load(Relaxed)))
+    }
+
+    /// Whether all of the stream's nodes have memory for `growth`. Counts a rejection if not.
+    pub fn admit(&self, growth: Growth) -> bool {
+        self.node.admit_with(growth, self.pressure())
+    }
+}
