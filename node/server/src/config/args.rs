@@ -74,6 +74,25 @@ pub struct NodeArgs {
     /// [default: no limit]
     #[arg(long, env = "HEADWATER_MAX_STORE_SIZE", value_name = "BYTES", allow_negative_numbers = true)]
     pub(crate) max_store_size: Option<String>,
+    /// Memory that the node may use, in bytes or like 512MiB; from 70 % of it the node rejects what would need more.
+    /// 0 disables the limit [default: the cgroup's limit, or the machine's memory]
+    #[arg(long, env = "HEADWATER_MEMORY_LIMIT", value_name = "SIZE", allow_negative_numbers = true)]
+    pub(crate) memory_limit: Option<String>,
+    /// Maximum number of streams in the cluster [default: 100000]
+    #[arg(long, env = "HEADWATER_MAX_STREAMS", value_name = "COUNT", allow_negative_numbers = true)]
+    pub(crate) max_streams: Option<String>,
+    /// Maximum number of consumers of one stream [default: 1000000]
+    #[arg(long, env = "HEADWATER_MAX_CONSUMERS", value_name = "COUNT", allow_negative_numbers = true)]
+    pub(crate) max_consumers: Option<String>,
+    /// Maximum number of subscriptions of one connection [default: 50000000]
+    #[arg(long, env = "HEADWATER_MAX_SUBSCRIPTIONS", value_name = "COUNT", allow_negative_numbers = true)]
+    pub(crate) max_subscriptions: Option<String>,
+    /// Maximum number of message ids in the duplicate window of one stream [default: 500000000]
+    #[arg(long, env = "HEADWATER_MAX_MESSAGE_IDS", value_name = "COUNT", allow_negative_numbers = true)]
+    pub(crate) max_message_ids: Option<String>,
+    /// Maximum number of client connections to this node; the file descriptor limit may lower it [default: 65536]
+    #[arg(long, env = "HEADWATER_MAX_CONNECTIONS", value_name = "COUNT", allow_negative_numbers = true)]
+    pub(crate) max_connections: Option<String>,
     /// Bytes per second at which the scrubber checks stored messages for corruption; 0 disables scrubbing
     /// [default: 8388608]
     #[arg(long, env = "HEADWATER_SCRUB_RATE", value_name = "BYTES", allow_negative_numbers = true)]
@@ -107,7 +126,7 @@ pub struct NodeArgs {
 
 impl NodeArgs {
     /// Every setting that a file may hold, by its key.
-    pub(super) fn fields(&mut self) -> [(&'static str, &mut Option<String>); 26] {
+    pub(super) fn fields(&mut self) -> [(&'static str, &mut Option<String>); 32] {
         let Self {
             config: _,
             name,
@@ -128,6 +147,12 @@ impl NodeArgs {
             max_payload,
             min_free_space,
             max_store_size,
+            memory_limit,
+            max_streams,
+            max_consumers,
+            max_subscriptions,
+            max_message_ids,
+            max_connections,
             scrub_rate,
             scrub_every,
             format_level,
@@ -156,6 +181,12 @@ impl NodeArgs {
             ("max-payload", max_payload),
             ("min-free-space", min_free_space),
             ("max-store-size", max_store_size),
+            ("memory-limit", memory_limit),
+            ("max-streams", max_streams),
+            ("max-consumers", max_consumers),
+            ("max-subscriptions", max_subscriptions),
+            ("max-message-ids", max_message_ids),
+            ("max-connections", max_connections),
             ("scrub-rate", scrub_rate),
             ("scrub-every", scrub_every),
             ("format-level", format_level),
@@ -169,4 +200,16 @@ impl NodeArgs {
 }
 
 /// Keys that hold a number.
-pub(super) const NUMBERS: [&str; 5] = ["max-payload", "max-store-size", "min-free-space", "scrub-rate", "format-level"];
+pub(super) const NUMBERS: [&str; 11] = [
+    "memory-limit",
+    "max-streams",
+    "max-consumers",
+    "max-subscriptions",
+    "max-message-ids",
+    "max-connections",
+    "max-payload",
+    "max-store-size",
+    "min-free-space",
+    "scrub-rate",
+    "format-level",
+];

@@ -3,6 +3,7 @@
 mod admin_tokens;
 mod args;
 mod file;
+mod memory;
 pub(crate) mod secrets_backup;
 mod spread;
 #[cfg(test)]
@@ -11,11 +12,13 @@ mod validate;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use headwater_broker::client::credentials::Credentials;
 use headwater_broker::client::tls::ClientTls;
 use headwater_core::format_level::FormatLevel;
+use headwater_core::memory::MemoryBudget;
 use headwater_host::watched_files::Watched;
 use headwater_transport::ClusterSecret;
 
@@ -63,4 +66,7 @@ pub struct NodeConfig {
     pub(crate) max_round_trip_ms: u64,
     pub(crate) format_level: FormatLevel,
     pub(crate) spread: SpreadSettings,
+    /// Bytes; `None` follows the cgroup.
+    pub(crate) memory_limit: Option<u64>,
+    pub(crate) budget: Arc<MemoryBudget>,
 }

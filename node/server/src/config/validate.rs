@@ -7,11 +7,12 @@ use std::time::Duration;
 use headwater_broker::client::credentials::Credentials;
 use headwater_broker::client::tls::ClientTls;
 use headwater_core::format_level::FormatLevel;
+use headwater_core::memory::MemoryBudget;
 use headwater_host::watched_files::{Watched, WatchedFile};
 use headwater_raft::timing::ROUND_TRIP_MS;
 use headwater_transport::ClusterSecret;
 
-use super::{AdminTokens, NodeArgs, NodeConfig, Peer, SpreadSettings, secrets_backup};
+use super::{AdminTokens, NodeArgs, NodeConfig, Peer, SpreadSettings, memory, secrets_backup};
 
 const SCRUB_RATE: u64 = 8 << 20;
 
@@ -23,6 +24,8 @@ const MAX_PAYLOAD_LIMIT: u64 = 32 << 20;
 pub(super) fn validate(args: NodeArgs) -> Result<NodeConfig, Vec<String>> {
     let mut problems = Vec::new();
     let spread = SpreadSettings::parse(&args, &mut problems);
+    let memory_limit = memory::memory_limit(&args, &mut problems);
+    let limits = memory::count_limits(&args, &mut problems);
 
     let name = match args.name {
         None => {
@@ -204,6 +207,8 @@ pub(super) fn validate(args: NodeArgs) -> Result<NodeConfig, Vec<String>> {
             scrub_every,
             format_level,
             spread,
+            memory_limit,
+            budget: MemoryBudget::new(memory_limit.unwrap_or_else(headwater_host::memory::available_bytes), limits),
         })
     } else {
         Err(problems)
