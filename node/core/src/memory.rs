@@ -6,6 +6,7 @@
 mod budget;
 mod group;
 mod limits;
+mod peer;
 mod pressure;
 #[cfg(test)]
 mod tests;
@@ -13,4 +14,5 @@ mod tests;
 pub use budget::{Charge, MemoryBudget, Pool};
 pub use group::GroupBudget;
 pub use limits::{Limit, Limits};
+pub use peer::{PeerMemory, Reading};
 pub use pressure::{Growth, Pressure};

@@ -38,3 +38,23 @@ fn the_fullest_node_of_a_stream_decides() {
     assert!(!group.admit(Growth::Consumer) && group.admit(Growth::Reader));
     assert_eq!([Growth::Consumer, Growth::Reader].map(|growth| group.node().rejections(growth)), [1, 0]);
 }
+
+#[test]
+fn a_reading_round_trips_and_an_older_build_has_none() {
+    let (reading, mut bytes) = (Reading { pressure: High, used: 1, limit: 2, rejections: 3 }, Vec::new());
+    reading.encode(&mut bytes);
+    assert_eq!(Reading::decode(&bytes), Some(reading));
+    assert!((0..bytes.len()).all(|len| Reading::decode(&bytes[..len]).is_none()));
+}
+
+#[test]
+fn a_peer_that_is_down_stops_writes_only_if_it_could_not_catch_up() {
+    let mut small = PeerMemory::new(Reading { pressure: Normal, used: 200, limit: 1000, rejections: 0 });
+    small.went_down(5000);
+    assert_eq!([5000, 5499, 5500, 9000].map(|own| small.pressure(own)), [Normal, Elevated, High, High]);
+
+    let mut overrun = PeerMemory::new(Reading { pressure: Critical, used: 990, limit: 1000, rejections: 0 });
+    assert_eq!(overrun.pressure(100), Critical);
+    overrun.went_down(100);
+    assert_eq!(overrun.pressure(100), Normal);
+}
