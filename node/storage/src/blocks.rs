@@ -13,10 +13,11 @@
 //! has no other log than its blocks and gets the frames beyond it back for replay.
 
 use std::cell::{Cell, RefCell};
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use headwater_core::frame::{Frame, FrameKind};
@@ -27,8 +28,10 @@ mod cache;
 pub(crate) mod format;
 pub(crate) mod index;
 mod job;
+mod loads;
 mod open;
 mod read;
+mod reader;
 mod reclaim;
 mod remove;
 mod rewrite;
@@ -41,24 +44,29 @@ mod tests;
 pub use format::INDEX_EXTENSION;
 pub use index::block_identity;
 pub use job::{FlushDone, FlushError, FlushJob, FlushStage, FlushWant, LogBarrier, OpenBlock, passes};
+pub use loads::PendingRead;
 pub(crate) use open::frame_at;
 pub use open::{BlockScan, ReplayFrame, TornBlock};
+pub(crate) use reader::Reader;
 pub use remove::remove_stream;
 pub use scrub::{Pace, Scrubbed, check_block, scrub_block};
 
 use self::format::HEADER_PAGE;
 use self::job::{Extent, SyncMark};
-use self::read::Caches;
 use self::reclaim::Usage;
 pub use self::rewrite::{Replaced, Rewritten};
+use self::scans::Scans;
 use self::summary::Summary;
 use crate::checkpoint::{BlockExtent, BlockNumber, Checkpoint, CheckpointImage};
-use crate::disk::Disk;
+use crate::disk::{Disk, allow_blocking};
 use crate::envelope::FileError;
+use crate::resources::{FilePermit, IDLE_TICKS, Resources};
 use crate::wal::LastStop;
 
 /// Bytes read at once from a block.
 const READ_AHEAD_BYTES: usize = 256 << 10;
+/// An idle store leaves less than this unwritten.
+const IDLE_DIRTY_BYTES_MAX: u64 = 16 << 10;
 
 /// What stands behind the store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -76,8 +84,8 @@ pub struct StoreOptions {
     pub log: StoreLog,
     /// A block is ended at this size in bytes; a larger frame gets a block of its own. Default 64 MiB.
     pub block_bytes_max: u64,
-    /// Bytes of frames kept in memory. Random reads can add as much for offset tables and an eighth for single records.
-    /// Default 1 MiB.
+    /// Bytes of frames kept in memory. Random reads can add as much for offset tables and half for single records.
+    /// The node's budget may allow less. Default 1 MiB.
     pub cache_bytes_max: usize,
     /// What is known about the last stop; matters only for [`StoreLog::Own`].
     pub last_stop: LastStop,
@@ -200,8 +208,23 @@ pub struct StreamStore {
     mark: Option<SyncMark>,
     taken_end: Option<(BlockNumber, u64)>,
     write_file: Option<OpenBlock>,
+    /// Without it, each job closes the newest block.
+    write_permit: Option<FilePermit>,
+    /// Whether `write_file` has writes that no fsync has covered.
+    has_unsynced_writes: bool,
+    /// The node's tick at the last job.
+    flushed_at: u64,
+    /// The node's tick at the last [`StreamStore::release_idle`].
+    released_at: u64,
     failure: Option<FlushError>,
-    caches: RefCell<Caches>,
+    reader: Arc<Reader>,
+    /// The frame used last, which a sequential reader finds without a search or a lock.
+    current: RefCell<Option<Frame>>,
+    scans: RefCell<Scans>,
+    /// How many pool reads had finished before the first miss that nobody waits for yet.
+    missed_after: Cell<Option<u64>>,
+    /// Debug builds only: the start and end of the frames that `is_ready` was asked about.
+    announced: RefCell<BTreeMap<StreamSeq, u64>>,
     /// Whether any block's summary has ever had an outline. Most streams are spared the search for one.
     has_large_messages: bool,
     damage: RefCell<Option<FileError>>,
@@ -209,12 +232,12 @@ pub struct StreamStore {
     hole: RefCell<Option<(FramePlace, FileError)>>,
     /// The index of the block that has it.
     outlines: RefCell<Option<(BlockNumber, Option<BlockIndex>)>>,
-    cold_reads: Cell<u64>,
 }
 
 impl StreamStore {
     fn empty(disk: Arc<dyn Disk>, dir: &Path, stream: StreamId, options: StoreOptions) -> Self {
-        let caches = RefCell::new(Caches::new(options.cache_bytes_max));
+        let reader =
+            Reader::new(Arc::clone(&disk), dir.join("blocks"), options.cache_bytes_max, Resources::standalone());
         Self {
             disk,
             dir: dir.to_owned(),
@@ -238,14 +261,63 @@ impl StreamStore {
             mark: None,
             taken_end: None,
             write_file: None,
+            write_permit: None,
+            has_unsynced_writes: false,
+            flushed_at: 0,
+            released_at: 0,
             failure: None,
-            caches,
+            reader,
+            current: RefCell::default(),
+            scans: RefCell::default(),
+            missed_after: Cell::new(None),
+            announced: RefCell::default(),
             has_large_messages: false,
             damage: RefCell::new(None),
             hole: RefCell::new(None),
             outlines: RefCell::new(None),
-            cold_reads: Cell::new(0),
         }
+    }
+
+    /// From now on the store uses the node's read pool, cache budget and open files. Call before the first job.
+    pub fn attach(&mut self, resources: &Arc<Resources>) {
+        let (disk, dir) = (Arc::clone(&self.disk), self.blocks_dir.clone());
+        self.reader = Reader::new(disk, dir, self.options.cache_bytes_max, Arc::clone(resources));
+        self.flushed_at = resources.now();
+        self.current.take();
+    }
+
+    /// Releases the buffers and the file that the store is not using. Acts once per [`Resources::tick`].
+    pub fn release_idle(&mut self) {
+        let now = self.reader.resources.now();
+        if std::mem::replace(&mut self.released_at, now) == now {
+            return;
+        }
+        self.current.take();
+        self.reader.loads.lock().expire(now);
+        if !self.is_idle() {
+            return;
+        }
+        self.pending.shrink_to(2 * self.pending.len());
+        // The kernel may forget a writeback error of a file that nobody has open (I-6).
+        if !self.has_unsynced_writes {
+            (self.write_file, self.write_permit) = (None, None);
+        }
+    }
+
+    /// Whether the store holds unwritten frames that are worth a job, because it has had none for a while.
+    #[must_use]
+    pub fn wants_idle_write(&self) -> bool {
+        self.is_idle() && self.dirty_bytes + (self.pending.len() * size_of::<Pending>()) as u64 >= IDLE_DIRTY_BYTES_MAX
+    }
+
+    /// Whether a [`FlushWant::Sync`] job would let an idle store close its file, while descriptors are scarce.
+    #[must_use]
+    pub fn wants_idle_sync(&self) -> bool {
+        self.is_idle() && self.has_unsynced_writes && self.reader.resources.files.are_permits_scarce()
+    }
+
+    fn is_idle(&self) -> bool {
+        !self.storing && self.released_at >= self.flushed_at + IDLE_TICKS
     }
 
     /// The stream.
@@ -390,7 +462,8 @@ impl StreamStore {
         let number = format::parse_name(&path.file_name()?.to_string_lossy())?;
         // Where its messages lay in an older file of the block nobody knows any more.
         let block = self.block(number).filter(|known| known.number == number)?;
-        let there = self.disk.open_read(path).and_then(|file| file.len()).unwrap_or(0);
+        // The read that found the damage has just cached the inode.
+        let there = allow_blocking(|| self.disk.open_read(path).and_then(|file| file.len())).unwrap_or(0);
         let is_cut = there < block.written;
         let (place, at) = (number.place(), if is_cut { there } else { offset });
         let before =
@@ -406,7 +479,7 @@ impl StreamStore {
     /// Reads from block files so far, for metrics.
     #[must_use]
     pub fn cold_reads(&self) -> u64 {
-        self.cold_reads.get()
+        self.reader.reads.load(Ordering::Relaxed)
     }
 
     /// Takes what is pending as a job for the flusher. `None` if there is nothing to do, the last job is not
@@ -456,6 +529,8 @@ impl StreamStore {
         let newest = self.blocks.iter().rev().find(|block| block.written > 0).map(|block| block.number);
         let mark = self.mark.filter(|mark| own && sync && Some(mark.block) == newest);
         self.storing = true;
+        self.flushed_at = self.reader.resources.now();
+        self.write_permit = self.write_permit.take().or_else(|| self.reader.resources.file_permit());
         self.checkpointing |= checkpoint.is_some();
         self.taken = self.pending.len();
         self.taken_end = self.blocks.back().map(|block| (block.number, block.len));
@@ -466,6 +541,7 @@ impl StreamStore {
             extents: self.extents(),
             newest,
             file: self.write_file.clone(),
+            keeps_file: self.write_permit.is_some(),
             sync,
             mark,
             upto: self.accepted,
@@ -517,6 +593,7 @@ impl StreamStore {
 
     fn complete_stored(&mut self, stored: Option<LogIndex>, synced: bool, file: Option<OpenBlock>) {
         self.storing = false;
+        self.has_unsynced_writes = file.is_some() && !synced;
         self.write_file = file;
         self.stored = stored;
         if synced {
@@ -525,7 +602,7 @@ impl StreamStore {
         for Pending { place, frame } in self.pending.drain(..self.taken) {
             self.dirty_bytes -= frame.bytes().len() as u64;
             if frame.header().kind == FrameKind::Messages {
-                self.caches.get_mut().keep_written(place, frame);
+                self.reader.keep_written(place, frame);
             }
         }
         self.taken = 0;

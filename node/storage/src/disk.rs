@@ -18,10 +18,13 @@ use std::sync::Arc;
 
 #[cfg(debug_assertions)]
 mod faulty;
+mod guard;
 mod real;
 #[cfg(any(test, feature = "sim"))]
 mod sim;
 
+pub use guard::NonBlocking;
+pub(crate) use guard::{allow_blocking, may_block};
 pub use real::{NoSyncs, RealDisk};
 #[cfg(any(test, feature = "sim"))]
 pub use sim::{Fault, SimDisk};
@@ -96,6 +99,12 @@ pub trait DiskFile: Send + Sync {
 
     /// Fills `buf` from `offset`; returns fewer bytes only at the end of the file.
     fn read_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<usize>;
+
+    /// Fills all of `buf` from `offset` if that needs no wait for the device, and returns whether it did. A caller that gets
+    /// `false` uses [`read_at`](Self::read_at) on another thread, which also reports any error.
+    fn try_read_at(&self, _offset: u64, _buf: &mut [u8]) -> bool {
+        false
+    }
 
     /// Makes the content, and as much metadata as is needed to read it, durable.
     fn sync_data(&self) -> io::Result<()>;

@@ -21,6 +21,7 @@ pub mod identity;
 pub mod layout;
 pub mod loss_file;
 pub mod replica_file;
+pub mod resources;
 pub mod set_aside;
 mod signed_json;
 pub mod wal;

@@ -14,25 +14,27 @@
 //! * Segments are recycled oldest first, once no group needs them and what made them obsolete is synced.
 //!
 //! * A few small records are written by the caller, while the disk has nothing else to do: waking the writer would cost more.
+//!   A thread that must not block does that through its [`DirectWriter`].
 //!
 //! A [`Wal`] is a handle; clones share the log. No method waits for a sync except [`Wal::shutdown`]. Callbacks run on the
 //! log's threads, or within the call.
 
-use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use headwater_core::ids::{GroupId, LogIndex, LogPosition, Term};
+use headwater_core::ids::{GroupId, LogIndex, LogPosition};
 
+mod direct;
 #[cfg(feature = "sim")]
 mod driven;
 mod failure;
 mod index;
 mod open;
 mod options;
+mod read;
 pub(crate) mod record;
 pub(crate) mod scan;
 pub(crate) mod segment;
@@ -42,11 +44,14 @@ mod state;
 mod tests;
 mod threads;
 mod types;
+mod window;
 
+pub use direct::{DirectWrite, DirectWriter, Written};
 #[cfg(feature = "sim")]
 pub use driven::drive_during;
 pub use failure::{Damage, WalError, WalFailure, WalReadError};
 pub use options::{FailureCallback, LastStop, WalOptions};
+pub use read::Prefetched;
 pub use scan::{GroupScan, LogEnd, ScanEnd, SegmentScan, WalScan};
 pub use segment::SegmentSeq;
 pub use state::Done;
@@ -55,9 +60,10 @@ pub use types::{AppendBatch, GroupState, Need, PinnedGroup, WalEntry, WalStats, 
 
 use self::index::{GroupLog, Lsn};
 use self::record::{Head, RecordType};
-use self::shared::{Shared, Source};
+use self::shared::Shared;
 use self::threads::Threads;
 use crate::disk::Disk;
+use crate::resources::Resources;
 
 /// The log.
 #[derive(Clone)]
@@ -160,8 +166,7 @@ impl Wal {
         if state.wants_sync() {
             self.shared.sync.notify_one();
         }
-        drop(state);
-        self.shared.write_here();
+        self.shared.write_here(state);
         #[cfg(feature = "sim")]
         if driven::is_driven() {
             self.drive();
@@ -303,82 +308,26 @@ impl Wal {
         log.slot(index).map(|slot| LogPosition { index, term: slot.term })
     }
 
-    /// The entries of `range`, as far as they exist, stopping once `bytes_max` payload bytes are exceeded
-    /// (but never before one entry). From memory if recent, else from disk.
-    ///
-    /// # Errors
-    /// If the range starts below the first entry, or the disk or the record is bad.
-    pub fn read(
-        &self,
-        group: GroupId,
-        range: Range<LogIndex>,
-        bytes_max: usize,
-    ) -> Result<Vec<WalEntry>, WalReadError> {
-        let mut entries = Vec::new();
-        let mut bytes = 0;
-        let mut from = range.start;
-        while from < range.end && (entries.is_empty() || bytes < bytes_max) {
-            // Without the lock while reading from disk; a record may be rewritten meanwhile, so ask again.
-            let cold = match self.read_warm(group, from, range.end, bytes_max, &mut bytes, &mut entries)? {
-                Some(cold) => cold,
-                None => break,
-            };
-            let Cold { index, term, kind, len, source } = cold;
-            let payload = match self.shared.read_payload(&source, len) {
-                Ok(payload) => payload,
-                Err(damage) => {
-                    let state = self.shared.state.lock();
-                    let moved = state.groups.get(&group).and_then(|log| log.slot(index)).and_then(|slot| slot.place);
-                    if moved == Some(source.place) {
-                        return Err(damage.into());
-                    }
-                    from = index;
-                    continue;
-                }
-            };
-            bytes += payload.len();
-            entries.push(WalEntry { index, term, kind, payload });
-            from = index.next();
-        }
-        Ok(entries)
+    /// From now on the WAL uses the node's read pool, and its queue and cache stay within the node's memory budget.
+    pub fn attach(&self, resources: &Arc<Resources>) {
+        self.shared.state.lock().attach(resources);
     }
 
-    /// Takes entries from memory; returns the first that is only on disk, `None` if the range is done.
-    fn read_warm(
-        &self,
-        group: GroupId,
-        from: LogIndex,
-        to: LogIndex,
-        bytes_max: usize,
-        bytes: &mut usize,
-        entries: &mut Vec<WalEntry>,
-    ) -> Result<Option<Cold>, WalReadError> {
-        let state = self.shared.state.lock();
-        let Some(log) = state.groups.get(&group) else {
-            return Ok(None);
-        };
-        let first = log.first().or(log.purged.map(|purged| purged.index.next()));
-        if let Some(first) = first.filter(|first| from < *first) {
-            return Err(WalReadError::Purged { group, wanted: from, first });
-        }
-        for (index, slot) in log.entries_from(from).take_while(|(index, _)| *index < to) {
-            if !entries.is_empty() && *bytes >= bytes_max {
-                return Ok(None);
-            }
-            let Some(payload) = &slot.payload else {
-                let Some(place) = slot.place else {
-                    return Ok(None);
-                };
-                let Some(segment) = state.segment(place.segment) else {
-                    return Ok(None);
-                };
-                let source = Source { file: Arc::clone(&segment.file), salt: segment.header.salt, place };
-                return Ok(Some(Cold { index, term: slot.term, kind: slot.kind, len: slot.len, source }));
-            };
-            *bytes += payload.len();
-            entries.push(WalEntry { index, term: slot.term, kind: slot.kind, payload: payload.clone() });
-        }
-        Ok(None)
+    /// What the WAL is attached to. The stores whose entries it holds attach to the same.
+    #[must_use]
+    pub fn resources(&self) -> Arc<Resources> {
+        Arc::clone(&self.shared.state.lock().resources)
+    }
+
+    /// Evicts old cached entries and follows a lower budget. Call after [`Resources::tick`].
+    pub fn release_idle(&self) {
+        self.shared.state.lock().release_idle();
+    }
+
+    /// The bound of the queue in bytes. It changes with the memory budget.
+    #[must_use]
+    pub fn queue_bytes_max(&self) -> usize {
+        self.shared.state.lock().queue_bytes_max()
     }
 
     /// Bytes that wait for the writer.
@@ -534,13 +483,4 @@ impl Wal {
     pub fn drive_sync(&self) -> bool {
         self.shared.sync_step(true)
     }
-}
-
-/// An entry to be read from disk.
-struct Cold {
-    index: LogIndex,
-    term: Term,
-    kind: u8,
-    len: u32,
-    source: Source,
 }

@@ -76,6 +76,13 @@ pub trait Records {
         self.stored_record(seq).map(|_| seq)
     }
 
+    /// Whether reading this message would not wait for the disk. If it would, the store starts to load it and the caller
+    /// tries again later. The answer differs between replicas, so it may delay a decision but never change one.
+    fn is_ready(&self, seq: StreamSeq) -> bool {
+        let _ = seq;
+        true
+    }
+
     /// Whether a message that could not be read just now is damaged, so that it never can be.
     fn is_damaged(&self, seq: StreamSeq) -> bool {
         let _ = seq;

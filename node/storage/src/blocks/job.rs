@@ -154,6 +154,8 @@ pub struct FlushJob {
     /// The newest block, which may have unsynced bytes from earlier jobs.
     pub(crate) newest: Option<BlockNumber>,
     pub(crate) file: Option<OpenBlock>,
+    /// Whether the node can afford to keep `file` open for the next job.
+    pub(crate) keeps_file: bool,
     pub(crate) sync: bool,
     /// For streams without a log: what earlier jobs are known to have synced of the newest block.
     pub(crate) mark: Option<SyncMark>,
@@ -241,6 +243,11 @@ impl FlushJob {
             let result = open.file.write_at(at, &bytes);
             result.map_err(|error| FlushError::io("write", &path(&self.blocks_dir, block), &error))?;
         }
+        if !self.keeps_file {
+            // The kernel may forget a writeback error of a file that nobody has open (I-6), so it is synced first.
+            self.sync_newest(disk)?;
+            self.file = None;
+        }
         Ok(())
     }
 
@@ -276,7 +283,11 @@ impl FlushJob {
 
     /// Stage 1, second half: the newest block (older ones were synced when it was created).
     pub(crate) fn sync(&mut self, disk: &dyn Disk) -> Result<(), FlushError> {
-        let Some(newest) = self.newest.filter(|_| self.sync) else {
+        if self.sync && self.keeps_file { self.sync_newest(disk) } else { Ok(()) }
+    }
+
+    fn sync_newest(&mut self, disk: &dyn Disk) -> Result<(), FlushError> {
+        let Some(newest) = self.newest else {
             return Ok(());
         };
         let path = path(&self.blocks_dir, newest);
@@ -285,8 +296,8 @@ impl FlushJob {
     }
 
     /// The report of stage 1.
-    pub(crate) fn stored(&self) -> FlushDone {
-        let stage = FlushStage::Stored { stored: self.upto, synced: self.sync, file: self.file.clone() };
+    pub(crate) fn stored(&mut self) -> FlushDone {
+        let stage = FlushStage::Stored { stored: self.upto, synced: self.sync, file: self.file.take() };
         FlushDone { stream: self.stream, stage }
     }
 

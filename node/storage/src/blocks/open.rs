@@ -11,10 +11,10 @@ use headwater_core::stream::{BlockIndex, BlockIndexBuilder, Rebuild};
 
 use super::format::{HEADER_PAGE, check_header, index_path, marked, parse_index_name, parse_name, path};
 use super::job::SyncMark;
-use super::scrub::scrub_block;
+use super::scrub::{read_frames, scrub_block};
 use super::{FramePlace, StoreLog, StoreOptions, StreamStore};
 use crate::checkpoint::{BlockExtent, BlockNumber, Checkpoint};
-use crate::disk::{Disk, read_file};
+use crate::disk::{Disk, read_exact_at, read_file};
 use crate::envelope::FileError;
 use crate::wal::LastStop;
 use crate::wal::record::{u32_at, u64_at};
@@ -176,6 +176,12 @@ impl StreamStore {
     fn adopt(&mut self, extent: BlockExtent, visit: &mut dyn FnMut(u32, Met<'_>)) -> Result<Beyond, FileError> {
         let BlockExtent { block, valid_bytes } = extent;
         let path = path(&self.blocks_dir, block);
+        self.add_block(block, valid_bytes, valid_bytes);
+        let mut at = HEADER_PAGE;
+        if let Some(beyond) = self.adopt_intact(extent, &mut at, visit) {
+            return Ok(beyond);
+        }
+        // Only a damaged block is read whole, to search for the frames behind the damage.
         let salvages = self.options.log == StoreLog::Own;
         let mut bytes = match read_file(self.disk.as_ref(), &path) {
             Ok(bytes) => bytes,
@@ -199,11 +205,9 @@ impl StreamStore {
             Some(damage) => return Err(damage),
         }
         let bytes = Bytes::from(bytes);
-        self.add_block(block, valid_bytes, valid_bytes);
         let valid = bytes.slice(..valid_bytes as usize);
-        let mut at = HEADER_PAGE;
         while let Err(Bad { offset, what }) =
-            self.walk(block, &valid, at, &mut |offset, frame| visit(offset, Met::Frame(frame)))
+            self.walk(block, &valid.slice(at as usize..), at, &mut |offset, frame| visit(offset, Met::Frame(frame)))
         {
             let damage = FileError::damaged(&path, offset, "a frame the checkpoint covers", what);
             if !salvages {
@@ -218,22 +222,51 @@ impl StreamStore {
         }
         let (synced_bytes, ticket) = marked(&bytes, block);
         self.mark = Some(SyncMark { block, synced_bytes: valid_bytes, ticket: ticket + 1 });
-        Ok(Beyond { block, path, valid_bytes, bytes, synced_bytes })
+        let (len, bytes) = (bytes.len() as u64, bytes.slice(valid_bytes as usize..));
+        Ok(Beyond { block, path, valid_bytes, len, bytes, synced_bytes })
     }
 
-    /// Enters the frames of a block from `at` on into the index.
+    /// As [`adopt`](Self::adopt), reading piece by piece. `None` on any error, with `at` behind the last frame taken.
+    fn adopt_intact(
+        &mut self,
+        extent: BlockExtent,
+        at: &mut u64,
+        visit: &mut dyn FnMut(u32, Met<'_>),
+    ) -> Option<Beyond> {
+        let BlockExtent { block, valid_bytes } = extent;
+        let path = path(&self.blocks_dir, block);
+        let file = self.disk.open_read(&path).ok()?;
+        let len = file.len().ok().filter(|len| (HEADER_PAGE..=*len).contains(&valid_bytes))?;
+        let read = read_frames(&*file, &path, self.stream, extent, &mut |offset, frame| {
+            self.index(FramePlace { block, offset: offset as u32 }, frame);
+            visit(offset as u32, Met::Frame(frame));
+            *at = offset + frame.bytes().len() as u64;
+        });
+        read.ok()?;
+        let mut page = vec![0; HEADER_PAGE as usize];
+        read_exact_at(&*file, 0, &mut page).ok()?;
+        let replayed = if self.options.log == StoreLog::Own { len - valid_bytes } else { 0 };
+        let mut bytes = vec![0; usize::try_from(replayed).ok()?];
+        read_exact_at(&*file, valid_bytes, &mut bytes).ok()?;
+        let (synced_bytes, ticket) = marked(&page, block);
+        self.mark = Some(SyncMark { block, synced_bytes: valid_bytes, ticket: ticket + 1 });
+        Some(Beyond { block, path, valid_bytes, len, bytes: bytes.into(), synced_bytes })
+    }
+
+    /// Enters the frames in `bytes`, which lie at `start` of the block, into the index.
     fn walk(
         &mut self,
         block: BlockNumber,
         bytes: &Bytes,
-        at: u64,
+        start: u64,
         visit: &mut dyn FnMut(u32, &Frame),
     ) -> Result<(), Bad> {
-        let mut at = at as usize;
+        let mut at = 0;
         while at < bytes.len() {
-            let frame = frame_at(bytes, at, self.stream).map_err(|what| Bad { offset: at as u64, what })?;
-            self.index(FramePlace { block, offset: at as u32 }, &frame);
-            visit(at as u32, &frame);
+            let offset = start + at as u64;
+            let frame = frame_at(bytes, at, self.stream).map_err(|what| Bad { offset, what })?;
+            self.index(FramePlace { block, offset: offset as u32 }, &frame);
+            visit(offset as u32, &frame);
             at += frame.bytes().len();
         }
         Ok(())
@@ -255,8 +288,8 @@ impl StreamStore {
             scan.cut_bytes += file.len().map_err(|error| FileError::io("read", &path, error))?;
         }
         changes.remove.extend_from_slice(beyond);
-        if let Some(tail) = tail.filter(|tail| tail.bytes.len() as u64 > tail.valid_bytes) {
-            scan.cut_bytes += tail.bytes.len() as u64 - tail.valid_bytes;
+        if let Some(tail) = tail.filter(|tail| tail.len > tail.valid_bytes) {
+            scan.cut_bytes += tail.len - tail.valid_bytes;
             changes.cut = Some(Cut { path: tail.path, len: tail.valid_bytes, again: (tail.valid_bytes, Bytes::new()) });
         }
         Ok(())
@@ -300,7 +333,8 @@ impl StreamStore {
             self.add_block(*block, HEADER_PAGE, HEADER_PAGE);
             let (synced_bytes, ticket) = marked(&bytes, *block);
             self.mark = Some(SyncMark { block: *block, synced_bytes: HEADER_PAGE, ticket: ticket + 1 });
-            parts.push(Beyond { block: *block, path, valid_bytes: HEADER_PAGE, bytes, synced_bytes });
+            let (len, bytes) = (bytes.len() as u64, bytes.slice(HEADER_PAGE as usize..));
+            parts.push(Beyond { block: *block, path, valid_bytes: HEADER_PAGE, len, bytes, synced_bytes });
         }
         let count = parts.len();
         for (nth, part) in parts.into_iter().enumerate() {
@@ -312,7 +346,7 @@ impl StreamStore {
                 scan.replay.push(ReplayFrame { index: next, frame });
                 next = next.next();
             }
-            let mut end = part.bytes.len() as u64;
+            let mut end = part.len;
             if let Err(bad) = walked {
                 end = bad.offset;
                 scan.torn = Some(self.judge(&part, bad, newest)?);
@@ -322,7 +356,7 @@ impl StreamStore {
                 // ended because a sync failed: what that left out the kernel counts as clean, and no later sync writes
                 // it, so whatever is not known to be synced is written again.
                 let from = part.synced_bytes.clamp(part.valid_bytes, end);
-                let again = part.bytes.slice(from as usize..end as usize);
+                let again = part.bytes.slice((from - part.valid_bytes) as usize..(end - part.valid_bytes) as usize);
                 changes.cut = Some(Cut { path: part.path.clone(), len: end, again: (from, again) });
             }
             if let Some(block) = self.block_mut(part.block) {
@@ -339,7 +373,7 @@ impl StreamStore {
     /// Torn or damaged?
     fn judge(&self, part: &Beyond, bad: Bad, newest: bool) -> Result<TornBlock, FileError> {
         let Bad { offset, what } = bad;
-        let later_frames = frame_behind(&part.bytes, offset, self.stream).is_some();
+        let later_frames = frame_behind(&part.bytes, offset - part.valid_bytes, self.stream).is_some();
         let expected = if !newest {
             Some("a frame (a newer block follows)".to_owned())
         } else if offset < part.synced_bytes {
@@ -351,9 +385,7 @@ impl StreamStore {
         };
         match expected {
             Some(expected) => Err(FileError::damaged(&part.path, offset, expected, what)),
-            None => {
-                Ok(TornBlock { path: part.path.clone(), offset, bytes: part.bytes.len() as u64 - offset, later_frames })
-            }
+            None => Ok(TornBlock { path: part.path.clone(), offset, bytes: part.len - offset, later_frames }),
         }
     }
 
@@ -412,6 +444,9 @@ struct Beyond {
     block: BlockNumber,
     path: PathBuf,
     valid_bytes: u64,
+    /// Of the file.
+    len: u64,
+    /// From `valid_bytes` on. A replicated stream does not need them.
     bytes: Bytes,
     synced_bytes: u64,
 }

@@ -1,74 +1,34 @@
 //! Reading messages: single records for random access, whole frames with read-ahead for sequential access.
 //!
-//! Every byte is verified before it is used. If a record fails that, its whole frame is read, which reports the corruption.
+//! The data thread asks [`Records::is_ready`] before it reads a message. That serves a miss from the page cache, or hands it
+//! to the read pool and leaves a [`PendingRead`] to wait for.
 
-use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
-use bytes::Bytes;
-use headwater_core::frame::{Frame, FrameLayout, OwnedRecord, RecordsCrc, StoredRecord};
+use headwater_core::frame::{Frame, OwnedRecord, StoredRecord};
 use headwater_core::ids::StreamSeq;
 use headwater_core::stream::{Damaged, Outline, Records};
 
-use super::cache::Cache;
-use super::scans::Scans;
-use super::{FramePlace, IndexedFrame, READ_AHEAD_BYTES, StreamStore, format, index};
+use super::cache::FrameCache;
+use super::reader::{Loaded, Read, Scope};
+use super::{FramePlace, IndexedFrame, PendingRead, READ_AHEAD_BYTES, StreamStore, index};
 use crate::checkpoint::BlockNumber;
-use crate::disk::DiskFile;
+use crate::disk::{allow_blocking, may_block};
 use crate::envelope::FileError;
 
-/// Block files kept open for reading.
-const OPEN_FILES_MAX: usize = 32;
-/// A frame below this size is copied into the cache, because it arrives in a buffer that can be many times larger.
-const COPY_BELOW_BYTES: usize = 512;
-
-/// What the store remembers of recent reads and writes.
-pub(super) struct Caches {
-    /// The frame used last, which a sequential reader finds without a search.
-    current: Option<Frame>,
-    frames: Cache<FramePlace, Frame>,
-    layouts: Cache<FramePlace, Arc<FrameLayout>>,
-    /// Records read singly. A consumer asks for each to check it, to deliver it and perhaps to remove it.
-    records: Cache<(FramePlace, u32), StoredRecord>,
-    scans: Scans,
-    files: VecDeque<(BlockNumber, Arc<dyn DiskFile>)>,
-}
-
-impl Caches {
-    pub(super) fn new(bytes_max: usize) -> Self {
-        Self {
-            current: None,
-            frames: Cache::new(bytes_max),
-            layouts: Cache::new(bytes_max),
-            records: Cache::new(bytes_max / 8),
-            scans: Scans::default(),
-            files: VecDeque::new(),
-        }
-    }
-
-    /// Keeps a frame that was just written, for consumers at the tail.
-    pub(super) fn keep_written(&mut self, place: FramePlace, mut frame: Frame) {
-        let len = frame.bytes().len();
-        if len < COPY_BELOW_BYTES {
-            frame = Frame::parse_trusted(Bytes::copy_from_slice(frame.bytes())).unwrap_or(frame);
-        }
-        self.frames.insert(place, frame, len);
-    }
-
-    /// Forgets these blocks, given in ascending order.
-    pub(super) fn forget(&mut self, blocks: &[BlockNumber]) {
-        let is_gone = |block| blocks.binary_search(&block).is_ok();
-        self.current = None;
-        self.frames.forget(|place| is_gone(place.block));
-        self.layouts.forget(|place| is_gone(place.block));
-        self.records.forget(|(place, _)| is_gone(place.block));
-        self.files.retain(|(block, _)| !is_gone(*block));
-    }
+/// Where a message lies.
+#[derive(Clone, Copy)]
+struct Address {
+    /// Of its frame in the index.
+    position: usize,
+    place: FramePlace,
+    nth: u32,
 }
 
 impl IndexedFrame {
-    fn end(&self) -> u32 {
+    pub(super) fn end(&self) -> u32 {
         self.offset + self.len
     }
 
@@ -89,6 +49,11 @@ fn find_in(frame: &Frame, seq: StreamSeq) -> Option<Found> {
 }
 
 impl StreamStore {
+    /// What to wait for, if [`Records::is_ready`] has returned false since the last call.
+    pub fn take_pending_read(&self) -> Option<PendingRead> {
+        self.missed_after.take().map(|after| PendingRead { loads: Arc::clone(&self.reader.loads), after })
+    }
+
     /// The position in `frames` of the frame that has a message.
     fn position_of(&self, seq: StreamSeq) -> Option<usize> {
         let position = self.frames.partition_point(|frame| frame.base_seq.get() + u64::from(frame.count) <= seq.get());
@@ -109,158 +74,153 @@ impl StreamStore {
         self.hole.borrow().as_ref().is_some_and(|(hole, _)| *hole == place)
     }
 
+    fn address_of(&self, seq: StreamSeq) -> Option<Address> {
+        let position = self.position_of(seq)?;
+        let frame = &self.frames[position];
+        Some(Address { position, place: self.locate(frame), nth: (seq.get() - frame.base_seq.get()) as u32 })
+    }
+
     fn find(&self, seq: StreamSeq) -> Result<Option<Found>, Damaged> {
-        if let Some(found) = self.caches.borrow().current.as_ref().and_then(|frame| find_in(frame, seq)) {
+        if let Some(found) = self.current.borrow().as_ref().and_then(|frame| find_in(frame, seq)) {
             return Ok(Some(found));
         }
-        let Some(position) = self.position_of(seq) else { return Ok(None) };
-        let indexed = &self.frames[position];
-        let place = self.locate(indexed);
-        let frame = self.in_memory(place);
-        if frame.is_none()
-            && !self.is_hole(place)
-            && let Some(record) = self.read_singly_or_ahead(position, place, seq)
-        {
-            return Ok(Some((record, seq)));
-        }
-        let frame = frame.or_else(|| self.load(indexed)).ok_or(Damaged { seq })?;
-        let found = find_in(&frame, seq).ok_or(Damaged { seq })?;
-        let mut caches = self.caches.borrow_mut();
-        caches.current = caches.frames.admits(indexed.len as usize).then_some(frame);
-        Ok(Some(found))
-    }
-
-    fn in_memory(&self, place: FramePlace) -> Option<Frame> {
-        match self.pending.binary_search_by_key(&place, |pending| pending.place) {
-            Ok(nth) => Some(self.pending[nth].frame.clone()),
-            Err(_) => self.caches.borrow().frames.get(place).cloned(),
-        }
-    }
-
-    /// Serves a cache miss. `None` leaves it to [`load`](Self::load): the frame is small, was read ahead, or is suspect.
-    fn read_singly_or_ahead(&self, position: usize, place: FramePlace, seq: StreamSeq) -> Option<StoredRecord> {
-        let indexed = &self.frames[position];
-        let nth = (seq.get() - indexed.base_seq.get()) as u32;
-        let caches = &mut *self.caches.borrow_mut();
-        if let Some(record) = caches.records.get((place, nth)) {
-            return Some(record.clone());
-        }
-        let block = self.block(place.block)?;
-        let is_sequential = caches.scans.note(indexed.block, indexed.approximate_span(nth));
-        if is_sequential && caches.frames.admits(indexed.len as usize) {
-            self.read_ahead(caches, position, place, block.written);
-            return None;
-        }
-        let layout = match caches.layouts.get(place) {
-            Some(layout) => Arc::clone(layout),
-            None => self.read_layout(caches, indexed, place, block.summary.records_crc(place.offset)?)?,
-        };
-        let span = layout.span(nth)?;
-        let bytes = self.read_bytes(caches, place.block, place.offset + span.start, span.len()).ok()?;
-        let record = layout.record(seq, bytes.into()).ok()?;
-        caches.records.insert((place, nth), record.clone(), span.len());
-        Some(record)
-    }
-
-    fn read_layout(
-        &self,
-        caches: &mut Caches,
-        indexed: &IndexedFrame,
-        place: FramePlace,
-        records: RecordsCrc,
-    ) -> Option<Arc<FrameLayout>> {
-        let table_len = FrameLayout::table_len(indexed.count);
-        let table_at = indexed.end().checked_sub(u32::try_from(table_len).ok()?)?;
-        let head = self.read_bytes(caches, place.block, place.offset, FrameLayout::HEAD_LEN).ok()?;
-        let table = self.read_bytes(caches, place.block, table_at, table_len).ok()?;
-        let layout = Arc::new(FrameLayout::parse(&head, table.into(), records).ok()?);
-        caches.layouts.insert(place, Arc::clone(&layout), size_of::<FrameLayout>() + table_len);
-        Some(layout)
-    }
-
-    /// Caches a frame and the next ones of its block, with one read. A bad frame is reported when it is asked for.
-    fn read_ahead(&self, caches: &mut Caches, position: usize, place: FramePlace, written: u64) {
-        let first = &self.frames[position];
-        let window = READ_AHEAD_BYTES.min(self.options.cache_bytes_max / 4) as u64;
-        let limit = written.min(u64::from(first.offset) + window).max(u64::from(first.end()));
-        let is_within = |frame: &&IndexedFrame| frame.block == first.block && u64::from(frame.end()) <= limit;
-        let frames = self.frames.range(position..).take_while(is_within);
-        let end = frames.clone().last().unwrap_or(first).end();
-        caches.scans.extend(end);
-        let Ok(bytes) = self.read_bytes(caches, place.block, first.offset, (end - first.offset) as usize) else {
-            return;
-        };
-        let bytes = Bytes::from(bytes);
-        let mut charged = 0;
-        for indexed in frames {
-            let (start, end) = ((indexed.offset - first.offset) as usize, (indexed.end() - first.offset) as usize);
-            if end <= bytes.len()
-                && let Ok(frame) = Frame::parse(bytes.slice(start..end))
-            {
-                // The frames share the buffer, so each is also charged for the gap before it.
-                caches.frames.insert(FramePlace { offset: indexed.offset, ..place }, frame, end - charged);
-                charged = end;
+        let Some(address) = self.address_of(seq) else { return Ok(None) };
+        let loaded = self.in_memory(address).or_else(|| self.or_report(address.place, || self.read_now(address, seq)));
+        match loaded.ok_or(Damaged { seq })? {
+            Loaded::Record(record) => Ok(Some((record, seq))),
+            Loaded::Frame(frame) => {
+                let found = find_in(&frame, seq).ok_or(Damaged { seq })?;
+                self.set_current(frame);
+                Ok(Some(found))
             }
         }
     }
 
-    /// A whole frame; `None` if it cannot be read, and [`take_damage`](Self::take_damage) says why.
-    pub(super) fn load(&self, indexed: &IndexedFrame) -> Option<Frame> {
-        let place = self.locate(indexed);
-        if let Some(frame) = self.in_memory(place) {
-            return Some(frame);
+    fn is_cacheable(&self, frame_len: u32) -> bool {
+        frame_len as usize + FrameCache::ENTRY_BYTES <= self.options.cache_bytes_max
+    }
+
+    /// The node cannot evict this frame, so it is kept only while memory is plentiful.
+    fn set_current(&self, frame: Frame) {
+        let keeps = self.is_cacheable(frame.header().len) && !self.reader.resources.is_cache_crowded();
+        self.current.replace(keeps.then_some(frame));
+    }
+
+    fn in_memory(&self, Address { place, nth, .. }: Address) -> Option<Loaded> {
+        match self.pending.binary_search_by_key(&place, |pending| pending.place) {
+            Ok(found) => Some(Loaded::Frame(self.pending[found].frame.clone())),
+            Err(_) => self.reader.cached(place, nth),
         }
+    }
+
+    /// The smallest read that yields a message.
+    fn plan_single(&self, Address { position, place, nth }: Address) -> Read {
+        let crc = self.block(place.block).and_then(|block| block.summary.records_crc(place.offset));
+        Read { place, frame: self.frames[position], scope: crc.map_or(Scope::Frame, |crc| Scope::Record(nth, crc)) }
+    }
+
+    /// The read for a cache miss, with read-ahead if it continues a scan.
+    fn plan(&self, address: Address) -> Read {
+        let (first, mut scans) = (self.frames[address.position], self.scans.borrow_mut());
+        if !scans.note(first.block, first.approximate_span(address.nth)) || !self.is_cacheable(first.len) {
+            return self.plan_single(address);
+        }
+        let written = self.block(address.place.block).map_or(0, |block| block.written);
+        let window = READ_AHEAD_BYTES.min(self.options.cache_bytes_max / 4) as u64;
+        let limit = written.min(u64::from(first.offset) + window).max(u64::from(first.end()));
+        let is_within = |frame: &IndexedFrame| frame.block == first.block && u64::from(frame.end()) <= limit;
+        let frames: Vec<IndexedFrame> = self.frames.range(address.position..).copied().take_while(is_within).collect();
+        scans.extend(frames.last().unwrap_or(&first).end());
+        Read { place: address.place, frame: first, scope: Scope::Ahead(frames) }
+    }
+
+    /// Serves a miss for a caller that cannot try again later.
+    fn read_now(&self, address: Address, seq: StreamSeq) -> Result<Loaded, FileError> {
+        let read = self.plan(address);
+        if may_block() {
+            return self.reader.read(&read);
+        }
+        if let Some(loaded) = self.reader.try_read(&read) {
+            return Ok(loaded);
+        }
+        // Callers look at the neighbours of an unreadable message without asking first.
+        debug_assert!(
+            self.announced.borrow().range(..=seq).next_back().is_some_and(|(_, end)| seq.get() < *end)
+                || self.reader.loads.lock().has_failed(),
+            "message {seq} of stream {} is read from disk on the data thread without `is_ready`",
+            self.stream,
+        );
+        self.reader.resources.fallback_reads.fetch_add(1, Ordering::Relaxed);
+        // It was in memory a moment ago, so the page cache almost certainly has it.
+        allow_blocking(|| self.reader.read(&self.plan_single(address)))
+    }
+
+    /// `None` if the frame cannot be read, and [`take_damage`](Self::take_damage) says why.
+    fn or_report(&self, place: FramePlace, read: impl FnOnce() -> Result<Loaded, FileError>) -> Option<Loaded> {
         let mut hole = self.hole.borrow_mut();
         // A frame of thousands of messages is not read again for each of them.
         let known = hole.as_ref().filter(|(known, _)| *known == place).and_then(|(_, error)| error.again());
-        let error = match known {
-            Some(error) => error,
-            None => match self.read_frame(place, indexed.len as usize) {
-                Ok(frame) => return Some(frame),
-                Err(error) => error,
-            },
+        let known = known.or_else(|| self.reader.loads.lock().take_error(place));
+        let error = match known.map_or_else(read, Err) {
+            Ok(loaded) => return Some(loaded),
+            Err(error) => error,
         };
         *hole = error.again().map(|error| (place, error));
         self.damage.borrow_mut().get_or_insert(error);
         None
     }
 
-    fn read_frame(&self, place: FramePlace, len: usize) -> Result<Frame, FileError> {
-        let caches = &mut *self.caches.borrow_mut();
-        let damaged = |expected: String, found: String| {
-            FileError::damaged(&format::path(&self.blocks_dir, place.block), u64::from(place.offset), expected, found)
-        };
-        let bytes = self.read_bytes(caches, place.block, place.offset, len)?;
-        if bytes.len() < len {
-            return Err(damaged(format!("a frame of {len} bytes"), format!("{} bytes", bytes.len())));
+    /// Brings a message into memory without waiting, or starts to. Returns whether it can be read now.
+    fn prefetch(&self, address: Address) -> bool {
+        let Address { place, nth, .. } = address;
+        let loads = self.reader.loads.lock();
+        let (finished_count, is_running) = (loads.finished_count(), loads.is_running(place, nth));
+        if loads.has_just_finished(place, nth) || self.is_hole(place) {
+            return true;
         }
-        let frame = Frame::parse(bytes.into())
-            .map_err(|error| damaged("the frame that was written".into(), error.to_string()))?;
-        caches.frames.insert(place, frame.clone(), len);
-        Ok(frame)
+        drop(loads);
+        if !is_running {
+            let read = self.plan(address);
+            if self.reader.try_read(&read).is_some() {
+                return true;
+            }
+            self.reader.start(read);
+        }
+        self.missed_after.set(self.missed_after.get().or(Some(finished_count)));
+        false
     }
 
-    /// Returns fewer bytes only at the end of the file.
-    fn read_bytes(&self, caches: &mut Caches, block: BlockNumber, at: u32, len: usize) -> Result<Vec<u8>, FileError> {
-        self.cold_reads.set(self.cold_reads.get() + 1);
-        let path = || format::path(&self.blocks_dir, block);
-        let nth = match caches.files.iter().position(|(open, _)| *open == block) {
-            Some(nth) => nth,
-            None => {
-                caches.files.truncate(OPEN_FILES_MAX - 1);
-                let file = self.disk.open_read(&path()).map_err(|error| FileError::io("open", &path(), error))?;
-                caches.files.push_front((block, file));
-                0
-            }
-        };
-        let mut bytes = vec![0; len];
-        let read = caches.files[nth].1.read_at(u64::from(at), &mut bytes);
-        bytes.truncate(read.map_err(|error| FileError::io("read", &path(), error))?);
-        Ok(bytes)
+    /// A whole frame.
+    #[cfg(test)]
+    pub(super) fn load(&self, frame: &IndexedFrame) -> Option<Frame> {
+        let address = self.address_of(frame.base_seq)?;
+        let read = Read { place: address.place, frame: *frame, scope: Scope::Frame };
+        let whole = |loaded| if let Some(Loaded::Frame(frame)) = loaded { Some(frame) } else { None };
+        whole(self.in_memory(address)).or_else(|| whole(self.or_report(read.place, || self.reader.read(&read))))
     }
 }
 
 impl Records for StreamStore {
+    fn is_ready(&self, seq: StreamSeq) -> bool {
+        if cfg!(debug_assertions)
+            && let Some(frame) = self.frame_of(seq)
+        {
+            self.announced.borrow_mut().insert(frame.base_seq, frame.base_seq.get() + u64::from(frame.count));
+        }
+        let has_it =
+            |frame: &Frame| seq.get().wrapping_sub(frame.header().base_seq.get()) < frame.header().count.into();
+        if self.current.borrow().as_ref().is_some_and(has_it) {
+            return true;
+        }
+        let Some(address) = self.address_of(seq) else { return true };
+        match self.in_memory(address) {
+            Some(Loaded::Frame(frame)) => self.set_current(frame),
+            Some(Loaded::Record(_)) => {}
+            None => return self.prefetch(address),
+        }
+        true
+    }
+
     fn record(&self, seq: StreamSeq) -> Result<Option<OwnedRecord>, Damaged> {
         let Some(stored) = self.stored_record(seq)? else { return Ok(None) };
         stored.published().map(Some).ok_or(Damaged { seq })
@@ -289,7 +249,8 @@ impl Records for StreamStore {
         let block = self.locate(self.frame_of(seq)?).block;
         let mut outlines = self.outlines.borrow_mut();
         if outlines.as_ref().is_none_or(|(known, _)| *known != block) {
-            let index = index::load_any(self.disk.as_ref(), &self.blocks_dir, self.stream, block);
+            // The pool read this file when it found the damage.
+            let index = allow_blocking(|| index::load_any(self.disk.as_ref(), &self.blocks_dir, self.stream, block));
             *outlines = Some((block, index));
         }
         outlines.as_ref()?.1.as_ref()?.outline(seq)

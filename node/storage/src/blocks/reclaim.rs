@@ -195,7 +195,8 @@ impl StreamStore {
         }
         self.frames.shrink_to(4 * self.frames.len());
         self.blocks.retain(|block| gone.binary_search(&block.number).is_err());
-        self.caches.get_mut().forget(gone);
+        self.current.take();
+        self.reader.forget(gone);
     }
 
     /// From now on the messages of the `old` blocks are read from the new file.

@@ -23,6 +23,7 @@ mod reads;
 mod reclaim;
 mod rewrite;
 mod scrub;
+mod shared;
 mod threads;
 
 const STREAM: StreamId = StreamId::new(7);

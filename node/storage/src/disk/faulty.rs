@@ -4,19 +4,20 @@
 //!
 //! ```text
 //! sync wal/      delay 50     every sync of a file under a path with "wal/" in it takes 50 ms longer
+//! read blocks/   hang         such operations wait until the rule is removed
 //! write blocks/  fail EIO     also ENOSPC and EROFS
 //! any streams/   kill 7       at the seventh such operation from now on the process kills itself, before it
 //! ```
 //!
 //! Operations are `write` (content and length of files), `sync` (of files), `name` (create, rename, remove), `syncdir`,
-//! `read` and `any`, which is all but `read`.
+//! `read` and `any`, which is all but `read`. A file under a `read` rule is never in the page cache.
 
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use rustix::io::Errno;
 
 use super::{Disk, DiskEntry, DiskFile, LockGuard};
@@ -33,6 +34,7 @@ enum Op {
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Act {
     Delay(Duration),
+    Hang,
     Fail(Errno),
     /// After so many operations more.
     Kill(u64),
@@ -49,7 +51,11 @@ struct Rule {
 impl Rule {
     fn parse(line: &str) -> Option<Self> {
         let words: Vec<&str> = line.split_whitespace().collect();
-        let [op, part, act, value] = words[..] else { return None };
+        let (op, part, act, value) = match words[..] {
+            [op, part, act] => (op, part, act, ""),
+            [op, part, act, value] => (op, part, act, value),
+            _ => return None,
+        };
         let op = match op {
             "write" => Some(Op::Write),
             "sync" => Some(Op::Sync),
@@ -61,6 +67,7 @@ impl Rule {
         };
         let act = match (act, value) {
             ("delay", ms) => Act::Delay(Duration::from_millis(ms.parse().ok()?)),
+            ("hang", "") => Act::Hang,
             ("fail", "EIO") => Act::Fail(Errno::IO),
             ("fail", "ENOSPC") => Act::Fail(Errno::NOSPC),
             ("fail", "EROFS") => Act::Fail(Errno::ROFS),
@@ -88,8 +95,7 @@ struct Faults {
 }
 
 impl Faults {
-    /// What is done before an operation.
-    fn before(&self, op: Op, path: &Path) -> io::Result<()> {
+    fn current(&self) -> MutexGuard<'_, Rules> {
         let written = std::fs::metadata(&self.file).and_then(|meta| meta.modified()).ok();
         let mut rules = self.rules.lock();
         if rules.written != written {
@@ -97,11 +103,23 @@ impl Faults {
             let text = std::fs::read_to_string(&self.file).unwrap_or_default();
             *rules = Rules { written, rules: text.lines().filter_map(Rule::parse).collect() };
         }
+        rules
+    }
+
+    /// What is done before an operation.
+    fn before(&self, op: Op, path: &Path) -> io::Result<()> {
         let path = path.to_string_lossy();
+        let mut rules = self.current();
+        while rules.rules.iter().any(|rule| rule.act == Act::Hang && rule.is_about(op, &path)) {
+            drop(rules);
+            std::thread::sleep(Duration::from_millis(10));
+            rules = self.current();
+        }
         let mut delay = Duration::ZERO;
         for rule in rules.rules.iter_mut().filter(|rule| rule.is_about(op, &path)) {
             match &mut rule.act {
                 Act::Delay(time) => delay += *time,
+                Act::Hang => {}
                 Act::Fail(errno) => return Err((*errno).into()),
                 Act::Kill(left) => {
                     *left = left.saturating_sub(1);
@@ -213,6 +231,12 @@ impl DiskFile for FaultyFile {
     fn read_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<usize> {
         self.faults.before(Op::Read, &self.path)?;
         self.file.read_at(offset, buf)
+    }
+
+    fn try_read_at(&self, offset: u64, buf: &mut [u8]) -> bool {
+        let path = self.path.to_string_lossy();
+        let has_rule = self.faults.current().rules.iter().any(|rule| rule.is_about(Op::Read, &path));
+        !has_rule && self.file.try_read_at(offset, buf)
     }
 
     fn sync_data(&self) -> io::Result<()> {

@@ -1,7 +1,7 @@
-//! The real disk. The only file of the crate that names `std::fs`.
+//! The real disk.
 
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, IoSlice};
+use std::io::{self, IoSlice, IoSliceMut};
 use std::marker::PhantomData;
 use std::num::NonZeroU64;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
@@ -10,9 +10,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use rustix::fs::{Advice, FallocateFlags, FlockOperation, fadvise, fallocate, fdatasync, flock, fsync, statvfs};
-use rustix::io::Errno;
+use rustix::io::{Errno, ReadWriteFlags, preadv2};
 
-use super::{Disk, DiskEntry, DiskFile, LockGuard};
+use super::{Disk, DiskEntry, DiskFile, LockGuard, guard};
 
 /// Slices per `pwritev` call: the kernel's `IOV_MAX`.
 const SLICES_MAX: usize = 1024;
@@ -61,8 +61,13 @@ fn counted(sync: impl FnOnce() -> Result<(), Errno>) -> io::Result<()> {
 #[derive(Debug, Clone, Copy, Default)]
 pub struct RealDisk;
 
-struct RealFile {
-    file: File,
+/// `None` only while it is dropped.
+struct RealFile(Option<File>);
+
+impl Drop for RealFile {
+    fn drop(&mut self) {
+        self.0.take().into_iter().for_each(guard::close);
+    }
 }
 
 struct FileLock {
@@ -74,33 +79,40 @@ impl LockGuard for FileLock {}
 
 impl Disk for RealDisk {
     fn create(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
+        guard::check("create");
         let file = OpenOptions::new().read(true).write(true).create_new(true).mode(0o640).open(path)?;
-        Ok(Arc::new(RealFile { file }))
+        Ok(Arc::new(RealFile::new(file)))
     }
 
     fn open(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
+        guard::check("open");
         let file = OpenOptions::new().read(true).write(true).open(path)?;
-        Ok(Arc::new(RealFile { file }))
+        Ok(Arc::new(RealFile::new(file)))
     }
 
     fn open_read(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
-        Ok(Arc::new(RealFile { file: File::open(path)? }))
+        guard::check("open_read");
+        Ok(Arc::new(RealFile::new(File::open(path)?)))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        guard::check("rename");
         #[expect(clippy::disallowed_methods, reason = "this is the one place that renames; callers sync the folder")]
         fs::rename(from, to)
     }
 
     fn hard_link(&self, from: &Path, to: &Path) -> io::Result<()> {
+        guard::check("hard_link");
         fs::hard_link(from, to)
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
+        guard::check("remove");
         fs::remove_file(path)
     }
 
     fn remove_dir_all(&self, path: &Path) -> io::Result<()> {
+        guard::check("remove_dir_all");
         match fs::remove_dir_all(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             other => other,
@@ -108,6 +120,7 @@ impl Disk for RealDisk {
     }
 
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
+        guard::check("create_dir_all");
         let mut missing = Vec::new();
         let mut dir = path;
         while !dir.exists() {
@@ -130,6 +143,7 @@ impl Disk for RealDisk {
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<DiskEntry>> {
+        guard::check("list");
         let mut entries = Vec::new();
         for entry in fs::read_dir(dir)? {
             let entry = entry?;
@@ -146,17 +160,20 @@ impl Disk for RealDisk {
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
+        guard::check("sync_dir");
         let dir = File::open(dir)?;
         counted(|| fsync(&dir))
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn LockGuard>> {
+        guard::check("lock");
         let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).mode(0o640).open(path)?;
         flock(&file, FlockOperation::NonBlockingLockExclusive)?;
         Ok(Box::new(FileLock { _file: file }))
     }
 
     fn available_bytes(&self, path: &Path) -> io::Result<u64> {
+        guard::check("available_bytes");
         let stat = statvfs(path)?;
         Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
     }
@@ -168,14 +185,16 @@ impl Disk for RealDisk {
 
 impl DiskFile for RealFile {
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        self.file.write_all_at(bytes, offset)
+        guard::check("write_at");
+        self.file().write_all_at(bytes, offset)
     }
 
     fn write_vectored_at(&self, mut offset: u64, slices: &[IoSlice<'_>]) -> io::Result<()> {
+        guard::check("write_vectored_at");
         for chunk in slices.chunks(SLICES_MAX) {
             let total: usize = chunk.iter().map(|slice| slice.len()).sum();
             let written = loop {
-                match rustix::io::pwritev(&self.file, chunk, offset) {
+                match rustix::io::pwritev(self.file(), chunk, offset) {
                     Err(Errno::INTR) => {}
                     other => break other?,
                 }
@@ -189,9 +208,10 @@ impl DiskFile for RealFile {
     }
 
     fn read_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<usize> {
+        guard::check("read_at");
         let mut filled = 0;
         while filled < buf.len() {
-            match self.file.read_at(&mut buf[filled..], offset + filled as u64) {
+            match self.file().read_at(&mut buf[filled..], offset + filled as u64) {
                 Ok(0) => break,
                 Ok(got) => filled += got,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
@@ -201,25 +221,36 @@ impl DiskFile for RealFile {
         Ok(filled)
     }
 
+    fn try_read_at(&self, offset: u64, buf: &mut [u8]) -> bool {
+        // A file system without `RWF_NOWAIT` fails every call, so all its reads go to the pool.
+        let len = buf.len();
+        preadv2(self.file(), &mut [IoSliceMut::new(buf)], offset, ReadWriteFlags::NOWAIT) == Ok(len)
+    }
+
     fn sync_data(&self) -> io::Result<()> {
-        counted(|| fdatasync(&self.file))
+        guard::check("sync_data");
+        counted(|| fdatasync(self.file()))
     }
 
     fn begin_writeback(&self, offset: u64, len: u64) {
+        guard::check("begin_writeback");
         // Linux begins to write what is dirty there, and drops what is not: this part was written just now.
-        let _hint = fadvise(&self.file, offset, NonZeroU64::new(len), Advice::DontNeed);
+        let _hint = fadvise(self.file(), offset, NonZeroU64::new(len), Advice::DontNeed);
     }
 
     fn len(&self) -> io::Result<u64> {
-        Ok(self.file.metadata()?.len())
+        guard::check("len");
+        Ok(self.file().metadata()?.len())
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        self.file.set_len(len)
+        guard::check("set_len");
+        self.file().set_len(len)
     }
 
     fn reserve(&self, len: u64) -> io::Result<()> {
-        match fallocate(&self.file, FallocateFlags::empty(), 0, len) {
+        guard::check("reserve");
+        match fallocate(self.file(), FallocateFlags::empty(), 0, len) {
             Ok(()) => Ok(()),
             // The file system cannot reserve; a sparse file is the best it offers.
             Err(Errno::OPNOTSUPP | Errno::NOSYS) => {
@@ -234,13 +265,23 @@ impl DiskFile for RealFile {
 }
 
 impl RealFile {
+    fn new(file: File) -> Self {
+        // Updating the access time would make a cached read wait for the journal.
+        let _needs_ownership = rustix::fs::fcntl_setfl(&file, rustix::fs::OFlags::NOATIME);
+        Self(Some(file))
+    }
+
+    fn file(&self) -> &File {
+        self.0.as_ref().expect("the file is taken only on drop")
+    }
+
     /// Completes a short vectored write, slice by slice.
     fn write_rest(&self, offset: u64, slices: &[IoSlice<'_>], written: usize) -> io::Result<()> {
         let mut skip = written;
         let mut at = offset;
         for slice in slices {
             if skip < slice.len() {
-                self.file.write_all_at(&slice[skip..], at + skip as u64)?;
+                self.file().write_all_at(&slice[skip..], at + skip as u64)?;
                 skip = 0;
             } else {
                 skip -= slice.len();

@@ -128,6 +128,7 @@ impl GroupLog {
         }
         let count = usize::try_from(upto.get() - self.first.get() + 1).unwrap_or(usize::MAX).min(self.slots.len());
         let gone = self.slots.drain(..count).collect();
+        self.slots.shrink_to(2 * self.slots.len());
         self.first = LogIndex::new(self.first.get() + count as u64);
         gone
     }

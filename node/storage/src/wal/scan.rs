@@ -20,9 +20,10 @@ use headwater_core::ids::{GroupId, LogIndex, LogPosition, Term};
 use super::failure::{Damage, WalError};
 use super::index::Place;
 use super::options::LastStop;
-use super::record::{ALIGN, Found, HEADER_LEN, Head, Parsed, RecordType, parse};
+use super::record::{ALIGN, Found, Head, Parsed, RecordType, parse};
 use super::segment::{self, FileName, HEADER_PAGE, SegmentHeader, SegmentSeq};
-use crate::disk::{Disk, DiskFile, read_exact_at};
+use super::window::Window;
+use crate::disk::{Disk, DiskFile};
 
 /// How the log ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -267,22 +268,10 @@ fn apply(groups: &mut BTreeMap<GroupId, FoundGroup>, found: &Found<'_>, place: P
 /// Walks the records of a segment's bytes. `visit` gets every valid record and its offset, the end record
 /// included; the walk ends after that one, or where no valid record starts.
 pub(crate) fn walk(bytes: &[u8], salt: u64, mut visit: impl FnMut(u64, &Found<'_>)) -> Walked {
-    let mut at = HEADER_PAGE as usize;
+    let mut at = HEADER_PAGE;
     loop {
-        match parse(bytes.get(at..).unwrap_or_default(), salt) {
-            Parsed::Record(found) => {
-                visit(at as u64, &found);
-                if found.head.record == RecordType::End {
-                    return Walked { end: at as u64, sealed: true, bad: None };
-                }
-                at += found.padded_len;
-            }
-            Parsed::Nothing => {
-                return Walked { end: at as u64, sealed: false, bad: None };
-            }
-            Parsed::Bad { expected, found } => {
-                return Walked { end: at as u64, sealed: false, bad: Some((expected, found)) };
-            }
+        if let Some(walked) = step(parse(bytes.get(at as usize..).unwrap_or_default(), salt), &mut at, &mut visit) {
+            return walked;
         }
     }
 }
@@ -294,30 +283,46 @@ pub(crate) struct Walked {
     pub(crate) bad: Option<(u32, u32)>,
 }
 
-/// Looks for valid records behind the place where the walk ended.
-fn look_behind(bytes: &[u8], salt: u64, walked: &Walked, synced: u64) -> Stop {
-    let mut stop = Stop { bad: walked.bad, later_records: false, synced };
-    let mut at = walked.end as usize + ALIGN;
-    while at + HEADER_LEN <= bytes.len() {
-        match parse(&bytes[at..], salt) {
-            Parsed::Record(found) => {
-                stop.later_records = true;
-                stop.synced = stop.synced.max(found.synced_bytes);
-                at += found.padded_len;
-            }
-            Parsed::Nothing | Parsed::Bad { .. } => at += ALIGN,
+/// As [`walk`], for a segment that is not in memory.
+fn walk_file(window: &mut Window<'_>, salt: u64, mut visit: impl FnMut(u64, &Found<'_>)) -> io::Result<Walked> {
+    let mut at = HEADER_PAGE;
+    loop {
+        if let Some(walked) = step(window.record(at, salt)?, &mut at, &mut visit) {
+            return Ok(walked);
         }
     }
-    stop
 }
 
-fn read_segment(disk: &dyn Disk, path: &Path) -> io::Result<(Arc<dyn DiskFile>, Vec<u8>)> {
-    // Read-only first: an inspection must work on a read-only mount.
-    let file = disk.open(path).or_else(|_| disk.open_read(path))?;
-    let len = usize::try_from(file.len()?).map_err(|_| io::Error::other("segment is larger than memory"))?;
-    let mut bytes = vec![0; len];
-    read_exact_at(file.as_ref(), 0, &mut bytes)?;
-    Ok((file, bytes))
+/// Moves `at` past a record, or ends the walk.
+fn step(parsed: Parsed<'_>, at: &mut u64, visit: &mut impl FnMut(u64, &Found<'_>)) -> Option<Walked> {
+    let (sealed, bad) = match parsed {
+        Parsed::Record(found) => {
+            visit(*at, &found);
+            if found.head.record != RecordType::End {
+                *at += found.padded_len as u64;
+                return None;
+            }
+            (true, None)
+        }
+        Parsed::Nothing => (false, None),
+        Parsed::Bad { expected, found } => (false, Some((expected, found))),
+    };
+    Some(Walked { end: *at, sealed, bad })
+}
+
+/// Looks for valid records behind the place where the walk ended.
+fn look_behind(window: &mut Window<'_>, salt: u64, walked: &Walked, synced: u64) -> io::Result<Stop> {
+    let mut stop = Stop { bad: walked.bad, later_records: false, synced };
+    let mut from = walked.end + ALIGN as u64;
+    while let Some(at) = window.next_candidate(from, salt)? {
+        from = at + ALIGN as u64;
+        if let Parsed::Record(found) = window.record(at, salt)? {
+            stop.later_records = true;
+            stop.synced = stop.synced.max(found.synced_bytes);
+            from = at + found.padded_len as u64;
+        }
+    }
+    Ok(stop)
 }
 
 /// The numbers of the live and the spare segment files, ascending.
@@ -364,8 +369,12 @@ pub(crate) fn scan(disk: &dyn Disk, dir: &Path, last_stop: LastStop) -> Result<F
             }));
             break;
         }
-        let (file, bytes) = read_segment(disk, &path).map_err(|error| WalError::io("read", &path, error))?;
-        let header = match SegmentHeader::decode(&bytes) {
+        let unreadable = |error| WalError::io("read", &path, error);
+        // An inspection must work on a read-only mount.
+        let file = disk.open(&path).or_else(|_| disk.open_read(&path)).map_err(unreadable)?;
+        let len = file.len().map_err(unreadable)?;
+        let mut window = Window::new(&*file, len);
+        let header = match SegmentHeader::decode(window.bytes(0, HEADER_PAGE as usize).map_err(unreadable)?) {
             Ok(header) if header.seq == *seq => header,
             Ok(header) => {
                 damage = damage.or(Some(damaged(24, &format!("segment {seq}"), format!("segment {}", header.seq))));
@@ -376,31 +385,33 @@ pub(crate) fn scan(disk: &dyn Disk, dir: &Path, last_stop: LastStop) -> Result<F
                 break;
             }
         };
-        if (bytes.len() as u64) < u64::from(header.len) {
+        if len < u64::from(header.len) {
             // Made this long, and synced, before its name: no crash cuts it.
-            let (expected, found) = (format!("a file of {} bytes", header.len), format!("{} bytes", bytes.len()));
-            damage = damage.or(Some(damaged(bytes.len() as u64, &expected, found)));
+            let (expected, found) = (format!("a file of {} bytes", header.len), format!("{len} bytes"));
+            damage = damage.or(Some(damaged(len, &expected, found)));
             break;
         }
         let mut synced = 0;
         let mut records = 0;
         let counts = open_ended.is_none();
         let groups = &mut log.groups;
-        let walked = walk(&bytes, header.salt, |offset, found| {
+        let walked = walk_file(&mut window, header.salt, |offset, found| {
             synced = synced.max(found.synced_bytes);
             records += u64::from(found.head.record != RecordType::End);
             if counts {
                 apply(groups, found, Place { segment: *seq, offset });
             }
         });
-        let stop = (!walked.sealed).then(|| look_behind(&bytes, header.salt, &walked, synced));
+        let walked = walked.map_err(unreadable)?;
+        let stop = (!walked.sealed).then(|| look_behind(&mut window, header.salt, &walked, synced));
+        let stop = stop.transpose().map_err(unreadable)?;
         if !walked.sealed && open_ended.is_none() {
             open_ended = Some(nth);
         }
         log.segments.push(FoundSegment {
             header,
             file,
-            len: bytes.len() as u64,
+            len,
             end: walked.end,
             sealed: walked.sealed,
             synced,

@@ -10,15 +10,16 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use headwater_core::hash::mix64;
 use headwater_core::ids::GroupId;
-use parking_lot::{Condvar, Mutex};
+use parking_lot::{Condvar, Mutex, MutexGuard};
 
+use super::direct::{self, Written};
 use super::failure::{Damage, WalFailure};
 use super::index::{Lsn, Place};
 use super::options::WalOptions;
 use super::record::{HEADER_LEN, Head, Parsed, RecordType, parse};
 use super::segment::{self, END_RESERVE, HEADER_PAGE, Prepared, Segment, SegmentHeader, SegmentSeq, capacity_for};
-use super::state::{Queued, Seal, Spare, State};
-use crate::disk::{Disk, DiskFile};
+use super::state::{Queued, Ready, Seal, Spare, State};
+use crate::disk::{Disk, DiskFile, may_block};
 
 /// Payloads up to this many bytes are copied next to their header: a copy costs less than another slice.
 const COPY_BYTES_MAX: usize = 2048;
@@ -29,6 +30,8 @@ const WRITE_HERE_BYTES_MAX: usize = 8 << 10;
 const WRITE_HERE_TIME_MAX: Duration = Duration::from_millis(1);
 /// For so long.
 const WRITE_HERE_AGAIN: Duration = Duration::from_secs(1);
+/// The capacity that the write buffer keeps after a large batch.
+const SCRATCH_BYTES_MAX: usize = 1 << 20;
 /// Zeros to pad with.
 const PADDING: [u8; 8] = [0; 8];
 
@@ -124,20 +127,31 @@ impl Shared {
     // ---- write ----
 
     /// Writes what is queued if that is quick; otherwise wakes the writer.
-    pub(crate) fn write_here(&self) {
+    pub(crate) fn write_here(self: &Arc<Self>, state: MutexGuard<'_, State>) {
+        let is_quick = self.is_quick(&state);
+        drop(state);
         if self.inline.load(Ordering::Relaxed) {
             return;
         }
+        if is_quick && may_block() {
+            self.write_if_quick().report();
+        } else if !(is_quick && direct::request(self)) {
+            self.work.notify_one();
+        }
+    }
+
+    pub(super) fn write_if_quick(&self) -> Written<'_> {
         if let Some(mut scratch) = self.writer.try_lock() {
             let begun = Instant::now();
-            if self.write_queued(&mut scratch, |state| self.is_quick(state)) {
+            if let Some(ready) = self.write_queued(&mut scratch, |state| self.is_quick(state)) {
                 if begun.elapsed() > WRITE_HERE_TIME_MAX {
-                    self.state.lock().write_here_from = Some(begun + WRITE_HERE_AGAIN);
+                    self.state.lock().write_here_from = Some(Instant::now() + WRITE_HERE_AGAIN);
                 }
-                return;
+                return Written(Some((scratch, ready)));
             }
         }
         self.work.notify_one();
+        Written::default()
     }
 
     /// Whether writing what is queued is expected to take microseconds.
@@ -153,24 +167,31 @@ impl Shared {
 
     /// Writes everything queued. Returns whether there was anything.
     pub(crate) fn write_step(&self) -> bool {
-        self.write_queued(&mut self.writer.lock(), |_| true)
+        let mut scratch = self.writer.lock();
+        let Some(ready) = self.write_queued(&mut scratch, |_| true) else { return false };
+        ready.run();
+        scratch.clear();
+        scratch.shrink_to(SCRATCH_BYTES_MAX);
+        true
     }
 
-    /// Writes everything queued, if there is anything and it `may`.
-    fn write_queued(&self, scratch: &mut Vec<u8>, may: impl FnOnce(&State) -> bool) -> bool {
+    /// Writes everything queued, if there is anything and it `may`. Returns the callbacks of the last write.
+    fn write_queued(&self, scratch: &mut Vec<u8>, may: impl FnOnce(&State) -> bool) -> Option<Ready> {
         let mut batch = {
             let mut state = self.state.lock();
             if state.failure.is_some() || state.queue.is_empty() || !may(&state) {
-                return false;
+                return None;
             }
             state.enqueue_committed();
             state.write_wanted = false;
             std::mem::take(&mut state.queue)
         };
+        let mut ready = Ready::default();
         while let Some(next) = batch.front() {
+            std::mem::take(&mut ready).run();
             let next_len = next.padded_len() as u64;
             let Some(active) = self.active() else {
-                return true;
+                break;
             };
             let mut run = Vec::new();
             let mut end = active.end;
@@ -180,14 +201,17 @@ impl Shared {
                 end += queued.padded_len() as u64;
                 run.push(queued);
             }
-            let result =
-                if run.is_empty() { self.roll(&active, next_len) } else { self.write_run(&active, &run, scratch) };
+            let result = if run.is_empty() {
+                self.roll(&active, next_len)
+            } else {
+                self.write_run(&active, &run, scratch).map(|written| ready = written)
+            };
             if let Err(failure) = result {
                 self.fail(failure);
-                return true;
+                break;
             }
         }
-        true
+        Some(ready)
     }
 
     fn active(&self) -> Option<Active> {
@@ -203,7 +227,7 @@ impl Shared {
         })
     }
 
-    fn write_run(&self, active: &Active, run: &[Queued], scratch: &mut Vec<u8>) -> Result<(), WalFailure> {
+    fn write_run(&self, active: &Active, run: &[Queued], scratch: &mut Vec<u8>) -> Result<Ready, WalFailure> {
         scratch.clear();
         // (end of the scratch part, payload that follows it)
         let mut cuts: Vec<(usize, &Bytes)> = Vec::new();
@@ -263,9 +287,7 @@ impl Shared {
         if state.segments.len() > self.options.segments_target {
             self.nudge_keeper(&mut state);
         }
-        drop(state);
-        ready.run();
-        Ok(())
+        Ok(ready)
     }
 
     /// Ends the active segment and moves on to the prepared one.
@@ -578,6 +600,16 @@ pub(crate) struct Source {
     pub(crate) file: Arc<dyn DiskFile>,
     pub(crate) salt: u64,
     pub(crate) place: Place,
+}
+
+impl Source {
+    /// The payload, if it is intact and in the page cache.
+    pub(super) fn try_read_payload(&self, len: u32) -> Option<Bytes> {
+        let mut bytes = vec![0; HEADER_LEN + len as usize];
+        let is_intact = self.file.try_read_at(self.place.offset, &mut bytes)
+            && matches!(parse(&bytes, self.salt), Parsed::Record(found) if found.payload.len() == len as usize);
+        is_intact.then(|| Bytes::from(bytes).slice(HEADER_LEN..))
+    }
 }
 
 /// A record to rewrite.

@@ -18,6 +18,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use hashbrown::HashMap;
 use headwater_core::ids::{GroupId, LogIndex, LogPosition, Term};
+use headwater_core::memory::{Charge, Pool};
 
 use super::failure::{Damage, WalFailure};
 use super::index::{GroupLog, Lsn, Place, Slot};
@@ -25,6 +26,7 @@ use super::options::WalOptions;
 use super::record::{HEADER_LEN, Head, RecordType, padded};
 use super::segment::{LiveRefs, Prepared, Segment, SegmentSeq};
 use crate::disk::DiskFile;
+use crate::resources::{IDLE_TICKS, Resources};
 
 /// Told what became of a record.
 pub type Done = Box<dyn FnOnce(Result<(), WalFailure>) + Send>;
@@ -58,6 +60,8 @@ struct Cached {
     group: GroupId,
     index: LogIndex,
     lsn: Lsn,
+    /// The tick at which it was written.
+    tick: u64,
 }
 
 /// How far the active segment is on its way out.
@@ -131,10 +135,14 @@ pub(crate) struct State {
     /// No new rewrite before what the last one enqueued is written.
     pub(crate) rewriting_until: Lsn,
     options: WalOptions,
+    pub(crate) resources: Arc<Resources>,
+    queue_charge: Charge,
+    cache_charge: Charge,
 }
 
 impl State {
     pub(crate) fn new(options: WalOptions) -> Self {
+        let resources = Resources::standalone();
         Self {
             queue: VecDeque::new(),
             queued_bytes: 0,
@@ -172,7 +180,28 @@ impl State {
             seal: Seal::Open,
             rewriting_until: Lsn(0),
             options,
+            queue_charge: resources.budget.charge(Pool::WalQueue),
+            cache_charge: resources.budget.charge(Pool::LogCache),
+            resources,
         }
+    }
+
+    pub(crate) fn attach(&mut self, resources: &Arc<Resources>) {
+        self.queue_charge = resources.budget.charge(Pool::WalQueue);
+        self.cache_charge = resources.budget.charge(Pool::LogCache);
+        self.resources = Arc::clone(resources);
+    }
+
+    /// Also reports to the budget. The WAL is alone in its pools, so only metrics read these charges.
+    pub(crate) fn release_idle(&mut self) {
+        self.evict(self.resources.now().saturating_sub(IDLE_TICKS));
+        self.cache.shrink_to(4 * self.cache.len());
+        self.queue_charge.set(self.queued_bytes);
+        self.cache_charge.set(self.cached_bytes);
+    }
+
+    pub(crate) fn queue_bytes_max(&self) -> usize {
+        self.options.queue_bytes_max.min(self.resources.budget.capacity(Pool::WalQueue))
     }
 
     /// Why nothing more is taken, if so.
@@ -396,8 +425,14 @@ impl State {
         }
         self.cached_bytes += len;
         self.cached_count += 1;
-        self.cache.push_back(Cached { group, index, lsn });
-        while self.cached_bytes > self.options.cache_bytes_max || self.front_is_stale() {
+        self.cache.push_back(Cached { group, index, lsn, tick: self.resources.now() });
+        self.evict(0);
+    }
+
+    /// Evicts the payloads that exceed the cache or were written before the tick `idle_before`.
+    fn evict(&mut self, idle_before: u64) {
+        let bytes_max = self.options.cache_bytes_max.min(self.resources.budget.capacity(Pool::LogCache));
+        while self.cached_bytes > bytes_max || self.front_is_stale(idle_before) {
             let Some(oldest) = self.cache.pop_front() else {
                 break;
             };
@@ -415,8 +450,8 @@ impl State {
         }
     }
 
-    fn front_is_stale(&self) -> bool {
-        self.cache.front().is_some_and(|cached| !is_cached(&self.groups, cached))
+    fn front_is_stale(&self, idle_before: u64) -> bool {
+        self.cache.front().is_some_and(|cached| cached.tick < idle_before || !is_cached(&self.groups, cached))
     }
 
     /// The writer finished everything up to `upto`.
@@ -483,7 +518,7 @@ impl State {
     }
 
     pub(crate) fn has_room(&self) -> bool {
-        self.queued_bytes < self.options.queue_bytes_max
+        self.queued_bytes < self.queue_bytes_max()
     }
 
     /// Ends the log. Everybody who waits hears of it; the first failure stays.

@@ -15,6 +15,7 @@ mod behaviour;
 mod crash;
 mod damage;
 mod model;
+mod non_blocking;
 mod threads;
 
 fn dir() -> PathBuf {

@@ -1,0 +1,130 @@
+//! What the stores and the WAL of one node share: the read pool, the cache budget and the open files.
+
+use std::collections::VecDeque;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Weak};
+
+use headwater_core::memory::{MemoryBudget, Pool};
+use parking_lot::Mutex;
+
+mod files;
+mod pool;
+
+pub use files::FilePermit;
+pub use pool::{ReadJob, ReadPool};
+
+use self::files::OpenFiles;
+use crate::blocks::Reader;
+
+/// Caches and files are released after this many ticks without use.
+pub(crate) const IDLE_TICKS: u64 = 5;
+
+/// The storage resources of a node. Stores and the WAL use them once they are attached.
+pub struct Resources {
+    pub(crate) budget: Arc<MemoryBudget>,
+    pub(crate) pool: ReadPool,
+    pub(crate) files: OpenFiles,
+    /// Stores with cached data, the next to be trimmed first. Locked before any store's cache.
+    caching: Mutex<VecDeque<Weak<Reader>>>,
+    ticks: AtomicU64,
+    stores: AtomicU64,
+    pub(crate) fallback_reads: AtomicU64,
+}
+
+/// Numbers for metrics.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ResourceStats {
+    /// Block files that are kept open.
+    pub open_files: usize,
+    /// The limit of `open_files`.
+    pub open_files_max: usize,
+    /// Reads handed to the pool.
+    pub pool_reads: u64,
+    /// Reads that the caller did itself, because the data was evicted between its prefetch and its use.
+    pub fallback_reads: u64,
+}
+
+impl Resources {
+    /// Resources that keep at most `files_max` block files open.
+    #[must_use]
+    pub fn new(budget: Arc<MemoryBudget>, files_max: usize, pool: ReadPool) -> Arc<Self> {
+        Arc::new(Self {
+            budget,
+            pool,
+            files: OpenFiles::new(files_max),
+            caching: Mutex::default(),
+            ticks: AtomicU64::new(0),
+            stores: AtomicU64::new(0),
+            fallback_reads: AtomicU64::new(0),
+        })
+    }
+
+    /// For a store or WAL by itself, as in tools and during startup: no threads and no memory limit.
+    #[must_use]
+    pub fn standalone() -> Arc<Self> {
+        Self::new(MemoryBudget::unlimited(), 4, ReadPool::with(|job| job()))
+    }
+
+    /// Releases idle caches and files, and follows a lower budget. Call once a second.
+    pub fn tick(&self) {
+        let idle_before = (self.ticks.fetch_add(1, Relaxed) + 1).saturating_sub(IDLE_TICKS);
+        self.files.close_unused(idle_before);
+        self.caching.lock().retain(|reader| reader.upgrade().is_some_and(|reader| reader.keep_if_used(idle_before)));
+        self.trim_caches();
+    }
+
+    /// The right to keep one more file open, unless the node's share is used up.
+    #[must_use]
+    pub fn file_permit(&self) -> Option<FilePermit> {
+        self.files.permit()
+    }
+
+    /// Numbers for metrics.
+    #[must_use]
+    pub fn stats(&self) -> ResourceStats {
+        ResourceStats {
+            open_files: self.files.count(),
+            open_files_max: self.files.max(),
+            pool_reads: self.pool.submitted(),
+            fallback_reads: self.fallback_reads.load(Relaxed),
+        }
+    }
+
+    /// The time in ticks.
+    pub(crate) fn now(&self) -> u64 {
+        self.ticks.load(Relaxed)
+    }
+
+    /// Distinguishes the files of a store from those of an earlier store in the same directory.
+    pub(crate) fn next_store_id(&self) -> u64 {
+        self.stores.fetch_add(1, Relaxed)
+    }
+
+    pub(crate) fn register_cache(&self, reader: &Arc<Reader>) {
+        self.caching.lock().push_back(Arc::downgrade(reader));
+    }
+
+    /// Whether the caches are so full that eviction may be under way.
+    pub(crate) fn is_cache_crowded(&self) -> bool {
+        self.budget.charged(Pool::ReadCache) > self.budget.capacity(Pool::ReadCache) / 2
+    }
+
+    /// While the caches exceed their capacity, cuts one store after the other down to an equal share.
+    pub(crate) fn trim_caches(&self) {
+        if !self.budget.is_full(Pool::ReadCache) {
+            return;
+        }
+        let mut caching = self.caching.lock();
+        // The shares leave an eighth free, so that a round of all stores is rare.
+        let share = self.budget.capacity(Pool::ReadCache) / 8 * 7 / caching.len().max(1);
+        for _ in 0..caching.len() {
+            let next = caching.pop_front();
+            caching.extend(next.filter(|reader| reader.upgrade().is_some_and(|reader| reader.trim(share))));
+            if !self.budget.is_full(Pool::ReadCache) {
+                break;
+            }
+        }
+    }
+}
