@@ -1,5 +1,7 @@
-//! What a node reads from its machine: the wall clock, memory, and configuration files that change while it runs.
+//! What a node takes from its machine: the wall clock, threads, memory, descriptors and configuration files that change.
 
 pub mod clock;
+pub mod data_thread;
+pub mod descriptors;
 pub mod memory;
 pub mod watched_files;

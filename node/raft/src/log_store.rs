@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use bytes::Bytes;
 use headwater_core::durability::SyncMode;
 use headwater_core::ids::{GroupId, LogIndex};
-use headwater_storage::wal::{AppendBatch, GroupState as GroupLog, Need, Wal, WalEntry, WalFailure};
+use headwater_storage::wal::{AppendBatch, GroupState as GroupLog, Need, Prefetched, Wal, WalEntry, WalFailure};
 use openraft::entry::RaftEntry;
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use parking_lot::Mutex;
@@ -98,9 +98,24 @@ impl LogStore {
         Ok(Self { wal, group, sync, shared, persisted, missed: None })
     }
 
-    fn read(&self, start: u64, end: u64, bytes_max: usize) -> io::Result<Vec<Entry>> {
-        let found =
-            self.wal.read(self.group, LogIndex::new(start)..LogIndex::new(end), bytes_max).map_err(io::Error::other)?;
+    /// Reads the range that `wanted` returns. The log can change while the disk is awaited, so `wanted` is asked again
+    /// afterwards, and the result is always the log as of one instant.
+    async fn read(&self, bytes_max: usize, mut wanted: impl FnMut() -> (u64, u64)) -> io::Result<Vec<Entry>> {
+        let mut prefetched = Prefetched::default();
+        let found = loop {
+            let (start, end) = wanted();
+            let range = LogIndex::new(start)..LogIndex::new(end);
+            if let Some(found) =
+                self.wal.try_read(self.group, range.clone(), bytes_max, &prefetched).map_err(io::Error::other)?
+            {
+                break found;
+            }
+            let (done, result) = oneshot::channel();
+            self.wal.prefetch(self.group, range, bytes_max, move |read| {
+                let _cancelled = done.send(read);
+            });
+            prefetched = result.await.map_err(|_| io::Error::other("the read pool stopped"))?;
+        };
         found
             .into_iter()
             .map(|e| codec::entry_from(e.term.get(), e.index.get(), e.kind, e.payload).map_err(io::Error::other))
@@ -142,21 +157,27 @@ impl RaftLogReader<TypeConfig> for LogStore {
         &mut self,
         range: RB,
     ) -> io::Result<Vec<Entry>> {
-        let (start, end) = self.bounds(&range);
-        // A log need not start at 0: what was never in it is not there to be read, which is not an error here.
-        let first = self.wal.group(self.group).and_then(|g| g.first).map_or(start, LogIndex::get);
-        let start = start.max(first);
-        if start >= end { Ok(Vec::new()) } else { self.read(start, end, usize::MAX) }
+        let this = &*self;
+        let wanted = move || {
+            let (start, end) = this.bounds(&range);
+            // A log need not start at 0: what was never in it is not there to be read, which is not an error here.
+            let first = this.wal.group(this.group).and_then(|g| g.first).map_or(start, LogIndex::get);
+            (start.max(first), end)
+        };
+        this.read(usize::MAX, wanted).await
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
         // openraft probes a follower by an order from before a purge if it had to wait with it. Nothing is what it goes on
         // from; an error would end the group's task. Who asks again has not gone on.
-        let is_purged = self.shared.lock().purged.as_ref().is_some_and(|purged| start <= purged.index());
-        if start >= end || (is_purged && self.missed.replace(start) != Some(start)) {
-            return Ok(Vec::new());
-        }
-        self.read(start, end, READ_BYTES_MAX)
+        let mut missed = self.missed;
+        let wanted = || {
+            let is_purged = self.shared.lock().purged.as_ref().is_some_and(|purged| start <= purged.index());
+            (start, if start < end && is_purged && missed.replace(start) != Some(start) { start } else { end })
+        };
+        let entries = self.read(READ_BYTES_MAX, wanted).await;
+        self.missed = missed;
+        entries
     }
 
     async fn leader_bounded_stream<RB>(
@@ -169,11 +190,13 @@ impl RaftLogReader<TypeConfig> for LogStore {
     {
         use openraft::errors::LeaderChanged;
         use openraft::storage::LeaderBoundedStreamError;
+        // One bounded read: openraft asks again for the rest, so a lagging follower never loads its whole backlog.
+        let this = &*self;
+        let read = this.read(READ_BYTES_MAX, move || this.bounds(&range)).await;
+        // Checked after the read, during which another leader may have replaced entries.
         let vote = self.shared.lock().vote;
         let items: Vec<_> = if vote.is_some_and(|v| v.is_committed() && *v.leader_id() == leader) {
-            let (start, end) = self.bounds(&range);
-            // One bounded read: openraft asks again for the rest, so a lagging follower never loads its whole backlog.
-            match if start >= end { Ok(Vec::new()) } else { self.read(start, end, READ_BYTES_MAX) } {
+            match read {
                 Ok(entries) => entries.into_iter().map(Ok).collect(),
                 Err(e) => vec![Err(LeaderBoundedStreamError::IoError(e))],
             }
@@ -199,7 +222,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
                 if next >= end {
                     return None;
                 }
-                match this.read(next, end, READ_BYTES_MAX) {
+                match this.read(READ_BYTES_MAX, || (next, end)).await {
                     Ok(entries) => {
                         let Some(last) = entries.last() else {
                             let hole = format!("the log of group {} has no entry {next}", this.group);
