@@ -116,7 +116,7 @@ def scenario_servers(
 def run_scenario(args: argparse.Namespace, client: Path, scenario: str, server: str, binary: str) -> Steps | None:
     nodes = args.replicas or SCENARIOS[scenario]
     with scenario_servers(args, client, nodes, server, binary) as (cluster, command):
-        steps = run_client([*command, scenario], [process.pid for process in cluster.processes if process])
+        steps = run_client([*command, scenario], cluster.pids)
         if steps is None:
             print(*map(cluster.log_tail, range(nodes)), sep="\n", file=sys.stderr)
         return steps

@@ -68,7 +68,7 @@ def run_scenario(command: list[str], scenario: str, cluster: bench.Cluster) -> I
     def start(name: str) -> subprocess.Popen[str]:
         return subprocess.Popen([*command, name], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
 
-    servers = [process.pid for process in cluster.processes if process]
+    servers = cluster.pids
     with start("bystander") as bystander:
         since_last_report(bystander)
         with start(scenario) as client:

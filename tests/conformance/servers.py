@@ -98,6 +98,10 @@ class Cluster:
     def urls(self):
         return ",".join(f"nats://127.0.0.1:{port}" for port in self.client_ports)
 
+    @property
+    def pids(self):
+        return [process.pid for process in self.processes]
+
     def __enter__(self):
         for i in range(len(self.ports)):
             self.start(i)
