@@ -3,11 +3,10 @@
 mod activity;
 
 use std::any::Any;
-use std::collections::HashMap;
 use std::fmt;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU8, AtomicU64, AtomicUsize, Ordering};
 use std::time::Instant;
 
 use headwater_core::ids::Account;
@@ -17,10 +16,11 @@ use headwater_protocol::wire_error::WireError;
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
-use super::outbox::{OutState, Outbox, Pushed, Taken};
+use super::outbox::{LINE_BYTES, OutState, Outbox, Pushed, Taken};
 use super::subscription::Subscription;
 use super::{Inbound, Router};
 use crate::client::credentials::Login;
+use crate::memory::Admission;
 
 const HEADERS: u8 = 1;
 const NO_RESPONDERS: u8 = 2;
@@ -29,7 +29,7 @@ const ASYNC_INFO: u8 = 8;
 /// The first PING was answered, so the client has finished connecting and takes INFO at any time.
 const GREETED: u8 = 16;
 
-const SLOW_PENDING: &str = "Slow Consumer (Pending Bytes)";
+pub(crate) const SLOW_PENDING: &str = "Slow Consumer (Pending Bytes)";
 const SLOW_WRITE: &str = "Slow Consumer (Write Deadline)";
 
 /// Shared state of one client connection.
@@ -47,7 +47,8 @@ pub(super) struct Conn {
     pub(super) client: Mutex<ClientNames>,
     /// What the client was let in with, where that is asked for.
     pub(super) login: Mutex<Option<Login>>,
-    pub(super) subscriptions: Mutex<HashMap<Box<[u8]>, Arc<Subscription>>>,
+    pub(super) subscriptions: AtomicUsize,
+    pub(super) admission: Admission,
     pub(super) in_messages: AtomicU64,
     pub(super) in_bytes: AtomicU64,
     /// Cancelled when the connection must end now.
@@ -74,7 +75,7 @@ impl Conn {
     pub(super) fn new(
         id: u64,
         remote: Option<SocketAddr>,
-        pending_bytes_max: usize,
+        admission: Admission,
         stop: CancellationToken,
         router: Router,
     ) -> Conn {
@@ -85,11 +86,12 @@ impl Conn {
             started_ns: headwater_host::clock::now().get(),
             activity: Mutex::default(),
             total_subscriptions: AtomicU64::new(0),
-            out: Outbox::new(pending_bytes_max),
+            out: Outbox::new(router.inner.node.limits.pending_bytes_max, &router.inner.node.memory),
             flags: AtomicU8::new(ECHO),
             client: Mutex::default(),
             login: Mutex::default(),
-            subscriptions: Mutex::default(),
+            subscriptions: AtomicUsize::new(0),
+            admission,
             in_messages: AtomicU64::new(0),
             in_bytes: AtomicU64::new(0),
             stop,
@@ -117,15 +119,24 @@ impl Conn {
     }
 
     pub(super) fn deliver_locked(&self, state: &mut OutState, to: &Subscription, msg: &Inbound<'_>) -> Option<usize> {
-        let address = Address { subject: msg.subject, sid: &to.sid, reply: msg.reply };
+        let address = Address { subject: msg.subject, sid: &to.key.sid, reply: msg.reply };
         let headers = self.has(HEADERS);
-        let pushed =
-            self.out.push_locked(state, |bytes| encode::deliver(bytes, address, msg.headers, msg.payload, headers));
+        let size = LINE_BYTES + to.key.sid.len() + msg.size();
+        let pushed = self
+            .out
+            .push_locked(state, size, |bytes| encode::deliver(bytes, address, msg.headers, msg.payload, headers));
+        let waiting = self.after_push(pushed)?;
+        state.messages += 1;
+        let headers_bytes = if headers { msg.headers.len() } else { 0 };
+        state.message_bytes += (headers_bytes + msg.payload.len()) as u64;
+        Some(waiting)
+    }
+
+    fn after_push(&self, pushed: Pushed) -> Option<usize> {
         match pushed {
-            Pushed::Waiting(waiting) => {
-                state.messages += 1;
-                let headers_bytes = if headers { msg.headers.len() } else { 0 };
-                state.message_bytes += (headers_bytes + msg.payload.len()) as u64;
+            Pushed::Waiting(waiting) => Some(waiting),
+            Pushed::NodeFull(waiting) => {
+                self.router.inner.node.schedule_eviction();
                 Some(waiting)
             }
             Pushed::Closed => None,
@@ -197,7 +208,7 @@ impl ConnHandle {
         Batch { conn: &self.0, state: Some(self.0.out.lock()) }
     }
 
-    pub fn set_options(&self, options: &ConnectOptions) {
+    pub(crate) fn set_options(&self, options: &ConnectOptions) {
         let mut flags = self.0.flags.load(Ordering::Relaxed) & GREETED;
         for (flag, set) in [
             (HEADERS, options.headers),
@@ -213,24 +224,22 @@ impl ConnHandle {
     }
 
     /// Notes what the client was let in with, so that it can be judged again.
-    pub fn logged_in(&self, login: Login) {
+    pub(crate) fn logged_in(&self, login: Login) {
         *self.0.login.lock() = Some(login);
     }
 
     /// Notes that the first PING is answered; true when it was this one and the client takes INFO now.
-    pub fn greet(&self) -> bool {
+    pub(crate) fn greet(&self) -> bool {
         let before = self.0.flags.fetch_or(GREETED, Ordering::Relaxed);
         before & GREETED == 0 && before & ASYNC_INFO != 0
     }
 
-    pub fn send_control(&self, write: impl FnOnce(&mut Vec<u8>)) {
-        if self.0.out.push_control(write) == Pushed::Overflow {
-            self.0.slow(SLOW_PENDING);
-        }
+    pub(crate) fn send_control(&self, write: impl FnOnce(&mut Vec<u8>)) {
+        self.0.after_push(self.0.out.push_control(write));
     }
 
     /// Tells the client what is wrong; the caller closes if the error says so.
-    pub fn send_error(&self, error: &WireError) {
+    pub(crate) fn send_error(&self, error: &WireError) {
         if error.closes() {
             self.closing(activity::close_reason(error));
         }
@@ -238,43 +247,42 @@ impl ConnHandle {
     }
 
     /// Writes what waits and then closes.
-    pub fn finish(&self) {
+    pub(crate) fn finish(&self) {
         self.0.out.finish();
     }
 
     /// Closes now.
-    pub fn close(&self) {
+    pub(crate) fn close(&self) {
         self.0.stop.cancel();
     }
 
-    pub fn close_slow(&self) {
+    pub(crate) fn close_slow(&self) {
         self.0.slow(SLOW_WRITE);
     }
 
-    pub fn stopped(&self) -> &CancellationToken {
+    pub(crate) fn stopped(&self) -> &CancellationToken {
         &self.0.stop
     }
 
-    pub fn count_in(&self, messages: u64, bytes: u64) {
+    pub(crate) fn count_in(&self, messages: u64, bytes: u64) {
         self.0.in_messages.fetch_add(messages, Ordering::Relaxed);
         self.0.in_bytes.fetch_add(bytes, Ordering::Relaxed);
     }
 
-    pub fn take_output(&self, batch: &mut Vec<u8>) -> Taken {
+    pub(crate) fn take_output(&self, batch: &mut Vec<u8>) -> Taken {
         self.0.out.take(batch)
     }
 
-    pub fn output_written(&self, bytes: usize) {
-        self.0.out.written(bytes);
-        self.0.note_write();
+    pub(crate) fn output_written(&self, bytes: usize) {
+        self.0.note_write(self.0.out.written(bytes));
     }
 
-    pub async fn output_woken(&self) {
+    pub(crate) async fn output_woken(&self) {
         self.0.out.woken().await;
     }
 
     /// Returns once the client has taken most of what waits for it.
-    pub async fn until_drained(&self) {
+    pub(crate) async fn until_drained(&self) {
         self.0.out.until_drained().await;
     }
 }
@@ -296,7 +304,7 @@ impl Batch<'_> {
         }
         // The interest lock comes before the output lock everywhere.
         self.state = None;
-        let Some(found) = broker.sole_taker(self.conn, to) else { return false };
+        let Some(found) = broker.sole_subscriber(self.conn, to) else { return false };
         let state = self.state.get_or_insert_with(|| self.conn.out.lock());
         if let Some(parent) = found.parent {
             state.replies.put(parent, found.generation, Arc::clone(&found.subscription));

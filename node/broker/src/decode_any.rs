@@ -1,6 +1,6 @@
 //! Any bytes as what brokers tell each other: see `headwater::decoders`.
 
-use super::peer_wire::{each_interest, put_interest, read_routed, routed_body, routed_head};
+use super::peer_wire::{each_interest, put_interest, queue_names, read_routed, routed_body, routed_head};
 
 /// The first byte says whether the rest is interest or a routed message.
 ///
@@ -16,12 +16,11 @@ pub fn decode_any(bytes: &[u8]) {
         return;
     }
     let Some(routed) = read_routed(body) else { return };
-    let queues = routed.queues();
-    assert!(queues.iter().all(|queue| routed.names_queue(queue)));
+    let queues: Vec<_> = queue_names(routed.queues).collect();
     let mut written = routed_head(routed.to, routed.plain, &queues, &routed.msg).to_vec();
     written.extend_from_slice(&routed_body(&routed.msg));
     let again = read_routed(&written).expect("what was written can be read");
-    assert_eq!((again.to, again.plain, again.queues()), (routed.to, routed.plain, queues));
+    assert_eq!((again.to, again.plain, again.queues), (routed.to, routed.plain, routed.queues));
     let (msg, other) = (&routed.msg, &again.msg);
     assert_eq!(
         (other.subject, other.reply, other.headers, other.payload),

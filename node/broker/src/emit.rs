@@ -4,6 +4,7 @@
 //! the very replica that stores them.
 
 use std::collections::{HashMap, VecDeque};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -12,12 +13,11 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 use tokio::task::JoinSet;
 
+use super::memory::{Held, Memory, Use};
 use super::{Broker, Inbound, Router, Turn};
 
-/// Bytes that may wait for all streams together. Further messages are dropped, as for a slow subscriber.
-const SHARED_BYTES: usize = 64 << 20;
-/// A stream with fewer bytes waiting may use a reserve of the same size again.
-const RESERVED_BYTES: usize = 4 << 20;
+/// A stream that holds less than this fraction of the share may use a reserve as large as the share.
+const RESERVE_DIVISOR: usize = 16;
 /// Bytes handed to a stream before other tasks run.
 const TURN_BYTES: usize = 256 << 10;
 /// Reply subjects of [`Router::store`]. No client can name one, as it has a space.
@@ -43,40 +43,46 @@ struct Queue {
     dropped: u64,
 }
 
-#[derive(Default)]
 struct Queues {
     by_stream: HashMap<StreamId, Queue>,
     /// Streams whose queue has no task yet.
     new: Vec<(Account, StreamId)>,
-    bytes: usize,
+    held: Held,
 }
 
-/// Emitted messages on their way to streams.
-#[derive(Default)]
+/// Emitted messages on their way to streams. Beyond their share of memory they are dropped, as for a slow subscriber.
 pub(super) struct Emitted {
     queues: Mutex<Queues>,
+    memory: Arc<Memory>,
     wake: Notify,
     /// Who waits for a publish ack, by reply subject.
     acks: Mutex<HashMap<Vec<u8>, oneshot::Sender<Bytes>>>,
 }
 
 impl Emitted {
+    pub(super) fn new(memory: &Arc<Memory>) -> Emitted {
+        let queues =
+            Mutex::new(Queues { by_stream: HashMap::new(), new: Vec::new(), held: memory.hold(Use::Emitted, 0) });
+        Emitted { queues, memory: Arc::clone(memory), wake: Notify::new(), acks: Mutex::default() }
+    }
+
     /// Queues a message for a stream, and returns the bytes that wait for it; `None` if the message is dropped.
     pub(super) fn push(&self, account: &Account, stream: StreamId, msg: &Inbound<'_>) -> Option<usize> {
-        let Queues { by_stream, new, bytes } = &mut *self.queues.lock();
+        let Queues { by_stream, new, held } = &mut *self.queues.lock();
         let queue = by_stream.entry(stream).or_insert_with(|| {
             new.push((account.clone(), stream));
             self.wake.notify_one();
             Queue::default()
         });
-        let limit = if queue.bytes < RESERVED_BYTES { 2 * SHARED_BYTES } else { SHARED_BYTES };
-        if *bytes >= limit {
+        let share = self.memory.share(Use::Emitted);
+        let limit = if queue.bytes < share / RESERVE_DIVISOR { 2 * share } else { share };
+        if held.bytes() >= limit {
             queue.dropped += 1;
             return None;
         }
         let [subject, headers, payload] = [msg.subject, msg.headers, msg.payload].map(Bytes::copy_from_slice);
         let queued = Queued { subject, headers, payload };
-        *bytes += queued.len();
+        held.set(held.bytes() + queued.len());
         queue.bytes += queued.len();
         queue.messages.push_back(queued);
         Some(queue.bytes)
@@ -94,7 +100,7 @@ impl Emitted {
 
     /// The next messages for a stream. `None` removes its empty queue.
     fn take_turn(&self, stream: StreamId) -> Option<Vec<Queued>> {
-        let Queues { by_stream, bytes, .. } = &mut *self.queues.lock();
+        let Queues { by_stream, held, .. } = &mut *self.queues.lock();
         let queue = by_stream.get_mut(&stream)?;
         let dropped = std::mem::take(&mut queue.dropped);
         if dropped > 0 {
@@ -110,7 +116,7 @@ impl Emitted {
             turn.push(queued);
         }
         queue.bytes -= taken;
-        *bytes -= taken;
+        held.set(held.bytes() - taken);
         Some(turn)
     }
 }
@@ -173,28 +179,35 @@ impl Broker {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
+    use futures::future::BoxFuture;
 
-    use super::super::{BoxFuture, ConnHandle, JetStream, ServerInfo};
+    use super::super::{ConnHandle, JetStream, ServerInfo};
     use super::*;
-    use headwater_transport::tests::until;
+    use crate::test_support::until;
 
-    const STALLED: u64 = 1;
-    const HEALTHY: u64 = 2;
+    const STALLED: StreamId = StreamId::new(1);
+    const HEALTHY: StreamId = StreamId::new(2);
 
     #[derive(Default)]
-    struct Streams(Mutex<Vec<u64>>);
+    struct Streams(Mutex<Vec<StreamId>>);
 
     impl JetStream for Streams {
-        fn service(&self, _: Option<&ConnHandle>, _: &Inbound<'_>) -> bool {
+        fn service(&self, _: &mut Turn, _: &Account, _: Option<&ConnHandle>, _: &Inbound<'_>) -> bool {
             false
         }
-        fn publish(&self, _: Option<&ConnHandle>, stream: StreamId, _: &Inbound<'_>) -> bool {
+        fn publish(
+            &self,
+            _: &mut Turn,
+            _: &Account,
+            _: Option<&ConnHandle>,
+            stream: StreamId,
+            _: &Inbound<'_>,
+        ) -> bool {
             self.0.lock().push(stream);
             true
         }
         fn turn_end(&self) {}
-        fn room(&self) -> Option<BoxFuture<'static, ()>> {
+        fn backpressure(&self, _: Turn) -> Option<BoxFuture<'static, ()>> {
             (self.0.lock().last() == Some(&STALLED)).then(|| Box::pin(std::future::pending()) as _)
         }
     }
@@ -203,11 +216,11 @@ mod tests {
     async fn a_stalled_stream_neither_delays_nor_drops_the_messages_of_others() {
         let (broker, streams) = (Broker::new(ServerInfo::new("SID", "one")), Arc::new(Streams::default()));
         broker.set_jetstream(Arc::clone(&streams) as _);
-        broker.add_stream(STALLED, &["stalled".to_owned()]);
-        broker.add_stream(HEALTHY, &["healthy".to_owned()]);
+        broker.global.add_stream(STALLED, &["stalled".to_owned()]);
+        broker.global.add_stream(HEALTHY, &["healthy".to_owned()]);
         let payload = vec![0; 1 << 20];
         let emit = |subject: &[u8]| {
-            broker.emit(subject, &Inbound { subject, reply: None, headers: &[], payload: &payload }).any
+            broker.global.emit(subject, &Inbound { subject, reply: None, headers: &[], payload: &payload }).any
         };
         assert_eq!((0..70).filter(|_| emit(b"stalled")).count(), 64);
         assert!(emit(b"healthy") && emit(b"healthy"));
@@ -218,7 +231,7 @@ mod tests {
     #[tokio::test]
     async fn a_stream_does_not_bind_its_own_push_consumers() {
         let broker = Broker::new(ServerInfo::new("SID", "one"));
-        broker.add_stream(1, &["to".to_owned()]);
-        assert_eq!([1, 2].map(|origin| broker.is_bound(origin, b"to", None)), [false, true]);
+        broker.global.add_stream(StreamId::new(1), &["to".to_owned()]);
+        assert_eq!([1, 2].map(|origin| broker.global.is_bound(StreamId::new(origin), b"to", None)), [false, true]);
     }
 }

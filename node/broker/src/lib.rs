@@ -4,12 +4,16 @@
 //! for clients are appended to the connection's output buffer at once; a writer task per connection sends what
 //! gathered. Locks are taken in the order interest, then output, and never across an await.
 
+mod backlog;
 pub mod client;
-pub mod conn;
+mod conn;
 mod decode_any;
 mod emit;
+mod eviction;
+mod fanout;
 mod interest;
 mod jetstream;
+mod memory;
 mod outbox;
 mod peer_wire;
 mod peers;
@@ -19,16 +23,21 @@ mod router;
 pub mod stats;
 mod subscription;
 #[cfg(test)]
+#[path = "../../transport/src/test_support.rs"]
+mod test_support;
+#[cfg(test)]
 mod tests;
+mod upkeep;
 
 use std::borrow::Cow;
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use headwater_core::ids::Account;
+use headwater_core::memory::MemoryBudget;
 use headwater_protocol::decode::Limits;
 use headwater_protocol::encode;
 use headwater_protocol::info::Info;
@@ -39,8 +48,8 @@ use conn::Conn;
 pub use conn::ConnHandle;
 pub use decode_any::decode_any;
 pub use jetstream::{Bottleneck, JetStream, Turn};
-pub use outbox::Taken;
-pub use route::RouteCache;
+use memory::{Admission, Memory};
+use outbox::Taken;
 pub use router::Router;
 use stats::Retired;
 
@@ -57,6 +66,12 @@ pub struct Inbound<'a> {
     /// The whole `NATS/1.0` block, or empty.
     pub headers: &'a [u8],
     pub payload: &'a [u8],
+}
+
+impl Inbound<'_> {
+    fn size(&self) -> usize {
+        self.subject.len() + self.reply.map_or(0, <[u8]>::len) + self.headers.len() + self.payload.len()
+    }
 }
 
 /// What clients are told about this server.
@@ -80,6 +95,8 @@ pub struct ServerInfo {
     /// What clients are shown; without it they use no TLS.
     pub tls: Option<Watched<ClientTls>>,
     pub limits: ClientLimits,
+    /// Bounds buffers and queues, and the number of connections and subscriptions.
+    pub budget: Arc<MemoryBudget>,
 }
 
 impl ServerInfo {
@@ -99,6 +116,7 @@ impl ServerInfo {
             credentials: None,
             tls: None,
             limits: ClientLimits::default(),
+            budget: MemoryBudget::unlimited(),
         }
     }
 }
@@ -112,8 +130,6 @@ pub struct ClientLimits {
     /// Output that may wait for one connection before it counts as a slow consumer.
     pub pending_bytes_max: usize,
     pub connections_max: usize,
-    /// Subscriptions of one connection; `None` for no limit.
-    pub subscriptions_max: Option<usize>,
     pub ping_interval: Duration,
     /// Pings that may stay unanswered.
     pub pings_unanswered_max: u32,
@@ -131,7 +147,6 @@ impl Default for ClientLimits {
             control_line_bytes_max: wire.control_line_bytes_max,
             pending_bytes_max: 64 << 20,
             connections_max: 65_536,
-            subscriptions_max: None,
             ping_interval: Duration::from_secs(120),
             pings_unanswered_max: 2,
             write_deadline: Duration::from_secs(10),
@@ -150,6 +165,9 @@ pub struct Broker {
 }
 
 struct Inner {
+    memory: Arc<Memory>,
+    runtime: tokio::runtime::Handle,
+    evicting: AtomicBool,
     limits: ClientLimits,
     credentials: Option<Watched<Credentials>>,
     tls: Option<Watched<ClientTls>>,
@@ -157,7 +175,7 @@ struct Inner {
     info: Mutex<Info>,
     jetstream: OnceLock<Arc<dyn JetStream>>,
     transport: OnceLock<Transport>,
-    conns: Mutex<HashMap<u64, Arc<Conn>>>,
+    conns: Mutex<BTreeMap<u64, Arc<Conn>>>,
     last_conn: AtomicU64,
     random: AtomicU64,
     slow_consumers: AtomicU64,
@@ -165,7 +183,14 @@ struct Inner {
     emitted: emit::Emitted,
 }
 
+impl Inner {
+    fn all_conns(&self) -> Vec<Arc<Conn>> {
+        self.conns.lock().values().cloned().collect()
+    }
+}
+
 impl Broker {
+    /// Must be called on the runtime that will serve the clients.
     pub fn new(server: ServerInfo) -> Broker {
         let (mut host, mut port) = (server.host, server.port);
         if let Some((advertised_host, advertised_port)) =
@@ -195,6 +220,7 @@ impl Broker {
             // It has to shake hands before.
             limits.login_deadline += tls::HANDSHAKE_DEADLINE;
         }
+        let memory = Memory::new(server.budget);
         let inner = Inner {
             limits,
             credentials: server.credentials,
@@ -207,7 +233,10 @@ impl Broker {
             random: AtomicU64::new(rand::random()),
             slow_consumers: AtomicU64::new(0),
             retired: Retired::default(),
-            emitted: emit::Emitted::default(),
+            emitted: emit::Emitted::new(&memory),
+            memory,
+            runtime: tokio::runtime::Handle::current(),
+            evicting: AtomicBool::new(false),
         };
         let inner = Arc::new(inner);
         Broker { global: Router::new(Account::GLOBAL, Arc::clone(&inner)), inner, accounts: Arc::default() }
@@ -255,10 +284,11 @@ impl Broker {
         let mut changes = credentials.subscribe();
         while changes.changed().await.is_ok() {
             let now = Arc::clone(&changes.borrow_and_update());
-            let conns: Vec<Arc<Conn>> = self.inner.conns.lock().values().cloned().collect();
+            let conns = self.inner.all_conns();
             // A wrong password is looked at once, however many clients have it: against a hash that takes a while.
             let mut judged: HashMap<Login, bool> = HashMap::new();
             for conn in conns {
+                tokio::task::consume_budget().await;
                 let Some(login) = conn.login.lock().clone() else { continue };
                 let admitted = match judged.get(&login) {
                     Some(admitted) => *admitted,
@@ -275,36 +305,42 @@ impl Broker {
         }
     }
 
-    pub fn jetstream(&self) -> Option<&Arc<dyn JetStream>> {
+    pub(crate) fn jetstream(&self) -> Option<&Arc<dyn JetStream>> {
         self.inner.jetstream.get()
     }
 
     /// Registers a client connection; `None` when there are too many.
-    pub fn connect(&self, remote: Option<SocketAddr>, stop: tokio_util::sync::CancellationToken) -> Option<ConnHandle> {
+    pub(crate) fn connect(
+        &self,
+        remote: Option<SocketAddr>,
+        stop: tokio_util::sync::CancellationToken,
+    ) -> Option<ConnHandle> {
         let mut conns = self.inner.conns.lock();
         if conns.len() >= self.inner.limits.connections_max {
             return None;
         }
+        let admission = self.inner.memory.admit_connection(conns.len())?;
         let id = self.inner.last_conn.fetch_add(1, Ordering::Relaxed) + 1;
-        let pending_bytes_max = self.inner.limits.pending_bytes_max;
-        let conn = Arc::new(Conn::new(id, remote, pending_bytes_max, stop, self.global.clone()));
+        let conn = Arc::new(Conn::new(id, remote, admission, stop, self.global.clone()));
         conns.insert(id, Arc::clone(&conn));
         Some(ConnHandle(conn))
     }
 
     /// Forgets a connection and all it subscribed to.
-    pub fn disconnect(&self, conn: &ConnHandle) {
+    pub(crate) fn disconnect(&self, conn: &ConnHandle) {
         conn.close();
         conn.finish();
-        conn.0.router.unsubscribe_all(conn);
-        conn.0.out.lock().replies.clear();
+        conn.0.router.inner.unsubscribe_all(&conn.0);
         if self.inner.conns.lock().remove(&conn.0.id).is_some() {
             self.inner.retired.add(&conn.0);
+            if conn.0.admission == Admission::Reserve {
+                self.inner.memory.release_reserved_connection();
+            }
         }
     }
 
     /// INFO as `conn` should see it.
-    pub fn info(&self, conn: &ConnHandle, connect_info: bool) -> Info {
+    pub(crate) fn info(&self, conn: &ConnHandle, connect_info: bool) -> Info {
         let mut info = self.inner.info.lock().clone();
         info.client_id = conn.id();
         info.client_ip = conn.0.remote.map(|remote| remote.ip().to_string()).unwrap_or_default();
@@ -328,10 +364,22 @@ impl Broker {
     }
 
     fn push_info(&self) {
-        let conns: Vec<Arc<Conn>> = self.inner.conns.lock().values().cloned().collect();
-        for conn in conns.into_iter().filter(|conn| conn.takes_info()).map(ConnHandle) {
+        self.push_info_to(self.inner.all_conns());
+    }
+
+    /// Sends INFO to some of `conns` now, and to the rest after other tasks have run.
+    fn push_info_to(&self, mut conns: Vec<Arc<Conn>>) {
+        const SLICE: usize = 256;
+        for conn in conns.drain(conns.len().saturating_sub(SLICE)..).filter(|conn| conn.takes_info()).map(ConnHandle) {
             let info = self.info(&conn, false);
             conn.send_control(|bytes| encode::info(bytes, &info));
+        }
+        if !conns.is_empty() {
+            let broker = self.clone();
+            self.inner.runtime.spawn(async move {
+                tokio::task::yield_now().await;
+                broker.push_info_to(conns);
+            });
         }
     }
 
@@ -343,7 +391,7 @@ impl Broker {
 
     /// Closes every client, once what waits for it is written.
     pub fn close_clients(&self) {
-        let conns: Vec<Arc<Conn>> = self.inner.conns.lock().values().cloned().collect();
+        let conns = self.inner.all_conns();
         for conn in conns {
             ConnHandle(conn).finish();
         }

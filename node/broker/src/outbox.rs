@@ -1,30 +1,44 @@
 //! Bytes on their way to one client.
 
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::collections::VecDeque;
+use std::sync::Arc;
 
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
-use super::reply_cache::ReplyCache;
+use crate::memory::{Held, Memory, Use};
+use crate::reply_cache::ReplyCache;
 
-/// Buffers above this capacity are given back once a batch needed much less.
-const KEPT_BYTES_MAX: usize = 256 << 10;
+/// A buffer stops doubling at this size, so a long queue is never copied and is freed as it is written.
+const CHUNK_BYTES: usize = 256 << 10;
+/// Enough for a short control line, or for the framing of a message.
+pub(super) const LINE_BYTES: usize = 64;
+/// An idle connection keeps a buffer up to this size, which is not charged.
+const KEPT_BYTES: usize = 1 << 10;
+/// A client with less than this waiting does not count as lagging when the node is short of memory.
+const LAGGING_BYTES_MIN: usize = 32 << 10;
 
-/// Output of one connection: everything that gathers between two writes leaves in one.
+/// Output of one connection.
 #[derive(Debug)]
 pub(super) struct Outbox {
     state: Mutex<OutState>,
-    /// In the writer's hands, not yet taken by the kernel.
-    in_flight_bytes: AtomicUsize,
+    memory: Arc<Memory>,
     pending_bytes_max: usize,
     wake: Notify,
     drained: Notify,
 }
 
 /// What the lock of an [`Outbox`] guards.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct OutState {
-    bytes: Vec<u8>,
+    /// Written before `tail`.
+    full: VecDeque<Vec<u8>>,
+    tail: Vec<u8>,
+    /// Bytes that the kernel has not taken yet, including the writer's batch.
+    pending: usize,
+    /// The capacity of `full`, `tail` and the writer's batch.
+    allocated: usize,
+    held: Held,
     /// No further bytes are taken; what is here is still written.
     finished: bool,
     pub(super) messages: u64,
@@ -32,11 +46,42 @@ pub(super) struct OutState {
     pub(super) replies: ReplyCache,
 }
 
+impl OutState {
+    fn set_allocated(&mut self, bytes: usize) {
+        self.allocated = bytes;
+        self.held.set(bytes.saturating_sub(KEPT_BYTES));
+    }
+
+    fn free(&mut self, buffer: Vec<u8>) {
+        self.set_allocated(self.allocated.saturating_sub(buffer.capacity()));
+    }
+
+    fn discard(&mut self) {
+        (self.full, self.tail, self.pending, self.finished) = (VecDeque::new(), Vec::new(), 0, true);
+        self.set_allocated(0);
+    }
+
+    #[cold]
+    fn grow(&mut self, size: usize) {
+        if !self.tail.is_empty() && self.tail.len() + size > CHUNK_BYTES {
+            self.full.push_back(std::mem::take(&mut self.tail));
+        }
+        let before = self.tail.capacity();
+        // A multiple of the size, so that equal large messages leave no gap.
+        let chunk = CHUNK_BYTES / size * size;
+        let wanted = if self.full.is_empty() { (2 * before).min(CHUNK_BYTES) } else { chunk };
+        self.tail.reserve_exact(size.max(wanted.saturating_sub(self.tail.len())));
+        self.set_allocated(self.allocated + self.tail.capacity() - before);
+    }
+}
+
 /// How a write to an outbox went.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Pushed {
     /// Bytes now waiting for this connection.
     Waiting(usize),
+    /// As `Waiting`, and the output of all connections now exceeds its share.
+    NodeFull(usize),
     /// The connection is closing.
     Closed,
     /// More waits than a connection may have: it has to be closed.
@@ -45,59 +90,76 @@ pub(super) enum Pushed {
 
 /// What the writer found.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Taken {
+pub(crate) enum Taken {
     Bytes,
     Nothing,
+    /// Nothing, and a spare buffer that should be trimmed if that lasts.
+    Spare,
     End,
 }
 
 impl Outbox {
-    pub(super) fn new(pending_bytes_max: usize) -> Outbox {
-        Outbox {
-            state: Mutex::default(),
-            in_flight_bytes: AtomicUsize::new(0),
-            pending_bytes_max,
-            wake: Notify::new(),
-            drained: Notify::new(),
-        }
+    pub(super) fn new(pending_bytes_max: usize, memory: &Arc<Memory>) -> Outbox {
+        let state = Mutex::new(OutState {
+            full: VecDeque::new(),
+            tail: Vec::new(),
+            pending: 0,
+            allocated: 0,
+            held: memory.hold(Use::Output, 0),
+            finished: false,
+            messages: 0,
+            message_bytes: 0,
+            replies: ReplyCache::default(),
+        });
+        Outbox { state, memory: Arc::clone(memory), pending_bytes_max, wake: Notify::new(), drained: Notify::new() }
     }
 
     pub(super) fn lock(&self) -> MutexGuard<'_, OutState> {
         self.state.lock()
     }
 
-    /// Appends with `write` while the lock is held.
-    pub(super) fn push_locked(&self, state: &mut OutState, write: impl FnOnce(&mut Vec<u8>)) -> Pushed {
+    /// Appends about `size` bytes with `write` while the lock is held.
+    pub(super) fn push_locked(&self, state: &mut OutState, size: usize, write: impl FnOnce(&mut Vec<u8>)) -> Pushed {
         if state.finished {
             return Pushed::Closed;
         }
-        let was_empty = state.bytes.is_empty();
-        write(&mut state.bytes);
-        let waiting = state.bytes.len() + self.in_flight_bytes.load(Ordering::Relaxed);
-        if waiting > self.pending_bytes_max {
-            state.finished = true;
-            state.bytes = Vec::new();
+        let (pending, allocated) = (state.pending, state.allocated);
+        if state.tail.capacity() - state.tail.len() < size {
+            state.grow(size);
+        }
+        let (len, capacity) = (state.tail.len(), state.tail.capacity());
+        write(&mut state.tail);
+        state.pending += state.tail.len() - len;
+        if state.tail.capacity() != capacity {
+            state.set_allocated(state.allocated + state.tail.capacity() - capacity);
+        }
+        let exceeds = |shares| {
+            state.allocated > allocated && self.memory.used(Use::Output) / shares > self.memory.share(Use::Output)
+        };
+        // At twice the share there is no time left to search for the slowest client.
+        if state.pending > self.pending_bytes_max || (pending > LAGGING_BYTES_MIN && exceeds(2)) {
+            state.discard();
             return Pushed::Overflow;
         }
-        // A writer that is busy looks again by itself; one that waits needs to be told once.
-        if was_empty {
+        // A busy writer checks again by itself.
+        if pending == 0 {
             self.wake.notify_one();
         }
-        Pushed::Waiting(waiting)
+        if exceeds(1) { Pushed::NodeFull(state.pending) } else { Pushed::Waiting(state.pending) }
     }
 
     /// Appends what is not a message.
     pub(super) fn push_control(&self, write: impl FnOnce(&mut Vec<u8>)) -> Pushed {
-        self.push_locked(&mut self.state.lock(), write)
+        self.push_locked(&mut self.state.lock(), LINE_BYTES, write)
     }
 
     pub(super) fn pending_bytes(&self) -> usize {
-        self.state.lock().bytes.len() + self.in_flight_bytes.load(Ordering::Relaxed)
+        self.state.lock().pending
     }
 
     /// Whether so much waits that publishers should pause for a moment.
     pub(super) fn is_crowded(&self, waiting: usize) -> bool {
-        waiting > self.pending_bytes_max / 2
+        waiting > self.pending_bytes_max / 2 || (waiting > LAGGING_BYTES_MIN && self.memory.is_tight())
     }
 
     /// Returns once the outbox is no longer crowded.
@@ -118,26 +180,50 @@ impl Outbox {
         self.drained.notify_waiters();
     }
 
-    /// Swaps what waits into `batch`, whose old content is dropped.
-    pub(super) fn take(&self, batch: &mut Vec<u8>) -> Taken {
-        let used = batch.len();
-        batch.clear();
-        if batch.capacity() > KEPT_BYTES_MAX && used < batch.capacity() / 4 {
-            *batch = Vec::new();
-        }
-        let mut state = self.state.lock();
-        if state.bytes.is_empty() {
-            return if state.finished { Taken::End } else { Taken::Nothing };
-        }
-        std::mem::swap(&mut state.bytes, batch);
-        self.in_flight_bytes.store(batch.len(), Ordering::Relaxed);
-        Taken::Bytes
+    /// Drops all output and takes no more.
+    pub(super) fn discard(&self) {
+        self.state.lock().discard();
+        self.finish();
     }
 
-    /// `bytes` of the batch in the writer's hands have left.
-    pub(super) fn written(&self, bytes: usize) {
-        self.in_flight_bytes.fetch_sub(bytes, Ordering::Relaxed);
+    /// Frees the spare buffer, if there is one.
+    pub(super) fn trim(&self) {
+        let mut state = self.state.lock();
+        if state.tail.is_empty() {
+            let spare = std::mem::take(&mut state.tail);
+            state.free(spare);
+            state.full.shrink_to_fit();
+        }
+    }
+
+    /// Takes back `batch`, which has been written, and replaces it with the next bytes to write.
+    pub(super) fn take(&self, batch: &mut Vec<u8>) -> Taken {
+        let state = &mut *self.state.lock();
+        let next = state.full.pop_front().or_else(|| (!state.tail.is_empty()).then(|| std::mem::take(&mut state.tail)));
+        let mut spare = std::mem::replace(batch, next.unwrap_or_default());
+        if state.tail.capacity() == 0 && (spare.capacity() <= KEPT_BYTES || !self.memory.is_tight()) {
+            spare.clear();
+            state.tail = spare;
+        } else {
+            state.free(spare);
+        }
+        if !batch.is_empty() {
+            Taken::Bytes
+        } else if state.finished {
+            Taken::End
+        } else if state.allocated > KEPT_BYTES {
+            Taken::Spare
+        } else {
+            Taken::Nothing
+        }
+    }
+
+    /// Records that `bytes` of the writer's batch have left, and returns the number of messages ever queued.
+    pub(super) fn written(&self, bytes: usize) -> u64 {
+        let mut state = self.state.lock();
+        state.pending = state.pending.saturating_sub(bytes);
         self.drained.notify_waiters();
+        state.messages
     }
 
     /// Returns when there may be something to write, or the end was reached.
@@ -152,7 +238,7 @@ mod tests {
 
     #[test]
     fn batches_gather_and_overflow_ends_the_outbox() {
-        let out = Outbox::new(100);
+        let out = Outbox::new(100, &Memory::new(headwater_core::memory::MemoryBudget::unlimited()));
         let mut batch = Vec::new();
         assert_eq!(out.take(&mut batch), Taken::Nothing);
         assert_eq!(out.push_control(|to| to.extend([1; 40])), Pushed::Waiting(40));
@@ -169,7 +255,7 @@ mod tests {
 
     #[test]
     fn finish_still_writes_what_is_there() {
-        let out = Outbox::new(100);
+        let out = Outbox::new(100, &Memory::new(headwater_core::memory::MemoryBudget::unlimited()));
         out.push_control(|to| to.extend(*b"bye"));
         out.finish();
         let mut batch = Vec::new();

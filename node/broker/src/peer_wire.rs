@@ -18,7 +18,7 @@ const NONE: u16 = u16::MAX;
 const PLAIN: u8 = 1;
 
 /// A filter, and the queue group it is subscribed in.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
+#[derive(Debug, Default, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct InterestKey {
     pub(super) filter: Box<[u8]>,
     pub(super) queue: Option<Box<[u8]>>,
@@ -35,30 +35,14 @@ impl InterestKey {
 pub(super) struct Routed<'a> {
     pub(super) to: &'a [u8],
     pub(super) plain: bool,
-    queues: &'a [u8],
+    /// See [`queue_names`].
+    pub(super) queues: &'a [u8],
     pub(super) msg: Inbound<'a>,
 }
 
-impl Routed<'_> {
-    pub(super) fn names_queue(&self, name: &[u8]) -> bool {
-        let mut rest = self.queues;
-        while let Some(len) = take_u16(&mut rest) {
-            match take(&mut rest, usize::from(len)) {
-                Some(queue) if queue == name => return true,
-                Some(_) => {}
-                None => return false,
-            }
-        }
-        false
-    }
-}
-
-impl<'a> Routed<'a> {
-    /// The names of the queue groups.
-    pub(super) fn queues(&self) -> Vec<&'a [u8]> {
-        let mut rest = self.queues;
-        std::iter::from_fn(|| take_u16(&mut rest).and_then(|len| take(&mut rest, usize::from(len)))).collect()
-    }
+/// The names in a routed message's list of queue groups.
+pub(super) fn queue_names(mut list: &[u8]) -> impl Iterator<Item = &[u8]> {
+    std::iter::from_fn(move || take_u16(&mut list).and_then(|len| take(&mut list, usize::from(len))))
 }
 
 fn take<'a>(rest: &mut &'a [u8], len: usize) -> Option<&'a [u8]> {
@@ -180,8 +164,8 @@ mod tests {
             assert_eq!((back.to, back.plain), (&b"a.b"[..], true));
             assert_eq!((back.msg.subject, back.msg.reply), (subject, reply));
             assert_eq!((back.msg.headers, back.msg.payload), (msg.headers, msg.payload));
-            assert!(queues.iter().all(|queue| back.names_queue(queue)));
-            assert!(!back.names_queue(b"q9"));
+            assert!(queues.iter().all(|queue| queue_names(back.queues).any(|name| name == *queue)));
+            assert!(!queue_names(back.queues).any(|name| name == b"q9"));
         }
     }
 
@@ -213,7 +197,7 @@ mod tests {
             }
             if let Some(routed) = read_routed(&bytes) {
                 assert!(routed.msg.payload.len() <= bytes.len());
-                routed.names_queue(b"q");
+                queue_names(routed.queues).any(|name| name == b"q");
             }
             each_interest(&bytes, |_, filter, _| assert!(filter.len() <= bytes.len()));
         }

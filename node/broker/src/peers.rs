@@ -4,189 +4,212 @@
 //! and routed messages travel on one link in the order they were issued, so whoever sees a request knows the interest
 //! in its reply already.
 
-use std::collections::HashSet;
-use std::sync::atomic::Ordering;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use bytes::Bytes;
-
-use super::Broker;
-use super::interest::{Interest, Taker};
-use super::peer_wire::{self, InterestKey};
-use super::router::Routes;
 use headwater_transport::{Kind, NodeId};
 
-/// Bytes of interest that go into one message.
-const SYNC_BYTES_MAX: usize = 1 << 20;
+use crate::Broker;
+use crate::interest::Interest;
+use crate::interest::index::{Group, Remote, Subscriber};
+use crate::peer_wire::{self, InterestKey};
+use crate::router::Routes;
+use crate::subscription::SubscriptionKey;
+use crate::upkeep::{self, SLICE_BYTES};
 
-/// What is known of one peer.
-#[derive(Debug, Default)]
-pub(super) struct Peer {
-    /// A link to it stands.
-    pub(super) is_up: bool,
-    /// It was told this node's whole interest, and every change since.
-    is_told: bool,
-    /// Its whole interest is known.
-    is_known: bool,
-    wants: HashSet<InterestKey>,
+/// The cost of the subscriptions in one frame of a sync, about 2,000 of them.
+const SYNC_SLICE_BYTES: usize = 4 * SLICE_BYTES;
+
+/// What is known of the other nodes.
+#[derive(Default)]
+pub(crate) struct Peers {
+    by_node: BTreeMap<NodeId, Peer>,
+    last_epoch: u64,
+}
+
+#[derive(Default)]
+struct Peer {
+    is_up: bool,
+    sent: Sent,
+    /// Set once the peer has begun to send its interest.
+    epoch: Option<u64>,
+    wants: BTreeSet<InterestKey>,
+}
+
+/// How much of this node's interest a peer has been sent. It gets every change from the start of a sync.
+#[derive(Default, PartialEq, Eq)]
+enum Sent {
+    #[default]
+    Nothing,
+    Before(SubscriptionKey),
+    All,
+}
+
+impl Peers {
+    pub(crate) fn up(&self) -> impl Iterator<Item = NodeId> {
+        self.by_node.iter().filter(|(_, peer)| peer.is_up).map(|(node, _)| *node)
+    }
+
+    pub(crate) fn unsynced(&self) -> impl Iterator<Item = NodeId> {
+        self.up().filter(|node| self.by_node[node].sent != Sent::All)
+    }
+
+    /// The peers in `group` that have a link and whose entry is current.
+    pub(crate) fn reachable(&self, group: &Group) -> impl Iterator<Item = NodeId> {
+        let is_current = |remote: &&Remote| {
+            self.by_node.get(&remote.node).is_some_and(|peer| peer.is_up && peer.epoch == Some(remote.epoch))
+        };
+        group.peers.iter().filter(is_current).map(|remote| remote.node)
+    }
+
+    /// Whether `group` has a member here or on a reachable peer.
+    pub(crate) fn can_reach(&self, group: &Group) -> bool {
+        !group.clients.is_empty() || self.reachable(group).next().is_some()
+    }
+
+    pub(crate) fn wants(&self, node: NodeId) -> Option<&BTreeSet<InterestKey>> {
+        self.by_node.get(&node).map(|peer| &peer.wants)
+    }
 }
 
 impl Routes {
-    /// Counts one more or one fewer local subscription, and tells the peers when that is news.
-    pub(super) fn announce(&self, interest: &mut Interest, begins: bool, filter: &[u8], queue: Option<&[u8]>) {
-        let key = InterestKey::new(filter, queue);
-        let is_news = if begins {
-            let count = interest.announced.entry(key).or_default();
-            *count += 1;
-            *count == 1
-        } else {
-            match interest.announced.get_mut(&key) {
-                Some(count) if *count > 1 => {
-                    *count -= 1;
-                    false
-                }
-                Some(_) => interest.announced.remove(&key).is_some(),
-                None => false,
-            }
-        };
-        if !is_news || interest.peers.is_empty() {
+    /// Tells the peers that interest in a filter begins or ends. Repeating either is harmless.
+    pub(crate) fn announce(
+        self: &Arc<Self>,
+        interest: &mut Interest,
+        begins: bool,
+        filter: &[u8],
+        queue: Option<&[u8]>,
+    ) {
+        if interest.peers.by_node.is_empty() {
             return;
         }
         let mut delta = Vec::new();
         peer_wire::put_interest(&mut delta, begins, filter, queue);
         let delta = [Bytes::from(delta)];
-        let untold: Vec<NodeId> =
-            interest.peers.iter().filter(|(_, p)| p.is_up && !p.is_told).map(|(n, _)| *n).collect();
-        let told = interest.peers.iter_mut().filter(|(_, peer)| peer.is_up && peer.is_told);
-        for (node, peer) in told {
-            peer.is_told = self.send(*node, Kind::InterestDelta, &delta);
+        for (node, peer) in &mut interest.peers.by_node {
+            if peer.is_up && peer.sent != Sent::Nothing && !self.send(*node, Kind::InterestDelta, &delta) {
+                peer.sent = Sent::Nothing;
+            }
         }
-        for node in untold {
-            self.sync(interest, node);
-        }
+        self.schedule_upkeep(interest);
     }
 
     fn send(&self, to: NodeId, kind: Kind, parts: &[Bytes]) -> bool {
         self.node.transport.get().is_some_and(|transport| transport.send(to, kind, parts).is_ok())
     }
 
-    /// Tells `node` everything that is wanted here. What does not fit its queue is made good at the next change.
-    fn sync(&self, interest: &mut Interest, node: NodeId) {
-        let Some(peer) = interest.peers.get_mut(&node) else { return };
-        let mut kind = Kind::InterestSync;
-        let mut body = Vec::new();
-        let mut is_told = true;
-        for key in interest.announced.keys() {
-            peer_wire::put_interest(&mut body, true, &key.filter, key.queue.as_deref());
-            if body.len() >= SYNC_BYTES_MAX {
-                is_told &= self.send(node, kind, &[Bytes::from(std::mem::take(&mut body))]);
-                kind = Kind::InterestDelta;
-            }
-        }
-        if kind == Kind::InterestSync || !body.is_empty() {
-            is_told &= self.send(node, kind, &[Bytes::from(body)]);
-        }
-        peer.is_told = is_told;
+    fn start_sync(self: &Arc<Self>, interest: &mut Interest, node: NodeId) {
+        let Some(peer) = interest.peers.by_node.get_mut(&node).filter(|peer| peer.is_up) else { return };
+        peer.sent = Sent::Nothing;
+        self.sync_slice(interest, node);
+        self.schedule_upkeep(interest);
     }
 
-    fn learn(&self, interest: &mut Interest, from: NodeId, body: &[u8]) {
-        let peer = interest.peers.entry(from).or_default();
-        let mut changes = Vec::new();
-        let whole = peer_wire::each_interest(body, |begins, filter, queue| {
+    /// Sends `node` the next slice of this node's interest; false if it could not be queued.
+    pub(crate) fn sync_slice(&self, interest: &mut Interest, node: NodeId) -> bool {
+        let Some(peer) = interest.peers.by_node.get_mut(&node) else { return false };
+        let (kind, from) = match &peer.sent {
+            Sent::Nothing => (Kind::InterestSync, SubscriptionKey::default()),
+            Sent::Before(key) => (Kind::InterestDelta, key.clone()),
+            Sent::All => return true,
+        };
+        let (mut body, mut spent, mut sent) = (Vec::new(), 0, Sent::All);
+        for (key, subscription) in interest.clients.range(from..) {
+            if spent >= SYNC_SLICE_BYTES {
+                sent = Sent::Before(key.clone());
+                break;
+            }
+            spent += subscription.cost_bytes();
+            peer_wire::put_interest(&mut body, true, &subscription.filter, subscription.queue.as_deref());
+        }
+        let is_queued = self.send(node, kind, &[Bytes::from(body)]);
+        if is_queued {
+            peer.sent = sent;
+        }
+        is_queued
+    }
+
+    /// Invalidates what is known of a peer's interest.
+    fn forget(self: &Arc<Self>, interest: &mut Interest, node: NodeId) {
+        let Some(peer) = interest.peers.by_node.get_mut(&node) else { return };
+        let Some(epoch) = peer.epoch.take() else { return };
+        interest.stale.push_back((Remote { node, epoch }, std::mem::take(&mut peer.wants)));
+        upkeep::remove_stale(interest);
+        self.schedule_upkeep(interest);
+    }
+
+    /// Applies a peer's interest. It is never rejected, as that would lose messages silently. It counts against this
+    /// node's share instead, just as this node's interest counts on the peer.
+    fn learn(self: &Arc<Self>, node: NodeId, kind: Kind, body: &[u8]) {
+        let interest = &mut *self.interest.lock();
+        if kind == Kind::InterestSync {
+            self.forget(interest, node);
+            interest.peers.last_epoch += 1;
+            interest.peers.by_node.entry(node).or_default().epoch = Some(interest.peers.last_epoch);
+        }
+        // A change before the sync is ignored, because the sync will include it.
+        let Some(Peer { epoch: Some(epoch), wants, .. }) = interest.peers.by_node.get_mut(&node) else { return };
+        let subscriber = Subscriber::Peer(Remote { node, epoch: *epoch });
+        let is_valid = peer_wire::each_interest(body, |begins, filter, queue| {
             let key = InterestKey::new(filter, queue);
-            let is_news = if begins { peer.wants.insert(key.clone()) } else { peer.wants.remove(&key) };
-            if is_news {
-                changes.push((begins, key));
+            if begins {
+                if wants.insert(key) {
+                    interest.index.insert(filter, queue, subscriber);
+                }
+            } else if wants.remove(&key) {
+                interest.index.remove(filter, queue, subscriber);
             }
         });
-        if !whole {
-            tracing::warn!(%from, "peer sent unreadable interest");
+        if !is_valid {
+            tracing::warn!(from = %node, "peer sent unreadable interest");
         }
-        for (begins, key) in changes {
-            let queue = key.queue.as_deref();
-            if begins {
-                interest.insert(&key.filter, queue, Taker::Peer(from));
-            } else {
-                interest.remove(&key.filter, queue, Taker::Peer(from));
-            }
-        }
-    }
-
-    fn forget(&self, interest: &mut Interest, node: NodeId) {
-        let Some(peer) = interest.peers.get_mut(&node) else { return };
-        let wants = std::mem::take(&mut peer.wants);
-        peer.is_known = false;
-        for key in wants {
-            interest.remove(&key.filter, key.queue.as_deref(), Taker::Peer(node));
-        }
+        self.touch(interest);
     }
 }
 
 impl Broker {
-    /// A link to `node` stands: it is told what is wanted here.
+    /// The link to `node` is up: starts sending it this node's interest.
     pub fn peer_up(&self, node: NodeId) {
-        let mut interest = self.global.inner.interest.lock();
-        let peer = interest.peers.entry(node).or_default();
+        let routes = &self.global.inner;
+        let interest = &mut *routes.interest.lock();
+        let peer = interest.peers.by_node.entry(node).or_default();
         peer.is_up = true;
-        let is_known = peer.is_known;
-        self.global.inner.sync(&mut interest, node);
+        let is_known = peer.epoch.is_some();
+        routes.start_sync(interest, node);
         if !is_known {
-            self.global.inner.send(node, Kind::InterestRequest, &[]);
+            routes.send(node, Kind::InterestRequest, &[]);
         }
-        self.global.inner.touch(&interest);
+        routes.touch(interest);
     }
 
-    /// The link to `node` is gone: nothing can be sent there, so its interest does not count.
+    /// The link to `node` is down, so its interest no longer counts.
     pub fn peer_down(&self, node: NodeId) {
-        let mut interest = self.global.inner.interest.lock();
-        self.global.inner.forget(&mut interest, node);
-        interest.peers.remove(&node);
-        self.global.inner.touch(&interest);
+        let routes = &self.global.inner;
+        let interest = &mut *routes.interest.lock();
+        routes.forget(interest, node);
+        interest.peers.by_node.remove(&node);
+        routes.touch(interest);
     }
 
-    /// A broker message of a peer: kinds 0x10 to 0x1f.
+    /// Handles a message for which [`Kind::is_broker`] holds.
     pub fn on_peer_message(&self, from: NodeId, kind: Kind, body: Bytes) {
+        let routes = &self.global.inner;
         match kind {
             Kind::Routed => match peer_wire::read_routed(&body) {
                 Some(routed) => self.global.route_from_peer(&routed),
                 None => tracing::warn!(%from, "peer sent an unreadable message"),
             },
-            Kind::InterestSync | Kind::InterestDelta => {
-                let mut interest = self.global.inner.interest.lock();
-                if kind == Kind::InterestSync {
-                    self.global.inner.forget(&mut interest, from);
-                    interest.peers.entry(from).or_default().is_known = true;
-                } else if !interest.peers.get(&from).is_some_and(|peer| peer.is_known) {
-                    // A change to something unknown; the sync asked for will carry it.
-                    return;
-                }
-                self.global.inner.learn(&mut interest, from, &body);
-                self.global.inner.touch(&interest);
-            }
-            Kind::InterestRequest => {
-                let mut interest = self.global.inner.interest.lock();
-                if interest.peers.get(&from).is_some_and(|peer| peer.is_up) {
-                    self.global.inner.sync(&mut interest, from);
-                }
-            }
+            Kind::InterestSync | Kind::InterestDelta => routes.learn(from, kind, &body),
+            Kind::InterestRequest => routes.start_sync(&mut routes.interest.lock(), from),
             _ => tracing::debug!(%from, ?kind, "unknown broker message"),
         }
     }
 
     /// Peers with a link, and how many filters each wants, by node id.
     pub fn peer_interest_counts(&self) -> Vec<(NodeId, usize)> {
-        let interest = self.global.inner.interest.lock();
-        let up = interest.peers.iter().filter(|(_, peer)| peer.is_up);
-        let mut counts: Vec<_> = up.map(|(node, peer)| (*node, peer.wants.len())).collect();
-        counts.sort_unstable();
-        counts
-    }
-}
-
-impl Routes {
-    /// The index changed: answers remembered elsewhere are stale.
-    pub(super) fn touch(&self, interest: &Interest) {
-        let watchers = interest.api_watchers;
-        self.api_watchers.store(watchers, Ordering::Relaxed);
-        self.generation.fetch_add(1, Ordering::Release);
+        let peers = &self.global.inner.interest.lock().peers;
+        peers.up().map(|node| (node, peers.by_node[&node].wants.len())).collect()
     }
 }

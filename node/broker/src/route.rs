@@ -2,22 +2,29 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
-use bytes::Bytes;
 use headwater_core::ids::StreamId;
-use headwater_core::interest::QueueGroup;
 use headwater_protocol::{status, subject};
+use headwater_transport::NodeId;
+use smallvec::SmallVec;
+use tokio::sync::oneshot;
 
-use super::conn::{Conn, ConnHandle};
-pub use super::interest::watch::Watch;
-use super::interest::{Interest, Taker};
-use super::peer_wire::{self, Routed};
-use super::reply_cache::parent;
-use super::router::Routes;
-use super::subscription::Subscription;
-use super::{Inbound, Router, Turn};
-use headwater_transport::{Kind, NodeId};
+use crate::conn::{Conn, ConnHandle};
+use crate::fanout::{Cursor, Envelope, Fanout, Outcome, Source};
+use crate::interest::Interest;
+pub use crate::interest::watch::Watch;
+use crate::memory::Use;
+use crate::peer_wire::Routed;
+use crate::reply_cache::parent;
+use crate::router::Routes;
+use crate::subscription::Subscription;
+use crate::{Inbound, Inner, Router, Turn};
 
+/// A fan-out up to this size needs no credit, as the publisher's own turn bounds it.
+const SMALL_FANOUT: usize = 8;
+/// Queue groups of one filter that a lookup examines.
+const GROUPS_SEARCHED_MAX: usize = 1024;
 const API_PREFIX: &[u8] = b"$JS.";
 
 /// What became of a message.
@@ -27,11 +34,13 @@ pub struct Reach {
     pub any: bool,
     /// Bytes that wait in the fullest queue it was put into.
     pub pending_bytes: usize,
+    /// A receiver is close to its limit, so the sender should pause.
+    pub crowded: bool,
 }
 
 /// The last subject a connection published to, if nobody but one stream wants it.
 #[derive(Debug, Default)]
-pub struct RouteCache {
+pub(crate) struct RouteCache {
     subject: Vec<u8>,
     generation: u64,
     stream: Option<StreamId>,
@@ -50,240 +59,179 @@ impl RouteCache {
     }
 }
 
-/// Which takers a walk serves.
-struct Scope<'a> {
-    from: Option<&'a Arc<Conn>>,
-    /// What a peer chose for this node; `None` when this node chooses.
-    chosen: Option<&'a Routed<'a>>,
+/// A receiver that is so far behind that publishers should pause for it.
+pub(crate) enum Lagging {
+    Client(ConnHandle),
+    Peer(NodeId),
+}
+
+impl Lagging {
+    /// Waits until it has caught up. After `timeout` the publisher continues, and the receiver may reach its limit.
+    pub(crate) async fn wait(self, node: &Inner, timeout: Duration) {
+        match self {
+            Lagging::Client(conn) => {
+                let _timed_out = tokio::time::timeout(timeout, conn.until_drained()).await;
+            }
+            Lagging::Peer(peer) => {
+                if let Some(Ok(ping)) = node.transport.get().map(|transport| transport.ping(peer)) {
+                    let _timed_out = ping.answer(timeout).await;
+                }
+            }
+        }
+    }
+}
+
+/// What a session keeps between its publishes.
+#[derive(Default)]
+pub(crate) struct Publisher {
+    cache: RouteCache,
+    pub(crate) turn: Turn,
+    pub(crate) lagging: Option<Lagging>,
+    /// Resolves when the last message has left the backlog.
+    pub(crate) deferred: Option<oneshot::Receiver<()>>,
 }
 
 /// What is left to do once the index is unlocked.
 #[derive(Default)]
 struct After {
-    reach: Reach,
-    /// Streams hardly ever overlap, so the first one needs no allocation.
-    stream: Option<StreamId>,
-    more_streams: Vec<StreamId>,
-    /// Nobody but `stream` wants the subject.
-    stream_alone: bool,
+    outcome: Outcome,
+    deferred: Option<oneshot::Receiver<()>>,
+    streams: SmallVec<[StreamId; 2]>,
+    has_subscribers: bool,
     generation: u64,
-    crowded: Option<Arc<Conn>>,
 }
 
-impl After {
-    fn streams(&self) -> impl Iterator<Item = StreamId> {
-        self.stream.iter().chain(&self.more_streams).copied()
-    }
-
-    fn note(&mut self, conn: &Arc<Conn>, waiting: usize) {
-        self.reach.any = true;
-        self.reach.pending_bytes = self.reach.pending_bytes.max(waiting);
-        if conn.out.is_crowded(waiting) && self.crowded.is_none() {
-            self.crowded = Some(Arc::clone(conn));
-        }
-    }
-}
-
-/// One peer's share of a message.
-struct PeerShare<'a> {
-    node: NodeId,
-    plain: bool,
-    queues: Vec<&'a [u8]>,
-}
-
-#[derive(Default)]
-struct PeerShares<'a>(Vec<PeerShare<'a>>);
-
-impl<'a> PeerShares<'a> {
-    fn of(&mut self, node: NodeId) -> &mut PeerShare<'a> {
-        let at = self.0.iter().position(|share| share.node == node).unwrap_or_else(|| {
-            self.0.push(PeerShare { node, plain: false, queues: Vec::new() });
-            self.0.len() - 1
-        });
-        &mut self.0[at]
-    }
-}
-
-/// The one subscription that takes a subject.
-pub(super) struct SoleTaker<'a> {
-    pub(super) subscription: Arc<Subscription>,
-    pub(super) generation: u64,
+/// The only subscription that matches a subject.
+pub(crate) struct SoleSubscriber<'a> {
+    pub(crate) subscription: Arc<Subscription>,
+    pub(crate) generation: u64,
     /// Set when all subjects below this parent go the same way.
-    pub(super) parent: Option<&'a [u8]>,
+    pub(crate) parent: Option<&'a [u8]>,
 }
 
 impl Routes {
-    /// Serves clients and peers, and collects the rest.
-    fn walk(&self, to: &[u8], msg: &Inbound<'_>, scope: &Scope<'_>) -> After {
-        let mut after = After::default();
-        let mut ended: Vec<Arc<Subscription>> = Vec::new();
-        let mut guard = self.interest.lock();
-        let interest = &mut *guard;
-        after.generation = self.generation.load(Ordering::Acquire);
-        let Interest { index, clients, peers, .. } = &mut *interest;
-        let hits = index.matches(to);
-        let mut shares = PeerShares::default();
-        let mut serve = |after: &mut After, subscription: &Arc<Subscription>| {
-            let conn = &subscription.conn;
-            if scope.from.is_some_and(|from| Arc::ptr_eq(from, conn) && !conn.echoes()) {
-                return false;
-            }
-            let Some(last) = subscription.claim() else { return false };
-            if last {
-                ended.push(Arc::clone(subscription));
-            }
-            let Some(waiting) = conn.deliver(subscription, msg) else { return false };
-            after.note(conn, waiting);
-            true
+    /// Serves clients and peers, and collects the streams.
+    fn walk(self: &Arc<Self>, envelope: Envelope<'_>) -> After {
+        let interest = &mut *self.interest.lock();
+        let mut after = After { generation: self.generation.load(Ordering::Acquire), ..After::default() };
+        let mut hits = interest.index.filters.matches(envelope.to);
+        let (mut size, mut is_blocked) = (0, false);
+        for all in &hits {
+            all.streams.iter().for_each(|stream| after.streams.push(*stream));
+            after.has_subscribers |= !all.has_only_streams();
+            size += all.plain.clients.len() + all.queues.len();
+            is_blocked |= interest.backlog.blocks(all.id);
+        }
+        if !after.has_subscribers {
+            return after;
+        }
+        let mut unlimited = usize::MAX;
+        let budget = if size > SMALL_FANOUT {
+            hits.sort_unstable_by_key(|all| all.id);
+            &mut interest.backlog.credit
+        } else {
+            &mut unlimited
         };
-        let is_plain_wanted = scope.chosen.is_none_or(|chosen| chosen.plain);
-        if is_plain_wanted {
-            for taker in &hits.plain {
-                match *taker {
-                    Taker::Client(slot) => {
-                        if let Some(subscription) = &clients[slot as usize] {
-                            serve(&mut after, subscription);
-                        }
-                    }
-                    Taker::Peer(node) => {
-                        if scope.chosen.is_none() && peers.get(&node).is_some_and(|peer| peer.is_up) {
-                            shares.of(node).plain = true;
-                        }
-                    }
-                    Taker::Stream(stream) if after.stream.is_none() => after.stream = Some(stream),
-                    Taker::Stream(stream) => after.more_streams.push(stream),
-                }
-            }
-            after.stream_alone = after.stream.is_some() && hits.plain.len() == 1 && hits.queues.is_empty();
+        let rest = if is_blocked {
+            Some(Cursor::Start)
+        } else {
+            Fanout::new(&self.node, &interest.peers, envelope, u64::MAX, budget, &mut after.outcome)
+                .run(&hits, &Cursor::Start)
+        };
+        drop(hits);
+        if let Some(cursor) = rest {
+            after.deferred = self.defer(interest, envelope, cursor, &mut after.outcome);
         }
-        for group in &hits.queues {
-            if scope.chosen.is_some_and(|chosen| !chosen.names_queue(&group.name)) {
-                continue;
-            }
-            let start = self.random(group.members.len());
-            // All of a push consumer's messages start at its leader: preferring local members would starve the others.
-            if let (None, None, Taker::Peer(node)) = (scope.from, scope.chosen, group.members[start])
-                && peers.get(&node).is_some_and(|peer| peer.is_up)
-            {
-                shares.of(node).queues.push(&group.name);
-                continue;
-            }
-            let served = locals_from(group, start)
-                .filter_map(|slot| clients[slot as usize].as_ref())
-                .any(|subscription| serve(&mut after, subscription));
-            if served || scope.chosen.is_some() {
-                continue;
-            }
-            let (before, behind) = group.members.split_at(start);
-            let remote = behind.iter().chain(before).find_map(|taker| match taker {
-                Taker::Peer(node) if peers.get(node).is_some_and(|peer| peer.is_up) => Some(*node),
-                _ => None,
-            });
-            if let Some(node) = remote {
-                shares.of(node).queues.push(&group.name);
-            }
-        }
-        // Sent before the lock is released, so that no change of interest overtakes the message.
-        self.send_shares(to, msg, &shares, &mut after);
-        if !ended.is_empty() {
-            for subscription in ended {
-                self.remove(interest, &subscription);
-            }
-            self.touch(interest);
-        }
+        self.remove_ended(interest, &mut after.outcome);
         after
     }
 
-    fn send_shares(&self, to: &[u8], msg: &Inbound<'_>, shares: &PeerShares<'_>, after: &mut After) {
-        let (Some(transport), false) = (self.node.transport.get(), shares.0.is_empty()) else { return };
-        let body = peer_wire::routed_body(msg);
-        for share in &shares.0 {
-            let head = peer_wire::routed_head(to, share.plain, &share.queues, msg);
-            let parts: [Bytes; 2] = [head, body.clone()];
-            if transport.send(share.node, Kind::Routed, &parts).is_ok() {
-                let waiting = transport.queued_bytes(share.node);
-                after.reach.any = true;
-                after.reach.pending_bytes = after.reach.pending_bytes.max(waiting);
-            }
+    pub(crate) fn remove_ended(self: &Arc<Self>, interest: &mut Interest, outcome: &mut Outcome) {
+        while let Some(subscription) = outcome.ended.pop() {
+            self.remove(interest, &subscription);
+            self.touch(interest);
         }
     }
 
+    /// The subscription of `conn` that matches `to`, if no other does.
+    pub(crate) fn sole_subscriber<'a>(&self, conn: &Conn, to: &'a [u8]) -> Option<SoleSubscriber<'a>> {
+        let interest = self.interest.lock();
+        let [all] = interest.index.filters.matches(to)[..] else { return None };
+        let count = all.plain.clients.len() + all.plain.peers.len() + all.queues.len() + all.streams.len();
+        let subscription = all.plain.clients.get(0).filter(|only| count == 1 && only.key.conn == conn.id)?;
+        if interest.backlog.blocks(all.id) {
+            return None;
+        }
+        let generation = self.generation.load(Ordering::Acquire);
+        let parent = parent(to).filter(|parent| !subscription.is_limited() && interest.index.is_uniform_below(parent));
+        Some(SoleSubscriber { subscription: Arc::clone(subscription), generation, parent })
+    }
+
+    /// A subscription of `conn` that matches `subject`.
+    fn own_subscription(&self, conn: &Conn, subject: &[u8]) -> Option<Arc<Subscription>> {
+        let interest = self.interest.lock();
+        let groups =
+            interest.index.filters.matches(subject).into_iter().flat_map(|all| all.groups().take(GROUPS_SEARCHED_MAX));
+        groups
+            .filter_map(|group| group.clients.after(|other| other.key.conn < conn.id).next())
+            .find(|found| found.key.conn == conn.id)
+            .cloned()
+    }
+
+    /// Sends the interest in a request's reply ahead of the request, as a sync may not have reached it yet.
+    #[cold]
+    fn announce_reply(self: &Arc<Self>, conn: &Conn, msg: &Inbound<'_>) {
+        if let Some(own) = msg.reply.and_then(|reply| self.own_subscription(conn, reply)) {
+            self.announce(&mut self.interest.lock(), true, &own.filter, own.queue.as_deref());
+        }
+    }
+}
+
+impl Inner {
     /// A number below `bound`, well enough spread to share work among queue members.
-    fn random(&self, bound: usize) -> usize {
+    pub(crate) fn random(&self, bound: usize) -> usize {
         // splitmix64: a counter, scrambled.
-        let mut z = self.node.random.fetch_add(0x9e37_79b9_7f4a_7c15, Ordering::Relaxed);
+        let mut z = self.random.fetch_add(0x9e37_79b9_7f4a_7c15, Ordering::Relaxed);
         z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
         ((z ^ (z >> 31)) % (bound.max(1) as u64)) as usize
     }
-
-    /// The subscription of `conn` that takes `to`, if nobody else does.
-    pub(super) fn sole_taker<'a>(&self, conn: &Conn, to: &'a [u8]) -> Option<SoleTaker<'a>> {
-        let mut guard = self.interest.lock();
-        let interest = &mut *guard;
-        let hits = interest.index.matches(to);
-        let ([Taker::Client(slot)], true) = (hits.plain.as_slice(), hits.queues.is_empty()) else { return None };
-        let subscription = interest.clients[*slot as usize].clone()?;
-        if subscription.conn.id != conn.id {
-            return None;
-        }
-        let generation = self.generation.load(Ordering::Acquire);
-        let parent = parent(to).filter(|parent| !subscription.is_limited() && interest.is_uniform_below(parent));
-        Some(SoleTaker { subscription, generation, parent })
-    }
-}
-
-/// Slots of the local members, each equally likely to be first.
-fn locals_from(group: &QueueGroup<Taker>, start: usize) -> impl Iterator<Item = u32> {
-    let local = |taker: &Taker| if let Taker::Client(slot) = taker { Some(*slot) } else { None };
-    // Members that are not local would give their turn to whoever stands behind them.
-    let first = match group.members.get(start) {
-        Some(Taker::Client(_)) => start,
-        _ => {
-            let count = group.members.iter().filter_map(local).count().max(1);
-            let nth = group.members.iter().enumerate().filter(|(_, taker)| local(taker).is_some()).nth(start % count);
-            nth.map_or(0, |(at, _)| at)
-        }
-    };
-    let (before, behind) = group.members.split_at(first);
-    behind.iter().chain(before).filter_map(local)
 }
 
 impl Router {
-    /// A publish of a client. Returns a connection that lags so far behind that the publisher should pause for it.
-    pub(crate) fn publish_from(
-        &self,
-        turn: &mut Turn,
-        from: &ConnHandle,
-        cache: &mut RouteCache,
-        msg: &Inbound<'_>,
-    ) -> Option<ConnHandle> {
+    /// Routes a client's message, and notes in `publisher` what its session has to wait for.
+    pub(crate) fn publish_from(&self, publisher: &mut Publisher, from: &ConnHandle, msg: &Inbound<'_>) {
+        let Publisher { cache, turn, lagging, deferred } = publisher;
+        if self.inner.syncing.load(Ordering::Relaxed) {
+            self.inner.announce_reply(&from.0, msg);
+        }
         let jetstream = self.inner.node.jetstream.get();
         let account = &self.inner.account;
         let mut serviced = false;
         if msg.subject.starts_with(API_PREFIX) {
             serviced = jetstream.is_some_and(|js| js.service(turn, account, Some(from), msg));
             if serviced && self.inner.api_watchers.load(Ordering::Relaxed) == 0 {
-                return None;
+                return;
             }
         } else if let Some(stream) = cache.get(msg.subject, self.inner.generation.load(Ordering::Acquire)) {
             if !jetstream.is_some_and(|js| js.publish(turn, account, Some(from), stream, msg)) {
                 self.tell_no_responders(from, msg);
             }
-            return None;
+            return;
         }
-        let after = self.inner.walk(msg.subject, msg, &Scope { from: Some(&from.0), chosen: None });
-        let mut reached = serviced | after.reach.any;
-        if after.stream.is_some()
+        let source = Source::Client { muted: (!from.0.echoes()).then(|| from.id()) };
+        let after = self.inner.walk(Envelope { to: msg.subject, msg, source, queues: &[] });
+        let mut reached = serviced | after.outcome.reach.any;
+        if !after.streams.is_empty()
             && let Some(js) = jetstream
             // A subject with wildcards would be stored under a name that no filter can tell from a filter.
             && subject::is_valid_literal(msg.subject)
         {
-            for stream in after.streams() {
+            for &stream in &after.streams {
                 reached |= js.publish(turn, account, Some(from), stream, msg);
             }
-            if after.stream_alone
-                && let Some(stream) = after.stream
+            if !after.has_subscribers
+                && let [stream] = after.streams[..]
             {
                 cache.put(msg.subject, after.generation, stream);
             }
@@ -291,7 +239,10 @@ impl Router {
         if !reached {
             self.tell_no_responders(from, msg);
         }
-        after.crowded.map(ConnHandle)
+        *deferred = after.deferred;
+        if after.outcome.lagging.is_some() {
+            *lagging = after.outcome.lagging;
+        }
     }
 
     /// Routes a message of this node to subscribers here and on other nodes; false when nobody is interested.
@@ -302,8 +253,8 @@ impl Router {
 
     /// As [`Router::publish`], for a message that shows another subject than the one it is sent `to`.
     pub fn deliver(&self, to: &[u8], msg: &Inbound<'_>) -> Reach {
-        let after = self.inner.walk(to, msg, &Scope { from: None, chosen: None });
-        after.reach
+        let after = self.inner.walk(Envelope { to, msg, source: Source::Node, queues: &[] });
+        after.outcome.reach
     }
 
     /// As [`Router::deliver`], and streams that capture `to` store the message a moment later, at most once. May be
@@ -315,41 +266,44 @@ impl Router {
     /// As [`Router::emit`] for a message out of stream `origin`, which must not store it again: its subjects may have
     /// come to cover `to` since that was checked.
     pub fn emit_except(&self, origin: Option<StreamId>, to: &[u8], msg: &Inbound<'_>) -> Reach {
-        let after = self.inner.walk(to, msg, &Scope { from: None, chosen: None });
-        let streams =
-            after.streams().filter(|stream| Some(*stream) != origin && subject::is_valid_literal(msg.subject));
+        let after = self.inner.walk(Envelope { to, msg, source: Source::Node, queues: &[] });
+        let streams = after
+            .streams
+            .iter()
+            .copied()
+            .filter(|stream| Some(*stream) != origin && subject::is_valid_literal(msg.subject));
         match streams.filter_map(|stream| self.inner.node.emitted.push(&self.inner.account, stream, msg)).max() {
-            Some(queued) => Reach { any: true, pending_bytes: after.reach.pending_bytes.max(queued) },
-            None => after.reach,
+            Some(queued) => Reach {
+                any: true,
+                pending_bytes: after.outcome.reach.pending_bytes.max(queued),
+                crowded: after.outcome.reach.crowded || queued > self.inner.node.memory.share(Use::Emitted) / 4,
+            },
+            None => after.outcome.reach,
         }
     }
 
     /// The stream that captures `subject`.
     pub fn stream_for(&self, subject: &[u8]) -> Option<StreamId> {
-        let stream = |taker: &Taker| if let Taker::Stream(stream) = taker { Some(*stream) } else { None };
-        self.inner.interest.lock().index.plain_subscribers(subject).find_map(stream)
+        self.inner.interest.lock().index.filters.matches(subject).iter().find_map(|all| all.streams.first().copied())
     }
 
     /// Whether any subscriber or stream wants `subject`.
     pub fn is_wanted(&self, subject: &[u8]) -> bool {
-        self.inner.interest.lock().index.has_interest(subject)
+        !self.inner.interest.lock().index.filters.matches(subject).is_empty()
     }
 
     /// Whether any subscriber here, or on a node that can be reached, wants `subject`.
     pub fn has_interest(&self, subject: &[u8]) -> bool {
-        let mut guard = self.inner.interest.lock();
-        let Interest { index, peers, .. } = &mut *guard;
-        let hits = index.matches(subject);
-        let wants = |taker: &Taker| match taker {
-            Taker::Client(_) => true,
-            Taker::Peer(node) => peers.get(node).is_some_and(|peer| peer.is_up),
-            Taker::Stream(_) => false,
-        };
-        hits.plain.iter().any(wants) || hits.queues.iter().any(|group| group.members.iter().any(wants))
+        let interest = self.inner.interest.lock();
+        let hits = interest.index.filters.matches(subject);
+        hits.iter().any(|all| {
+            all.queues.len() > GROUPS_SEARCHED_MAX || all.groups().any(|group| interest.peers.can_reach(group))
+        })
     }
 
     pub(super) fn route_from_peer(&self, routed: &Routed<'_>) {
-        self.inner.walk(routed.to, &routed.msg, &Scope { from: None, chosen: Some(routed) });
+        let Routed { to, plain, queues, msg } = routed;
+        self.inner.walk(Envelope { to, msg, source: Source::Peer { plain: *plain }, queues });
     }
 
     fn tell_no_responders(&self, from: &ConnHandle, msg: &Inbound<'_>) {
@@ -360,8 +314,7 @@ impl Router {
             return;
         }
         // Others listen to that inbox too, yet the news is for the requester alone.
-        let own = from.0.subscriptions.lock().values().find(|own| subject::matches(&own.filter, reply)).cloned();
-        if let Some(own) = own
+        if let Some(own) = self.inner.own_subscription(&from.0, reply)
             && let Some(last) = own.claim()
         {
             from.0.deliver(&own, &answer);

@@ -1,14 +1,17 @@
 //! The subject namespace of one account.
 
+use std::collections::btree_map::Entry;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
 use headwater_core::ids::{Account, StreamId};
 use headwater_protocol::wire_error::WireError;
 use parking_lot::Mutex;
 
-use crate::interest::{Interest, Taker};
-use crate::subscription::Subscription;
+use crate::interest::Interest;
+use crate::interest::index::{Subscriber, cost_bytes};
+use crate::memory::Admission;
+use crate::subscription::{Subscription, SubscriptionKey};
 use crate::{ConnHandle, Inner};
 
 /// Routes messages among one account's clients, streams and peers. Clones share it.
@@ -24,12 +27,28 @@ pub(crate) struct Routes {
     /// Changes with the index, under its lock.
     pub(crate) generation: AtomicU64,
     pub(crate) api_watchers: AtomicUsize,
+    /// Some peer has not been sent all interest yet.
+    pub(crate) syncing: AtomicBool,
+    /// The cost of the changes to interest since [`Routes::pace`] last ran.
+    pub(crate) unpaced_bytes: AtomicUsize,
+    pub(crate) pacing: tokio::sync::Mutex<()>,
 }
 
 impl Router {
     pub(crate) fn new(account: Account, node: Arc<Inner>) -> Router {
         let (generation, api_watchers) = (AtomicU64::new(1), AtomicUsize::new(0));
-        Router { inner: Arc::new(Routes { account, node, interest: Mutex::default(), generation, api_watchers }) }
+        Router {
+            inner: Arc::new(Routes {
+                account,
+                node,
+                interest: Mutex::default(),
+                generation,
+                api_watchers,
+                syncing: AtomicBool::new(false),
+                unpaced_bytes: AtomicUsize::new(0),
+                pacing: tokio::sync::Mutex::default(),
+            }),
+        }
     }
 
     /// Lets messages to `subjects` be stored by `stream`, in place of the subjects it had. Invalid ones are skipped.
@@ -43,20 +62,20 @@ impl Router {
         remove_stream(&mut interest, stream);
         let mut kept = Vec::with_capacity(subjects.len());
         for subject in subjects {
-            if interest.insert(subject.as_bytes(), None, Taker::Stream(stream)) {
+            if interest.index.insert(subject.as_bytes(), None, Subscriber::Stream(stream)).is_some() {
                 kept.push(subject.as_bytes().into());
             } else {
                 tracing::warn!(%stream, %subject, "stream subject is invalid");
             }
         }
         interest.streams.insert(stream, kept);
-        self.inner.touch(&interest);
+        self.inner.touch(&mut interest);
     }
 
     pub fn remove_stream(&self, stream: StreamId) {
         let mut interest = self.inner.interest.lock();
         remove_stream(&mut interest, stream);
-        self.inner.touch(&interest);
+        self.inner.touch(&mut interest);
     }
 
     /// A client's SUB. A sid that is in use already keeps its subscription.
@@ -70,71 +89,73 @@ impl Router {
         if !headwater_protocol::subject::is_valid(filter) {
             return Err(WireError::InvalidSubject);
         }
-        {
-            let table = conn.0.subscriptions.lock();
-            if table.contains_key(sid) {
-                return Ok(());
-            }
-            if self.inner.node.limits.subscriptions_max.is_some_and(|max| table.len() >= max) {
-                return Err(WireError::SubscriptionsExceeded);
-            }
+        let (conn, key) = (&conn.0, SubscriptionKey::new(conn.id(), sid));
+        let interest = &mut *self.inner.interest.lock();
+        let Entry::Vacant(slot) = interest.clients.entry(key.clone()) else { return Ok(()) };
+        let count = conn.subscriptions.load(Ordering::Relaxed);
+        let admission = self.inner.node.memory.admit_subscription(count, cost_bytes(filter, queue));
+        let reserved = admission.ok_or(WireError::SubscriptionsExceeded)? == Admission::Reserve;
+        let subscription = Subscription::new(Arc::clone(conn), filter, queue, key, interest.index.inserted, reserved);
+        let subscription = slot.insert(Arc::new(subscription));
+        conn.subscriptions.fetch_add(1, Ordering::Relaxed);
+        self.inner.unpaced_bytes.fetch_add(subscription.cost_bytes(), Ordering::Relaxed);
+        let is_first = interest.index.insert(filter, queue, Subscriber::Client(subscription)) == Some(1);
+        // A sync may have passed this subscription's key without having reached the group's other members.
+        if is_first || self.inner.syncing.load(Ordering::Relaxed) {
+            self.inner.announce(interest, true, filter, queue);
         }
-        let subscription = Arc::new(Subscription::new(Arc::clone(&conn.0), filter, queue, sid));
-        let mut interest = self.inner.interest.lock();
-        if !interest.add_client(&subscription) {
-            return Err(WireError::InvalidSubject);
-        }
-        conn.0.subscriptions.lock().insert(sid.into(), subscription);
-        self.inner.announce(&mut interest, true, filter, queue);
-        self.inner.touch(&interest);
+        self.inner.touch(interest);
         Ok(())
     }
 
     /// A client's UNSUB: at once, or after `max` deliveries counted from the start of the subscription.
     pub(crate) fn unsubscribe(&self, conn: &ConnHandle, sid: &[u8], max: Option<u64>) {
-        let Some(subscription) = conn.0.subscriptions.lock().get(sid).cloned() else { return };
-        if max.is_some_and(|max| subscription.limit(max)) {
-            // Answers remembered for this subscription do not know of its maximum.
-            self.inner.touch(&self.inner.interest.lock());
-            return;
+        let interest = &mut *self.inner.interest.lock();
+        let Some(subscription) = interest.clients.get(&SubscriptionKey::new(conn.id(), sid)).cloned() else { return };
+        if !max.is_some_and(|max| subscription.limit(max)) {
+            self.inner.remove(interest, &subscription);
         }
-        self.inner.unsubscribe(&subscription);
-    }
-
-    pub(crate) fn unsubscribe_all(&self, conn: &ConnHandle) {
-        let subscriptions = std::mem::take(&mut *conn.0.subscriptions.lock());
-        if !subscriptions.is_empty() {
-            let mut interest = self.inner.interest.lock();
-            for subscription in subscriptions.values() {
-                self.inner.remove(&mut interest, subscription);
-            }
-            self.inner.touch(&interest);
-        }
+        // Also for a new maximum, which cached routes do not know of.
+        self.inner.touch(interest);
     }
 }
 
 impl Routes {
-    pub(crate) fn unsubscribe(&self, subscription: &Arc<Subscription>) {
-        let mut interest = self.interest.lock();
-        self.remove(&mut interest, subscription);
-        self.touch(&interest);
+    pub(crate) fn unsubscribe(self: &Arc<Self>, subscription: &Arc<Subscription>) {
+        let interest = &mut *self.interest.lock();
+        self.remove(interest, subscription);
+        self.touch(interest);
     }
 
-    /// Takes a client's subscription out of the index and of its connection's table.
-    pub(crate) fn remove(&self, interest: &mut Interest, subscription: &Arc<Subscription>) {
-        if interest.remove_client(subscription) {
-            self.announce(interest, false, &subscription.filter, subscription.queue.as_deref());
+    /// Removes a client's subscription, unless it is gone already.
+    pub(crate) fn remove(self: &Arc<Self>, interest: &mut Interest, subscription: &Arc<Subscription>) {
+        match interest.clients.entry(subscription.key.clone()) {
+            // The client may have subscribed under the same sid again.
+            Entry::Occupied(kept) if Arc::ptr_eq(kept.get(), subscription) => kept.remove(),
+            _ => return,
+        };
+        subscription.conn.subscriptions.fetch_sub(1, Ordering::Relaxed);
+        self.unpaced_bytes.fetch_add(subscription.cost_bytes(), Ordering::Relaxed);
+        if subscription.reserved {
+            self.node.memory.release_reserved_subscription(subscription.cost_bytes());
         }
-        let mut table = subscription.conn.subscriptions.lock();
-        // The client may have subscribed under the same sid again.
-        if table.get(&subscription.sid).is_some_and(|kept| Arc::ptr_eq(kept, subscription)) {
-            table.remove(&subscription.sid);
+        let (filter, queue) = (&subscription.filter, subscription.queue.as_deref());
+        if interest.index.remove(filter, queue, Subscriber::Client(subscription)) == Some(0) {
+            self.announce(interest, false, filter, queue);
         }
+    }
+
+    /// Publishes a change of the index, which invalidates all cached routes in constant time.
+    pub(crate) fn touch(&self, interest: &mut Interest) {
+        let before = std::mem::replace(&mut interest.charged_bytes, interest.index.bytes);
+        self.node.memory.interest_changed(before, interest.index.bytes);
+        self.api_watchers.store(interest.index.api_watchers, Ordering::Relaxed);
+        self.generation.fetch_add(1, Ordering::Release);
     }
 }
 
 fn remove_stream(interest: &mut Interest, stream: StreamId) {
     for filter in interest.streams.remove(&stream).unwrap_or_default() {
-        interest.remove(&filter, None, Taker::Stream(stream));
+        interest.index.remove(&filter, None, Subscriber::Stream(stream));
     }
 }

@@ -78,7 +78,7 @@ impl Broker {
         let retired = &inner.retired;
         let mut stats = BrokerStats {
             total_connections: inner.last_conn.load(Ordering::Relaxed),
-            subscriptions: self.global.inner.interest.lock().client_count(),
+            subscriptions: self.global.inner.interest.lock().clients.len(),
             total_subscriptions: retired.subscriptions.load(Ordering::Relaxed),
             in_msgs: retired.in_messages.load(Ordering::Relaxed),
             in_bytes: retired.in_bytes.load(Ordering::Relaxed),

@@ -1,26 +1,62 @@
 //! One subscription of one client.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use serde::Serialize;
+use smallvec::SmallVec;
 
 use super::conn::Conn;
 
-/// A client's subscription. The connection's table and the interest index share it.
+/// A client's subscription. Subscriptions are compared by their key.
 #[derive(Debug)]
 pub(super) struct Subscription {
     pub(super) conn: Arc<Conn>,
-    /// The client's name for it.
-    pub(super) sid: Box<[u8]>,
+    pub(super) key: SubscriptionKey,
     pub(super) filter: Box<[u8]>,
     pub(super) queue: Option<Box<[u8]>>,
-    /// Where the interest index keeps it.
-    pub(super) slot: AtomicU32,
+    /// How many entries had been added to the index before this one.
+    pub(super) serial: u64,
+    /// It was admitted from the reserve.
+    pub(super) reserved: bool,
     delivered: AtomicU64,
     /// Deliveries after which it ends; zero for none.
     max: AtomicU64,
 }
+
+/// Ordered by connection first, so that one connection's subscriptions are adjacent.
+#[derive(Debug, Default, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct SubscriptionKey {
+    pub(super) conn: u64,
+    /// The client's name for the subscription.
+    pub(super) sid: SmallVec<[u8; 8]>,
+}
+
+impl SubscriptionKey {
+    pub(super) fn new(conn: u64, sid: &[u8]) -> Self {
+        Self { conn, sid: SmallVec::from_slice(sid) }
+    }
+}
+
+impl Ord for Subscription {
+    fn cmp(&self, other: &Self) -> std::cmp::Ordering {
+        self.key.cmp(&other.key)
+    }
+}
+
+impl PartialOrd for Subscription {
+    fn partial_cmp(&self, other: &Self) -> Option<std::cmp::Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl PartialEq for Subscription {
+    fn eq(&self, other: &Self) -> bool {
+        self.key == other.key
+    }
+}
+
+impl Eq for Subscription {}
 
 /// A subscription as the monitoring pages list it.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -42,17 +78,29 @@ impl SubscriptionDetail {
 }
 
 impl Subscription {
-    pub(super) fn new(conn: Arc<Conn>, filter: &[u8], queue: Option<&[u8]>, sid: &[u8]) -> Subscription {
+    pub(super) fn new(
+        conn: Arc<Conn>,
+        filter: &[u8],
+        queue: Option<&[u8]>,
+        key: SubscriptionKey,
+        serial: u64,
+        reserved: bool,
+    ) -> Subscription {
         conn.total_subscriptions.fetch_add(1, Ordering::Relaxed);
         Subscription {
             conn,
-            sid: sid.into(),
+            key,
             filter: filter.into(),
             queue: queue.map(Into::into),
-            slot: AtomicU32::new(0),
+            serial,
+            reserved,
             delivered: AtomicU64::new(0),
             max: AtomicU64::new(0),
         }
+    }
+
+    pub(super) fn cost_bytes(&self) -> usize {
+        super::interest::index::cost_bytes(&self.filter, self.queue.as_deref())
     }
 
     pub(super) fn detail(&self) -> SubscriptionDetail {
@@ -60,7 +108,7 @@ impl Subscription {
         SubscriptionDetail {
             subject: text(&self.filter),
             qgroup: text(self.queue.as_deref().unwrap_or_default()),
-            sid: text(&self.sid),
+            sid: text(&self.key.sid),
             msgs: self.delivered.load(Ordering::Relaxed),
             max: Some(self.max.load(Ordering::Relaxed)).filter(|max| *max > 0),
             cid: self.conn.id,

@@ -1,16 +1,18 @@
 //! Brokers joined by transports, with real clients on both sides.
 
+mod memory;
+mod turns;
+
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use headwater_core::format_level::FormatLevel;
 
 use super::*;
 use crate::client::tests::{Client, Server, server};
-use headwater_transport::tests::{listener, target, until};
+use crate::test_support::{listener, target, until};
 use headwater_transport::{
-    BulkStream, LocalHello, NodeId, PeerHandler, PeerHello, Refusal, Respond, Timing, Transport,
+    BulkStream, Kind, LocalHello, NodeId, PeerHandler, PeerHello, Refusal, Rejection, Respond, Timing, Transport,
 };
 
 /// What the node's own handler does with the broker's share of peer traffic.
@@ -37,8 +39,8 @@ impl PeerHandler for Glue {
     fn on_message(&self, from: NodeId, kind: Kind, body: Bytes) {
         self.broker.on_peer_message(from, kind, body);
     }
-    fn on_request(&self, _: NodeId, _: u8, _: Bytes, respond: Respond) {
-        respond.send(Err("no requests here".to_owned()));
+    fn on_request(&self, _: NodeId, _: Kind, _: Bytes, respond: Respond) {
+        respond.send(Err(Rejection::Dropped));
     }
     fn on_turn_end(&self, _: NodeId) {}
     fn on_bulk(&self, _: NodeId, _: BulkStream) {}
@@ -56,7 +58,7 @@ fn cluster(size: usize) -> Vec<Node> {
     let targets: Vec<_> = listeners.iter().enumerate().map(|(n, (_, addr))| target(&format!("n{n}"), *addr)).collect();
     let start = |(n, (listener, addr)): (usize, (std::net::TcpListener, SocketAddr))| {
         let server = server();
-        let id = n as NodeId + 1;
+        let id = NodeId::new(n as u64 + 1);
         let hello = LocalHello {
             cluster_id: None,
             node_name: format!("n{n}"),
@@ -71,7 +73,7 @@ fn cluster(size: usize) -> Vec<Node> {
             version: String::new(),
             format_level: FormatLevel::ONE,
         };
-        let timing = Timing { ping_after: Duration::from_millis(100), ..Timing::default() };
+        let timing = Timing::default();
         let glue = Arc::new(Glue { hello, broker: server.broker.clone() });
         let transport = Transport::start_with(listener, glue, timing);
         server.broker.set_transport(transport.clone());
@@ -91,13 +93,13 @@ async fn joined(size: usize) -> Vec<Node> {
 
 async fn interest_everywhere(nodes: &[Node], subject: &str) {
     for node in nodes {
-        until(subject, || node.server.broker.has_interest(subject.as_bytes())).await;
+        until(subject, || node.server.broker.global.has_interest(subject.as_bytes())).await;
     }
 }
 
 async fn interest_nowhere(nodes: &[Node], subject: &str) {
     for node in nodes {
-        until(subject, || !node.server.broker.has_interest(subject.as_bytes())).await;
+        until(subject, || !node.server.broker.global.has_interest(subject.as_bytes())).await;
     }
 }
 
@@ -136,7 +138,7 @@ async fn late_links_learn_what_is_wanted_already() {
     }
     one.expect_nothing().await;
     interest_everywhere(&nodes, "early.49").await;
-    assert_eq!(nodes[1].server.broker.peer_interest_counts(), [(1, 50)]);
+    assert_eq!(nodes[1].server.broker.peer_interest_counts(), [(NodeId::new(1), 50)]);
 }
 
 #[tokio::test]
@@ -153,7 +155,7 @@ async fn a_request_is_answered_across_nodes_without_waiting_for_its_inbox() {
         asker.expect(&format!("MSG _INBOX.{n} {n} 1\r\n!\r\n")).await;
     }
     asker.expect_nothing().await;
-    until("inboxes gone", || nodes[1].server.broker.peer_interest_counts() == [(1, 0)]).await;
+    until("inboxes gone", || nodes[1].server.broker.peer_interest_counts() == [(NodeId::new(1), 0)]).await;
     // Nobody left to answer: the asker is told at once.
     answerer.send("UNSUB 5\r\n").await;
     interest_nowhere(&nodes, "service").await;
@@ -201,7 +203,7 @@ async fn a_lost_peer_takes_its_interest_along_and_brings_it_back() {
     interest_everywhere(&nodes, "gone").await;
     // The link from node 1 to node 0 alone goes: what node 0 wants must not count there, and be learnt anew later.
     nodes[1].transport.set_targets(vec![]);
-    until("lost", || !nodes[1].server.broker.has_interest(b"gone")).await;
+    until("lost", || !nodes[1].server.broker.global.has_interest(b"gone")).await;
     let mut asker = Client::new(&nodes[1].server).await;
     asker.send("SUB _INBOX.1 1\r\nPUB gone _INBOX.1 0\r\n\r\n").await;
     assert!(asker.line().await.starts_with("HMSG _INBOX.1 1 "));
@@ -209,7 +211,7 @@ async fn a_lost_peer_takes_its_interest_along_and_brings_it_back() {
     one.send("SUB new 2\r\n").await;
     one.expect_nothing().await;
     assert!(nodes[1].transport.peers().is_empty());
-    assert!(nodes[0].transport.is_up(2));
+    assert!(nodes[0].transport.is_up(NodeId::new(2)));
     nodes[1].transport.set_targets(vec![target("n0", nodes[0].cluster_addr)]);
     interest_everywhere(&nodes, "gone").await;
     interest_everywhere(&nodes, "new").await;
@@ -228,11 +230,11 @@ async fn deliveries_go_to_the_inbox_and_show_the_subject_of_the_message() {
     interest_everywhere(&nodes, "_INBOX.pull.1").await;
     let msg = Inbound { subject: b"orders.1", reply: Some(b"$JS.ACK.x"), headers: b"", payload: b"hi" };
     for node in &nodes {
-        let reach = node.server.broker.deliver(b"_INBOX.pull.1", &msg);
+        let reach = node.server.broker.global.deliver(b"_INBOX.pull.1", &msg);
         assert!(reach.any && reach.pending_bytes > 0);
         client.expect("MSG orders.1 4 $JS.ACK.x 2\r\nhi\r\n").await;
     }
-    assert!(!nodes[0].server.broker.deliver(b"_INBOX.none", &msg).any);
+    assert!(!nodes[0].server.broker.global.deliver(b"_INBOX.none", &msg).any);
 }
 
 #[tokio::test]
@@ -277,10 +279,45 @@ async fn direct_replies_are_exact_under_changing_interest() {
     assert!(conn.reply_direct(b"_INBOX.a.1", b"", b"x"));
     client.expect("MSG _INBOX.a.1 1 1\r\nx\r\n").await;
     assert!(!conn.reply_direct(b"_INBOX.a.2", b"", b"x"));
-    assert!(!server.broker.has_interest(b"_INBOX.a.2"));
+    assert!(!server.broker.global.has_interest(b"_INBOX.a.2"));
     client.send("SUB _INBOX.a.* 1\r\n").await;
     client.expect_nothing().await;
     assert!(conn.reply_direct(b"_INBOX.a.3", b"", b"x"));
     drop(client);
     until("closed", || !conn.reply_direct(b"_INBOX.a.3", b"", b"x")).await;
+}
+
+/// A connection without a socket, whose output stays in its outbox.
+fn detached(broker: &Broker) -> Option<ConnHandle> {
+    broker.connect(None, tokio_util::sync::CancellationToken::new())
+}
+
+fn subscribe(conn: &ConnHandle, filter: &str, queue: Option<&str>, sid: usize) -> bool {
+    conn.0.router.subscribe(conn, filter.as_bytes(), queue.map(str::as_bytes), sid.to_string().as_bytes()).is_ok()
+}
+
+fn message<'a>(subject: &'a str, payload: &'a [u8]) -> Inbound<'a> {
+    Inbound { subject: subject.as_bytes(), reply: None, headers: b"", payload }
+}
+
+#[tokio::test]
+async fn accounts_do_not_see_each_others_subjects() {
+    let broker = Broker::new(ServerInfo::new("SID", "one"));
+    let (other, stream) = (Account::new("other"), headwater_core::ids::StreamId::new(1));
+    subscribe(&detached(&broker).unwrap(), "a", None, 1);
+    broker.router(&other).add_stream(stream, &["b".to_owned()]);
+    let routers = [broker.router(&Account::new("$G")), broker.router(&other)];
+    let seen = routers.map(|router| (router.publish(&message("a", b"")), router.stream_for(b"b")));
+    assert_eq!(seen, [(true, None), (false, Some(stream))]);
+}
+
+#[tokio::test]
+async fn a_message_reaches_more_remote_queue_groups_than_one_frame_can_name() {
+    let nodes = joined(2).await;
+    let (near, far) = (&nodes[0].server.broker, &nodes[1].server.broker);
+    let conn = detached(far).unwrap();
+    assert!((0..600).all(|n| subscribe(&conn, "job", Some(&n.to_string()), n)) && subscribe(&conn, "job", None, 600));
+    until("interest", || near.peer_interest_counts()[0].1 == 601).await;
+    near.global.publish(&message("job", b""));
+    until("each got it once", || far.stats().out_msgs == 601).await;
 }

@@ -228,7 +228,11 @@ mod tests {
 
     #[test]
     fn append_request_survives_the_wire() {
-        let members = Members { at: None, configs: vec![[1, 2, 3].into()], nodes: [1, 2, 3, 4].into() };
+        let members = Members {
+            at: None,
+            configs: vec![[1, 2, 3].map(RaftNodeId::new).into()],
+            nodes: [1, 2, 3, 4].map(RaftNodeId::new).into(),
+        };
         let request = AppendEntriesRequest::<TypeConfig> {
             vote: Vote::new_committed(7, 2),
             prev_log_id: Some(id(6, 41)),
@@ -292,12 +296,16 @@ mod tests {
         assert_eq!(vote_bytes(&Vote::new(3, 77)).last(), Some(&0));
 
         let json = |members: &Members| serde_json::to_string(members).unwrap();
-        let voters = Members { at: None, configs: vec![[77, 78, 79].into()], nodes: [77, 78, 79, 80].into() };
+        let voters = Members {
+            at: None,
+            configs: vec![[77, 78, 79].map(RaftNodeId::new).into()],
+            nodes: [77, 78, 79, 80].map(RaftNodeId::new).into(),
+        };
         let entry = entry_from(3, 41, ENTRY_MEMBERS, Bytes::from(json(&voters))).unwrap();
         let (kind, payload) = entry_payload(&entry);
         assert_eq!((kind, payload), (2, Bytes::from(json(&voters))));
         shown(&json(&voters));
-        let configs = vec![[77, 78, 79].into(), [77, 78, 80].into()];
+        let configs = vec![[77, 78, 79].map(RaftNodeId::new).into(), [77, 78, 80].map(RaftNodeId::new).into()];
         let joint = Members { at: Some(log_pos(3, 42)), configs, ..voters };
         shown(&json(&joint));
         assert_eq!(from_stored(&to_stored(&joint)), joint);

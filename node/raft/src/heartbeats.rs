@@ -147,9 +147,9 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn those_of_one_moment_share_a_frame_per_peer() {
         let (heartbeats, frames) = (Heartbeats::default(), Arc::new(AtomicUsize::new(0)));
-        let beat = |node: NodeId, request: String| {
+        let beat = |node: u64, request: String| {
             let frames = Arc::clone(&frames);
-            heartbeats.beat(node, Bytes::from(request), move |body| async move {
+            heartbeats.beat(NodeId::new(node), Bytes::from(request), move |body| async move {
                 frames.fetch_add(1, Ordering::Relaxed);
                 echo(body)
             })
@@ -168,16 +168,18 @@ mod tests {
     async fn a_lost_frame_and_a_short_answer_are_errors_of_each() {
         let heartbeats = Heartbeats::default();
         let lost = |_| async { Err(Rejection::failed("the link is down")) };
-        let (one, two) =
-            tokio::join!(heartbeats.beat(7, Bytes::from("a"), lost), heartbeats.beat(7, Bytes::from("b"), lost));
+        let (one, two) = tokio::join!(
+            heartbeats.beat(NodeId::new(7), Bytes::from("a"), lost),
+            heartbeats.beat(NodeId::new(7), Bytes::from("b"), lost)
+        );
         assert_eq!(
             (one, two),
             (Err(Rejection::failed("the link is down")), Err(Rejection::failed("the link is down")))
         );
         let short = |_| async { Ok(Bytes::from_static(&[1, 0, 0, 0, 0, 9])) };
-        assert!(heartbeats.beat(7, Bytes::from("a"), short).await.is_err());
+        assert!(heartbeats.beat(NodeId::new(7), Bytes::from("a"), short).await.is_err());
         let none = |_| async { Ok(encode_answers(&[])) };
-        assert!(heartbeats.beat(7, Bytes::from("a"), none).await.is_err());
+        assert!(heartbeats.beat(NodeId::new(7), Bytes::from("a"), none).await.is_err());
         assert!(read_requests(Bytes::from_static(&[255, 255, 255, 255, 1])).is_err());
     }
 }

@@ -16,9 +16,13 @@ pub mod refound;
 mod runtime;
 #[cfg(test)]
 mod suite;
+#[cfg(test)]
+#[path = "../../transport/src/test_support.rs"]
+mod test_support;
 pub mod timing;
 pub mod transfer;
 mod types;
+mod window;
 
 /// What of openraft's own logging is shown: it warns of every heartbeat and vote that a dead peer does not get, and what is
 /// still sent to a group that has ended is an error to it. Links up and down are told once by the transport, and a group

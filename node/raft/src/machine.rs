@@ -13,6 +13,11 @@ use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine, S
 
 use super::types::*;
 
+/// Bytes of entries applied before other tasks run. A follower that catches up may have gigabytes.
+const TURN_BYTES: usize = 256 << 10;
+/// What an entry counts on top of its payload.
+const ENTRY_BYTES: usize = 1 << 10;
+
 /// What an entry asks of the replica.
 #[derive(Debug)]
 pub enum Committed<'a> {
@@ -89,6 +94,14 @@ impl Machine {
         Self { replica, given, closed }
     }
 
+    /// Tells the replica that a run of entries is applied, and waits until it can take more.
+    async fn end_run(&self) {
+        self.replica.applied_run();
+        if let Some(backpressure) = self.replica.room() {
+            backpressure.await;
+        }
+    }
+
     fn check_open(&self) -> io::Result<()> {
         if self.closed.load(Ordering::Acquire) { Err(io::Error::other("the group was shut down")) } else { Ok(()) }
     }
@@ -123,7 +136,15 @@ impl RaftStateMachine<TypeConfig> for Machine {
     where
         S: Stream<Item = io::Result<EntryResponder<TypeConfig>>> + Unpin + Send,
     {
+        let mut turn_bytes = 0;
         while let Some((entry, responder)) = entries.try_next().await? {
+            if turn_bytes >= TURN_BYTES {
+                turn_bytes = 0;
+                self.end_run().await;
+                tokio::task::yield_now().await;
+            }
+            turn_bytes +=
+                ENTRY_BYTES + if let EntryPayload::Normal(command) = &entry.payload { command.0.len() } else { 0 };
             self.check_open()?;
             let at = from_log_id(&entry.log_id());
             let reply = match &entry.payload {
@@ -138,10 +159,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
                 responder.send(Reply(reply));
             }
         }
-        self.replica.applied_run();
-        if let Some(room) = self.replica.room() {
-            room.await;
-        }
+        self.end_run().await;
         Ok(())
     }
 

@@ -29,14 +29,15 @@ use super::heartbeats::Heartbeats;
 use super::machine::SnapshotBody;
 use super::transfer;
 use super::types::*;
+use super::window::{InFlight, Windows};
 use headwater_transport::{Asked, Kind, NodeId, Rejection, RequestError, Transport};
 
 /// A replication stream with no answer for this long is dead.
 const STREAM_IDLE: Duration = Duration::from_secs(10);
 /// Appends in flight on one stream.
 const STREAM_WINDOW: usize = 128;
-/// No further append leaves while so many bytes of a stream are in flight: far below what may wait for one peer.
-const STREAM_BYTES: usize = 16 << 20;
+/// Bytes that a stream reads from the log and sends before other tasks run.
+const TURN_BYTES: usize = 1 << 20;
 /// An append without entries says only how far the group has committed. So long it waits for the next one, which says that
 /// too: a publisher that sends one message after the other would otherwise cost every follower two requests for each.
 const NEWS_WAITS: Duration = Duration::from_millis(1);
@@ -53,6 +54,7 @@ pub struct RaftNet {
     pub(super) directory: Arc<dyn Directory>,
     pub(super) log_entries_to_keep: u64,
     heartbeats: Heartbeats,
+    windows: Arc<Windows>,
     next_stream: Arc<AtomicU64>,
     /// By group: entries up to here are not kept any longer for members that are slow to take them.
     releases: Arc<Mutex<HashMap<GroupId, LogIndex>>>,
@@ -67,6 +69,7 @@ impl RaftNet {
             directory,
             log_entries_to_keep: super::group::LOG_ENTRIES_TO_KEEP,
             heartbeats: Heartbeats::default(),
+            windows: Arc::default(),
             next_stream,
             releases: Arc::default(),
         }
@@ -305,7 +308,9 @@ struct Pipeline<S> {
     news_waits: Pin<Box<Sleep>>,
     /// Requests without an answer and their bytes, oldest first.
     asked: VecDeque<(Asked, usize)>,
-    asked_bytes: usize,
+    in_flight: InFlight,
+    /// Sending continues after other tasks have run.
+    yielding: Option<BoxFuture<'static, ()>>,
     /// Why the last request could not be sent: told after the answers to those before it.
     not_sent: Option<RequestError>,
     /// Checked when it passes, so that it need not be set for each request.
@@ -322,6 +327,7 @@ where
     fn new(net: RaftNet, node: NodeId, group: GroupId, target: RaftNodeId, input: S) -> Self {
         let stream = net.next_stream.fetch_add(1, Ordering::Relaxed);
         Self {
+            in_flight: InFlight::new(&net.windows, node),
             net,
             node,
             group,
@@ -332,7 +338,7 @@ where
             news: None,
             news_waits: Box::pin(sleep(NEWS_WAITS)),
             asked: VecDeque::new(),
-            asked_bytes: 0,
+            yielding: None,
             not_sent: None,
             idle: Box::pin(sleep(STREAM_IDLE)),
             answered: Instant::now(),
@@ -353,16 +359,27 @@ where
                     self.answered = Instant::now();
                 }
                 let bytes = parts.iter().map(Bytes::len).sum();
-                self.asked_bytes += bytes;
+                self.in_flight.sent(bytes);
                 self.asked.push_back((asked, bytes));
             }
             Err(error) => self.not_sent = Some(error),
         }
     }
 
+    fn may_send(&mut self, cx: &mut Context<'_>) -> bool {
+        self.yielding.take_if(|yielding| yielding.as_mut().poll(cx).is_ready());
+        let was_waiting = self.in_flight.is_waiting();
+        let may_send = self.yielding.is_none() && self.in_flight.may_send(cx, self.net.transport.capacity());
+        if self.in_flight.is_waiting() && !was_waiting {
+            self.answered = Instant::now();
+        }
+        may_send
+    }
+
     /// Sends what there is to send.
     fn send_all(&mut self, cx: &mut Context<'_>) {
-        while self.not_sent.is_none() && self.asked.len() < STREAM_WINDOW && self.asked_bytes < STREAM_BYTES {
+        let mut sent_bytes = 0;
+        while self.not_sent.is_none() && self.asked.len() < STREAM_WINDOW && self.may_send(cx) {
             match self.input.poll_next_unpin(cx) {
                 // The answer to the last request answers all.
                 Poll::Ready(Some(rpc)) if rpc.entries.is_empty() && !self.is_first => {
@@ -373,6 +390,10 @@ where
                 Poll::Ready(Some(rpc)) => {
                     self.news = None;
                     self.send(&rpc);
+                    sent_bytes += self.asked.back().map_or(0, |(_, bytes)| *bytes);
+                    if sent_bytes >= TURN_BYTES {
+                        self.yielding = Some(Box::pin(tokio::task::yield_now()));
+                    }
                 }
                 Poll::Ready(None) | Poll::Pending => break,
             }
@@ -392,15 +413,24 @@ where
             return match self.not_sent.take() {
                 Some(error) => Poll::Ready(Some(Err(error))),
                 None if self.input.is_done() => Poll::Ready(None),
+                // A waiting stream does not poll its input, so it would not notice that openraft has closed it.
+                None if self.in_flight.is_waiting() => self.poll_timeout(cx),
                 None => Poll::Pending,
             };
         };
         if let Poll::Ready(answer) = oldest.poll_answer(cx) {
-            self.asked_bytes -= *bytes;
+            if self.in_flight.answered(*bytes) {
+                // Streams that have waited go first.
+                self.yielding = Some(Box::pin(tokio::task::yield_now()));
+            }
             self.asked.pop_front();
             self.answered = Instant::now();
             return Poll::Ready(Some(answer));
         }
+        self.poll_timeout(cx)
+    }
+
+    fn poll_timeout(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Bytes, RequestError>>> {
         while self.idle.as_mut().poll(cx).is_ready() {
             if self.answered.elapsed() >= STREAM_IDLE {
                 return Poll::Ready(Some(Err(RequestError::Timeout)));

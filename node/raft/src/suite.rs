@@ -13,7 +13,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::{FutureExt, Stream};
 use headwater_core::durability::SyncMode;
-use headwater_core::ids::{GroupId, LogIndex};
+use headwater_core::ids::{GroupId, LogIndex, RaftNodeId};
 use headwater_storage::checkpoint::MetaCheckpoint;
 use headwater_storage::disk::{Disk, RealDisk, SimDisk, publish};
 use headwater_storage::wal::{AppendBatch, Need, Wal, WalEntry, WalOptions};
@@ -32,7 +32,7 @@ use super::receiver::Receiver;
 use super::transfer::{FileEntry, Outgoing, Staged};
 use super::types::*;
 use headwater_transport::{
-    BulkStream, LocalHello, NodeId, PeerHandler, PeerHello, Refusal, Respond, Target, Transport,
+    BulkStream, Kind, LocalHello, NodeId, PeerHandler, PeerHello, Refusal, Respond, Target, Transport,
 };
 
 type Runtime = <TypeConfig as openraft::RaftTypeConfig>::AsyncRuntime;
@@ -213,7 +213,6 @@ fn options() -> WalOptions {
 }
 
 fn run<T>(test: impl Future<Output = T>) -> T {
-    let test = Runtime::scope(0, test);
     tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(test)
 }
 
@@ -295,20 +294,18 @@ impl PeerHandler for Host {
     fn on_down(&self, node: NodeId) {
         self.receiver.on_down(node);
     }
-    fn on_message(&self, from: NodeId, _: u8, body: Bytes) {
+    fn on_message(&self, from: NodeId, _: Kind, body: Bytes) {
         self.receiver.on_close(from, body);
     }
-    fn on_request(&self, from: NodeId, kind: u8, body: Bytes, respond: Respond) {
-        // openraft wants a seed in tasks of tests.
-        let take = async { self.receiver.on_request(from, kind, body, respond) };
-        Runtime::scope(0, take).now_or_never().unwrap();
+    fn on_request(&self, from: NodeId, kind: Kind, body: Bytes, respond: Respond) {
+        self.receiver.on_request(from, kind, body, respond);
     }
     fn on_turn_end(&self, _: NodeId) {}
     fn on_bulk(&self, _: NodeId, _: BulkStream) {}
 }
 
 impl Directory for Host {
-    fn node_of(&self, _: u64, raft_id: u64) -> Option<NodeId> {
+    fn node_of(&self, _: GroupId, raft_id: NodeId) -> Option<NodeId> {
         Some(raft_id)
     }
 }
@@ -329,8 +326,8 @@ async fn member(
     replica: &Arc<Lagging>,
     targets: Vec<Target>,
 ) -> Result<(RaftGroup, SocketAddr), StartError> {
-    let (listen, addr) = headwater_transport::tests::listener();
-    let receiver = Receiver::new();
+    let (listen, addr) = crate::test_support::listener();
+    let (id, receiver) = (NodeId::new(id), Receiver::new());
     let host = Arc::new(Host { id, receiver: receiver.clone() });
     let transport = Transport::start(listen, Arc::clone(&host) as Arc<dyn PeerHandler>);
     transport.set_targets(targets);
@@ -361,10 +358,10 @@ fn on_two_members(test: impl AsyncFnOnce(&RaftGroup, &RaftGroup)) {
     let replicas = [(); 2].map(|()| Arc::new(Lagging { found: None, stored: None, applied: Mutex::default() }));
     run(async {
         let (follower, addr) = member(2, &wals[1], &replicas[1], Vec::new()).await.unwrap();
-        let to_follower = vec![headwater_transport::tests::target("2", addr)];
+        let to_follower = vec![crate::test_support::target("2", addr)];
         let (leader, _) = member(1, &wals[0], &replicas[0], to_follower).await.unwrap();
         test(&leader, &follower).await;
-        headwater_transport::tests::until("the follower has it all", || {
+        crate::test_support::until("the follower has it all", || {
             *replicas[1].applied.lock() == *replicas[0].applied.lock()
         })
         .await;
@@ -385,8 +382,8 @@ fn a_member_leads_over_the_links_that_its_node_dialed() {
     on_two_members(async |leader, follower| {
         // It cannot ask for votes, as it reaches nobody.
         follower.stand_for_election(false);
-        leader.initialize([1, 2].into()).await.unwrap();
-        headwater_transport::tests::until("it commits", || leader.state().commit_known).await;
+        leader.initialize([1, 2].map(RaftNodeId::new).into()).await.unwrap();
+        crate::test_support::until("it commits", || leader.state().commit_known).await;
         for n in 0..3 {
             let written = leader.write(Bytes::from(vec![n])).await;
             assert!(written.is_ok(), "{written:?}");
@@ -399,19 +396,23 @@ fn a_member_leads_over_the_links_that_its_node_dialed() {
 #[test]
 fn a_new_member_gets_more_of_the_log_than_may_wait_for_it() {
     on_two_members(async |leader, _| {
-        leader.initialize([1].into()).await.unwrap();
-        headwater_transport::tests::until("it commits", || leader.state().commit_known).await;
+        leader.initialize([1].map(RaftNodeId::new).into()).await.unwrap();
+        crate::test_support::until("it commits", || leader.state().commit_known).await;
         let entry = Bytes::from(vec![7; 512 << 10]);
         for _ in 0..180 {
             leader.write(entry.clone()).await.unwrap();
         }
-        leader.add_learner(2).await.unwrap();
+        leader.add_learner(RaftNodeId::new(2)).await.unwrap();
     });
 }
 
 /// Starts a member on what was found, and runs it until it has applied `until`.
 fn start(found: &Found, until: u64) -> Result<(Vec<u64>, GroupState, LogIndex), StartError> {
-    let members = Members { at: Some(log_pos(1, 0)), configs: vec![[1].into()], nodes: [1].into() };
+    let members = Members {
+        at: Some(log_pos(1, 0)),
+        configs: vec![[1].map(RaftNodeId::new).into()],
+        nodes: [1].map(RaftNodeId::new).into(),
+    };
     let disk: Arc<dyn Disk> = Arc::new(SimDisk::new());
     let (wal, _) = Wal::open(disk, Path::new("/wal"), options()).unwrap();
     let vote = codec::vote_bytes(&Vote::new_committed(1, 1));
@@ -443,8 +444,8 @@ fn start(found: &Found, until: u64) -> Result<(Vec<u64>, GroupState, LogIndex), 
         // The first entry of the member's own term proves what is committed: nothing before that counts as known.
         let before = group.state();
         assert!(!before.commit_known, "{before:?}");
-        headwater_transport::tests::until("the member leads and has applied", || {
-            group.fatal().is_some() || (group.state().applied >= until && group.state().commit_known)
+        crate::test_support::until("the member leads and has applied", || {
+            group.fatal().is_some() || (group.state().applied >= LogIndex::new(until) && group.state().commit_known)
         })
         .await;
         assert_eq!(group.fatal(), None);
@@ -462,7 +463,7 @@ fn saved_commit_replays_the_tail() {
     let found = Found { log_last: 101, purged: Some(42), committed: Some(101), persisted: 42, stored_snapshot: 42 };
     let (applied, state, purged) = start(&found, 102).unwrap();
     assert_eq!(applied, (43..=102).collect::<Vec<_>>(), "each entry once, in order, and the new leader's own");
-    assert_eq!((state.role, state.committed), (Role::Leader, 102));
+    assert_eq!((state.role, state.committed.get()), (Role::Leader, 102));
     assert_eq!(purged.get(), 42, "replaying persists nothing, so nothing more is purged");
 }
 
@@ -472,7 +473,7 @@ fn unsaved_commit_waits_for_a_leader() {
     let found = Found { log_last: 101, purged: Some(42), committed: None, persisted: 42, stored_snapshot: 42 };
     let (applied, state, purged) = start(&found, 102).unwrap();
     assert_eq!(applied, (43..=102).collect::<Vec<_>>());
-    assert_eq!((state.committed, purged.get()), (102, 42));
+    assert_eq!((state.committed.get(), purged.get()), (102, 42));
 }
 
 /// Cases C and D: the log is purged past the store. openraft answers one with an error and the other with a panic at
@@ -504,7 +505,7 @@ fn log_shorter_than_the_store_goes_on_behind_it() {
     let found = Found { log_last: 51, purged: None, committed: None, persisted: 101, stored_snapshot: 101 };
     let (applied, state, purged) = start(&found, 102).unwrap();
     assert_eq!(applied, [102], "nothing is applied twice");
-    assert_eq!((state.accepted, purged.get()), (102, 101));
+    assert_eq!((state.accepted.get(), purged.get()), (102, 101));
 }
 
 /// What a group keeps in the log for followers that are behind may be a lot. An idle one gives it up when it would keep the
@@ -512,7 +513,11 @@ fn log_shorter_than_the_store_goes_on_behind_it() {
 #[test]
 fn an_idle_group_gives_up_what_it_keeps_for_followers() {
     const LAST: u64 = 60;
-    let members = Members { at: Some(log_pos(1, 0)), configs: vec![[1].into()], nodes: [1].into() };
+    let members = Members {
+        at: Some(log_pos(1, 0)),
+        configs: vec![[1].map(RaftNodeId::new).into()],
+        nodes: [1].map(RaftNodeId::new).into(),
+    };
     let disk: Arc<dyn Disk> = Arc::new(SimDisk::new());
     let options = WalOptions { segment_bytes: 1 << 20, segments_target: 2, ..WalOptions::default() };
     let (wal, _) = Wal::open(disk, Path::new("/wal"), options).unwrap();
@@ -540,12 +545,10 @@ fn an_idle_group_gives_up_what_it_keeps_for_followers() {
             write();
             tokio::time::sleep(std::time::Duration::from_millis(2)).await;
         }
-        headwater_transport::tests::until("the group keeps the segments of the other", || {
-            wal.stats().segment_count > 15
-        })
-        .await;
+        crate::test_support::until("the group keeps the segments of the other", || wal.stats().segment_count > 15)
+            .await;
         let began = std::time::Instant::now();
-        while began.elapsed() < headwater_transport::tests::PATIENCE {
+        while began.elapsed() < crate::test_support::PATIENCE {
             let pinned = wal.pinned_groups();
             if pinned.is_empty() && wal.stats().segment_count <= 4 {
                 break;
@@ -566,4 +569,19 @@ fn an_idle_group_gives_up_what_it_keeps_for_followers() {
         group.shutdown().await;
         wal.shutdown().unwrap();
     });
+}
+
+#[tokio::test]
+async fn a_long_backlog_is_applied_in_bounded_turns() {
+    for (payload_bytes, turn_entries) in [(0, 256), (100 << 10, 3)] {
+        let replica = Arc::new(Lagging { found: None, stored: None, applied: Mutex::default() });
+        let mut machine = Machine::new(Arc::clone(&replica) as _, Arc::default());
+        let payload = Bytes::from(vec![0; payload_bytes]);
+        let entry = |index| Ok((codec::entry_from(1, index, codec::ENTRY_COMMAND, payload.clone()).unwrap(), None));
+        let mut apply = std::pin::pin!(machine.apply(futures::stream::iter((1..=1000).map(entry))));
+        assert!(apply.as_mut().now_or_never().is_none());
+        assert_eq!(replica.applied.lock().len(), turn_entries);
+        apply.await.unwrap();
+        assert!(replica.applied.lock().iter().copied().eq(1..=1000));
+    }
 }

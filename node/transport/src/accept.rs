@@ -18,6 +18,8 @@ use super::{BulkStream, Inner, Kind, NodeId, QUEUE_BYTES_MAX, Rejection, Respons
 
 /// Longest header in front of a bulk stream.
 pub(super) const BULK_HEADER_BYTES_MAX: usize = 1 << 20;
+/// Frames handled before other tasks run. One read can hold 50,000.
+const TURN_FRAMES_MAX: usize = 2048;
 
 /// The one answer to a request; dropping it answers with an error.
 #[derive(Debug)]
@@ -149,7 +151,7 @@ async fn serve_link(inner: &Inner, stream: TcpStream, peer: &PeerHello, stop: Ca
     // A peer that is back is dialed now: what it is told of its own accord does not wait for a pause to end.
     inner.links_changed.notify_waiters();
     let (mut read, mut write) = stream.into_split();
-    let out = Arc::new(OutQueue::new(QUEUE_BYTES_MAX));
+    let out = Arc::new(OutQueue::new(QUEUE_BYTES_MAX, &inner.queues));
     let pulse = Pulse::default();
     let ended = tokio::select! {
         biased;
@@ -187,7 +189,7 @@ async fn receive(
             return Ok(());
         }
         pulse.heard();
-        let mut handed_over = false;
+        let mut handed_over = 0;
         while let Some(frame) = buffer.next().map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))? {
             if stop.is_cancelled() {
                 return Ok(());
@@ -211,9 +213,14 @@ async fn receive(
                 }
                 Role::Pong | Role::Response | Role::ResponseError => continue,
             }
-            handed_over = true;
+            handed_over += 1;
+            if handed_over == TURN_FRAMES_MAX {
+                inner.handler.on_turn_end(from);
+                tokio::task::yield_now().await;
+                handed_over = 0;
+            }
         }
-        if handed_over {
+        if handed_over > 0 {
             inner.handler.on_turn_end(from);
         }
         if filled.more {

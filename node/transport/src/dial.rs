@@ -211,7 +211,7 @@ impl Dialer {
         let link = Link {
             peer,
             addr: target.addr.clone(),
-            out: OutQueue::new(QUEUE_BYTES_MAX),
+            out: OutQueue::new(QUEUE_BYTES_MAX, &inner.queues),
             pending: PendingRequests::default(),
             outlived: CancellationToken::new(),
             pulse: Pulse::default(),
@@ -302,12 +302,12 @@ async fn receive(inner: &Inner, read: &mut OwnedReadHalf, link: &Link) -> io::Re
         link.pulse.heard();
         while let Some(frame) = buffer.next().map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))? {
             match frame.role {
-                Role::Response => link.pending.answer(frame.id, Ok(frame.body)),
+                // A keepalive has id 0, which no request has.
+                Role::Response | Role::Pong => link.pending.answer(frame.id, Ok(frame.body)),
                 Role::ResponseError => {
                     let why = Rejection::decode(&frame.body);
                     link.pending.answer(frame.id, Err(RequestError::Remote(why)));
                 }
-                Role::Pong => {}
                 Role::OneWay | Role::Request | Role::Ping => {
                     return Err(io::Error::new(io::ErrorKind::InvalidData, "request on a link dialed by this node"));
                 }

@@ -17,7 +17,12 @@ mod pending;
 mod rejection;
 mod secret;
 #[cfg(test)]
+mod test_support;
+#[cfg(test)]
 mod tests;
+
+#[cfg(test)]
+extern crate self as headwater_transport;
 
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, HashSet};
@@ -31,6 +36,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use headwater_core::ban::Ban;
+use headwater_core::memory::{MemoryBudget, Pool};
 use parking_lot::Mutex;
 use tokio::net::TcpStream;
 use tokio::runtime::Handle;
@@ -47,7 +53,7 @@ pub use hello::{LocalHello, PeerHello, Refusal};
 pub use keepalive::Timing;
 pub use kind::Kind;
 pub use one_shot::ask_once;
-use outqueue::NotQueued;
+use outqueue::{NotQueued, QueuePool};
 use pending::Waiting;
 pub use rejection::{Rejection, Response};
 pub use secret::{ClusterSecret, InvalidSecret};
@@ -69,6 +75,10 @@ pub trait PeerHandler: Send + Sync + 'static {
     /// What peers must know to be talked to; asked at each handshake. Without it anybody is.
     fn secret(&self) -> Option<Arc<ClusterSecret>> {
         None
+    }
+    /// The budget that bounds the send queues; asked once.
+    fn budget(&self) -> Arc<MemoryBudget> {
+        MemoryBudget::unlimited()
     }
     /// A peer introduces itself, on a connection of either direction. An error refuses it and is logged on both sides.
     fn on_hello(&self, peer: &PeerHello) -> Result<(), Refusal>;
@@ -176,6 +186,7 @@ type Caller = (PeerHello, CancellationToken, Option<SocketAddr>);
 struct Inner {
     handler: Arc<dyn PeerHandler>,
     timing: Timing,
+    queues: Arc<QueuePool>,
     runtime: Handle,
     links: Mutex<HashMap<NodeId, Arc<Link>>>,
     /// Nodes with a link that stands or is about to.
@@ -245,6 +256,7 @@ impl Transport {
         timing: Timing,
     ) -> Transport {
         let inner = Arc::new(Inner {
+            queues: Arc::new(QueuePool { budget: handler.budget() }),
             handler,
             timing,
             runtime: Handle::current(),
@@ -320,15 +332,20 @@ impl Transport {
 
     /// Queues a request, behind everything queued for that node before. Parts are as for [`Transport::send`].
     pub fn ask(&self, to: NodeId, kind: Kind, parts: &[Bytes]) -> Result<Asked, RequestError> {
+        self.enqueue(to, Role::Request, kind as u8, parts)
+    }
+
+    /// Queues a ping, which the peer answers once it has handled everything sent before.
+    pub fn ping(&self, to: NodeId) -> Result<Asked, RequestError> {
+        self.enqueue(to, Role::Ping, 0, &[])
+    }
+
+    fn enqueue(&self, to: NodeId, role: Role, kind: u8, parts: &[Bytes]) -> Result<Asked, RequestError> {
         let link = self.inner.link(to).map_err(RequestError::Unreachable)?;
         let (id, answer) = link.pending.register().ok_or(RequestError::LinkLost)?;
         let asked = Asked { link, id, answer };
         asked.link.said();
-        asked
-            .link
-            .out
-            .push(Role::Request, kind as u8, id, parts)
-            .map_err(|why| RequestError::Unreachable(why.into()))?;
+        asked.link.out.push(role, kind, id, parts).map_err(|why| RequestError::Unreachable(why.into()))?;
         Ok(asked)
     }
 
@@ -370,6 +387,16 @@ impl Transport {
     /// Bytes waiting for `to`; zero when no link stands.
     pub fn queued_bytes(&self, to: NodeId) -> usize {
         self.inner.links.lock().get(&to).map_or(0, |link| link.out.bytes())
+    }
+
+    /// The bytes that may wait for all peers together.
+    pub fn capacity(&self) -> usize {
+        self.inner.queues.budget.capacity(Pool::Peers)
+    }
+
+    /// Whether senders should pause for a peer with `queued` bytes waiting.
+    pub fn is_crowded(&self, queued: usize) -> bool {
+        queued > (self.capacity() / 4).min(QUEUE_BYTES_MAX / 2)
     }
 
     /// Opens a connection of its own to a linked node; `header` (at most 1 MiB) says what it is for.

@@ -1,14 +1,18 @@
 //! Frames waiting to be written to one connection.
 
+use std::collections::VecDeque;
 use std::io::{self, IoSlice};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use headwater_core::memory::{Charge, MemoryBudget, Pool};
 use parking_lot::Mutex;
 use tokio::io::{AsyncWrite, AsyncWriteExt as _};
 use tokio::sync::Notify;
 
+use super::Kind;
 use super::frame::{self, Role};
 
 /// Parts of at least this size are queued by reference; smaller ones are cheaper to copy than to count.
@@ -17,6 +21,33 @@ const SHARE_BYTES_MIN: usize = 4 << 10;
 const SLICES_MAX: usize = 64;
 /// A peer that takes nothing for this long loses the link.
 const WRITE_STALL: Duration = Duration::from_secs(10);
+
+/// Copied parts start a new buffer at this size, so that growing one never copies much.
+const TAIL_BYTES_MAX: usize = 112 << 10;
+/// The writer takes about this much at a time, and frees it before it takes more.
+const WRITE_BYTES_MAX: usize = 2 << 20;
+/// A growing queue updates its charge in steps of this size.
+const CHARGE_STEP_BYTES: usize = 64 << 10;
+
+/// The memory that all send queues of a node share.
+#[derive(Debug)]
+pub(super) struct QueuePool {
+    pub(super) budget: Arc<MemoryBudget>,
+}
+
+impl QueuePool {
+    /// Whether a queue that holds `queued` bytes may grow.
+    ///
+    /// Routed messages are delivered at most once and are the first to be dropped. Other senders have flow control of
+    /// their own and may overdraw the pool. A queue below its equal share always grows, so a stalled peer does not cut
+    /// off the others.
+    fn admits(self: &Arc<Self>, kind: u8, queued: usize) -> bool {
+        let capacity = self.budget.capacity(Pool::Peers);
+        let limit = if kind == Kind::Routed as u8 { capacity } else { capacity.saturating_mul(2) };
+        // Every queue holds one reference.
+        self.budget.charged(Pool::Peers) < limit || queued < limit / Arc::strong_count(self)
+    }
+}
 
 /// Why a frame was not queued.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -33,19 +64,23 @@ pub(super) struct OutQueue {
     /// Queued or in the writer's hands, not yet taken by the kernel.
     bytes: AtomicUsize,
     bytes_max: usize,
+    pool: Arc<QueuePool>,
     wake: Notify,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct State {
-    chunks: Vec<Bytes>,
+    charge: Charge,
+    chunks: VecDeque<Bytes>,
     tail: BytesMut,
     closed: bool,
 }
 
 impl OutQueue {
-    pub(super) fn new(bytes_max: usize) -> OutQueue {
-        OutQueue { state: Mutex::default(), bytes: AtomicUsize::new(0), bytes_max, wake: Notify::new() }
+    pub(super) fn new(bytes_max: usize, pool: &Arc<QueuePool>) -> OutQueue {
+        let charge = pool.budget.charge(Pool::Peers);
+        let state = Mutex::new(State { charge, chunks: VecDeque::new(), tail: BytesMut::new(), closed: false });
+        OutQueue { state, pool: Arc::clone(pool), bytes: AtomicUsize::new(0), bytes_max, wake: Notify::new() }
     }
 
     /// Queues one frame. A frame larger than the bound passes when nothing else is queued.
@@ -58,18 +93,25 @@ impl OutQueue {
             return Err(NotQueued::Closed);
         }
         let queued = self.bytes.load(Ordering::Relaxed);
-        if queued != 0 && queued + frame_bytes > self.bytes_max {
+        if queued != 0 && (queued + frame_bytes > self.bytes_max || !self.pool.admits(kind, queued)) {
             return Err(NotQueued::Full);
         }
         self.bytes.fetch_add(frame_bytes, Ordering::Relaxed);
+        if queued + frame_bytes >= state.charge.bytes() + CHARGE_STEP_BYTES {
+            state.charge.set(queued + frame_bytes);
+        }
+        if state.tail.len() >= TAIL_BYTES_MAX {
+            let full = std::mem::take(&mut state.tail).freeze();
+            state.chunks.push_back(full);
+        }
         state.tail.extend_from_slice(&header);
         for part in parts {
             if part.len() < SHARE_BYTES_MIN {
                 state.tail.extend_from_slice(part);
             } else {
                 let before = state.tail.split().freeze();
-                state.chunks.push(before);
-                state.chunks.push(part.clone());
+                state.chunks.push_back(before);
+                state.chunks.push_back(part.clone());
             }
         }
         drop(state);
@@ -87,11 +129,17 @@ impl OutQueue {
         self.wake.notify_one();
     }
 
-    /// Moves everything queued into `chunks`; false when the queue is closed and empty.
+    /// Moves what one write can carry into `chunks`; false when the queue is closed and empty.
     fn take(&self, chunks: &mut Vec<Bytes>) -> bool {
         let mut state = self.state.lock();
-        chunks.append(&mut state.chunks);
-        if !state.tail.is_empty() {
+        let charged = state.charge.bytes().min(self.bytes());
+        state.charge.set(charged);
+        let mut bytes = 0;
+        while let Some(chunk) = state.chunks.pop_front_if(|_| bytes < WRITE_BYTES_MAX) {
+            bytes += chunk.len();
+            chunks.push(chunk);
+        }
+        if state.chunks.is_empty() && !state.tail.is_empty() {
             chunks.push(state.tail.split().freeze());
         }
         !(state.closed && chunks.is_empty())
@@ -153,9 +201,29 @@ mod tests {
     use super::super::frame::FrameBuffer;
     use super::*;
 
+    fn pool(limit: u64) -> Arc<QueuePool> {
+        Arc::new(QueuePool { budget: MemoryBudget::new(limit, Default::default()) })
+    }
+
+    #[tokio::test]
+    async fn stalled_peers_share_one_bound_and_routed_messages_give_way_first() {
+        let pool = pool(256 << 20);
+        let [stalled, also_stalled, healthy] = [(); 3].map(|()| OutQueue::new(64 << 20, &pool));
+        let body = [Bytes::from(vec![0; 1 << 20])];
+        let push = |queue: &OutQueue, kind: Kind| queue.push(Role::OneWay, kind as u8, 0, &body).is_ok();
+        let fill = |queue, kind| (0..64).filter(|_| push(queue, kind)).count();
+        assert_eq!([fill(&stalled, Kind::Routed), fill(&also_stalled, Kind::Routed)], [16, 4]);
+        assert_eq!(fill(&stalled, Kind::Append), 12);
+        assert!(push(&healthy, Kind::Routed) && push(&healthy, Kind::Routed));
+        drop((stalled, also_stalled));
+        healthy.close();
+        healthy.write_to(&mut tokio::io::sink()).await.unwrap();
+        assert_eq!(pool.budget.charged(Pool::Peers), 0);
+    }
+
     #[tokio::test]
     async fn frames_come_out_in_order_whatever_their_parts() {
-        let queue = OutQueue::new(1 << 30);
+        let queue = OutQueue::new(1 << 30, &pool(u64::MAX));
         let parts = [Bytes::from(vec![1; 100]), Bytes::from(vec![2; 5000]), Bytes::from(vec![3; 10])];
         for id in 0..200 {
             queue.push(Role::OneWay, 9, id, &parts).unwrap();
@@ -188,7 +256,7 @@ mod tests {
 
     #[test]
     fn the_bound_counts_bytes_and_lets_one_large_frame_pass() {
-        let queue = OutQueue::new(100);
+        let queue = OutQueue::new(100, &pool(u64::MAX));
         let large = [Bytes::from(vec![0; 500])];
         queue.push(Role::OneWay, 0, 0, &large).unwrap();
         assert_eq!(queue.push(Role::OneWay, 0, 0, &[]), Err(NotQueued::Full));

@@ -6,30 +6,8 @@ use rand::RngCore as _;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::{sleep, timeout};
 
+use super::test_support::*;
 use super::*;
-
-pub const PATIENCE: Duration = Duration::from_secs(10);
-
-/// Waits until `condition` holds, and fails the test when it does not in time.
-pub async fn until(what: &str, condition: impl Fn() -> bool) {
-    let waited = timeout(PATIENCE, async {
-        while !condition() {
-            sleep(Duration::from_millis(2)).await;
-        }
-    });
-    assert!(waited.await.is_ok(), "not in time: {what}");
-}
-
-/// A listener on a free loopback port, and its address.
-pub fn listener() -> (std::net::TcpListener, SocketAddr) {
-    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let addr = listener.local_addr().unwrap();
-    (listener, addr)
-}
-
-pub fn target(name: &str, addr: SocketAddr) -> Target {
-    Target { name: name.to_owned(), addr: addr.to_string() }
-}
 
 fn quick() -> Timing {
     Timing {
@@ -44,7 +22,7 @@ fn quick() -> Timing {
 enum Event {
     Up(NodeId),
     Down(NodeId),
-    Message(NodeId, u8, Bytes),
+    Message(NodeId, Kind, Bytes),
     TurnEnd(NodeId),
     Bulk(NodeId, Bytes),
     Banned(Ban),
@@ -117,14 +95,14 @@ impl PeerHandler for Recorder {
     fn on_down(&self, node_id: NodeId) {
         self.events.lock().push(Event::Down(node_id));
     }
-    fn on_message(&self, from: NodeId, kind: u8, body: Bytes) {
+    fn on_message(&self, from: NodeId, kind: Kind, body: Bytes) {
         self.events.lock().push(Event::Message(from, kind, body));
     }
-    fn on_request(&self, _: NodeId, kind: u8, body: Bytes, respond: Respond) {
+    fn on_request(&self, _: NodeId, kind: Kind, body: Bytes, respond: Respond) {
         match kind {
-            1 => respond.send(Ok(vec![Bytes::from_static(b"echo:"), body])),
-            2 => respond.send(Err("no such thing".to_owned())),
-            3 => drop(respond),
+            Kind::Usage => respond.send(Ok(vec![Bytes::from_static(b"echo:"), body])),
+            Kind::Join => respond.send(Err(Rejection::failed("no such thing"))),
+            Kind::Vote => drop(respond),
             _ => self.held.lock().push(respond),
         }
     }
@@ -146,9 +124,9 @@ struct Node {
     addr: SocketAddr,
 }
 
-fn node(name: &str, node_id: NodeId) -> Node {
+fn node(name: &str, node_id: u64) -> Node {
     let (listener, addr) = listener();
-    let handler = Recorder::new(name, node_id, addr);
+    let handler = Recorder::new(name, NodeId::new(node_id), addr);
     let transport = Transport::start_with(listener, Arc::clone(&handler) as Arc<dyn PeerHandler>, quick());
     Node { handler, transport, addr }
 }
@@ -157,7 +135,7 @@ async fn pair() -> (Node, Node) {
     let (one, two) = (node("one", 1), node("two", 2));
     one.transport.set_targets(vec![target("two", two.addr)]);
     two.transport.set_targets(vec![target("one", one.addr)]);
-    until("both links up", || one.transport.is_up(2) && two.transport.is_up(1)).await;
+    until("both links up", || one.transport.is_up(NodeId::new(2)) && two.transport.is_up(NodeId::new(1))).await;
     (one, two)
 }
 
@@ -166,15 +144,15 @@ async fn messages_keep_their_order_and_end_in_a_turn() {
     let (one, two) = pair().await;
     for n in 0..500u32 {
         let parts = [Bytes::from(n.to_le_bytes().to_vec()), Bytes::from(vec![n as u8; (n as usize % 3) * 4000])];
-        one.transport.send(2, 7, &parts).unwrap();
+        one.transport.send(NodeId::new(2), Kind::Service, &parts).unwrap();
     }
     until("all messages", || two.handler.messages().len() == 500).await;
     for (n, body) in two.handler.messages().iter().enumerate() {
         assert_eq!(body[..4], (n as u32).to_le_bytes());
         assert_eq!(body.len(), 4 + (n % 3) * 4000);
     }
-    assert_eq!(two.handler.events().last(), Some(&Event::TurnEnd(1)));
-    until("queue drained", || one.transport.queued_bytes(2) == 0).await;
+    assert_eq!(two.handler.events().last(), Some(&Event::TurnEnd(NodeId::new(1))));
+    until("queue drained", || one.transport.queued_bytes(NodeId::new(2)) == 0).await;
     assert_eq!(one.transport.peers().len(), 1);
     assert_eq!(one.transport.peers()[0].node_name, "two");
 }
@@ -184,16 +162,16 @@ async fn requests_end_in_an_answer_an_error_or_a_timeout() {
     let (one, two) = pair().await;
     let ask = |kind, patience| {
         let transport = one.transport.clone();
-        async move { transport.request(2, kind, &[Bytes::from_static(b"hi")], patience).await }
+        async move { transport.request(NodeId::new(2), kind, &[Bytes::from_static(b"hi")], patience).await }
     };
-    assert_eq!(ask(1, PATIENCE).await.unwrap(), "echo:hi");
-    assert_eq!(ask(2, PATIENCE).await, Err(RequestError::Remote("no such thing".to_owned())));
-    assert_eq!(ask(3, PATIENCE).await, Err(RequestError::Remote("the request was dropped".to_owned())));
-    assert_eq!(ask(9, Duration::from_millis(20)).await, Err(RequestError::Timeout));
+    assert_eq!(ask(Kind::Usage, PATIENCE).await.unwrap(), "echo:hi");
+    assert_eq!(ask(Kind::Join, PATIENCE).await, Err(RequestError::Remote(Rejection::failed("no such thing"))));
+    assert_eq!(ask(Kind::Vote, PATIENCE).await, Err(RequestError::Remote(Rejection::Dropped)));
+    assert_eq!(ask(Kind::Service, Duration::from_millis(20)).await, Err(RequestError::Timeout));
     // The late answer to the request that timed out must not reach the next one.
     two.handler.held.lock().pop().unwrap().send(Ok(vec![Bytes::from_static(b"late")]));
-    assert_eq!(ask(1, PATIENCE).await.unwrap(), "echo:hi");
-    let unknown = one.transport.request(77, 1, &[], PATIENCE).await;
+    assert_eq!(ask(Kind::Usage, PATIENCE).await.unwrap(), "echo:hi");
+    let unknown = one.transport.request(NodeId::new(77), Kind::Usage, &[], PATIENCE).await;
     assert_eq!(unknown, Err(RequestError::Unreachable(Unreachable::Down)));
 }
 
@@ -203,25 +181,26 @@ async fn large_frames_pass_whole_and_longer_ones_are_refused() {
     let mut body = vec![0; 6 << 20];
     rand::rng().fill_bytes(&mut body);
     let body = Bytes::from(body);
-    let answer = one.transport.request(2, 1, std::slice::from_ref(&body), PATIENCE).await.unwrap();
+    let answer =
+        one.transport.request(NodeId::new(2), Kind::Usage, std::slice::from_ref(&body), PATIENCE).await.unwrap();
     assert_eq!(answer[5..], body);
-    one.transport.send(2, 5, &[body.slice(..10_000), body.slice(10_000..)]).unwrap();
+    one.transport.send(NodeId::new(2), Kind::Service, &[body.slice(..10_000), body.slice(10_000..)]).unwrap();
     until("large message", || two.handler.messages().len() == 1).await;
     assert_eq!(two.handler.messages()[0], body);
     let too_long = Bytes::from(vec![0; frame::FRAME_BYTES_MAX]);
-    assert_eq!(one.transport.send(2, 5, &[too_long]), Err(Unreachable::TooLong));
+    assert_eq!(one.transport.send(NodeId::new(2), Kind::Service, &[too_long]), Err(Unreachable::TooLong));
 }
 
 #[tokio::test]
 async fn a_lost_peer_fails_its_requests_and_comes_back_under_a_new_id() {
     let (one, two) = pair().await;
     let transport = one.transport.clone();
-    let waiting = tokio::spawn(async move { transport.request(2, 9, &[], PATIENCE).await });
+    let waiting = tokio::spawn(async move { transport.request(NodeId::new(2), Kind::Service, &[], PATIENCE).await });
     until("request arrived", || two.handler.held.lock().len() == 1).await;
     two.transport.shutdown();
     assert_eq!(waiting.await.unwrap(), Err(RequestError::LinkLost));
-    until("down", || one.handler.count(&Event::Down(2)) == 1).await;
-    assert_eq!(one.transport.send(2, 1, &[]), Err(Unreachable::Down));
+    until("down", || one.handler.count(&Event::Down(NodeId::new(2))) == 1).await;
+    assert_eq!(one.transport.send(NodeId::new(2), Kind::Usage, &[]), Err(Unreachable::Down));
     // The same address, a new incarnation.
     let listener = loop {
         match std::net::TcpListener::bind(two.addr) {
@@ -229,10 +208,13 @@ async fn a_lost_peer_fails_its_requests_and_comes_back_under_a_new_id() {
             Err(_) => sleep(Duration::from_millis(5)).await,
         }
     };
-    let reborn = Recorder::new("two", 22, two.addr);
+    let reborn = Recorder::new("two", NodeId::new(22), two.addr);
     let _transport = Transport::start_with(listener, Arc::clone(&reborn) as Arc<dyn PeerHandler>, quick());
-    until("up again", || one.transport.is_up(22)).await;
-    assert_eq!(one.handler.events(), [Event::Up(2), Event::Down(2), Event::Up(22)]);
+    until("up again", || one.transport.is_up(NodeId::new(22))).await;
+    assert_eq!(
+        one.handler.events(),
+        [Event::Up(NodeId::new(2)), Event::Down(NodeId::new(2)), Event::Up(NodeId::new(22))]
+    );
 }
 
 #[tokio::test]
@@ -243,19 +225,19 @@ async fn a_silent_peer_is_given_up() {
     let addr = silent.local_addr().unwrap();
     one.transport.set_targets(vec![target("silent", addr)]);
     let (mut stream, _) = silent.accept().await.unwrap();
-    let (_, mut hello) = hello::hear(&mut stream, 9, None).await.unwrap();
-    hello.node_id = 9;
+    let (_, mut hello) = hello::hear(&mut stream, NodeId::new(9), None).await.unwrap();
+    hello.node_id = NodeId::new(9);
     hello::answer(&mut stream, &hello).await.unwrap();
-    until("up", || one.transport.is_up(9)).await;
-    until("given up", || one.handler.count(&Event::Down(9)) == 1).await;
+    until("up", || one.transport.is_up(NodeId::new(9))).await;
+    until("given up", || one.handler.count(&Event::Down(NodeId::new(9))) == 1).await;
 }
 
 #[tokio::test]
 async fn an_idle_link_stays_up() {
     let (one, two) = pair().await;
     sleep(quick().ping_after * (quick().silent_intervals_max + 4)).await;
-    assert!(one.transport.is_up(2) && two.transport.is_up(1));
-    assert_eq!(one.handler.events(), [Event::Up(2)]);
+    assert!(one.transport.is_up(NodeId::new(2)) && two.transport.is_up(NodeId::new(1)));
+    assert_eq!(one.handler.events(), [Event::Up(NodeId::new(2))]);
 }
 
 #[tokio::test]
@@ -282,28 +264,28 @@ async fn one_link_per_node_however_many_targets_lead_there() {
     let (one, two) = (node("one", 1), node("two", 2));
     let seeds = vec![target("seed-a", two.addr), target("seed-b", two.addr), target("me", one.addr)];
     one.transport.set_targets(seeds);
-    until("up", || one.transport.is_up(2)).await;
+    until("up", || one.transport.is_up(NodeId::new(2))).await;
     sleep(Duration::from_millis(200)).await;
-    assert_eq!(one.handler.events(), [Event::Up(2)]);
+    assert_eq!(one.handler.events(), [Event::Up(NodeId::new(2))]);
     // Whichever seed holds the link, the catalogue's name takes it over.
     one.transport.set_targets(vec![target("two", two.addr)]);
     sleep(Duration::from_millis(200)).await;
-    assert_eq!(one.handler.events(), [Event::Up(2)]);
+    assert_eq!(one.handler.events(), [Event::Up(NodeId::new(2))]);
     one.transport.set_targets(vec![]);
-    until("removed", || one.handler.count(&Event::Down(2)) == 1).await;
+    until("removed", || one.handler.count(&Event::Down(NodeId::new(2))) == 1).await;
 }
 
 #[tokio::test]
 async fn bulk_connections_carry_a_header_and_raw_bytes() {
     let (one, two) = pair().await;
-    let mut bulk = one.transport.open_bulk(2, Bytes::from_static(b"blocks 7")).await.unwrap();
+    let mut bulk = one.transport.open_bulk(NodeId::new(2), Bytes::from_static(b"blocks 7")).await.unwrap();
     bulk.write_all(b"raw bytes").await.unwrap();
     bulk.shutdown().await.unwrap();
     let mut back = Vec::new();
     bulk.read_to_end(&mut back).await.unwrap();
     assert_eq!(back, b"raw bytes");
-    assert_eq!(two.handler.count(&Event::Bulk(1, Bytes::from_static(b"blocks 7"))), 1);
-    let missing = one.transport.open_bulk(5, Bytes::new()).await;
+    assert_eq!(two.handler.count(&Event::Bulk(NodeId::new(1), Bytes::from_static(b"blocks 7"))), 1);
+    let missing = one.transport.open_bulk(NodeId::new(5), Bytes::new()).await;
     assert_eq!(missing.unwrap_err().kind(), io::ErrorKind::NotConnected);
 }
 
@@ -319,14 +301,14 @@ async fn garbage_on_the_cluster_port_ends_only_its_own_connection() {
         let ended = timeout(PATIENCE, stream.read_to_end(&mut rest)).await;
         assert!(ended.is_ok(), "connection still open");
     }
-    two.transport.send(1, 3, &[Bytes::from_static(b"still here")]).unwrap();
+    two.transport.send(NodeId::new(1), Kind::Vote, &[Bytes::from_static(b"still here")]).unwrap();
     until("message", || one.handler.messages().len() == 1).await;
 }
 
 #[tokio::test]
 async fn a_new_link_from_a_peer_replaces_its_old_one() {
     let one = node("one", 1);
-    let hello = LocalHello { node_id: 5, node_name: "five".to_owned(), ..one.handler.local_hello() };
+    let hello = LocalHello { node_id: NodeId::new(5), node_name: "five".to_owned(), ..one.handler.local_hello() };
     let dial = || async {
         let mut stream = TcpStream::connect(one.addr).await.unwrap();
         hello::introduce(&mut stream, hello::Purpose::Link, &hello, None).await.unwrap();
@@ -388,9 +370,10 @@ async fn only_nodes_with_a_common_secret_become_peers() {
         *two.handler.refuse.lock() = wanted.is_some().then_some(banned);
         match (linked(&one, &two).await, wanted) {
             (Ok(()), None) => {
-                let answer = one.transport.request(2, 1, &[Bytes::from_static(b"hi")], PATIENCE).await;
+                let answer =
+                    one.transport.request(NodeId::new(2), Kind::Usage, &[Bytes::from_static(b"hi")], PATIENCE).await;
                 assert_eq!(answer.unwrap(), "echo:hi");
-                one.transport.open_bulk(2, Bytes::from_static(b"blocks")).await.unwrap();
+                one.transport.open_bulk(NodeId::new(2), Bytes::from_static(b"blocks")).await.unwrap();
             }
             (Err(logged), Some(why)) => {
                 assert!(logged.iter().all(|line| line.contains(why)), "{logged:?}");
@@ -398,7 +381,7 @@ async fn only_nodes_with_a_common_secret_become_peers() {
                 // Mended on one side, it goes on without a restart.
                 *two.handler.refuse.lock() = None;
                 know(&two, dialer);
-                until("linked", || one.transport.is_up(2)).await;
+                until("linked", || one.transport.is_up(NodeId::new(2))).await;
             }
             (got, wanted) => panic!("{got:?} instead of {wanted:?}"),
         }
@@ -410,7 +393,7 @@ async fn a_proof_is_worth_nothing_to_who_records_or_returns_it() {
     let one = node("one", 1);
     know(&one, Some(OLD));
     let secret = ClusterSecret::parse(OLD).unwrap();
-    let hello = LocalHello { node_id: 5, node_name: "five".to_owned(), ..one.handler.local_hello() };
+    let hello = LocalHello { node_id: NodeId::new(5), node_name: "five".to_owned(), ..one.handler.local_hello() };
     let (mut near, mut far) = tokio::io::duplex(1 << 20);
     let honest = async {
         let shaken = hello::introduce(&mut near, hello::Purpose::Link, &hello, Some(&secret)).await;
@@ -436,7 +419,7 @@ async fn a_proof_is_worth_nothing_to_who_records_or_returns_it() {
         }
     };
     let (shaken, said) = tokio::join!(honest, recorder);
-    assert_eq!(shaken.unwrap().node_id, 1);
+    assert_eq!(shaken.unwrap().node_id, NodeId::new(1));
     let mut again = TcpStream::connect(one.addr).await.unwrap();
     again.write_all(&said).await.unwrap();
     let mut answer = Vec::new();
@@ -445,8 +428,30 @@ async fn a_proof_is_worth_nothing_to_who_records_or_returns_it() {
     assert!(!String::from_utf8_lossy(&answer).contains("node_name"), "it introduced itself to a stranger");
     // Whoever has the secret speaks for itself only.
     let mut stream = TcpStream::connect(one.addr).await.unwrap();
-    secret::offer(&mut stream, &secret, 6).await.unwrap();
+    secret::offer(&mut stream, &secret, NodeId::new(6)).await.unwrap();
     let taken = hello::introduce(&mut stream, hello::Purpose::Link, &hello, None).await;
     assert!(matches!(taken, Err(HandshakeError::Io(_))), "{taken:?}");
     assert!(one.handler.events().is_empty());
+}
+
+#[tokio::test]
+async fn unknown_kinds_leave_the_link_up() {
+    let (one, two) = pair().await;
+    let to = NodeId::new(2);
+    one.transport.inner.link(to).unwrap().out.push(Role::OneWay, 0xfe, 0, &[]).unwrap();
+    let answer = one.transport.enqueue(to, Role::Request, 0xfe, &[]).unwrap().answer(PATIENCE).await;
+    assert_eq!(answer, Err(RequestError::Remote(Rejection::UnknownRequest(0xfe))));
+    assert!(two.handler.messages().is_empty());
+}
+
+#[tokio::test]
+async fn a_burst_is_handled_in_bounded_turns_before_the_ping_behind_it() {
+    let (one, two) = pair().await;
+    let to = NodeId::new(2);
+    (0..10_000).for_each(|_| one.transport.send(to, Kind::InterestDelta, &[]).unwrap());
+    one.transport.ping(to).unwrap().answer(PATIENCE).await.unwrap();
+    assert_eq!(two.handler.messages().len(), 10_000);
+    let mut events = two.handler.events();
+    events.retain(|event| !matches!(event, Event::Up(_)));
+    assert!(events.split(|event| matches!(event, Event::TurnEnd(_))).all(|turn| turn.len() <= 2048));
 }

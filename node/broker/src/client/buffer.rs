@@ -5,9 +5,13 @@ use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, ReadBuf};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use crate::memory::{Held, Memory, Use};
 
 /// What a buffer starts with, and what the pool keeps.
 const BUFFER_BYTES_MIN: usize = 64 << 10;
@@ -16,19 +20,42 @@ const BUFFER_BYTES_MAX: usize = 1 << 20;
 /// Free space below which a read would bring too little.
 const FREE_BYTES_MIN: usize = 4 << 10;
 /// Buffers kept for later.
-const POOLED_MAX: usize = 64;
+const POOLED_MAX: usize = 16;
+/// What a buffer starts with once all buffers together have used their share. It holds any control line.
+const SMALL_BYTES: usize = 8 << 10;
+/// A client that stops for this long inside a message is closed if others wait for its memory.
+const STALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Buffers without content.
-#[derive(Debug, Default, Clone)]
-pub(super) struct BufferPool(Arc<Mutex<Vec<Vec<u8>>>>);
+#[derive(Debug, Clone)]
+pub(super) struct BufferPool {
+    free: Arc<Mutex<Vec<Vec<u8>>>>,
+    memory: Arc<Memory>,
+    /// A second share, in bytes, for which messages queue when they do not fit in the first.
+    overflow: Arc<Semaphore>,
+    overflow_bytes: u32,
+}
 
 impl BufferPool {
+    pub(super) fn new(memory: &Arc<Memory>) -> BufferPool {
+        let overflow_bytes = u32::try_from(memory.share(Use::Input)).unwrap_or(u32::MAX);
+        let overflow = Arc::new(Semaphore::new(overflow_bytes as usize));
+        BufferPool { free: Arc::default(), memory: Arc::clone(memory), overflow, overflow_bytes }
+    }
+
+    fn has_space(&self, bytes: usize) -> bool {
+        self.memory.used(Use::Input) + bytes <= self.memory.share(Use::Input)
+    }
+
     fn get(&self) -> Vec<u8> {
-        self.0.lock().pop().unwrap_or_else(|| vec![0; BUFFER_BYTES_MIN])
+        if !self.has_space(BUFFER_BYTES_MIN) {
+            return vec![0; SMALL_BYTES];
+        }
+        self.free.lock().pop().unwrap_or_else(|| vec![0; BUFFER_BYTES_MIN])
     }
 
     fn put(&self, storage: Vec<u8>) {
-        let mut pool = self.0.lock();
+        let mut pool = self.free.lock();
         if storage.len() == BUFFER_BYTES_MIN && pool.len() < POOLED_MAX {
             pool.push(storage);
         }
@@ -40,6 +67,8 @@ impl BufferPool {
 pub(super) struct ReadBuffer {
     pool: BufferPool,
     storage: Vec<u8>,
+    held: Held,
+    overflow: Option<OwnedSemaphorePermit>,
     start: usize,
     end: usize,
     /// Bytes the next operation needs from its start, as far as known.
@@ -50,7 +79,16 @@ pub(super) struct ReadBuffer {
 
 impl ReadBuffer {
     pub(super) fn new(pool: BufferPool) -> ReadBuffer {
-        ReadBuffer { pool, storage: Vec::new(), start: 0, end: 0, wanted: 0, filled: false }
+        ReadBuffer {
+            held: pool.memory.hold(Use::Input, 0),
+            overflow: None,
+            pool,
+            storage: Vec::new(),
+            start: 0,
+            end: 0,
+            wanted: 0,
+            filled: false,
+        }
     }
 
     pub(super) fn unparsed(&self) -> &[u8] {
@@ -78,11 +116,32 @@ impl ReadBuffer {
 
     /// Reads once; zero at the end of the stream. Cancel safe.
     pub(super) async fn fill(&mut self, from: &mut (impl AsyncRead + Unpin)) -> io::Result<usize> {
-        poll_fn(|cx| self.poll_fill(cx, from)).await
+        if self.overflow.is_some() && self.start > 0 {
+            // The message that needed it has been consumed.
+            self.storage = self.unparsed().to_vec();
+            (self.start, self.end, self.overflow) = (0, self.storage.len(), None);
+            self.held.set(self.storage.len());
+        }
+        if self.wanted > self.storage.len().max(SMALL_BYTES) && !self.pool.has_space(self.wanted) {
+            let bytes = u32::try_from(self.wanted).unwrap_or(u32::MAX).min(self.pool.overflow_bytes);
+            self.overflow = Arc::clone(&self.pool.overflow).acquire_many_owned(bytes).await.ok();
+        }
+        if self.overflow.is_none() {
+            return poll_fn(|cx| self.poll_fill(cx, from)).await;
+        }
+        loop {
+            match tokio::time::timeout(STALL_TIMEOUT, poll_fn(|cx| self.poll_fill(cx, from))).await {
+                Ok(read) => return read,
+                // Waiting clients are assigned all free permits.
+                Err(stalled) if self.pool.overflow.available_permits() == 0 => return Err(stalled.into()),
+                Err(_) => {}
+            }
+        }
     }
 
     fn poll_fill(&mut self, cx: &mut Context<'_>, from: &mut (impl AsyncRead + Unpin)) -> Poll<io::Result<usize>> {
         self.make_room();
+        self.held.set(self.storage.len());
         let mut space = ReadBuf::new(&mut self.storage[self.end..]);
         let polled = Pin::new(from).poll_read(cx, &mut space);
         let read = space.filled().len();
@@ -104,6 +163,7 @@ impl ReadBuffer {
     fn rest(&mut self) {
         if self.start == self.end {
             self.pool.put(std::mem::take(&mut self.storage));
+            self.held.set(0);
             (self.start, self.end) = (0, 0);
         }
     }
@@ -116,7 +176,11 @@ impl ReadBuffer {
         if unparsed == 0 {
             (self.start, self.end) = (0, 0);
         }
-        let grown = if self.filled { (self.storage.len() * 2).min(BUFFER_BYTES_MAX) } else { 0 };
+        let grown = if self.filled && self.pool.has_space(self.storage.len()) {
+            (self.storage.len() * 2).min(BUFFER_BYTES_MAX)
+        } else {
+            0
+        };
         let size = self.storage.len().max(grown).max(self.wanted);
         let free = self.storage.len() - self.end;
         let missing = self.wanted.saturating_sub(unparsed);
@@ -128,7 +192,9 @@ impl ReadBuffer {
             (self.start, self.end) = (0, unparsed);
         }
         if size > self.storage.len() || self.storage.len() == self.end {
-            self.storage.resize(size.max(self.end + FREE_BYTES_MIN), 0);
+            let size = size.max(self.end + FREE_BYTES_MIN);
+            self.storage.reserve_exact(size - self.storage.len());
+            self.storage.resize(size, 0);
         }
     }
 }
@@ -147,7 +213,8 @@ mod tests {
     async fn bytes_arrive_whole_whatever_is_consumed_between_reads() {
         let source: Vec<u8> = (0..3_000_000u32).map(|n| (n % 251) as u8).collect();
         let mut from = &source[..];
-        let mut buffer = ReadBuffer::new(BufferPool::default());
+        let mut buffer =
+            ReadBuffer::new(BufferPool::new(&Memory::new(headwater_core::memory::MemoryBudget::unlimited())));
         let (mut seen, mut step) = (0, 1);
         loop {
             let read = buffer.fill(&mut from).await.unwrap();
@@ -168,20 +235,20 @@ mod tests {
 
     #[tokio::test]
     async fn idle_connections_hold_no_storage() {
-        let pool = BufferPool::default();
+        let pool = BufferPool::new(&Memory::new(headwater_core::memory::MemoryBudget::unlimited()));
         let (mut near, mut far) = tokio::io::duplex(100);
         let mut buffer = ReadBuffer::new(pool.clone());
         tokio::io::AsyncWriteExt::write_all(&mut far, b"hello").await.unwrap();
         assert_eq!(buffer.fill(&mut near).await.unwrap(), 5);
         buffer.consume(5);
-        let idle = tokio::time::timeout(std::time::Duration::from_millis(1), buffer.fill(&mut near));
+        let idle = tokio::time::timeout(Duration::from_millis(1), buffer.fill(&mut near));
         assert!(idle.await.is_err());
         assert!(buffer.storage.is_empty());
-        assert_eq!(pool.0.lock().len(), 1);
+        assert_eq!(pool.free.lock().len(), 1);
         // The same storage serves the next read.
         tokio::io::AsyncWriteExt::write_all(&mut far, b"again").await.unwrap();
         assert_eq!(buffer.fill(&mut near).await.unwrap(), 5);
         assert_eq!(buffer.unparsed(), b"again");
-        assert!(pool.0.lock().is_empty());
+        assert!(pool.free.lock().is_empty());
     }
 }

@@ -83,7 +83,7 @@ impl Credentials {
     }
 
     /// Whether a client may connect.
-    pub async fn admit(self: &Arc<Self>, login: &Login) -> bool {
+    pub(crate) async fn admit(self: &Arc<Self>, login: &Login) -> bool {
         let (wanted, given) = if login.user.is_empty() {
             (self.token.as_ref(), &login.token)
         } else {
@@ -123,9 +123,9 @@ mod tests {
 
     use super::*;
     use crate::client::tests::{Client, Server, serve};
+    use crate::test_support::until;
     use crate::{ClientLimits, ServerInfo};
     use headwater_host::watched_files::{Watched, WatchedFile};
-    use headwater_transport::tests::until;
 
     fn login(user: &str, password: &str, token: &str) -> Login {
         Login { user: user.to_owned(), password: password.to_owned(), token: token.to_owned() }

@@ -21,6 +21,10 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 const CLOSE_PATIENCE: Duration = Duration::from_secs(5);
 /// Rejected clients that may hold a file descriptor while they read their error.
 const LINGERING_MAX: usize = 16;
+/// A cgroup is charged for socket buffers, up to 4 MiB for each slow reader. This keeps the backlog in the outbox, where
+/// it is counted. It does not limit the bytes in flight.
+#[cfg(target_os = "linux")]
+const UNSENT_BYTES_MAX: u32 = 64 << 10;
 
 /// Serves clients on `listener` until `shutdown`, then lets every connection write what waits, and returns.
 pub async fn run(listener: std::net::TcpListener, broker: Broker, shutdown: CancellationToken) {
@@ -41,7 +45,7 @@ pub async fn run(listener: std::net::TcpListener, broker: Broker, shutdown: Canc
     };
     let mut sessions = JoinSet::new();
     let cut_off = CancellationToken::new();
-    let pool = BufferPool::default();
+    let pool = BufferPool::new(&broker.inner.memory);
     loop {
         let accepted = tokio::select! {
             () = shutdown.cancelled() => break,
@@ -80,6 +84,10 @@ fn accept(
         tracing::debug!(%error, "client gone before it was served");
         return;
     }
+    #[cfg(target_os = "linux")]
+    if let Err(error) = socket2::SockRef::from(&stream).set_tcp_notsent_lowat(UNSENT_BYTES_MAX) {
+        tracing::debug!(%error, "the kernel does not limit unsent bytes");
+    }
     let conn = broker.connect(stream.peer_addr().ok(), cut_off.child_token());
     let (broker, pool, shutdown) = (broker.clone(), pool.clone(), shutdown.clone());
     match (conn, tls.zip(broker.tls())) {
@@ -101,7 +109,7 @@ fn accept(
             }
         },
         (None, _) => {
-            let linger = sessions.len() < broker.limits().connections_max.saturating_add(LINGERING_MAX);
+            let linger = sessions.len() < broker.inner.conns.lock().len() + LINGERING_MAX;
             sessions.spawn(async move {
                 // The client learns why if it still listens.
                 let _ = tokio::time::timeout(session::LINGER, refuse(stream, &broker, linger)).await;

@@ -2,6 +2,7 @@
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use headwater_protocol::connect::ConnectOptions;
@@ -15,11 +16,18 @@ use tokio_util::sync::CancellationToken;
 use super::buffer::{BufferPool, ReadBuffer};
 use super::credentials::{Credentials, Login};
 use super::writer;
-use crate::{Broker, ConnHandle, Inbound, RouteCache, Turn};
+use crate::route::Publisher;
+use crate::{Broker, ConnHandle, Inbound};
 use headwater_host::watched_files::Watched;
 
 /// A publisher pauses at most this long per read for a subscriber that lags.
 const CROWD_PAUSE_MAX: Duration = Duration::from_millis(10);
+/// Units of work before a session yields, however much its socket holds. An operation is one unit.
+const TURN_UNITS: usize = 8192;
+/// Bytes of input that count as one more unit.
+const UNIT_BYTES: usize = 256;
+/// Extra units for a JetStream API request, which may read a message or start a task.
+const API_UNITS: usize = 15;
 /// What a refused client still sends is read and dropped for this long.
 pub(super) const LINGER: Duration = Duration::from_millis(500);
 
@@ -31,10 +39,12 @@ struct Session {
     pedantic: bool,
     /// The client said that it knows headers.
     headers: bool,
-    routes: RouteCache,
-    turn: Turn,
+    publisher: Publisher,
+    /// Units of work since the session last yielded.
+    work: usize,
+    /// It has changed so many subscriptions that it must wait for the peers.
+    must_pace: bool,
     pings_unanswered: u32,
-    crowded: Option<ConnHandle>,
     in_messages: u64,
     in_bytes: u64,
     /// The current read had a SUB or UNSUB.
@@ -94,10 +104,10 @@ pub(super) async fn run(
         verbose: defaults.verbose,
         pedantic: defaults.pedantic,
         headers: defaults.headers,
-        routes: RouteCache::default(),
-        turn: Turn::default(),
+        publisher: Publisher::default(),
+        work: 0,
+        must_pace: false,
         pings_unanswered: 0,
-        crowded: None,
         in_messages: 0,
         in_bytes: 0,
         subscriptions_changed: false,
@@ -139,6 +149,12 @@ impl Session {
         let mut heard = true;
         loop {
             self.between_turns(&buffer).await;
+            if buffer.is_worth_parsing() {
+                if self.turn(&mut buffer).is_break() {
+                    return;
+                }
+                continue;
+            }
             let read = tokio::select! {
                 biased;
                 read = buffer.fill(from) => read,
@@ -204,13 +220,22 @@ impl Session {
 
     /// Waits where the node needs time before it reads on, and lets others have their turn.
     async fn between_turns(&mut self, buffer: &ReadBuffer) {
-        if let Some(room) = self.broker.jetstream().and_then(|js| js.backpressure(std::mem::take(&mut self.turn))) {
+        if let Some(room) =
+            self.broker.jetstream().and_then(|js| js.backpressure(std::mem::take(&mut self.publisher.turn)))
+        {
             room.await;
         }
-        if let Some(crowded) = self.crowded.take() {
-            // After that the publisher goes on, and the subscriber is closed if it never catches up.
-            let _ = timeout(CROWD_PAUSE_MAX, crowded.until_drained()).await;
-        } else if buffer.is_filled() {
+        if let Some(deferred) = self.publisher.deferred.take() {
+            let _delivered = deferred.await;
+        }
+        if std::mem::take(&mut self.must_pace) {
+            Box::pin(self.conn.0.router.inner.pace()).await;
+        }
+        if let Some(lagging) = self.publisher.lagging.take() {
+            lagging.wait(&self.broker.inner, CROWD_PAUSE_MAX).await;
+        }
+        if buffer.is_filled() || self.work >= TURN_UNITS {
+            self.work = 0;
             tokio::task::yield_now().await;
         }
     }
@@ -229,7 +254,7 @@ impl Session {
         ControlFlow::Continue(())
     }
 
-    /// Handles every whole operation that was received.
+    /// Handles the whole operations that were received, as many as fit in one turn.
     fn turn(&mut self, buffer: &mut ReadBuffer) -> ControlFlow<()> {
         let flow = self.parse(buffer);
         if std::mem::take(&mut self.subscriptions_changed) || self.in_messages > 0 {
@@ -243,7 +268,12 @@ impl Session {
     }
 
     fn parse(&mut self, buffer: &mut ReadBuffer) -> ControlFlow<()> {
-        while buffer.is_worth_parsing() {
+        let unpaced_bytes = self.conn.0.router.inner.unpaced_bytes.load(Ordering::Relaxed);
+        while buffer.is_worth_parsing()
+            && self.work < TURN_UNITS
+            && !self.must_pace
+            && self.publisher.deferred.is_none()
+        {
             let step = match decode::next(buffer.unparsed(), &self.wire) {
                 Ok(Step::Op { op, consumed }) => self.handle(op).map(|()| consumed),
                 Ok(Step::Need { total }) => {
@@ -256,6 +286,8 @@ impl Session {
                 Ok(consumed) => {
                     buffer.consume(consumed);
                     buffer.want(0);
+                    self.work += 1 + consumed / UNIT_BYTES;
+                    self.must_pace = self.subscriptions_changed && self.conn.0.router.inner.must_pace(unpaced_bytes);
                 }
                 Err(error) => return self.refuse(&error),
             }
@@ -324,9 +356,10 @@ impl Session {
             return;
         }
         self.confirm();
-        if let Some(crowded) = self.conn.0.router.publish_from(&mut self.turn, &self.conn, &mut self.routes, msg) {
-            self.crowded = Some(crowded);
+        if msg.subject.starts_with(b"$JS.API.") {
+            self.work += API_UNITS;
         }
+        self.conn.0.router.publish_from(&mut self.publisher, &self.conn, msg);
     }
 
     fn confirm(&self) {

@@ -6,6 +6,8 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use headwater_core::ids::{Account, StreamId};
+use headwater_core::memory::{Limit, Limits, MemoryBudget};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -14,25 +16,25 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::listener;
-use crate::{Broker, ClientLimits, ConnHandle, Inbound, JetStream, ServerInfo};
-use headwater_transport::tests::{listener as bind, until};
+use crate::test_support::{listener as bind, until};
+use crate::{Broker, ClientLimits, ConnHandle, Inbound, JetStream, ServerInfo, Turn};
 
 const PATIENCE: Duration = Duration::from_secs(10);
 const QUIET: &str = r#"CONNECT {"verbose":false,"pedantic":false,"headers":true,"no_responders":true,"protocol":1}"#;
 
 /// A broker with its client listener.
-pub struct Server {
-    pub broker: Broker,
-    pub addr: SocketAddr,
+pub(crate) struct Server {
+    pub(crate) broker: Broker,
+    pub(crate) addr: SocketAddr,
     stop: CancellationToken,
     task: JoinHandle<()>,
 }
 
-pub fn server_with(limits: ClientLimits) -> Server {
+pub(crate) fn server_with(limits: ClientLimits) -> Server {
     serve(ServerInfo { limits, ..ServerInfo::new("SID", "one") })
 }
 
-pub fn serve(info: ServerInfo) -> Server {
+pub(crate) fn serve(info: ServerInfo) -> Server {
     let (listener, addr) = bind();
     let broker = Broker::new(ServerInfo { port: addr.port(), ..info });
     let stop = CancellationToken::new();
@@ -40,33 +42,33 @@ pub fn serve(info: ServerInfo) -> Server {
     Server { broker, addr, stop, task }
 }
 
-pub fn server() -> Server {
+pub(crate) fn server() -> Server {
     server_with(ClientLimits::default())
 }
 
 /// A client that sees every byte.
-pub struct Client<S = TcpStream> {
+pub(crate) struct Client<S = TcpStream> {
     stream: S,
     seen: Vec<u8>,
 }
 
 impl Client {
     /// Connects and reads INFO.
-    pub async fn raw(server: &Server) -> (Client, String) {
+    pub(crate) async fn raw(server: &Server) -> (Client, String) {
         let stream = TcpStream::connect(server.addr).await.unwrap();
         let mut client = Client { stream, seen: Vec::new() };
         let info = client.line().await;
         (client, info)
     }
 
-    pub async fn with(server: &Server, connect: &str) -> Client {
+    pub(crate) async fn with(server: &Server, connect: &str) -> Client {
         let (mut client, _) = Client::raw(server).await;
         client.send(&format!("{connect}\r\n")).await;
         client
     }
 
     /// A usual client: quiet, with headers and no-responders, past its first PING.
-    pub async fn new(server: &Server) -> Client {
+    pub(crate) async fn new(server: &Server) -> Client {
         let mut client = Client::with(server, QUIET).await;
         client.send("PING\r\n").await;
         client.expect("PONG\r\n").await;
@@ -77,20 +79,20 @@ impl Client {
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
     /// Goes on over another stream, such as TLS over the first.
-    pub fn over(stream: S) -> Client<S> {
+    pub(crate) fn over(stream: S) -> Client<S> {
         Client { stream, seen: Vec::new() }
     }
 
-    pub fn into_stream(self) -> S {
+    pub(crate) fn into_stream(self) -> S {
         assert!(self.seen.is_empty(), "unread: {:?}", String::from_utf8_lossy(&self.seen));
         self.stream
     }
 
-    pub fn stream(&mut self) -> &mut S {
+    pub(crate) fn stream(&mut self) -> &mut S {
         &mut self.stream
     }
 
-    pub async fn send(&mut self, text: &str) {
+    pub(crate) async fn send(&mut self, text: &str) {
         self.stream.write_all(text.as_bytes()).await.unwrap();
     }
 
@@ -100,7 +102,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
         read.unwrap_or(0) > 0
     }
 
-    pub async fn line(&mut self) -> String {
+    pub(crate) async fn line(&mut self) -> String {
         loop {
             if let Some(end) = self.seen.windows(2).position(|pair| pair == b"\r\n") {
                 let line: Vec<u8> = self.seen.drain(..end + 2).collect();
@@ -111,7 +113,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
     }
 
     /// The next bytes must be these.
-    pub async fn expect(&mut self, text: &str) {
+    pub(crate) async fn expect(&mut self, text: &str) {
         while self.seen.len() < text.len() {
             assert!(self.more().await, "closed after {:?}, wanted {text:?}", String::from_utf8_lossy(&self.seen));
         }
@@ -120,13 +122,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
     }
 
     /// Nothing but the answer to a PING is there: everything else was received before.
-    pub async fn expect_nothing(&mut self) {
+    pub(crate) async fn expect_nothing(&mut self) {
         self.send("PING\r\n").await;
         self.expect("PONG\r\n").await;
     }
 
     /// What comes until the server closes must be exactly this.
-    pub async fn expect_end(&mut self, text: &str) {
+    pub(crate) async fn expect_end(&mut self, text: &str) {
         while self.more().await {}
         assert_eq!(String::from_utf8_lossy(&self.seen), text);
     }
@@ -416,8 +418,8 @@ async fn slow_consumers_are_closed_and_counted() {
 
 #[tokio::test]
 async fn limits_on_connections_and_subscriptions_hold() {
-    let few = ClientLimits { connections_max: 1, subscriptions_max: Some(1), ..ClientLimits::default() };
-    let server = server_with(few);
+    let few = Limits::default().with(Limit::Connections, 1).with(Limit::Subscriptions, 1);
+    let server = serve(ServerInfo { budget: MemoryBudget::new(u64::MAX, few), ..ServerInfo::new("SID", "one") });
     let mut client = Client::new(&server).await;
     client.send("SUB a 1\r\nSUB b 2\r\n").await;
     client.expect("-ERR 'maximum subscriptions exceeded'\r\n").await;
@@ -435,7 +437,7 @@ async fn shutdown_writes_what_waits_and_returns() {
     client.expect_nothing().await;
     for _ in 0..100 {
         let msg = Inbound { subject: b"a", reply: None, headers: b"", payload: b"bye" };
-        assert!(server.broker.publish(&msg));
+        assert!(server.broker.global.publish(&msg));
     }
     server.stop.cancel();
     client.expect_end(&"MSG a 1 3\r\nbye\r\n".repeat(100)).await;
@@ -450,17 +452,17 @@ async fn a_closed_client_leaves_no_interest() {
     let mut client = Client::new(&server).await;
     client.send("SUB a 1\r\nSUB b.> q 2\r\n").await;
     client.expect_nothing().await;
-    assert!(server.broker.has_interest(b"a") && server.broker.has_interest(b"b.c"));
+    assert!(server.broker.global.has_interest(b"a") && server.broker.global.has_interest(b"b.c"));
     drop(client);
     until("gone", || server.broker.stats().connections == 0).await;
-    assert!(!server.broker.has_interest(b"a") && !server.broker.has_interest(b"b.c"));
+    assert!(!server.broker.global.has_interest(b"a") && !server.broker.global.has_interest(b"b.c"));
     assert_eq!(server.broker.stats().subscriptions, 0);
 }
 
 /// Stores nothing, remembers everything.
 #[derive(Default)]
 struct Recorder {
-    stored: Mutex<Vec<(u64, String, bool)>>,
+    stored: Mutex<Vec<(StreamId, String, bool)>>,
     serviced: Mutex<Vec<String>>,
     turns: AtomicUsize,
     leaderless: AtomicBool,
@@ -472,7 +474,7 @@ fn text(bytes: &[u8]) -> String {
 }
 
 impl JetStream for Recorder {
-    fn service(&self, from: Option<&ConnHandle>, msg: &Inbound<'_>) -> bool {
+    fn service(&self, _: &mut Turn, _: &Account, from: Option<&ConnHandle>, msg: &Inbound<'_>) -> bool {
         self.serviced.lock().push(text(msg.subject));
         if msg.subject.ends_with(b"UNKNOWN") {
             return false;
@@ -482,7 +484,14 @@ impl JetStream for Recorder {
         }
         true
     }
-    fn publish(&self, from: Option<&ConnHandle>, stream: StreamId, msg: &Inbound<'_>) -> bool {
+    fn publish(
+        &self,
+        _: &mut Turn,
+        _: &Account,
+        from: Option<&ConnHandle>,
+        stream: StreamId,
+        msg: &Inbound<'_>,
+    ) -> bool {
         if self.leaderless.load(Ordering::Relaxed) {
             return false;
         }
@@ -497,7 +506,7 @@ impl JetStream for Recorder {
     fn turn_end(&self) {
         self.turns.fetch_add(1, Ordering::Relaxed);
     }
-    fn room(&self) -> Option<BoxFuture<'static, ()>> {
+    fn backpressure(&self, _: Turn) -> Option<BoxFuture<'static, ()>> {
         let full = self.full.swap(false, Ordering::Relaxed);
         full.then(|| Box::pin(sleep(Duration::from_millis(200))) as BoxFuture<'static, ()>)
     }
@@ -508,7 +517,7 @@ async fn streams_take_their_subjects_and_acks_go_straight_back() {
     let server = server();
     let js = Arc::new(Recorder::default());
     server.broker.set_jetstream(Arc::clone(&js) as Arc<dyn JetStream>);
-    server.broker.add_stream(7, &["orders.*".to_owned(), "a..b".to_owned()]);
+    server.broker.global.add_stream(StreamId::new(7), &["orders.*".to_owned(), "a..b".to_owned()]);
     let mut client = Client::new(&server).await;
     client.send("SUB _INBOX.me.* 1\r\n").await;
     for n in 1..=3 {
@@ -533,7 +542,7 @@ async fn streams_take_their_subjects_and_acks_go_straight_back() {
         client.line().await;
     }
     js.leaderless.store(false, Ordering::Relaxed);
-    server.broker.remove_stream(7);
+    server.broker.global.remove_stream(StreamId::new(7));
     client.send("PUB orders.x _INBOX.me.9 0\r\n\r\n").await;
     assert!(client.line().await.starts_with("HMSG _INBOX.me.9 1 "));
     assert_eq!(js.stored.lock().len(), 5);

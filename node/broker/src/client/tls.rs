@@ -251,7 +251,7 @@ mod tests {
         }
         // What waits for a client when the node stops reaches it.
         let last = crate::Inbound { subject: b"a", reply: None, headers: b"", payload: b"bye" };
-        assert!(server.broker.publish(&last));
+        assert!(server.broker.global.publish(&last));
         server.broker.close_clients();
         client.expect_end("MSG a 1 3\r\nbye\r\n").await;
         // Nobody gets in without TLS, or with a certificate that is not known.
@@ -259,7 +259,7 @@ mod tests {
         plain.send("CONNECT {}\r\nPING\r\n").await;
         plain.expect_end("-ERR 'Secure Connection - TLS Required'\r\n").await;
         assert!(connect(&server, &Authority::new().client(None)).await.is_err());
-        headwater_transport::tests::until("all gone", || server.broker.stats().connections == 0).await;
+        crate::test_support::until("all gone", || server.broker.stats().connections == 0).await;
     }
 
     #[tokio::test]

@@ -1,9 +1,16 @@
-//! Writes a connection's output: all that gathered since the last write leaves in one.
+//! Writes a connection's output in batches.
+
+use std::time::Duration;
 
 use tokio::io::{AsyncWrite, AsyncWriteExt as _};
-use tokio::time::timeout;
+use tokio::time::{Instant, MissedTickBehavior, interval_at, timeout};
 
 use crate::{ClientLimits, ConnHandle, Taken};
+
+/// How often a connection with nothing to write frees its spare buffer.
+const TRIM_INTERVAL: Duration = Duration::from_secs(1);
+/// Bytes written before other tasks run. As much as a fan-out can queue in one turn.
+const TURN_BYTES: usize = 8 << 20;
 
 /// Runs until the output is finished and written, the connection is stopped, or the client takes nothing any more.
 pub(super) async fn run(conn: ConnHandle, mut to: impl AsyncWrite + Unpin, limits: ClientLimits) {
@@ -12,6 +19,7 @@ pub(super) async fn run(conn: ConnHandle, mut to: impl AsyncWrite + Unpin, limit
         () = write_all(&conn, &mut to, &limits) => {}
         () = stopped.cancelled() => {}
     }
+    conn.0.out.discard();
     // Whoever still reads must not wait for more; the client may be gone already.
     let _ = timeout(limits.write_deadline, to.shutdown()).await;
     conn.close();
@@ -19,6 +27,9 @@ pub(super) async fn run(conn: ConnHandle, mut to: impl AsyncWrite + Unpin, limit
 
 async fn write_all(conn: &ConnHandle, to: &mut (impl AsyncWrite + Unpin), limits: &ClientLimits) {
     let mut batch = Vec::new();
+    let mut trims = interval_at(Instant::now() + TRIM_INTERVAL, TRIM_INTERVAL);
+    trims.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut turn_bytes = 0;
     loop {
         match conn.take_output(&mut batch) {
             Taken::Bytes => {}
@@ -26,7 +37,20 @@ async fn write_all(conn: &ConnHandle, to: &mut (impl AsyncWrite + Unpin), limits
                 conn.output_woken().await;
                 continue;
             }
+            Taken::Spare => {
+                tokio::select! {
+                    biased;
+                    () = conn.output_woken() => {}
+                    _ = trims.tick() => conn.0.out.trim(),
+                }
+                continue;
+            }
             Taken::End => return,
+        }
+        turn_bytes += batch.len();
+        if turn_bytes > TURN_BYTES {
+            turn_bytes = 0;
+            tokio::task::yield_now().await;
         }
         let mut written = 0;
         while written < batch.len() {

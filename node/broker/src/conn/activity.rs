@@ -30,8 +30,7 @@ impl Conn {
         self.activity.lock().close_reason.get_or_insert(reason);
     }
 
-    pub(super) fn note_write(&self) {
-        let messages = self.out.lock().messages;
+    pub(super) fn note_write(&self, messages: u64) {
         let mut activity = self.activity.lock();
         if std::mem::replace(&mut activity.messages_written, messages) != messages {
             activity.last = Some(Instant::now());
@@ -41,21 +40,21 @@ impl Conn {
 
 impl ConnHandle {
     /// Records why the connection ends, as `/connz` names it; the first reason counts.
-    pub fn closing(&self, reason: &'static str) {
+    pub(crate) fn closing(&self, reason: &'static str) {
         self.0.closing(reason);
     }
 
-    pub fn note_activity(&self) {
+    pub(crate) fn note_activity(&self) {
         self.0.activity.lock().last = Some(Instant::now());
     }
 
     /// CONNECT answers INFO, which gives the first estimate of the round trip.
-    pub fn note_connect(&self) {
+    pub(crate) fn note_connect(&self) {
         self.0.activity.lock().rtt.get_or_insert_with(|| self.0.started.elapsed());
     }
 
     /// Sends a PING and times its PONG.
-    pub fn ping(&self) {
+    pub(crate) fn ping(&self) {
         let mut activity = self.0.activity.lock();
         if !std::mem::replace(&mut activity.awaits_pong, true) {
             activity.pinged = Some(Instant::now());
@@ -64,7 +63,7 @@ impl ConnHandle {
         self.send_control(encode::ping);
     }
 
-    pub fn note_pong(&self) {
+    pub(crate) fn note_pong(&self) {
         let mut activity = self.0.activity.lock();
         if std::mem::take(&mut activity.awaits_pong) {
             activity.rtt = activity.pinged.map(|at| at.elapsed());

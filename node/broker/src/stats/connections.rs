@@ -12,11 +12,14 @@ use headwater_protocol::rfc3339::ApiTime;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
+use super::subscriptions::{PageSpace, subscriptions_of};
 use super::{Paging, uptime};
 use crate::conn::{ClientNames, Conn};
 use crate::subscription::SubscriptionDetail;
 use crate::{Broker, ConnHandle};
 
+/// About the size of one listed connection.
+const CONNECTION_BYTES: usize = 512;
 const CLOSED_MAX: usize = 1024;
 /// A closed connection keeps as many of its subscriptions as fit in this.
 const CLOSED_SUBSCRIPTION_BYTES_MAX: usize = 4096;
@@ -113,7 +116,7 @@ impl Snapshot {
         let activity = *conn.activity.lock();
         let client = conn.client.lock().clone();
         let user = conn.login.lock().as_ref().map(|login| login.user().to_owned()).unwrap_or_default();
-        let subscriptions = conn.subscriptions.lock().len();
+        let subscriptions = conn.subscriptions.load(Relaxed);
         let pending_bytes = conn.out.pending_bytes();
         let out = conn.out.lock();
         Self {
@@ -142,7 +145,7 @@ impl Snapshot {
         ApiTime::from_ns(self.started_ns.saturating_add(since))
     }
 
-    fn describe(&self, open: Option<&Arc<Conn>>, selection: &ConnSelection) -> Value {
+    fn describe(&self, open: Option<&Arc<Conn>>, selection: &ConnSelection, space: &mut PageSpace) -> Value {
         let mut out = json!({
             "cid": self.cid,
             "kind": "Client",
@@ -178,7 +181,7 @@ impl Snapshot {
             }
         }
         if selection.subs != Subs::Count && self.subscriptions > 0 {
-            let mut list = open.map_or_else(|| self.last_subscriptions.clone(), |conn| subscriptions_of(conn));
+            let mut list = open.map_or_else(|| self.last_subscriptions.clone(), |conn| subscriptions_of(conn, space));
             list.sort_unstable();
             if selection.subs == Subs::Detail {
                 out["subscriptions_list_detail"] = json!(list);
@@ -190,14 +193,9 @@ impl Snapshot {
     }
 }
 
-fn subscriptions_of(conn: &Conn) -> Vec<SubscriptionDetail> {
-    let all: Vec<_> = conn.subscriptions.lock().values().cloned().collect();
-    all.iter().map(|subscription| subscription.detail()).collect()
-}
-
 impl Broker {
     /// Adds a connection to the closed list. Call it before [`Broker::disconnect`] drops its subscriptions.
-    pub fn record_closed(&self, conn: &ConnHandle) {
+    pub(crate) fn record_closed(&self, conn: &ConnHandle) {
         let conn = &conn.0;
         let mut snapshot = Snapshot::of(conn, Instant::now());
         snapshot.close_reason = conn.activity.lock().close_reason.or(Some("Server Shutdown"));
@@ -206,7 +204,8 @@ impl Broker {
             bytes += detail.memory_bytes();
             bytes <= CLOSED_SUBSCRIPTION_BYTES_MAX
         };
-        snapshot.last_subscriptions = conn.subscriptions.lock().values().map(|s| s.detail()).take_while(fits).collect();
+        snapshot.last_subscriptions =
+            conn.router.inner.interest.lock().subscriptions_of(conn).map(|s| s.detail()).take_while(fits).collect();
         let mut closed = self.inner.retired.closed.0.lock();
         if closed.len() == CLOSED_MAX {
             closed.pop_front();
@@ -231,9 +230,13 @@ impl Broker {
             .collect();
         found.sort_unstable_by(|a, b| selection.order.map_or(Ordering::Equal, |by| by.0(a, b)).then(a.cid.cmp(&b.cid)));
         let mut connections = Vec::new();
+        let mut space = PageSpace::new(self);
         for snapshot in selection.paging.of(&found) {
+            if !space.take(CONNECTION_BYTES) {
+                break;
+            }
             let conn = open.get(&snapshot.cid);
-            connections.push(snapshot.describe(conn, selection));
+            connections.push(snapshot.describe(conn, selection, &mut space));
             if let Some(conn) = conn {
                 ConnHandle(Arc::clone(conn)).refresh_rtt();
             }
@@ -251,7 +254,7 @@ impl Broker {
     }
 
     #[cfg(test)]
-    pub fn connz(&self) -> Value {
+    pub(crate) fn connz(&self) -> Value {
         self.list_connections(&ConnSelection::default())
     }
 }

@@ -1,38 +1,99 @@
-//! Subscription lists for `/subsz` and `/routez`.
+//! Subscription lists for `/subsz`, `/connz` and `/routez`.
+//!
+//! They are built beside the data thread. Every publish needs the interest lock, so it is held for one slice at a time.
 
+use std::ops::Bound::{self, Excluded, Included, Unbounded};
 use std::sync::Arc;
 
 use headwater_protocol::subject;
+use headwater_transport::NodeId;
+use parking_lot::MutexGuard;
 
 use super::Paging;
-use crate::Broker;
-use crate::interest::Taker;
-use crate::subscription::{Subscription, SubscriptionDetail};
-use headwater_transport::NodeId;
+use crate::conn::Conn;
+use crate::interest::Interest;
+use crate::peer_wire::InterestKey;
+use crate::subscription::{Subscription, SubscriptionDetail, SubscriptionKey};
+use crate::{Broker, Router};
+
+const SLICE: usize = 256;
+
+/// The memory left for one monitoring page. Its lists end when that is used up; its counts stay exact.
+pub(super) struct PageSpace(usize);
+
+impl PageSpace {
+    pub(super) fn new(broker: &Broker) -> Self {
+        Self(broker.inner.memory.page_bytes_max())
+    }
+
+    /// Whether an item of `bytes` fits: as itself, as a JSON object and as text.
+    pub(super) fn take(&mut self, bytes: usize) -> bool {
+        const JSON_OBJECT_BYTES: usize = 512;
+        self.0 = self.0.saturating_sub(JSON_OBJECT_BYTES + 4 * bytes);
+        self.0 > 0
+    }
+}
 
 impl Broker {
     /// How many client subscriptions match the subject `test` (all, without one), and one page of them.
     pub fn list_subscriptions(&self, test: Option<&str>, paging: Paging) -> (usize, Vec<SubscriptionDetail>) {
-        // Matching and formatting happen outside the lock, which every publish needs.
-        let mut all: Vec<Arc<Subscription>> =
-            self.global.inner.interest.lock().clients.iter().flatten().cloned().collect();
-        if let Some(test) = test {
-            all.retain(|subscription| subject::matches(&subscription.filter, test.as_bytes()));
+        let (mut total, mut space) = (0, PageSpace::new(self));
+        let mut matching = subscriptions(&self.global, Unbounded)
+            .filter(|subscription| test.is_none_or(|test| subject::matches(&subscription.filter, test.as_bytes())))
+            .inspect(|_| total += 1);
+        let page = details(matching.by_ref().skip(paging.offset).take(paging.limit), &mut space);
+        if test.is_none() {
+            return (self.global.inner.interest.lock().clients.len(), page);
         }
-        (all.len(), paging.of(&all).map(|subscription| subscription.detail()).collect())
+        matching.for_each(drop);
+        (total, page)
     }
 
     /// The subjects and queue groups that a peer's clients subscribe to, sorted.
     pub fn peer_subscriptions(&self, node: NodeId) -> Vec<(String, Option<String>)> {
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-        let mut found = Vec::new();
-        self.global.inner.interest.lock().index.for_each(|filter, queue, taker| {
-            if *taker == Taker::Peer(node) {
-                found.push((text(filter), queue.map(text)));
-            }
+        let mut space = PageSpace::new(self);
+        let keys = in_slices(&self.global, |interest, last: Option<&InterestKey>| {
+            let rest =
+                interest.peers.wants(node).map(|wants| wants.range((last.map_or(Unbounded, Excluded), Unbounded)));
+            rest.into_iter().flatten().take(SLICE).cloned().collect()
         });
-        found.sort_unstable();
-        found.dedup();
-        found
+        keys.take_while(|key| space.take(key.filter.len() + key.queue.as_deref().map_or(0, <[u8]>::len)))
+            .map(|key| (text(&key.filter), key.queue.as_deref().map(text)))
+            .collect()
     }
+}
+
+pub(super) fn subscriptions_of(conn: &Conn, space: &mut PageSpace) -> Vec<SubscriptionDetail> {
+    let all = subscriptions(&conn.router, Included(SubscriptionKey::new(conn.id, b"")));
+    // Half of the space is left for the connections that follow.
+    let mut own = PageSpace(space.0 / 2);
+    space.0 -= own.0;
+    let list = details(all.take_while(|subscription| subscription.key.conn == conn.id), &mut own);
+    space.0 += own.0;
+    list
+}
+
+fn details(all: impl Iterator<Item = Arc<Subscription>>, space: &mut PageSpace) -> Vec<SubscriptionDetail> {
+    all.map(|subscription| subscription.detail()).take_while(|detail| space.take(detail.memory_bytes())).collect()
+}
+
+fn subscriptions(router: &Router, start: Bound<SubscriptionKey>) -> impl Iterator<Item = Arc<Subscription>> {
+    in_slices(router, move |interest, last: Option<&Arc<Subscription>>| {
+        let start = last.map_or(start.as_ref(), |last| Excluded(&last.key));
+        interest.clients.range((start, Unbounded)).take(SLICE).map(|(_, found)| Arc::clone(found)).collect()
+    })
+}
+
+/// Chains the slices that `after` returns, each for the last item of the one before.
+fn in_slices<T: Clone>(router: &Router, after: impl Fn(&Interest, Option<&T>) -> Vec<T>) -> impl Iterator<Item = T> {
+    let mut last = None;
+    let next_slice = move || {
+        let interest = router.inner.interest.lock();
+        let slice = after(&interest, last.as_ref());
+        MutexGuard::unlock_fair(interest);
+        last = Some(slice.last()?.clone());
+        Some(slice)
+    };
+    std::iter::from_fn(next_slice).flatten()
 }

@@ -173,3 +173,39 @@ fn counted_interest_tells_only_first_and_last() {
     assert!(list.has_interest(b"y"));
     assert_eq!(list.len(), 1);
 }
+
+#[test]
+fn removing_the_last_filter_leaves_no_trie_nodes() {
+    let deep = "a.".repeat(2000) + "*";
+    let filters = ["a.*", "a.*.c.>", ">", "a.b", &deep].map(str::as_bytes);
+    let mut map = FilterMap::default();
+    for filter in filters {
+        map.get_or_insert_with(filter, || filter.len()).unwrap();
+    }
+    assert_eq!(map.remove(b"a.*.c"), None);
+    for filter in filters {
+        assert!(!map.is_empty());
+        assert_eq!(map.remove(filter), Some(filter.len()));
+    }
+    assert!(map.is_empty());
+}
+
+#[test]
+fn a_sorted_list_behaves_like_a_set() {
+    let (mut list, mut set) = (SortedList::default(), std::collections::BTreeSet::new());
+    let toggles = (0..20_000).map(|step| (crate::hash::mix64(step, 1) % 8_000, true));
+    for (step, (item, may_insert)) in toggles.chain((0..8_000).map(|item| (item, false))).enumerate() {
+        let removed = set.remove(&item);
+        assert_eq!(list.remove(&item), removed);
+        if !removed && may_insert {
+            set.insert(item);
+            list.insert(item);
+        }
+        assert_eq!(list.len(), set.len());
+        if step % 200 == 0 {
+            assert!(list.after(|other| *other < item).eq(set.range(item..)));
+            assert_eq!(list.get(step / 5), set.iter().nth(step / 5));
+        }
+    }
+    assert_eq!(list.after(|_| false).next(), None);
+}

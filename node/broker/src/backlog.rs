@@ -1,0 +1,163 @@
+//! Messages whose fan-out did not fit in one turn.
+//!
+//! A later message waits behind them only if it matches one of the same filters. So every subscription gets its
+//! messages in order, and other subjects are not delayed.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use headwater_core::table::Map;
+use smallvec::SmallVec;
+use tokio::sync::oneshot;
+
+use crate::Inbound;
+use crate::fanout::{Cursor, Envelope, Fanout, Outcome, Source};
+use crate::interest::Interest;
+use crate::memory::{Held, Use};
+use crate::route::Lagging;
+use crate::router::Routes;
+
+/// Units of [`Fanout`] work in one turn: about 2 ms, or 8 MiB of output.
+pub(crate) const TURN_UNITS: usize = 32 << 10;
+/// Units for matching a queued message again.
+const RESUME_UNITS: usize = 8;
+/// How long a turn waits for subscribers to read while the node is short of memory for output.
+const DRAIN_TIMEOUT: Duration = Duration::from_millis(50);
+
+pub(crate) struct Backlog {
+    /// Units that publishers may still spend on large fan-outs. Each turn of the backlog's task renews it.
+    pub(crate) credit: usize,
+    messages: VecDeque<Queued>,
+    /// The number of queued messages that match each filter.
+    filters: Map<u64, usize>,
+    dropped: u64,
+}
+
+impl Default for Backlog {
+    fn default() -> Self {
+        Self { credit: TURN_UNITS, messages: VecDeque::new(), filters: Map::default(), dropped: 0 }
+    }
+}
+
+struct Queued {
+    /// Destination, queue groups, subject, headers and payload.
+    parts: [Box<[u8]>; 5],
+    reply: Option<Box<[u8]>>,
+    source: Source,
+    serial_end: u64,
+    cursor: Cursor,
+    filters: SmallVec<[u64; 2]>,
+    /// Dropping it resumes the publisher's session.
+    _done: Option<oneshot::Sender<()>>,
+    _memory: Held,
+}
+
+impl Backlog {
+    /// Whether a queued message matches this filter.
+    pub(crate) fn blocks(&self, filter: u64) -> bool {
+        !self.filters.is_empty() && self.filters.contains_key(&filter)
+    }
+
+    fn finish(&mut self, queued: &Queued) {
+        for filter in &queued.filters {
+            match self.filters.get_mut(filter) {
+                Some(count @ 2..) => *count -= 1,
+                _ => {
+                    self.filters.remove(filter);
+                }
+            }
+        }
+    }
+}
+
+impl Routes {
+    /// Queues the rest of a fan-out. A client must wait for the returned receiver before it publishes again. Other
+    /// sources cannot wait, so their messages are dropped when the backlog is full, as for a slow subscriber.
+    pub(crate) fn defer(
+        self: &Arc<Self>,
+        interest: &mut Interest,
+        envelope: Envelope<'_>,
+        cursor: Cursor,
+        outcome: &mut Outcome,
+    ) -> Option<oneshot::Receiver<()>> {
+        let Envelope { to, msg, source, queues } = envelope;
+        let (backlog, memory) = (&mut interest.backlog, &self.node.memory);
+        let (done, wait) = matches!(source, Source::Client { .. }).then(oneshot::channel).unzip();
+        let (waiting, share) = (memory.used(Use::Backlog), memory.share(Use::Backlog));
+        if backlog.messages.is_empty() {
+            self.node.runtime.spawn(Arc::clone(self).drain_backlog());
+        } else if done.is_none() && waiting >= share {
+            backlog.dropped += 1;
+            if backlog.dropped.is_power_of_two() {
+                tracing::warn!(total = backlog.dropped, "messages were dropped: their fan-out cannot keep up");
+            }
+            return None;
+        }
+        let hits = interest.index.filters.matches(to);
+        let filters: SmallVec<_> = hits.iter().filter(|all| !all.has_only_streams()).map(|all| all.id).collect();
+        for filter in &filters {
+            *backlog.filters.get_or_insert_with(*filter, || 0) += 1;
+        }
+        backlog.messages.push_back(Queued {
+            parts: [to, queues, msg.subject, msg.headers, msg.payload].map(Box::from),
+            reply: msg.reply.map(Box::from),
+            source,
+            serial_end: interest.index.inserted,
+            cursor,
+            filters,
+            _done: done,
+            _memory: memory.hold(Use::Backlog, 2 * size_of::<Queued>() + to.len() + queues.len() + msg.size()),
+        });
+        outcome.reach.any = true;
+        outcome.reach.pending_bytes = outcome.reach.pending_bytes.max(waiting);
+        outcome.reach.crowded |= waiting > share / 4;
+        wait
+    }
+
+    async fn drain_backlog(self: Arc<Self>) {
+        loop {
+            tokio::task::yield_now().await;
+            let mut outcome = Outcome::default();
+            if !self.backlog_turn(&mut outcome) {
+                return;
+            }
+            if let Some(lagging @ Lagging::Client(_)) = outcome.lagging
+                && self.node.memory.is_tight()
+            {
+                lagging.wait(&self.node, DRAIN_TIMEOUT).await;
+            }
+        }
+    }
+
+    /// Returns whether messages are left.
+    fn backlog_turn(self: &Arc<Self>, outcome: &mut Outcome) -> bool {
+        let interest = &mut *self.interest.lock();
+        interest.backlog.credit = TURN_UNITS;
+        let mut budget = TURN_UNITS;
+        while budget > RESUME_UNITS
+            && let Some(mut queued) = interest.backlog.messages.pop_front()
+        {
+            budget -= RESUME_UNITS;
+            let [to, queues, subject, headers, payload] = &queued.parts;
+            let msg = &Inbound { subject, reply: queued.reply.as_deref(), headers, payload };
+            let envelope = Envelope { to, msg, source: queued.source, queues };
+            let mut hits = interest.index.filters.matches(to);
+            hits.sort_unstable_by_key(|all| all.id);
+            let fanout = Fanout::new(&self.node, &interest.peers, envelope, queued.serial_end, &mut budget, outcome);
+            match fanout.run(&hits, &queued.cursor) {
+                Some(cursor) => {
+                    queued.cursor = cursor;
+                    interest.backlog.messages.push_front(queued);
+                }
+                None => interest.backlog.finish(&queued),
+            }
+            drop(hits);
+            self.remove_ended(interest, outcome);
+        }
+        if interest.backlog.messages.is_empty() {
+            interest.backlog.messages.shrink_to_fit();
+        }
+        !interest.backlog.messages.is_empty()
+    }
+}

@@ -1,0 +1,43 @@
+//! Closes the slowest clients when the output of all clients exceeds its share of memory.
+
+use std::collections::BinaryHeap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use crate::Inner;
+use crate::conn::SLOW_PENDING;
+use crate::memory::Use;
+
+/// Healthy clients get this long to read a burst.
+const GRACE: Duration = Duration::from_millis(20);
+
+impl Inner {
+    pub(crate) fn schedule_eviction(self: &Arc<Self>) {
+        if !self.evicting.swap(true, Relaxed) {
+            self.runtime.spawn(Arc::clone(self).evict());
+        }
+    }
+
+    async fn evict(self: Arc<Self>) {
+        tokio::time::sleep(GRACE).await;
+        let conns = self.all_conns();
+        let mut largest = BinaryHeap::new();
+        for (at, conn) in conns.iter().enumerate() {
+            conn.out.trim();
+            largest.push((conn.out.pending_bytes(), at));
+            tokio::task::consume_budget().await;
+        }
+        // Stopping just below the share would start the next scan at once.
+        while self.memory.used(Use::Output) > self.memory.share(Use::Output) / 8 * 7
+            && let Some((1.., at)) = largest.pop()
+        {
+            if conns[at].out.pending_bytes() > 0 {
+                conns[at].out.discard();
+                conns[at].slow(SLOW_PENDING);
+            }
+            tokio::task::consume_budget().await;
+        }
+        self.evicting.store(false, Relaxed);
+    }
+}

@@ -1,0 +1,254 @@
+//! Delivers one message to the clients and peers that subscribe to it. A large fan-out can stop and resume.
+
+use std::ops::{Bound, ControlFlow};
+use std::sync::Arc;
+
+use headwater_transport::{Kind, NodeId};
+use smallvec::SmallVec;
+
+use crate::interest::index::{Group, Subscribers};
+use crate::peers::Peers;
+use crate::route::{Lagging, Reach};
+use crate::subscription::Subscription;
+use crate::{ConnHandle, Inbound, Inner, peer_wire};
+
+/// A unit of work is one small delivery, or copying this many bytes: about 50 ns.
+const UNIT_BYTES: usize = 256;
+/// Extra units for choosing a queue group's member.
+const QUEUE_UNITS: usize = 4;
+/// Extra units for removing a subscription that has reached its maximum.
+const REMOVAL_UNITS: usize = 64;
+/// The wire format counts a message's queue groups in one byte.
+const ROUTED_QUEUES_MAX: usize = 255;
+
+/// Who published a message.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Source {
+    /// `muted` is its connection if it has turned echo off.
+    Client {
+        muted: Option<u64>,
+    },
+    Node,
+    /// The peer has chosen which subscribers this node serves.
+    Peer {
+        plain: bool,
+    },
+}
+
+/// A message and where it goes.
+#[derive(Clone, Copy)]
+pub(crate) struct Envelope<'a> {
+    pub(crate) to: &'a [u8],
+    pub(crate) msg: &'a Inbound<'a>,
+    pub(crate) source: Source,
+    /// The queue groups that a peer chose, in wire format.
+    pub(crate) queues: &'a [u8],
+}
+
+/// Where a fan-out continues. It holds keys, so it stays valid while subscriptions come and go.
+pub(crate) enum Cursor {
+    Start,
+    Plain { filter: u64, next: Arc<Subscription> },
+    Queue(Box<[u8]>),
+}
+
+/// What a fan-out has done.
+#[derive(Default)]
+pub(crate) struct Outcome {
+    pub(crate) reach: Reach,
+    pub(crate) lagging: Option<Lagging>,
+    /// Subscriptions that have reached their maximum.
+    pub(crate) ended: Vec<Arc<Subscription>>,
+}
+
+/// What one peer is asked to deliver.
+struct PeerShare<'a> {
+    node: NodeId,
+    plain: bool,
+    queues: Vec<&'a [u8]>,
+}
+
+/// One slice of a fan-out, under the interest lock.
+pub(crate) struct Fanout<'a> {
+    node: &'a Inner,
+    peers: &'a Peers,
+    envelope: Envelope<'a>,
+    /// Subscriptions from this serial on began after the message was published.
+    serial_end: u64,
+    /// Units of work left.
+    budget: &'a mut usize,
+    outcome: &'a mut Outcome,
+    shares: SmallVec<[PeerShare<'a>; 2]>,
+}
+
+impl<'a> Fanout<'a> {
+    pub(crate) fn new(
+        node: &'a Inner,
+        peers: &'a Peers,
+        envelope: Envelope<'a>,
+        serial_end: u64,
+        budget: &'a mut usize,
+        outcome: &'a mut Outcome,
+    ) -> Self {
+        Self { node, peers, envelope, serial_end, budget, outcome, shares: SmallVec::new() }
+    }
+
+    /// Delivers until the budget is spent, and returns where to continue. To resume, `hits` must be sorted by id.
+    pub(crate) fn run<S: AsRef<Subscribers>>(mut self, hits: &[&'a S], from: &Cursor) -> Option<Cursor> {
+        let hits = hits.iter().map(|all| S::as_ref(all));
+        let stopped = self.serve_plain(hits.clone(), from).break_value();
+        let stopped = stopped.or_else(|| self.serve_queues(&hits, from).break_value());
+        // Sent before the lock is released, so that no change of interest overtakes the message.
+        self.send_shares();
+        stopped
+    }
+
+    fn serve_plain(
+        &mut self,
+        hits: impl Iterator<Item = &'a Subscribers> + Clone,
+        from: &Cursor,
+    ) -> ControlFlow<Cursor> {
+        let (first_filter, next) = match (from, self.envelope.source) {
+            (Cursor::Queue(_), _) | (_, Source::Peer { plain: false }) => return ControlFlow::Continue(()),
+            (Cursor::Plain { filter, next }, _) => (*filter, Some(next)),
+            (Cursor::Start, Source::Peer { .. }) => (0, None),
+            (Cursor::Start, _) => {
+                let peers = self.peers;
+                hits.clone().flat_map(|all| peers.reachable(&all.plain)).for_each(|node| self.share(node).plain = true);
+                (0, None)
+            }
+        };
+        for all in hits.filter(|all| all.id >= first_filter) {
+            let next = next.filter(|_| all.id == first_filter);
+            for subscription in all.plain.clients.after(|served| next.is_some_and(|next| served < next)) {
+                if *self.budget == 0 {
+                    return ControlFlow::Break(Cursor::Plain { filter: all.id, next: Arc::clone(subscription) });
+                }
+                self.spend(1);
+                if subscription.serial < self.serial_end {
+                    self.serve(subscription);
+                }
+            }
+        }
+        ControlFlow::Continue(())
+    }
+
+    fn serve_queues(
+        &mut self,
+        hits: &(impl Iterator<Item = &'a Subscribers> + Clone),
+        from: &Cursor,
+    ) -> ControlFlow<Cursor> {
+        if hits.clone().all(|all| all.queues.is_empty()) {
+            return ControlFlow::Continue(());
+        }
+        let first = if let Cursor::Queue(name) = from { Some(&**name) } else { None };
+        if matches!(self.envelope.source, Source::Peer { .. }) {
+            let names = peer_wire::queue_names(self.envelope.queues);
+            return names
+                .skip_while(|name| first.is_some_and(|first| first != *name))
+                .try_for_each(|name| self.serve_queue(hits.clone(), name));
+        }
+        let mut start = first.map_or(Bound::Unbounded, Bound::Included);
+        loop {
+            let firsts = hits.clone().filter_map(|all| all.queues.range::<[u8], _>((start, Bound::Unbounded)).next());
+            let Some(name) = firsts.map(|(name, _)| &**name).min() else { return ControlFlow::Continue(()) };
+            self.serve_queue(hits.clone(), name)?;
+            start = Bound::Excluded(name);
+        }
+    }
+
+    /// Serves one member of a queue group, which may span several filters.
+    fn serve_queue(&mut self, hits: impl Iterator<Item = &'a Subscribers>, name: &'a [u8]) -> ControlFlow<Cursor> {
+        if *self.budget == 0 {
+            return ControlFlow::Break(Cursor::Queue(name.into()));
+        }
+        self.spend(QUEUE_UNITS);
+        let groups: SmallVec<[&Group; 4]> = hits.filter_map(|all| all.group(Some(name))).collect();
+        let locals = groups.iter().map(|group| group.clients.len()).sum();
+        let peers = self.peers;
+        let remotes = || groups.iter().flat_map(|group| peers.reachable(group));
+        let source = self.envelope.source;
+        // All of a push consumer's messages start at its leader: preferring local members would starve the others.
+        let pick = self.node.random(if source == Source::Node { locals + remotes().count() } else { locals });
+        if !(pick < locals && self.serve_member(&groups, pick))
+            && !matches!(source, Source::Peer { .. })
+            && let Some(node) = remotes().nth(self.node.random(remotes().count()))
+        {
+            self.share(node).queues.push(name);
+        }
+        ControlFlow::Continue(())
+    }
+
+    /// Serves the local member at `position`, or the next one that takes the message.
+    fn serve_member(&mut self, groups: &[&Group], mut position: usize) -> bool {
+        for group in groups.iter().chain(groups) {
+            let mut next = group.clients.get(position);
+            position = position.saturating_sub(group.clients.len());
+            while let Some(member) = next {
+                if self.serve(member) {
+                    return true;
+                }
+                // Its connection is muted or closing, and may have millions of other members.
+                self.spend(QUEUE_UNITS);
+                next = group.clients.after(|other| other.key.conn <= member.key.conn).next();
+            }
+        }
+        false
+    }
+
+    fn serve(&mut self, subscription: &Arc<Subscription>) -> bool {
+        let (conn, msg) = (&subscription.conn, self.envelope.msg);
+        if self.envelope.source == (Source::Client { muted: Some(conn.id) }) {
+            return false;
+        }
+        let Some(is_last) = subscription.claim() else { return false };
+        if is_last {
+            self.spend(REMOVAL_UNITS);
+            self.outcome.ended.push(Arc::clone(subscription));
+        }
+        let Some(waiting) = conn.deliver(subscription, msg) else { return false };
+        self.spend(msg.size() / UNIT_BYTES);
+        self.reached(waiting, conn.out.is_crowded(waiting), || Lagging::Client(ConnHandle(Arc::clone(conn))));
+        true
+    }
+
+    fn share(&mut self, node: NodeId) -> &mut PeerShare<'a> {
+        let at = self.shares.iter().position(|share| share.node == node).unwrap_or_else(|| {
+            self.shares.push(PeerShare { node, plain: false, queues: Vec::new() });
+            self.shares.len() - 1
+        });
+        &mut self.shares[at]
+    }
+
+    fn send_shares(&mut self) {
+        let Some(transport) = self.node.transport.get().filter(|_| !self.shares.is_empty()) else { return };
+        let Envelope { to, msg, .. } = self.envelope;
+        let body = peer_wire::routed_body(msg);
+        while let Some(PeerShare { node, plain, queues }) = self.shares.pop() {
+            let mut lists = queues.chunks(ROUTED_QUEUES_MAX);
+            let first = (plain, lists.next().unwrap_or_default());
+            for (plain, queues) in std::iter::once(first).chain(lists.map(|queues| (false, queues))) {
+                self.spend(QUEUE_UNITS + msg.size() / UNIT_BYTES);
+                let parts = [peer_wire::routed_head(to, plain, queues, msg), body.clone()];
+                if transport.send(node, Kind::Routed, &parts).is_ok() {
+                    let waiting = transport.queued_bytes(node);
+                    self.reached(waiting, transport.is_crowded(waiting), || Lagging::Peer(node));
+                }
+            }
+        }
+    }
+
+    fn reached(&mut self, waiting: usize, is_crowded: bool, receiver: impl FnOnce() -> Lagging) {
+        let Outcome { reach, lagging, .. } = &mut *self.outcome;
+        reach.any = true;
+        reach.pending_bytes = reach.pending_bytes.max(waiting);
+        if is_crowded {
+            reach.crowded = true;
+            lagging.get_or_insert_with(receiver);
+        }
+    }
+
+    fn spend(&mut self, units: usize) {
+        *self.budget = self.budget.saturating_sub(units);
+    }
+}
