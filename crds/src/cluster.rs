@@ -8,12 +8,14 @@ use kube::{CustomResource, KubeSchema};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+mod limits;
 mod managed;
 mod overrides;
 mod revision;
 mod status;
 mod topology;
 
+pub use limits::CountLimits;
 pub use managed::{
     AuthSource, ImagePullPolicy, NetworkPolicySettings, NodeConfig, Quantity, QuantityError, RawObject, Resources,
     Rollout, RolloutStrategy, SecretName, TlsSource, Toleration, VolumeSettings,

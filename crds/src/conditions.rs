@@ -135,6 +135,17 @@ words! {
 }
 
 words! {
+    /// Types of the conditions that only warn. Each is present only when true.
+    #[non_exhaustive]
+    Warning {
+        /// A node is near its memory limit, and what would need more memory is rejected.
+        MemoryPressure,
+        /// The stream's `maxBytes` exceeds the volume of one of its nodes.
+        VolumeTooSmall,
+    }
+}
+
+words! {
     /// Reasons of a Stream's conditions.
     Reason {
         // Ready

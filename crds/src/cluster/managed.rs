@@ -263,6 +263,10 @@ pub struct NodeConfig {
     /// What the nodes rebalance automatically: `All` (leaders and replicas), `Leaders` or `None`. Default: All.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub balance: Option<super::BalanceMode>,
+    /// Limits on what clients create. Nodes of release 0.1.0 do not start with them. The memory budget comes from
+    /// `resources.limits.memory`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub limits: Option<super::CountLimits>,
 }
 
 /// Where the certificate for clients is.

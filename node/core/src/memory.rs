@@ -4,15 +4,19 @@
 //! consumers, is bounded by [`Pressure`]: the node measures its use and rejects [`Growth`] near the limit.
 
 mod budget;
+mod creation;
 mod group;
 mod limits;
 mod peer;
 mod pressure;
+mod requests;
 #[cfg(test)]
 mod tests;
 
 pub use budget::{Charge, MemoryBudget, Pool};
+pub use creation::NO_MEMORY_FOR_STREAM;
 pub use group::GroupBudget;
 pub use limits::{Limit, Limits};
 pub use peer::{PeerMemory, Reading};
 pub use pressure::{Growth, Pressure};
+pub use requests::RequestBytes;

@@ -4,7 +4,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use headwater_plan::wire::{CatalogueRole, FenceRequest, NodeState, NodesReport};
+use headwater_plan::wire::{CatalogueRole, FenceRequest, MemoryReport, NodeMemory, NodeState, NodesReport};
 
 use super::recover::read_token;
 use super::recovery::base_url;
@@ -76,9 +76,11 @@ pub(crate) async fn run(args: NodesArgs) -> anyhow::Result<ExitCode> {
             nodes = client.nodes(&url).await?;
         }
     }
+    // Release 0.1.0 does not report memory.
+    let memory = client.memory(&url).await.unwrap_or_default();
     match args.json {
-        true => println!("{}", serde_json::to_string(&nodes)?),
-        false => print!("{}", render(&nodes)),
+        true => println!("{}", to_json(&nodes, &memory)?),
+        false => print!("{}", render(&nodes, &memory)),
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -110,7 +112,20 @@ async fn carry_out(client: &AdminClient, url: &str, change: &Change) -> anyhow::
     Ok(changed?)
 }
 
-fn render(report: &NodesReport) -> String {
+fn to_json(report: &NodesReport, memory: &MemoryReport) -> serde_json::Result<serde_json::Value> {
+    let mut json = serde_json::to_value(report)?;
+    for (at, node) in report.nodes.iter().enumerate() {
+        json["nodes"][at]["memory"] = serde_json::to_value(memory.nodes.get(&node.name))?;
+    }
+    Ok(json)
+}
+
+fn memory_cell(memory: &NodeMemory) -> String {
+    let limit = memory.limit_bytes.map(|limit| format!("/{}", limit >> 20)).unwrap_or_default();
+    format!("{}{limit}MiB", memory.used_bytes >> 20)
+}
+
+fn render(report: &NodesReport, memory: &MemoryReport) -> String {
     let nodes = &report.nodes;
     let mut table = Table::new(&[
         ("NODE", false),
@@ -123,6 +138,8 @@ fn render(report: &NodesReport) -> String {
         ("CLIENTS", false),
         ("ADMIN", false),
         ("ID", false),
+        ("MEMORY", true),
+        ("REJECTED", true),
     ]);
     for node in nodes {
         let state = match node.state {
@@ -135,6 +152,7 @@ fn render(report: &NodesReport) -> String {
             CatalogueRole::Learner => "learner",
             CatalogueRole::None => "-",
         };
+        let memory = memory.nodes.get(&node.name);
         table.row(vec![
             node.name.clone(),
             state.to_owned(),
@@ -146,12 +164,17 @@ fn render(report: &NodesReport) -> String {
             node.client.clone(),
             node.admin.clone(),
             format!("{:x}", node.node_id),
+            memory.map_or_else(|| "-".to_owned(), memory_cell),
+            memory.map_or_else(|| "-".to_owned(), |memory| memory.rejections.to_string()),
         ]);
     }
     let mut text = table.render();
     for node in nodes {
         if let Some(why) = &node.refused {
             text += &format!("{}: refused: {why}\n", node.name);
+        }
+        if let Some(warning) = memory.nodes.get(&node.name).and_then(|memory| memory.warning(&node.name)) {
+            text += &format!("{warning}\n");
         }
         for wait in &node.waits {
             text += &format!("{}: {}: {}\n", node.name, wait.stream, wait.why);
@@ -169,7 +192,7 @@ fn render(report: &NodesReport) -> String {
 
 #[cfg(test)]
 mod tests {
-    use headwater_plan::wire::{NodeReport, StreamWait};
+    use headwater_plan::wire::{MemoryPressure, NodeReport, StreamWait};
 
     use super::*;
 
@@ -200,15 +223,23 @@ mod tests {
         (nodes[0].up, nodes[0].version, nodes[0].format_level) = (false, None, None);
         nodes[0].refused = Some("it is too old".into());
         let expected = "\
-NODE  STATE    UP   REPLICAS  CATALOGUE  VERSION  LEVEL  CLIENTS  ADMIN           ID
-n1    active   no          3  voter      -            -  n1:4222  http://n1:8222  ab
-n4    leaving  yes         2  learner    0.1.0        2  n4:4222  http://n4:8222  ab
-n5    left     yes         0  learner    0.1.0        2  n5:4222  http://n5:8222  ab
+NODE  STATE    UP   REPLICAS  CATALOGUE  VERSION  LEVEL  CLIENTS  ADMIN           ID      MEMORY  REJECTED
+n1    active   no          3  voter      -            -  n1:4222  http://n1:8222  ab           -         -
+n4    leaving  yes         2  learner    0.1.0        2  n4:4222  http://n4:8222  ab  190/256MiB        12
+n5    left     yes         0  learner    0.1.0        2  n5:4222  http://n5:8222  ab           -         -
 n1: refused: it is too old
+n4 is near its memory limit of 256 MiB: new messages, streams and durable consumers are rejected
 n4: ORDERS: its new replica is late
 n4: and 1 streams more
 format level 1 is in use; 2 waits for n1 to be up
 ";
-        assert_eq!(render(&NodesReport { nodes, current: true, format_level: 1 }), expected);
+        let n4 = NodeMemory {
+            used_bytes: 190 << 20,
+            limit_bytes: Some(256 << 20),
+            pressure: MemoryPressure::High,
+            rejections: 12,
+        };
+        let memory = MemoryReport { nodes: [("n4".to_owned(), n4)].into(), ..MemoryReport::default() };
+        assert_eq!(render(&NodesReport { nodes, current: true, format_level: 1 }, &memory), expected);
     }
 }

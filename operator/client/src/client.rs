@@ -8,8 +8,8 @@ use headwater_plan::Request;
 use headwater_plan::redundancy::ReplaceCheck;
 use headwater_plan::topology::{BalancePause, NodeTopology, TopologyReport};
 use headwater_plan::wire::{
-    DetailedReport, Fence, FenceRequest, GroupRecover, GroupRecovered, Maintenance, NodeChange, NodeReport,
-    NodesReport, RecoveryReport, RestartCheck, StreamReport,
+    DetailedReport, Fence, FenceRequest, GroupRecover, GroupRecovered, Maintenance, MemoryReport, NodeChange,
+    NodeReport, NodesReport, RecoveryReport, RestartCheck, StreamReport,
 };
 use reqwest::{Method, Url};
 use serde::de::{DeserializeOwned, IgnoredAny};
@@ -116,6 +116,14 @@ impl AdminClient {
     /// See [`ClientError`]. Release 0.1.0 does not have this route.
     pub async fn config(&self, node: &str) -> Result<LoadedConfig, ClientError> {
         self.read(node, &["v1", "config"]).await
+    }
+
+    /// `GET /v1/memory`.
+    ///
+    /// # Errors
+    /// See [`ClientError`]. Release 0.1.0 does not have this route.
+    pub async fn memory(&self, node: &str) -> Result<MemoryReport, ClientError> {
+        self.read(node, &["v1", "memory"]).await
     }
 
     /// `GET /v1/recovery`, with each replica's last recovery and counts.

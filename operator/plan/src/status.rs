@@ -7,6 +7,7 @@
 mod blocked;
 mod details;
 mod overrides;
+mod warnings;
 mod write;
 
 use headwater_crds::{
@@ -25,6 +26,7 @@ use crate::wire::{Durability, LossKind};
 
 pub use blocked::{cluster_not_found, cluster_trouble, invalid, refused, unreachable};
 pub use details::add_details;
+pub use warnings::resource_warnings;
 pub use write::{INDEX_WRITE_BUSY_MS, INDEX_WRITE_LAG_MS, INDEX_WRITE_STEADY_MS, write_due};
 
 /// The status that follows from what is wanted, what was seen and what will be done.

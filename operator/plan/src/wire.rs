@@ -5,6 +5,7 @@
 
 mod details;
 mod lost;
+mod memory;
 
 use headwater_crds::{ReplicaPhase, ReplicaRole, Storage, SyncMode, jetstream};
 use serde::{Deserialize, Serialize};
@@ -12,6 +13,7 @@ use serde_json::Value;
 
 pub use self::details::{Contents, DetailedReport, NodeDetails, RecoveryRecord, ReplicaDetails};
 pub(crate) use self::lost::is_lost;
+pub use self::memory::{MemoryPressure, MemoryReport, NodeMemory, NodeResources};
 
 /// `GET /v1/recovery`: what one node knows of every group it keeps a replica of.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

@@ -62,6 +62,18 @@ pub(super) fn settings(cluster: &Blueprint<'_>) -> Result<String, ConfigProblem>
     if let Some(mode) = config.balance {
         set("balance", mode.as_setting().into());
     }
+    let limits = config.limits.unwrap_or_default();
+    for (key, max) in [
+        ("max-streams", limits.streams),
+        ("max-consumers", limits.consumers),
+        ("max-message-ids", limits.message_ids),
+        ("max-subscriptions", limits.subscriptions),
+        ("max-connections", limits.connections),
+    ] {
+        if let Some(max) = max {
+            set(key, max.into());
+        }
+    }
     Ok(table.to_string())
 }
 

@@ -126,6 +126,14 @@ fn the_budget_says_who_may_be_evicted() {
 }
 
 #[test]
+fn count_limits_reach_the_nodes() {
+    let spec = spec("{config: {limits: {streams: 7, messageIds: 8}}}");
+    let settings = config::settings(&blueprint(&spec)).unwrap();
+    let limits: Vec<&str> = settings.lines().filter(|line| line.starts_with("max-")).collect();
+    assert!(limits.len() == 2 && limits.contains(&"max-streams = 7") && limits.contains(&"max-message-ids = 8"));
+}
+
+#[test]
 fn a_setting_that_is_no_number_of_bytes_is_named() {
     let spec = spec("{config: {scrubRate: 100m}}");
     let problem = blueprint(&spec).manifests().unwrap_err();

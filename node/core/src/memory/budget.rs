@@ -24,7 +24,7 @@ pub enum Pool {
     Clients,
     /// Send queues of the links between nodes.
     Peers,
-    /// Held and forwarded requests.
+    /// Held, forwarded and API requests.
     Requests,
 }
 
@@ -191,6 +191,11 @@ impl MemoryBudget {
         self.charged(pool) >= self.capacity(pool)
     }
 
+    /// The addition wraps, so it also subtracts.
+    pub(super) fn add(&self, pool: Pool, bytes: usize) {
+        self.pools[pool as usize].fetch_add(bytes, Relaxed);
+    }
+
     /// An empty charge against `pool`, for one cache or queue.
     pub fn charge(self: &Arc<Self>, pool: Pool) -> Charge {
         Charge { budget: Arc::clone(self), pool, bytes: 0 }
@@ -209,8 +214,7 @@ impl Charge {
     /// Records that the owner now holds `bytes`. The owner decides what to do about a full pool.
     pub fn set(&mut self, bytes: usize) {
         if bytes != self.bytes {
-            // The addition wraps, so it also subtracts.
-            self.budget.pools[self.pool as usize].fetch_add(bytes.wrapping_sub(self.bytes), Relaxed);
+            self.budget.add(self.pool, bytes.wrapping_sub(self.bytes));
             self.bytes = bytes;
         }
     }

@@ -58,3 +58,24 @@ fn a_peer_that_is_down_stops_writes_only_if_it_could_not_catch_up() {
     overrun.went_down(100);
     assert_eq!(overrun.pressure(100), Normal);
 }
+
+#[test]
+fn waiting_requests_get_backpressure_and_then_rejections_by_kind() {
+    let budget = MemoryBudget::new(192 << 20, Limits::default());
+    let (held, api) = (RequestBytes::new(&budget), RequestBytes::new(&budget));
+    held.add(4 << 20);
+    assert!(held.needs_backpressure(usize::MAX) && held.admit(usize::MAX));
+    held.add(8 << 20);
+    assert!(!held.admit(usize::MAX) && api.admit(usize::MAX));
+    held.remove(12 << 20);
+    assert_eq!((budget.charged(Pool::Requests), budget.rejections(Growth::Request)), (0, 1));
+}
+
+#[test]
+fn a_stream_can_be_read_and_reconfigured_at_any_pressure() {
+    let group = GroupBudget::new(MemoryBudget::new(1000, Limits::default()));
+    group.node().observe(1000);
+    assert!(group.admit_consumer(7, false, 500).is_ok() && group.admit_consumer(8, false, 500).is_err());
+    assert!(group.admit_consumer_update(500, 900).is_ok() && group.admit_consumer_update(500, 9000).is_err());
+    assert!(group.node().admit_stream_update(9000, 9010).is_ok() && group.node().admit_stream_update(0, 9000).is_err());
+}

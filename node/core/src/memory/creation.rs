@@ -1,0 +1,80 @@
+//! Whether a stream or a consumer may be created or updated.
+
+use headwater_protocol::api::error::{self, ApiError};
+
+use super::{GroupBudget, Growth, Limit, MemoryBudget, Pressure};
+
+/// The answer when no node has memory for a stream or a replica.
+pub const NO_MEMORY_FOR_STREAM: ApiError =
+    ApiError::new(500, 10028, "insufficient memory resources available: a node is near its memory limit");
+const NO_MEMORY_FOR_CONSUMER: ApiError =
+    ApiError::new(503, 10023, "insufficient resources: a node of this stream is near its memory limit");
+
+/// A stream with fewer consumers takes an ephemeral one at any pressure, so that it can always be read.
+const READERS_RESERVED: usize = 8;
+/// A smaller configuration can always be updated, for example to lower its limits.
+const SMALL_CONFIG_BYTES: usize = 4096;
+/// This close to a count limit, creations run one at a time, so that concurrent ones do not exceed it.
+const NEAR_LIMIT: usize = 1024;
+/// A new stream takes up to 0.6 MiB, so those that are not yet measured stay below 8 % of the limit.
+const LIMIT_BYTES_PER_CREATION: u64 = 8 << 20;
+
+fn is_growth(old_bytes: usize, new_bytes: usize) -> bool {
+    new_bytes > SMALL_CONFIG_BYTES && new_bytes > old_bytes.saturating_add(SMALL_CONFIG_BYTES / 16)
+}
+
+impl MemoryBudget {
+    /// Whether creations must be serialized when `count` exist.
+    pub fn is_near(&self, limit: Limit, count: usize) -> bool {
+        count.saturating_add(NEAR_LIMIT) >= self.limits().max(limit)
+    }
+
+    /// How many streams may be between the request and their opening.
+    pub fn concurrent_stream_creations(&self) -> usize {
+        (self.limit() / LIMIT_BYTES_PER_CREATION).clamp(1, NEAR_LIMIT as u64) as usize
+    }
+
+    /// Admits one more stream to a catalog of `count`. Placement finds the nodes that have memory for it.
+    pub fn admit_stream(&self, count: usize) -> Result<(), ApiError> {
+        if self.admit_count(Limit::Streams, count) {
+            self.admit_to_catalog()
+        } else {
+            Err(error::MAXIMUM_STREAMS_LIMIT)
+        }
+    }
+
+    /// Admits a change in the size of a stream's configuration.
+    pub fn admit_stream_update(&self, old_bytes: usize, new_bytes: usize) -> Result<(), ApiError> {
+        if is_growth(old_bytes, new_bytes) { self.admit_to_catalog() } else { Ok(()) }
+    }
+
+    /// Every node holds the catalog.
+    fn admit_to_catalog(&self) -> Result<(), ApiError> {
+        if self.pressure().max(self.peer_pressure()) < Pressure::Critical {
+            return Ok(());
+        }
+        self.count_rejection(Growth::Stream);
+        Err(NO_MEMORY_FOR_STREAM)
+    }
+}
+
+impl GroupBudget {
+    /// Admits one more consumer to a stream that has `count`.
+    pub fn admit_consumer(&self, count: usize, is_durable: bool, config_bytes: usize) -> Result<(), ApiError> {
+        if !self.node().admit_count(Limit::Consumers, count) {
+            return Err(error::MAXIMUM_CONSUMERS_LIMIT);
+        }
+        let is_reserved = !is_durable && count < READERS_RESERVED && config_bytes <= SMALL_CONFIG_BYTES;
+        let growth = if is_durable { Growth::Consumer } else { Growth::Reader };
+        if is_reserved || self.admit(growth) { Ok(()) } else { Err(NO_MEMORY_FOR_CONSUMER) }
+    }
+
+    /// Admits a change in the size of a consumer's configuration.
+    pub fn admit_consumer_update(&self, old_bytes: usize, new_bytes: usize) -> Result<(), ApiError> {
+        if !is_growth(old_bytes, new_bytes) || self.admit(Growth::Consumer) {
+            Ok(())
+        } else {
+            Err(NO_MEMORY_FOR_CONSUMER)
+        }
+    }
+}

@@ -1,0 +1,69 @@
+//! Conditions that warn of scarce memory or disk space. They are present only while true, and do not affect `Ready`.
+
+use headwater_crds::conditions::Warning;
+use headwater_crds::{Condition, ConditionStatus};
+
+use crate::Now;
+use crate::wire::NodeResources;
+
+/// The warnings for a cluster or a stream on `nodes`. `max_bytes` is the stream's.
+pub fn resource_warnings(
+    nodes: &[(&str, NodeResources)],
+    max_bytes: Option<u64>,
+    generation: i64,
+    previous: &[Condition],
+    now: Now,
+) -> Vec<Condition> {
+    let condition = |(warning, reason, message): (Warning, &str, Option<String>)| {
+        let known = previous.iter().find(|old| old.r#type == warning.as_str());
+        Some(Condition {
+            message: message?,
+            r#type: warning.to_string(),
+            status: ConditionStatus::True,
+            observed_generation: Some(generation),
+            last_transition_time: known.map_or_else(|| now.to_string(), |old| old.last_transition_time.clone()),
+            reason: reason.to_owned(),
+        })
+    };
+    let candidates = [
+        (Warning::MemoryPressure, "NearMemoryLimit", memory(nodes)),
+        (Warning::VolumeTooSmall, "MaxBytesExceedsVolume", max_bytes.and_then(|max| volume(nodes, max))),
+    ];
+    candidates.into_iter().filter_map(condition).collect()
+}
+
+fn memory(nodes: &[(&str, NodeResources)]) -> Option<String> {
+    let warnings: Vec<String> = nodes.iter().filter_map(|(name, node)| node.memory.warning(name)).collect();
+    (!warnings.is_empty()).then(|| format!("{}; raise the limit or remove data", warnings.join("; ")))
+}
+
+fn volume(nodes: &[(&str, NodeResources)], max_bytes: u64) -> Option<String> {
+    let (capacity, name) = nodes.iter().filter_map(|(name, node)| Some((node.store_capacity_bytes?, name))).min()?;
+    (max_bytes > capacity).then(|| {
+        format!(
+            "maxBytes is {max_bytes}, but the volume of {name} holds {capacity} bytes and will be full first; lower maxBytes or enlarge the volume"
+        )
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::wire::{MemoryPressure, NodeMemory};
+
+    fn node(pressure: MemoryPressure, capacity: u64) -> NodeResources {
+        let memory = NodeMemory { used_bytes: 1, limit_bytes: Some(256 << 20), pressure, rejections: 0 };
+        NodeResources { memory, store_capacity_bytes: Some(capacity) }
+    }
+
+    #[test]
+    fn warnings_name_the_node_and_last_as_long_as_their_cause() {
+        let nodes = [("n1", node(MemoryPressure::Elevated, 100)), ("n2", node(MemoryPressure::High, 900))];
+        let first = resource_warnings(&nodes, Some(101), 1, &[], Now::from_unix_ms(0));
+        assert!(first[0].message.starts_with("n2 is near its memory limit of 256 MiB"), "{first:?}");
+        assert!(first[1].message.starts_with("maxBytes is 101, but the volume of n1 holds 100"), "{first:?}");
+        let later = Now::from_unix_ms(60_000);
+        assert_eq!(resource_warnings(&nodes, Some(101), 1, &first, later), first);
+        assert_eq!(resource_warnings(&nodes[..1], Some(100), 1, &first, later), []);
+    }
+}

@@ -1,0 +1,60 @@
+//! `GET /v1/memory`, and `resources` in `GET /v1/recovery`. Release 0.1.0 has neither.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+/// How close a node is to its memory limit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum MemoryPressure {
+    Normal,
+    /// Caches shrink.
+    Elevated,
+    /// Stored state may not grow.
+    High,
+    /// Readers may not grow either.
+    #[serde(other)]
+    Critical,
+}
+
+/// One node's memory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NodeMemory {
+    pub used_bytes: u64,
+    /// `None` if there is no limit.
+    pub limit_bytes: Option<u64>,
+    pub pressure: MemoryPressure,
+    /// Requests that the node has rejected since it started, because it or a peer lacked memory.
+    pub rejections: u64,
+}
+
+impl NodeMemory {
+    /// A sentence for an administrator, if the node's memory causes rejections.
+    pub fn warning(&self, node: &str) -> Option<String> {
+        let rejected = match self.pressure {
+            MemoryPressure::Normal | MemoryPressure::Elevated => return None,
+            MemoryPressure::High => "messages, streams and durable consumers",
+            MemoryPressure::Critical => "messages, streams, consumers, subscriptions and connections",
+        };
+        Some(format!("{node} is near its memory limit of {} MiB: new {rejected} are rejected", self.limit_bytes? >> 20))
+    }
+}
+
+/// The body of `GET /v1/memory`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MemoryReport {
+    /// The answering node and its connected peers, by name.
+    pub nodes: BTreeMap<String, NodeMemory>,
+    /// The answering node's count limits.
+    pub limits: BTreeMap<String, usize>,
+}
+
+/// What a node has to work with.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NodeResources {
+    pub memory: NodeMemory,
+    /// The size of the volume less its reserve, or `--max-store-size` if that is less. `None` until it is measured.
+    pub store_capacity_bytes: Option<u64>,
+}
