@@ -2,6 +2,7 @@
 
 use std::io::{IsTerminal as _, Write as _};
 use std::process::ExitCode;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -42,12 +43,12 @@ pub(crate) struct RecoveryArgs {
 pub(crate) struct Seen<R = RecoveryReport> {
     pub(crate) name: String,
     pub(crate) url: String,
-    pub(crate) report: Result<R, String>,
+    pub(crate) report: Result<R, Arc<anyhow::Error>>,
 }
 
 impl Seen<DetailedReport> {
     fn without_details(&self) -> Seen {
-        let report = self.report.as_ref().map(|detailed| detailed.report.clone()).map_err(String::clone);
+        let report = self.report.as_ref().map(|detailed| detailed.report.clone()).map_err(Arc::clone);
         Seen { name: self.name.clone(), url: self.url.clone(), report }
     }
 }
@@ -140,7 +141,7 @@ async fn look_in_detail(client: &AdminClient, members: &[Member]) -> Vec<Seen<De
     join_all(members.iter().map(|member| async {
         let report = client.detailed_recovery(&member.url).await;
         let name = report.as_ref().map_or_else(|_| member.name.clone(), |r| r.report.node.clone());
-        Seen { name, url: member.url.clone(), report: report.map_err(|e| e.to_string()) }
+        Seen { name, url: member.url.clone(), report: report.map_err(|error| Arc::new(error.into())) }
     }))
     .await
 }
@@ -163,7 +164,7 @@ fn render_json<R: serde::Serialize>(seen: &[Seen<R>]) -> String {
         .iter()
         .map(|node| match &node.report {
             Ok(report) => json!({"url": node.url, "report": report}),
-            Err(why) => json!({"url": node.url, "name": node.name, "error": why}),
+            Err(why) => json!({"url": node.url, "name": node.name, "error": why.to_string()}),
         })
         .collect();
     format!("{}\n", json!(nodes))
@@ -325,7 +326,11 @@ mod tests {
             seen("n2", ReplicaRole::Follower, 90, Snapshot { index: 5, r#async: false, missing: 0 }),
         ];
         assert!(is_recovered(&all, "ORDERS"));
-        all.push(Seen { name: "n3".into(), url: "http://y".into(), report: Err("connection refused".into()) });
+        all.push(Seen {
+            name: "n3".into(),
+            url: "http://y".into(),
+            report: Err(anyhow::anyhow!("connection refused").into()),
+        });
         assert!(!is_recovered(&all, "ORDERS"));
         let expected = "\
 NODE  STREAM  ROLE      PHASE      APPLIED  PERSISTED  BEHIND  SNAPSHOT               FLUSH  SYNC          PROMISE

@@ -5,6 +5,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use headwater_admin_client::auth_file::{self, Password};
+use headwater_host::watched_files::Unusable;
 use headwater_protocol::connect::ConnectOptions;
 use parking_lot::Mutex;
 use ring::hmac;
@@ -69,7 +70,7 @@ impl Credentials {
     ///
     /// # Errors
     /// What is wrong, and where. No secret is quoted.
-    pub fn parse(text: &str) -> Result<Credentials, String> {
+    pub fn parse(text: &str) -> Result<Credentials, Unusable> {
         let file = auth_file::parse(text)?;
         let key = hmac::Key::new(hmac::HMAC_SHA256, &rand::random::<[u8; 32]>());
         let secret = |password: Password| match password {
@@ -182,7 +183,7 @@ mod tests {
             (user("a", "hunter2") + &user("a", "hunter2"), "users: a stands twice"),
             (user("a", "$2a$hunter2"), "users: a: password: starts like a bcrypt hash and is none"),
         ] {
-            let told = Credentials::parse(&text).unwrap_err();
+            let told = Credentials::parse(&text).unwrap_err().why;
             assert!(told.contains(why) && !told.contains("hunter2"), "{told:?} for {text:?}");
         }
     }
@@ -192,7 +193,7 @@ mod tests {
     fn server(path: &std::path::Path, text: &str, limits: ClientLimits) -> Server {
         std::fs::write(path, text).unwrap();
         let file = WatchedFile { flag: "--auth-file", path: path.to_owned() };
-        let credentials = Watched::open(vec![file], |texts| Ok(Credentials::parse(&texts[0])?)).unwrap();
+        let credentials = Watched::open(vec![file], |texts| Credentials::parse(&texts[0])).unwrap();
         tokio::spawn(credentials.clone().follow());
         let server =
             serve(ServerInfo { credentials: Some(credentials.clone()), limits, ..ServerInfo::new("SID", "one") });

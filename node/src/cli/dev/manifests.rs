@@ -49,7 +49,7 @@ impl fmt::Display for Remark {
 #[derive(Debug)]
 pub(crate) struct ManifestFiles {
     paths: Vec<PathBuf>,
-    seen: Option<Vec<Result<Vec<u8>, String>>>,
+    seen: Option<Vec<Result<Vec<u8>, std::io::ErrorKind>>>,
 }
 
 impl ManifestFiles {
@@ -59,8 +59,9 @@ impl ManifestFiles {
 
     /// The manifests, if any file's content has changed since the last call.
     pub(crate) fn changed(&mut self) -> Option<Manifests> {
-        let now: Vec<_> = self.paths.iter().map(|path| std::fs::read(path).map_err(|e| e.to_string())).collect();
-        if self.seen.as_ref() == Some(&now) {
+        let now: Vec<_> = self.paths.iter().map(std::fs::read).collect();
+        let seen = now.iter().map(|read| read.as_ref().cloned().map_err(std::io::Error::kind)).collect();
+        if self.seen.as_ref() == Some(&seen) {
             return None;
         }
         let mut manifests = Manifests::default();
@@ -70,7 +71,7 @@ impl ManifestFiles {
                 Err(why) => manifests.error(path.display().to_string(), format!("cannot be read: {why}")),
             }
         }
-        self.seen = Some(now);
+        self.seen = Some(seen);
         manifests.compare();
         Some(manifests)
     }
@@ -94,7 +95,7 @@ impl Manifests {
     pub(crate) fn read(&mut self, path: &Path, text: &str) {
         let file = path.display();
         if let Err(why) = check_size(text) {
-            return self.error(file.to_string(), why);
+            return self.error(file.to_string(), why.to_string());
         }
         // Each document is parsed twice: once to see what it is, once as that, so that errors name field and line.
         let documents = || serde_yaml::Deserializer::from_str(text);
@@ -256,9 +257,9 @@ fn subjects_of(desired: &Desired) -> Vec<&str> {
 }
 
 /// Bounds what the parser is given, before it is given it.
-fn check_size(text: &str) -> Result<(), String> {
+fn check_size(text: &str) -> anyhow::Result<()> {
     if text.len() > FILE_BYTES_MAX {
-        return Err(format!("is larger than {FILE_BYTES_MAX} bytes"));
+        anyhow::bail!("is larger than {FILE_BYTES_MAX} bytes");
     }
     let mut brackets = 0;
     for line in text.lines() {
@@ -267,7 +268,7 @@ fn check_size(text: &str) -> Result<(), String> {
         }
         brackets += line.bytes().filter(|byte| matches!(byte, b'[' | b'{')).count();
         if brackets > BRACKETS_MAX {
-            return Err(format!("has more than {BRACKETS_MAX} opening brackets in one document: no stream has"));
+            anyhow::bail!("has more than {BRACKETS_MAX} opening brackets in one document: no stream has");
         }
     }
     Ok(())

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use headwater_core::frame::{FRAME_LEN_MAX, Frame, HEADER_LEN, VERSION};
+use headwater_core::frame::{FRAME_LEN_MAX, Frame, FrameError, HEADER_LEN, VERSION};
 use headwater_core::ids::{LogIndex, StreamId};
 use headwater_core::stream::{BlockIndex, BlockIndexBuilder, Rebuild};
 
@@ -264,7 +264,7 @@ impl StreamStore {
         let mut at = 0;
         while at < bytes.len() {
             let offset = start + at as u64;
-            let frame = frame_at(bytes, at, self.stream).map_err(|what| Bad { offset, what })?;
+            let frame = frame_at(bytes, at, self.stream).map_err(|what| Bad { offset, what: what.to_string() })?;
             self.index(FramePlace { block, offset: offset as u32 }, &frame);
             visit(offset as u32, &frame);
             at += frame.bytes().len();
@@ -492,18 +492,18 @@ fn list_by(
 }
 
 /// The frame at `at`, fully checked.
-pub(crate) fn frame_at(bytes: &Bytes, at: usize, stream: StreamId) -> Result<Frame, String> {
+pub(crate) fn frame_at(bytes: &Bytes, at: usize, stream: StreamId) -> Result<Frame, NotAFrame> {
     let left = bytes.len() - at;
     if left < HEADER_LEN {
-        return Err(format!("{left} bytes"));
+        return Err(NotAFrame::TooShort { left });
     }
     let len = u32_at(bytes, at) as usize;
     if len < HEADER_LEN || len > left {
-        return Err(format!("a frame of {len} bytes with {left} left"));
+        return Err(NotAFrame::Length { len, left });
     }
-    let frame = Frame::parse(bytes.slice(at..at + len)).map_err(|error| error.to_string())?;
+    let frame = Frame::parse(bytes.slice(at..at + len))?;
     if frame.header().stream != stream {
-        return Err(format!("a frame of stream {}", frame.header().stream));
+        return Err(NotAFrame::OtherStream(frame.header().stream));
     }
     Ok(frame)
 }
@@ -519,4 +519,17 @@ fn frame_behind(bytes: &Bytes, offset: u64, stream: StreamId) -> Option<u64> {
     let next = offset as usize + own;
     let by_len = Some(next).filter(|at| own >= HEADER_LEN && *at + HEADER_LEN < bytes.len() && is_frame(at));
     by_len.or_else(|| starts.into_iter().find(is_frame)).map(|at| at as u64)
+}
+
+/// What [`frame_at`] found instead of a frame.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum NotAFrame {
+    #[error("{left} bytes")]
+    TooShort { left: usize },
+    #[error("a frame of {len} bytes with {left} left")]
+    Length { len: usize, left: usize },
+    #[error(transparent)]
+    Malformed(#[from] FrameError),
+    #[error("a frame of stream {0}")]
+    OtherStream(StreamId),
 }

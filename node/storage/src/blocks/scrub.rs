@@ -149,7 +149,9 @@ fn read_file(
                 }
                 // Cut by the end of what was read at once; comes first in the next reading.
                 Err(_) if done > 0 && (bytes.len() as u64) < left => break,
-                Err(found) => return Err(damaged(at + done as u64, "a frame the checkpoint covers".into(), found)),
+                Err(found) => {
+                    return Err(damaged(at + done as u64, "a frame the checkpoint covers".into(), found.to_string()));
+                }
             }
         }
         at += done as u64;

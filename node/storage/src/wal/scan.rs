@@ -381,7 +381,7 @@ pub(crate) fn scan(disk: &dyn Disk, dir: &Path, last_stop: LastStop) -> Result<F
                 break;
             }
             Err(what) => {
-                damage = damage.or(Some(damaged(0, "a segment header", what)));
+                damage = damage.or(Some(damaged(0, "a segment header", what.to_string())));
                 break;
             }
         };

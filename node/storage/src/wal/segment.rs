@@ -130,31 +130,48 @@ impl SegmentHeader {
     ///
     /// # Errors
     /// What is wrong, with expected and found.
-    pub(crate) fn decode(page: &[u8]) -> Result<Self, String> {
+    pub(crate) fn decode(page: &[u8]) -> Result<Self, BadHeader> {
         if page.len() < HEADER_BYTES {
-            return Err(format!("segment header: expected {HEADER_BYTES} bytes, found {}", page.len()));
+            return Err(BadHeader::TooShort(page.len()));
         }
         if &page[0..8] != MAGIC {
-            return Err(format!("segment magic: expected {MAGIC:02x?}, found {:02x?}", &page[0..8]));
+            return Err(BadHeader::Magic(page[0..8].to_vec()));
         }
         let stored = u32_at(page, CRC_AT);
         let found = crc32c::crc32c(&page[..CRC_AT]);
         if stored != found {
-            return Err(format!("segment header crc: expected {stored:08x}, found {found:08x}"));
+            return Err(BadHeader::Checksum { stored, found });
         }
         let version = u32_at(page, 8);
         if version > VERSION {
-            return Err(format!("a newer headwater wrote it: segment version {version}, this one reads {VERSION}"));
+            return Err(BadHeader::Newer(version));
         }
         if version != VERSION {
-            return Err(format!("segment version: expected {VERSION}, found {version}"));
+            return Err(BadHeader::Version(version));
         }
         let (codec, key_id) = (u32_at(page, 12), u32_at(page, 16));
         if codec != 0 || key_id != 0 {
-            return Err(format!("segment codec and key: expected 0 and 0, found {codec} and {key_id}"));
+            return Err(BadHeader::Encoding { codec, key_id });
         }
         Ok(Self { seq: SegmentSeq(u64_at(page, 24)), salt: u64_at(page, 32), len: u32_at(page, 20) })
     }
+}
+
+/// Why a page is not a segment header.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum BadHeader {
+    #[error("segment header: expected {HEADER_BYTES} bytes, found {0}")]
+    TooShort(usize),
+    #[error("segment magic: expected {MAGIC:02x?}, found {0:02x?}")]
+    Magic(Vec<u8>),
+    #[error("segment header crc: expected {stored:08x}, found {found:08x}")]
+    Checksum { stored: u32, found: u32 },
+    #[error("a newer headwater wrote it: segment version {0}, this one reads {VERSION}")]
+    Newer(u32),
+    #[error("segment version: expected {VERSION}, found {0}")]
+    Version(u32),
+    #[error("segment codec and key: expected 0 and 0, found {codec} and {key_id}")]
+    Encoding { codec: u32, key_id: u32 },
 }
 
 /// What one group still needs of one segment.
@@ -238,7 +255,7 @@ mod tests {
         assert_eq!(SegmentHeader::decode(&page), Ok(good));
         for at in 0..HEADER_BYTES {
             page[at] ^= 4;
-            let error = SegmentHeader::decode(&page).unwrap_err();
+            let error = SegmentHeader::decode(&page).unwrap_err().to_string();
             assert!(error.contains("expected"), "{error}");
             page[at] ^= 4;
         }
