@@ -170,9 +170,14 @@ impl RaftLogReader<TypeConfig> for LogStore {
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
         // openraft probes a follower by an order from before a purge if it had to wait with it. Nothing is what it goes on
         // from; an error would end the group's task. Who asks again has not gone on.
-        let mut missed = self.missed;
+        let (mut missed, mut vote) = (self.missed, None);
         let wanted = || {
-            let is_purged = self.shared.lock().purged.as_ref().is_some_and(|purged| start <= purged.index());
+            let shared = self.shared.lock();
+            // A leader that was deposed during the read must not send its successor's entries.
+            if *vote.get_or_insert(shared.vote) != shared.vote {
+                return (start, start);
+            }
+            let is_purged = shared.purged.as_ref().is_some_and(|purged| start <= purged.index());
             (start, if start < end && is_purged && missed.replace(start) != Some(start) { start } else { end })
         };
         let entries = self.read(READ_BYTES_MAX, wanted).await;

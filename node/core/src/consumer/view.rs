@@ -53,6 +53,11 @@ pub trait MessageView: LiveMessages {
         0
     }
 
+    /// Whether a message can be read without waiting for the disk. If not, it is being loaded.
+    fn is_ready(&self, _seq: StreamSeq) -> bool {
+        true
+    }
+
     /// When a message was stored, if that is known.
     fn stored_at(&self, _seq: StreamSeq) -> Option<Timestamp> {
         None

@@ -6,6 +6,7 @@ mod checks;
 mod counter;
 mod growth;
 mod outlook;
+mod reads;
 mod scheduling;
 mod timers;
 

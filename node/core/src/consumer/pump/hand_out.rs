@@ -61,6 +61,10 @@ impl ConsumerPump {
             }
             let bytes_left = waiting.bytes_left;
             if !readable.contains(&seq) {
+                if !view.is_ready(seq) {
+                    self.awaits_read = true;
+                    return;
+                }
                 readable = match view.readable(seq) {
                     Readable::UpTo(last) => seq..=last,
                     // Handing it out would count as a delivery, which nobody gets.

@@ -115,6 +115,8 @@ pub struct ConsumerPump {
     /// Messages handed out in one turn at most.
     turn_max: usize,
     backlog: bool,
+    /// The next message is being loaded from disk.
+    awaits_read: bool,
     deleting: bool,
     options: Options,
     binding: Option<push::Binding>,
@@ -167,6 +169,7 @@ impl ConsumerPump {
             hold_until: None,
             turn_max: hand_out::TURN_MAX,
             backlog: false,
+            awaits_read: false,
             deleting: false,
             options: Options::of(state),
             binding: None,

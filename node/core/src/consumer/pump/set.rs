@@ -29,6 +29,8 @@ pub struct PumpSet {
     deadlines: BTreeSet<(Timestamp, ConsumerId)>,
     /// Pumps that want a message that is stored and not yet durable enough to be seen.
     withheld: BTreeSet<ConsumerId>,
+    /// Pumps whose next message is being loaded from disk.
+    reading: BTreeSet<ConsumerId>,
     /// Where the visible messages ended at the last poll.
     visible_end: StreamSeq,
     /// The [`Listeners::generation`] of the last sweep.
@@ -96,6 +98,11 @@ impl PumpSet {
         let slot = self.slots.get_mut(&id)?;
         self.due.insert(id);
         Some(&mut slot.pump)
+    }
+
+    /// A read has finished, so the pumps that wait for one try again.
+    pub fn wake_readers(&mut self) {
+        self.due.append(&mut self.reading);
     }
 
     /// An entry stored these messages, up to `last`. Every such entry must be reported, before what it removed.
@@ -231,6 +238,9 @@ impl PumpSet {
             turn.notices.extend(slot.pump.take_notices().into_iter().map(|notice| (id, notice)));
             if slot.last_match >= visible_end && slot.pump.requests.wants() {
                 self.withheld.insert(id);
+            }
+            if slot.pump.awaits_read {
+                self.reading.insert(id);
             }
             slot.had_pending = state.pending_count() > 0;
             let deadline = slot.pump.next_deadline(state);

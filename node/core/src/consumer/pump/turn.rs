@@ -98,6 +98,7 @@ impl ConsumerPump {
         let mut local = self.local.take();
         let current = local.as_ref().unwrap_or(state);
         self.backlog = false;
+        self.awaits_read = false;
         if std::mem::take(&mut self.refused) {
             self.hold_until = Some(now.plus_ns(REFUSED_PAUSE_NS));
         }
@@ -283,7 +284,7 @@ impl ConsumerPump {
         if !paused {
             self.hand_out(state, view, listeners, now, decided, out);
         }
-        if self.requests.wants() && !self.backlog {
+        if self.requests.wants() && !self.backlog && !self.awaits_read {
             // The status that nats-server's clients see: it depends on how the consumer's deliveries are logged.
             let partly = match self.tracking {
                 Tracking::LoggedFirst => Ending::Timeout,

@@ -257,6 +257,11 @@ impl Admission {
         self.batches.open.values().flat_map(Kept::messages)
     }
 
+    /// The messages of one open batch.
+    pub(super) fn kept_messages(&self, id: &[u8]) -> impl Iterator<Item = [&[u8]; 3]> {
+        self.batches.open.get(id).into_iter().flat_map(Kept::messages)
+    }
+
     /// Gives up batches that nothing was heard of for ten seconds. Returns those given up since the last call, for
     /// whatever reason, for their advisories.
     pub fn given_up_batches(&mut self, now: Timestamp) -> Vec<(Box<[u8]>, AbandonReason)> {

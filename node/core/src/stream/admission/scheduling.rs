@@ -6,6 +6,7 @@ use headwater_protocol::headers::{HeaderBlock, HeaderBuilder};
 use headwater_protocol::mapping::SUBJECT_BYTES_MAX;
 use headwater_protocol::{rfc3339, subject};
 
+use super::reads::Probe;
 use super::{Admission, FRAME_COUNT_MAX, Plan, Publish};
 use crate::frame::RecordFlags;
 use crate::ids::{StreamSeq, Timestamp};
@@ -81,7 +82,7 @@ impl Admission {
     }
 
     /// Where the messages of a subject named in a header are: under that name if it has any, else under its transform.
-    fn stored_subject<'a>(
+    pub(super) fn stored_subject<'a>(
         &mut self,
         state: &StreamState,
         records: &dyn Records,
@@ -96,9 +97,9 @@ impl Admission {
 
     /// Admits the messages of due schedules, at most a frame's worth.
     pub(super) fn fire_schedules(&mut self, state: &StreamState, records: &dyn Records, now: Timestamp) {
-        let mut fired = 0;
+        let (records, mut fired) = (&Probe::new(records), 0);
         for (due, seq) in state.schedules.due_at(now) {
-            if fired == FRAME_COUNT_MAX || (fired > 0 && !self.has_room()) {
+            if records.has_missed() || fired == FRAME_COUNT_MAX || (fired > 0 && !self.has_room()) {
                 break;
             }
             fired += u32::from(self.fire(state, records, seq, due, now).is_some());
@@ -109,7 +110,7 @@ impl Admission {
     fn fire(
         &mut self,
         state: &StreamState,
-        records: &dyn Records,
+        records: &Probe<'_>,
         seq: StreamSeq,
         due: Timestamp,
         now: Timestamp,
@@ -149,7 +150,14 @@ impl Admission {
         let mapped = self.transformed(state, target, now).ok().flatten();
         let subject = mapped.as_deref().unwrap_or(target);
         let publish = Publish { subject, headers: &headers.finish(), payload: content.payload(), now };
-        self.store_generated(state, records, &publish, flags).ok()
+        if self.settings(state).republish.is_some() {
+            // Storing looks this up, and cannot be undone.
+            self.last_of(state, records, subject, self.last_seq);
+        }
+        if records.has_missed() {
+            return None;
+        }
+        self.store_generated(state, records.records, &publish, flags).ok()
     }
 }
 

@@ -53,6 +53,7 @@ pub(super) struct Timers {
 
 impl Admission {
     /// Sequences what is due, and returns whether there was anything. Reads no message while nothing can be due.
+    /// Work on messages that are not [ready](Records::is_ready) is left for a later round.
     pub fn run_timers(&mut self, state: &StreamState, records: &dyn Records, round: TimerRound) -> bool {
         self.sync(state);
         let is_busy = self.timers.round.is_some_and(|last| state.last_effective() < (self.term, last));
@@ -98,13 +99,16 @@ impl Admission {
 
     fn expire_by_age(&mut self, state: &StreamState, records: &dyn Records, now: Timestamp) -> Option<Expire> {
         let cutoff = self.age_cutoff(state, now)?;
-        self.timers.oldest = state.time_of(state.next_live(StreamSeq::FIRST)?, records);
+        self.timers.oldest =
+            state.time_of(state.next_live(StreamSeq::FIRST).filter(|seq| records.is_ready(*seq))?, records);
         (self.timers.oldest <= cutoff).then_some(Expire { now, max_count: EXPIRE_COUNT_MAX })
     }
 
     fn list_expired(&mut self, state: &StreamState, records: &dyn Records, round: TimerRound) -> Option<ExpireListed> {
         let by_ttl = state.ttls.iter().take_while(|(deadline, _)| *deadline <= round.now).map(|(_, seq)| *seq);
-        let mut seqs: Vec<StreamSeq> = one_round(by_ttl, records).collect();
+        // A marker needs the subject.
+        let is_ready = |seq: &StreamSeq| state.settings().marker_ttl_ns.is_none() || records.is_ready(*seq);
+        let mut seqs: Vec<StreamSeq> = one_round(by_ttl, records).take_while(is_ready).collect();
         self.list_too_old(state, records, round, &mut seqs);
         // A long run of exempt messages is logged too, so that the next leader does not read it again.
         if seqs.is_empty() && self.timers.passed < EXPIRE_COUNT_MAX {
@@ -131,7 +135,7 @@ impl Admission {
     ) {
         self.timers.age_from = self.timers.age_from.max(state.age_from);
         let Some(cutoff) = self.age_cutoff(state, round.now) else { return };
-        for seq in one_round(state.live_from(self.timers.age_from), records) {
+        for seq in one_round(state.live_from(self.timers.age_from), records).take_while(|seq| records.is_ready(*seq)) {
             let (ts, is_exempt) = match records.stored_record(seq) {
                 Ok(Some(stored)) => (stored.as_record().ts, headers::never_expires(&stored.as_record())),
                 _ if !round.has_peers && records.is_damaged(seq) => (state.time_of(seq, records), false),
