@@ -22,6 +22,7 @@ use openraft::raft::{
 };
 use parking_lot::Mutex;
 use tokio::io::AsyncReadExt;
+use tokio::sync::Semaphore;
 use tokio::time::{Instant, Sleep, sleep};
 
 use super::codec::{self, Reader};
@@ -55,6 +56,8 @@ pub struct RaftNet {
     pub(super) log_entries_to_keep: u64,
     heartbeats: Heartbeats,
     windows: Arc<Windows>,
+    /// Permits for snapshot transfers, by receiving node.
+    transfers: Arc<Mutex<HashMap<NodeId, Arc<Semaphore>>>>,
     next_stream: Arc<AtomicU64>,
     /// By group: entries up to here are not kept any longer for members that are slow to take them.
     releases: Arc<Mutex<HashMap<GroupId, LogIndex>>>,
@@ -70,6 +73,7 @@ impl RaftNet {
             log_entries_to_keep: super::group::LOG_ENTRIES_TO_KEEP,
             heartbeats: Heartbeats::default(),
             windows: Arc::default(),
+            transfers: Arc::default(),
             next_stream,
             releases: Arc::default(),
         }
@@ -274,7 +278,11 @@ impl RaftNetworkV2<TypeConfig> for Client {
             files: body.files(),
         });
         let transport = self.net.transport.clone();
+        let permits = Arc::clone(
+            self.net.transfers.lock().entry(node).or_insert_with(|| Semaphore::new(transfer::PER_PEER_MAX).into()),
+        );
         let transfer = async move {
+            let _permit = permits.acquire().await;
             let mut socket = transport.open_bulk(node, header).await?;
             transfer::send(&mut socket, Arc::new(body)).await?;
             let mut answer = [0; 17];

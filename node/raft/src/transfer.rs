@@ -27,6 +27,8 @@ use tokio_util::sync::CancellationToken;
 pub(super) use self::staging::Staging;
 use super::machine::SnapshotHead;
 
+/// Transfers to one node at a time. On both sides, each takes two descriptors and a chunk of memory.
+pub(super) const PER_PEER_MAX: usize = 4;
 /// Copied and read at a time.
 const CHUNK_BYTES: usize = 1 << 20;
 /// One snapshot file is at most this long (a block file with slack): a bad length never fills the disk.

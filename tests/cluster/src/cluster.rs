@@ -370,6 +370,13 @@ impl Cluster {
         }
     }
 
+    /// Sets the soft and hard limit of open files of all nodes' next processes.
+    pub fn limit_open_files(&mut self, files: u32) {
+        for node in &mut self.nodes {
+            node.open_files_max = Some(files);
+        }
+    }
+
     /// Chooses what the next processes of these nodes run.
     pub fn set_build(&mut self, nodes: &[usize], build: &Build) {
         for i in nodes {

@@ -43,6 +43,8 @@ pub struct Node {
     pub(crate) namespace: Option<String>,
     /// Each process gets a mount namespace of its own.
     pub(crate) in_container: bool,
+    /// The limit of open files of its next processes.
+    pub(crate) open_files_max: Option<u32>,
     /// What its next processes run.
     pub(crate) build: Build,
     /// Environment variables of its next processes.
@@ -71,6 +73,7 @@ impl Node {
             always,
             namespace: None,
             in_container: false,
+            open_files_max: None,
             build: Build::default(),
             env: Vec::new(),
             child: None,
@@ -135,6 +138,11 @@ impl Node {
             let mut inside = Command::new("ip");
             inside.args(["netns", "exec", namespace]).arg(command.get_program()).args(command.get_args());
             command = inside;
+        }
+        if let Some(files) = self.open_files_max {
+            let mut limited = Command::new("prlimit");
+            limited.arg(format!("--nofile={files}")).arg(command.get_program()).args(command.get_args());
+            command = limited;
         }
         if self.in_container {
             let mut inside = Command::new("unshare");
