@@ -205,7 +205,7 @@ class Probe:
         self.lines.update(line for line, seen in honored.items() if seen)
 
     def observe(self, source: Path) -> None:
-        self.routes("headwater", self.http, rust(source, "node/src/admin/**/*.rs"))
+        self.routes("headwater", self.http, rust(source, "node/server/src/admin/**/*.rs"))
         self.routes("headwater-operator", self.operator, rust(source, "operator/src/http.rs"))
         self.monitoring()
         self.jetstream()

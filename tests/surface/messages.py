@@ -166,7 +166,7 @@ def lines(source: Path) -> Iterator[str]:
         "operator/plan/src/redundancy.rs",
     )
     plan = ("operator/plan/src/topology.rs", "operator/plan/src/wire.rs")
-    admin = Types(rust(source, *details, "node/src/admin/*.rs", "crds/src/*.rs", *plan))
+    admin = Types(rust(source, *details, "node/server/src/admin/*.rs", "crds/src/*.rs", *plan))
     nats = Types(rust(source, "node/protocol/src/*.rs", "node/protocol/src/api/*.rs"))
     for kind, table, types in (("admin", ADMIN, admin), ("nats", NATS, nats)):
         for message, name in table.items():

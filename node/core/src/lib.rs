@@ -28,6 +28,7 @@ pub mod read_lease;
 pub mod recovery;
 pub mod regroup;
 pub mod rejoin;
+pub mod replica;
 mod runs;
 pub mod seq_set;
 pub mod space;

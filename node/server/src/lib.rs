@@ -1,23 +1,29 @@
-//! One Headwater node: its catalog, streams, JetStream API and admin API.
+//! One Headwater node.
+//!
+//! The modules are layers, and each uses only those listed before it. `tests/tidy/tests/layers.rs` enforces that.
+//!
+//! | Layer | Holds |
+//! |---|---|
+//! | `runtime` | Shutdown signals, time slices, blocking work |
+//! | `config` | Flags, file and validation |
+//! | `peer` | Typed messages between nodes |
+//! | `store` | The data directory: opening, free space, self-repair |
+//! | `meta` | The catalog, the node directory, the format level |
+//! | `shard` | One data thread's replicas, routes and queues |
+//! | `cluster` | Joining, membership, admission, balancing, forced recovery |
+//! | `jetstream` | Publishes, pulls and the JetStream API |
+//! | `admin` | The HTTP API, and the tasks that act on its reports |
+//! | `boot` | Wiring, and the order of start and stop |
 
 mod admin;
-mod advisory;
-mod balance;
+pub mod boot;
+mod cluster;
 pub mod config;
-mod format_level;
-mod handover;
-mod identity;
 pub mod jetstream;
-mod join;
-mod log_check;
 mod meta;
-mod mount;
-mod no_sync_mutex;
-pub mod node;
-pub mod panics;
-pub mod planner;
-mod regroup;
-mod repair;
-mod space;
-pub mod stream;
-mod watchdog;
+mod peer;
+mod runtime;
+mod shard;
+mod store;
+
+pub use self::admin::planner::{checked, now};

@@ -19,8 +19,8 @@ use super::dev::manifests::Manifests;
 use super::dev::{members, reconciler, wait_until_ready};
 use super::local::{LocalCluster, free_base_port};
 use super::recovery::{self, Seen};
-use headwater_server::node::stop_signal;
-use headwater_server::planner::{AdminClient, Member};
+use crate::cli::planner::{AdminClient, Member};
+use headwater_server::boot::stop_signal;
 
 const MANIFEST: &str = include_str!("../../../examples/orders.yaml");
 const MANIFEST_NAME: &str = "examples/orders.yaml";

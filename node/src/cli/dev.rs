@@ -13,7 +13,7 @@ use anyhow::{Context as _, bail};
 use self::keeper::Keeper;
 use self::manifests::{ManifestFiles, Manifests};
 use super::local::LocalCluster;
-use headwater_server::planner::{AdminClient, Fleet, Member, Reconciler};
+use crate::cli::planner::{AdminClient, Fleet, Member, Reconciler};
 
 /// How often manifests are compared and children looked after.
 const PACE: Duration = Duration::from_millis(500);
@@ -50,7 +50,7 @@ pub(crate) struct DevArgs {
 }
 
 pub(crate) async fn run(args: DevArgs) -> anyhow::Result<ExitCode> {
-    let stop = headwater_server::node::stop_signal()?;
+    let stop = headwater_server::boot::stop_signal()?;
     let dir = match args.dir {
         Some(dir) => dir,
         None => default_dir()?,

@@ -6,7 +6,9 @@ pub(crate) mod demo;
 pub(crate) mod dev;
 pub(crate) mod inspect;
 pub(crate) mod local;
+mod log_filter;
 pub(crate) mod nodes;
+mod planner;
 pub(crate) mod recover;
 pub(crate) mod recovery;
 mod table;
@@ -22,7 +24,7 @@ const USAGE: u8 = 2;
 
 pub(crate) fn node(args: NodeArgs) -> ExitCode {
     // Recoveries are timed from here.
-    headwater_server::stream::recorder::Start::of_process();
+    headwater_server::boot::process_start();
     let config = match config::load(args) {
         Ok(config) => config,
         Err(problems) => {
@@ -33,8 +35,8 @@ pub(crate) fn node(args: NodeArgs) -> ExitCode {
         }
     };
     telemetry("info");
-    headwater_server::panics::end_on_panic();
-    run(headwater_server::node::run(config))
+    headwater_replica::panics::end_on_panic();
+    run(headwater_server::boot::run(config))
 }
 
 /// Runs a command on one thread: the node's data thread, or a small client's only one.
@@ -57,8 +59,10 @@ pub(crate) fn run(command: impl Future<Output = anyhow::Result<ExitCode>>) -> Ex
 /// Logs to stderr; `HEADWATER_LOG` takes a filter, `HEADWATER_LOG_FORMAT=json` one object a line.
 pub(crate) fn telemetry(default: &str) {
     let fallback = format!("{default},{}", headwater_raft::LOG_FILTER);
-    let filter = tracing_subscriber::EnvFilter::try_from_env("HEADWATER_LOG")
-        .unwrap_or_else(|_| tracing_subscriber::EnvFilter::new(fallback));
+    let filter = std::env::var("HEADWATER_LOG")
+        .ok()
+        .and_then(|filter| tracing_subscriber::EnvFilter::try_new(log_filter::expand(&filter)).ok())
+        .unwrap_or_else(|| tracing_subscriber::EnvFilter::new(fallback));
     let builder = tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_writer(std::io::stderr)

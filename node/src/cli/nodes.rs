@@ -9,7 +9,7 @@ use headwater_plan::wire::{CatalogueRole, FenceRequest, MemoryReport, NodeMemory
 use super::recover::read_token;
 use super::recovery::base_url;
 use super::table::Table;
-use headwater_server::planner::{AdminClient, ClientError};
+use crate::cli::planner::{AdminClient, ClientError};
 
 /// How long a fence is waited for that another planner holds for a step.
 const PATIENCE: Duration = Duration::from_secs(5);

@@ -7,7 +7,7 @@ use anyhow::{Context as _, bail};
 use headwater_plan::wire::{GroupRecover, GroupRecovered};
 
 use super::recovery::{base_url, look, members};
-use headwater_server::planner::{AdminClient, AdminToken, ClientError};
+use crate::cli::planner::{AdminClient, AdminToken, ClientError};
 
 /// Longest wait for a leader of what goes on, and for a catalogue that takes the order.
 const PATIENCE: Duration = Duration::from_secs(30);

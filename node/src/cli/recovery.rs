@@ -12,7 +12,7 @@ use headwater_plan::wire::{DetailedReport, Durability, GroupReport, RecoveryRepo
 use serde_json::json;
 
 use super::table::Table;
-use headwater_server::planner::{AdminClient, Member};
+use crate::cli::planner::{AdminClient, Member};
 
 /// Pause between two looks with `--watch`.
 const PACE: Duration = Duration::from_secs(1);

@@ -4,16 +4,15 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use axum::body::{Body, Bytes};
-use axum::extract::{ConnectInfo, FromRequest, Request};
+use axum::extract::{ConnectInfo, FromRef, FromRequest, Request};
 use axum::http::{HeaderMap, Method, Uri, header};
+use headwater_host::watched_files::Watched;
 use headwater_protocol::json;
 use serde::de::DeserializeOwned;
 
-use super::Admin;
 use super::error::Refusal;
-use super::peer::FromPeer;
-use crate::config::AdminTokens;
-use headwater_host::watched_files::Watched;
+use super::relay::FromPeer;
+use crate::config::{AdminTokens, NodeConfig};
 
 /// Largest body that is read (bytes). Configurations are the largest bodies, a few kB.
 const BODY_BYTES_MAX: usize = 1 << 20;
@@ -34,14 +33,17 @@ impl Call {
     }
 }
 
-impl FromRequest<Arc<Admin>> for Call {
+impl<S: Sync> FromRequest<S> for Call
+where
+    Arc<NodeConfig>: FromRef<S>,
+{
     type Rejection = Refusal;
 
-    async fn from_request(request: Request<Body>, admin: &Arc<Admin>) -> Result<Self, Refusal> {
+    async fn from_request(request: Request<Body>, state: &S) -> Result<Self, Refusal> {
         let forwarded = request.extensions().get::<FromPeer>().is_some();
         if !forwarded {
             let caller = request.extensions().get::<ConnectInfo<SocketAddr>>().map(|c| c.0);
-            let tokens = admin.context.config.admin_tokens.as_ref().map(Watched::now);
+            let tokens = Arc::<NodeConfig>::from_ref(state).admin_tokens.as_ref().map(Watched::now);
             if tokens.is_none() {
                 not_from_a_web_page(request.headers(), request.uri())?;
             }

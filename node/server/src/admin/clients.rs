@@ -1,19 +1,22 @@
 //! `/connz`, `/subsz`, `/accountz` and `/accstatz`: this node's clients.
 
+use std::fmt::Debug;
 use std::sync::Arc;
 
 use axum::Json;
 use axum::extract::{Query, State};
 use axum::response::Response;
+use headwater_broker::Broker;
+use headwater_broker::stats::{BrokerStats, ConnOrder, ConnSelection, ConnState, Paging};
+use headwater_core::ids::GLOBAL_ACCOUNT;
 use headwater_protocol::subject;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::error::Refusal;
 use super::monitor::{now, respond, server_id};
-use super::{Admin, query};
-use crate::node::ACCOUNT;
-use headwater_broker::stats::{BrokerStats, ConnOrder, ConnSelection, ConnState, Paging};
+use super::query;
+use crate::meta::nodes::Nodes;
 
 const SORT_ORDERS: &str = "cid, start, subs, pending, msgs_to, msgs_from, bytes_to, bytes_from, last, idle, uptime \
                            or rtt; with state=closed also stop or reason";
@@ -33,7 +36,7 @@ pub(super) struct ConnzQuery {
     user: String,
 }
 
-pub(super) async fn connz(State(admin): State<Arc<Admin>>, Query(q): Query<ConnzQuery>) -> Result<Response, Refusal> {
+pub(super) async fn connz(State(broker): State<Broker>, Query(q): Query<ConnzQuery>) -> Result<Response, Refusal> {
     let state = match q.state.to_ascii_lowercase().as_str() {
         "" | "open" => ConnState::Open,
         "closed" => ConnState::Closed,
@@ -45,7 +48,7 @@ pub(super) async fn connz(State(admin): State<Arc<Admin>>, Query(q): Query<Connz
     let mut paging = query::paging(&q.offset, &q.limit)?;
     if q.limit.is_empty() {
         // Programs written for release 0.1.0 do not page.
-        paging.limit = paging.limit.max(admin.context.broker.stats().connections);
+        paging.limit = paging.limit.max(broker.stats().connections);
     }
     let selection = ConnSelection {
         state,
@@ -58,8 +61,8 @@ pub(super) async fn connz(State(admin): State<Arc<Admin>>, Query(q): Query<Connz
         subs: query::subs(&q.subs)?,
         show_user: query::flag("auth", &q.auth)?,
     };
-    let page = respond(&admin.context, move |context| {
-        let mut out = context.broker.list_connections(&selection);
+    let page = respond(move || {
+        let mut out = broker.list_connections(&selection);
         out["now"] = now();
         out
     });
@@ -76,19 +79,23 @@ pub(super) struct SubszQuery {
     test: String,
 }
 
-pub(super) async fn subsz(State(admin): State<Arc<Admin>>, Query(q): Query<SubszQuery>) -> Result<Response, Refusal> {
+pub(super) async fn subsz(
+    State(broker): State<Broker>,
+    State(nodes): State<Arc<Nodes>>,
+    Query(q): Query<SubszQuery>,
+) -> Result<Response, Refusal> {
     let paging = query::paging(&q.offset, &q.limit)?;
     let other_account = query::is_other_account(&q.acc);
     let listed = query::flag("subs", &q.subs)? && !other_account;
     if !q.test.is_empty() && !subject::is_valid_literal(q.test.as_bytes()) {
         return Err(query::invalid("test", &q.test, "a subject without wildcards"));
     }
-    let stats = if other_account { BrokerStats::default() } else { admin.context.broker.stats() };
-    let page = respond(&admin.context, move |context| {
+    let stats = if other_account { BrokerStats::default() } else { broker.stats() };
+    let page = respond(move || {
         let (total, list) =
-            if listed { context.broker.list_subscriptions(query::text(&q.test), paging) } else { (0, Vec::new()) };
+            if listed { broker.list_subscriptions(query::text(&q.test), paging) } else { (0, Vec::new()) };
         let mut out = json!({
-            "server_id": server_id(context),
+            "server_id": server_id(&nodes),
             "now": now(),
             "num_subscriptions": stats.subscriptions,
             "num_inserts": stats.total_subscriptions,
@@ -100,8 +107,8 @@ pub(super) async fn subsz(State(admin): State<Arc<Admin>>, Query(q): Query<Subsz
         if !list.is_empty() {
             let with_account = list.iter().map(|detail| {
                 let mut detail = json!(detail);
-                detail["account"] = ACCOUNT.into();
-                detail["account_tag"] = ACCOUNT.into();
+                detail["account"] = GLOBAL_ACCOUNT.into();
+                detail["account_tag"] = GLOBAL_ACCOUNT.into();
                 detail
             });
             out["subscriptions_list"] = with_account.collect();
@@ -118,17 +125,18 @@ pub(super) struct AccountzQuery {
 }
 
 pub(super) async fn accountz(
-    State(admin): State<Arc<Admin>>,
+    State(broker): State<Broker>,
+    State(nodes): State<Arc<Nodes>>,
     Query(q): Query<AccountzQuery>,
 ) -> Result<Json<Value>, Refusal> {
-    let mut out = json!({"server_id": server_id(&admin.context), "now": now()});
+    let mut out = json!({"server_id": server_id(&nodes), "now": now()});
     match q.acc.as_str() {
-        "" => out["accounts"] = json!([ACCOUNT]),
-        ACCOUNT => {
-            let stats = admin.context.broker.stats();
+        "" => out["accounts"] = json!([GLOBAL_ACCOUNT]),
+        GLOBAL_ACCOUNT => {
+            let stats = broker.stats();
             out["account_detail"] = json!({
-                "account_name": ACCOUNT,
-                "name_tag": ACCOUNT,
+                "account_name": GLOBAL_ACCOUNT,
+                "name_tag": GLOBAL_ACCOUNT,
                 "expired": false,
                 "complete": true,
                 "jetstream_enabled": true,
@@ -136,7 +144,7 @@ pub(super) async fn accountz(
                 "subscriptions": stats.subscriptions,
             });
         }
-        other => return Err(query::invalid("acc", other, ACCOUNT)),
+        other => return Err(query::invalid("acc", other, GLOBAL_ACCOUNT)),
     }
     Ok(Json(out))
 }
@@ -148,14 +156,15 @@ pub(super) struct AccstatzQuery {
 }
 
 pub(super) async fn accstatz(
-    State(admin): State<Arc<Admin>>,
+    State(broker): State<Broker>,
+    State(nodes): State<Arc<Nodes>>,
     Query(q): Query<AccstatzQuery>,
 ) -> Result<Json<Value>, Refusal> {
-    let stats = admin.context.broker.stats();
+    let stats = broker.stats();
     let account = (query::flag("unused", &q.unused)? || stats.connections > 0).then(|| {
         json!({
-            "acc": ACCOUNT,
-            "name": ACCOUNT,
+            "acc": GLOBAL_ACCOUNT,
+            "name": GLOBAL_ACCOUNT,
             "conns": stats.connections,
             "total_conns": stats.connections,
             "num_subscriptions": stats.subscriptions,
@@ -164,5 +173,5 @@ pub(super) async fn accstatz(
             "slow_consumers": stats.slow_consumers,
         })
     });
-    Ok(Json(json!({"server_id": server_id(&admin.context), "now": now(), "account_statz": account.as_slice()})))
+    Ok(Json(json!({"server_id": server_id(&nodes), "now": now(), "account_statz": account.as_slice()})))
 }

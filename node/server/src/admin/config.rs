@@ -5,26 +5,25 @@ use std::sync::Arc;
 use axum::Json;
 use axum::extract::State;
 use headwater_admin_client::loaded_config::{LoadedConfig, LoadedFiles};
-
-use super::Admin;
-use crate::config::NodeConfig;
 use headwater_host::watched_files::Watched;
 
-pub(super) async fn get(State(admin): State<Arc<Admin>>) -> Json<LoadedConfig> {
-    let config = &admin.context.config;
+use crate::config::NodeConfig;
+use crate::store::space::Space;
+
+pub(super) async fn get(State(config): State<Arc<NodeConfig>>, State(space): State<Arc<Space>>) -> Json<LoadedConfig> {
     Json(LoadedConfig {
         max_payload: config.max_payload,
-        min_free_space: config.min_free_space.or_else(|| Some(admin.context.space.report()?.min_free_bytes)),
+        min_free_space: config.min_free_space.or_else(|| Some(space.report()?.min_free_bytes)),
         scrub_rate: config.scrub_rate,
         scrub_every_seconds: config.scrub_every.as_secs(),
         format_level: config.format_level.get(),
-        files: files(config),
+        files: files(&config),
     })
 }
 
 /// The number of file sets whose content on disk was rejected.
-pub(super) fn reload_errors(admin: &Admin) -> usize {
-    files(&admin.context.config).iter().filter(|files| files.reload_error.is_some()).count()
+pub(super) fn reload_errors(config: &NodeConfig) -> usize {
+    files(config).iter().filter(|files| files.reload_error.is_some()).count()
 }
 
 fn files(config: &NodeConfig) -> Vec<LoadedFiles> {

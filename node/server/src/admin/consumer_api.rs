@@ -9,8 +9,8 @@ use axum::extract::{Path, Query, State};
 use axum::http::{Method, Uri};
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
-use headwater_core::catalog::StreamKey;
 use headwater_core::consumer::ConsumerOp;
+use headwater_core::ids::Account;
 use headwater_plan::consumer::wire::{ConsumerPage, ConsumerReport};
 use headwater_plan::wire::{StreamDelete, StreamPut};
 use headwater_protocol::api::consumer::{ConsumerAction, ConsumerInfo, CreateConsumerRequest};
@@ -18,26 +18,39 @@ use headwater_protocol::api::consumer_config::ConsumerConfig;
 use headwater_protocol::api::error;
 use headwater_protocol::api::level::META_SERVER_PREFIX;
 use headwater_protocol::api::route::ApiRoute;
+use headwater_replica::Replica;
+use headwater_transport::NodeId;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::call::Call;
-use super::consumers::TimeSlice;
 use super::error::Refusal;
-use super::peer::FromPeer;
+use super::fence::Fences;
+use super::relay::{AdminRelay, FromPeer};
 use super::streams::check_account;
-use super::{Admin, fence};
-use crate::jetstream::consumers::create::{self, Author, META_OWNER};
-use crate::jetstream::consumers::describe;
-use crate::jetstream::streams::ChangeError;
-use crate::node::{ACCOUNT, Context, Owner};
-use crate::stream::StreamReplica;
-use headwater_transport::NodeId;
+use crate::jetstream::consumers::create::{Author, META_OWNER};
+use crate::jetstream::consumers::{ConsumerApi, describe};
+use crate::jetstream::stream_catalog::ChangeError;
+use crate::meta::Meta;
+use crate::meta::nodes::Nodes;
+use crate::runtime::TimeSlice;
+use crate::shard::Shard;
+use crate::shard::routes::Owner;
 
 /// A page ends once its configurations reach this size: about a thousand ordinary consumers.
 const PAGE_CONFIG_BYTES: usize = 256 << 10;
 
 type Name = Path<(String, String, String)>;
+
+/// Serves at the stream's leader, and relays to it from any other node.
+pub(crate) struct AdminConsumers {
+    meta: Arc<Meta>,
+    nodes: Arc<Nodes>,
+    shard: Arc<Shard>,
+    consumer_api: Arc<ConsumerApi>,
+    fences: Arc<Fences>,
+    admin_relay: Arc<AdminRelay>,
+}
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -47,28 +60,29 @@ pub(super) struct ConsumersQuery {
 }
 
 pub(super) async fn list(
-    State(admin): State<Arc<Admin>>,
+    State(nodes): State<Arc<Nodes>>,
+    State(shard): State<Arc<Shard>>,
     cursor: Result<Query<ConsumersQuery>, QueryRejection>,
 ) -> Result<Json<ConsumerPage>, Refusal> {
     let Query(cursor) = cursor.map_err(|why| Refusal::bad("bad_query", why.body_text()))?;
     let after = cursor.after.as_deref().unwrap_or(".").split_once('.');
     let after = after.ok_or_else(|| Refusal::bad("bad_query", "after must be STREAM.CONSUMER"))?;
-    let mut replicas = admin.context.streams.all_local();
-    replicas.retain(|replica| replica.spec.name.as_str() >= after.0 && replica.leads() && replica.leads_alone());
-    replicas.sort_by(|a, b| a.spec.name.cmp(&b.spec.name));
+    let mut replicas = shard.replicas().all();
+    replicas.retain(|replica| replica.spec().name.as_str() >= after.0 && replica.leads() && replica.has_leader_lease());
+    replicas.sort_by(|a, b| a.spec().name.cmp(&b.spec().name));
     let (mut page, mut bytes, mut slice) = (ConsumerPage::default(), 0, TimeSlice::start());
     for replica in replicas {
         let limits = limits(&replica);
         for name in names_after(&replica, after) {
             slice.yield_if_spent().await;
-            let Some(info) = describe(&admin.context, &replica, &name).filter(|info| info.config.is_durable()) else {
+            let Some(info) = describe(&nodes, &replica, &name).filter(|info| info.config.is_durable()) else {
                 continue;
             };
-            let found = report(info, limits.clone());
+            let found = report(&replica.spec().account, info, limits.clone());
             bytes += found.config.to_string().len();
             page.consumers.push(found);
             if bytes >= PAGE_CONFIG_BYTES {
-                page.next = Some(format!("{}.{name}", replica.spec.name));
+                page.next = Some(format!("{}.{name}", replica.spec().name));
                 return Ok(Json(page));
             }
         }
@@ -77,25 +91,27 @@ pub(super) async fn list(
     Ok(Json(page))
 }
 
-fn names_after(replica: &StreamReplica, after: (&str, &str)) -> Vec<String> {
-    let inner = replica.lock();
-    let later = inner.state.consumers().iter_by_name().filter(|(name, _)| (replica.spec.name.as_str(), *name) > after);
-    later.map(|(name, _)| name.to_owned()).collect()
+fn names_after(replica: &Replica, after: (&str, &str)) -> Vec<String> {
+    replica.read(|view| {
+        let later =
+            view.state.consumers().iter_by_name().filter(|(name, _)| (replica.spec().name.as_str(), *name) > after);
+        later.map(|(name, _)| name.to_owned()).collect()
+    })
 }
 
-fn limits(replica: &StreamReplica) -> Value {
-    let config: Value = serde_json::from_str(replica.lock().state.config_json()).unwrap_or_default();
+fn limits(replica: &Replica) -> Value {
+    let config: Value = replica.read(|view| serde_json::from_str(view.state.config_json())).unwrap_or_default();
     config["consumer_limits"].clone()
 }
 
-fn report(mut info: ConsumerInfo, limits: Value) -> ConsumerReport {
+fn report(account: &str, mut info: ConsumerInfo, limits: Value) -> ConsumerReport {
     let owner = info.config.metadata.remove(META_OWNER);
     info.config.metadata.retain(|key, _| !key.starts_with(META_SERVER_PREFIX));
     let config = json!(info.config);
     let mut hasher = DefaultHasher::new();
     (config.to_string(), &owner, info.created).hash(&mut hasher);
     ConsumerReport {
-        account: ACCOUNT.to_owned(),
+        account: account.to_owned(),
         stream: info.stream_name,
         name: info.name,
         config,
@@ -111,33 +127,111 @@ fn report(mut info: ConsumerInfo, limits: Value) -> ConsumerReport {
 }
 
 enum Leader {
-    Here(Arc<StreamReplica>),
+    Here(Replica),
     At(NodeId),
 }
 
-/// The node that answers for a stream's consumers. Only the catalog's leader may say that there is no such stream.
-fn leader(context: &Context, account: &str, stream: &str) -> Result<Leader, Refusal> {
-    check_account(account, stream)?;
-    let id = context.meta.read(|c| c.stream_by_name(&StreamKey::new(ACCOUNT, stream)).map(|entry| entry.id));
-    match id.map(|id| context.streams.owner(id)) {
-        Some(Owner::Here(replica)) if replica.leads_alone() => Ok(Leader::Here(replica)),
-        Some(Owner::Node(node)) => Ok(Leader::At(node)),
-        Some(_) => Err(Refusal::no_leader(format!("stream {stream} has no leader"))),
-        None if context.meta.leads() && context.meta.has_leader_lease() => {
-            Err(Refusal::not_found(format!("there is no stream {stream}")))
-        }
-        None => context.meta.leader().map(Leader::At).ok_or_else(|| Refusal::no_leader("the catalog has no leader")),
+impl AdminConsumers {
+    pub(crate) fn new(
+        meta: &Arc<Meta>,
+        nodes: &Arc<Nodes>,
+        shard: &Arc<Shard>,
+        consumer_api: &Arc<ConsumerApi>,
+        fences: &Arc<Fences>,
+        admin_relay: &Arc<AdminRelay>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            meta: Arc::clone(meta),
+            nodes: Arc::clone(nodes),
+            shard: Arc::clone(shard),
+            consumer_api: Arc::clone(consumer_api),
+            fences: Arc::clone(fences),
+            admin_relay: Arc::clone(admin_relay),
+        })
     }
-}
 
-fn current(context: &Context, replica: &Arc<StreamReplica>, name: &str) -> Result<ConsumerReport, Refusal> {
-    let stream = &replica.spec.name;
-    match describe(context, replica, name) {
-        Some(info) => Ok(report(info, limits(replica))),
-        None if replica.leads() && replica.lock().state.consumers().id_of(name).is_none() => {
-            Err(Refusal::not_found(format!("stream {stream} has no consumer {name}")))
+    /// The node that answers for a stream's consumers. Only the catalog's leader may say that there is no such stream.
+    fn leader(&self, account: &Account, stream: &str) -> Result<Leader, Refusal> {
+        let id = self.meta.stream_id(account, stream);
+        match id.map(|id| self.shard.routes().owner(id)) {
+            Some(Owner::Here(replica)) if replica.has_leader_lease() => Ok(Leader::Here(replica)),
+            Some(Owner::Node(node)) => Ok(Leader::At(node)),
+            Some(_) => Err(Refusal::no_leader(format!("stream {stream} has no leader"))),
+            None if self.meta.leads() && self.meta.has_leader_lease() => {
+                Err(Refusal::not_found(format!("there is no stream {stream}")))
+            }
+            None => self.meta.leader().map(Leader::At).ok_or_else(|| Refusal::no_leader("the catalog has no leader")),
         }
-        None => Err(Refusal::no_leader(format!("the leadership of stream {stream} is moving"))),
+    }
+
+    fn current(&self, replica: &Replica, name: &str) -> Result<ConsumerReport, Refusal> {
+        let stream = &replica.spec().name;
+        match describe(&self.nodes, replica, name) {
+            Some(info) => Ok(report(&replica.spec().account, info, limits(replica))),
+            None if replica.leads() && replica.read(|view| view.state.consumers().id_of(name)).is_none() => {
+                Err(Refusal::not_found(format!("stream {stream} has no consumer {name}")))
+            }
+            None => Err(Refusal::no_leader(format!("the leadership of stream {stream} is moving"))),
+        }
+    }
+
+    async fn put_consumer(&self, account: &str, stream: String, name: String, call: Call) -> Result<Response, Refusal> {
+        let put = call.parse::<StreamPut>()?;
+        let mut config: ConsumerConfig = headwater_protocol::json::from_value(put.config)
+            .map_err(|e| Refusal::bad("bad_config", format!("config is not a consumer configuration: {e}")))?;
+        let account = &check_account(account, &stream)?;
+        let replica = match self.leader(account, &stream)? {
+            Leader::Here(replica) => replica,
+            Leader::At(node) => return self.admin_relay.forward(&call, node).await,
+        };
+        self.fences.verify(put.fence).await?;
+        let (action, owner) = if put.generation == 0 {
+            (ConsumerAction::Create, put.owner)
+        } else {
+            let current = self.current(&replica, &name)?;
+            if current.generation != put.generation {
+                return Err(stale(put.generation));
+            }
+            (ConsumerAction::Update, put.owner.or(current.owner))
+        };
+        config.metadata.remove(META_OWNER);
+        config.metadata.extend(owner.map(|owner| (META_OWNER.to_owned(), json!(owner).to_string())));
+        let request = CreateConsumerRequest { stream_name: stream.clone(), config, action, pedantic: false };
+        let route = ApiRoute::ConsumerDurableCreate { stream: &stream, consumer: &name };
+        match self.consumer_api.apply(account, &route, &stream, request, Author::Admin).await {
+            Ok(info) => Ok(Json(report(&replica.spec().account, info, limits(&replica))).into_response()),
+            Err(e) if e == error::CONSUMER_ALREADY_EXISTS || e == error::CONSUMER_DOES_NOT_EXIST => {
+                Err(stale(put.generation))
+            }
+            Err(e) => Err(ChangeError::Api(e).into()),
+        }
+    }
+
+    async fn delete_consumer(
+        &self,
+        account: &str,
+        stream: String,
+        name: String,
+        call: Call,
+    ) -> Result<Response, Refusal> {
+        let delete = call.parse::<StreamDelete>()?;
+        let account = &check_account(account, &stream)?;
+        let replica = match self.leader(account, &stream)? {
+            Leader::Here(replica) => replica,
+            Leader::At(node) => return self.admin_relay.forward(&call, node).await,
+        };
+        self.fences.verify(delete.fence).await?;
+        let id = replica.read(|view| view.state.consumers().id_of(&name));
+        let current = self.current(&replica, &name)?;
+        let id = id.filter(|_| current.generation == delete.generation).ok_or_else(|| stale(delete.generation))?;
+        match (&delete.owner, &current.owner) {
+            (None, None) => {}
+            (Some(asking), Some(owner)) if asking.same(owner) => {}
+            (_, Some(owner)) => return Err(Refusal::conflict("not_owner", format!("the consumer belongs to {owner}"))),
+            (_, None) => return Err(Refusal::conflict("not_owner", "the consumer has no owner")),
+        }
+        replica.consumer_op(ConsumerOp::Delete { id }).await?;
+        Ok(Json(json!({"deleted": true})).into_response())
     }
 }
 
@@ -146,13 +240,15 @@ fn stale(generation: u64) -> Refusal {
 }
 
 pub(super) async fn get(
-    State(admin): State<Arc<Admin>>,
+    State(admin_consumers): State<Arc<AdminConsumers>>,
+    State(admin_relay): State<Arc<AdminRelay>>,
     Path((account, stream, name)): Name,
     uri: Uri,
     peer: Option<Extension<FromPeer>>,
 ) -> Result<Response, Refusal> {
-    match leader(&admin.context, &account, &stream)? {
-        Leader::Here(replica) => Ok(Json(current(&admin.context, &replica, &name)?).into_response()),
+    let account = &check_account(&account, &stream)?;
+    match admin_consumers.leader(account, &stream)? {
+        Leader::Here(replica) => Ok(Json(admin_consumers.current(&replica, &name)?).into_response()),
         Leader::At(node) => {
             let call = Call {
                 method: Method::GET,
@@ -160,66 +256,23 @@ pub(super) async fn get(
                 forwarded: peer.is_some(),
                 body: Bytes::new(),
             };
-            admin.forward(&call, node).await
+            admin_relay.forward(&call, node).await
         }
     }
 }
 
 pub(super) async fn put(
-    State(admin): State<Arc<Admin>>,
+    State(admin_consumers): State<Arc<AdminConsumers>>,
     Path((account, stream, name)): Name,
     call: Call,
 ) -> Result<Response, Refusal> {
-    let (context, put) = (&admin.context, call.parse::<StreamPut>()?);
-    let mut config: ConsumerConfig = headwater_protocol::json::from_value(put.config)
-        .map_err(|e| Refusal::bad("bad_config", format!("config is not a consumer configuration: {e}")))?;
-    let replica = match leader(context, &account, &stream)? {
-        Leader::Here(replica) => replica,
-        Leader::At(node) => return admin.forward(&call, node).await,
-    };
-    fence::verify(context, put.fence).await?;
-    let (action, owner) = if put.generation == 0 {
-        (ConsumerAction::Create, put.owner)
-    } else {
-        let current = current(context, &replica, &name)?;
-        if current.generation != put.generation {
-            return Err(stale(put.generation));
-        }
-        (ConsumerAction::Update, put.owner.or(current.owner))
-    };
-    config.metadata.remove(META_OWNER);
-    config.metadata.extend(owner.map(|owner| (META_OWNER.to_owned(), json!(owner).to_string())));
-    let request = CreateConsumerRequest { stream_name: stream.clone(), config, action, pedantic: false };
-    let route = ApiRoute::ConsumerDurableCreate { stream: &stream, consumer: &name };
-    match create::apply(context, &route, &stream, request, Author::Admin).await {
-        Ok(info) => Ok(Json(report(info, limits(&replica))).into_response()),
-        Err(e) if e == error::CONSUMER_ALREADY_EXISTS || e == error::CONSUMER_DOES_NOT_EXIST => {
-            Err(stale(put.generation))
-        }
-        Err(e) => Err(ChangeError::Api(e).into()),
-    }
+    admin_consumers.put_consumer(&account, stream, name, call).await
 }
 
 pub(super) async fn delete(
-    State(admin): State<Arc<Admin>>,
+    State(admin_consumers): State<Arc<AdminConsumers>>,
     Path((account, stream, name)): Name,
     call: Call,
 ) -> Result<Response, Refusal> {
-    let (context, delete) = (&admin.context, call.parse::<StreamDelete>()?);
-    let replica = match leader(context, &account, &stream)? {
-        Leader::Here(replica) => replica,
-        Leader::At(node) => return admin.forward(&call, node).await,
-    };
-    fence::verify(context, delete.fence).await?;
-    let id = replica.lock().state.consumers().id_of(&name);
-    let current = current(context, &replica, &name)?;
-    let id = id.filter(|_| current.generation == delete.generation).ok_or_else(|| stale(delete.generation))?;
-    match (&delete.owner, &current.owner) {
-        (None, None) => {}
-        (Some(asking), Some(owner)) if asking.same(owner) => {}
-        (_, Some(owner)) => return Err(Refusal::conflict("not_owner", format!("the consumer belongs to {owner}"))),
-        (_, None) => return Err(Refusal::conflict("not_owner", "the consumer has no owner")),
-    }
-    replica.consumer_op(ConsumerOp::Delete { id }).await?;
-    Ok(Json(json!({"deleted": true})).into_response())
+    admin_consumers.delete_consumer(&account, stream, name, call).await
 }

@@ -1,44 +1,25 @@
 //! Reads the consumers of a local replica for `/jsz` and `/metrics`.
 
-use std::sync::Arc;
-use std::time::{Duration, Instant};
-
 use headwater_core::consumer::{ConsumerPump, SequencePair, StreamTraits, Tracking};
 use headwater_core::ids::Timestamp;
 use headwater_core::stream::{Retention, StreamView};
 use headwater_protocol::api::consumer::{ConsumerInfo, SequenceInfo};
 use headwater_protocol::api::consumer_config::ConsumerConfig;
 use headwater_protocol::rfc3339::ApiTime;
+use headwater_replica::{Replica, View};
 
-use crate::node::Context;
-use crate::stream::StreamReplica;
-
-const SLICE: Duration = Duration::from_millis(1);
-
-/// Lets the data thread serve clients during a pass over thousands of streams or consumers.
-pub(super) struct TimeSlice(Instant);
-
-impl TimeSlice {
-    pub(super) fn start() -> Self {
-        Self(Instant::now())
-    }
-
-    pub(super) async fn yield_if_spent(&mut self) {
-        if self.0.elapsed() >= SLICE {
-            tokio::task::yield_now().await;
-            self.0 = Instant::now();
-        }
-    }
-}
+use crate::jetstream::consumers::describe;
+use crate::meta::nodes::Nodes;
+use crate::runtime::TimeSlice;
 
 /// Every consumer whose state this replica has, by name.
-pub(super) async fn list(context: &Context, replica: &Arc<StreamReplica>, slice: &mut TimeSlice) -> Vec<ConsumerInfo> {
-    let names: Vec<String> = replica.lock().state.consumers().iter_by_name().map(|(name, _)| name.to_owned()).collect();
+pub(super) async fn list(nodes: &Nodes, replica: &Replica, slice: &mut TimeSlice) -> Vec<ConsumerInfo> {
+    let names: Vec<String> =
+        replica.read(|view| view.state.consumers().iter_by_name().map(|(name, _)| name.to_owned()).collect());
     let mut found = Vec::with_capacity(names.len());
     for name in names {
-        found.extend(
-            crate::jetstream::consumers::describe(context, replica, &name).or_else(|| at_follower(replica, &name)),
-        );
+        found
+            .extend(describe(nodes, replica, &name).or_else(|| replica.read(|view| at_follower(replica, view, &name))));
         slice.yield_if_spent().await;
     }
     found
@@ -46,10 +27,10 @@ pub(super) async fn list(context: &Context, replica: &Arc<StreamReplica>, slice:
 
 /// What this replica would report if it became the leader now. The lag must be right here too: after a failed search
 /// for the leader, KEDA keeps using the node that it asked first.
-fn at_follower(replica: &StreamReplica, name: &str) -> Option<ConsumerInfo> {
+fn at_follower(replica: &Replica, view: &View<'_>, name: &str) -> Option<ConsumerInfo> {
     let replicated = replica.is_replicated();
-    let inner = replica.lock();
-    let state = &inner.state;
+
+    let state = view.state;
     let (id, consumer) = state.consumers().by_name(name)?;
     let traits = StreamTraits { replicated, limits_retention: state.settings().retention == Retention::Limits };
     let tracking = Tracking::of(consumer.config(), traits);
@@ -57,7 +38,7 @@ fn at_follower(replica: &StreamReplica, name: &str) -> Option<ConsumerInfo> {
         return None;
     }
     let now = headwater_host::clock::now();
-    let view = StreamView { state, records: &inner.store, has_peers: replicated, unsettled: None };
+    let view = StreamView { state, records: view.store, has_peers: replicated, unsettled: None };
     let found = ConsumerPump::start(id, tracking, consumer, now).info(consumer, &view, now);
     let config: ConsumerConfig = serde_json::from_str(consumer.config_json()).ok()?;
     let time = |at: Timestamp| ApiTime::from_ns(at.get());
@@ -67,7 +48,7 @@ fn at_follower(replica: &StreamReplica, name: &str) -> Option<ConsumerInfo> {
         last_active: at.map(time),
     };
     Some(ConsumerInfo {
-        stream_name: replica.spec.name.clone(),
+        stream_name: replica.spec().name.clone(),
         name: name.to_owned(),
         created: time(consumer.created()),
         config: config.for_response(),
@@ -84,6 +65,6 @@ fn at_follower(replica: &StreamReplica, name: &str) -> Option<ConsumerInfo> {
 }
 
 /// Whether this replica leads and a majority answers it. A leader that is cut off has stale numbers.
-pub(super) fn is_leader(replica: &StreamReplica) -> bool {
+pub(super) fn is_leader(replica: &Replica) -> bool {
     replica.leads() && replica.raft_state().is_none_or(|state| state.leads_a_majority())
 }

@@ -1,5 +1,7 @@
 //! How the admin API refuses: a status, a word for programs, a sentence for people.
 
+use std::fmt::Debug;
+
 use axum::Json;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
@@ -7,11 +9,12 @@ use headwater_core::catalog::{CatalogRefusal, FenceRefusal};
 use headwater_core::durability::DurabilityOutcome;
 use headwater_core::stream::Rejection;
 use headwater_plan::wire::ErrorBody;
-use headwater_protocol::api::error::{self, ApiError};
+use headwater_protocol::api::error;
+use headwater_protocol::api::error::ApiError;
+use headwater_replica::CommandError;
 
-use crate::jetstream::streams::ChangeError;
+use crate::jetstream::stream_catalog::ChangeError;
 use crate::meta::MetaError;
-use crate::stream::commands::CommandError;
 
 /// Why a call was not served.
 #[derive(Debug)]

@@ -2,21 +2,39 @@
 
 mod reach;
 
+use std::fmt::Debug;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use axum::Json;
 use axum::extract::{Query, State};
 use axum::http::StatusCode;
+use headwater_core::ids::{Account, GLOBAL_ACCOUNT};
 use headwater_crds::ReplicaPhase;
+use headwater_transport::Transport;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::error::Refusal;
-use super::{Admin, query};
-use crate::node::{ACCOUNT, Context};
+use super::query;
+use super::recovery::Reporter;
+use crate::meta::Meta;
+use crate::meta::nodes::Nodes;
+use crate::runtime::TimeSlice;
+use crate::shard::Shard;
+use crate::store::space::Space;
 
 type Health = (StatusCode, Json<Value>);
+
+/// Finds what keeps this node from being healthy or ready.
+pub(crate) struct Probes {
+    transport: Transport,
+    meta: Arc<Meta>,
+    nodes: Arc<Nodes>,
+    shard: Arc<Shard>,
+    reporter: Arc<Reporter>,
+    is_serving: AtomicBool,
+}
 
 fn ok() -> Health {
     (StatusCode::OK, Json(json!({"status": "ok"})))
@@ -47,8 +65,11 @@ pub(super) struct HealthzQuery {
 
 /// Whether the node serves clients, every replica that belongs here works, and their groups have leaders. One that is
 /// still recovering works.
-pub(super) async fn healthz(State(admin): State<Arc<Admin>>, Query(q): Query<HealthzQuery>) -> Result<Health, Refusal> {
-    let context = &admin.context;
+pub(super) async fn healthz(
+    State(space): State<Arc<Space>>,
+    State(probes): State<Arc<Probes>>,
+    Query(q): Query<HealthzQuery>,
+) -> Result<Health, Refusal> {
     let server_only = query::flag("js-server-only", &q.js_server_only)?
         | query::flag("js-enabled-only", &q.js_enabled_only)?
         | query::flag("js-enabled", &q.js_enabled)?;
@@ -60,89 +81,119 @@ pub(super) async fn healthz(State(admin): State<Arc<Admin>>, Query(q): Query<Hea
     if q.account.is_empty() && !q.stream.is_empty() {
         return Err(query::invalid("account", "", "the stream's account"));
     }
-    let health = serving(&admin);
+    let health = probes.serving();
     if health.0 != StatusCode::OK || server_only {
         return Ok(health);
     }
-    let mut failed = failures(context);
+    let mut failed = probes.failures().await;
     failed.retain(|(stream, _)| stream.is_empty() || (!meta_only && (q.stream.is_empty() || *stream == q.stream)));
-    failed.extend(context.space.why().filter(|_| !meta_only).map(|why| (String::new(), why)));
+    failed.extend(space.why().filter(|_| !meta_only).map(|why| (String::new(), why)));
     if failed.is_empty() {
         let not_found = |error| (StatusCode::NOT_FOUND, Json(json!({"status": "unavailable", "error": error})));
-        return Ok(missing(context, &q).map_or_else(ok, not_found));
+        return Ok(probes.missing(&q).map_or_else(ok, not_found));
     }
     let (status, mut body) = unavailable(&failed.iter().map(|(_, why)| why.as_str()).collect::<Vec<_>>().join("; "));
     if details {
         let errors = failed.iter().map(|(stream, why)| match stream.as_str() {
             "" => json!({"type": "JETSTREAM", "error": why}),
-            _ => json!({"type": "STREAM", "account": ACCOUNT, "stream": stream, "error": why}),
+            _ => json!({"type": "STREAM", "account": GLOBAL_ACCOUNT, "stream": stream, "error": why}),
         });
         body.0["errors"] = errors.collect();
     }
     Ok((status, body))
 }
 
-/// What the query names but this node does not have.
-fn missing(context: &Context, q: &HealthzQuery) -> Option<String> {
-    if query::is_other_account(&q.account) {
-        return Some(format!("there is no account {:?}", q.account));
+impl Probes {
+    pub(crate) fn new(
+        transport: &Transport,
+        meta: &Arc<Meta>,
+        nodes: &Arc<Nodes>,
+        shard: &Arc<Shard>,
+        reporter: &Arc<Reporter>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            transport: transport.clone(),
+            meta: Arc::clone(meta),
+            nodes: Arc::clone(nodes),
+            shard: Arc::clone(shard),
+            reporter: Arc::clone(reporter),
+            is_serving: AtomicBool::default(),
+        })
     }
-    let stream = query::text(&q.stream)?;
-    let Some(replica) = context.streams.id_of(stream).and_then(|id| context.streams.local(id)) else {
-        return Some(format!("this node has no replica of stream {stream:?}"));
-    };
-    let consumer = query::text(&q.consumer)?;
-    let id = replica.lock().state.consumers().id_of(consumer);
-    id.is_none().then(|| format!("stream {stream:?} has no consumer {consumer:?}"))
-}
 
-/// The stream (empty for the catalog) and description of every problem with a local replica.
-fn failures(context: &Arc<Context>) -> Vec<(String, String)> {
-    const LEADERLESS: &str = "no leader that a majority answers";
-    let mut failed = Vec::new();
-    let mut add = |stream: &str, why: &str| {
-        failed.push((stream.to_owned(), format!("{}: {why}", query::text(stream).unwrap_or("the catalogue"))));
-    };
-    for group in super::recovery::report(context).groups {
-        if matches!(group.phase, ReplicaPhase::Failed | ReplicaPhase::Quarantined) {
-            let why = group.phase_why.as_deref().unwrap_or("see the log");
-            add(&group.stream, &format!("{} ({why})", group.phase.as_str()));
-        }
+    /// The client listener is open.
+    pub(crate) fn mark_serving(&self) {
+        self.is_serving.store(true, Ordering::Release);
     }
-    if context.meta.state().is_none_or(|state| !state.has_leader()) {
-        add("", LEADERLESS);
-    }
-    for replica in context.streams.all_local() {
-        if !replica.is_stopped() && replica.raft_state().is_some_and(|state| !state.has_leader()) {
-            add(&replica.spec.name, LEADERLESS);
-        }
-        if let Some(why) = replica.damage() {
-            add(&replica.spec.name, &why);
-        }
-    }
-    failed
-}
 
-fn serving(admin: &Admin) -> Health {
-    let context = &admin.context;
-    if context.told_to_stop.is_cancelled() {
-        return unavailable("the node is stopping");
+    /// What the query names but this node does not have.
+    fn missing(&self, q: &HealthzQuery) -> Option<String> {
+        if query::is_other_account(&q.account) {
+            return Some(format!("there is no account {:?}", q.account));
+        }
+        let account = &Account::new(&q.account);
+        let stream = query::text(&q.stream)?;
+        let Some(replica) = self.shard.replica_named(account, stream) else {
+            return Some(format!("this node has no replica of stream {stream:?}"));
+        };
+        let consumer = query::text(&q.consumer)?;
+        let id = replica.read(|view| view.state.consumers().id_of(consumer));
+        id.is_none().then(|| format!("stream {stream:?} has no consumer {consumer:?}"))
     }
-    if context.serving.load(Ordering::Acquire) { ok() } else { unavailable("the node is starting") }
+
+    /// The stream (empty for the catalog) and description of every problem with a local replica.
+    async fn failures(&self) -> Vec<(String, String)> {
+        const LEADERLESS: &str = "no leader that a majority answers";
+        let mut failed = Vec::new();
+        let mut add = |stream: &str, why: &str| {
+            failed.push((stream.to_owned(), format!("{}: {why}", query::text(stream).unwrap_or("the catalogue"))));
+        };
+        for group in self.reporter.report().await.groups {
+            if matches!(group.phase, ReplicaPhase::Failed | ReplicaPhase::Quarantined) {
+                let why = group.phase_why.as_deref().unwrap_or("see the log");
+                add(&group.stream, &format!("{} ({why})", group.phase.as_str()));
+            }
+        }
+        if self.meta.state().is_none_or(|state| !state.has_leader()) {
+            add("", LEADERLESS);
+        }
+        let mut slice = TimeSlice::start();
+        for replica in self.shard.replicas().all() {
+            slice.yield_if_spent().await;
+            if !replica.is_stopped() && replica.raft_state().is_some_and(|state| !state.has_leader()) {
+                add(&replica.spec().name, LEADERLESS);
+            }
+            if let Some(why) = replica.corruption() {
+                add(&replica.spec().name, &why);
+            }
+        }
+        failed
+    }
+
+    fn serving(&self) -> Health {
+        if self.nodes.is_stopping() {
+            return unavailable("the node is stopping");
+        }
+        if self.is_serving.load(Ordering::Acquire) { ok() } else { unavailable("the node is starting") }
+    }
 }
 
 /// Whether the node takes clients and can serve them: its catalog works, and the catalog or a stream has a leader.
 /// A failed replica of a stream does not take the node out of service: its streams are served by the others.
-pub(super) async fn readyz(State(admin): State<Arc<Admin>>) -> Health {
-    let health = serving(&admin);
+pub(super) async fn readyz(
+    State(meta): State<Arc<Meta>>,
+    State(nodes): State<Arc<Nodes>>,
+    State(probes): State<Arc<Probes>>,
+) -> Health {
+    let health = probes.serving();
     if health.0 != StatusCode::OK {
         return health;
     }
-    let meta = &admin.context.meta;
-    let is_known = meta.read(|c| c.node_by_incarnation(admin.context.node_id).is_some());
-    let has_leader = meta.state().is_some_and(|state| state.has_leader()) || reach::serves_a_stream(&admin.context);
-    let health = ready(meta.replica.failure(), has_leader, is_known);
-    match reach::awaited_peer(&admin.context) {
+
+    let is_known = meta.read(|c| c.node_by_incarnation(nodes.own_id()).is_some());
+    let has_leader = meta.state().is_some_and(|state| state.has_leader()) || probes.serves_a_stream().await;
+    let health = ready(meta.replica().failure(), has_leader, is_known);
+    match probes.awaited_peer() {
         Some(peer) if health.0 == StatusCode::OK => unavailable(&format!("{peer} has not connected to this node yet")),
         _ => health,
     }

@@ -13,13 +13,27 @@ use serde_json::{Value, json};
 
 use super::call::Call;
 use super::error::Refusal;
-use super::{Admin, fence};
-use crate::node::Context;
+use super::fence::Fences;
+use crate::cluster::balance::holds::Holds;
+use crate::meta::Meta;
+use crate::meta::nodes::Nodes;
+use crate::runtime::Shutdown;
+use crate::shard::Shard;
 
 /// Longest time (ms) a node may be kept from leading.
 const TTL_MS_MAX: u64 = 3_600_000;
 /// Pause between two looks at what this node leads.
 const PACE: Duration = Duration::from_millis(500);
+
+/// Transfers leadership away for as long as its window lasts.
+pub(crate) struct MaintenanceMode {
+    meta: Arc<Meta>,
+    nodes: Arc<Nodes>,
+    holds: Arc<Holds>,
+    shard: Arc<Shard>,
+    shutdown: Shutdown,
+    window: Window,
+}
 
 /// Until when this node must not lead.
 #[derive(Default)]
@@ -60,41 +74,73 @@ impl Window {
     }
 }
 
-pub(super) async fn post(State(admin): State<Arc<Admin>>, call: Call) -> Result<Json<Value>, Refusal> {
+pub(super) async fn post(
+    State(nodes): State<Arc<Nodes>>,
+    State(fences): State<Arc<Fences>>,
+    State(maintenance): State<Arc<MaintenanceMode>>,
+    call: Call,
+) -> Result<Json<Value>, Refusal> {
     let body: Maintenance = call.parse()?;
     if body.ttl_ms > TTL_MS_MAX {
         return Err(Refusal::bad("bad_ttl", format!("ttl_ms must be at most {TTL_MS_MAX}")));
     }
-    fence::verify(&admin.context, body.fence).await?;
+    fences.verify(body.fence).await?;
     let ttl = Duration::from_millis(body.ttl_ms);
-    admin.context.holds.set_maintenance(ttl);
-    if admin.maintenance.set(ttl) {
-        tokio::spawn(tend(Arc::clone(&admin)));
-    }
+    maintenance.begin(ttl);
     tracing::info!(ttl_ms = body.ttl_ms, "maintenance");
-    Ok(Json(json!({"ttl_ms": body.ttl_ms, "boot_id": admin.context.boot_id})))
+    Ok(Json(json!({"ttl_ms": body.ttl_ms, "boot_id": nodes.boot_id()})))
 }
 
-async fn tend(admin: Arc<Admin>) {
-    while !admin.maintenance.ended() {
-        hand_over_all(&admin.context).await;
-        tokio::select! {
-            () = tokio::time::sleep(PACE) => {}
-            () = admin.context.stopping.cancelled() => return,
+impl MaintenanceMode {
+    pub(crate) fn new(
+        meta: &Arc<Meta>,
+        nodes: &Arc<Nodes>,
+        holds: &Arc<Holds>,
+        shard: &Arc<Shard>,
+        shutdown: &Shutdown,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            meta: Arc::clone(meta),
+            nodes: Arc::clone(nodes),
+            holds: Arc::clone(holds),
+            shard: Arc::clone(shard),
+            shutdown: shutdown.clone(),
+            window: Window::default(),
+        })
+    }
+
+    pub(super) fn remaining(&self) -> Option<Duration> {
+        self.window.remaining()
+    }
+
+    async fn tend(self: Arc<Self>) {
+        while !self.window.ended() {
+            self.hand_over_all().await;
+            tokio::select! {
+                () = tokio::time::sleep(PACE) => {}
+                () = self.shutdown.stopped.cancelled() => return,
+            }
+        }
+        tracing::info!("maintenance is over");
+    }
+
+    async fn hand_over_all(&self) {
+        for (replica, why) in self.shard.transfer_all(None).await {
+            tracing::debug!(stream = replica.spec().name, %why, "still led here; tried again");
+        }
+        let Some(raft) = self.meta.raft_if_leader() else { return };
+        let up = |id: &RaftNodeId| *id != self.nodes.own_id() && self.nodes.is_linked(*id);
+        let Some(to) = raft.state().members.voters().into_iter().find(up) else { return };
+        if let Err(why) = raft.transfer_leader(to, Duration::from_secs(2)).await {
+            tracing::debug!(%why, "the catalogue is still led here; tried again");
         }
     }
-    tracing::info!("maintenance is over");
-}
 
-async fn hand_over_all(context: &Arc<Context>) {
-    for (replica, why) in crate::handover::hand_over_streams(context, None).await {
-        tracing::debug!(stream = replica.spec.name, why, "still led here; tried again");
-    }
-    let Some(raft) = context.meta.raft().filter(|_| context.meta.leads()) else { return };
-    let up = |id: &RaftNodeId| *id != context.node_id && context.transport.is_up(*id);
-    let Some(to) = raft.state().members.voters().into_iter().find(up) else { return };
-    if let Err(why) = raft.transfer_leader(to, Duration::from_secs(2)).await {
-        tracing::debug!(%why, "the catalogue is still led here; tried again");
+    fn begin(self: &Arc<Self>, ttl: Duration) {
+        self.holds.set_maintenance(ttl);
+        if self.window.set(ttl) {
+            tokio::spawn(Arc::clone(self).tend());
+        }
     }
 }
 

@@ -4,15 +4,17 @@
 
 mod lag;
 mod last_recovery;
+pub(crate) mod node;
+pub(crate) mod store;
 
 use std::fmt::Debug;
 use std::hash::Hash;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use axum::extract::State;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
+use headwater_broker::Broker;
 use headwater_crds::ReplicaPhase;
 use headwater_plan::redundancy::leads_a_quorum;
 use headwater_plan::wire::{GroupReport, LossKind};
@@ -22,13 +24,16 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
+use self::node::NodeMetrics;
+use self::store::StoreMetrics;
 use super::error::Refusal;
-use super::{Admin, recovery};
+use super::recovery::Reporter;
+use crate::jetstream::client_api::ApiStats;
+use crate::meta::nodes::Nodes;
+use crate::runtime::blocking;
+use crate::shard::Shard;
 
 const TEXT: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
-
-/// A node exits when its WAL fails, so the next process reports the failure, for this long.
-const WAL_FAULT_SECONDS: u64 = 15 * 60;
 
 /// Every phase, so that the one a replica has left reads 0.
 const PHASES: [ReplicaPhase; 9] = [
@@ -55,19 +60,24 @@ struct ReplicaPhaseLabels {
     phase: &'static str,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct Build {
-    version: &'static str,
-}
-
-pub(super) async fn get(State(admin): State<Arc<Admin>>) -> Result<Response, Refusal> {
+pub(super) async fn get(
+    State(broker): State<Broker>,
+    State(nodes): State<Arc<Nodes>>,
+    State(shard): State<Arc<Shard>>,
+    State(api_stats): State<Arc<ApiStats>>,
+    State(node_metrics): State<Arc<NodeMetrics>>,
+    State(store_metrics): State<Arc<StoreMetrics>>,
+    State(reporter): State<Arc<Reporter>>,
+) -> Result<Response, Refusal> {
     let mut registry = Registry::with_prefix("headwater");
-    node(&admin, &mut registry);
-    wal(&admin, &mut registry);
-    let groups = recovery::report(&admin.context).groups;
-    let details = recovery::details(&admin.context);
-    let lag = lag::collect(&admin.context).await;
-    let encoded = admin.context.aside(move |_| {
+    node_metrics.node(&mut registry);
+    store_metrics.space(&mut registry);
+    clients(&broker, &api_stats, &mut registry);
+    store_metrics.wal(&mut registry);
+    let groups = reporter.report().await.groups;
+    let details = reporter.details().await;
+    let lag = lag::collect(&nodes, &shard).await;
+    let encoded = blocking(move || {
         replicas(&groups, &mut registry);
         last_recovery::register(&groups, &details, &mut registry);
         lag::register(lag, &mut registry);
@@ -104,41 +114,8 @@ fn counter(registry: &mut Registry, name: &str, help: &str, value: u64) {
     registry.register(name, help, counter);
 }
 
-fn node(admin: &Admin, registry: &mut Registry) {
-    let help = "Credential and certificate files whose changed content was rejected";
-    gauge(registry, "config_reload_errors", help, super::config::reload_errors(admin));
-    let context = &admin.context;
-    let build = Family::<Build, Gauge>::default();
-    build.get_or_create(&Build { version: env!("CARGO_PKG_VERSION") }).set(1);
-    registry.register("build_info", "Always 1; the label holds the version", build);
-    gauge(registry, "uptime_seconds", "Seconds since the node started", context.started.elapsed().as_secs());
-    let meta = context.meta.state();
-    gauge(registry, "meta_leader", "1 while this node leads the catalog", i64::from(context.meta.leads()));
-    let known = meta.as_ref().is_some_and(|m| m.has_leader());
-    gauge(registry, "meta_leader_known", "1 while the catalog has a leader with a quorum", i64::from(known));
-    let members = context.meta.current_nodes().len();
-    gauge(registry, "members", "Nodes that belong to the cluster, this one included", members);
-    gauge(registry, "peers_up", "Peers this node is connected to", context.transport.peers().len());
-    gauge(registry, "peers_corrupt", "Peers that are down with a corrupt store", crate::repair::corrupt_peers(context));
-    let set_aside = context.repair.set_aside_bytes();
-    gauge(registry, "store_set_aside_bytes", "Size of the corrupt stores that were set aside", set_aside);
-    gauge(registry, "format_level", "Highest format level this node writes", context.format_level.get().get());
-    let maintenance = admin.maintenance.remaining().map_or(0, |left| left.as_secs().max(1));
-    gauge(registry, "maintenance_seconds", "Seconds of maintenance mode (no leadership) remaining", maintenance);
-
-    if let Some(space) = context.space.report() {
-        gauge(registry, "store_free_bytes", "Bytes free on the store's file system", space.free_bytes);
-        gauge(registry, "store_min_free_bytes", "Bytes that must be free for new messages", space.min_free_bytes);
-        gauge(registry, "store_low", "1 while low free space blocks new messages", i64::from(space.is_low));
-    }
-
-    let read = |count: &AtomicU64| count.load(Ordering::Relaxed);
-    let scrub = &context.scrub;
-    counter(registry, "scrub_bytes", "Bytes of stored messages verified by the scrubber", read(&scrub.bytes));
-    counter(registry, "scrub_passes", "Completed scrub passes over the whole store", read(&scrub.passes));
-    counter(registry, "scrub_damaged_blocks", "Corrupt blocks found by the scrubber", read(&scrub.damaged));
-
-    let stats = context.broker.stats();
+fn clients(broker: &Broker, api_stats: &ApiStats, registry: &mut Registry) {
+    let stats = broker.stats();
     gauge(registry, "connections", "Client connections", stats.connections);
     gauge(registry, "subscriptions", "Client subscriptions", stats.subscriptions);
     counter(registry, "accepted_connections", "Client connections accepted", stats.total_connections);
@@ -147,39 +124,9 @@ fn node(admin: &Admin, registry: &mut Registry) {
     counter(registry, "out_messages", "Messages sent to clients", stats.out_msgs);
     counter(registry, "out_bytes", "Payload bytes sent to clients", stats.out_bytes);
     counter(registry, "slow_consumers", "Clients disconnected for reading too slowly", stats.slow_consumers);
-    let (requests, errors) = context.api_counts();
+    let (requests, errors) = api_stats.counts();
     counter(registry, "api_requests", "JetStream API requests", requests);
     counter(registry, "api_errors", "JetStream API requests answered with an error", errors);
-}
-
-fn wal(admin: &Admin, registry: &mut Registry) {
-    let stats = admin.context.wal.stats();
-    gauge(registry, "wal_segments", "WAL segment files that hold records", stats.segment_count);
-    gauge(registry, "wal_segment_bytes", "Size of the WAL segment files that hold records", stats.segment_bytes);
-    gauge(registry, "wal_queued_bytes", "Bytes queued for writing to the WAL", stats.queued_bytes);
-    gauge(registry, "wal_unsynced_records", "WAL records written but not yet fsynced", stats.unsynced_records);
-    let is_recent = admin.context.started.elapsed().as_secs() < WAL_FAULT_SECONDS;
-    let failed = stats.failure.is_some() || (is_recent && admin.context.last_run.stop.log_failed);
-    gauge(
-        registry,
-        "wal_failed",
-        "1 for 15 minutes after a failed WAL write or fsync restarted the node",
-        i64::from(failed),
-    );
-    let damaged = stats.damage.is_some() || (is_recent && admin.context.repair.has_set_store_aside());
-    gauge(
-        registry,
-        "wal_damaged",
-        "1 if the WAL is corrupt, and for 15 minutes after a self-repair",
-        i64::from(damaged),
-    );
-    counter(registry, "wal_writes", "Vectored writes to the WAL", stats.write_count);
-    counter(registry, "wal_written_bytes", "Bytes written to the WAL", stats.written_bytes);
-    counter(registry, "wal_syncs", "WAL fsync calls", stats.sync_count);
-    let syncing = Counter::<f64, AtomicU64>::default();
-    syncing.inc_by(stats.syncing.as_secs_f64());
-    registry.register("wal_sync_seconds", "Time spent in WAL fsync calls", syncing);
-    counter(registry, "wal_rewritten_records", "Live records moved out of old segments", stats.rewritten_record_count);
 }
 
 /// One gauge a replica.

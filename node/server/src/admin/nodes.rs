@@ -15,68 +15,87 @@ use headwater_core::catalog::{
 };
 use headwater_core::format_level::FormatLevel;
 use headwater_core::ids::RaftNodeId;
-use headwater_plan::wire::{self, CatalogueRole, NodeChange, NodeReport, NodesReport, StreamWait};
+use headwater_plan::wire;
+use headwater_plan::wire::{CatalogueRole, NodeChange, NodeReport, NodesReport, StreamWait};
+use headwater_transport::Transport;
 use serde_json::json;
 
+use super::address::admin_url;
 use super::call::Call;
 use super::error::Refusal;
-use super::{Admin, admin_url};
-use crate::node::Context;
+use super::relay::AdminRelay;
+use crate::cluster::admission::Admission;
+use crate::meta::Meta;
+use crate::meta::formats::Formats;
+use crate::meta::nodes::Nodes;
+use crate::runtime::TimeSlice;
 
 /// Streams of a leaving node of which it is said what they wait for.
 const WAITS_MAX: usize = 20;
 
+/// Describes nodes and changes their state.
+pub(crate) struct NodeAdmin {
+    transport: Transport,
+    meta: Arc<Meta>,
+    nodes: Arc<Nodes>,
+    formats: Arc<Formats>,
+    admission: Arc<Admission>,
+}
+
 /// `GET /v1/nodes`.
-pub(super) async fn list(State(admin): State<Arc<Admin>>) -> Json<NodesReport> {
-    let context = &admin.context;
-    let nodes = context.meta.read(|c| {
-        let current = c.nodes().filter(|node| node.state != NodeState::Removed);
-        current.map(|node| describe(context, c, node)).collect()
-    });
-    let current = context.meta.state().is_some_and(|state| state.leads_a_majority() && state.commit_known);
-    let format_level = context.meta.read(|c| c.format_level().get());
+pub(super) async fn list(State(meta): State<Arc<Meta>>, State(node_admin): State<Arc<NodeAdmin>>) -> Json<NodesReport> {
+    let names: Vec<NodeName> = meta.read(|c| c.nodes().map(|node| node.name.clone()).collect());
+    let (mut nodes, mut slice) = (Vec::new(), TimeSlice::start());
+    for name in names {
+        nodes.extend(node_admin.report(&name).ok());
+        slice.yield_if_spent().await;
+    }
+    let current = meta.state().is_some_and(|state| state.leads_a_majority() && state.commit_known);
+    let format_level = meta.read(|c| c.format_level().get());
     Json(NodesReport { nodes, current, format_level })
 }
 
 /// `GET /v1/nodes/{name}`.
 pub(super) async fn get(
-    State(admin): State<Arc<Admin>>,
+    State(node_admin): State<Arc<NodeAdmin>>,
     Path(name): Path<String>,
 ) -> Result<Json<NodeReport>, Refusal> {
-    report(&admin.context, &NodeName::new(name)).map(Json)
+    node_admin.report(&NodeName::new(name)).map(Json)
 }
 
 /// `POST /v1/nodes/{name}/leave`.
 pub(super) async fn leave(
-    State(admin): State<Arc<Admin>>,
+    State(node_admin): State<Arc<NodeAdmin>>,
     Path(name): Path<String>,
     call: Call,
 ) -> Result<Json<NodeReport>, Refusal> {
-    set(&admin.context, name, NodeState::Draining, &call).await
+    node_admin.set(name, NodeState::Draining, &call).await
 }
 
 /// `POST /v1/nodes/{name}/stay`.
 pub(super) async fn stay(
-    State(admin): State<Arc<Admin>>,
+    State(node_admin): State<Arc<NodeAdmin>>,
     Path(name): Path<String>,
     call: Call,
 ) -> Result<Json<NodeReport>, Refusal> {
-    set(&admin.context, name, NodeState::Active, &call).await
+    node_admin.set(name, NodeState::Active, &call).await
 }
 
 /// `DELETE /v1/nodes/{name}`.
 pub(super) async fn forget(
-    State(admin): State<Arc<Admin>>,
+    State(meta): State<Arc<Meta>>,
+    State(node_admin): State<Arc<NodeAdmin>>,
+    State(admin_relay): State<Arc<AdminRelay>>,
     Path(name): Path<String>,
     call: Call,
 ) -> Result<Response, Refusal> {
-    let (context, node) = (&admin.context, NodeName::new(name));
+    let node = NodeName::new(name);
     // Whether it still votes and runs is what the leader's copy says.
-    if !context.meta.leads() {
-        return admin.forward_to_meta_leader(&call).await;
+    if !meta.leads() {
+        return admin_relay.forward_to_meta_leader(&call).await;
     }
     let body: NodeChange = call.parse()?;
-    if let Ok(NodeReport { state: wire::NodeState::Leaving, up, catalogue, .. }) = report(context, &node) {
+    if let Ok(NodeReport { state: wire::NodeState::Leaving, up, catalogue, .. }) = node_admin.report(&node) {
         if catalogue == CatalogueRole::Voter {
             let why = format!("{node} still votes on the catalogue: its vote is about to move");
             return Err(Refusal::conflict("busy", why));
@@ -86,84 +105,108 @@ pub(super) async fn forget(
             return Err(Refusal::conflict("busy", format!("{node} still runs: stop it first")));
         }
     }
-    write(context, &node, NodeState::Removed, body.fence).await?;
+    node_admin.write(&node, NodeState::Removed, body.fence).await?;
     Ok(Json(json!({"forgotten": node.as_str()})).into_response())
 }
 
-async fn set(context: &Context, name: String, state: NodeState, call: &Call) -> Result<Json<NodeReport>, Refusal> {
-    let (body, node) = (call.parse::<NodeChange>()?, NodeName::new(name));
-    write(context, &node, state, body.fence).await?;
-    // This node's copy of the catalogue may have it in a moment only.
-    let mut report = report(context, &node)?;
-    report.state = wire_state(state);
-    Ok(Json(report))
-}
-
-async fn write(context: &Context, node: &NodeName, state: NodeState, fence: u64) -> Result<(), Refusal> {
-    if fence == 0 {
-        return Err(Refusal::conflict("stale_fence", "the call carries no fence; ask POST /v1/fence for one"));
+impl NodeAdmin {
+    pub(crate) fn new(
+        transport: &Transport,
+        meta: &Arc<Meta>,
+        nodes: &Arc<Nodes>,
+        formats: &Arc<Formats>,
+        admission: &Arc<Admission>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            transport: transport.clone(),
+            meta: Arc::clone(meta),
+            nodes: Arc::clone(nodes),
+            formats: Arc::clone(formats),
+            admission: Arc::clone(admission),
+        })
     }
-    let command = CatalogCommand::SetNodeState { name: node.clone(), state };
-    match context.meta.write(Some(FenceNumber::new(fence)), command).await? {
-        CatalogResponse::Refused(why) => Err(why.into()),
-        _ => {
-            tracing::info!(%node, ?state, "a node's state was set");
-            Ok(())
+
+    async fn set(&self, name: String, state: NodeState, call: &Call) -> Result<Json<NodeReport>, Refusal> {
+        let (body, node) = (call.parse::<NodeChange>()?, NodeName::new(name));
+        self.write(&node, state, body.fence).await?;
+        // This node's copy of the catalogue may have it in a moment only.
+        let mut report = self.report(&node)?;
+        report.state = wire_state(state);
+        Ok(Json(report))
+    }
+
+    async fn write(&self, node: &NodeName, state: NodeState, fence: u64) -> Result<(), Refusal> {
+        if fence == 0 {
+            return Err(Refusal::conflict("stale_fence", "the call carries no fence; ask POST /v1/fence for one"));
+        }
+        let command = CatalogCommand::SetNodeState { name: node.clone(), state };
+        match self.meta.write(Some(FenceNumber::new(fence)), command).await? {
+            CatalogResponse::Refused(why) => Err(why.into()),
+            _ => {
+                tracing::info!(%node, ?state, "a node's state was set");
+                Ok(())
+            }
         }
     }
-}
 
-fn report(context: &Context, name: &NodeName) -> Result<NodeReport, Refusal> {
-    let found = context.meta.read(|c| {
-        let entry = c.node(name).filter(|node| node.state != NodeState::Removed)?;
-        Some(describe(context, c, entry))
-    });
-    found.ok_or_else(|| Refusal::not_found(format!("there is no node {name}")))
+    fn report(&self, name: &NodeName) -> Result<NodeReport, Refusal> {
+        let found = self.meta.read(|c| {
+            let entry = c.node(name).filter(|node| node.state != NodeState::Removed)?;
+            Some(self.describe(c, entry))
+        });
+        found.ok_or_else(|| Refusal::not_found(format!("there is no node {name}")))
+    }
+
+    fn describe(&self, catalog: &Catalog, node: &NodeEntry) -> NodeReport {
+        let id = node.incarnation;
+        let is_up = |id: RaftNodeId| self.nodes.is_up(id);
+        let catalogue = match self.meta.state() {
+            Some(state) if state.members.voters().contains(&id) => CatalogueRole::Voter,
+            Some(state) if state.members.nodes.contains(&id) => CatalogueRole::Learner,
+            _ => CatalogueRole::None,
+        };
+        let held = || catalog.streams().filter(|stream| stream.replica_on(node.name.as_str()).is_some());
+        let down: BTreeSet<NodeName> =
+            catalog.nodes().filter(|node| !is_up(node.incarnation)).map(|node| node.name.clone()).collect();
+        let wait = |stream: &StreamEntry| StreamWait {
+            account: stream.key.account.clone(),
+            stream: stream.key.name.clone(),
+            why: waits_for(catalog, stream, &down),
+        };
+        let hello = self.transport.peers().into_iter().find(|peer| peer.node_id == id);
+        let (version, format_level) = match hello {
+            _ if id == self.nodes.own_id() => {
+                (Some(env!("CARGO_PKG_VERSION").to_owned()), Some(self.formats.supported()))
+            }
+            Some(hello) => (Some(hello.version), Some(hello.format_level)),
+            None => (None, None),
+        };
+        NodeReport {
+            name: node.name.to_string(),
+            node_id: id.get(),
+            state: wire_state(node.state),
+            client: node.addresses.client.clone(),
+            cluster: node.addresses.cluster.clone(),
+            admin: admin_url(node),
+            up: is_up(id),
+            replicas: held().count() as u64,
+            catalogue,
+            version,
+            format_level: format_level.map(FormatLevel::get),
+            refused: if is_up(id) { None } else { self.admission.last_rejection(node.name.as_str()) },
+            waits: if node.state == NodeState::Draining {
+                held().take(WAITS_MAX).map(wait).collect()
+            } else {
+                Vec::new()
+            },
+        }
+    }
 }
 
 fn wire_state(state: NodeState) -> wire::NodeState {
     match state {
         NodeState::Active => wire::NodeState::Active,
         NodeState::Draining | NodeState::Removed => wire::NodeState::Leaving,
-    }
-}
-
-fn describe(context: &Context, catalog: &Catalog, node: &NodeEntry) -> NodeReport {
-    let id = node.incarnation;
-    let is_up = |id: RaftNodeId| id == context.node_id || context.transport.is_up(id);
-    let catalogue = match context.meta.state() {
-        Some(state) if state.members.voters().contains(&id) => CatalogueRole::Voter,
-        Some(state) if state.members.nodes.contains(&id) => CatalogueRole::Learner,
-        _ => CatalogueRole::None,
-    };
-    let held = || catalog.streams().filter(|stream| stream.replica_on(node.name.as_str()).is_some());
-    let down: BTreeSet<NodeName> =
-        catalog.nodes().filter(|node| !is_up(node.incarnation)).map(|node| node.name.clone()).collect();
-    let wait = |stream: &StreamEntry| StreamWait {
-        account: stream.key.account.clone(),
-        stream: stream.key.name.clone(),
-        why: waits_for(catalog, stream, &down),
-    };
-    let hello = context.transport.peers().into_iter().find(|peer| peer.node_id == id);
-    let (version, format_level) = match hello {
-        _ if id == context.node_id => (Some(env!("CARGO_PKG_VERSION").to_owned()), Some(context.config.format_level)),
-        Some(hello) => (Some(hello.version), Some(hello.format_level)),
-        None => (None, None),
-    };
-    NodeReport {
-        name: node.name.to_string(),
-        node_id: id.get(),
-        state: wire_state(node.state),
-        client: node.addresses.client.clone(),
-        cluster: node.addresses.cluster.clone(),
-        admin: admin_url(node),
-        up: is_up(id),
-        replicas: held().count() as u64,
-        catalogue,
-        version,
-        format_level: format_level.map(FormatLevel::get),
-        refused: if is_up(id) { None } else { context.refused(node.name.as_str()) },
-        waits: if node.state == NodeState::Draining { held().take(WAITS_MAX).map(wait).collect() } else { Vec::new() },
     }
 }
 

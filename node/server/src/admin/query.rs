@@ -2,9 +2,10 @@
 
 use std::str::FromStr;
 
-use super::error::Refusal;
-use crate::node::ACCOUNT;
 use headwater_broker::stats::{Paging, Subs};
+use headwater_core::ids::GLOBAL_ACCOUNT;
+
+use super::error::Refusal;
 
 pub(super) fn invalid(name: &str, value: &str, expected: &str) -> Refusal {
     Refusal::bad("bad_parameter", format!("parameter {name} is {value:?}, expected {expected}"))
@@ -46,5 +47,5 @@ pub(super) fn subs(value: &str) -> Result<Subs, Refusal> {
 
 /// Whether an account filter excludes the only account.
 pub(super) fn is_other_account(value: &str) -> bool {
-    text(value).is_some_and(|account| account != ACCOUNT)
+    text(value).is_some_and(|account| account != GLOBAL_ACCOUNT)
 }

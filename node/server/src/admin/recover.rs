@@ -10,17 +10,22 @@ use headwater_core::ids::GroupId;
 use headwater_core::regroup::{Order, RegroupRefusal};
 use headwater_plan::wire::{GroupRecover, GroupRecovered};
 
-use super::Admin;
 use super::call::Call;
 use super::error::Refusal;
+use super::relay::AdminRelay;
+use crate::cluster::regroup::{NotRegrouped, Plan, Regrouper};
 use crate::meta;
-use crate::regroup::{self, NotRegrouped, Plan};
+use crate::meta::Meta;
+use crate::meta::nodes::Nodes;
 
 /// Most voters that an order may name.
 const VOTERS_MAX: usize = 16;
 
 pub(super) async fn post(
-    State(admin): State<Arc<Admin>>,
+    State(meta): State<Arc<Meta>>,
+    State(nodes): State<Arc<Nodes>>,
+    State(regrouper): State<Arc<Regrouper>>,
+    State(admin_relay): State<Arc<AdminRelay>>,
     Path(group): Path<u64>,
     call: Call,
 ) -> Result<Response, Refusal> {
@@ -33,37 +38,48 @@ pub(super) async fn post(
     if group == meta::GROUP {
         // Who is shut out for good and runs would go on by itself: no force helps.
         let order = Order { named, less_will_do: false, shuts_out: true };
-        catalogue(&admin, &body, &order, &call).await
+        catalogue(&meta, &nodes, &regrouper, &admin_relay, &body, &order, &call).await
     } else {
         let order = Order { named, less_will_do: body.force, shuts_out: false };
-        stream(&admin, group, &body, &order).await.map(|answer| Json(answer).into_response())
+        stream(&regrouper, group, &body, &order).await.map(|answer| Json(answer).into_response())
     }
 }
 
-async fn stream(admin: &Admin, group: GroupId, body: &GroupRecover, order: &Order) -> Result<GroupRecovered, Refusal> {
-    let context = &admin.context;
-    let (entry, plan) = regroup::plan_stream(context, group, order).await?;
+async fn stream(
+    regrouper: &Regrouper,
+    group: GroupId,
+    body: &GroupRecover,
+    order: &Order,
+) -> Result<GroupRecovered, Refusal> {
+    let (entry, plan) = regrouper.plan_stream(group, order).await?;
     let mut answer = answer(group, &entry.key.name, &plan);
     if body.accept_loss {
-        answer.goes_on_as = Some(regroup::regroup_stream(context, &entry, &plan).await?.get());
+        answer.goes_on_as = Some(regrouper.regroup_stream(&entry, &plan).await?.get());
         answer.done = true;
     }
     Ok(answer)
 }
 
-async fn catalogue(admin: &Arc<Admin>, body: &GroupRecover, order: &Order, call: &Call) -> Result<Response, Refusal> {
-    let context = &admin.context;
-    let plan = regroup::plan_catalogue(context, order).await?;
-    if plan.source.as_str() != context.config.name {
-        return admin.forward(call, plan.source_id).await;
+async fn catalogue(
+    meta: &Meta,
+    nodes: &Nodes,
+    regrouper: &Regrouper,
+    admin_relay: &AdminRelay,
+    body: &GroupRecover,
+    order: &Order,
+    call: &Call,
+) -> Result<Response, Refusal> {
+    let plan = regrouper.plan_catalogue(order).await?;
+    if plan.source.as_str() != nodes.own_name() {
+        return admin_relay.forward(call, plan.source_id).await;
     }
     let mut answer = answer(meta::GROUP, "", &plan);
-    answer.lost_streams = context.meta.read(|c| {
+    answer.lost_streams = meta.read(|c| {
         let is_lost = |stream: &&StreamEntry| stream.members().all(|replica| plan.given_up.contains(&replica.node));
         c.streams().filter(is_lost).map(|stream| stream.key.name.clone()).collect()
     });
     if body.accept_loss {
-        regroup::regroup_catalogue(context, &plan, order).await?;
+        regrouper.regroup_catalogue(&plan, order).await?;
         answer.goes_on_as = Some(meta::GROUP.get());
         answer.done = true;
     }

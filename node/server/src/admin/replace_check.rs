@@ -8,13 +8,19 @@ use axum::extract::{Path, Request, State};
 use futures::future::join_all;
 use headwater_core::catalog::{NodeName, StreamEntry};
 use headwater_core::ids::RaftNodeId;
-use headwater_plan::redundancy::{self, PlacedGroup, ReplaceCheck};
+use headwater_plan::redundancy;
+use headwater_plan::redundancy::{PlacedGroup, ReplaceCheck};
 use headwater_plan::wire::RecoveryReport;
+use headwater_transport::Transport;
 
+use super::address;
 use super::error::Refusal;
-use super::{Admin, address, peer, recovery};
+use super::recovery::Reporter;
+use super::relay::{AdminRelay, FromPeer};
 use crate::meta;
-use crate::node::Context;
+use crate::meta::Meta;
+use crate::meta::nodes::Nodes;
+use crate::runtime::blocking;
 
 /// A node that takes longer to report counts as unhealthy.
 const REPORT_TIMEOUT: Duration = Duration::from_millis(1500);
@@ -22,64 +28,92 @@ const REPORT_TIMEOUT: Duration = Duration::from_millis(1500);
 const IN_FLIGHT: Duration = Duration::from_millis(250);
 const LEADER_TIMEOUT: Duration = Duration::from_secs(4);
 
+/// Compares two rounds of reports from every node.
+pub(crate) struct ReplaceChecker {
+    transport: Transport,
+    meta: Arc<Meta>,
+    nodes: Arc<Nodes>,
+    reporter: Arc<Reporter>,
+    admin_relay: Arc<AdminRelay>,
+}
+
 pub(super) async fn get(
-    State(admin): State<Arc<Admin>>,
+    State(replace_checker): State<Arc<ReplaceChecker>>,
     Path(name): Path<String>,
     request: Request,
 ) -> Result<Json<ReplaceCheck>, Refusal> {
-    let forwarded = request.extensions().get::<peer::FromPeer>().is_some();
-    let answer = if forwarded { as_leader(&admin.context, &name).await } else { check(&admin.context, &name).await };
+    let forwarded = request.extensions().get::<FromPeer>().is_some();
+    let answer = if forwarded { replace_checker.as_leader(&name).await } else { replace_checker.check(&name).await };
     answer.map(Json)
 }
 
-/// Gets the answer of the catalog's leader. Another node's catalog may lack the newest streams.
-pub(crate) async fn check(context: &Arc<Context>, name: &str) -> Result<ReplaceCheck, Refusal> {
-    let Some(leader) = context.meta.leader().filter(|leader| *leader != context.node_id) else {
-        return as_leader(context, name).await;
-    };
-    if context.meta.read(|c| c.node(&NodeName::new(name)).is_none()) {
-        return Err(unknown(name));
+impl ReplaceChecker {
+    pub(crate) fn new(
+        transport: &Transport,
+        meta: &Arc<Meta>,
+        nodes: &Arc<Nodes>,
+        reporter: &Arc<Reporter>,
+        admin_relay: &Arc<AdminRelay>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            transport: transport.clone(),
+            meta: Arc::clone(meta),
+            nodes: Arc::clone(nodes),
+            reporter: Arc::clone(reporter),
+            admin_relay: Arc::clone(admin_relay),
+        })
     }
-    let path = address::path(&["v1", "nodes", name, "replace-check"]);
-    let answer = peer::get(context, leader, &path, LEADER_TIMEOUT).await;
-    answer.map_err(|error| Refusal::no_leader(format!("the catalog's leader gave no answer: {error}")))
-}
 
-async fn as_leader(context: &Arc<Context>, name: &str) -> Result<ReplaceCheck, Refusal> {
-    let peers = context.transport.peers().into_iter().map(|hello| hello.node_id).collect::<Vec<_>>();
-    let earlier = collect(context, peers).await;
-    tokio::time::sleep(IN_FLIGHT).await;
-    let answered = earlier
-        .iter()
-        .map(|report| RaftNodeId::new(report.node_id))
-        .filter(|id| *id != context.node_id)
-        .collect::<Vec<_>>();
-    let reports = collect(context, answered).await;
+    /// Gets the answer of the catalog's leader. Another node's catalog may lack the newest streams.
+    pub(crate) async fn check(&self, name: &str) -> Result<ReplaceCheck, Refusal> {
+        let Some(leader) = self.meta.leader().filter(|leader| *leader != self.nodes.own_id()) else {
+            return self.as_leader(name).await;
+        };
+        if self.meta.read(|c| c.node(&NodeName::new(name)).is_none()) {
+            return Err(unknown(name));
+        }
+        let path = address::path(&["v1", "nodes", name, "replace-check"]);
+        let answer = self.admin_relay.get(leader, &path, LEADER_TIMEOUT).await;
+        answer.map_err(|error| Refusal::no_leader(format!("the catalog's leader gave no answer: {error}")))
+    }
 
-    // The catalog is read last, so that a stream created meanwhile is not overlooked.
-    let state = context.meta.state().filter(|state| state.leads_a_majority() && state.commit_known);
-    let state = state.ok_or_else(|| Refusal::no_leader("the catalog has no leader with a quorum"))?;
-    let incarnation = context.meta.read(|c| c.node(&NodeName::new(name)).map(|node| node.incarnation));
-    let incarnation = incarnation.ok_or_else(|| unknown(name))?;
-    let names = context.node_names();
-    let nodes = state.members.voters().into_iter().map(|id| names.get(&id).cloned().unwrap_or_default()).collect();
-    let mut groups = vec![PlacedGroup { group: meta::GROUP.get(), stream: String::new(), nodes, held: true }];
-    let placed = |stream: &StreamEntry| PlacedGroup {
-        group: stream.group.get(),
-        stream: stream.key.name.clone(),
-        nodes: stream.replicas.iter().map(|replica| replica.node.as_str().to_owned()).collect(),
-        held: is_held(stream, name, incarnation),
-    };
-    context.meta.read(|c| groups.extend(c.streams().map(placed)));
-    let up = reports.iter().any(|report| report.node_id == incarnation.get()) || context.transport.is_up(incarnation);
-    Ok(redundancy::check(name, up, &groups, &earlier, &reports))
-}
+    async fn as_leader(&self, name: &str) -> Result<ReplaceCheck, Refusal> {
+        let peers = self.transport.peers().into_iter().map(|hello| hello.node_id).collect::<Vec<_>>();
+        let earlier = self.collect(peers).await;
+        tokio::time::sleep(IN_FLIGHT).await;
+        let answered = earlier
+            .iter()
+            .map(|report| RaftNodeId::new(report.node_id))
+            .filter(|id| *id != self.nodes.own_id())
+            .collect::<Vec<_>>();
+        let reports = self.collect(answered).await;
 
-async fn collect(context: &Arc<Context>, peers: Vec<RaftNodeId>) -> Vec<RecoveryReport> {
-    let asked = peers.into_iter().map(|id| peer::get::<RecoveryReport>(context, id, "/v1/recovery", REPORT_TIMEOUT));
-    let mut reports: Vec<RecoveryReport> = join_all(asked).await.into_iter().flatten().collect();
-    reports.push(recovery::report(context));
-    reports
+        // The catalog is read last, so that a stream created meanwhile is not overlooked.
+        let state = self.meta.state().filter(|state| state.leads_a_majority() && state.commit_known);
+        let state = state.ok_or_else(|| Refusal::no_leader("the catalog has no leader with a quorum"))?;
+        let incarnation = self.meta.read(|c| c.node(&NodeName::new(name)).map(|node| node.incarnation));
+        let incarnation = incarnation.ok_or_else(|| unknown(name))?;
+        let nodes = state.members.voters().into_iter().map(|id| self.nodes.name_of(id).unwrap_or_default()).collect();
+        let mut groups = vec![PlacedGroup { group: meta::GROUP.get(), stream: String::new(), nodes, held: true }];
+        let placed = |stream: &StreamEntry| PlacedGroup {
+            group: stream.group.get(),
+            stream: stream.key.name.clone(),
+            nodes: stream.replicas.iter().map(|replica| replica.node.as_str().to_owned()).collect(),
+            held: is_held(stream, name, incarnation),
+        };
+        groups.extend(self.meta.scan_streams(|_, stream| Some(placed(stream))).await);
+        let up = reports.iter().any(|report| report.node_id == incarnation.get()) || self.nodes.is_linked(incarnation);
+        let name = name.to_owned();
+        Ok(blocking(move || redundancy::check(&name, up, &groups, &earlier, &reports)).await)
+    }
+
+    async fn collect(&self, peers: Vec<RaftNodeId>) -> Vec<RecoveryReport> {
+        let asked =
+            peers.into_iter().map(|id| self.admin_relay.get::<RecoveryReport>(id, "/v1/recovery", REPORT_TIMEOUT));
+        let mut reports: Vec<RecoveryReport> = join_all(asked).await.into_iter().flatten().collect();
+        reports.push(self.reporter.report().await);
+        reports
+    }
 }
 
 /// An R1 memory stream has nothing in the store, nor has an R1 stream that was lost with an earlier one.

@@ -10,9 +10,13 @@ use futures::future::join_all;
 use headwater_core::catalog::NodeState;
 use headwater_crds::{ReplicaPhase, SyncMode};
 use headwater_plan::wire::{GroupReport, RecoveryReport, RestartCheck, RestartRisk, RiskKind};
-
-use super::{Admin, peer, recovery};
 use headwater_transport::NodeId;
+
+use super::recovery::Reporter;
+use super::relay::AdminRelay;
+use crate::meta::Meta;
+use crate::meta::nodes::Nodes;
+use crate::runtime::blocking;
 
 /// Longest wait for another node's report. Who does not answer in time does not count.
 const DEADLINE: Duration = Duration::from_millis(1500);
@@ -22,21 +26,25 @@ const LAG_ENTRIES_MAX: u64 = 1024;
 /// What each other node said, by name.
 type Reports = HashMap<String, Result<RecoveryReport, String>>;
 
-pub(super) async fn get(State(admin): State<Arc<Admin>>) -> Json<RestartCheck> {
+pub(super) async fn get(
+    State(meta): State<Arc<Meta>>,
+    State(nodes): State<Arc<Nodes>>,
+    State(reporter): State<Arc<Reporter>>,
+    State(admin_relay): State<Arc<AdminRelay>>,
+) -> Json<RestartCheck> {
     // Ours first: what the others say after it can only be further on.
-    let own = recovery::report(&admin.context);
-    let reports = ask(&admin).await;
-    Json(check(&own, &reports))
+    let own = reporter.report().await;
+    let reports = ask(&meta, &nodes, &admin_relay).await;
+    Json(blocking(move || check(&own, &reports)).await)
 }
 
-async fn ask(admin: &Admin) -> Reports {
-    let context = &admin.context;
-    let others: Vec<(String, NodeId)> = context.meta.read(|c| {
-        let others = c.nodes().filter(|n| n.state != NodeState::Removed && n.name.as_str() != context.config.name);
+async fn ask(meta: &Meta, nodes: &Nodes, admin_relay: &AdminRelay) -> Reports {
+    let others: Vec<(String, NodeId)> = meta.read(|c| {
+        let others = c.nodes().filter(|n| n.state != NodeState::Removed && n.name.as_str() != nodes.own_name());
         others.map(|n| (n.name.as_str().to_owned(), n.incarnation)).collect()
     });
     let asked = others.into_iter().map(|(name, node)| async move {
-        let report = peer::get(context, node, "/v1/recovery", DEADLINE).await;
+        let report = admin_relay.get(node, "/v1/recovery", DEADLINE).await;
         (name, report.map_err(|e| format!("no report: {e}")))
     });
     join_all(asked).await.into_iter().collect()

@@ -15,12 +15,12 @@ use tokio::sync::Semaphore;
 /// Connections at a time. More wait until one ends: each takes a file descriptor that the stores may need.
 const CONNECTIONS_MAX: usize = 256;
 /// A connection that has not sent a whole request head for this long is closed.
-const HEAD_PATIENCE: Duration = Duration::from_secs(30);
+const HEAD_TIMEOUT: Duration = Duration::from_secs(30);
 /// After a failed accept (too many open files, say).
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 /// Serves until the task is dropped. A failure to listen ends the API, not the node.
-pub(super) async fn serve(listener: std::net::TcpListener, router: Router) {
+pub(crate) async fn serve(listener: std::net::TcpListener, router: Router) {
     let listener = match listener.set_nonblocking(true).and_then(|()| TcpListener::from_std(listener)) {
         Ok(listener) => listener,
         Err(error) => return tracing::error!(%error, "the admin API cannot listen"),
@@ -41,7 +41,7 @@ pub(super) async fn serve(listener: std::net::TcpListener, router: Router) {
             let _permit = permit;
             let served = http1::Builder::new()
                 .timer(TokioTimer::new())
-                .header_read_timeout(HEAD_PATIENCE)
+                .header_read_timeout(HEAD_TIMEOUT)
                 .serve_connection(TokioIo::new(stream), TowerToHyperService::new(routes))
                 .await;
             if let Err(error) = served {

@@ -8,38 +8,43 @@ use axum::http::{Method, Uri};
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
 use headwater_core::catalog::{FenceNumber, Owner, StreamEntry, StreamKey};
-use headwater_plan::wire::{self, StreamDelete, StreamPut, StreamReport};
+use headwater_core::ids::{Account, GLOBAL_ACCOUNT};
+use headwater_plan::wire;
+use headwater_plan::wire::{StreamDelete, StreamPut, StreamReport};
 use headwater_protocol::api::stream_config::StreamConfig;
 use headwater_protocol::rfc3339::ApiTime;
+use headwater_replica::config::config_of;
 use serde_json::json;
 
-use super::Admin;
 use super::call::Call;
 use super::error::Refusal;
-use super::peer::FromPeer;
-use crate::jetstream::streams::{config_of, create_in_catalogue, delete_in_catalogue, update_in_catalogue};
-use crate::node::{ACCOUNT, Context};
+use super::fence::Fences;
+use super::relay::{AdminRelay, FromPeer};
+use crate::jetstream::stream_catalog::StreamCatalog;
+use crate::meta::Meta;
 
 /// Stands before the UID of an owner that took over a stream which was there before it.
 const ADOPTED: &str = "adopted:";
 
 type Name = Path<(String, String)>;
 
-pub(super) fn check_account(account: &str, name: &str) -> Result<(), Refusal> {
-    if account == ACCOUNT {
-        return Ok(());
+pub(super) fn check_account(account: &str, name: &str) -> Result<Account, Refusal> {
+    if account == GLOBAL_ACCOUNT {
+        return Ok(Account::GLOBAL);
     }
-    Err(Refusal::not_found(format!("there is no stream {name} in account {account}: the only account is {ACCOUNT}")))
+    Err(Refusal::not_found(format!(
+        "there is no stream {name} in account {account}: the only account is {GLOBAL_ACCOUNT}"
+    )))
 }
 
-fn entry(context: &Context, name: &str) -> Option<StreamEntry> {
-    context.meta.read(|c| c.stream_by_name(&StreamKey::new(ACCOUNT, name)).cloned())
+fn entry(meta: &Meta, account: &Account, name: &str) -> Option<StreamEntry> {
+    meta.read(|c| c.stream_by_name(&StreamKey::new(account.as_str(), name)).cloned())
 }
 
 /// A leader that is cut off must not answer from its copy of the catalog. One that was just elected gets a moment.
-async fn require_lease(context: &Context) -> Result<(), Refusal> {
+async fn require_lease(meta: &Meta) -> Result<(), Refusal> {
     let leased = async {
-        while !context.meta.has_leader_lease() {
+        while !meta.has_leader_lease() {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
@@ -75,13 +80,14 @@ pub(crate) fn stream_report(entry: &StreamEntry) -> StreamReport {
 }
 
 pub(super) async fn get(
-    State(admin): State<Arc<Admin>>,
+    State(meta): State<Arc<Meta>>,
+    State(admin_relay): State<Arc<AdminRelay>>,
     Path((account, name)): Name,
     uri: Uri,
     peer: Option<Extension<FromPeer>>,
 ) -> Result<Response, Refusal> {
-    check_account(&account, &name)?;
-    if !admin.context.meta.leads() {
+    let account = &check_account(&account, &name)?;
+    if !meta.leads() {
         // Only the leader's copy is the newest: "there is none" from another would be a guess.
         let call = Call {
             method: Method::GET,
@@ -89,28 +95,38 @@ pub(super) async fn get(
             forwarded: peer.is_some(),
             body: axum::body::Bytes::new(),
         };
-        return admin.forward_to_meta_leader(&call).await;
+        return admin_relay.forward_to_meta_leader(&call).await;
     }
-    require_lease(&admin.context).await?;
-    let entry = entry(&admin.context, &name).ok_or_else(|| Refusal::not_found(format!("there is no stream {name}")))?;
+    require_lease(&meta).await?;
+    let entry = entry(&meta, account, &name).ok_or_else(|| Refusal::not_found(format!("there is no stream {name}")))?;
     Ok(Json(stream_report(&entry)).into_response())
 }
 
 pub(super) async fn put(
-    State(admin): State<Arc<Admin>>,
+    State(meta): State<Arc<Meta>>,
+    State(stream_catalog): State<Arc<StreamCatalog>>,
+    State(fences): State<Arc<Fences>>,
+    State(admin_relay): State<Arc<AdminRelay>>,
     Path((account, name)): Name,
     call: Call,
 ) -> Result<Response, Refusal> {
-    check_account(&account, &name)?;
+    let account = &check_account(&account, &name)?;
     let put: StreamPut = call.parse()?;
-    if !admin.context.meta.leads() {
-        return admin.forward_to_meta_leader(&call).await;
+    if !meta.leads() {
+        return admin_relay.forward_to_meta_leader(&call).await;
     }
-    let entry = put_here(&admin.context, &name, put).await?;
+    let entry = put_here(&meta, &stream_catalog, &fences, account, &name, put).await?;
     Ok(Json(stream_report(&entry)).into_response())
 }
 
-async fn put_here(context: &Arc<Context>, name: &str, put: StreamPut) -> Result<StreamEntry, Refusal> {
+async fn put_here(
+    meta: &Meta,
+    stream_catalog: &StreamCatalog,
+    fences: &Fences,
+    account: &Account,
+    name: &str,
+    put: StreamPut,
+) -> Result<StreamEntry, Refusal> {
     let config: StreamConfig = headwater_protocol::json::from_value(put.config)
         .map_err(|e| Refusal::bad("bad_config", format!("config is not a stream configuration: {e}")))?;
     if config.name != name {
@@ -118,13 +134,13 @@ async fn put_here(context: &Arc<Context>, name: &str, put: StreamPut) -> Result<
     }
     let fence = FenceNumber::new(put.fence);
     // Where nothing is left to do the catalogue is not written, so the fence is asked for in any case.
-    super::fence::verify(context, put.fence).await?;
+    fences.verify(put.fence).await?;
     let owner = put.owner.as_ref().map(owner_record);
-    let Some(current) = entry(context, name) else {
+    let Some(current) = entry(meta, account, name) else {
         if put.generation != 0 {
             return Err(Refusal::not_found(format!("the stream {name} of generation {} is gone", put.generation)));
         }
-        return Ok(create_in_catalogue(context, config, false, owner, Some(fence)).await?.entry);
+        return Ok(stream_catalog.create_in_catalog(account, config, false, owner, Some(fence)).await?.entry);
     };
     if current.generation.get() != put.generation {
         let same_owner = owner.is_none() || owner == current.owner;
@@ -137,22 +153,24 @@ async fn put_here(context: &Arc<Context>, name: &str, put: StreamPut) -> Result<
             format!("the stream has generation {}, the change was planned from {}", current.generation, put.generation),
         ));
     }
-    Ok(update_in_catalogue(context, config, false, Some(current.generation), owner, Some(fence)).await?)
+    Ok(stream_catalog.update_in_catalog(account, config, false, Some(current.generation), owner, Some(fence)).await?)
 }
 
 pub(super) async fn delete(
-    State(admin): State<Arc<Admin>>,
+    State(meta): State<Arc<Meta>>,
+    State(stream_catalog): State<Arc<StreamCatalog>>,
+    State(admin_relay): State<Arc<AdminRelay>>,
     Path((account, name)): Name,
     call: Call,
 ) -> Result<Response, Refusal> {
-    check_account(&account, &name)?;
+    let account = &check_account(&account, &name)?;
     let delete: StreamDelete = call.parse()?;
-    if !admin.context.meta.leads() {
-        return admin.forward_to_meta_leader(&call).await;
+    if !meta.leads() {
+        return admin_relay.forward_to_meta_leader(&call).await;
     }
-    let context = &admin.context;
-    require_lease(context).await?;
-    let current = entry(context, &name).ok_or_else(|| Refusal::not_found(format!("there is no stream {name}")))?;
+    require_lease(&meta).await?;
+    let current =
+        entry(&meta, account, &name).ok_or_else(|| Refusal::not_found(format!("there is no stream {name}")))?;
     if current.generation.get() != delete.generation {
         return Err(Refusal::conflict(
             "stale_generation",
@@ -172,7 +190,7 @@ pub(super) async fn delete(
         let whose = theirs.map_or_else(|| "nobody".to_owned(), |o| o.to_string());
         return Err(Refusal::conflict("not_owner", format!("the stream belongs to {whose}")));
     }
-    delete_in_catalogue(context, &name, current.owner, Some(FenceNumber::new(delete.fence))).await?;
+    stream_catalog.delete_in_catalog(account, &name, current.owner, Some(FenceNumber::new(delete.fence))).await?;
     Ok(Json(json!({"deleted": true})).into_response())
 }
 

@@ -6,34 +6,41 @@ use std::time::Duration;
 
 use axum::Json;
 use axum::extract::{Path, State};
-use headwater_core::catalog::{CatalogCommand, CatalogResponse, NodeName, NodeState, Topology};
+use headwater_core::catalog::{CatalogCommand, CatalogResponse, NodeName, NodeState, StreamEntry, Topology};
 use headwater_core::format_level::FormatLevel;
 use headwater_core::ids::StreamId;
 use headwater_plan::topology::{BalancePause, NodeSpread, NodeTopology, TopologyReport, concentrations};
+use headwater_transport::NodeId;
 
-use super::Admin;
 use super::call::Call;
 use super::error::Refusal;
-use crate::node::{Context, Owner};
-use headwater_transport::NodeId;
+use crate::cluster::balance::holds::Holds;
+use crate::meta::Meta;
+use crate::meta::formats::Formats;
+use crate::meta::nodes::Nodes;
+use crate::runtime::{TimeSlice, blocking};
+use crate::shard::Shard;
+use crate::shard::routes::Owner;
 
 const PAUSE_MS_MAX: u64 = 24 * 3_600_000;
 
 /// `GET /v1/topology`.
-pub(super) async fn get(State(admin): State<Arc<Admin>>) -> Json<TopologyReport> {
-    let context = &admin.context;
-    let leaders = leader_counts(context);
-    let catalog_voters = context.meta.state().map(|state| state.members.voters()).unwrap_or_default();
-    Json(context.meta.read(|c| {
-        let mut groups: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
-        for stream in c.streams() {
-            let voters = stream.members().filter(|replica| stream.votes(replica.raft_id));
-            groups.insert(stream.key.name.as_str(), voters.map(|replica| replica.node.as_str()).collect());
-        }
+pub(super) async fn get(
+    State(meta): State<Arc<Meta>>,
+    State(nodes): State<Arc<Nodes>>,
+    State(shard): State<Arc<Shard>>,
+) -> Json<TopologyReport> {
+    let leaders = leader_counts(&meta, &nodes, &shard).await;
+    let catalog_voters = meta.state().map(|state| state.members.voters()).unwrap_or_default();
+    let voters_of = |stream: &StreamEntry| -> Vec<NodeName> {
+        stream.members().filter(|replica| stream.votes(replica.raft_id)).map(|replica| replica.node.clone()).collect()
+    };
+    let mut voters = meta.scan_streams(|_, stream| Some((stream.key.name.clone(), voters_of(stream)))).await;
+    let spreads = meta.read(|c| {
         let mut nodes = Vec::new();
         for node in c.nodes().filter(|node| node.state != NodeState::Removed) {
             if catalog_voters.contains(&node.incarnation) {
-                groups.entry("").or_default().insert(node.name.as_str());
+                voters.push((String::new(), vec![node.name.clone()]));
             }
             nodes.push(NodeSpread {
                 name: node.name.to_string(),
@@ -43,18 +50,27 @@ pub(super) async fn get(State(admin): State<Arc<Admin>>) -> Json<TopologyReport>
                 leaders: leaders.get(&node.incarnation).copied().unwrap_or(0),
             });
         }
-        let domains = nodes.iter().map(|node| (node.name.clone(), node.effective.clone())).collect();
-        TopologyReport { nodes, concentrations: concentrations(&domains, &groups) }
-    }))
+        nodes
+    });
+    let report = blocking(move || {
+        let mut groups: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
+        for (group, names) in &voters {
+            groups.entry(group).or_default().extend(names.iter().map(NodeName::as_str));
+        }
+        let domains = spreads.iter().map(|node| (node.name.clone(), node.effective.clone())).collect();
+        TopologyReport { nodes: spreads, concentrations: concentrations(&domains, &groups) }
+    });
+    Json(report.await)
 }
 
-fn leader_counts(context: &Context) -> HashMap<NodeId, u64> {
-    let streams: Vec<StreamId> =
-        context.meta.read(|c| c.streams().filter(|s| s.is_replicated()).map(|s| s.id).collect());
+async fn leader_counts(meta: &Meta, nodes: &Nodes, shard: &Shard) -> HashMap<NodeId, u64> {
+    let streams: Vec<StreamId> = meta.read(|c| c.streams().filter(|s| s.is_replicated()).map(|s| s.id).collect());
     let mut counts = HashMap::new();
+    let mut slice = TimeSlice::start();
     for stream in streams {
-        let leader = match context.streams.owner(stream) {
-            Owner::Here(_) => context.node_id,
+        slice.yield_if_spent().await;
+        let leader = match shard.routes().owner(stream) {
+            Owner::Here(_) => nodes.own_id(),
             Owner::Node(node) => node,
             Owner::Nobody => continue,
         };
@@ -69,7 +85,8 @@ fn to_wire(topology: Topology) -> NodeTopology {
 
 /// `PUT /v1/nodes/{name}/topology`.
 pub(super) async fn put(
-    State(admin): State<Arc<Admin>>,
+    State(meta): State<Arc<Meta>>,
+    State(formats): State<Arc<Formats>>,
     Path(name): Path<String>,
     call: Call,
 ) -> Result<Json<NodeTopology>, Refusal> {
@@ -78,22 +95,23 @@ pub(super) async fn put(
     if let Some((field, why)) = topology.problems().pop() {
         return Err(Refusal::bad("bad_body", format!("{field} {why}")));
     }
-    crate::format_level::require(&admin.context, FormatLevel::STREAM_FEATURES, "assigning a topology")
+    formats
+        .require(FormatLevel::STREAM_FEATURES, "assigning a topology")
         .await
-        .map_err(|why| Refusal::conflict("format_level", why))?;
+        .map_err(|why| Refusal::conflict("format_level", why.to_string()))?;
     let command = CatalogCommand::AssignTopology { name: NodeName::new(name), topology: topology.clone() };
-    match admin.context.meta.write(None, command).await? {
+    match meta.write(None, command).await? {
         CatalogResponse::Refused(why) => Err(why.into()),
         _ => Ok(Json(to_wire(topology))),
     }
 }
 
 /// `POST /v1/balance/pause`.
-pub(super) async fn pause(State(admin): State<Arc<Admin>>, call: Call) -> Result<Json<BalancePause>, Refusal> {
+pub(super) async fn pause(State(holds): State<Arc<Holds>>, call: Call) -> Result<Json<BalancePause>, Refusal> {
     let body: BalancePause = call.parse()?;
     if body.ttl_ms > PAUSE_MS_MAX {
         return Err(Refusal::bad("bad_ttl", format!("ttl_ms must be at most {PAUSE_MS_MAX}")));
     }
-    admin.context.holds.pause(Duration::from_millis(body.ttl_ms));
+    holds.pause(Duration::from_millis(body.ttl_ms));
     Ok(Json(body))
 }

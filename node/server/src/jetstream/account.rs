@@ -3,35 +3,44 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use headwater_core::format_level::FormatLevel;
-use headwater_core::ids::RaftNodeId;
+use headwater_core::ids::{Account, RaftNodeId};
 use headwater_core::stream::StorageKind;
-use headwater_protocol::api::account::{AccountInfo, AccountLimits, ApiStats};
+use headwater_protocol::api::account::{AccountInfo, AccountLimits, ApiStats as ApiCounts};
 use headwater_protocol::api::envelope::Success;
 use headwater_protocol::api::error;
 use headwater_protocol::api::page::StreamListRequest;
 use headwater_protocol::api::route::ApiRoute;
 use headwater_protocol::api::stream_config::Storage;
-use headwater_transport::Kind;
-use serde::{Deserialize, Serialize};
+use headwater_replica::View;
+use headwater_transport::Transport;
 
 use super::api::{Answer, ok};
-use super::stream_info;
-use crate::node::Context;
+use super::client_api::ApiStats;
+use super::stream_info::StreamInfos;
+use crate::meta::Meta;
+use crate::meta::formats::Formats;
+use crate::meta::nodes::Nodes;
+use crate::peer;
+use crate::peer::requests::{StreamUsage, UsageQuery};
+use crate::runtime::TimeSlice;
+use crate::shard::Shard;
 
 /// A node that takes longer to report its usage is left out.
 const USAGE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// What some streams use.
-#[derive(Default, Serialize, Deserialize)]
-struct Usage {
-    storage: u64,
-    memory: u64,
-    consumers: u64,
+/// Sums up the usage that each node reports.
+pub(crate) struct AccountApi {
+    transport: Transport,
+    meta: Arc<Meta>,
+    nodes: Arc<Nodes>,
+    formats: Arc<Formats>,
+    shard: Arc<Shard>,
+    api_stats: Arc<ApiStats>,
+    stream_infos: Arc<StreamInfos>,
 }
 
-impl Usage {
+impl StreamUsage {
     fn add(&mut self, in_memory: bool, bytes: u64, consumers: u64) {
         let total = if in_memory { &mut self.memory } else { &mut self.storage };
         *total += bytes;
@@ -39,72 +48,97 @@ impl Usage {
     }
 }
 
-/// The usage of the streams that this node leads. Waits briefly for those that a restart is still opening.
-async fn led_here(context: &Context) -> Usage {
-    let opening = || context.streams.unopened().into_iter().find(|(_, failure)| failure.is_none());
-    while context.started.elapsed() < USAGE_TIMEOUT
-        && let Some((id, _)) = opening()
-    {
-        context.streams.progress(Some(id)).await;
+impl AccountApi {
+    pub(crate) fn new(
+        transport: &Transport,
+        meta: &Arc<Meta>,
+        nodes: &Arc<Nodes>,
+        formats: &Arc<Formats>,
+        shard: &Arc<Shard>,
+        api_stats: &Arc<ApiStats>,
+        stream_infos: &Arc<StreamInfos>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            transport: transport.clone(),
+            meta: Arc::clone(meta),
+            nodes: Arc::clone(nodes),
+            formats: Arc::clone(formats),
+            shard: Arc::clone(shard),
+            api_stats: Arc::clone(api_stats),
+            stream_infos: Arc::clone(stream_infos),
+        })
     }
-    let mut usage = Usage::default();
-    for replica in context.streams.all_local().iter().filter(|replica| replica.leads() && replica.leads_alone()) {
-        let state = &replica.lock().state;
-        usage.add(state.settings().storage == StorageKind::Memory, state.bytes(), state.consumers().len() as u64);
+
+    /// The usage of the streams that this node leads. Waits briefly for those that a restart is still opening.
+    pub(crate) async fn led_here(&self, account: &Account) -> StreamUsage {
+        let opening = || self.shard.replicas().unopened().into_iter().find(|(_, failure)| failure.is_none());
+        while self.nodes.uptime() < USAGE_TIMEOUT
+            && let Some((id, _)) = opening()
+        {
+            self.shard.routes().progress(Some(id)).await;
+        }
+        let mut usage = StreamUsage::default();
+        let mut slice = TimeSlice::start();
+        for replica in self.shard.replicas().all() {
+            slice.yield_if_spent().await;
+            if replica.spec().account == account.as_str() && replica.leads() && replica.has_leader_lease() {
+                replica.read(|View { state, .. }| {
+                    usage.add(
+                        state.settings().storage == StorageKind::Memory,
+                        state.bytes(),
+                        state.consumers().len() as u64,
+                    )
+                });
+            }
+        }
+        usage
     }
-    usage
-}
 
-/// Answers [`Kind::Usage`].
-pub(crate) async fn serve_usage(context: &Context) -> Vec<Bytes> {
-    vec![serde_json::to_vec(&led_here(context).await).expect("plain data").into()]
-}
-
-/// The usage of all streams, with one request per node.
-async fn by_node(context: &Context) -> Vec<Usage> {
-    let asked = context.transport.peers().into_iter().map(|peer| async move {
-        let body = context.transport.request(peer.node_id, Kind::Usage, &[], USAGE_TIMEOUT).await.ok()?;
-        serde_json::from_slice::<Usage>(&body).ok()
-    });
-    let (here, peers) = tokio::join!(led_here(context), futures::future::join_all(asked));
-    peers.into_iter().flatten().chain([here]).collect()
-}
-
-/// The same with one request per stream, which older builds answer too.
-async fn by_stream(context: &Arc<Context>) -> Usage {
-    let (_, names) = stream_info::page_of_names(context, &StreamListRequest::default(), usize::MAX);
-    let mut usage = Usage::default();
-    for stream in stream_info::gather(context, names).await.0 {
-        usage.add(stream.config.storage == Storage::Memory, stream.state.bytes, stream.state.consumer_count);
+    pub(crate) async fn info(&self, account: &Account, route: &ApiRoute<'_>) -> Answer {
+        let streams = self.meta.read(|c| c.streams_of(account.as_str()).count()) as u64;
+        let mut info = AccountInfo { streams, limits: AccountLimits::default(), ..AccountInfo::default() };
+        let parts = if self.formats.allows(FormatLevel::STREAM_FEATURES) {
+            self.by_node(account).await
+        } else {
+            vec![self.by_stream(account).await]
+        };
+        for part in parts {
+            info.storage += part.storage;
+            info.memory += part.memory;
+            info.consumers += part.consumers;
+        }
+        let (total, errors) = self.api_stats.counts();
+        info.api = ApiCounts { total, errors, ..ApiCounts::default() };
+        ok(route, &info)
     }
-    usage
-}
 
-pub(crate) async fn info(context: &Arc<Context>, route: &ApiRoute<'_>) -> Answer {
-    let streams = context.meta.read(|c| c.stream_count()) as u64;
-    let mut info = AccountInfo { streams, limits: AccountLimits::default(), ..AccountInfo::default() };
-    let parts = if context.format_level.allows(FormatLevel::STREAM_FEATURES) {
-        by_node(context).await
-    } else {
-        vec![by_stream(context).await]
-    };
-    for part in parts {
-        info.storage += part.storage;
-        info.memory += part.memory;
-        info.consumers += part.consumers;
+    pub(crate) async fn meta_stepdown(&self, route: &ApiRoute<'_>) -> Answer {
+        let Some(raft) = self.meta.raft() else { return Err(error::CLUSTER_NOT_AVAILABLE) };
+        let state = raft.state();
+        let up = |id: &RaftNodeId| *id != self.nodes.own_id() && self.nodes.is_linked(*id);
+        let Some(to) = state.members.voters().into_iter().find(up) else { return Err(error::CLUSTER_NO_PEERS) };
+        match raft.transfer_leader(to, Duration::from_secs(5)).await {
+            Ok(true) => ok(route, &Success::YES),
+            Ok(false) | Err(_) => Err(error::CLUSTER_NOT_AVAILABLE),
+        }
     }
-    let (total, errors) = context.api_counts();
-    info.api = ApiStats { total, errors, ..ApiStats::default() };
-    ok(route, &info)
-}
 
-pub(crate) async fn meta_stepdown(context: &Arc<Context>, route: &ApiRoute<'_>) -> Answer {
-    let Some(raft) = context.meta.raft() else { return Err(error::CLUSTER_NOT_AVAILABLE) };
-    let state = raft.state();
-    let up = |id: &RaftNodeId| *id != context.node_id && context.transport.is_up(*id);
-    let Some(to) = state.members.voters().into_iter().find(up) else { return Err(error::CLUSTER_NO_PEERS) };
-    match raft.transfer_leader(to, Duration::from_secs(5)).await {
-        Ok(true) => ok(route, &Success::YES),
-        Ok(false) | Err(_) => Err(error::CLUSTER_NOT_AVAILABLE),
+    /// The usage of all streams, with one request per node.
+    async fn by_node(&self, account: &Account) -> Vec<StreamUsage> {
+        let asked = self.transport.peers().into_iter().map(|peer| async move {
+            peer::call(&self.transport, peer.node_id, &UsageQuery, USAGE_TIMEOUT).await.ok()
+        });
+        let (here, peers) = tokio::join!(self.led_here(account), futures::future::join_all(asked));
+        peers.into_iter().flatten().chain([here]).collect()
+    }
+
+    /// The same with one request per stream, which older builds answer too.
+    async fn by_stream(&self, account: &Account) -> StreamUsage {
+        let (_, names) = self.stream_infos.page_of_names(account, &StreamListRequest::default(), usize::MAX).await;
+        let mut usage = StreamUsage::default();
+        for stream in self.stream_infos.gather(account, names).await.0 {
+            usage.add(stream.config.storage == Storage::Memory, stream.state.bytes, stream.state.consumer_count);
+        }
+        usage
     }
 }

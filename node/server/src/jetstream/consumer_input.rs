@@ -1,19 +1,16 @@
 //! What clients send to a consumer, at its stream's leader: pulls, acks and flow control responses.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use headwater_broker::{Inbound, Router};
 use headwater_core::consumer::{Ack, AckVerb, GroupRequest, PullRequest};
-use headwater_core::ids::{Account, ConsumerSeq, StreamSeq};
+use headwater_core::ids::{ConsumerSeq, StreamSeq};
 use headwater_protocol::ack::{AckKind, AckSubject, FlowSubject, parse_kind};
 use headwater_protocol::api::route::ApiRoute;
 use headwater_protocol::pull;
 use headwater_protocol::status::Status;
-
-use crate::node::Context;
-use crate::stream::StreamReplica;
-use headwater_broker::Inbound;
+use headwater_replica::Replica;
 
 /// Whether the subject is the reply subject of a delivery or a flow control request.
 pub(super) fn is_response(subject: &[u8]) -> bool {
@@ -26,22 +23,22 @@ pub(super) fn stream_of_response(subject: &[u8]) -> Option<&str> {
 }
 
 /// Hands a message to its consumer; false if there is none.
-pub(super) fn take(context: &Arc<Context>, replica: &Arc<StreamReplica>, msg: &Inbound<'_>) -> bool {
+pub(super) fn take(router: &Router, replica: &Replica, msg: &Inbound<'_>) -> bool {
     if let Some(ack) = AckSubject::parse(msg.subject) {
-        return take_ack(context, replica, &ack, msg);
+        return take_ack(router, replica, &ack, msg);
     }
     if let Some(flow) = FlowSubject::parse(msg.subject) {
-        return replica.with_pump(flow.consumer, |pump, _, _| pump.on_flow_response(flow.id)).is_some();
+        return replica.flow_response(flow.consumer, flow.id);
     }
     match ApiRoute::parse(msg.subject) {
-        Some(ApiRoute::ConsumerMsgNext { consumer, .. }) => take_pull(context, replica, consumer, msg),
+        Some(ApiRoute::ConsumerMsgNext { consumer, .. }) => take_pull(router, replica, consumer, msg),
         _ => false,
     }
 }
 
 /// Takes an ack; false if its consumer is gone or takes none. Only the leader's word counts: without one, an ack gets
 /// no answer rather than a wrong one.
-fn take_ack(context: &Context, replica: &StreamReplica, ack: &AckSubject<'_>, msg: &Inbound<'_>) -> bool {
+fn take_ack(router: &Router, replica: &Replica, ack: &AckSubject<'_>, msg: &Inbound<'_>) -> bool {
     let kind = parse_kind(msg.payload);
     let (verb, reply) = match kind {
         AckKind::Ack => (Some(AckVerb::Ack), msg.reply),
@@ -52,52 +49,35 @@ fn take_ack(context: &Context, replica: &StreamReplica, ack: &AckSubject<'_>, ms
         AckKind::Next(_) => (Some(AckVerb::Ack), None),
         AckKind::Unknown => (None, None),
     };
-    let takes_acks = replica.with_pump(ack.consumer, |pump, state, _| {
-        let takes_acks = state.config().tracks_acks();
-        if takes_acks && let Some(verb) = verb {
-            let (seq, cseq) = (StreamSeq::new(ack.stream_seq), ConsumerSeq::new(ack.consumer_seq));
-            pump.on_ack(
-                Ack { seq, cseq, verb, reply: reply.map(Bytes::copy_from_slice) },
-                headwater_host::clock::now(),
-            );
-        }
-        takes_acks
-    });
+    let (seq, cseq) = (StreamSeq::new(ack.stream_seq), ConsumerSeq::new(ack.consumer_seq));
+    let takes_acks =
+        replica.ack(ack.consumer, verb.map(|verb| Ack { seq, cseq, verb, reply: reply.map(Bytes::copy_from_slice) }));
     match (takes_acks, kind, msg.reply) {
         (None, ..) => !replica.leads(),
         (Some(false), ..) => false,
-        (_, AckKind::Next(payload), _) => take_pull(context, replica, ack.consumer, &Inbound { payload, ..*msg }),
+        (_, AckKind::Next(payload), _) => take_pull(router, replica, ack.consumer, &Inbound { payload, ..*msg }),
         // It changes nothing, and whoever asks hears that it came, as from nats-server.
         (_, AckKind::Unknown, Some(reply)) => {
-            context.broker.router(&Account::GLOBAL).publish(&Inbound {
-                subject: reply,
-                reply: None,
-                headers: &[],
-                payload: &[],
-            });
+            router.publish(&Inbound { subject: reply, reply: None, headers: &[], payload: &[] });
             true
         }
         _ => true,
     }
 }
 
-fn take_pull(context: &Context, replica: &StreamReplica, consumer: &str, msg: &Inbound<'_>) -> bool {
+fn take_pull(router: &Router, replica: &Replica, consumer: &str, msg: &Inbound<'_>) -> bool {
     // A pull without an inbox has nowhere to deliver to.
     let Some(reply) = msg.reply else { return true };
-    let pull = parse_pull(reply, msg);
-    let taken = replica.with_pump(consumer, |pump, _, _| match pump.deliver_subject() {
-        Some(_) => Err(Status::new(409, "Consumer is push based").block()),
-        None => pull.map(|(request, group)| pump.pull_in_group(request, group, headwater_host::clock::now())),
-    });
-    if let Some(Err(status)) = &taken {
-        context.broker.router(&Account::GLOBAL).publish(&Inbound {
-            subject: reply,
-            reply: None,
-            headers: status,
-            payload: &[],
-        });
+    let (pull, invalid) = match parse_pull(reply, msg) {
+        Ok(pull) => (Some(pull), None),
+        Err(status) => (None, Some(status)),
+    };
+    let Some(is_pull_consumer) = replica.pull(consumer, pull) else { return false };
+    let status = if is_pull_consumer { invalid } else { Some(Status::new(409, "Consumer is push based").block()) };
+    if let Some(status) = &status {
+        router.publish(&Inbound { subject: reply, reply: None, headers: status, payload: &[] });
     }
-    taken.is_some()
+    true
 }
 
 /// The body of a pull, or of an ack that also pulls.
@@ -131,16 +111,11 @@ pub(super) fn shorten_expiry(msg: &Inbound<'_>, waited: Duration) -> Option<Vec<
 }
 
 /// Ends a pull that expired before it reached its consumer, with status 408.
-pub(super) fn tell_expired(context: &Context, msg: &Inbound<'_>) {
+pub(super) fn tell_expired(router: &Router, msg: &Inbound<'_>) {
     let Ok(mut pull) = pull::PullRequest::parse_grouped(msg.headers, msg.payload) else { return };
     pull.expires = -1;
     if let (Some(reply), Some(status)) = (msg.reply, pull.over_before_it_began()) {
-        context.broker.router(&Account::GLOBAL).publish(&Inbound {
-            subject: reply,
-            reply: None,
-            headers: &status,
-            payload: &[],
-        });
+        router.publish(&Inbound { subject: reply, reply: None, headers: &status, payload: &[] });
     }
 }
 

@@ -1,20 +1,18 @@
 //! Direct gets: raw messages from any replica that is up to date.
 
 use std::cell::RefCell;
-use std::sync::Arc;
 
 use bytes::Bytes;
-use headwater_core::ids::{Account, StreamSeq, Timestamp};
+use headwater_broker::{Inbound, Router};
+use headwater_core::ids::{StreamSeq, Timestamp};
 use headwater_core::stream::{Damaged, Records, StreamState};
 use headwater_protocol::api::level;
 use headwater_protocol::api::route::ApiRoute;
-use headwater_protocol::direct::{self, BatchPosition, DirectGet, Pick};
+use headwater_protocol::direct;
+use headwater_protocol::direct::{BatchPosition, DirectGet, Pick};
 use headwater_protocol::status::Status;
+use headwater_replica::{Replica, View};
 use headwater_storage::blocks::StreamStore;
-
-use crate::node::Context;
-use crate::stream::{Inner, StreamReplica};
-use headwater_broker::Inbound;
 
 /// Bytes of a batch that are sent before others have their turn.
 const TURN_BYTES: u64 = 1 << 20;
@@ -32,19 +30,19 @@ type Held = (Vec<u8>, Vec<u8>);
 /// An answer on its way. What an only replica has applied can still be lost, so an answer from it is held back until it
 /// cannot.
 struct Outbox<'a> {
-    context: &'a Context,
+    router: &'a Router,
     reply: &'a [u8],
     held: RefCell<Option<Vec<Held>>>,
 }
 
 impl<'a> Outbox<'a> {
-    fn new(context: &'a Context, reply: &'a [u8]) -> Self {
-        Self { context, reply, held: RefCell::new(None) }
+    fn new(router: &'a Router, reply: &'a [u8]) -> Self {
+        Self { router, reply, held: RefCell::new(None) }
     }
 
-    /// Holds everything back from here on if what `inner` has can be lost.
-    fn look(&self, inner: &Inner) {
-        if inner.unsettled().is_some() {
+    /// Holds everything back from here on if what `view` has can be lost.
+    fn hold_if_unsettled(&self, view: &View<'_>) {
+        if view.unsettled.is_some() {
             self.held.borrow_mut().get_or_insert_default();
         }
     }
@@ -55,12 +53,7 @@ impl<'a> Outbox<'a> {
             held.push((headers.to_vec(), payload.to_vec()));
             return true;
         }
-        self.context.broker.router(&Account::GLOBAL).publish(&Inbound {
-            subject: self.reply,
-            reply: None,
-            headers,
-            payload,
-        })
+        self.router.publish(&Inbound { subject: self.reply, reply: None, headers, payload })
     }
 
     fn take(self) -> Vec<Held> {
@@ -69,7 +62,7 @@ impl<'a> Outbox<'a> {
 }
 
 /// Sends what was held back, in its time.
-async fn release(context: &Context, replica: &Arc<StreamReplica>, reply: &[u8], held: Vec<Held>) {
+async fn release(router: &Router, replica: &Replica, reply: &[u8], held: Vec<Held>) {
     if held.is_empty() {
         return;
     }
@@ -78,19 +71,14 @@ async fn release(context: &Context, replica: &Arc<StreamReplica>, reply: &[u8], 
         return;
     }
     for (headers, payload) in held {
-        context.broker.router(&Account::GLOBAL).publish(&Inbound {
-            subject: reply,
-            reply: None,
-            headers: &headers,
-            payload: &payload,
-        });
+        router.publish(&Inbound { subject: reply, reply: None, headers: &headers, payload: &payload });
     }
 }
 
 /// Sends one message to a requester; its length and whether anybody took it. `None`: it is not there any more.
 fn send(
     out: &Outbox<'_>,
-    replica: &StreamReplica,
+    replica: &Replica,
     store: &StreamStore,
     seq: StreamSeq,
     no_hdr: bool,
@@ -101,15 +89,15 @@ fn send(
     let block = if no_hdr {
         Vec::new()
     } else {
-        direct::message_headers(headers, &replica.spec.name, subject, seq.get(), record.ts().get(), position)
+        direct::message_headers(headers, &replica.spec().name, subject, seq.get(), record.ts().get(), position)
     };
     let taken = out.push(&block, payload);
     Ok(Some(((subject.len() + headers.len() + payload.len()) as u64, taken)))
 }
 
 /// Ends an answer that meets a message that cannot be read: no end of a batch, for there is more.
-fn send_unreadable(out: &Outbox<'_>, replica: &StreamReplica) {
-    let _known = replica.met_damage(&mut replica.lock());
+fn send_unreadable(out: &Outbox<'_>, replica: &Replica) {
+    let _known = replica.take_read_error();
     out.push(&UNREADABLE.block(), &[]);
 }
 
@@ -128,10 +116,16 @@ struct BatchRun {
 
 impl BatchRun {
     /// Sends the next messages; true when the batch is done, and said to be.
-    fn turn(&mut self, out: &Outbox<'_>, replica: &StreamReplica) -> bool {
-        let inner = replica.lock();
-        out.look(&inner);
-        let (state, store) = (&inner.state, &inner.store);
+    fn turn(&mut self, out: &Outbox<'_>, replica: &Replica) -> bool {
+        replica.read(|view| self.send_next(out, replica, view)).unwrap_or_else(|_| {
+            send_unreadable(out, replica);
+            true
+        })
+    }
+
+    fn send_next(&mut self, out: &Outbox<'_>, replica: &Replica, view: &View<'_>) -> Result<bool, Damaged> {
+        out.hold_if_unsettled(view);
+        let (state, store) = (view.state, view.store);
         let stop_at = self.bytes + TURN_BYTES;
         // One more than a turn sends, to tell whether another turn is needed.
         let wanted = usize::try_from(self.batch - self.sent).unwrap_or(usize::MAX).min(TURN_MESSAGES + 1);
@@ -140,23 +134,18 @@ impl BatchRun {
                 break;
             }
             if self.bytes >= stop_at || count == TURN_MESSAGES {
-                return false;
+                return Ok(false);
             }
             if !self.no_hdr {
                 // nats-server counts down in the headers of messages only, so without them the end tells the whole.
                 self.pending = self.pending.saturating_sub(1);
             }
             let position = BatchPosition { num_pending: self.pending, last_sequence: self.last };
-            let sent = send(out, replica, store, seq, self.no_hdr, Some(position));
-            let Ok(sent) = sent else {
-                drop(inner);
-                send_unreadable(out, replica);
-                return true;
-            };
+            let sent = send(out, replica, store, seq, self.no_hdr, Some(position))?;
             let (len, taken) = sent.unwrap_or((0, true));
             if !taken {
                 // The requester is gone, or does not keep up.
-                return true;
+                return Ok(true);
             }
             (self.sent, self.bytes, self.last, self.next) = (self.sent + 1, self.bytes + len, seq.get(), seq.next());
         }
@@ -167,34 +156,28 @@ impl BatchRun {
             direct::end_of_batch(position, None)
         };
         out.push(&block, &[]);
-        true
+        Ok(true)
     }
 }
 
 /// Answers one request; false if the stream does not allow direct gets, so that the caller has no responder.
-pub(crate) fn serve(context: &Arc<Context>, replica: &Arc<StreamReplica>, msg: &Inbound<'_>) -> bool {
+pub(crate) fn serve(router: &Router, replica: &Replica, msg: &Inbound<'_>) -> bool {
     let Some(ApiRoute::DirectGet { subject, .. }) = ApiRoute::parse(msg.subject) else { return false };
     if !replica.allows_direct() {
         return false;
     }
     let Some(reply) = msg.reply else { return true };
-    let out = Outbox::new(context, reply);
-    answer(context, replica, msg, subject, &out);
+    let out = Outbox::new(router, reply);
+    answer(router, replica, msg, subject, &out);
     let held = out.take();
     if !held.is_empty() {
-        let (context, replica, reply) = (Arc::clone(context), Arc::clone(replica), Bytes::copy_from_slice(reply));
-        tokio::spawn(async move { release(&context, &replica, &reply, held).await });
+        let (router, replica, reply) = (router.clone(), replica.clone(), Bytes::copy_from_slice(reply));
+        tokio::spawn(async move { release(&router, &replica, &reply, held).await });
     }
     true
 }
 
-fn answer(
-    context: &Arc<Context>,
-    replica: &Arc<StreamReplica>,
-    msg: &Inbound<'_>,
-    subject: Option<&str>,
-    out: &Outbox<'_>,
-) {
+fn answer(router: &Router, replica: &Replica, msg: &Inbound<'_>, subject: Option<&str>, out: &Outbox<'_>) {
     let refuse = |status: Status| out.push(&status.block(), &[]);
     if let Err(error) = level::check(msg.headers) {
         refuse(Status::new(412, "Required Api Level"));
@@ -208,23 +191,48 @@ fn answer(
             return;
         }
     };
-    let inner = replica.lock();
-    out.look(&inner);
-    let (state, store) = (&inner.state, &inner.store);
+    let mut run = match replica.read(|view| begin(request, out, replica, view)) {
+        Ok(Some(run)) => run,
+        Ok(None) => return,
+        Err(_) => return send_unreadable(out, replica),
+    };
+    if replica.is_replicated() && run.turn(out, replica) {
+        return;
+    }
+    let (router, replica) = (router.clone(), replica.clone());
+    let reply = Bytes::copy_from_slice(out.reply);
+    tokio::spawn(async move {
+        let mut done = false;
+        while !done {
+            // Others on this thread, and this replica's own work, go between the turns.
+            tokio::task::yield_now().await;
+            let held = {
+                let out = Outbox::new(&router, &reply);
+                done = run.turn(&out, &replica);
+                out.take()
+            };
+            release(&router, &replica, &reply, held).await;
+        }
+    });
+}
+
+/// Answers the request, or returns the batch that is still to be sent.
+fn begin(
+    request: DirectGet,
+    out: &Outbox<'_>,
+    replica: &Replica,
+    view: &View<'_>,
+) -> Result<Option<BatchRun>, Damaged> {
+    let refuse = |status: Status| out.push(&status.block(), &[]);
+    out.hold_if_unsettled(view);
+    let (state, store) = (view.state, view.store);
     let send = |seq: StreamSeq, no_hdr: bool, position: Option<BatchPosition>| {
         send(out, replica, store, seq, no_hdr, position)
     };
     match request {
         DirectGet::One { pick, no_hdr } => {
-            match pick_one(state, store, &pick).map_or(Ok(None), |seq| send(seq, no_hdr, None)) {
-                Ok(Some(_)) => {}
-                Ok(None) => {
-                    refuse(direct::MESSAGE_NOT_FOUND);
-                }
-                Err(_) => {
-                    drop(inner);
-                    send_unreadable(out, replica);
-                }
+            if pick_one(state, store, &pick).map_or(Ok(None), |seq| send(seq, no_hdr, None))?.is_none() {
+                refuse(direct::MESSAGE_NOT_FOUND);
             }
         }
         DirectGet::Batch { pick, batch: 0, .. } => {
@@ -236,38 +244,29 @@ fn answer(
             let filter = filter_of(&pick).to_vec();
             let Some(first) = pick_first(state, store, &pick) else {
                 refuse(direct::MESSAGE_NOT_FOUND);
-                return;
+                return Ok(None);
             };
             let budget = budget(max_bytes);
             let pending = state.count_matching(&filter, first);
-            drop(inner);
-            let mut run = BatchRun { filter, batch, budget, no_hdr, pending, next: first, sent: 0, bytes: 0, last: 0 };
-            if replica.is_replicated() && run.turn(out, replica) {
-                return;
-            }
-            let (context, replica) = (Arc::clone(context), Arc::clone(replica));
-            let reply = Bytes::copy_from_slice(out.reply);
-            tokio::spawn(async move {
-                let mut done = false;
-                while !done {
-                    // Others on this thread, and this replica's own work, go between the turns.
-                    tokio::task::yield_now().await;
-                    let held = {
-                        let out = Outbox::new(&context, &reply);
-                        done = run.turn(&out, &replica);
-                        out.take()
-                    };
-                    release(&context, &replica, &reply, held).await;
-                }
-            });
+            return Ok(Some(BatchRun {
+                filter,
+                batch,
+                budget,
+                no_hdr,
+                pending,
+                next: first,
+                sent: 0,
+                bytes: 0,
+                last: 0,
+            }));
         }
         DirectGet::MultiLast { subjects, up_to_seq, up_to_ns, batch, max_bytes, seq } => {
             let after = up_to_ns.and_then(|ns| state.first_at_or_after(Timestamp::new(ns), store));
-            if up_to_seq.is_none() && after.is_some_and(|after| store.stored_record(after).is_err()) {
-                // Whether it belongs to the answer nobody can tell.
-                drop(inner);
-                send_unreadable(out, replica);
-                return;
+            if up_to_seq.is_none()
+                && let Some(after) = after
+            {
+                // If it is unreadable, nobody can tell whether it belongs to the answer.
+                store.stored_record(after)?;
             }
             let newest = up_to_seq.map(StreamSeq::new);
             let newest = newest.or_else(|| Some(StreamSeq::new(after?.get().saturating_sub(1))));
@@ -281,11 +280,11 @@ fn answer(
             };
             if found.is_empty() {
                 refuse(direct::NO_RESULTS);
-                return;
+                return Ok(None);
             }
             if found.len() > direct::MULTI_LAST_MAX {
                 refuse(direct::TOO_MANY_RESULTS);
-                return;
+                return Ok(None);
             }
             found.retain(|found| found.get() >= seq);
             found.sort_unstable();
@@ -298,11 +297,7 @@ fn answer(
                     break;
                 }
                 let position = BatchPosition { num_pending: total - sent - 1, last_sequence: last };
-                let Ok(found) = send(seq, false, Some(position)) else {
-                    drop(inner);
-                    send_unreadable(out, replica);
-                    return;
-                };
+                let found = send(seq, false, Some(position))?;
                 let (len, _) = found.unwrap_or((0, true));
                 (last, sent, bytes) = (seq.get(), sent + 1, bytes + len);
             }
@@ -310,6 +305,7 @@ fn answer(
             out.push(&direct::end_of_batch(end, Some(newest.get())), &[]);
         }
     }
+    Ok(None)
 }
 
 /// Bytes after which an answer ends; zero is no bound of the request's own.

@@ -1,52 +1,60 @@
 //! Reading and deleting single messages through the API.
 
-use std::sync::Arc;
-
-use headwater_core::ids::StreamSeq;
-use headwater_core::stream::{Command, DeleteMessage, Records, Rejection};
+use headwater_core::ids::{Account, StreamSeq};
+use headwater_core::stream::{Command, Damaged, DeleteMessage, Records, Rejection};
 use headwater_protocol::api::envelope::Success;
 use headwater_protocol::api::error;
 use headwater_protocol::api::message::{MsgDeleteRequest, MsgGet, MsgGetResponse, StoredMessage, parse_msg_get};
 use headwater_protocol::api::route::ApiRoute;
 use headwater_protocol::rfc3339::ApiTime;
+use headwater_replica::CommandError;
 
 use super::api::{Answer, ok};
 use super::direct::pick_one;
 use super::streams::{command_error, leader_of};
-use crate::node::Context;
-use crate::stream::commands::CommandError;
+use crate::meta::Meta;
+use crate::shard::Shard;
 
-pub(crate) fn get(context: &Arc<Context>, route: &ApiRoute<'_>, stream: &str, payload: &[u8]) -> Answer {
+pub(crate) fn get(
+    meta: &Meta,
+    shard: &Shard,
+    account: &Account,
+    route: &ApiRoute<'_>,
+    stream: &str,
+    payload: &[u8],
+) -> Answer {
     let MsgGet { pick, no_hdr } = parse_msg_get(payload)?;
-    let replica = leader_of(context, stream)?;
-    let mut inner = replica.lock();
-    let seq = pick_one(&inner.state, &inner.store, &pick).ok_or(error::NO_MESSAGE_FOUND)?;
-    let record = match inner.store.record(seq) {
-        Ok(record) => record.ok_or(error::NO_MESSAGE_FOUND)?,
-        Err(damaged) => {
-            let met = replica.met_damage(&mut inner);
-            return Err(error::stream_general(met.map_or_else(|| damaged.to_string(), |met| met.why)));
-        }
-    };
-    let message = StoredMessage {
-        subject: String::from_utf8_lossy(record.subject()).into_owned(),
-        seq: seq.get(),
-        headers: if no_hdr { Vec::new() } else { record.headers().to_vec() },
-        payload: record.payload().to_vec(),
-        time: ApiTime::from_ns(record.ts().get()),
-    };
+    let replica = leader_of(meta, shard, account, stream)?;
+    let found = replica.read(|view| {
+        let Some(seq) = pick_one(view.state, view.store, &pick) else { return Ok(None) };
+        Ok(view.store.record(seq)?.map(|record| StoredMessage {
+            subject: String::from_utf8_lossy(record.subject()).into_owned(),
+            seq: seq.get(),
+            headers: if no_hdr { Vec::new() } else { record.headers().to_vec() },
+            payload: record.payload().to_vec(),
+            time: ApiTime::from_ns(record.ts().get()),
+        }))
+    });
+    let unreadable =
+        |damaged: Damaged| error::stream_general(replica.take_read_error().unwrap_or_else(|| damaged.to_string()));
+    let message = found.map_err(unreadable)?.ok_or(error::NO_MESSAGE_FOUND)?;
     ok(route, &MsgGetResponse { message })
 }
 
-pub(crate) async fn delete(context: &Arc<Context>, route: &ApiRoute<'_>, stream: &str, payload: &[u8]) -> Answer {
+pub(crate) async fn delete(
+    meta: &Meta,
+    shard: &Shard,
+    account: &Account,
+    route: &ApiRoute<'_>,
+    stream: &str,
+    payload: &[u8],
+) -> Answer {
     let request = MsgDeleteRequest::parse(payload)?;
-    let replica = leader_of(context, stream)?;
+    let replica = leader_of(meta, shard, account, stream)?;
     let seq = StreamSeq::new(request.seq);
-    let not_there = || {
-        let inner = replica.lock();
-        request.not_there(inner.state.first_seq().get(), inner.state.last_seq().get())
-    };
-    if !replica.lock().state.is_live(seq) {
+    let not_there =
+        || replica.read(|view| request.not_there(view.state.first_seq().get(), view.state.last_seq().get()));
+    if !replica.read(|view| view.state.is_live(seq)) {
         return Err(not_there());
     }
     let command = Command::DeleteMessage(DeleteMessage { seq, erase: !request.no_erase });

@@ -1,29 +1,25 @@
 //! The JetStream API: finds who answers a request, and answers the ones that are ours.
 
-mod account;
-mod api;
+pub(crate) mod account;
+pub(crate) mod api;
+pub(crate) mod client_api;
 mod consumer_input;
 pub(crate) mod consumers;
-pub(crate) mod convert;
+mod convert;
 mod direct;
-mod dispatch;
-pub(crate) mod events;
-mod forwards;
-mod held;
+pub(crate) mod endpoints;
+pub(crate) mod ingress;
 mod messages;
-pub(crate) mod pauses;
-mod peer_info;
 mod placement;
-mod requests;
-mod stream_info;
+pub(crate) mod service;
+pub(crate) mod stream_catalog;
+pub(crate) mod stream_info;
 pub(crate) mod streams;
 
-pub(crate) use account::serve_usage;
-pub(crate) use api::serve_api_call;
-pub(crate) use dispatch::{Service, on_publish_batch, on_service};
-pub(crate) use forwards::Forwards;
-pub(crate) use held::Held;
-pub(crate) use stream_info::serve_info;
+use bytes::Bytes;
+
+use crate::peer::Payload as _;
+use crate::peer::requests::ApiCall;
 
 /// Any bytes as what nodes ask of each other for clients: the first byte says whether the rest is an API call or a
 /// message for a stream's leader. See `headwater::decoders`.
@@ -32,8 +28,12 @@ pub(crate) use stream_info::serve_info;
 /// If a decoder contradicts itself.
 pub fn decode_any(bytes: &[u8]) {
     match bytes.split_first() {
-        Some((0, body)) => api::decode_any(body),
-        Some((_, body)) => dispatch::decode_any(body),
+        Some((0, body)) => {
+            if let Ok(call) = ApiCall::decode(Bytes::copy_from_slice(body)) {
+                assert_eq!(call.encode(), body);
+            }
+        }
+        Some((_, body)) => ingress::call::decode_any(body),
         None => {}
     }
 }

@@ -1,16 +1,15 @@
-//! The meta group: the catalogue of nodes and streams, replicated like any group, with one small file as its store.
+//! The catalog of nodes and streams, replicated by the meta group, and what follows from it directly.
 
-pub(crate) mod bootstrap;
-pub(crate) mod catch_up;
-pub(crate) mod membership;
-mod replica;
+pub(crate) mod formats;
+pub(crate) mod nodes;
+
+pub(crate) mod placer;
+pub(crate) mod replica;
 mod service;
 
-pub(crate) use replica::Machine;
-pub(crate) use replica::MetaReplica;
-pub(crate) use service::{Meta, MetaError};
-
 use headwater_core::ids::GroupId;
+
+pub(crate) use self::service::{Meta, MetaError};
 
 /// The meta group's id.
 pub(crate) const GROUP: GroupId = GroupId::new(headwater_core::catalog::META_GROUP);

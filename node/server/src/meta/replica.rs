@@ -8,45 +8,51 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use headwater_core::catalog::{Catalog, CatalogEntry, CatalogResponse, NodeState};
+use headwater_core::catalog::{Catalog, CatalogEntry, CatalogResponse};
+use headwater_core::cluster::membership::stays_learner;
 use headwater_core::ids::{LogIndex, RaftNodeId, StreamId};
-use headwater_core::recovery::{Phase, PhaseLatch, Progress};
+use headwater_core::recovery::{Phase, PhaseLatch, Progress, RecoveryPlan};
 use headwater_crds::status::RecoveryCause;
+use headwater_plan::wire::RecoveryRecord;
+use headwater_raft::transfer::{FileEntry, Outgoing, Staged};
+use headwater_raft::{Committed, LogPos, Members, Replica, SnapshotHead};
+use headwater_replica::log_check;
+use headwater_replica::no_sync_mutex::NoSyncMutex;
+use headwater_replica::recorder::{Found, Recorder, Start, cause_of};
 use headwater_storage::blocks::passes;
 use headwater_storage::checkpoint::{CHECKPOINT_FILE, MetaCheckpoint};
 use headwater_storage::disk::Disk;
+use headwater_storage::layout;
 use headwater_storage::wal::Wal;
 use tokio::sync::Notify;
 
-use crate::identity::LastRunFacts;
-use crate::log_check;
-use crate::no_sync_mutex::NoSyncMutex;
-use crate::stream::recorder::{Found, Recorder, Start, cause_of};
-use headwater_raft::transfer::{FileEntry, Outgoing, Staged};
-use headwater_raft::{Committed, LogPos, Members, Replica, SnapshotHead};
+use crate::store::Store;
+use crate::store::open::LastRunFacts;
 
 /// How often it is looked whether a checkpoint is written.
-const LOOK_EVERY: Duration = Duration::from_millis(2);
+const POLL: Duration = Duration::from_millis(2);
 /// A checkpoint is written after this many entries, or one per stream if that is more, because it contains every
 /// stream. Quiet catalogs are written on the node's tick.
 const CHECKPOINT_ENTRIES: u64 = 64;
 
-pub(crate) struct Inner {
-    pub(crate) catalog: Catalog,
-    pub(crate) members: Members,
+struct Inner {
+    catalog: Catalog,
+    members: Members,
     applied: Option<LogPos>,
     persisted: Option<SnapshotHead>,
+    /// The checkpoint at `persisted`. Raft asks for it on the data thread, which must not read the disk.
+    file: Bytes,
     recovered: (Option<LogPos>, Members),
     writing: bool,
     /// Streams that changed since they were last reconciled. `None` stands for all.
     to_reconcile: Option<BTreeSet<StreamId>>,
-    pub(crate) phase: PhaseLatch,
-    pub(crate) recorder: Recorder,
+    phase: PhaseLatch,
+    recorder: Recorder,
     /// The node started with an empty store.
     is_new_store: bool,
     /// Whether new entries were proposed here, as of the last tick.
     leads: bool,
-    pub(crate) failed: Option<String>,
+    failed: Option<String>,
 }
 
 impl Inner {
@@ -74,14 +80,18 @@ pub(crate) struct MetaReplica {
     dir: PathBuf,
     runtime: tokio::runtime::Handle,
     /// The catalogue changed.
-    pub(crate) changed: Notify,
+    changed: Notify,
     /// A checkpoint was published.
-    pub(crate) persisted_moved: Notify,
+    persisted_moved: Notify,
 }
 
 impl MetaReplica {
     /// Opens the catalogue as of its checkpoint; the log brings it up to date.
-    pub(crate) fn open(disk: Arc<dyn Disk>, wal: Wal, dir: PathBuf, phase: PhaseLatch) -> io::Result<Arc<Self>> {
+    pub(crate) fn open(store: &Store) -> io::Result<Arc<Self>> {
+        let (disk, wal, dir) = (Arc::clone(store.disk()), store.wal().clone(), layout::meta_dir(store.dir()));
+        // The meta group always syncs, so it replays its own log.
+        let last = wal.group(super::GROUP).and_then(|group| group.last).unwrap_or_default();
+        let phase = PhaseLatch::new(&RecoveryPlan::Replay { from: LogIndex::new(0) }, last.index);
         disk.create_dir_all(&dir)?;
         let found = MetaCheckpoint::load(&*disk, &dir).map_err(io::Error::other)?;
         let (catalog, head) = match &found {
@@ -95,6 +105,7 @@ impl MetaReplica {
                 members: recovered.1.clone(),
                 applied: recovered.0,
                 persisted: head,
+                file: found.map(|found| found.encode().into()).unwrap_or_default(),
                 recovered,
                 writing: false,
                 to_reconcile: None,
@@ -114,14 +125,12 @@ impl MetaReplica {
     }
 
     /// Starts to measure the catalog's recovery. Its checkpoint has a checksum but no digest.
-    pub(crate) fn begin_recovery(&self, last_run: LastRunFacts) {
+    pub(crate) fn begin_recovery(&self, last_run: LastRunFacts, start: Start) {
         let log_end = self.wal.group(super::GROUP).and_then(|group| group.last);
         let found = Found { persisted: self.persisted(), log_end, ..Found::default() };
         let mut inner = self.inner.lock();
         inner.is_new_store = !last_run.known;
-        inner
-            .recorder
-            .begin(if last_run.known { cause_of(last_run.stop) } else { RecoveryCause::Repair }, Start::of_process());
+        inner.recorder.begin(if last_run.known { cause_of(last_run.stop) } else { RecoveryCause::Repair }, start);
         inner.recorder.opened(found);
     }
 
@@ -130,8 +139,35 @@ impl MetaReplica {
         f(&self.inner.lock().catalog)
     }
 
-    pub(crate) fn with<T>(&self, f: impl FnOnce(&mut Inner) -> T) -> T {
-        f(&mut self.inner.lock())
+    /// Raft has loaded the log.
+    pub(crate) fn loaded(&self) {
+        self.inner.lock().phase.loaded();
+    }
+
+    pub(crate) fn phase(&self) -> Phase {
+        self.inner.lock().phase.phase().clone()
+    }
+
+    pub(crate) fn is_recovered(&self) -> bool {
+        self.inner.lock().phase.is_recovered()
+    }
+
+    pub(crate) fn last_recovery(&self) -> Option<RecoveryRecord> {
+        self.inner.lock().recorder.last()
+    }
+
+    /// Resolves when the catalog, its leader or a link has changed. For one waiter.
+    pub(crate) async fn changed(&self) {
+        self.changed.notified().await;
+    }
+
+    pub(crate) fn notify_changed(&self) {
+        self.changed.notify_one();
+    }
+
+    /// Resolves when a checkpoint has been written. For one waiter.
+    pub(crate) async fn checkpointed(&self) {
+        self.persisted_moved.notified().await;
     }
 
     /// Has one stream reconciled with the catalog again.
@@ -202,16 +238,7 @@ impl MetaReplica {
                 persisted,
                 committed: raft.committed.max(applied),
                 leader_known: raft.commit_known,
-                // Beyond so many voters a node is a learner for good, and so is one that is to leave.
-                counts: raft.members.counts(own) || {
-                    let stays = |id: RaftNodeId| {
-                        let node = inner.catalog.node_by_incarnation(id);
-                        node.is_some_and(|node| node.state == NodeState::Active)
-                    };
-                    let others = raft.members.voters().into_iter().filter(|id| *id != own && stays(*id)).count();
-                    others >= super::bootstrap::META_VOTERS_MAX
-                        || inner.catalog.node_by_incarnation(own).is_some() && !stays(own)
-                },
+                counts: raft.members.counts(own) || stays_learner(&inner.catalog, &raft.members.voters(), own),
             };
             inner.leads = raft.leader == Some(own);
             if inner.phase.observe(progress) {
@@ -229,32 +256,29 @@ impl MetaReplica {
 
     /// Writes a checkpoint if anything changed since the last one, once the log is synced that far.
     pub(crate) fn checkpoint(self: &Arc<Self>) {
-        let (head, checkpoint) = {
+        let (head, image) = {
             let mut inner = self.inner.lock();
             let Some(at) = inner.applied else { return };
             if inner.writing || inner.failed.is_some() || inner.persisted.as_ref().is_some_and(|h| h.at == at) {
                 return;
             }
             inner.writing = true;
-            let head = SnapshotHead { at, members: inner.members.clone() };
-            (
-                head.clone(),
-                MetaCheckpoint {
-                    applied: at,
-                    membership: Bytes::from(serde_json::to_vec(&head.members).expect("plain data")),
-                    snapshot: Bytes::new(),
-                    image: Bytes::from(inner.catalog.image()),
-                },
-            )
+            (SnapshotHead { at, members: inner.members.clone() }, inner.catalog.deferred_image())
         };
         let this = Arc::clone(self);
         // The store may never be ahead of its log on disk.
         self.wal.sync_barrier(
             super::GROUP,
-            checkpoint.applied.index,
+            head.at.index,
             Box::new(move |synced| {
                 let runtime = this.runtime.clone();
                 runtime.spawn_blocking(move || {
+                    let checkpoint = MetaCheckpoint {
+                        applied: head.at,
+                        membership: Bytes::from(serde_json::to_vec(&head.members).expect("plain data")),
+                        snapshot: Bytes::new(),
+                        image: Bytes::from(image()),
+                    };
                     let synced = synced.map_err(io::Error::other);
                     this.published(head, synced.and_then(|()| this.publish(&checkpoint)));
                 });
@@ -262,21 +286,19 @@ impl MetaReplica {
         );
     }
 
-    fn publish(&self, checkpoint: &MetaCheckpoint) -> io::Result<()> {
+    fn publish(&self, checkpoint: &MetaCheckpoint) -> io::Result<Bytes> {
         checkpoint.publish(&*self.disk, &self.dir)?;
         if let Err(error) = log_check::clear_installed(&*self.disk, &self.dir) {
             tracing::warn!(%error, "tried again after the next checkpoint");
         }
-        Ok(())
+        Ok(checkpoint.encode().into())
     }
 
-    fn published(&self, head: SnapshotHead, result: io::Result<()>) {
+    fn published(&self, head: SnapshotHead, result: io::Result<Bytes>) {
         let mut inner = self.inner.lock();
         inner.writing = false;
         match result {
-            Ok(()) => {
-                inner.persisted = Some(head);
-            }
+            Ok(file) => (inner.persisted, inner.file) = (Some(head), file),
             // The log keeps everything meanwhile.
             Err(error) if passes(&error) => {
                 tracing::warn!(%error, "the catalogue's checkpoint waits for room on the disk");
@@ -350,10 +372,9 @@ impl Replica for Machine {
     }
 
     fn pin(&self) -> io::Result<Option<(SnapshotHead, Box<dyn Outgoing>)>> {
-        let Some(found) = MetaCheckpoint::load(&*self.0.disk, &self.0.dir).map_err(io::Error::other)? else {
-            return Ok(None);
-        };
-        Ok(Some((head_of(&found)?, Box::new(OneFile(found.encode())))))
+        let inner = self.0.inner.lock();
+        let file: Box<dyn Outgoing> = Box::new(OneFile(inner.file.clone()));
+        Ok(inner.persisted.clone().map(|head| (head, file)))
     }
 
     fn install(&self, head: SnapshotHead, staged: Staged) -> BoxFuture<'_, io::Result<()>> {
@@ -361,7 +382,7 @@ impl Replica for Machine {
             self.0.inner.lock().recorder.installed(head.at.index, false);
             // One writer at a time: an older checkpoint must not land on top of this one.
             while std::mem::replace(&mut self.0.inner.lock().writing, true) {
-                tokio::time::sleep(LOOK_EVERY).await;
+                tokio::time::sleep(POLL).await;
             }
             let this = Arc::clone(&self.0);
             let read = tokio::task::spawn_blocking(move || {
@@ -371,12 +392,15 @@ impl Replica for Machine {
                 let catalog = read_catalog(&found)?;
                 log_check::mark_installed(&*this.disk, &this.dir)?;
                 found.publish(&*this.disk, &this.dir)?;
-                Ok(catalog)
+                Ok((catalog, Bytes::from(found.encode())))
             });
             let read = read.await.map_err(io::Error::other).flatten();
             let mut inner = self.0.inner.lock();
             inner.writing = false;
-            inner.catalog = read?;
+            let (catalog, file) = read?;
+            let replaced = std::mem::replace(&mut inner.catalog, catalog);
+            self.0.runtime.spawn_blocking(move || drop(replaced));
+            inner.file = file;
             inner.to_reconcile = None;
             inner.members = head.members.clone();
             inner.applied = Some(head.at);
@@ -410,8 +434,8 @@ fn head_of(found: &MetaCheckpoint) -> io::Result<SnapshotHead> {
     Ok(SnapshotHead { at: found.applied, members })
 }
 
-/// The checkpoint as read; the file may be replaced meanwhile.
-struct OneFile(Vec<u8>);
+/// A checkpoint that is being sent.
+struct OneFile(Bytes);
 
 impl Outgoing for OneFile {
     fn files(&self) -> Vec<FileEntry> {

@@ -1,23 +1,32 @@
 //! Using the catalogue: reading it here, writing it at its leader, wherever that is.
 
 use std::collections::BTreeSet;
+use std::fmt::Debug;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use headwater_core::catalog::{Catalog, CatalogCommand, CatalogEntry, CatalogResponse, FenceNumber};
-
-use super::MetaReplica;
+use headwater_core::catalog::{
+    Catalog, CatalogCommand, CatalogEntry, CatalogResponse, FenceNumber, StreamEntry, StreamKey,
+};
+use headwater_core::ids::{Account, StreamId};
+use headwater_raft::timing::Timing;
+use headwater_raft::{GroupKind, GroupState, RaftGroup, Role, WriteError};
+use headwater_transport::{NodeId, Rejection, Transport};
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
-use headwater_raft::timing::Timing;
-use headwater_raft::{GroupKind, GroupState, RaftGroup, Role, WriteError};
-use headwater_transport::{Kind, NodeId, Transport};
+use super::replica::MetaReplica;
+use crate::peer;
+use crate::peer::requests::{CatalogWrite, CatalogWritten};
+use crate::runtime::TimeSlice;
 
 /// How long a write looks for a leader before it gives up.
-const WRITE_PATIENCE: Duration = Duration::from_secs(5);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY: Duration = Duration::from_millis(100);
+
+/// Streams that a scan visits under the lock at a time.
+const SCAN_CHUNK: usize = 64;
 
 /// Why a catalogue write has no known result.
 #[derive(Debug, thiserror::Error)]
@@ -29,17 +38,16 @@ pub(crate) enum MetaError {
 }
 
 /// The catalogue as this node uses it.
-#[derive(Clone)]
 pub(crate) struct Meta {
-    pub(crate) replica: Arc<MetaReplica>,
+    replica: Arc<MetaReplica>,
     /// The member, and what ends the task that follows it.
-    raft: Arc<Mutex<Option<(RaftGroup, CancellationToken)>>>,
+    raft: Mutex<Option<(RaftGroup, CancellationToken)>>,
     transport: Transport,
 }
 
 impl Meta {
     pub(crate) fn new(replica: Arc<MetaReplica>, transport: Transport) -> Self {
-        Self { replica, raft: Arc::default(), transport }
+        Self { replica, raft: Mutex::default(), transport }
     }
 
     /// The member runs. The token is cancelled when it is stopped to be opened anew.
@@ -91,13 +99,46 @@ impl Meta {
         self.replica.read(f)
     }
 
+    pub(crate) fn replica(&self) -> &Arc<MetaReplica> {
+        &self.replica
+    }
+
+    pub(crate) fn raft_if_leader(&self) -> Option<RaftGroup> {
+        self.raft().filter(|_| self.leads())
+    }
+
+    /// Also finds a stream that was created too recently to have a route.
+    pub(crate) fn stream_id(&self, account: &Account, name: &str) -> Option<StreamId> {
+        self.read(|c| c.stream_by_name(&StreamKey::new(account.as_str(), name)).map(|entry| entry.id))
+    }
+
+    /// Whether the stream never replies to publishers, because the reply subject is meant for a service.
+    pub(crate) fn is_no_ack(&self, stream: StreamId) -> bool {
+        self.read(|c| c.stream(stream).is_some_and(|entry| entry.config["no_ack"] == true))
+    }
+
+    /// Collects from every stream, and lets other tasks run in between. Ids only grow, so a stream that is created
+    /// meanwhile is included.
+    pub(crate) async fn scan_streams<T>(&self, mut pick: impl FnMut(&Catalog, &StreamEntry) -> Option<T>) -> Vec<T> {
+        let (mut picked, mut next, mut slice) = (Vec::new(), Some(StreamId::new(0)), TimeSlice::start());
+        while let Some(first) = next {
+            slice.yield_if_spent().await;
+            next = self.read(|catalog| {
+                let mut streams = catalog.streams_from(first);
+                picked.extend(streams.by_ref().take(SCAN_CHUNK).filter_map(|stream| pick(catalog, stream)));
+                streams.next().map(|stream| stream.id)
+            });
+        }
+        picked
+    }
+
     /// Writes one command at the leader and returns what applying it answered there.
     pub(crate) async fn write(
         &self,
         fence: Option<FenceNumber>,
         command: CatalogCommand,
     ) -> Result<CatalogResponse, MetaError> {
-        let deadline = tokio::time::Instant::now() + WRITE_PATIENCE;
+        let deadline = tokio::time::Instant::now() + WRITE_TIMEOUT;
         let mut pause = Duration::from_millis(2);
         loop {
             let entry = Bytes::from(CatalogEntry::new(headwater_host::clock::now(), fence, command.clone()).encode());
@@ -120,11 +161,9 @@ impl Meta {
             return self.write_here(&raft, entry).await;
         }
         let leader = self.leader().ok_or(MetaError::NoLeader)?;
-        match self.transport.request(leader, Kind::CatalogWrite, &[entry], WRITE_PATIENCE).await {
-            Ok(body) => match body.split_first() {
-                Some((1, _)) => Ok(body.slice(1..)),
-                _ => Err(MetaError::NoLeader),
-            },
+        match peer::call(&self.transport, leader, &CatalogWrite(entry), WRITE_TIMEOUT).await {
+            Ok(CatalogWritten::Applied(response)) => Ok(response),
+            Ok(CatalogWritten::NotLeader) => Err(MetaError::NoLeader),
             Err(e) => Err(MetaError::Unknown(e.to_string())),
         }
     }
@@ -137,13 +176,13 @@ impl Meta {
         }
     }
 
-    /// A WRITE request from another node: `1 | response`, or `0` if this node does not lead.
-    pub(crate) async fn serve_write(&self, entry: Bytes) -> Result<Vec<Bytes>, String> {
-        let Some(raft) = self.raft() else { return Ok(vec![Bytes::from_static(&[0])]) };
+    /// Proposes another node's entry.
+    pub(crate) async fn serve_write(&self, CatalogWrite(entry): CatalogWrite) -> Result<CatalogWritten, Rejection> {
+        let Some(raft) = self.raft() else { return Ok(CatalogWritten::NotLeader) };
         match self.write_here(&raft, entry).await {
-            Ok(body) => Ok(vec![Bytes::from_static(&[1]), body]),
-            Err(MetaError::NoLeader) => Ok(vec![Bytes::from_static(&[0])]),
-            Err(MetaError::Unknown(why)) => Err(why),
+            Ok(response) => Ok(CatalogWritten::Applied(response)),
+            Err(MetaError::NoLeader) => Ok(CatalogWritten::NotLeader),
+            Err(MetaError::Unknown(why)) => Err(Rejection::failed(why)),
         }
     }
 

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use headwater_plan::consumer::{DesiredConsumer, text};
 use headwater_plan::{Desired, Observed, Plan, WaitingOn};
 
-use headwater_server::planner::{Pass, Reconciler, Taken};
+use crate::cli::planner::{Pass, Reconciler, Taken};
 
 /// How long a refused step is not tried again, as long as the manifests stay the same.
 const REFUSED_PAUSE: Duration = Duration::from_secs(30);
@@ -166,7 +166,7 @@ fn waiting_key(plan: &Plan) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use headwater_server::planner::ClientError;
+    use crate::cli::planner::ClientError;
 
     fn pass(plan: Plan, step: Option<(String, Taken)>) -> Pass {
         Pass { observed: Observed::nothing("x"), plan, step }

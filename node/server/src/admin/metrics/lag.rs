@@ -1,5 +1,8 @@
 //! Consumer lag. Only a stream's leader reports it, so a sum over the nodes counts each consumer once.
 
+use std::fmt::Debug;
+use std::hash::Hash;
+
 use headwater_protocol::api::consumer::ConsumerInfo;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::family::Family;
@@ -7,8 +10,10 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
 use super::{Replica, label, whole};
-use crate::admin::consumers::{self, TimeSlice};
-use crate::node::Context;
+use crate::admin::consumers;
+use crate::meta::nodes::Nodes;
+use crate::runtime::TimeSlice;
+use crate::shard::Shard;
 
 /// Durable consumers per node that get series of their own. Ephemeral ones never do: their names keep changing.
 const LABELED_MAX: usize = 1000;
@@ -41,12 +46,12 @@ pub(super) struct StreamLag {
     omitted: u64,
 }
 
-pub(super) async fn collect(context: &Context) -> Vec<StreamLag> {
+pub(super) async fn collect(nodes: &Nodes, shard: &Shard) -> Vec<StreamLag> {
     let mut slice = TimeSlice::start();
     let mut streams = Vec::new();
-    for replica in context.streams.all_local() {
+    for replica in shard.replicas().all() {
         if consumers::is_leader(&replica) {
-            streams.push(summarize(&replica.spec.name, &consumers::list(context, &replica, &mut slice).await));
+            streams.push(summarize(&replica.spec().name, &consumers::list(nodes, &replica, &mut slice).await));
         }
         slice.yield_if_spent().await;
     }

@@ -1,5 +1,7 @@
 //! Each replica's last recovery. A replica that has had none has no series.
 
+use std::fmt::Debug;
+use std::hash::Hash;
 use std::sync::atomic::AtomicU64;
 
 use headwater_plan::wire::{GroupReport, NodeDetails, RecoveryRecord};

@@ -1,26 +1,25 @@
 //! Creating and updating a consumer.
 
-use std::sync::Arc;
-
+use headwater_broker::Router;
 use headwater_core::consumer::{ConsumerOp, CreateConsumer, CreateOutcome, StartAt, UpdateConsumer};
 use headwater_core::format_level::FormatLevel;
 use headwater_core::ids::Account;
-use headwater_core::stream::{Applied, StreamEvent, StreamView};
+use headwater_core::stream::{Applied, StreamEvent};
 use headwater_protocol::api::consumer::{ConsumerAction, ConsumerInfo, CreateConsumerRequest};
 use headwater_protocol::api::consumer_config::ConsumerConfig;
 use headwater_protocol::api::consumer_rules::{
     ConsumerChange, decide_consumer_change, named_config, validate_consumer_config,
 };
-use headwater_protocol::api::error::{self, ApiError};
-use headwater_protocol::api::level;
+use headwater_protocol::api::error::ApiError;
 use headwater_protocol::api::route::ApiRoute;
 use headwater_protocol::api::stream_config::{Retention, StreamConfig};
+use headwater_protocol::api::{error, level};
+use headwater_replica::View;
 
+use super::ConsumerApi;
 use crate::jetstream::api::{Answer, ok};
 use crate::jetstream::convert;
 use crate::jetstream::streams::{command_error, leader_of};
-use crate::node::Context;
-use crate::stream::StreamReplica;
 
 /// Metadata key of the object that owns a consumer. Its prefix keeps it out of comparisons with a client's request.
 pub(crate) const META_OWNER: &str = "_nats.headwater.owner";
@@ -33,62 +32,69 @@ pub(crate) enum Author {
     Admin,
 }
 
-pub(super) async fn create(context: &Arc<Context>, route: &ApiRoute<'_>, stream: &str, payload: &[u8]) -> Answer {
-    let request = CreateConsumerRequest::parse(payload)?;
-    let info = apply(context, route, stream, request, Author::Client).await?;
-    ok(route, &info)
-}
+impl ConsumerApi {
+    pub(super) async fn create(&self, account: &Account, route: &ApiRoute<'_>, stream: &str, payload: &[u8]) -> Answer {
+        let request = CreateConsumerRequest::parse(payload)?;
+        let info = self.apply(account, route, stream, request, Author::Client).await?;
+        ok(route, &info)
+    }
 
-/// Creates or updates a consumer of a stream that this node leads.
-pub(crate) async fn apply(
-    context: &Arc<Context>,
-    route: &ApiRoute<'_>,
-    stream: &str,
-    request: CreateConsumerRequest,
-    author: Author,
-) -> Result<ConsumerInfo, ApiError> {
-    let action = request.action;
-    let generated = context.random_name();
-    let named = named_config(route, request, &generated)?;
-    let replica = leader_of(context, stream)?;
-    let stream: StreamConfig =
-        serde_json::from_str(replica.lock().state.config_json()).map_err(|_| error::CLUSTER_NOT_AVAILABLE)?;
-    let config = validate_consumer_config(named, &stream, context.is_clustered())?;
-    if let Some(field) = config.level_3_field() {
-        crate::format_level::require(context, FormatLevel::STREAM_FEATURES, field)
-            .await
-            .map_err(error::consumer_create)?;
-    }
-    let depends_on_others = stream.retention == Retention::WorkQueue || stream.max_consumers > 0;
-    let _one_at_a_time = if depends_on_others { Some(replica.changing_consumers.lock().await) } else { None };
-    let mut is_new = false;
-    while let Some(op) = decide(&replica, &stream, config.clone(), action, author, config.name == generated)? {
-        let applied = replica.consumer_op(op).await.map_err(|e| command_error(&e))?;
-        let outcome = create_outcome(&applied);
-        is_new = matches!(outcome, Some(CreateOutcome::Created(_)));
-        // After a conflict, the request is decided again against the consumer that came first.
-        if !matches!(outcome, Some(CreateOutcome::Conflict(_))) {
-            break;
+    /// Creates or updates a consumer of a stream that this node leads.
+    pub(crate) async fn apply(
+        &self,
+        account: &Account,
+        route: &ApiRoute<'_>,
+        stream: &str,
+        request: CreateConsumerRequest,
+        author: Author,
+    ) -> Result<ConsumerInfo, ApiError> {
+        let action = request.action;
+        let generated = format!("{:08x}", rand::random::<u32>());
+        let named = named_config(route, request, &generated)?;
+        let replica = leader_of(&self.meta, &self.shard, account, stream)?;
+        let stream: StreamConfig = replica
+            .read(|view| serde_json::from_str(view.state.config_json()))
+            .map_err(|_| error::CLUSTER_NOT_AVAILABLE)?;
+        let config = validate_consumer_config(named, &stream, self.nodes.is_clustered())?;
+        if let Some(field) = config.level_3_field() {
+            self.formats.require(FormatLevel::STREAM_FEATURES, field).await.map_err(error::consumer_create)?;
         }
+        let depends_on_others = stream.retention == Retention::WorkQueue || stream.max_consumers > 0;
+        let router = self.broker.router(account);
+        let next_op =
+            |view: &View<'_>| decide(&router, view, &stream, config.clone(), action, author, config.name == generated);
+        let change = async {
+            let mut is_new = false;
+            while let Some(op) = replica.read(next_op)? {
+                let applied = replica.consumer_op(op).await.map_err(|e| command_error(&e))?;
+                let outcome = create_outcome(&applied);
+                is_new = matches!(outcome, Some(CreateOutcome::Created(_)));
+                // After a conflict, the request is decided again against the consumer that came first.
+                if !matches!(outcome, Some(CreateOutcome::Conflict(_))) {
+                    break;
+                }
+            }
+            let info = super::describe(&self.nodes, &replica, &config.name).ok_or_else(|| super::missing(&replica))?;
+            if is_new {
+                replica.resume_consumer(&config.name);
+            }
+            Ok(info)
+        };
+        if depends_on_others { replica.change_consumers(change).await } else { change.await }
     }
-    let info = super::describe(context, &replica, &config.name).ok_or_else(|| super::missing(&replica))?;
-    if is_new {
-        replica.with_pump(&config.name, |pump, _, _| pump.suspend(None));
-    }
-    Ok(info)
 }
 
 /// The operation that a validated request comes to; `None` if the consumer is as requested.
 fn decide(
-    replica: &StreamReplica,
+    router: &Router,
+    view: &View<'_>,
     stream: &StreamConfig,
     mut config: ConsumerConfig,
     action: ConsumerAction,
     author: Author,
     has_generated_name: bool,
 ) -> Result<Option<ConsumerOp>, ApiError> {
-    let inner = replica.lock();
-    let consumers = inner.state.consumers();
+    let consumers = view.state.consumers();
     let existing = consumers.by_name(&config.name);
     let current: Option<ConsumerConfig> =
         existing.and_then(|(_, state)| serde_json::from_str(state.config_json()).ok());
@@ -108,7 +114,7 @@ fn decide(
     }
     if let Some(ConsumerConfig { deliver_subject: old, .. }) = &current
         && *old != config.deliver_subject
-        && replica.context.broker.router(&Account::GLOBAL).has_interest(old.as_bytes())
+        && router.has_interest(old.as_bytes())
     {
         return Err(error::CONSUMER_NAME_IN_USE);
     }
@@ -129,8 +135,7 @@ fn decide(
     if let Some((id, _)) = existing {
         return Ok(Some(ConsumerOp::Update { id, update: Box::new(UpdateConsumer { config: core, config_json }) }));
     }
-    let (state, records, unsettled) = (&inner.state, &inner.store, inner.unsettled());
-    let start = StartAt::resolve(&core, &StreamView { state, records, has_peers: replica.is_replicated(), unsettled });
+    let start = StartAt::resolve(&core, &view.stream_view());
     let create = Box::new(CreateConsumer { config: core, config_json, start });
     Ok(Some(ConsumerOp::Create { ts: headwater_host::clock::now(), create }))
 }

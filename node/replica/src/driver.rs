@@ -1,0 +1,132 @@
+//! Runs one replica's [`Machine`].
+//!
+//! A turn takes the lock, runs handlers and performs their effects before it unlocks. Turns run on the shard's thread
+//! and on flusher threads, and the lock keeps their acks in log order.
+
+mod advisories;
+mod background;
+mod commands;
+mod consumers;
+mod dead_letters;
+mod delivery;
+mod effects;
+mod flush;
+mod local;
+mod log;
+mod raft;
+mod reads;
+mod repair;
+mod state_machine;
+mod status;
+mod tick;
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use headwater_core::ids::Timestamp;
+use headwater_core::rejoin::Standing;
+use headwater_core::replica::lifecycle::Failure;
+use headwater_storage::replica_file::ReplicaFile;
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+use self::background::SideFiles;
+use self::consumers::ConsumerTask;
+use self::log::LogDriver;
+use self::status::Status;
+use crate::machine::{Effects, Machine};
+use crate::no_sync_mutex::NoSyncMutex;
+use crate::ports::{Clients, Env};
+use crate::recorder::Recorder;
+use crate::{AckWriter, ReplicaSpec};
+
+/// What is kept when a replica is reopened.
+#[derive(Default)]
+pub(crate) struct Recovery {
+    pub(crate) recorder: Mutex<Recorder>,
+    /// What the replica tells its peers while it is quarantined.
+    pub(crate) quarantine: Mutex<Option<Standing>>,
+}
+
+pub(crate) struct Driver {
+    pub(crate) spec: Arc<ReplicaSpec>,
+    pub(crate) env: Arc<Env>,
+    pub(crate) dir: PathBuf,
+    pub(crate) status: Status,
+    pub(crate) log: LogDriver,
+    pub(crate) acks: AckWriter,
+    pub(crate) recovery: Arc<Recovery>,
+    pub(crate) consumers: Arc<ConsumerTask>,
+    machine: NoSyncMutex<(Machine, Effects)>,
+    clients: Arc<dyn Clients>,
+    side_files: SideFiles,
+    log_task: Notify,
+    waiters: Notify,
+    /// Held while a configuration is being proposed.
+    adopting: Arc<tokio::sync::Mutex<()>>,
+}
+
+impl Driver {
+    pub(crate) fn new(
+        env: Arc<Env>,
+        spec: Arc<ReplicaSpec>,
+        machine: Machine,
+        file: ReplicaFile,
+        recovery: Arc<Recovery>,
+    ) -> Arc<Self> {
+        let clients = Arc::clone(&env.clients).of_account(&spec.account);
+        let driver = Arc::new(Self {
+            dir: env.dir_of(spec.stream),
+            status: Status::new(&machine),
+            log: LogDriver::new(machine.log()),
+            acks: AckWriter::new(Arc::clone(&clients), Arc::clone(&env.peers), &spec.name),
+            recovery,
+            consumers: Arc::default(),
+            machine: NoSyncMutex::new((machine, Effects::default())),
+            clients,
+            side_files: SideFiles::new(file),
+            log_task: Notify::new(),
+            waiters: Notify::new(),
+            adopting: Arc::default(),
+            spec,
+            env,
+        });
+        driver.turn(Machine::adopt_settings);
+        driver
+    }
+
+    /// The only way to change the machine.
+    pub(crate) fn turn<T>(self: &Arc<Self>, handler: impl FnOnce(&mut Machine, &mut Effects) -> T) -> T {
+        let (machine, fx) = &mut *self.machine.lock();
+        let result = handler(machine, fx);
+        self.perform(machine, fx);
+        result
+    }
+
+    pub(crate) fn read<T>(&self, read: impl FnOnce(&Machine) -> T) -> T {
+        read(&self.machine.lock().0)
+    }
+
+    /// Waits for a condition whose changes come with [`WakeWaiters`](crate::machine::Effect::WakeWaiters).
+    pub(crate) async fn until(&self, is_met: impl Fn(&Machine) -> bool) {
+        loop {
+            let woken = self.waiters.notified();
+            if self.read(&is_met) {
+                return;
+            }
+            woken.await;
+        }
+    }
+
+    pub(crate) fn now(&self) -> Timestamp {
+        self.env.host.now()
+    }
+
+    pub(crate) fn fail(self: &Arc<Self>, failure: Failure) {
+        self.turn(|machine, fx| machine.fail(failure, fx));
+    }
+
+    pub(crate) fn failure(&self) -> Option<Failure> {
+        self.read(|machine| machine.lifecycle().failure())
+    }
+}

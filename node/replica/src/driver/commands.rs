@@ -1,0 +1,94 @@
+//! Commands at the leader, including those that change its configuration and durability.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use headwater_core::catalog::StreamEntry;
+use headwater_core::consumer::ConsumerId;
+use headwater_core::durability::DurabilityCommand;
+use headwater_core::ids::{Generation, RaftNodeId};
+use headwater_core::stream::{Applied, Command, ConfigChange};
+use headwater_protocol::api::stream_config::StreamConfig;
+
+use super::Driver;
+use crate::env::encode_numbers;
+use crate::ports::PeerMessage;
+use crate::{CommandError, config};
+
+/// How long a command waits for its quorum.
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
+const ADOPT_RETRY: Duration = Duration::from_millis(100);
+
+impl Driver {
+    pub(crate) async fn command(
+        self: &Arc<Self>,
+        command: Command,
+        resets: Option<ConsumerId>,
+    ) -> Result<Box<Applied>, CommandError> {
+        let result = self.turn(|machine, fx| machine.propose(command, resets, self.now(), fx))?;
+        match tokio::time::timeout(COMMAND_TIMEOUT, result).await {
+            Ok(Ok(result)) => result,
+            Ok(Err(_)) | Err(_) => Err(CommandError::Unknown),
+        }
+    }
+
+    /// Brings the catalog's configuration into the log, where it takes effect.
+    pub(crate) fn adopt(self: &Arc<Self>, entry: &StreamEntry) {
+        if !self.status.leads() || self.read(|machine| machine.state().generation()) >= entry.generation {
+            return;
+        }
+        let Ok(adopting) = Arc::clone(&self.adopting).try_lock_owned() else { return };
+        let (this, config, generation) = (Arc::clone(self), config::config_of(entry), entry.generation);
+        self.env.spawn(async move {
+            let adopted = this.propose_config(&config, generation).await;
+            drop(adopting);
+            this.env.routing.progressed(this.spec.stream);
+            if let Err(error) = adopted {
+                tracing::debug!(stream = this.spec.name, %error, "configuration not adopted yet");
+                tokio::time::sleep(ADOPT_RETRY).await;
+            }
+            // Retries, or adopts a generation that came meanwhile.
+            this.env.catalog.reconcile_again(this.spec.stream);
+        });
+    }
+
+    async fn propose_config(
+        self: &Arc<Self>,
+        config: &StreamConfig,
+        generation: Generation,
+    ) -> Result<(), CommandError> {
+        let desired = config::durability(config).unwrap_or_default();
+        let (applied, current, voters) = self.read(|machine| {
+            (machine.state().generation(), machine.state().durability().desired(), machine.view().voters())
+        });
+        if desired != current {
+            // A new stream starts in the desired mode. Later, each voter keeps its mode until it is granted the change.
+            let voters = if applied.get() == 0 { Vec::new() } else { voters };
+            self.command(Command::Durability(DurabilityCommand::Change { desired, generation, voters }), None).await?;
+        }
+        if applied < generation {
+            let config_json = serde_json::to_string(config).expect("a configuration is plain data");
+            let change = ConfigChange { settings: config::settings(config), config_json, generation };
+            self.command(Command::Config(Box::new(change)), None).await?;
+        }
+        Ok(())
+    }
+
+    /// Repeated on each tick until the change is complete.
+    pub(super) fn report_drained(self: &Arc<Self>, generation: Generation) {
+        if self.status.leads() {
+            self.complete_change(generation, self.spec.raft_id);
+        } else if let Some(leader) = self.status.leader() {
+            let body = encode_numbers([self.spec.stream.get(), generation.get(), self.spec.raft_id.get()]);
+            self.env.peers.send(leader, PeerMessage::Drained, body);
+        }
+    }
+
+    /// Logs that `replica` has drained past the barrier of a durability change.
+    pub(crate) fn complete_change(self: &Arc<Self>, generation: Generation, replica: RaftNodeId) {
+        let (this, complete) = (Arc::clone(self), DurabilityCommand::Complete { generation, replica });
+        self.env.spawn(async move {
+            let _reported_again = this.command(Command::Durability(complete), None).await;
+        });
+    }
+}

@@ -1,0 +1,45 @@
+//! Performs effects.
+
+use std::sync::Arc;
+
+use super::Driver;
+use crate::machine::{Effect, Effects, Machine};
+
+impl Driver {
+    /// Empties `fx`, including the effects that are added meanwhile.
+    pub(super) fn perform(self: &Arc<Self>, machine: &mut Machine, fx: &mut Effects) {
+        self.status.update(machine);
+        while let Some(effect) = fx.pop() {
+            match effect {
+                Effect::WakeLog => self.log_task.notify_one(),
+                Effect::WakeConsumers => self.consumers.wake(),
+                Effect::WakeWaiters => self.waiters.notify_waiters(),
+                Effect::Ack(ack) => self.acks.send([ack]),
+                Effect::Acks(acks) => self.acks.send(acks),
+                Effect::BatchProgress(message, progress) => self.acks.send_batch_progress(&message, &progress),
+                Effect::CommandDone(waiter, result) => {
+                    let _timed_out = waiter.send(result);
+                }
+                Effect::Status { to, headers } => self.send_status(&to, None, headers.as_bytes()),
+                Effect::Consumers(actions) => {
+                    self.perform_actions(machine, actions, fx);
+                    // An unreadable message may have stopped the replica.
+                    self.status.update(machine);
+                }
+                Effect::Notices(notices) => {
+                    for (consumer, notice) in notices {
+                        self.send_notice(machine, consumer, notice);
+                    }
+                }
+                Effect::Watch(consumer) => self.watch_subscribers(machine, consumer),
+                Effect::Advise(advisory) => self.send_advisory(advisory),
+                Effect::Flush(job) => self.submit_flush(*job),
+                Effect::WriteMark => self.write_mark(machine),
+                Effect::SetLogMode(mode) => self.set_log_mode(mode),
+                Effect::RecordWeakMode(mode) => self.record_weak_mode(mode, machine.flush().use_files()),
+                Effect::SaveLosses => self.save_losses_later(machine.flush().use_files()),
+                Effect::Repair => self.env.spawn(Arc::clone(self).stop_when_spare()),
+            }
+        }
+    }
+}

@@ -1,0 +1,31 @@
+//! The log task of an R1 stream. Sealed frames are applied at once, and their acks wait for the store.
+
+use std::sync::Arc;
+
+use headwater_raft::Committed;
+
+use super::Driver;
+use crate::machine::{Effect, LOCAL_TERM};
+
+impl Driver {
+    pub(super) async fn run_local(self: &Arc<Self>) {
+        let term = self.turn(|machine, _| {
+            machine.log_started();
+            machine.state().applied().term.max(LOCAL_TERM)
+        });
+        self.follow_role(Some(term));
+        while !self.status.has_ended() {
+            // The task runs after the connection's read has ended, so one frame gathers all messages of that read.
+            self.log_task.notified().await;
+            self.turn(|machine, fx| {
+                while let Some((at, frame)) = machine.seal_local() {
+                    self.apply(machine, at, Committed::Command(&frame), fx);
+                    // Deliveries read the store, which the next frame may change.
+                    self.perform(machine, fx);
+                }
+                self.poll_flush(machine, fx);
+                fx.push(Effect::WakeConsumers);
+            });
+        }
+    }
+}

@@ -1,0 +1,151 @@
+//! The driver's side of [`Log`]: the Raft member, the leader lease, and the start of leadership.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use headwater_core::catalog::StreamEntry;
+use headwater_core::durability::{Durability, SyncMode};
+use headwater_core::ids::{LogIndex, LogPosition, Term};
+use headwater_core::replica::leader_lease::QuorumContact;
+use headwater_core::space::takes_messages;
+use headwater_raft::timing::Timing;
+use headwater_raft::{Committed, EffectiveSync, GroupKind, GroupState, RaftGroup, Role};
+use parking_lot::Mutex;
+
+use super::Driver;
+use crate::Replica;
+use crate::machine::{Capacity, Effects, Log, Machine};
+
+pub(crate) enum LogDriver {
+    Raft(Member),
+    Local,
+}
+
+pub(crate) struct Member {
+    /// `None` until the Raft task has started. Replaced when it restarts.
+    pub(super) group: Mutex<Option<RaftGroup>>,
+    pub(super) sync: Arc<EffectiveSync>,
+    /// The end of the leader lease as last computed, in milliseconds since the process started.
+    lease_until_ms: AtomicU64,
+}
+
+impl LogDriver {
+    pub(super) fn new(log: &Log) -> Self {
+        match log {
+            Log::Raft(_) => Self::Raft(Member {
+                group: Mutex::new(None),
+                sync: EffectiveSync::new(SyncMode::Always),
+                lease_until_ms: AtomicU64::new(0),
+            }),
+            Log::Local(_) => Self::Local,
+        }
+    }
+
+    pub(crate) fn group(&self) -> Option<RaftGroup> {
+        let Self::Raft(member) = self else { return None };
+        member.group.lock().clone()
+    }
+
+    pub(crate) fn state(&self) -> Option<GroupState> {
+        self.group().map(|group| group.state())
+    }
+
+    fn contact(&self) -> Option<QuorumContact> {
+        let state = self.state()?;
+        Some(QuorumContact {
+            is_leader: state.role == Role::Leader,
+            voters: state.members.voters().len(),
+            acked_ms_ago: state.quorum_ack_ms,
+        })
+    }
+}
+
+fn lease_ms() -> u64 {
+    Timing::of(GroupKind::Stream).lease
+}
+
+impl Driver {
+    /// Runs the replica until it ends or the node stops.
+    pub(crate) async fn run(self: &Arc<Self>, entry: &StreamEntry) {
+        self.env.spawn(Arc::clone(self).run_consumers());
+        match &self.log {
+            LogDriver::Raft(member) => self.run_raft(member, entry).await,
+            LogDriver::Local => self.run_local().await,
+        }
+    }
+
+    /// Every entry of either log is applied here.
+    pub(super) fn apply(&self, machine: &mut Machine, at: LogPosition, entry: Committed<'_>, fx: &mut Effects) {
+        let frame: &[u8] = if let Committed::Command(frame) = entry { frame } else { &[] };
+        machine.apply(at, entry, self.now(), fx);
+        if !machine.lifecycle().has_ended() {
+            self.env.host.applied(&self.spec, frame, machine.state());
+        }
+    }
+
+    pub(crate) fn has_leader_lease(&self) -> bool {
+        let LogDriver::Raft(member) = &self.log else { return true };
+        let now = u64::try_from(self.env.node.started.elapsed().as_millis()).unwrap_or(u64::MAX);
+        if now < member.lease_until_ms.load(Ordering::Acquire) {
+            return true;
+        }
+        let left = self.log.contact().map_or(0, |contact| contact.lease_left_ms(lease_ms()));
+        if left > 0 {
+            member.lease_until_ms.store(now.saturating_add(left), Ordering::Release);
+        }
+        left > 0
+    }
+
+    pub(super) fn delays_proposals(&self) -> bool {
+        !self.has_leader_lease() && self.log.contact().is_some_and(|contact| contact.delays_proposals(lease_ms()))
+    }
+
+    pub(super) fn set_log_mode(&self, mode: Durability) {
+        let LogDriver::Raft(member) = &self.log else { return };
+        member.sync.set(mode.sync);
+        let interval = (mode.sync == SyncMode::Interval).then(|| Duration::from_millis(mode.interval_ms.into()));
+        self.env.wal.set_interval(self.spec.group, interval);
+    }
+
+    pub(super) fn wal_synced(&self) -> Option<LogIndex> {
+        self.env.wal.watermarks(self.spec.group).synced
+    }
+
+    /// The end of the log, or of the applied state if that reaches further.
+    pub(crate) fn log_end(&self) -> LogPosition {
+        let last = self.env.wal.group(self.spec.group).and_then(|log| log.last).unwrap_or_default();
+        last.max(self.read(|machine| machine.state().applied()))
+    }
+
+    pub(crate) fn is_low_on_space(&self) -> bool {
+        self.env.host.is_low_on_space(self.env.node.id)
+    }
+
+    pub(crate) fn capacity(&self, group: Option<&GroupState>) -> Capacity {
+        let env = &self.env;
+        let voters = group.map_or_else(|| [self.spec.raft_id].into(), |group| group.members.voters());
+        let low = voters.iter().filter(|voter| env.host.is_low_on_space(env.peers.node_of(**voter))).count();
+        Capacity {
+            wal_queued_bytes: env.wal.queued_bytes(),
+            quorum_lacks_space: !takes_messages(voters.len().max(1), low, self.is_low_on_space()),
+        }
+    }
+
+    /// Starts or stops leading. `leads_in` is the term in which the log has this replica as its leader.
+    pub(super) fn follow_role(self: &Arc<Self>, leads_in: Option<Term>) {
+        let started = self.turn(|machine, fx| {
+            let term = machine.observe_role(leads_in, fx).then_some(leads_in)??;
+            // The last leader may have stepped down for lack of space, so capacity counts from the first message.
+            machine.start_leading(term, self.capacity(self.log.state().as_ref()), self.now(), fx);
+            Some(term)
+        });
+        let Some(term) = started else { return };
+        if let LogDriver::Raft(_) = self.log {
+            tracing::info!(stream = self.spec.name, term = term.get(), "leading");
+        }
+        self.env.routing.elected(&Replica(Arc::clone(self)), term);
+        // The leader adopts the catalog's configuration.
+        self.env.catalog.reconcile_again(self.spec.stream);
+    }
+}

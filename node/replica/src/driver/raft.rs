@@ -1,0 +1,186 @@
+//! The log task of a replicated stream. It proposes sealed frames, follows leadership, reports checkpoints, and
+//! restarts the Raft member if that dies.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use headwater_core::catalog::StreamEntry;
+use headwater_core::consumer::EndReason;
+use headwater_core::replica::lifecycle::{Candidacy, Failure};
+use headwater_raft::{GroupKind, GroupParams, RaftGroup, Role, Standing, StartError};
+use tokio::time::{Instant, sleep};
+
+use super::Driver;
+use super::log::Member;
+use super::state_machine::StateMachine;
+use crate::folders;
+
+/// The first delay before a dead Raft task is restarted. It doubles each time.
+const RESTART_DELAY: Duration = Duration::from_millis(200);
+/// The replica fails when the delay reaches this.
+const RESTART_DELAY_MAX: Duration = Duration::from_secs(10);
+/// A Raft task that ran this long resets the delay.
+const STABLE: Duration = Duration::from_secs(60);
+const QUORUM_POLL: Duration = Duration::from_millis(10);
+const READMISSION_POLL: Duration = Duration::from_millis(100);
+/// How long the other replicas leave bootstrapping to the placement's first.
+const BOOTSTRAP_DELAY: Duration = Duration::from_secs(3);
+
+impl Driver {
+    /// The member has been shut down when this returns.
+    pub(super) async fn run_raft(self: &Arc<Self>, member: &Member, entry: &StreamEntry) {
+        let mut delay = RESTART_DELAY;
+        while !self.status.has_ended() {
+            let group = match self.start_member(member, entry).await {
+                Ok(group) => group,
+                Err(error) => {
+                    // A lack of file descriptors passes. A fault in the files would be found again.
+                    let is_transient = matches!(error, StartError::Raft { .. });
+                    return self.fail(Failure { why: error.to_string(), is_transient });
+                }
+            };
+            let started = Instant::now();
+            self.drive(&group).await;
+            let why = group.fatal().unwrap_or_else(|| "stopped".to_owned());
+            self.turn(|machine, fx| machine.stop_leading(EndReason::LeadershipChange, fx));
+            group.shutdown().await;
+            self.status.set_leader(None);
+            if self.status.has_ended() || self.env.stopping.is_cancelled() {
+                return;
+            }
+            self.files_released().await;
+            if started.elapsed() > STABLE {
+                delay = RESTART_DELAY;
+            }
+            if self.turn(|machine, _| machine.take_restart()) {
+                tracing::info!(
+                    stream = self.spec.name,
+                    "restarting the Raft task: peers resume with the logs they have"
+                );
+            } else if delay >= RESTART_DELAY_MAX {
+                // Its log may contradict the group's, and then it must not serve what it holds.
+                return self.fail(Failure::permanent(format!("the group's task died again and again: {why}")));
+            } else {
+                tracing::error!(stream = self.spec.name, why, "the group's task died; reopening it on its storage");
+                sleep(delay).await;
+                delay *= 2;
+            }
+            self.turn(|machine, _| machine.prepare_restart());
+        }
+    }
+
+    async fn start_member(self: &Arc<Self>, member: &Member, entry: &StreamEntry) -> Result<RaftGroup, StartError> {
+        let env = &self.env;
+        let group = RaftGroup::start(GroupParams {
+            kind: GroupKind::Stream,
+            group: self.spec.group,
+            raft_id: self.spec.raft_id,
+            wal: env.wal.clone(),
+            sync: Arc::clone(&member.sync),
+            replica: Arc::new(StateMachine(Arc::clone(self))),
+            net: env.net.clone(),
+            receiver: env.receiver.clone(),
+            staging: folders::incoming(&self.dir),
+            own_files: Some(self.dir.clone()),
+        })
+        .await?;
+        self.turn(|machine, _| machine.log_started());
+        group.stand_for_election(!self.candidacy().elections_disabled());
+        *member.group.lock() = Some(group.clone());
+        let this = Arc::clone(self);
+        env.spawn(
+            group.clone().stand_early(move || !this.candidacy().elections_disabled() && !this.status.has_ended()),
+        );
+        if !entry.replaced {
+            self.bootstrap(group.clone(), entry);
+        }
+        Ok(group)
+    }
+
+    /// Initializes a new group, unless another replica does it first.
+    fn bootstrap(&self, group: RaftGroup, entry: &StreamEntry) {
+        let spec = Arc::clone(&self.spec);
+        let voters: BTreeSet<_> = entry.replicas.iter().map(|replica| replica.raft_id).collect();
+        let is_first = entry.replicas.first().is_some_and(|replica| replica.raft_id == spec.raft_id);
+        self.env.spawn(async move {
+            if !is_first {
+                sleep(BOOTSTRAP_DELAY).await;
+            }
+            let term = group.standing().term;
+            if group.is_initialized().await || term.get() > 0 || !voters.contains(&spec.raft_id) {
+                return;
+            }
+            if let Err(error) = group.initialize(voters).await {
+                tracing::warn!(stream = spec.name, %error, "this replica could not bootstrap its group");
+            }
+        });
+    }
+
+    fn candidacy(&self) -> Candidacy {
+        self.read(|machine| machine.log().candidacy())
+    }
+
+    /// Returns when the replica has ended, or the Raft task has died or must restart.
+    async fn drive(self: &Arc<Self>, group: &RaftGroup) {
+        let mut watch = group.watch();
+        let mut reported = self.read(|machine| machine.flush().persisted());
+        let mut delayed_since: Option<Instant> = None;
+        let mut awaits_readmission = true;
+        loop {
+            tokio::select! {
+                () = self.log_task.notified() => {}
+                () = async { sleep(QUORUM_POLL).await }, if delayed_since.is_some() => {}
+                () = async { sleep(READMISSION_POLL).await }, if awaits_readmission => {}
+                is_alive = watch.changed() => if !is_alive {
+                    return;
+                },
+            }
+            let (candidacy, persisted) = self.read(|machine| (machine.log().candidacy(), machine.flush().persisted()));
+            if group.fatal().is_some() || self.status.has_ended() || matches!(candidacy, Candidacy::Restarting { .. }) {
+                return;
+            }
+            let standing = group.standing();
+            awaits_readmission = candidacy.elections_disabled() || self.recovery.quarantine.lock().is_some();
+            if awaits_readmission {
+                self.readmit_if_led(group, &standing);
+            }
+            self.status.set_leader(standing.leader.map(|leader| self.env.peers.node_of(leader)));
+            self.follow_role((standing.role == Role::Leader).then_some(standing.term));
+            if standing.role == Role::Leader && !self.propose_sealed(group).await {
+                delayed_since.get_or_insert_with(Instant::now);
+            } else if let Some(since) = delayed_since.take() {
+                let ms = since.elapsed().as_millis();
+                tracing::info!(stream = self.spec.name, ms, "proposals delayed: quorum unreachable");
+            }
+            if persisted > reported {
+                reported = persisted;
+                group.persisted_moved().await;
+            }
+        }
+    }
+
+    /// Once an entry of the leader's term is applied, a majority holds the leader's whole log. If this member stood for
+    /// election any earlier, the longest log could still be lost.
+    fn readmit_if_led(self: &Arc<Self>, group: &RaftGroup, standing: &Standing) {
+        if standing.leader.is_none() || self.read(|machine| machine.state().applied().term) != standing.term {
+            return;
+        }
+        self.turn(|machine, _| machine.enable_elections());
+        group.stand_for_election(true);
+        if self.recovery.quarantine.lock().take().is_some() {
+            self.record_readmission();
+        }
+    }
+
+    /// False if proposals must wait for the quorum to answer again.
+    async fn propose_sealed(self: &Arc<Self>, group: &RaftGroup) -> bool {
+        while !self.delays_proposals() {
+            let Some((term, ordinal, frame)) = self.turn(|machine, fx| machine.seal_for_raft(fx)) else { return true };
+            let this = Arc::clone(self);
+            let decided = move |verdict| this.turn(|machine, fx| machine.proposal_decided(term, ordinal, &verdict, fx));
+            group.propose(term, frame, decided).await;
+        }
+        false
+    }
+}

@@ -1,0 +1,59 @@
+//! Renews a follower's read lease.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use headwater_core::format_level::FormatLevel;
+use headwater_core::ids::{LogIndex, StreamSeq};
+use headwater_core::read_lease::{LEASE, ReadFrom, ReadIndex};
+
+use super::Driver;
+use crate::env::{decode_numbers, encode_numbers};
+use crate::ports::PeerRequest;
+
+/// The pause after a failed renewal.
+const RETRY: Duration = Duration::from_millis(20);
+/// How old a heartbeat is assumed to be on arrival.
+const HEARTBEAT_AGE: Duration = Duration::from_millis(250);
+
+impl Driver {
+    pub(crate) fn read_from(self: &Arc<Self>) -> ReadFrom {
+        let now = self.env.node.started.elapsed();
+        self.turn(|machine, _| {
+            let applied = ReadIndex { index: machine.applied(), seq: machine.state().last_seq() };
+            let reads = &mut machine.reads;
+            if reads.lease.needs_renewal(now) && !std::mem::replace(&mut reads.is_renewing, true) {
+                self.env.spawn(Arc::clone(self).renew_read_lease());
+            }
+            reads.lease.read_from(now, applied)
+        })
+    }
+
+    async fn renew_read_lease(self: Arc<Self>) {
+        let asks = self.env.catalog.format_level() >= FormatLevel::STREAM_FEATURES;
+        let confirmed = if asks { self.ask_read_index().await } else { self.last_heartbeat() };
+        if let Some((at, index)) = confirmed {
+            self.turn(|machine, _| machine.reads.lease.renew(at, index));
+            self.env.routing.progressed(self.spec.stream);
+        }
+        if confirmed.is_none() || !asks {
+            tokio::time::sleep(RETRY).await;
+        }
+        self.turn(|machine, _| machine.reads.is_renewing = false);
+    }
+
+    async fn ask_read_index(&self) -> Option<(Duration, ReadIndex)> {
+        let leader = self.env.routing.remote_leader(self.spec.stream)?;
+        let (asked_at, request) = (self.env.node.started.elapsed(), encode_numbers([self.spec.stream.get()]));
+        let answer = self.env.peers.request(leader, PeerRequest::ReadIndex, request, LEASE / 2).await.ok()?;
+        let [index, seq] = decode_numbers(&answer)?;
+        Some((asked_at, ReadIndex { index: LogIndex::new(index), seq: StreamSeq::new(seq) }))
+    }
+
+    /// Stands in for a read index while the leader may be a build that gives none.
+    fn last_heartbeat(&self) -> Option<(Duration, ReadIndex)> {
+        let group = self.log.group()?;
+        let sent_at = self.env.node.started.elapsed().saturating_sub(group.leader_heard()? + HEARTBEAT_AGE);
+        Some((sent_at, ReadIndex { index: group.state().committed, seq: StreamSeq::ZERO }))
+    }
+}

@@ -1,0 +1,37 @@
+//! Takes a corrupt replica out of its group, so that it can rejoin as a new member.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use headwater_core::rejoin::{Next, Standing, decide};
+use headwater_core::replica::lifecycle::Failure;
+
+use super::Driver;
+use crate::Replica;
+
+const POLL: Duration = Duration::from_millis(500);
+
+impl Driver {
+    /// Waits until most other replicas are healthy, and then fails. Corrupt replicas leave one at a time, so the stream
+    /// keeps its quorum as long as nobody needs the corrupt messages.
+    pub(super) async fn stop_when_spare(self: Arc<Self>) {
+        let (env, own) = (&self.env, self.spec.raft_id);
+        while !self.status.has_ended() && !env.stopping.is_cancelled() {
+            tokio::time::sleep(POLL).await;
+            let Some(entry) = env.entry(self.spec.stream) else { continue };
+            let others = env.ask_standings(&entry, own).await;
+            let is_intact = |id| matches!(others.get(&id), Some(Some(Standing::Sound { repairing: false, .. })));
+            let intact =
+                entry.members().find(|other| is_intact(other.raft_id)).map(|other| entry.incarnation_of(other));
+            if let Some(node) = intact.filter(|_| self.status.leads()) {
+                // A rejoining member copies everything from the leader.
+                let _retried = env.routing.transfer_leadership(Replica(Arc::clone(&self)), vec![node]).await;
+            }
+            let is_next =
+                !others.range(..own).any(|(_, other)| matches!(other, Some(Standing::Sound { repairing: true, .. })));
+            if is_next && decide(own, Standing::Damaged, true, &others) == Next::Rejoin {
+                return self.fail(self.read(|machine| Failure::permanent(machine.corruption().unwrap_or_default())));
+            }
+        }
+    }
+}

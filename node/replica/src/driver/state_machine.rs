@@ -1,0 +1,107 @@
+//! The replica as its Raft group sees it.
+
+use std::io;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use headwater_core::replica::lifecycle::Failure;
+use headwater_core::replica::overload::DIRTY_BYTES_MAX;
+use headwater_raft::transfer::{Outgoing, Staged};
+use headwater_raft::{Committed, LogPos, Members, SnapshotHead};
+use headwater_storage::FileError;
+
+use super::Driver;
+use crate::files::load;
+use crate::files::outgoing::PinnedFiles;
+use crate::machine::Machine;
+use crate::panics::contain;
+
+pub(super) struct StateMachine(pub(super) Arc<Driver>);
+
+fn can_apply(machine: &Machine) -> bool {
+    machine.lifecycle().has_ended() || machine.store().dirty_bytes() <= DIRTY_BYTES_MAX
+}
+
+impl headwater_raft::Replica for StateMachine {
+    fn recovered(&self) -> (Option<LogPos>, Members) {
+        let start = self.0.read(|machine| machine.log().raft()?.start.clone());
+        start.map(|head| (Some(head.at), head.members)).unwrap_or_default()
+    }
+
+    fn apply(&self, at: LogPos, entry: Committed<'_>) -> Bytes {
+        let bytes = entry.size();
+        self.0.turn(|machine, fx| {
+            self.0.apply(machine, at, entry, fx);
+            if !machine.health().phase.is_recovered() {
+                let mut recorder = self.0.recovery.recorder.lock();
+                recorder.applied(at, if machine.leader().is_some() { 0 } else { bytes });
+                if machine.log().mark().is_some_and(|mark| mark.at == at) && !machine.lifecycle().has_ended() {
+                    recorder.verified();
+                }
+            }
+        });
+        Bytes::new()
+    }
+
+    fn applied_run(&self) {
+        self.0.turn(|machine, fx| {
+            self.0.poll_flush(machine, fx);
+            machine.wake_consumers_with_work(fx);
+        });
+    }
+
+    fn snapshot(&self) -> Option<SnapshotHead> {
+        self.0.read(|machine| machine.flush().head().cloned())
+    }
+
+    fn pin(&self) -> io::Result<Option<(SnapshotHead, Box<dyn Outgoing>)>> {
+        if self.snapshot().is_none() {
+            return Ok(None);
+        }
+        let driver = Arc::downgrade(&self.0);
+        let on_corruption = Box::new(move |error: &FileError| {
+            if let Some(driver) = driver.upgrade() {
+                driver.turn(|machine, _| machine.report_corruption(error, driver.now()));
+            }
+        });
+        // The checkpoint on disk may be newer than the machine knows, so its own head is used.
+        let (head, pinned) = PinnedFiles::pin(&self.0.env.disk, &self.0.dir, on_corruption)?;
+        Ok(Some((head, Box::new(pinned))))
+    }
+
+    fn install(&self, head: SnapshotHead, staged: Staged) -> BoxFuture<'_, io::Result<()>> {
+        let driver = &self.0;
+        Box::pin(async move {
+            driver.turn(Machine::begin_install);
+            driver.files_released().await;
+            if let Some(failure) = driver.failure() {
+                return Err(io::Error::other(failure.why));
+            }
+            let (spec, in_use) = (Arc::clone(&driver.spec), driver.use_files());
+            let installing = driver.env.blocking(move |env| {
+                let _in_use = in_use;
+                contain(|| load::install(env, &spec, &staged.dir)).map_err(io::Error::other)?
+            });
+            // After an error the files may no longer match the state in memory.
+            let loaded = installing.await.inspect_err(|error| {
+                driver.fail(Failure::transient(format!("a snapshot could not be installed: {error}")));
+            })?;
+            driver.recovery.recorder.lock().installed(head.at.index, loaded.lost.is_none());
+            driver.turn(|machine, fx| machine.finish_install(head, loaded, fx));
+            Ok(())
+        })
+    }
+
+    fn fetched(&self, bytes: u64) {
+        self.0.recovery.recorder.lock().fetched(bytes);
+    }
+
+    fn cannot_stage(&self, error: &io::Error) {
+        self.0.fail(Failure::transient(format!("a snapshot cannot be written: {error}")));
+    }
+
+    fn room(&self) -> Option<BoxFuture<'_, ()>> {
+        if self.0.read(can_apply) { None } else { Some(Box::pin(self.0.until(can_apply))) }
+    }
+}

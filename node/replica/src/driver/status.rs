@@ -1,0 +1,70 @@
+//! A copy of the few facts that routing reads on every message, so that it needs no lock.
+
+use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
+
+use crate::machine::Machine;
+use crate::ports::NodeId;
+
+const LEADS: u8 = 1;
+const ENDED: u8 = 2;
+const CONFIGURED: u8 = 4;
+
+/// Values of [`Status::leader`] that are not node ids.
+const NO_LEADER: u64 = 0;
+const NEVER_HAD_ONE: u64 = u64::MAX;
+
+pub(crate) struct Status {
+    /// Derived from the machine in every turn.
+    flags: AtomicU8,
+    leader: AtomicU64,
+}
+
+impl Status {
+    pub(super) fn new(machine: &Machine) -> Self {
+        let leader = if machine.flush().head().is_some() { NO_LEADER } else { NEVER_HAD_ONE };
+        Self { flags: AtomicU8::new(0), leader: AtomicU64::new(leader) }
+    }
+
+    pub(super) fn update(&self, machine: &Machine) {
+        let flag = |flag, is_set| if is_set { flag } else { 0 };
+        let flags = flag(LEADS, machine.leader().is_some())
+            | flag(ENDED, machine.lifecycle().has_ended())
+            | flag(CONFIGURED, machine.state().generation().get() > 0);
+        self.flags.store(flags, Ordering::Release);
+    }
+
+    fn has(&self, flag: u8) -> bool {
+        self.flags.load(Ordering::Acquire) & flag != 0
+    }
+
+    pub(crate) fn leads(&self) -> bool {
+        self.has(LEADS)
+    }
+
+    pub(crate) fn has_ended(&self) -> bool {
+        self.has(ENDED)
+    }
+
+    pub(crate) fn is_configured(&self) -> bool {
+        self.has(CONFIGURED)
+    }
+
+    /// Only the log task calls this.
+    pub(super) fn set_leader(&self, leader: Option<NodeId>) {
+        if leader.is_some() || self.has_had_leader() {
+            self.leader.store(leader.map_or(NO_LEADER, NodeId::get), Ordering::Release);
+        }
+    }
+
+    pub(crate) fn leader(&self) -> Option<NodeId> {
+        match self.leader.load(Ordering::Acquire) {
+            NO_LEADER | NEVER_HAD_ONE => None,
+            node => Some(NodeId::new(node)),
+        }
+    }
+
+    /// Whether the replica has followed a leader, since it was opened or as its files show.
+    pub(crate) fn has_had_leader(&self) -> bool {
+        self.leader.load(Ordering::Acquire) != NEVER_HAD_ONE
+    }
+}

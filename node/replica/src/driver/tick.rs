@@ -1,0 +1,51 @@
+//! The turn that every replica takes ten times a second.
+
+use std::sync::Arc;
+
+use headwater_core::ids::Timestamp;
+use headwater_core::recovery::Phase;
+use headwater_crds::status::RecoveryCause;
+use tokio::time::Instant;
+
+use super::Driver;
+use crate::machine::{FlushFacts, Machine};
+use crate::recorder::Start;
+
+impl Driver {
+    pub(crate) fn tick(self: &Arc<Self>) {
+        let (env, group, now) = (&self.env, self.log.state(), self.now());
+        // Raft signals a new leader, but not that a known one has fallen silent or is back.
+        if group.as_ref().is_some_and(|group| group.leader.map(|id| env.peers.node_of(id)) != self.status.leader()) {
+            self.log_task.notify_one();
+        }
+        let (has_recovered, drained) = self.turn(|machine, fx| {
+            let has_recovered =
+                machine.observe_recovery(group.as_ref()) && *machine.health().phase.phase() == Phase::Recovered;
+            self.record_phase(machine, now);
+            if machine.leader().is_some() {
+                machine.set_capacity(self.capacity(group.as_ref()));
+                machine.tick_leader(&**self, self.is_low_on_space(), now, fx);
+            }
+            machine.tick_upkeep(now, fx);
+            let drained = machine.poll_drained(|| self.wal_synced());
+            let facts = FlushFacts { now: Instant::now(), is_stopping: &|| env.stopping.is_cancelled() };
+            machine.tick_flush(facts, env.host.free_bytes(), fx);
+            (has_recovered, drained)
+        });
+        if has_recovered && let Some(group) = self.log.group() {
+            group.clear_staging(Arc::clone(&env.disk));
+        }
+        if let Some(generation) = drained {
+            self.report_drained(generation);
+        }
+    }
+
+    fn record_phase(&self, machine: &Machine, now: Timestamp) {
+        let mut recorder = self.recovery.recorder.lock();
+        match machine.health().phase.phase() {
+            Phase::Recovered if !machine.lifecycle().has_ended() => recorder.finish(&self.spec.name),
+            Phase::Repairing | Phase::Failed { .. } => recorder.begin(RecoveryCause::Repair, Start::new(now)),
+            _ => {}
+        }
+    }
+}

@@ -1,0 +1,71 @@
+//! Blocking work on a replica's files. None of it runs during a turn.
+
+pub(crate) mod claim;
+pub mod folders;
+pub(crate) mod load;
+pub mod log_check;
+pub(crate) mod outgoing;
+mod regroup;
+pub(crate) mod snapshot;
+
+use std::io;
+use std::path::PathBuf;
+
+use headwater_core::ids::LogIndex;
+
+use crate::panics::Panic;
+use crate::ports::PortError;
+
+/// Why a replica's files could not be opened.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum OpenError {
+    #[error("the stream was closed")]
+    Cancelled,
+    #[error(transparent)]
+    FormatLevel(PortError),
+    #[error(transparent)]
+    Panic(#[from] Panic),
+    #[error(transparent)]
+    File(#[from] headwater_storage::FileError),
+    #[error("the checkpoint of {0} does not parse: {1}")]
+    Image(String, String),
+    #[error("the blocks of {stream} hold {what} {found}, its checkpoint says {expected}")]
+    Blocks { stream: String, what: &'static str, expected: u64, found: u64 },
+    #[error("replaying {stream} failed at operation {index}: message {seq} cannot be read")]
+    Replay { stream: String, index: LogIndex, seq: headwater_core::ids::StreamSeq },
+    #[error("the membership in the checkpoint of {0} does not parse")]
+    Members(String),
+    #[error(
+        "{path} is gone, and with it the only copy of {stream}: put the folder back, or delete the stream", path = .folder.display()
+    )]
+    Gone { stream: String, folder: PathBuf },
+    #[error("{} cannot be used: {}", .0.display(), .1)]
+    Folder(PathBuf, io::Error),
+    #[error("the log of {0} could not be cleared: {1}")]
+    Log(String, io::Error),
+    #[error("the log and the checkpoint of {0} could not be brought into its new group: {1}")]
+    Regroup(String, io::Error),
+    #[error("{0} was to go on from the replica here, which is gone: put the store folder back")]
+    NotTheSource(String),
+    #[error("what an interrupted snapshot left of {0} could not be cleared away: {1}")]
+    Settle(String, io::Error),
+}
+
+impl OpenError {
+    /// Whether only a peer's copy can help.
+    pub(crate) fn is_corruption(&self) -> bool {
+        match self {
+            OpenError::File(error) => matches!(error, headwater_storage::FileError::Damaged { .. }),
+            OpenError::Image(..) | OpenError::Blocks { .. } | OpenError::Replay { .. } | OpenError::Members(_) => true,
+            OpenError::Cancelled
+            | OpenError::FormatLevel(_)
+            | OpenError::Panic(_)
+            | OpenError::Gone { .. }
+            | OpenError::Folder(..)
+            | OpenError::Log(..)
+            | OpenError::Regroup(..)
+            | OpenError::NotTheSource(_)
+            | OpenError::Settle(..) => false,
+        }
+    }
+}

@@ -1,0 +1,85 @@
+//! Decides whose files are on disk, and removes those of former members.
+
+use std::collections::BTreeSet;
+use std::io;
+
+use headwater_core::catalog::StreamEntry;
+use headwater_core::durability::SyncMode;
+use headwater_core::ids::{GroupId, StreamId};
+use headwater_core::loss::Losses;
+use headwater_storage::replica_file::ReplicaFile;
+use headwater_storage::wal::Wal;
+use headwater_storage::{FileError, loss_file};
+
+use super::{OpenError, folders, regroup};
+use crate::ReplicaSpec;
+use crate::ports::Env;
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum RemoveError {
+    #[error(transparent)]
+    File(#[from] FileError),
+    #[error(transparent)]
+    Io(#[from] io::Error),
+}
+
+/// Makes the stream's files on this disk belong to the member in `spec`.
+pub(crate) fn claim(env: &Env, spec: &ReplicaSpec, entry: &StreamEntry) -> Result<ReplicaFile, OpenError> {
+    let (disk, store, dir) = (&*env.disk, &env.node.store_dir, &env.dir_of(spec.stream));
+    let unusable = |error| OpenError::Folder(dir.clone(), error);
+    let exists = folders::is_there(disk, dir).map_err(unusable)?;
+    let found = ReplicaFile::load(disk, store, spec.stream)?;
+    if let Some(file) = found.filter(|file| file.raft_id == spec.raft_id) {
+        if !exists && !spec.is_replicated {
+            return Err(OpenError::Gone { stream: spec.name.clone(), folder: dir.clone() });
+        }
+        return Ok(file);
+    }
+    if let Some(regrouped) = entry.regrouped.filter(|regrouped| regrouped.founder == spec.raft_id) {
+        return if spec.is_replicated {
+            regroup::take_over(&env.disk, &env.wal, store, dir, spec, &regrouped)
+        } else {
+            regroup::without_group(disk, store, dir, spec, &regrouped)
+        };
+    }
+    let is_first_member = spec.raft_id == env.node.id;
+    if found.is_some() || !is_first_member {
+        // The files go first, then the log, and the new id is written last. A crash in between repeats all of it.
+        folders::remove(disk, dir)?;
+        clear_log(&env.wal, spec.group).map_err(|error| OpenError::Log(spec.name.clone(), error))?;
+    }
+    disk.create_dir_all(dir).map_err(unusable)?;
+    if let Some(parent) = dir.parent() {
+        disk.sync_dir(parent).map_err(unusable)?;
+    }
+    // A new replica has lost nothing. For data that predates its member file, every earlier boot may matter.
+    let inherits_doubt = exists && is_first_member && env.node.last_run_was_weak;
+    let (weakest, judged) =
+        if inherits_doubt { (SyncMode::NoWait, 0) } else { (SyncMode::Always, env.node.boot_epoch) };
+    let file = ReplicaFile { weakest, judged, ..ReplicaFile::new(spec.raft_id) };
+    file.save(disk, store, spec.stream)?;
+    Ok(file)
+}
+
+/// Removes everything that a stream has on this disk. It can be repeated.
+pub(crate) fn remove(env: &Env, stream: StreamId, groups: BTreeSet<GroupId>) -> Result<(), RemoveError> {
+    let (disk, store) = (&*env.disk, &env.node.store_dir);
+    // A checkpoint without its log would keep the node from starting. The member file goes last, because it shows that
+    // something is left.
+    folders::remove(disk, &env.dir_of(stream))?;
+    for group in groups.into_iter().filter(|group| env.wal.group(*group).is_some()) {
+        clear_log(&env.wal, group)?;
+    }
+    loss_file::save(&Losses::default(), disk, store, stream)?;
+    Ok(ReplicaFile::remove(disk, store, stream)?)
+}
+
+/// Drops a group from the WAL, durably.
+fn clear_log(wal: &Wal, group: GroupId) -> io::Result<()> {
+    wal.drop_group(group).map_err(io::Error::other)?;
+    let (done, synced) = std::sync::mpsc::sync_channel(1);
+    wal.sync_all(Box::new(move |result| {
+        let _received = done.send(result);
+    }));
+    synced.recv().map_err(io::Error::other)?.map_err(io::Error::other)
+}

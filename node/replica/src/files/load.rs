@@ -1,0 +1,136 @@
+//! Rebuilds a stream's state from its checkpoint and blocks.
+
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+
+use headwater_core::durability::Durability;
+use headwater_core::ids::{Generation, LogPosition, Timestamp};
+use headwater_core::stream::{Lost, Settings, StreamState};
+use headwater_raft::SnapshotHead;
+use headwater_storage::blocks::{StoreLog, StoreOptions, StreamStore};
+use headwater_storage::checkpoint::Checkpoint;
+use headwater_storage::disk::Disk;
+use headwater_storage::wal::LastStop;
+
+use super::{OpenError, folders, log_check};
+use crate::ReplicaSpec;
+use crate::ports::Env;
+
+/// Bytes of written frames that a stream keeps in memory for consumers at its tail.
+const CACHE_BYTES: usize = 8 << 20;
+
+pub(crate) struct Loaded {
+    pub(crate) state: StreamState,
+    pub(crate) store: StreamStore,
+    /// The checkpoint's position.
+    pub(crate) head: Option<SnapshotHead>,
+    /// Whether the checkpoint came from a peer.
+    pub(crate) is_installed: bool,
+    /// Messages of an R1 stream that corruption has destroyed.
+    pub(crate) lost: Option<Lost>,
+}
+
+fn options(env: &Env, spec: &ReplicaSpec, unsynced_lost: bool) -> StoreOptions {
+    let log = if spec.is_replicated { StoreLog::Wal } else { StoreLog::Own };
+    let last_stop = if unsynced_lost { LastStop::PowerLost } else { LastStop::PageCacheKept };
+    env.host.store_options(StoreOptions { cache_bytes_max: CACHE_BYTES, last_stop, ..StoreOptions::new(log) })
+}
+
+/// Completes or rolls back an interrupted snapshot install, and loads the files.
+pub(crate) fn recover(
+    env: &Env,
+    spec: &ReplicaSpec,
+    created: Timestamp,
+    unsynced_lost: bool,
+) -> Result<Loaded, OpenError> {
+    let (disk, dir) = (&*env.disk, &env.dir_of(spec.stream));
+    let unsettled = |error| OpenError::Settle(spec.name.clone(), error);
+    if !spec.is_replicated {
+        // No peer will send the rest.
+        disk.remove_dir_all(&folders::incoming(dir)).map_err(unsettled)?;
+    }
+    let has_previous = folders::settle(disk, dir).map_err(unsettled)?;
+    let load = || load(&env.disk, options(env, spec, unsynced_lost), spec, dir, created);
+    let loaded = match load() {
+        Err(error) if has_previous => {
+            tracing::error!(stream = spec.name, %error, "an interrupted snapshot cannot be opened; using the state before it");
+            folders::put_back(disk, dir).map_err(unsettled)?;
+            load()?
+        }
+        loaded => loaded?,
+    };
+    folders::drop_replaced(disk, dir).map_err(unsettled)?;
+    Ok(loaded)
+}
+
+/// Replaces the replica's directory with a complete staged one. If that does not load, the old one is put back.
+pub(crate) fn install(env: &Env, spec: &ReplicaSpec, staged: &Path) -> io::Result<Loaded> {
+    let (disk, dir) = (&*env.disk, &env.dir_of(spec.stream));
+    log_check::mark_installed(disk, staged)?;
+    folders::exchange(disk, dir, staged)?;
+    let loaded = load(&env.disk, options(env, spec, !env.node.last_stop.kept_written()), spec, dir, Timestamp::ZERO);
+    match loaded {
+        Ok(_) => folders::drop_replaced(disk, dir)?,
+        Err(_) => folders::put_back(disk, dir)?,
+    }
+    loaded.map_err(io::Error::other)
+}
+
+/// The state before the first entry. The configuration arrives through the log.
+fn fresh(spec: &ReplicaSpec, created: Timestamp) -> StreamState {
+    StreamState::new(
+        spec.stream,
+        Settings { name: spec.name.clone(), ..Settings::default() },
+        String::new(),
+        Generation::new(0),
+        Durability::default(),
+        created,
+        None,
+    )
+}
+
+pub(crate) fn load(
+    disk: &Arc<dyn Disk>,
+    options: StoreOptions,
+    spec: &ReplicaSpec,
+    dir: &Path,
+    created: Timestamp,
+) -> Result<Loaded, OpenError> {
+    let checkpoint = Checkpoint::load(&**disk, dir)?;
+    let name = || spec.name.clone();
+    let mut state = match &checkpoint {
+        Some(c) => StreamState::from_image(&c.state.image).map_err(|e| OpenError::Image(name(), e.to_string()))?,
+        None => fresh(spec, created),
+    };
+    let (store, scan) =
+        StreamStore::open(Arc::clone(disk), dir, spec.stream, options, checkpoint.as_ref(), &mut state)?;
+    let lost = state.finish_rebuild().map_err(|m| OpenError::Blocks {
+        stream: name(),
+        what: m.what,
+        expected: m.expected,
+        found: m.found,
+    })?;
+    if let Some(lost) = &lost {
+        tracing::error!(stream = spec.name, ?lost, "messages of the only copy are gone with what is damaged");
+    }
+    if let Some(torn) = &scan.torn {
+        tracing::warn!(stream = spec.name, path = %torn.path.display(), offset = torn.offset, bytes = torn.bytes, "a torn end was cut");
+    }
+    for replay in &scan.replay {
+        let at = LogPosition { term: replay.frame.header().term, index: replay.index };
+        state.apply(at, &replay.frame, &store).map_err(|d| OpenError::Replay {
+            stream: name(),
+            index: replay.index,
+            seq: d.seq,
+        })?;
+    }
+    let head = match &checkpoint {
+        Some(c) => {
+            let members = serde_json::from_slice(&c.state.membership).map_err(|_| OpenError::Members(name()))?;
+            Some(SnapshotHead { at: c.state.applied, members })
+        }
+        None => None,
+    };
+    Ok(Loaded { state, store, head, is_installed: log_check::is_installed(&**disk, dir), lost })
+}

@@ -1,0 +1,300 @@
+//! Publishes that travel to the leader's node: one batch per (source, owner) and turn, acks return batched.
+//!
+//! Batch: `stream u64 | batch u64 | count u32`, then per message `flags u8 | subject u16 | headers u32 | payload u32 |
+//! bytes`, of a fast-ingest batch also `reply u16 | bytes`. Acks: `batch u64 | count u32`, then per ack `message u32 | kind u8 |
+//! seq u64`, a refusal followed by `len u16 | JSON`, an atomic batch by `count u64 | len u16 | name`, a counter (format
+//! level 3) by `len u32 | value`.
+
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+use headwater_core::ids::StreamId;
+use headwater_core::stream::PubRefusal;
+use headwater_protocol::fast_ingest;
+
+/// The message's publisher waits for an ack.
+const WANTS_ACK: u8 = 1;
+/// The message belongs to a fast-ingest batch, whose publisher the leader answers itself.
+const IS_FAST: u8 = 2;
+
+/// One message of a batch.
+pub struct Forwarded {
+    pub wants_ack: bool,
+    pub subject: Bytes,
+    pub headers: Bytes,
+    pub payload: Bytes,
+    /// Of a message of a fast-ingest batch.
+    pub fast_reply: Option<Bytes>,
+}
+
+/// A batch being gathered.
+pub struct BatchBuilder {
+    out: BytesMut,
+    count: u32,
+}
+
+const COUNT_AT: usize = 16;
+
+impl BatchBuilder {
+    pub fn new(stream: StreamId, batch: u64) -> Self {
+        let mut out = BytesMut::with_capacity(4096);
+        out.put_u64_le(stream.get());
+        out.put_u64_le(batch);
+        out.put_u32_le(0);
+        Self { out, count: 0 }
+    }
+
+    /// Adds a message. Its publisher waits for an ack if there is a reply subject, which stays here but for that of a
+    /// fast-ingest batch.
+    pub fn push(&mut self, reply: Option<&[u8]>, subject: &[u8], headers: &[u8], payload: &[u8]) {
+        let fast = reply.filter(|reply| fast_ingest::is_fast(reply));
+        self.out.reserve(13 + subject.len() + headers.len() + payload.len() + fast.map_or(0, <[u8]>::len));
+        self.out.put_u8(match (reply, fast) {
+            (None, _) => 0,
+            (Some(_), None) => WANTS_ACK,
+            (Some(_), Some(_)) => IS_FAST,
+        });
+        self.out.put_u16_le(u16::try_from(subject.len()).expect("a control line is at most 4 KiB"));
+        self.out.put_u32_le(u32::try_from(headers.len()).expect("bounded by max_payload"));
+        self.out.put_u32_le(u32::try_from(payload.len()).expect("bounded by max_payload"));
+        self.out.extend_from_slice(subject);
+        self.out.extend_from_slice(headers);
+        self.out.extend_from_slice(payload);
+        if let Some(reply) = fast {
+            self.out.put_u16_le(u16::try_from(reply.len()).expect("a control line is at most 4 KiB"));
+            self.out.extend_from_slice(reply);
+        }
+        self.count += 1;
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.count == 0
+    }
+
+    /// The encoded size in bytes.
+    pub fn len(&self) -> usize {
+        self.out.len()
+    }
+
+    pub fn finish(mut self) -> Bytes {
+        self.out[COUNT_AT..COUNT_AT + 4].copy_from_slice(&self.count.to_le_bytes());
+        self.out.freeze()
+    }
+}
+
+/// Bytes from a peer that are not a batch.
+#[derive(Debug, thiserror::Error)]
+#[error("bad forwarded batch")]
+pub struct BadBatch;
+
+fn need(b: &Bytes, n: usize) -> Result<(), BadBatch> {
+    if b.remaining() < n { Err(BadBatch) } else { Ok(()) }
+}
+
+/// `len u16 | bytes`
+fn short(b: &mut Bytes) -> Result<Bytes, BadBatch> {
+    need(b, 2)?;
+    let n = b.get_u16_le() as usize;
+    need(b, n)?;
+    Ok(b.split_to(n))
+}
+
+/// Stream, batch number and messages.
+pub fn read_batch(mut b: Bytes) -> Result<(StreamId, u64, Vec<Forwarded>), BadBatch> {
+    need(&b, 20)?;
+    let (stream, batch, count) = (b.get_u64_le(), b.get_u64_le(), b.get_u32_le());
+    let mut messages = Vec::with_capacity((count as usize).min(b.len() / 11 + 1));
+    for _ in 0..count {
+        need(&b, 11)?;
+        let flags = b.get_u8();
+        let (s, h, p) = (b.get_u16_le() as usize, b.get_u32_le() as usize, b.get_u32_le() as usize);
+        need(&b, s.saturating_add(h).saturating_add(p))?;
+        let (subject, headers, payload) = (b.split_to(s), b.split_to(h), b.split_to(p));
+        let fast_reply = match flags {
+            0 | WANTS_ACK => None,
+            IS_FAST => Some(short(&mut b)?),
+            _ => return Err(BadBatch),
+        };
+        if fast_reply.as_ref().is_some_and(|reply| !fast_ingest::is_fast(reply)) {
+            return Err(BadBatch);
+        }
+        messages.push(Forwarded { wants_ack: flags == WANTS_ACK, subject, headers, payload, fast_reply });
+    }
+    Ok((StreamId::new(stream), batch, messages))
+}
+
+/// What became of a publish.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum PublishOutcome {
+    Stored {
+        seq: u64,
+    },
+    Duplicate {
+        seq: u64,
+    },
+    /// The error part of a publish ack, as JSON.
+    Refused(Bytes),
+    /// Nobody knows; the publisher gets no answer and retries.
+    Unknown,
+    /// Kept until its atomic batch is committed.
+    Kept,
+    /// A counter was incremented.
+    Counted {
+        seq: u64,
+        /// The new total, in decimal.
+        value: Bytes,
+    },
+    /// An atomic batch was stored.
+    Batch {
+        /// The last message's.
+        seq: u64,
+        count: u64,
+        batch: Bytes,
+    },
+}
+
+impl PublishOutcome {
+    /// The rejection of a publish that was certainly not stored, and may be retried.
+    pub fn not_ready() -> Self {
+        Self::rejected(&PubRefusal::NotReady)
+    }
+
+    pub fn rejected(why: &PubRefusal) -> Self {
+        let text = serde_json::to_string(&why.description()).expect("a string serializes");
+        Self::Refused(
+            format!("{{\"code\":{},\"err_code\":{},\"description\":{text}}}", why.code(), why.err_code()).into(),
+        )
+    }
+}
+
+/// Acks for one batch, gathered over a turn.
+pub struct AckBuilder {
+    out: BytesMut,
+    count: u32,
+}
+
+impl AckBuilder {
+    pub fn new(batch: u64) -> Self {
+        let mut out = BytesMut::with_capacity(256);
+        out.put_u64_le(batch);
+        out.put_u32_le(0);
+        Self { out, count: 0 }
+    }
+
+    pub fn push(&mut self, message: u32, outcome: &PublishOutcome) {
+        self.out.put_u32_le(message);
+        match outcome {
+            PublishOutcome::Stored { seq } => {
+                self.out.put_u8(0);
+                self.out.put_u64_le(*seq);
+            }
+            PublishOutcome::Duplicate { seq } => {
+                self.out.put_u8(1);
+                self.out.put_u64_le(*seq);
+            }
+            PublishOutcome::Refused(json) => {
+                self.out.put_u8(2);
+                self.out.put_u64_le(0);
+                let n = json.len().min(usize::from(u16::MAX));
+                self.out.put_u16_le(u16::try_from(n).expect("cut to u16"));
+                self.out.extend_from_slice(&json[..n]);
+            }
+            PublishOutcome::Unknown => {
+                self.out.put_u8(3);
+                self.out.put_u64_le(0);
+            }
+            PublishOutcome::Counted { seq, value } => {
+                self.out.put_u8(6);
+                self.out.put_u64_le(*seq);
+                self.out.put_u32_le(u32::try_from(value.len()).expect("it fits a frame"));
+                self.out.extend_from_slice(value);
+            }
+            PublishOutcome::Kept => {
+                self.out.put_u8(4);
+                self.out.put_u64_le(0);
+            }
+            PublishOutcome::Batch { seq, count, batch } => {
+                self.out.put_u8(5);
+                self.out.put_u64_le(*seq);
+                self.out.put_u64_le(*count);
+                self.out.put_u16_le(u16::try_from(batch.len()).expect("64 bytes at most"));
+                self.out.extend_from_slice(batch);
+            }
+        }
+        self.count += 1;
+    }
+
+    pub fn finish(mut self) -> Bytes {
+        self.out[8..12].copy_from_slice(&self.count.to_le_bytes());
+        self.out.freeze()
+    }
+}
+
+pub fn read_acks(mut b: Bytes) -> Result<(u64, Vec<(u32, PublishOutcome)>), BadBatch> {
+    need(&b, 12)?;
+    let (batch, count) = (b.get_u64_le(), b.get_u32_le());
+    let mut acks = Vec::with_capacity((count as usize).min(b.len() / 13 + 1));
+    for _ in 0..count {
+        need(&b, 13)?;
+        let (message, kind, seq) = (b.get_u32_le(), b.get_u8(), b.get_u64_le());
+        let outcome = match kind {
+            0 => PublishOutcome::Stored { seq },
+            1 => PublishOutcome::Duplicate { seq },
+            2 => PublishOutcome::Refused(short(&mut b)?),
+            3 => PublishOutcome::Unknown,
+            4 => PublishOutcome::Kept,
+            5 => {
+                need(&b, 8)?;
+                PublishOutcome::Batch { seq, count: b.get_u64_le(), batch: short(&mut b)? }
+            }
+            6 => {
+                need(&b, 4)?;
+                let len = b.get_u32_le() as usize;
+                need(&b, len)?;
+                PublishOutcome::Counted { seq, value: b.split_to(len) }
+            }
+            _ => return Err(BadBatch),
+        };
+        acks.push((message, outcome));
+    }
+    Ok((batch, acks))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn batches_and_acks_survive_the_wire_and_cuts_are_refused() {
+        let mut batch = BatchBuilder::new(StreamId::new(7), 9);
+        batch.push(Some(b"_INBOX.1"), b"orders.1", b"NATS/1.0\r\na: b\r\n\r\n", b"payload");
+        batch.push(None, b"orders.2", b"", b"");
+        batch.push(Some(b"_INBOX.1.b.10.ok.1.0.$FI"), b"orders.3", b"", b"x");
+        let bytes = batch.finish();
+        let (stream, number, messages) = read_batch(bytes.clone()).unwrap();
+        assert_eq!((stream.get(), number, messages.len()), (7, 9, 3));
+        assert_eq!(&messages[0].payload[..], b"payload");
+        assert_eq!([0, 1, 2].map(|i: usize| messages[i].wants_ack), [true, false, false]);
+        assert_eq!(messages[2].fast_reply.as_deref(), Some(&b"_INBOX.1.b.10.ok.1.0.$FI"[..]));
+        for cut in 0..bytes.len() {
+            assert!(read_batch(bytes.slice(..cut)).is_err());
+        }
+
+        let outcomes = [
+            PublishOutcome::Stored { seq: 3 },
+            PublishOutcome::Duplicate { seq: 1 },
+            PublishOutcome::Refused("{}".into()),
+            PublishOutcome::Unknown,
+            PublishOutcome::Kept,
+            PublishOutcome::Counted { seq: 4, value: "-12".into() },
+            PublishOutcome::Batch { seq: 9, count: 4, batch: "b".into() },
+        ];
+        let mut acks = AckBuilder::new(9);
+        for (i, outcome) in (0..).zip(&outcomes) {
+            acks.push(i, outcome);
+        }
+        let bytes = acks.finish();
+        assert_eq!(read_acks(bytes.clone()).unwrap(), (9, (0..).zip(outcomes).collect()));
+        for cut in 0..bytes.len() {
+            assert!(read_acks(bytes.slice(..cut)).is_err());
+        }
+    }
+}

@@ -1,0 +1,155 @@
+//! The handle of an open replica.
+
+mod consumers;
+mod reads;
+mod report;
+mod transfer;
+mod writes;
+
+use std::path::Path;
+use std::sync::Arc;
+
+use headwater_core::consumer::EndReason;
+use headwater_core::ids::RaftNodeId;
+use headwater_core::replica::lifecycle::Failure;
+use headwater_raft::{GroupState, RaftGroup};
+use headwater_storage::FileError;
+
+pub use self::transfer::Parked;
+use crate::driver::Driver;
+use crate::machine::failure_of;
+use crate::ports::NodeId;
+use crate::{AckWriter, ReplicaSpec};
+
+/// One replica of one stream. Calls run directly on the caller's thread. Clones refer to the same replica.
+#[derive(Clone)]
+pub struct Replica(pub(crate) Arc<Driver>);
+
+impl PartialEq for Replica {
+    fn eq(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.0, &other.0)
+    }
+}
+
+/// Each of these never waits for a turn, so ports and [`Replica::read`] may call them.
+impl Replica {
+    pub fn spec(&self) -> &ReplicaSpec {
+        &self.0.spec
+    }
+
+    pub fn dir(&self) -> &Path {
+        &self.0.dir
+    }
+
+    pub fn is_replicated(&self) -> bool {
+        self.0.spec.is_replicated
+    }
+
+    /// Whether it takes publishes.
+    pub fn leads(&self) -> bool {
+        self.0.status.leads()
+    }
+
+    /// Whether no other replica can have been elected. A leader that was paused or cut off must hear from a quorum first.
+    pub fn has_leader_lease(&self) -> bool {
+        self.0.has_leader_lease()
+    }
+
+    /// Whether it has failed or is closed.
+    pub fn is_stopped(&self) -> bool {
+        self.0.status.has_ended()
+    }
+
+    /// Whether the first configuration is applied. Until then the stream must not take messages.
+    pub fn is_configured(&self) -> bool {
+        self.0.status.is_configured()
+    }
+
+    pub fn followed_leader(&self) -> Option<NodeId> {
+        self.0.status.leader()
+    }
+
+    /// Whether [`followed_leader`](Self::followed_leader) is more reliable than what other nodes announce.
+    pub fn knows_its_leader(&self) -> bool {
+        self.0.status.has_had_leader() && !self.is_stopped()
+    }
+
+    /// `None` for an R1 stream, and before the group runs.
+    pub fn raft(&self) -> Option<RaftGroup> {
+        self.0.log.group()
+    }
+
+    pub fn raft_state(&self) -> Option<GroupState> {
+        self.0.log.state()
+    }
+
+    pub fn ack_writer(&self) -> &AckWriter {
+        &self.0.acks
+    }
+}
+
+/// Health and lifecycle.
+impl Replica {
+    /// Must be called about ten times a second.
+    pub fn tick(&self) {
+        self.0.tick();
+    }
+
+    pub fn voters(&self) -> Vec<RaftNodeId> {
+        self.read(|view| view.voters())
+    }
+
+    pub fn is_recovered(&self) -> bool {
+        self.0.read(|machine| machine.health().phase.is_recovered())
+    }
+
+    /// Recovered, running and without known corruption.
+    pub fn is_healthy(&self) -> bool {
+        self.is_recovered()
+            && !self.is_stopped()
+            && self.0.read(|machine| machine.health().integrity.corruption().is_none())
+    }
+
+    /// Known corruption, unless the stream is R1 and its losses are past or accepted.
+    pub fn corruption(&self) -> Option<String> {
+        self.0.read(|machine| machine.corruption().map(str::to_owned))
+    }
+
+    /// Reports an error from reading the replica's files. False if it is transient, and so ignored.
+    pub fn report_corruption(&self, error: &FileError) -> bool {
+        let is_corruption = !failure_of(error).is_transient;
+        if is_corruption {
+            self.0.turn(|machine, _| machine.report_corruption(error, self.0.now()));
+        }
+        is_corruption
+    }
+
+    /// Records that an administrator accepts the known losses, and returns how many there were.
+    pub async fn accept_losses(&self) -> Result<usize, FileError> {
+        let (count, driver) = (self.0.turn(|machine, _| machine.accept_losses()), Arc::clone(&self.0));
+        self.0.env.blocking(move |_| driver.save_losses()).await.map(|()| count)
+    }
+
+    /// Stops leading permanently. The replica still applies what its group commits.
+    pub fn close_intake(&self) {
+        let why = if self.0.env.told_to_stop.is_cancelled() {
+            EndReason::ServerShutdown
+        } else {
+            EndReason::LeadershipChange
+        };
+        self.0.turn(|machine, fx| machine.drain(why, fx));
+    }
+
+    /// Returns when everything applied is in a checkpoint, or the replica has stopped.
+    pub async fn persist_all(&self) {
+        self.0.persist_all().await;
+    }
+
+    /// Stops the replica, because the cluster remembers more than this disk holds.
+    pub fn quarantine(&self, why: &str) {
+        self.0.turn(|machine, fx| {
+            machine.show_quarantined(why);
+            machine.fail(Failure::permanent(why), fx);
+        });
+    }
+}

@@ -1,0 +1,154 @@
+//! Consumers, by name. `None` or false means that no such consumer is led here.
+
+use std::time::Duration;
+
+use headwater_core::consumer::{
+    Ack, ConsumerId, ConsumerOp, ConsumerPump, ConsumerState, GroupRequest, PullRequest, SequencePair, Tracking,
+    encode_ops,
+};
+use headwater_core::ids::{StreamSeq, Timestamp};
+use headwater_core::stream::{Applied, Command, StreamView};
+use headwater_protocol::api::consumer::{ConsumerInfo, PriorityGroupState, SequenceInfo};
+use headwater_protocol::api::consumer_config::ConsumerConfig;
+use headwater_protocol::api::error::ApiError;
+use headwater_protocol::api::stream::ClusterInfo;
+use headwater_protocol::rfc3339::ApiTime;
+
+use crate::{CommandError, Replica};
+
+/// A request waits at most this long for the acks that came before it.
+const ACKS_TIMEOUT: Duration = Duration::from_secs(1);
+/// Delivery waits at most this long for the response, which shows the consumer as the reset left it.
+const RESET_SUSPENDS_NS: u64 = 15_000_000_000;
+
+impl Replica {
+    fn with_pump<T>(
+        &self,
+        name: &str,
+        act: impl FnOnce(&mut ConsumerPump, &ConsumerState, &StreamView<'_>) -> T,
+    ) -> Option<T> {
+        self.0.turn(|machine, fx| machine.with_pump(name, fx, act))
+    }
+
+    /// As [`command`](Self::command), for an operation on a consumer.
+    pub async fn consumer_op(&self, op: ConsumerOp) -> Result<Box<Applied>, CommandError> {
+        let mut body = Vec::new();
+        encode_ops([&op], &mut body);
+        let resets = op.id().filter(|_| matches!(op, ConsumerOp::Reset { .. }));
+        self.0.command(Command::Consumers(body.into()), resets).await
+    }
+
+    /// Runs `change` after the earlier ones have ended. For changes that depend on other consumers.
+    pub async fn change_consumers<T>(&self, change: impl Future<Output = T>) -> T {
+        let _one_at_a_time = self.0.consumers.changing.lock().await;
+        change.await
+    }
+
+    /// Returns whether the consumer takes acks. Pass `None` for an ack that does not parse.
+    pub fn ack(&self, name: &str, ack: Option<Ack>) -> Option<bool> {
+        self.with_pump(name, |pump, consumer, _| {
+            let takes_acks = consumer.config().tracks_acks();
+            if takes_acks && let Some(ack) = ack {
+                pump.on_ack(ack, self.0.now());
+            }
+            takes_acks
+        })
+    }
+
+    /// Returns whether it is a pull consumer. Pass `None` for a request that does not parse.
+    pub fn pull(&self, name: &str, request: Option<(PullRequest, Option<GroupRequest>)>) -> Option<bool> {
+        self.with_pump(name, |pump, _, _| {
+            let takes_pulls = pump.deliver_subject().is_none();
+            if takes_pulls && let Some((request, group)) = request {
+                pump.pull_in_group(request, group, self.0.now());
+            }
+            takes_pulls
+        })
+    }
+
+    pub fn flow_response(&self, name: &str, id: u64) -> bool {
+        self.with_pump(name, |pump, _, _| pump.on_flow_response(id)).is_some()
+    }
+
+    /// Returns whether the consumer has this priority group.
+    pub fn unpin(&self, name: &str, group: &str) -> Option<bool> {
+        self.with_pump(name, |pump, _, _| pump.unpin(group))
+    }
+
+    /// Resolves the target of a reset, and suspends delivery until [`resume_consumer`](Self::resume_consumer).
+    pub fn begin_reset(&self, name: &str, to: StreamSeq) -> Option<Result<(ConsumerId, StreamSeq), ApiError>> {
+        self.with_pump(name, |pump, consumer, view| {
+            let next = pump.state(consumer).reset_target(to, view)?;
+            pump.suspend(Some(self.0.now().plus_ns(RESET_SUSPENDS_NS)));
+            Ok((pump.id(), next))
+        })
+    }
+
+    /// Starts delivery once a create or reset request has its response.
+    pub fn resume_consumer(&self, name: &str) {
+        self.with_pump(name, |pump, _, _| pump.suspend(None));
+    }
+
+    pub fn advise_pause(&self, name: &str, until: Option<Timestamp>) {
+        self.0.advise_pause(name, until);
+    }
+
+    /// Waits until the acks and pulls that a consumer has received so far show in its state.
+    pub async fn consumer_caught_up(&self, name: &str) {
+        self.0.poll_consumers();
+        let Some((id, Some(token))) = self.with_pump(name, |pump, _, _| (pump.id(), pump.newest_in_flight())) else {
+            return;
+        };
+        let applied = self.0.until(|machine| machine.consumer(id).is_none_or(|(pump, _)| !pump.is_in_flight(token)));
+        // Without a quorum the state stays as it is, and that is the answer.
+        let _stalled = tokio::time::timeout(ACKS_TIMEOUT, applied).await;
+    }
+
+    /// The response to `CONSUMER.INFO`. `cluster` describes the stream's group.
+    pub fn consumer_info(&self, name: &str, mut cluster: Option<ClusterInfo>) -> Option<ConsumerInfo> {
+        let now = self.0.now();
+        let time = |at: Timestamp| ApiTime::from_ns(at.get());
+        self.with_pump(name, |pump, consumer, view| {
+            let config: ConsumerConfig = serde_json::from_str(consumer.config_json()).ok()?;
+            pump.check_subscribers(&*self.0, now);
+            let found = pump.info(consumer, view, now);
+            // What left the stream undelivered is behind the consumer.
+            let gone = view.state.first_seq().get().saturating_sub(1);
+            let pair = |pair: SequencePair, at: Option<Timestamp>| SequenceInfo {
+                consumer_seq: pair.consumer.get(),
+                stream_seq: pair.stream.get().max(gone),
+                last_active: at.map(time),
+            };
+            if let Some(cluster) =
+                cluster.as_mut().filter(|_| pump.tracking() == Tracking::Local || config.num_replicas == 1)
+            {
+                cluster.replicas.clear();
+            }
+            let group = config.priority_groups.first().map(|group| PriorityGroupState {
+                group: group.clone(),
+                pinned_client_id: pump.pin().map(|pin| pin.id.clone()).unwrap_or_default(),
+                pinned_ts: pump.pin().map(|pin| time(pin.since)).unwrap_or_default(),
+            });
+            let remaining =
+                found.paused_until.map_or(0, |until| i64::try_from(until.since_ns(now)).unwrap_or(i64::MAX));
+            Some(ConsumerInfo {
+                stream_name: self.spec().name.clone(),
+                name: name.to_owned(),
+                created: time(consumer.created()),
+                config: config.for_response(),
+                delivered: pair(found.delivered, found.last_delivered_at),
+                ack_floor: pair(found.ack_floor, found.last_ack_at),
+                num_ack_pending: found.num_ack_pending,
+                num_redelivered: found.num_redelivered,
+                num_waiting: found.num_waiting,
+                num_pending: found.num_pending,
+                cluster,
+                push_bound: pump.is_bound(),
+                paused: found.paused_until.is_some(),
+                pause_remaining: remaining,
+                priority_groups: group.into_iter().collect(),
+                ts: time(now),
+            })
+        })?
+    }
+}

@@ -1,0 +1,69 @@
+//! Reads, and when their results may be sent.
+
+use headwater_core::ids::StreamSeq;
+use headwater_core::read_lease::ReadFrom;
+use headwater_core::recovery::Phase;
+
+use crate::machine::Machine;
+use crate::{PublishOutcome, Replica, View};
+
+impl Replica {
+    /// Runs `read` between two turns. It may call only those methods of this replica that never wait.
+    pub fn read<T>(&self, read: impl FnOnce(&View<'_>) -> T) -> T {
+        self.0.read(|machine| read(&machine.view()))
+    }
+
+    /// Explains a message that [`read`](Self::read) found unreadable, and starts a repair if one is needed.
+    pub fn take_read_error(&self) -> Option<String> {
+        self.0.turn(|machine, _| machine.take_read_error(self.0.now())).map(|failure| failure.why)
+    }
+
+    /// Waits until every message applied so far is as durable as the stream promises (I-5). False if the replica stops.
+    pub async fn settled(&self) -> bool {
+        let Some((_, last)) = self.0.read(|machine| machine.log().unsettled_entries()) else { return true };
+        let is_settled = |machine: &Machine| machine.log().unsettled_entries().is_none_or(|(first, _)| first > last);
+        self.0.until(|machine| machine.lifecycle().has_ended() || is_settled(machine)).await;
+        !self.is_stopped()
+    }
+
+    /// Whether it is running and has caught up since it was opened.
+    pub fn serves_reads(&self) -> bool {
+        self.leads()
+            || self.0.read(|machine| {
+                let has_caught_up = matches!(machine.health().phase.phase(), Phase::Recovered | Phase::Persisting);
+                has_caught_up && !machine.lifecycle().has_ended() && !machine.flush().is_suspended()
+            })
+    }
+
+    /// Whether the configuration allows direct gets.
+    pub fn allows_direct(&self) -> bool {
+        self.0.read(Machine::allows_direct)
+    }
+
+    /// Who answers a read that reached this follower. Renews the read lease when that is due.
+    pub fn read_from(&self) -> ReadFrom {
+        self.0.read_from()
+    }
+
+    /// A client of this node may learn of a change to the stream. Its next read must reflect that.
+    pub fn note_change(&self) {
+        self.0.turn(|machine, _| machine.reads.lease.changed(self.0.env.node.started.elapsed()));
+    }
+
+    /// As [`note_change`](Self::note_change), for publish acks from the leader.
+    pub fn note_acks<'a>(&self, outcomes: impl Iterator<Item = &'a PublishOutcome>) {
+        use PublishOutcome::{Batch, Counted, Duplicate, Kept, Refused, Stored, Unknown};
+        self.0.turn(|machine, _| {
+            for outcome in outcomes {
+                match outcome {
+                    Stored { seq } | Duplicate { seq } | Batch { seq, .. } | Counted { seq, .. } => {
+                        machine.reads.lease.acknowledged(StreamSeq::new(*seq))
+                    }
+                    Unknown | Kept => {}
+                    // After a failed compare-and-set, the client reads the value that won.
+                    Refused(_) => machine.reads.lease.changed(self.0.env.node.started.elapsed()),
+                }
+            }
+        });
+    }
+}

@@ -1,0 +1,138 @@
+//! What a replica reports to the admin API.
+
+use std::collections::BTreeSet;
+
+use headwater_core::ids::{Generation, LogIndex, RaftNodeId};
+use headwater_core::watermark::Watermarks;
+use headwater_crds::ReplicaPhase;
+use headwater_crds::ReplicaRole;
+use headwater_plan::wire;
+use headwater_raft::GroupState;
+
+use crate::machine::{LOCAL_TERM, Log, Machine};
+use crate::{Replica, report};
+
+impl Replica {
+    pub fn watermarks(&self) -> Watermarks {
+        let group = self.raft_state();
+        self.0.read(|machine| self.watermarks_of(machine, group.as_ref()))
+    }
+
+    /// Reads the lowest first, so that none overtakes the next while they are read. A wrong order is not corrected.
+    fn watermarks_of(&self, machine: &Machine, group: Option<&GroupState>) -> Watermarks {
+        let (persisted, store, applied) = (machine.flush().persisted(), machine.store_progress(), machine.applied());
+        let stored = store.stored;
+        let Some(group) = group else {
+            // The store is written and synced in place of a log.
+            return Watermarks {
+                purged: persisted,
+                persisted,
+                stored,
+                applied,
+                committed: applied,
+                accepted: applied,
+                synced: store.synced,
+                written: stored,
+            };
+        };
+        let (wal, id) = (&self.0.env.wal, self.spec().group);
+        let log = wal.watermarks(id);
+        let purged = wal.group(id).and_then(|log| log.purged).unwrap_or_default().index;
+        // Purged entries count as synced, and so does an installed snapshot.
+        let floor = purged.max(machine.flush().installed_at().unwrap_or_default());
+        let at = |index: Option<LogIndex>| index.unwrap_or_default().max(floor);
+        let accepted = at(log.accepted);
+        // Raft's figure lags behind apply, and a leader may announce more than this replica holds.
+        let committed = group.committed.max(applied).min(accepted);
+        Watermarks {
+            purged,
+            persisted,
+            stored,
+            applied,
+            committed,
+            accepted,
+            synced: at(log.synced),
+            written: at(log.written),
+        }
+    }
+
+    /// The last recovery and the stream's counts, for `GET /v1/recovery`.
+    pub fn details(&self) -> wire::ReplicaDetails {
+        let contents = self.read(|view| wire::Contents {
+            messages: view.state.messages(),
+            bytes: view.state.bytes(),
+            consumers: view.state.consumers().len() as u64,
+        });
+        wire::ReplicaDetails { last_recovery: self.0.recovery.recorder.lock().last(), contents: Some(contents) }
+    }
+
+    /// This replica's entry in `GET /v1/recovery`.
+    pub fn report(&self) -> wire::GroupReport {
+        let group = self.raft_state();
+        self.0.read(|machine| self.report_of(machine, group.as_ref()))
+    }
+
+    fn report_of(&self, machine: &Machine, group: Option<&GroupState>) -> wire::GroupReport {
+        let (spec, env, state, health) = (self.spec(), &self.0.env, machine.state(), machine.health());
+        let marks = self.watermarks_of(machine, group);
+        if !self.is_stopped()
+            && let Err(violation) = marks.check()
+        {
+            // I-4 guards data, so a violation must be visible.
+            tracing::error!(stream = spec.name, %violation, "watermarks out of order");
+        }
+        let modes = state.durability();
+        let effective = |mode| report::durability(machine.effective(mode));
+        let name = |id: RaftNodeId| env.peers.name_of(id).unwrap_or_else(|| id.to_string());
+        let voters = group.map_or_else(|| BTreeSet::from([spec.raft_id]), |group| group.members.voters());
+        let voter = |&id: &RaftNodeId| {
+            let known = modes.replicas().get(&id);
+            wire::Voter {
+                node: name(id),
+                node_id: env.peers.node_of(id).get(),
+                effective: effective(modes.effective(id)),
+                generation: known.map_or(modes.generation(), |known| known.generation).get(),
+                granted: known.and_then(|known| known.granted).map(Generation::get),
+            }
+        };
+        let (phase, why) = match (report::phase(health.phase.phase()), health.corruption_loss(state)) {
+            ((ReplicaPhase::Recovered, _), Some(why)) => (ReplicaPhase::Damaged, Some(why.to_owned())),
+            (other, _) => other,
+        };
+        let ahead = machine.log().mark().filter(|mark| mark.is_async(marks.persisted));
+        wire::GroupReport {
+            group: spec.group.get(),
+            stream: spec.name.clone(),
+            account: spec.account.clone(),
+            role: match machine.log() {
+                _ if self.is_stopped() => ReplicaRole::Unknown,
+                Log::Raft(_) => group.map_or(ReplicaRole::Unknown, |group| report::role(group.role)),
+                Log::Local(_) => ReplicaRole::Leader,
+            },
+            leader: group.map_or_else(|| Some(env.node.name.as_str().to_owned()), |group| group.leader.map(name)),
+            term: group.map_or(LOCAL_TERM, |group| group.term).get(),
+            watermarks: report::wire_marks(&marks),
+            snapshot: Some(wire::Snapshot {
+                index: ahead.map_or(marks.persisted, |mark| mark.at.index).get(),
+                r#async: ahead.is_some(),
+                missing: ahead.map_or(0, |mark| mark.missing(marks.persisted)),
+            }),
+            phase,
+            phase_why: why.or_else(|| health.integrity.corruption().map(str::to_owned)),
+            losses: health.losses.since(state.first_seq()).map(report::loss).collect(),
+            effective: effective(modes.effective(spec.raft_id)),
+            desired: report::durability(modes.desired()),
+            promise: effective(modes.promise(voters.iter().copied())),
+            generation: modes.generation().get(),
+            barrier: Some(modes.barrier().get()).filter(|barrier| *barrier > 0),
+            quorum_acked_ms: group.and_then(|group| group.quorum_ack_ms),
+            voters: voters.iter().map(voter).collect(),
+            learners: group
+                .iter()
+                .flat_map(|group| group.members.nodes.difference(&voters))
+                .copied()
+                .map(name)
+                .collect(),
+        }
+    }
+}

@@ -1,0 +1,58 @@
+//! Publishes and commands.
+
+use headwater_core::durability::DurabilityCommand;
+use headwater_core::format_level::FormatLevel;
+use headwater_core::ids::{Generation, RaftNodeId};
+use headwater_core::stream::{Applied, Command, Publish};
+
+use crate::acks::Recipient;
+use crate::machine::{Effects, Machine, PublishFacts};
+use crate::{AckTo, CommandError, Replica};
+
+impl Replica {
+    /// Admits or rejects one message, and answers `to` when the outcome is durable. False if this replica does not lead.
+    pub fn publish(&self, subject: &[u8], headers: &[u8], payload: &[u8], to: Option<AckTo>) -> bool {
+        let message = Publish { subject, headers, payload, now: self.0.now() };
+        self.admit(|machine, facts, fx| machine.publish(message, to.map(Recipient::Publisher), facts, fx))
+    }
+
+    /// As [`publish`](Self::publish), for a message of a fast-ingest batch.
+    pub fn publish_fast(&self, subject: &[u8], headers: &[u8], payload: &[u8], reply: &[u8]) -> bool {
+        let message = Publish { subject, headers, payload, now: self.0.now() };
+        self.admit(|machine, facts, fx| machine.publish_fast(message, reply, facts, fx))
+    }
+
+    fn admit(&self, handler: impl FnOnce(&mut Machine, PublishFacts<'_>, &mut Effects) -> bool) -> bool {
+        let facts = PublishFacts {
+            is_low_on_space: self.0.is_low_on_space(),
+            may_compress: self.0.env.catalog.format_level() >= FormatLevel::COMPRESSED_PAYLOADS,
+            has_lease: &|| self.has_leader_lease(),
+        };
+        self.0.turn(|machine, fx| handler(machine, facts, fx))
+    }
+
+    /// Whether publishers must wait.
+    pub fn is_full(&self) -> bool {
+        self.0.read(Machine::is_full)
+    }
+
+    pub async fn until_not_full(&self) {
+        self.0.until(|machine| !machine.is_full()).await;
+    }
+
+    /// Samples the voters' free space and the WAL's queue ahead of the next tick.
+    pub fn refresh_capacity(&self) {
+        let capacity = self.0.capacity(self.raft_state().as_ref());
+        self.0.turn(|machine, _| machine.set_capacity(capacity));
+    }
+
+    /// Proposes a command, and waits until it is applied and as durable as the stream promises.
+    pub async fn command(&self, command: Command) -> Result<Box<Applied>, CommandError> {
+        self.0.command(command, None).await
+    }
+
+    /// Lets one replica move to the durability of `generation`.
+    pub async fn grant(&self, generation: Generation, replica: RaftNodeId) -> Result<(), CommandError> {
+        self.command(Command::Durability(DurabilityCommand::Grant { generation, replica })).await.map(drop)
+    }
+}

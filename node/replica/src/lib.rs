@@ -1,0 +1,53 @@
+//! The stream replicas of one shard.
+//!
+//! | module | job |
+//! |---|---|
+//! | `machine` | One replica's state. Its handlers take the time as an argument and append effects. |
+//! | `driver` | Runs a handler and performs its effects, which together are a *turn*. Hosts the replica's tasks. |
+//! | `handle` | [`Replica`], the only way in. |
+//! | `set` | [`Replicas`]: opens, supervises, rejoins, resizes and removes replicas as the catalog says. |
+//! | `files` | Blocking work on a replica's directory. |
+//! | [`ports`] | What the server, or the simulator, provides. |
+
+// The simulator must be able to replay a seed.
+#![warn(clippy::iter_over_hash_type)]
+
+mod acks;
+pub mod config;
+mod decode_any;
+mod driver;
+mod env;
+mod fast_batches;
+mod files;
+pub mod forward;
+mod handle;
+mod machine;
+pub mod membership;
+pub mod no_sync_mutex;
+pub mod panics;
+pub mod ports;
+pub mod recorder;
+pub mod report;
+mod set;
+
+use headwater_core::ids::{GroupId, RaftNodeId, StreamId};
+
+pub use acks::{AckTo, AckWriter};
+pub use decode_any::decode_any;
+pub use files::{folders, log_check};
+pub use forward::PublishOutcome;
+pub use handle::{Parked, Replica};
+pub use machine::{CommandError, View};
+pub use set::{Replicas, ServeError};
+
+/// Identifies a replica. It does not change while the replica is open.
+#[derive(Clone, Debug)]
+pub struct ReplicaSpec {
+    pub stream: StreamId,
+    pub group: GroupId,
+    pub raft_id: RaftNodeId,
+    pub account: String,
+    pub name: String,
+    /// Whether it has a Raft group. An R1 stream has one only while it is resized.
+    pub is_replicated: bool,
+}

@@ -1,0 +1,175 @@
+//! One replica as a state machine.
+//!
+//! Handlers read no clock, send nothing and write no file. They take the time as an argument and append [`Effect`]s.
+//! Replicated and R1 streams apply entries through the same handlers; [`Log`] holds what differs.
+
+mod apply;
+mod consumers;
+mod durability;
+mod effect;
+mod flush;
+mod health;
+mod leader;
+mod lifecycle;
+mod log;
+mod marks;
+mod proposals;
+mod publish;
+mod pumps;
+#[cfg(test)]
+mod tests;
+mod tick;
+
+use std::sync::Arc;
+
+use headwater_core::ids::{LogIndex, RaftNodeId, StreamSeq};
+use headwater_core::memory::Charge;
+use headwater_core::read_lease::ReadLease;
+use headwater_core::replica::ack_gate::{AckGate, StoreProgress};
+use headwater_core::replica::lifecycle::Lifecycle;
+use headwater_core::stream::{StreamState, StreamView};
+use headwater_raft::{Members, SnapshotHead};
+use headwater_storage::blocks::StreamStore;
+use tokio::time::Instant;
+
+pub(crate) use self::consumers::OpsBatch;
+use self::durability::WeakModes;
+pub(crate) use self::effect::{Advisory, Effect, Effects};
+use self::flush::FlushState;
+pub(crate) use self::flush::{FileUse, FlushFacts, Job};
+pub(crate) use self::health::{Health, failure_of};
+pub use self::leader::CommandError;
+use self::leader::{Answers, Leader};
+pub(crate) use self::log::{LOCAL_TERM, Log};
+pub(crate) use self::publish::{Capacity, PublishFacts};
+use crate::ReplicaSpec;
+use crate::files::load::Loaded;
+use crate::files::snapshot::SnapshotMark;
+
+pub(crate) struct Machine {
+    spec: Arc<ReplicaSpec>,
+    lifecycle: Lifecycle,
+    state: StreamState,
+    store: StreamStore,
+    members: Members,
+    log: Log,
+    leader: Option<Leader>,
+    gate: AckGate<Answers>,
+    flush: FlushState,
+    weak_modes: WeakModes,
+    health: Health,
+    allows_direct: bool,
+    pub(crate) reads: FollowerReads,
+}
+
+/// A follower's right to answer reads.
+#[derive(Default)]
+pub(crate) struct FollowerReads {
+    pub(crate) lease: ReadLease,
+    pub(crate) is_renewing: bool,
+}
+
+/// A read-only view of a replica.
+pub struct View<'a> {
+    pub state: &'a StreamState,
+    pub store: &'a StreamStore,
+    /// The first message that a crash can still lose. An answer must then wait for [`crate::Replica::settled`].
+    pub unsettled: Option<StreamSeq>,
+    machine: &'a Machine,
+}
+
+impl<'a> View<'a> {
+    /// The messages as consumers see them.
+    pub fn stream_view(&self) -> StreamView<'a> {
+        self.machine.log.view(self.state, self.store)
+    }
+
+    /// The voters as of the last applied entry. An R1 stream has one.
+    pub fn voters(&self) -> Vec<RaftNodeId> {
+        match self.machine.log {
+            Log::Raft(_) => self.machine.members.voters().into_iter().collect(),
+            Log::Local(_) => vec![self.machine.spec.raft_id],
+        }
+    }
+}
+
+impl Machine {
+    /// A running follower. Its first turn must be [`adopt_settings`](Self::adopt_settings).
+    pub(crate) fn new(
+        spec: Arc<ReplicaSpec>,
+        loaded: Loaded,
+        mark: Option<SnapshotMark>,
+        health: Health,
+        unflushed: Charge,
+        now: Instant,
+    ) -> Self {
+        let Loaded { state, store, head, is_installed, .. } = loaded;
+        Self {
+            log: Log::new(&spec, head.clone(), mark),
+            spec,
+            lifecycle: Lifecycle::Running,
+            state,
+            store,
+            members: head.as_ref().map(|head| head.members.clone()).unwrap_or_default(),
+            leader: None,
+            gate: AckGate::default(),
+            flush: FlushState::new(head, is_installed, unflushed, now),
+            weak_modes: WeakModes::NONE,
+            health,
+            allows_direct: false,
+            reads: FollowerReads::default(),
+        }
+    }
+
+    pub(crate) fn view(&self) -> View<'_> {
+        View { state: &self.state, store: &self.store, unsettled: self.log.first_unsettled(), machine: self }
+    }
+
+    pub(crate) fn state(&self) -> &StreamState {
+        &self.state
+    }
+
+    pub(crate) fn store(&self) -> &StreamStore {
+        &self.store
+    }
+
+    pub(crate) fn lifecycle(&self) -> &Lifecycle {
+        &self.lifecycle
+    }
+
+    pub(crate) fn log(&self) -> &Log {
+        &self.log
+    }
+
+    pub(crate) fn leader(&self) -> Option<&Leader> {
+        self.leader.as_ref()
+    }
+
+    pub(crate) fn flush(&self) -> &FlushState {
+        &self.flush
+    }
+
+    pub(crate) fn health(&self) -> &Health {
+        &self.health
+    }
+
+    pub(crate) fn allows_direct(&self) -> bool {
+        self.allows_direct
+    }
+
+    pub(crate) fn applied(&self) -> LogIndex {
+        self.state.applied().index
+    }
+
+    /// The applied position and its membership.
+    pub(crate) fn head(&self) -> SnapshotHead {
+        SnapshotHead { at: self.state.applied(), members: self.members.clone() }
+    }
+
+    pub(crate) fn store_progress(&self) -> StoreProgress {
+        StoreProgress {
+            stored: self.store.stored().unwrap_or_default(),
+            synced: self.store.synced().unwrap_or_default(),
+        }
+    }
+}

@@ -1,0 +1,201 @@
+//! Applies entries and snapshots, and answers those who waited.
+
+use bytes::Bytes;
+use headwater_core::consumer::{EndReason, PumpAction};
+use headwater_core::frame::{Frame, FrameKind};
+use headwater_core::ids::{LogIndex, LogPosition, Ordinal, Timestamp};
+use headwater_core::replica::ack_gate::Need;
+use headwater_core::replica::lifecycle::Failure;
+use headwater_core::stream::{Applied, Outcome, StreamEvent};
+use headwater_raft::{Committed, SnapshotHead};
+
+use super::marks::Marks;
+use super::{Answers, CommandError, Effect, Effects, Log, Machine};
+use crate::PublishOutcome;
+use crate::files::load::Loaded;
+use crate::panics::contain;
+
+impl Machine {
+    pub(crate) fn apply(&mut self, at: LogPosition, entry: Committed<'_>, now: Timestamp, fx: &mut Effects) {
+        match entry {
+            Committed::Blank => {
+                if let Log::Raft(log) = &mut self.log
+                    && log.lossy_term.take_if(|term| at.term > *term).is_some()
+                {
+                    // This is the first entry after the loss, so the stream still ends where the loss begins.
+                    self.health.record_unsynced(
+                        &self.state,
+                        "most replicas had stopped before they had it on disk",
+                        now,
+                    );
+                }
+                self.state.skip(at);
+                self.store.advance(at.index);
+                // If this member wrote the entry, it can start to lead.
+                fx.push(Effect::WakeLog);
+            }
+            Committed::Members(members) => {
+                self.members = members.clone();
+                self.state.members_changed(at, |replica| members.nodes.contains(&replica));
+                self.store.advance(at.index);
+            }
+            Committed::Command(_) if self.lifecycle.has_ended() => {}
+            Committed::Command(frame) => {
+                if let Err(failure) = self.apply_frame(at, frame, now, fx) {
+                    self.fail(failure, fx);
+                }
+            }
+        }
+        if let Log::Raft(log) = &mut self.log {
+            match log.marks.verify(self.state.applied().index) {
+                Ok(None) => {}
+                Ok(Some(index)) => tracing::info!(stream = self.spec.name, %index, "replay proved the snapshot"),
+                Err(mismatch) => self.fail(Failure::permanent(mismatch.to_string()), fx),
+            }
+        }
+    }
+
+    fn apply_frame(&mut self, at: LogPosition, bytes: &Bytes, now: Timestamp, fx: &mut Effects) -> Result<(), Failure> {
+        let frame = Frame::parse_trusted(bytes.clone())
+            .map_err(|error| Failure::permanent(format!("entry {} does not parse: {error}", at.index)))?;
+        let header = frame.header();
+        let bytes_before = self.state.bytes();
+        let applied = self.apply_to_state(at, &frame, now)?;
+        if let Some(leader) = &mut self.leader {
+            leader.pumps.entry_applied(&self.state, &frame, &applied, now, fx);
+        }
+        let stored_bytes = match self.log {
+            Log::Raft(_) if applied.is_void() => {
+                self.store.advance(at.index);
+                0
+            }
+            _ => {
+                self.store.push(at.index, frame);
+                self.flush.pushed(bytes.len());
+                bytes.len()
+            }
+        };
+        let added = if header.kind == FrameKind::Messages { u64::from(header.len) } else { 0 };
+        self.flush.removed((bytes_before + added).saturating_sub(self.state.bytes()));
+        if self.state.messages() == 0 {
+            self.store.emptied();
+        }
+        if applied.events.iter().any(|event| matches!(event, StreamEvent::Durability | StreamEvent::Configured(_))) {
+            self.adopt_settings(fx);
+        }
+        let need = self.need(header.kind);
+        match &mut self.log {
+            Log::Raft(log) => log.marks.applied(at, self.state.digest(), stored_bytes),
+            Log::Local(log) if header.kind == FrameKind::Messages && need > Need::Applied => {
+                log.unsettled.push_back((at.index, header.base_seq));
+                // Readers wait for the flush even if no publisher does.
+                self.gate.push(at.index, need, Answers::default());
+            }
+            Log::Local(_) => {}
+        }
+        if self.leader.as_ref().is_some_and(|leader| leader.term == header.term) {
+            self.answer_waiters(header.ordinal, need, applied, now, fx);
+            self.open_gate(fx);
+        }
+        Ok(())
+    }
+
+    fn apply_to_state(&mut self, at: LogPosition, frame: &Frame, now: Timestamp) -> Result<Applied, Failure> {
+        // An error that an earlier read left behind must not be blamed on this entry.
+        self.take_read_error(now);
+        // A panic here recurs on every replica and at every start. It must end one stream, not all nodes.
+        let applied = contain(|| self.state.apply(at, frame, &self.store))
+            .map_err(|panic| Failure::permanent(format!("entry {}: {panic}", at.index)))?;
+        match (applied, self.take_read_error(now), &self.log) {
+            (Ok(applied), None, _) | (Ok(applied), Some(_), Log::Local(_)) => Ok(applied),
+            // A replica that could not read a message may have diverged from its peers.
+            (_, Some(failure), _) => Err(failure),
+            (Err(unreadable), None, _) => Err(Failure::permanent(unreadable.to_string())),
+        }
+    }
+
+    /// Moves the waiters of the frame just applied to the gate. Earlier frames that still have waiters were lost.
+    fn answer_waiters(&mut self, ordinal: Ordinal, need: Need, applied: Applied, now: Timestamp, fx: &mut Effects) {
+        let Self { state, leader: Some(leader), gate, log, .. } = self else { return };
+        leader.admission.sync(state);
+        let is_void = applied.is_void();
+        let is_lost = |other: Ordinal| other < ordinal || (is_void && other == ordinal);
+        while let Some((_, waiters)) = leader.in_flight.pop_front_if(|(other, _)| is_lost(*other)) {
+            leader.pumps.refuse(waiters.abandon(&PublishOutcome::Unknown, fx));
+        }
+        if is_void && leader.undecided == 0 && leader.admission.is_halted() {
+            fx.push(Effect::WakeLog);
+        }
+        let Some((_, waiters)) = leader.in_flight.pop_front_if(|(other, _)| *other == ordinal) else { return };
+        let (mut actions, mut ack_replies, mut decided) = (Vec::new(), Vec::new(), Vec::new());
+        for (id, token) in waiters.tokens {
+            let Some(pump) = leader.pumps.set.wake(id) else { continue };
+            match state.consumers().get(id) {
+                Some(consumer) => pump.applied(token, consumer, now, &mut decided),
+                None => pump.refused(token),
+            }
+            for action in decided.drain(..) {
+                match action {
+                    // The reply promises durability, so it passes the gate.
+                    PumpAction::AckReply { to } => ack_replies.push(to),
+                    action => actions.push((id, action)),
+                }
+            }
+        }
+        let need = match log {
+            Log::Local(_) if !ack_replies.is_empty() => need.max(Need::of_ack_replies(state, &applied.removed)),
+            _ => need,
+        };
+        let command = waiters.command.map(|waiter| match applied.outcome {
+            Outcome::Rejected(why) => (waiter, Err(CommandError::Rejected(why))),
+            _ => (waiter, Ok(Box::new(applied))),
+        });
+        gate.push(state.applied().index, need, Answers { acks: waiters.acks, command, ack_replies });
+        if !actions.is_empty() {
+            fx.push(Effect::Consumers(actions));
+        }
+    }
+
+    /// Holds answers until everything applied is as durable as an entry of this kind must be.
+    pub(super) fn hold(&mut self, kind: FrameKind, answers: Answers) {
+        self.gate.push(self.applied(), self.need(kind), answers);
+    }
+
+    /// Releases the answers, and shows readers the messages, that are now durable enough.
+    pub(super) fn open_gate(&mut self, fx: &mut Effects) {
+        let (progress, need) = (self.store_progress(), self.need(FrameKind::Messages));
+        if let Log::Local(log) = &mut self.log
+            && !log.unsettled.is_empty()
+        {
+            while log.unsettled.pop_front_if(|(index, _)| progress.meets(*index, need)).is_some() {}
+            fx.push(Effect::WakeConsumers);
+        }
+        while let Some(answers) = self.gate.pop_ready(progress) {
+            answers.send(fx);
+        }
+        if self.leader.as_ref().is_some_and(|leader| leader.admission.has_room()) {
+            fx.push(Effect::WakeWaiters);
+        }
+    }
+
+    /// Whether the publishes applied up to `index` have been acknowledged.
+    pub(crate) fn has_answered(&self, index: LogIndex) -> bool {
+        self.gate.is_empty() || self.store_progress().meets(index, self.need(FrameKind::Messages))
+    }
+
+    /// Stops all writing, because a snapshot is about to replace the files.
+    pub(crate) fn begin_install(&mut self, fx: &mut Effects) {
+        self.stop_leading(EndReason::LeadershipChange, fx);
+        self.flush.suspend();
+    }
+
+    pub(crate) fn finish_install(&mut self, head: SnapshotHead, loaded: Loaded, fx: &mut Effects) {
+        tracing::info!(stream = self.spec.name, index = %head.at.index, "snapshot installed");
+        (self.state, self.store, self.members) = (loaded.state, loaded.store, head.members.clone());
+        self.flush.installed(head);
+        if let Log::Raft(log) = &mut self.log {
+            log.marks = Marks::default();
+        }
+        self.adopt_settings(fx);
+    }
+}

@@ -1,0 +1,193 @@
+//! Polls consumers, proposes their progress, and handles the results of deliveries.
+
+use std::any::Any;
+
+use bytes::Bytes;
+use headwater_core::consumer::{
+    Ack, AckPolicy, AckVerb, ConsumerId, ConsumerOp, ConsumerPump, ConsumerState, Delivery, Listeners, Token,
+    encode_ops,
+};
+use headwater_core::frame::FrameKind;
+use headwater_core::ids::{StreamSeq, Timestamp};
+use headwater_core::stream::{Command, StreamView};
+
+use super::{Answers, Effect, Effects, Log, Machine};
+use crate::ports::Reach;
+
+/// Bytes that one consumer delivers in one turn, estimated from the stream's mean message size.
+const TURN_BYTES: u64 = 1 << 20;
+/// A consumer pauses while this many bytes wait for its client.
+const CROWDED_BYTES: usize = 8 << 20;
+/// The pause, by how many times [`CROWDED_BYTES`] wait.
+const CROWDED_PAUSE_NS: u64 = 5_000_000;
+/// Until a message is read again after a temporary failure, such as too many open files.
+const READ_AGAIN_NS: u64 = 1_000_000_000;
+/// The operations of all consumers in a turn share one entry, up to about this size.
+const ENTRY_BYTES: usize = 64 << 10;
+
+/// Consumer operations that share one entry.
+#[derive(Default)]
+pub(crate) struct OpsBatch {
+    body: Vec<u8>,
+    tokens: Vec<(ConsumerId, Token)>,
+}
+
+impl OpsBatch {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.body.is_empty() && self.tokens.is_empty()
+    }
+
+    pub(crate) fn is_full(&self) -> bool {
+        self.body.len() >= ENTRY_BYTES
+    }
+}
+
+impl Reach {
+    /// Whether the consumer can continue without [`Machine::delivery_stalled`].
+    pub(crate) fn keeps_up(self) -> bool {
+        self.any && self.pending_bytes < CROWDED_BYTES
+    }
+}
+
+impl Machine {
+    /// A consumer that is led here.
+    pub(crate) fn consumer(&self, id: ConsumerId) -> Option<(&ConsumerPump, &ConsumerState)> {
+        Some((self.leader.as_ref()?.pumps.set.get(id)?, self.state.consumers().get(id)?))
+    }
+
+    /// Includes the consumer in the next poll.
+    pub(crate) fn wake_pump(&mut self, id: ConsumerId) -> Option<&mut ConsumerPump> {
+        self.leader.as_mut()?.pumps.set.wake(id)
+    }
+
+    /// Runs `act` on a consumer's pump, which is polled afterwards. `None` if the consumer is not led here.
+    pub(crate) fn with_pump<T>(
+        &mut self,
+        name: &str,
+        fx: &mut Effects,
+        act: impl FnOnce(&mut ConsumerPump, &ConsumerState, &StreamView<'_>) -> T,
+    ) -> Option<T> {
+        let Self { state, store, log, leader: Some(leader), .. } = self else { return None };
+        let (id, consumer) = state.consumers().by_name(name)?;
+        let pump = leader.pumps.set.wake(id)?;
+        fx.push(Effect::WakeConsumers);
+        Some(act(pump, consumer, &log.view(state, store)))
+    }
+
+    pub(crate) fn wake_consumers_with_work(&self, fx: &mut Effects) {
+        if self.leader.as_ref().is_some_and(|leader| leader.pumps.set.has_work()) {
+            fx.push(Effect::WakeConsumers);
+        }
+    }
+
+    pub(crate) fn keep_watch(&mut self, id: ConsumerId, watch: Box<dyn Any + Send>) {
+        if let Some(leader) = &mut self.leader {
+            leader.pumps.watches.insert(id, watch);
+        }
+    }
+
+    /// Polls the pumps that have work. The caller must hold the leader lease.
+    pub(crate) fn poll_consumers(&mut self, listeners: &dyn Listeners, now: Timestamp, fx: &mut Effects) {
+        let Self { state, store, log, leader: Some(leader), .. } = self else { return };
+        let mean = (state.bytes() / state.messages().max(1)).max(1);
+        let turn_max = usize::try_from(TURN_BYTES / mean).unwrap_or(usize::MAX);
+        let turn = leader.pumps.set.poll(state.consumers(), &log.view(state, store), listeners, turn_max, now);
+        // A read error that a pump ran into must not be blamed on the next delivery.
+        self.take_read_error(now);
+        if !turn.actions.is_empty() {
+            fx.push(Effect::Consumers(turn.actions));
+        }
+        if !turn.notices.is_empty() {
+            fx.push(Effect::Notices(turn.notices));
+        }
+    }
+
+    /// Adds a pump's operations to `batch`, without the deliveries that reached nobody.
+    pub(crate) fn batch_ops(&mut self, id: ConsumerId, token: Token, mut ops: Vec<ConsumerOp>, batch: &mut OpsBatch) {
+        if let (Some(leader), Some(consumer)) = (&mut self.leader, self.state.consumers().get(id))
+            && let Some(pump) = leader.pumps.set.get_mut(id)
+        {
+            pump.retract_undelivered(consumer, &mut ops);
+        }
+        encode_ops(&ops, &mut batch.body);
+        batch.tokens.push((id, token));
+    }
+
+    pub(crate) fn propose_ops(&mut self, batch: OpsBatch, now: Timestamp, fx: &mut Effects) {
+        let Some(leader) = &mut self.leader else { return };
+        match leader.admission.propose(&self.state, Command::Consumers(batch.body.into()), now) {
+            Ok(proposed) => {
+                leader.waiters(proposed.ordinal).tokens.extend(batch.tokens);
+                fx.push(Effect::WakeLog);
+            }
+            Err(_) => leader.pumps.refuse(batch.tokens),
+        }
+    }
+
+    /// Returns the inbox if the reply may be sent now. The ack may repeat one that is applied but not yet durable.
+    pub(crate) fn gate_ack_reply(&mut self, to: Bytes) -> Option<Bytes> {
+        if self.gate.is_empty() {
+            return Some(to);
+        }
+        self.hold(FrameKind::Consumers, Answers { ack_replies: vec![to], ..Answers::default() });
+        None
+    }
+
+    /// A delivery reached nobody, or a client that is far behind.
+    pub(crate) fn delivery_stalled(&mut self, id: ConsumerId, delivery: &Delivery, reach: Reach, now: Timestamp) {
+        let Some(pump) = self.wake_pump(id) else { return };
+        if reach.any {
+            pump.pause(now.plus_ns((reach.pending_bytes / CROWDED_BYTES) as u64 * CROWDED_PAUSE_NS));
+        } else {
+            pump.undelivered(delivery, now);
+        }
+    }
+
+    /// A message cannot be read. A replica with peers stops, so that the next leader delivers it. In an R1 stream the
+    /// consumer skips it, with the advisory of a terminated message.
+    pub(crate) fn delivery_unreadable(
+        &mut self,
+        id: ConsumerId,
+        delivery: &Delivery,
+        now: Timestamp,
+        fx: &mut Effects,
+    ) {
+        let acks_all = self.consumer(id).is_some_and(|(_, consumer)| consumer.config().ack_policy == AckPolicy::All);
+        let verb = match (self.take_read_error(now).filter(|failure| !failure.is_transient), &self.log) {
+            (None, _) => AckVerb::Nak { delay_ns: Some(READ_AGAIN_NS) },
+            (Some(failure), Log::Raft(_)) => return self.fail(failure, fx),
+            // An ack from here would cover earlier messages too. The client's next ack covers this one.
+            (Some(_), Log::Local(_)) if acks_all => return,
+            (Some(_), Log::Local(_)) => AckVerb::Term { reason: Some("it cannot be read".into()) },
+        };
+        if let Some(pump) = self.wake_pump(id) {
+            pump.on_ack(Ack { seq: delivery.seq, cseq: delivery.cseq, verb, reply: None }, now);
+        }
+    }
+
+    pub(crate) fn dead_letter_stored(&mut self, id: ConsumerId, seq: StreamSeq, fx: &mut Effects) {
+        if let (Some(leader), Some(consumer)) = (&mut self.leader, self.state.consumers().get(id))
+            && let Some(pump) = leader.pumps.set.wake(id)
+        {
+            pump.dead_letter_stored(seq, consumer);
+            fx.push(Effect::WakeConsumers);
+        }
+    }
+
+    /// Stops delivery and logs every consumer's position.
+    pub(crate) fn park_consumers(&mut self, now: Timestamp, fx: &mut Effects) {
+        let Some(leader) = &mut self.leader else { return };
+        let mut batch = OpsBatch::default();
+        encode_ops(&leader.pumps.set.park(now), &mut batch.body);
+        if !batch.is_empty() {
+            self.propose_ops(batch, now, fx);
+        }
+    }
+
+    pub(crate) fn unpark_consumers(&mut self, fx: &mut Effects) {
+        if let Some(leader) = &mut self.leader {
+            leader.pumps.set.unpark();
+            fx.push(Effect::WakeConsumers);
+        }
+    }
+}

@@ -1,0 +1,77 @@
+//! What handlers ask the driver to do.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+use headwater_core::consumer::{ConsumerId, Notice, PumpAction};
+use headwater_core::durability::{Durability, SyncMode};
+use headwater_core::fast_batch::Told;
+use headwater_core::ids::Timestamp;
+
+use super::flush::Job;
+use super::leader::{CommandResult, CommandWaiter};
+use crate::acks::PendingAck;
+use crate::fast_batches::BatchMessage;
+
+pub(crate) enum Effect {
+    /// Wake the log task, which proposes sealed frames, follows leadership and reports checkpoints.
+    WakeLog,
+    /// Wake the task that polls consumers.
+    WakeConsumers,
+    /// Wake callers that wait for capacity, a flush or an applied entry.
+    WakeWaiters,
+    Ack(PendingAck),
+    Acks(Vec<PendingAck>),
+    /// Send flow control to the publisher of a fast-ingest batch.
+    BatchProgress(BatchMessage, Vec<Told>),
+    CommandDone(CommandWaiter, CommandResult),
+    /// Send a message without a payload: a status, or with no headers the reply to a consumer ack.
+    Status {
+        to: Bytes,
+        headers: String,
+    },
+    /// Perform deliveries and proposals in order. A delivery that fails changes the proposals after it.
+    Consumers(Vec<(ConsumerId, PumpAction)>),
+    Notices(Vec<(ConsumerId, Notice)>),
+    /// Watch the subscribers of a push consumer.
+    Watch(ConsumerId),
+    Advise(Advisory),
+    Flush(Box<Job>),
+    /// Write a snapshot mark for what the WAL has synced.
+    WriteMark,
+    /// Make the WAL acknowledge by this mode.
+    SetLogMode(Durability),
+    /// Record on disk that this mode is about to be used.
+    RecordWeakMode(SyncMode),
+    SaveLosses,
+    /// Replace this member once the group can spare it.
+    Repair,
+}
+
+/// An event for `$JS.EVENT.ADVISORY`. Consumers are given by name.
+pub(crate) enum Advisory {
+    ConsumerCreated(String),
+    ConsumerDeleted(String),
+    ConsumerLeaderElected(String),
+    ConsumerPause(String, Option<Timestamp>),
+    BatchAbandoned { batch: Box<[u8]>, reason: &'static str },
+}
+
+/// The effects of one turn, in order. The buffer is reused.
+#[derive(Default)]
+pub(crate) struct Effects(VecDeque<Effect>);
+
+impl Effects {
+    pub(crate) fn push(&mut self, effect: Effect) {
+        self.0.push_back(effect);
+    }
+
+    pub(crate) fn pop(&mut self) -> Option<Effect> {
+        self.0.pop_front()
+    }
+
+    /// Frees the capacity that a burst left behind.
+    pub(super) fn shrink(&mut self) {
+        self.0.shrink_to(32);
+    }
+}

@@ -1,0 +1,375 @@
+//! Decides when the store is written, synced and checkpointed, and tracks the jobs that do it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use headwater_core::durability::{FlushMode, SyncMode};
+use headwater_core::flush_policy::{self, FlushWant, IDLE_POLL_NS, IdleWatch};
+use headwater_core::ids::LogIndex;
+use headwater_core::memory::{Charge, Pool};
+use headwater_core::recovery::Phase;
+use headwater_core::replica::ack_gate::Need;
+use headwater_core::replica::lifecycle::Failure;
+use headwater_core::replica::overload::UNFLUSHED_EXEMPT_BYTES;
+use headwater_core::stream::{Live, StorageKind};
+use headwater_raft::SnapshotHead;
+use headwater_storage::blocks::{self, FlushDone, FlushJob, FlushStage, Replaced};
+use headwater_storage::checkpoint::CheckpointImage;
+use tokio::time::Instant;
+
+use super::{Effect, Effects, Log, Machine};
+use crate::files::snapshot::SnapshotMark;
+
+/// Jobs of one replica at a time (I-14): one writing, one checkpointing and one ending. This bounds the flusher's queues.
+const JOBS_MAX: usize = 3;
+/// Compaction writes a block and a checkpoint before it frees anything. With less free space than this, that could stop
+/// a stream that can still serve reads.
+const COMPACTION_FREE_BYTES: u64 = 16 << 20;
+
+/// Held by background work on a replica's files. That work goes by path, so the files are not replaced, reopened or
+/// removed until every clone is dropped.
+#[derive(Clone, Default)]
+pub(crate) struct FileUse(Arc<()>);
+
+impl FileUse {
+    fn users(&self) -> usize {
+        Arc::strong_count(&self.0) - 1
+    }
+}
+
+pub(crate) struct Job {
+    pub(crate) job: FlushJob,
+    /// The position of its checkpoint, if it has one.
+    pub(crate) head: Option<SnapshotHead>,
+    pub(crate) in_use: FileUse,
+}
+
+/// What flushing needs to know about the node.
+#[derive(Clone, Copy)]
+pub(crate) struct FlushFacts<'a> {
+    pub(crate) now: Instant,
+    /// Takes a lock, so it is asked only when compaction is due.
+    pub(crate) is_stopping: &'a dyn Fn() -> bool,
+}
+
+/// Work on the current store. Installing a snapshot resets it.
+#[derive(Default)]
+struct Backlog {
+    is_suspended: bool,
+    is_writing: bool,
+    is_checkpointing: bool,
+    unwritten_bytes: u64,
+    unpersisted_bytes: u64,
+    removed_bytes: u64,
+    unpersisted_since: Option<Instant>,
+}
+
+pub(crate) struct FlushState {
+    jobs: FileUse,
+    mark_writes: FileUse,
+    backlog: Backlog,
+    /// The last checkpoint.
+    head: Option<SnapshotHead>,
+    /// The index of an installed snapshot, which the log may not reach, until the replica's next checkpoint.
+    installed_at: Option<LogIndex>,
+    /// An entry that somebody wants persisted.
+    barrier: Option<LogIndex>,
+    has_wal_pressure: bool,
+    last_sync: Instant,
+    /// The size of the last checkpoint's state image.
+    image_bytes: u64,
+    idle: IdleWatch,
+    last_idle_poll: Instant,
+    unflushed: Charge,
+    is_over_budget: bool,
+}
+
+impl FlushState {
+    pub(super) fn new(head: Option<SnapshotHead>, is_installed: bool, unflushed: Charge, now: Instant) -> Self {
+        Self {
+            jobs: FileUse::default(),
+            mark_writes: FileUse::default(),
+            backlog: Backlog::default(),
+            installed_at: is_installed.then(|| head.as_ref().map(|head| head.at.index).unwrap_or_default()),
+            head,
+            barrier: None,
+            has_wal_pressure: false,
+            last_sync: now,
+            image_bytes: 0,
+            idle: IdleWatch::default(),
+            last_idle_poll: now,
+            unflushed,
+            is_over_budget: false,
+        }
+    }
+
+    pub(crate) fn head(&self) -> Option<&SnapshotHead> {
+        self.head.as_ref()
+    }
+
+    pub(crate) fn persisted(&self) -> LogIndex {
+        self.head().map(|head| head.at.index).unwrap_or_default()
+    }
+
+    pub(crate) fn installed_at(&self) -> Option<LogIndex> {
+        self.installed_at
+    }
+
+    pub(crate) fn use_files(&self) -> FileUse {
+        self.jobs.clone()
+    }
+
+    pub(crate) fn are_files_in_use(&self) -> bool {
+        self.jobs.users() + self.mark_writes.users() > 0
+    }
+
+    pub(crate) fn is_suspended(&self) -> bool {
+        self.backlog.is_suspended
+    }
+
+    pub(super) fn is_over_budget(&self) -> bool {
+        self.is_over_budget
+    }
+
+    /// Whether `index` is persisted. If not, the next poll starts a checkpoint.
+    pub(super) fn require_persisted(&mut self, index: LogIndex) -> bool {
+        let is_persisted = self.persisted() >= index;
+        if !is_persisted {
+            self.barrier = self.barrier.max(Some(index));
+        }
+        is_persisted
+    }
+
+    pub(super) fn pushed(&mut self, bytes: usize) {
+        self.backlog.unwritten_bytes += bytes as u64;
+        self.backlog.unpersisted_bytes += bytes as u64;
+        self.idle.applied(bytes as u64);
+    }
+
+    pub(super) fn removed(&mut self, bytes: u64) {
+        self.backlog.removed_bytes += bytes;
+    }
+
+    /// No job starts until a snapshot is [`installed`](Self::installed).
+    pub(super) fn suspend(&mut self) {
+        self.backlog.is_suspended = true;
+    }
+
+    pub(super) fn installed(&mut self, head: SnapshotHead) {
+        self.installed_at = Some(head.at.index);
+        self.head = Some(head);
+        self.backlog = Backlog::default();
+    }
+}
+
+impl Machine {
+    /// Charges the node's memory budget for what is in flight or unwritten.
+    pub(super) fn charge_unflushed(&mut self, fx: &mut Effects) {
+        let in_flight = self.leader.as_ref().map_or(0, |leader| leader.admission.in_flight_bytes());
+        // A stopped replica never flushes, and must not keep the others under backpressure.
+        let bytes = if self.lifecycle.has_ended() { 0 } else { in_flight + self.store.dirty_bytes() as usize };
+        self.flush.unflushed.set(bytes);
+        let is_over = bytes > UNFLUSHED_EXEMPT_BYTES && self.flush.unflushed.budget().is_full(Pool::Unflushed);
+        if std::mem::replace(&mut self.flush.is_over_budget, is_over) && !is_over {
+            fx.push(Effect::WakeWaiters);
+        }
+    }
+
+    /// Starts a job if one is due. One that cannot start is considered again when a job ends, and on each tick.
+    pub(crate) fn poll_flush(&mut self, facts: FlushFacts<'_>, fx: &mut Effects) {
+        self.charge_unflushed(fx);
+        let FlushState { backlog, mark_writes, .. } = &mut self.flush;
+        if backlog.unpersisted_bytes > 0 {
+            backlog.unpersisted_since.get_or_insert(facts.now);
+        }
+        if let Log::Raft(log) = &self.log
+            && log.marks.is_due()
+            && !backlog.is_suspended
+            && mark_writes.users() == 0
+        {
+            fx.push(Effect::WriteMark);
+        }
+        if self.can_start_job() {
+            self.start_job(self.wanted_job(facts), facts.now, fx);
+        }
+    }
+
+    /// As [`poll_flush`](Self::poll_flush), with the work that only a tick starts.
+    pub(crate) fn tick_flush(&mut self, facts: FlushFacts<'_>, free_bytes: Option<u64>, fx: &mut Effects) {
+        if free_bytes.is_none_or(|free| free >= COMPACTION_FREE_BYTES) {
+            self.survey_if_idle(facts.now);
+        }
+        self.poll_flush(facts, fx);
+        // No WAL holds what an R1 stream acknowledged with `noWait`, so it goes to the kernel however little it is.
+        if matches!(self.log, Log::Local(_)) && self.can_start_job() && self.flush.backlog.unwritten_bytes > 0 {
+            self.start_job(FlushWant::Write, facts.now, fx);
+        }
+    }
+
+    /// Lets the store of an idle stream look for disk space to free.
+    fn survey_if_idle(&mut self, now: Instant) {
+        let Self { flush, state, store, health, .. } = self;
+        // The log may end before an installed snapshot, and a checkpoint would remove the marker that excuses it.
+        let is_ahead_of_log = flush.installed_at >= Some(state.applied().index);
+        let can_checkpoint = !flush.backlog.is_checkpointing
+            && !flush.backlog.is_suspended
+            && !is_ahead_of_log
+            && *health.phase.phase() == Phase::Recovered;
+        if can_checkpoint && now - flush.last_idle_poll >= Duration::from_nanos(IDLE_POLL_NS) {
+            flush.last_idle_poll = now;
+            if flush.idle.poll() {
+                store.survey_idle(&*state);
+            }
+        }
+    }
+
+    fn can_start_job(&self) -> bool {
+        let FlushState { backlog, jobs, .. } = &self.flush;
+        !backlog.is_writing && !backlog.is_suspended && !self.lifecycle.has_ended() && jobs.users() < JOBS_MAX
+    }
+
+    fn wanted_job(&self, FlushFacts { now, is_stopping }: FlushFacts<'_>) -> FlushWant {
+        let (flush, backlog) = (&self.flush, &self.flush.backlog);
+        let (mode, progress, applied) = (self.acting_mode(), self.store_progress(), self.applied());
+        let waiting = |need| self.gate.last_waiting(need).filter(|index| !progress.meets(*index, need));
+        let age = backlog.unpersisted_since.map_or(Duration::ZERO, |since| now - since);
+        let facts = flush_policy::FlushFacts {
+            unwritten_bytes: backlog.unwritten_bytes,
+            since_checkpoint_bytes: backlog.unpersisted_bytes,
+            removed_bytes: backlog.removed_bytes,
+            // With `noWait`, checkpoints bound what a power cut loses.
+            image_bytes: if mode.sync == SyncMode::NoWait { 0 } else { flush.image_bytes },
+            applied,
+            stored: progress.stored,
+            persisted: flush.persisted(),
+            barrier: flush.barrier.filter(|barrier| *barrier > flush.persisted()).map(|barrier| barrier.min(applied)),
+            wait_stored: waiting(Need::Stored),
+            wait_stored_synced: waiting(Need::StoreSynced),
+            flush_sync: self.log.has_peers()
+                && mode.flush == FlushMode::Sync
+                && self.state.settings().storage == StorageKind::File,
+            log_pressure: flush.has_wal_pressure,
+            oldest_unpersisted_ns: u64::try_from(age.as_nanos()).unwrap_or(u64::MAX),
+            sparse: self.store.is_sparse() && !is_stopping(),
+            busy: false,
+        };
+        let mut want = flush_policy::decide(&facts);
+        if want == FlushWant::Checkpoint && backlog.is_checkpointing {
+            // One checkpoint runs at a time. Writes and syncs continue meanwhile.
+            want = flush_policy::decide(&flush_policy::FlushFacts {
+                since_checkpoint_bytes: 0,
+                removed_bytes: 0,
+                sparse: false,
+                barrier: None,
+                log_pressure: false,
+                oldest_unpersisted_ns: 0,
+                ..facts
+            });
+        }
+        let is_interval_over = || {
+            mode.sync == SyncMode::Interval
+                && progress.synced < applied
+                && now - flush.last_sync >= Duration::from_millis(mode.interval_ms.into())
+        };
+        match (want, &self.log) {
+            // Without a WAL, it is the store that is synced on the interval.
+            (FlushWant::Nothing, Log::Local(_)) if is_interval_over() => FlushWant::Sync,
+            (FlushWant::Nothing, _) if flush.is_over_budget && backlog.unwritten_bytes > 0 => FlushWant::Write,
+            _ => want,
+        }
+    }
+
+    fn start_job(&mut self, want: FlushWant, now: Instant, fx: &mut Effects) {
+        let (kind, head) = match want {
+            FlushWant::Nothing => return,
+            FlushWant::Write => (blocks::FlushWant::Write, None),
+            FlushWant::Sync => (blocks::FlushWant::Sync, None),
+            FlushWant::Checkpoint => (blocks::FlushWant::Checkpoint, Some(self.head())),
+        };
+        let Self { flush, state, store, spec, .. } = self;
+        let image = head.as_ref().map(|head| CheckpointImage {
+            group: spec.group,
+            applied: head.at,
+            membership: serde_json::to_vec(&head.members).expect("a membership is plain data").into(),
+            snapshot: Bytes::new(),
+            image: state.image().into(),
+            digest: state.digest(),
+        });
+        if let Some(image) = &image {
+            flush.image_bytes = image.image.len() as u64;
+        }
+        let live: &dyn Live = state;
+        let Some(job) = store.take_job(kind, image.map(|image| (image, live))) else { return };
+        let is_urgent = std::mem::take(&mut flush.has_wal_pressure) || flush.barrier.is_some();
+        if head.is_some() {
+            flush.backlog = Backlog { is_checkpointing: true, ..Backlog::default() };
+        }
+        flush.backlog.is_writing = true;
+        flush.backlog.unwritten_bytes = 0;
+        if want >= FlushWant::Sync {
+            flush.last_sync = now;
+        }
+        let job = if is_urgent { job.at_once() } else { job };
+        fx.push(Effect::Flush(Box::new(Job { job, head, in_use: flush.use_files() })));
+    }
+
+    /// One stage of a job has ended. Returns the files that it made obsolete.
+    pub(crate) fn flush_done(
+        &mut self,
+        done: FlushDone,
+        head: Option<&SnapshotHead>,
+        fx: &mut Effects,
+    ) -> Option<Replaced> {
+        match &done.stage {
+            FlushStage::Failed(error) => {
+                self.fail(Failure { why: format!("flush failed: {error}"), is_transient: error.passes() }, fx);
+                return None;
+            }
+            FlushStage::Stored { .. } => self.flush.backlog.is_writing = false,
+            FlushStage::Persisted { .. } => {
+                self.flush.backlog.is_checkpointing = false;
+                if let Some(head) = head {
+                    assert!(head.at.index >= self.flush.persisted(), "persisted never moves back");
+                    self.flush.head = Some(head.clone());
+                    self.flush.barrier.take_if(|barrier| *barrier <= head.at.index);
+                    if let Log::Raft(log) = &mut self.log {
+                        log.marks.persisted(head.at.index);
+                    }
+                }
+            }
+        }
+        self.store.complete(done);
+        self.open_gate(fx);
+        fx.push(Effect::WakeWaiters);
+        fx.push(Effect::WakeLog);
+        self.store.take_replaced()
+    }
+
+    pub(crate) fn install_marker_cleared(&mut self) {
+        self.flush.installed_at = None;
+    }
+
+    pub(crate) fn take_mark(&mut self, wal_synced: LogIndex) -> Option<(SnapshotMark, FileUse)> {
+        let Log::Raft(log) = &mut self.log else { return None };
+        Some((log.marks.take(wal_synced, self.flush.persisted())?, self.flush.mark_writes.clone()))
+    }
+
+    /// The WAL wants to recycle segments that hold this stream's entries.
+    pub(crate) fn note_wal_pressure(&mut self) {
+        self.flush.has_wal_pressure = true;
+    }
+
+    /// Requests a checkpoint of everything applied. True once there is one, or there never will be.
+    pub(crate) fn persist_applied(&mut self) -> bool {
+        self.lifecycle.has_ended() || self.flush.require_persisted(self.state.applied().index)
+    }
+
+    /// Whether the other voters may be removed: nothing is corrupt, and what was applied at the first call is persisted.
+    /// That finds a failing disk while other copies exist. Requests the checkpoint.
+    pub(crate) fn may_be_sole_voter(&mut self) -> bool {
+        let (Some(leader), None) = (&mut self.leader, self.health.integrity.corruption()) else { return false };
+        leader.sole_voter_barrier.get_or_insert(self.state.applied().index);
+        leader.sole_voter_barrier.take_if(|barrier| self.flush.require_persisted(*barrier)).is_some()
+    }
+}

@@ -1,0 +1,130 @@
+//! The recovery phase, corruption, and the record of lost messages.
+
+use headwater_core::ids::{StreamSeq, Timestamp};
+use headwater_core::loss::{Loss, LossKind, Losses};
+use headwater_core::recovery::PhaseLatch;
+use headwater_core::replica::lifecycle::{Failure, Integrity};
+use headwater_core::stream::{Live as _, Lost, StreamState};
+use headwater_storage::FileError;
+use headwater_storage::blocks::passes;
+
+use super::{Log, Machine};
+
+/// Classifies a read error. Running out of file descriptors, for example, is transient.
+pub(crate) fn failure_of(error: &FileError) -> Failure {
+    match error {
+        FileError::Io { source, .. } => Failure { why: format!("{error}: {source}"), is_transient: passes(source) },
+        FileError::Damaged { .. } | FileError::Newer { .. } => Failure::permanent(error.to_string()),
+    }
+}
+
+pub(crate) struct Health {
+    pub(crate) phase: PhaseLatch,
+    pub(crate) integrity: Integrity,
+    /// Kept until the stream has moved past them or an administrator accepts them.
+    pub(crate) losses: Losses,
+    pub(super) has_unsaved_losses: bool,
+}
+
+impl Health {
+    pub(crate) fn new(phase: PhaseLatch, losses: Losses) -> Self {
+        Self { phase, integrity: Integrity::Intact, losses, has_unsaved_losses: false }
+    }
+
+    /// Why messages of an R1 stream are unreadable, unless that is past or accepted.
+    pub(crate) fn corruption_loss(&self, state: &StreamState) -> Option<&str> {
+        self.losses.since(state.first_seq()).find(|loss| loss.kind == LossKind::Damaged).map(|loss| &*loss.why)
+    }
+
+    /// Acknowledged messages may have followed the last one.
+    pub(crate) fn record_unsynced(&mut self, state: &StreamState, why: &str, now: Timestamp) {
+        let next = state.last_seq().next();
+        self.record(state, LossKind::Unsynced, (next, next), 0, why, now);
+    }
+
+    fn record(
+        &mut self,
+        state: &StreamState,
+        kind: LossKind,
+        (first, last): (StreamSeq, StreamSeq),
+        messages: u64,
+        why: &str,
+        now: Timestamp,
+    ) {
+        let loss = Loss { kind, first, last, messages, since: now, why: why.to_owned(), accepted: false };
+        self.losses.forget_before(state.first_seq());
+        self.has_unsaved_losses |= self.losses.add(loss);
+    }
+}
+
+impl Machine {
+    /// Takes the store's last read error and records it. An unreadable message must not pass for an absent one.
+    pub(crate) fn take_read_error(&mut self, now: Timestamp) -> Option<Failure> {
+        let error = self.store.take_damage()?;
+        let failure = failure_of(&error);
+        if !failure.is_transient {
+            self.report_corruption(&error, now);
+        }
+        Some(failure)
+    }
+
+    /// An R1 stream continues without the corrupt messages. Other replicas continue until their group can spare them.
+    pub(crate) fn report_corruption(&mut self, error: &FileError, now: Timestamp) {
+        let Self { state, store, health, log, spec, .. } = self;
+        let why = failure_of(error).why;
+        if health.integrity == Integrity::Intact {
+            tracing::error!(stream = spec.name, why, "stored data cannot be read");
+        }
+        match log {
+            Log::Raft(_) => health.phase.repairing(),
+            Log::Local(_) => {
+                if let Some((first, last)) = store.messages_at(error)
+                    && let live @ 1.. = state.live_count(first..=last)
+                {
+                    health.record(state, LossKind::Damaged, (first, last), live, &why, now);
+                }
+            }
+        }
+        health.integrity.report(why);
+    }
+
+    /// Known corruption, except in an R1 stream whose losses are all past or accepted.
+    pub(crate) fn corruption(&self) -> Option<&str> {
+        let matters = self.log.has_peers() || self.health.losses.since(self.state.first_seq()).next().is_some();
+        self.health.integrity.corruption().filter(|_| matters)
+    }
+
+    /// Records what loading the files found: messages `lost` to corruption, and whether the end may be missing.
+    pub(crate) fn record_load(&mut self, lost: Option<Lost>, may_be_short: bool, now: Timestamp) {
+        let why = self.take_read_error(now).map(|failure| failure.why).unwrap_or_default();
+        let Self { state, health, log, .. } = self;
+        let is_live = |loss: &Loss| loss.kind == LossKind::Damaged && state.live_count(loss.first..=loss.last) > 0;
+        match (lost, log) {
+            (Some(lost), _) => {
+                health.record(state, LossKind::Damaged, (lost.first, lost.last), lost.messages, &why, now)
+            }
+            // No live message is in the corrupt range.
+            (None, Log::Local(_)) if !health.losses.iter().any(is_live) => health.integrity = Integrity::Intact,
+            (None, _) => {}
+        }
+        if may_be_short {
+            health.record_unsynced(state, "the only copy had stopped before it had it on disk", now);
+        }
+    }
+
+    /// Returns how many losses were accepted.
+    pub(crate) fn accept_losses(&mut self) -> usize {
+        let count = self.health.losses.since(self.state.first_seq()).count();
+        self.health.losses.accept();
+        self.health.has_unsaved_losses = true;
+        count
+    }
+
+    pub(crate) fn take_unsaved_losses(&mut self) -> Option<Losses> {
+        std::mem::take(&mut self.health.has_unsaved_losses).then(|| self.health.losses.clone())
+    }
+
+    pub(crate) fn losses_not_saved(&mut self) {
+        self.health.has_unsaved_losses = true;
+    }
+}

@@ -1,0 +1,128 @@
+//! The state that exists only while a replica leads: its sequencer, and who waits for each frame in flight.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+use headwater_core::consumer::{ConsumerId, Token};
+use headwater_core::ids::{LogIndex, Ordinal, Term};
+use headwater_core::stream::{Admission, Applied, Rejection, StreamState};
+use tokio::sync::oneshot;
+
+use super::pumps::Pumps;
+use super::{Capacity, Effect, Effects};
+use crate::PublishOutcome;
+use crate::acks::{PendingAck, Recipient};
+use crate::fast_batches::FastBatches;
+
+/// Why a command's proposer cannot count on its effect.
+#[derive(Debug, thiserror::Error)]
+pub enum CommandError {
+    #[error("this replica does not lead")]
+    NotLeader,
+    #[error("refused: {0:?}")]
+    Rejected(Rejection),
+    #[error("the outcome is unknown")]
+    Unknown,
+}
+
+pub(crate) type CommandResult = Result<Box<Applied>, CommandError>;
+pub(crate) type CommandWaiter = oneshot::Sender<CommandResult>;
+
+/// Everyone who waits for one frame to be applied.
+#[derive(Default)]
+pub(super) struct Waiters {
+    pub(super) acks: Vec<PendingAck>,
+    pub(super) command: Option<CommandWaiter>,
+    pub(super) tokens: Vec<(ConsumerId, Token)>,
+}
+
+impl Waiters {
+    /// Gives up on the frame, and returns the consumer proposals that were in it.
+    pub(super) fn abandon(mut self, outcome: &PublishOutcome, fx: &mut Effects) -> Vec<(ConsumerId, Token)> {
+        for ack in &mut self.acks {
+            ack.outcome = outcome.clone();
+        }
+        let command = self.command.map(|waiter| (waiter, Err(CommandError::Unknown)));
+        Answers { acks: self.acks, command, ack_replies: Vec::new() }.send(fx);
+        self.tokens
+    }
+}
+
+/// What is sent once an applied entry is durable enough.
+#[derive(Default)]
+pub(super) struct Answers {
+    pub(super) acks: Vec<PendingAck>,
+    pub(super) command: Option<(CommandWaiter, CommandResult)>,
+    /// Inboxes of clients that want a reply to their consumer ack.
+    pub(super) ack_replies: Vec<Bytes>,
+}
+
+impl Answers {
+    pub(super) fn send(self, fx: &mut Effects) {
+        if !self.acks.is_empty() {
+            fx.push(Effect::Acks(self.acks));
+        }
+        for to in self.ack_replies {
+            fx.push(Effect::Status { to, headers: String::new() });
+        }
+        if let Some((waiter, result)) = self.command {
+            fx.push(Effect::CommandDone(waiter, result));
+        }
+    }
+
+    pub(super) fn abandon(self, outcome: &PublishOutcome, fx: &mut Effects) {
+        let command = self.command.map(|(waiter, _)| waiter);
+        Waiters { acks: self.acks, command, tokens: Vec::new() }.abandon(outcome, fx);
+    }
+}
+
+pub(crate) struct Leader {
+    pub(crate) term: Term,
+    pub(crate) admission: Admission,
+    pub(crate) pumps: Pumps,
+    pub(crate) fast_batches: FastBatches,
+    /// Sorted by ordinal.
+    pub(super) in_flight: VecDeque<(Ordinal, Waiters)>,
+    /// Frames that Raft has not decided. The sequencer restarts only when there are none, because an earlier frame may
+    /// be in the log although a later one was rejected.
+    pub(super) undecided: usize,
+    pub(super) capacity: Capacity,
+    /// What must be persisted before the other voters are removed.
+    pub(super) sole_voter_barrier: Option<LogIndex>,
+}
+
+impl Leader {
+    pub(super) fn new(state: &StreamState, term: Term, pumps: Pumps, capacity: Capacity) -> Self {
+        Self {
+            term,
+            admission: Admission::new(state, term),
+            pumps,
+            fast_batches: FastBatches::default(),
+            in_flight: VecDeque::new(),
+            undecided: 0,
+            capacity,
+            sole_voter_barrier: None,
+        }
+    }
+
+    pub(super) fn waiters(&mut self, ordinal: Ordinal) -> &mut Waiters {
+        // It is nearly always the newest frame.
+        let at = match self.in_flight.iter().rposition(|(other, _)| *other <= ordinal) {
+            Some(at) if self.in_flight[at].0 == ordinal => at,
+            before => {
+                let at = before.map_or(0, |before| before + 1);
+                self.in_flight.insert(at, (ordinal, Waiters::default()));
+                at
+            }
+        };
+        &mut self.in_flight[at].1
+    }
+
+    /// Makes the republished copies of newly admitted messages wait like their acks.
+    pub(super) fn queue_republished(&mut self) {
+        while let Some((ordinal, copy)) = self.admission.next_republished() {
+            let outcome = PublishOutcome::Stored { seq: copy.seq.get() };
+            self.waiters(ordinal).acks.push(PendingAck { to: Recipient::Republish(Box::new(copy)), outcome });
+        }
+    }
+}

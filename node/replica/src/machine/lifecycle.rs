@@ -1,0 +1,159 @@
+//! Starting and ending leadership, stopping, and restarting the Raft member.
+
+use headwater_core::consumer::EndReason;
+use headwater_core::ids::{LogIndex, Term, Timestamp};
+use headwater_core::recovery::{Phase, PhaseLatch, RecoveryPlan};
+use headwater_core::replica::lifecycle::{Candidacy, Failure};
+use headwater_protocol::api::error;
+use headwater_protocol::json;
+
+use super::pumps::Pumps;
+use super::{Capacity, Effect, Effects, Leader, Log, Machine};
+use crate::PublishOutcome;
+
+impl Machine {
+    /// Follows the log's verdict: `leads_in` is the term in which this member leads. True if
+    /// [`start_leading`](Self::start_leading) is due.
+    pub(crate) fn observe_role(&mut self, leads_in: Option<Term>, fx: &mut Effects) -> bool {
+        if self.leader.as_ref().is_some_and(|leader| Some(leader.term) != leads_in) {
+            self.stop_leading(EndReason::LeadershipChange, fx);
+        }
+        let is_ready = |term| match self.log {
+            // The sequencer needs everything committed before its term. The term's first entry comes after all of that.
+            Log::Raft(_) => self.state.applied().term == term,
+            Log::Local(_) => true,
+        };
+        self.leader.is_none() && self.lifecycle.may_lead() && leads_in.is_some_and(is_ready)
+    }
+
+    pub(crate) fn start_leading(&mut self, term: Term, capacity: Capacity, now: Timestamp, fx: &mut Effects) {
+        let pumps = Pumps::start(&self.state, self.log.has_peers(), now, fx);
+        self.leader = Some(Leader::new(&self.state, term, pumps, capacity));
+        fx.push(Effect::WakeLog);
+        fx.push(Effect::WakeConsumers);
+    }
+
+    /// Abandons the frames in flight and ends waiting pulls.
+    pub(crate) fn stop_leading(&mut self, why: EndReason, fx: &mut Effects) {
+        let Some(leader) = self.leader.take() else { return };
+        let outcome = self.abandoned_outcome();
+        for (_, waiters) in leader.in_flight {
+            waiters.abandon(&outcome, fx);
+        }
+        leader.pumps.end(why, fx);
+        fx.push(Effect::WakeWaiters);
+    }
+
+    /// After a change of leader publishers get no answer, because the next leader usually commits their messages.
+    fn abandoned_outcome(&self) -> PublishOutcome {
+        match self.health.phase.phase() {
+            Phase::Failed { .. } => PublishOutcome::Refused(json::to_string(&error::outcome_unknown()).into()),
+            _ => PublishOutcome::Unknown,
+        }
+    }
+
+    /// Takes no more messages or commands, whoever leads.
+    pub(crate) fn drain(&mut self, why: EndReason, fx: &mut Effects) {
+        self.lifecycle.drain();
+        self.stop_leading(why, fx);
+    }
+
+    /// The files now belong to another member, or to none. True if the caller must persist them and then call
+    /// [`stop_to_reopen`](Self::stop_to_reopen): an R1 stream may have acknowledged messages from memory.
+    pub(crate) fn retire(&mut self, why: &str, fx: &mut Effects) -> bool {
+        match self.log {
+            Log::Raft(_) => {
+                self.stop_to_reopen(why, fx);
+                false
+            }
+            Log::Local(_) => self.lifecycle.retire(),
+        }
+    }
+
+    /// Stops the replica and leaves its files as they are (I-6). Its Raft member then neither leads nor votes.
+    pub(crate) fn fail(&mut self, failure: Failure, fx: &mut Effects) {
+        let why = failure.why.clone();
+        if self.lifecycle.stop(failure) {
+            tracing::error!(stream = self.spec.name, group = %self.spec.group, why, "replica stopped");
+            self.health.phase.failed(why);
+            self.abandon_everything(fx);
+        }
+    }
+
+    /// Stops a healthy replica.
+    pub(crate) fn stop_to_reopen(&mut self, why: &str, fx: &mut Effects) {
+        if self.lifecycle.stop(Failure::transient(why)) {
+            tracing::info!(stream = self.spec.name, group = %self.spec.group, why, "closing the replica to reopen it");
+            self.abandon_everything(fx);
+        }
+    }
+
+    fn abandon_everything(&mut self, fx: &mut Effects) {
+        self.stop_leading(EndReason::LeadershipChange, fx);
+        let outcome = self.abandoned_outcome();
+        for answers in self.gate.drain() {
+            answers.abandon(&outcome, fx);
+        }
+        wake_all(fx);
+    }
+
+    /// The stream is no longer served here.
+    pub(crate) fn close(&mut self, fx: &mut Effects) {
+        self.stop_leading(EndReason::ConsumerDeleted, fx);
+        self.lifecycle.close();
+        wake_all(fx);
+    }
+
+    /// The log has started: recovery moves on to replay.
+    pub(crate) fn log_started(&mut self) {
+        self.health.phase.loaded();
+    }
+
+    pub(crate) fn show_quarantined(&mut self, why: &str) {
+        self.health.phase.quarantined(why);
+    }
+
+    /// Leaves quarantine with the log as it is, because a majority may have lost entries up to `lossy_term`.
+    pub(crate) fn resume_after_loss(&mut self, lossy_term: Term, eligible: bool, log_end: LogIndex) {
+        let Log::Raft(log) = &mut self.log else { return };
+        log.lossy_term = Some(lossy_term);
+        log.candidacy.set_eligible(eligible);
+        self.health.phase = PhaseLatch::new(&RecoveryPlan::Replay { from: self.flush.persisted() }, log_end);
+    }
+
+    pub(crate) fn enable_elections(&mut self) {
+        if let Log::Raft(log) = &mut self.log {
+            log.candidacy.set_eligible(true);
+        }
+    }
+
+    /// Asks the Raft task to restart on the same log.
+    pub(crate) fn request_restart(&mut self, eligible: bool, fx: &mut Effects) {
+        if let Log::Raft(log) = &mut self.log {
+            log.candidacy = Candidacy::Restarting { eligible };
+            fx.push(Effect::WakeLog);
+        }
+    }
+
+    /// Whether the Raft task ended on request.
+    pub(crate) fn take_restart(&mut self) -> bool {
+        let Log::Raft(log) = &mut self.log else { return false };
+        log.candidacy.take_restart()
+    }
+
+    /// Makes the next Raft task continue after what is applied.
+    pub(crate) fn prepare_restart(&mut self) {
+        let head = self.head();
+        if let Log::Raft(log) = &mut self.log
+            && head.at.index.get() > 0
+        {
+            log.start = Some(head);
+        }
+    }
+}
+
+fn wake_all(fx: &mut Effects) {
+    fx.push(Effect::WakeWaiters);
+    fx.push(Effect::WakeLog);
+    fx.push(Effect::WakeConsumers);
+}

@@ -1,0 +1,76 @@
+//! From the leader's sequencer to the log.
+
+use bytes::Bytes;
+use headwater_core::consumer::ConsumerId;
+use headwater_core::ids::{LogPosition, Ordinal, Term, Timestamp};
+use headwater_core::stream::Command;
+use headwater_raft::Proposed;
+use tokio::sync::oneshot;
+
+use super::leader::CommandResult;
+use super::{CommandError, Effect, Effects, Machine};
+use crate::PublishOutcome;
+
+impl Machine {
+    /// Queues a command. The pump of the consumer that it `resets` waits for the outcome, however long that takes.
+    pub(crate) fn propose(
+        &mut self,
+        command: Command,
+        resets: Option<ConsumerId>,
+        now: Timestamp,
+        fx: &mut Effects,
+    ) -> Result<oneshot::Receiver<CommandResult>, CommandError> {
+        let leader = self.leader.as_mut().ok_or(CommandError::NotLeader)?;
+        let proposed = leader.admission.propose(&self.state, command, now).map_err(CommandError::Rejected)?;
+        let token = resets.and_then(|id| Some((id, leader.pumps.set.get_mut(id)?.await_reset(now))));
+        let (waiter, result) = oneshot::channel();
+        let waiters = leader.waiters(proposed.ordinal);
+        waiters.command = Some(waiter);
+        waiters.tokens.extend(token);
+        fx.push(Effect::WakeLog);
+        Ok(result)
+    }
+
+    /// The next frame of an R1 stream, and the position to apply it at.
+    pub(crate) fn seal_local(&mut self) -> Option<(LogPosition, Bytes)> {
+        let leader = self.leader.as_mut()?;
+        let (_, frame) = leader.admission.seal()?;
+        Some((LogPosition { term: leader.term, index: self.state.applied().index.next() }, frame))
+    }
+
+    /// The next frame for Raft. [`proposal_decided`](Self::proposal_decided) must follow.
+    pub(crate) fn seal_for_raft(&mut self, fx: &mut Effects) -> Option<(Term, Ordinal, Bytes)> {
+        let leader = self.leader.as_mut()?;
+        let (ordinal, frame) = leader.admission.seal()?;
+        leader.undecided += 1;
+        let term = leader.term;
+        self.charge_unflushed(fx);
+        Some((term, ordinal, frame))
+    }
+
+    /// Handles Raft's verdict. The waiters of an applied frame were answered when it was applied.
+    pub(crate) fn proposal_decided(&mut self, term: Term, ordinal: Ordinal, verdict: &Proposed, fx: &mut Effects) {
+        let Some(leader) = self.leader.as_mut().filter(|leader| leader.term == term) else { return };
+        leader.undecided -= 1;
+        if !matches!(verdict, Proposed::Applied) && !leader.admission.is_halted() {
+            leader.admission.refused(ordinal);
+            // Every later frame is void, if it reaches the log at all.
+            let outcome = if matches!(verdict, Proposed::Refused) {
+                PublishOutcome::not_ready()
+            } else {
+                PublishOutcome::Unknown
+            };
+            let earlier = leader.in_flight.partition_point(|(other, _)| *other < ordinal);
+            for (_, waiters) in leader.in_flight.drain(earlier..) {
+                leader.pumps.refuse(waiters.abandon(&outcome, fx));
+            }
+        }
+        if leader.admission.is_halted() && leader.undecided == 0 {
+            leader.admission.reset(&self.state, term);
+            tracing::info!(stream = self.spec.name, %term, "a proposal was rejected: restarting the sequencer");
+            fx.push(Effect::WakeLog);
+            fx.push(Effect::WakeConsumers);
+            fx.push(Effect::WakeWaiters);
+        }
+    }
+}

@@ -1,0 +1,179 @@
+//! Admits publishes at the leader.
+
+use bytes::Bytes;
+use headwater_core::frame::FrameKind;
+use headwater_core::ids::Timestamp;
+use headwater_core::replica::overload::{self, Load};
+use headwater_core::stream::{BatchPart, Publish};
+use headwater_protocol::api::error;
+use headwater_protocol::fast_ingest::FastReply;
+use headwater_protocol::headers::HeaderBlock;
+use headwater_protocol::json;
+use headwater_storage::blocks::StreamStore;
+
+use super::{Answers, Effect, Effects, Leader, Machine};
+use crate::acks::{PendingAck, Recipient};
+use crate::{AckTo, PublishOutcome};
+
+/// Load outside the replica, sampled on each tick.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Capacity {
+    pub(crate) wal_queued_bytes: usize,
+    pub(crate) quorum_lacks_space: bool,
+}
+
+/// What admission needs to know about the node.
+#[derive(Clone, Copy)]
+pub(crate) struct PublishFacts<'a> {
+    pub(crate) is_low_on_space: bool,
+    pub(crate) may_compress: bool,
+    /// Costs a clock read, so it is asked only for answers that bypass the log.
+    pub(crate) has_lease: &'a dyn Fn() -> bool,
+}
+
+impl Leader {
+    pub(super) fn load(&self, store: &StreamStore, is_low_on_space: bool) -> Load {
+        Load {
+            in_flight_bytes: self.admission.in_flight_bytes(),
+            dirty_bytes: store.dirty_bytes(),
+            wal_queued_bytes: self.capacity.wal_queued_bytes,
+            is_out_of_space: is_low_on_space || self.capacity.quorum_lacks_space,
+        }
+    }
+}
+
+/// A fast-ingest batch learns of a rejection at once, even if its publisher is told later.
+fn rejection(to: Recipient, outcome: PublishOutcome) -> PendingAck {
+    if let Recipient::Batch(message) = &to {
+        message.refused();
+    }
+    PendingAck { to, outcome }
+}
+
+impl Machine {
+    /// Admits or rejects one message. False if this replica does not lead.
+    pub(crate) fn publish(
+        &mut self,
+        message: Publish<'_>,
+        to: Option<Recipient>,
+        facts: PublishFacts<'_>,
+        fx: &mut Effects,
+    ) -> bool {
+        let Self { state, store, leader: Some(leader), .. } = self else { return false };
+        // A batch counts its messages even if nobody is answered.
+        let to = to.filter(|to| !state.settings().no_ack || matches!(to, Recipient::Batch(_)));
+        if let Some(why) = leader.load(store, facts.is_low_on_space).rejection() {
+            if let Some(to) = to {
+                fx.push(Effect::Ack(rejection(to, PublishOutcome::rejected(&why))));
+            }
+            return true;
+        }
+        leader.admission.set_compressing(facts.may_compress);
+        let headers = message.headers;
+        let admitted = match leader.admission.admit(state, store, message) {
+            Ok(admitted) => admitted,
+            Err(refused) => {
+                let Some(to) = to else { return true };
+                let ack = rejection(to, PublishOutcome::rejected(&refused.why));
+                match refused.after {
+                    Some(ordinal) => leader.waiters(ordinal).acks.push(ack),
+                    None if (facts.has_lease)() => fx.push(Effect::Ack(ack)),
+                    // Without a lease, the state that the rejection rests on may be out of date.
+                    None => fx.push(Effect::Ack(PendingAck { outcome: PublishOutcome::not_ready(), ..ack })),
+                }
+                return true;
+            }
+        };
+        leader.queue_republished();
+        let seq = admitted.seq.get();
+        let outcome = match admitted.batch {
+            Some(BatchPart::Kept) => {
+                if let Some(to) = to {
+                    fx.push(Effect::Ack(PendingAck { to, outcome: PublishOutcome::Kept }));
+                }
+                return true;
+            }
+            Some(BatchPart::Committed { count }) => {
+                let batch = HeaderBlock(headers).get("Nats-Batch-Id").unwrap_or_default();
+                PublishOutcome::Batch { seq, count, batch: Bytes::copy_from_slice(batch) }
+            }
+            None if admitted.duplicate_of.is_some() => PublishOutcome::Duplicate { seq },
+            None => match leader.admission.last_counter_value() {
+                Some(value) => PublishOutcome::Counted { seq, value: value.into() },
+                None => PublishOutcome::Stored { seq },
+            },
+        };
+        match (to, admitted.ordinal) {
+            (Some(to), Some(ordinal)) => leader.waiters(ordinal).acks.push(PendingAck { to, outcome }),
+            (Some(to), None) if !(facts.has_lease)() => {
+                fx.push(Effect::Ack(rejection(to, PublishOutcome::not_ready())))
+            }
+            (Some(to), None) if self.gate.is_empty() => fx.push(Effect::Ack(PendingAck { to, outcome })),
+            // It duplicates a message that is applied, but may not be durable yet.
+            (Some(to), None) => {
+                self.hold(FrameKind::Messages, Answers { acks: vec![PendingAck { to, outcome }], ..Answers::default() })
+            }
+            (None, _) => {}
+        }
+        fx.push(Effect::WakeLog);
+        true
+    }
+
+    /// As [`publish`](Self::publish), for a message of a fast-ingest batch.
+    pub(crate) fn publish_fast(
+        &mut self,
+        message: Publish<'_>,
+        reply: &[u8],
+        facts: PublishFacts<'_>,
+        fx: &mut Effects,
+    ) -> bool {
+        let Self { state, leader: Some(leader), .. } = self else { return false };
+        let settings = state.settings();
+        let found = match FastReply::parse(reply) {
+            _ if !settings.allow_batched => Err(error::BATCH_PUBLISH_DISABLED),
+            // It cannot belong to an atomic batch as well.
+            Some(reply) if HeaderBlock(message.headers).get("Nats-Batch-Id").is_none() => {
+                leader.fast_batches.message(settings, &reply, message.now)
+            }
+            _ => Err(error::BATCH_PUBLISH_INVALID_PATTERN),
+        };
+        let part = match found {
+            Ok(part) => part,
+            Err(_) if settings.no_ack => return true,
+            Err(error) => {
+                let to = Recipient::Publisher(AckTo::Reply { conn: None, reply: Bytes::copy_from_slice(reply) });
+                let error = if (facts.has_lease)() { error } else { error::CLUSTER_NOT_AVAILABLE };
+                fx.push(Effect::Ack(PendingAck {
+                    to,
+                    outcome: PublishOutcome::Refused(json::to_string(&error).into()),
+                }));
+                return true;
+            }
+        };
+        let (stores, progress) = part.receive(message.now);
+        if !progress.is_empty() {
+            fx.push(Effect::BatchProgress(part.clone(), progress));
+        }
+        !stores || self.publish(message, Some(Recipient::Batch(part)), facts, fx)
+    }
+
+    /// Continues a fast-ingest batch that the previous leader exported.
+    pub(crate) fn import_fast_batch(&mut self, [name, stem, progress]: [&[u8]; 3], now: Timestamp) -> bool {
+        let answers = !self.state.settings().no_ack;
+        self.leader.as_mut().is_some_and(|leader| leader.fast_batches.import(name, stem, progress, answers, now))
+    }
+
+    /// Whether publishers must wait.
+    pub(crate) fn is_full(&self) -> bool {
+        self.leader.as_ref().is_some_and(|Leader { admission, .. }| {
+            self.flush.is_over_budget()
+                || overload::needs_backpressure(!admission.has_room(), admission.is_halted(), self.store.dirty_bytes())
+        })
+    }
+
+    pub(crate) fn set_capacity(&mut self, capacity: Capacity) {
+        if let Some(leader) = &mut self.leader {
+            leader.capacity = capacity;
+        }
+    }
+}

@@ -1,0 +1,81 @@
+//! Periodic work: the recovery phase, timers and cleanup.
+
+use headwater_core::consumer::Listeners;
+use headwater_core::ids::Timestamp;
+use headwater_core::recovery::Progress;
+use headwater_core::replica::lifecycle::Integrity;
+use headwater_core::stream::TimerRound;
+use headwater_raft::GroupState;
+
+use super::{Advisory, Effect, Effects, Log, Machine};
+
+impl Machine {
+    /// Advances the recovery phase. True if it changed.
+    pub(crate) fn observe_recovery(&mut self, group: Option<&GroupState>) -> bool {
+        let applied = self.applied();
+        let Self { health, flush, log, spec, .. } = self;
+        let changed = health.phase.observe(Progress {
+            applied,
+            persisted: flush.persisted(),
+            committed: group.map_or(applied, |group| group.committed.max(applied)),
+            leader_known: match log {
+                Log::Raft(_) => group.is_some_and(|group| group.commit_known),
+                Log::Local(_) => true,
+            },
+            counts: group.is_none_or(|group| group.members.counts(spec.raft_id)),
+        });
+        if changed {
+            tracing::info!(stream = spec.name, phase = health.phase.phase().as_str(), "recovery");
+        }
+        if let Some(barrier) = health.phase.barrier() {
+            flush.require_persisted(barrier);
+        }
+        changed
+    }
+
+    /// Runs expiry, delete markers and schedules, and drops the batches and pulls of clients that are gone.
+    pub(crate) fn tick_leader(
+        &mut self,
+        listeners: &dyn Listeners,
+        is_low_on_space: bool,
+        now: Timestamp,
+        fx: &mut Effects,
+    ) {
+        let Self { state, store, log, leader: Some(leader), .. } = self else { return };
+        let is_full = leader.load(store, is_low_on_space).pauses_timers();
+        if leader.admission.run_timers(state, store, TimerRound { now, is_full, has_peers: log.has_peers() }) {
+            leader.queue_republished();
+            fx.push(Effect::WakeLog);
+        }
+        leader.fast_batches.forget(now);
+        for (batch, why) in leader.admission.given_up_batches(now) {
+            fx.push(Effect::Advise(Advisory::BatchAbandoned { batch, reason: why.as_str() }));
+        }
+        leader.in_flight.shrink_to(16);
+        leader.pumps.set.sweep(listeners, now);
+        self.wake_consumers_with_work(fx);
+    }
+
+    /// Acts on corruption and losses found since the last tick, and frees spare capacity.
+    pub(crate) fn tick_upkeep(&mut self, now: Timestamp, fx: &mut Effects) {
+        self.take_read_error(now);
+        match &mut self.log {
+            Log::Raft(_) => {
+                if self.health.integrity.begin_repair() {
+                    fx.push(Effect::Repair);
+                }
+            }
+            Log::Local(log) => {
+                log.unsettled.shrink_to(16);
+                if self.state.messages() == 0 {
+                    self.health.integrity = Integrity::Intact;
+                }
+            }
+        }
+        if self.health.has_unsaved_losses && !self.lifecycle.has_ended() {
+            fx.push(Effect::SaveLosses);
+        }
+        self.gate.shrink();
+        fx.shrink();
+    }
+}

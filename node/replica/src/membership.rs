@@ -1,0 +1,198 @@
+//! Moves a Raft group towards the members that it should have, one change at a time.
+
+use std::collections::BTreeSet;
+
+use headwater_core::ids::RaftNodeId;
+use headwater_raft::{GroupState, RaftGroup};
+
+/// One membership change.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Change {
+    AddLearner(RaftNodeId),
+    SetVoters(BTreeSet<RaftNodeId>),
+    RemoveLearners(BTreeSet<RaftNodeId>),
+    /// This leader is to go: one of those that stay takes over first.
+    HandOver,
+}
+
+/// A learner is promoted when it is at most this many entries behind.
+const CAUGHT_UP_ENTRIES: u64 = 16;
+
+/// The next change of a group that this member leads, towards exactly `wanted` voters, and `learners` beside them. `None`:
+/// nothing to do, or a change is under way, or somebody has still to catch up.
+pub fn next_change(
+    state: &GroupState,
+    wanted: &BTreeSet<RaftNodeId>,
+    learners: &BTreeSet<RaftNodeId>,
+) -> Option<Change> {
+    let members = &state.members;
+    if wanted.is_empty() {
+        return None;
+    }
+    if members.is_joint() {
+        // An interrupted change: finish it towards what is wanted now. One that is not committed is still under way.
+        return is_committed(state).then(|| Change::SetVoters(wanted.clone()));
+    }
+    let voters = members.voters();
+    if let Some(new) = wanted.union(learners).find(|id| !members.nodes.contains(id)) {
+        return Some(Change::AddLearner(*new));
+    }
+    if voters != *wanted {
+        // Where there are to be fewer, those that stay must have everything: they are all there is then.
+        let are_fewer = wanted.len() < voters.len();
+        let caught_up = |id: &RaftNodeId| {
+            (voters.contains(id) && !are_fewer)
+                || state.leader == Some(*id)
+                // One that was never heard has nothing, however short the log.
+                || state.matched.iter().any(|(m, at)| m == id && at.get() > 0 && at.lag_behind(state.accepted) <= CAUGHT_UP_ENTRIES)
+        };
+        if !wanted.iter().all(caught_up) {
+            return None;
+        }
+        return Some(match state.leader.filter(|own| !wanted.contains(own)) {
+            None => Change::SetVoters(wanted.clone()),
+            // Nobody can take over without a vote.
+            Some(own) if voters.is_disjoint(wanted) => Change::SetVoters(wanted.iter().copied().chain([own]).collect()),
+            Some(_) => Change::HandOver,
+        });
+    }
+    let is_stale = |id: &RaftNodeId| !wanted.contains(id) && !learners.contains(id);
+    let stale: BTreeSet<RaftNodeId> = members.nodes.difference(&voters).copied().filter(is_stale).collect();
+    (!stale.is_empty()).then_some(Change::RemoveLearners(stale))
+}
+
+/// Those of `ids` that are no members, and never again: the membership without them is committed.
+pub fn have_left(state: &GroupState, ids: &BTreeSet<RaftNodeId>) -> BTreeSet<RaftNodeId> {
+    if state.members.is_joint() || !is_committed(state) {
+        return BTreeSet::new();
+    }
+    ids.difference(&state.members.nodes).copied().collect()
+}
+
+/// Whether the membership that this member goes by is the group's for good.
+fn is_committed(state: &GroupState) -> bool {
+    state.members.at.is_none_or(|at| at.index.get() <= state.committed.get())
+}
+
+/// Makes one membership change of a group that is led here.
+pub async fn carry_out(raft: &RaftGroup, change: Change, of: &str) {
+    tracing::info!(group = of, ?change, "membership");
+    let result = match change {
+        Change::AddLearner(id) => raft.add_learner(id).await,
+        Change::SetVoters(voters) => raft.set_voters(voters).await,
+        Change::RemoveLearners(ids) => raft.remove_learners(ids).await,
+        Change::HandOver => Ok(()),
+    };
+    if let Err(error) = result {
+        tracing::warn!(group = of, %error, "membership change not made; tried again");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use headwater_core::ids::{LogIndex, Term};
+    use proptest::prelude::*;
+
+    use super::*;
+    use headwater_raft::{LogPos, Members, Role};
+
+    fn next(state: &GroupState, wanted: &BTreeSet<RaftNodeId>) -> Option<Change> {
+        next_change(state, wanted, &BTreeSet::new())
+    }
+
+    fn state(voters: &[u64], nodes: &[u64], matched: &[(u64, u64)]) -> GroupState {
+        GroupState {
+            role: Role::Leader,
+            leader: Some(1),
+            term: 3,
+            accepted: 1000,
+            committed: 1000,
+            commit_known: true,
+            applied: 1000,
+            members: Members {
+                at: None,
+                configs: vec![voters.iter().copied().collect()],
+                nodes: nodes.iter().copied().collect(),
+            },
+            matched: matched.to_vec(),
+            heard_ms: Vec::new(),
+            quorum_ack_ms: Some(1),
+        }
+    }
+
+    #[test]
+    fn a_new_incarnation_learns_before_it_votes_and_the_old_one_leaves_with_that() {
+        let wanted = BTreeSet::from([1, 2, 9]);
+        assert_eq!(next(&state(&[1, 2, 3], &[1, 2, 3], &[]), &wanted), Some(Change::AddLearner(9)));
+        assert_eq!(next(&state(&[1, 2, 3], &[1, 2, 3, 9], &[(9, 10)]), &wanted), None, "it is behind");
+        let mut begins = state(&[1, 2, 3], &[1, 2, 3, 9], &[(9, 0)]);
+        begins.accepted = 5;
+        assert_eq!(next(&begins, &wanted), None, "it was not heard yet");
+        let promoted = next(&state(&[1, 2, 3], &[1, 2, 3, 9], &[(9, 990)]), &wanted);
+        assert_eq!(promoted, Some(Change::SetVoters(wanted.clone())));
+        let cleanup = next(&state(&[1, 2, 9], &[1, 2, 3, 9], &[]), &wanted);
+        assert_eq!(cleanup, Some(Change::RemoveLearners([3].into())));
+        assert_eq!(next(&state(&[1, 2, 9], &[1, 2, 9], &[]), &wanted), None);
+    }
+
+    #[test]
+    fn members_go_once_those_that_stay_have_everything() {
+        let wanted = BTreeSet::from([1, 2]);
+        assert_eq!(next(&state(&[1, 2, 3], &[1, 2, 3], &[(2, 10), (3, 1000)]), &wanted), None, "2 is behind");
+        let fewer = next(&state(&[1, 2, 3], &[1, 2, 3], &[(2, 990), (3, 10)]), &wanted);
+        assert_eq!(fewer, Some(Change::SetVoters(wanted)));
+        let alone = next(&state(&[1, 2, 3], &[1, 2, 3], &[]), &[1].into());
+        assert_eq!(alone, Some(Change::SetVoters([1].into())), "the leader has everything");
+    }
+
+    #[test]
+    fn a_leader_that_is_to_go_hands_over_to_one_that_stays() {
+        let stays = next(&state(&[1, 2, 3], &[1, 2, 3], &[(2, 1000)]), &[2].into());
+        assert_eq!(stays, Some(Change::HandOver));
+        // The one that was to stay has lost its disk, and comes back as 9.
+        let wanted = BTreeSet::from([9]);
+        assert_eq!(next(&state(&[1, 2, 3], &[1, 2, 3], &[]), &wanted), Some(Change::AddLearner(9)));
+        assert_eq!(next(&state(&[1, 2, 3], &[1, 2, 3, 9], &[(9, 10)]), &wanted), None);
+        let votes = next(&state(&[1, 2, 3], &[1, 2, 3, 9], &[(9, 1000)]), &wanted);
+        assert_eq!(votes, Some(Change::SetVoters([1, 9].into())));
+        assert_eq!(next(&state(&[1, 9], &[1, 9], &[(9, 1000)]), &wanted), Some(Change::HandOver));
+    }
+
+    #[test]
+    fn who_has_left_is_known_once_that_is_committed() {
+        let ids = BTreeSet::from([2, 3]);
+        let mut now = state(&[1, 2], &[1, 2], &[]);
+        assert_eq!(have_left(&now, &ids), [3].into());
+        now.members.at = Some(LogPos { term: Term::new(3), index: LogIndex::new(1001) });
+        assert_eq!(have_left(&now, &ids), [].into(), "a leader that dies now leaves 3 its vote");
+        now.committed = 1001;
+        assert_eq!(have_left(&now, &ids), [3].into());
+        now.members.configs.push([1].into());
+        assert_eq!(have_left(&now, &ids), [].into(), "joint");
+    }
+
+    #[test]
+    fn an_interrupted_change_is_finished() {
+        let mut joint = state(&[1, 2, 3], &[1, 2, 3], &[]);
+        joint.members.configs.push([1, 2].into());
+        assert_eq!(next(&joint, &[1, 2, 3].into()), Some(Change::SetVoters([1, 2, 3].into())));
+    }
+
+    #[test]
+    fn learners_stay_without_a_vote() {
+        let (wanted, learners) = (BTreeSet::from([1, 2]), BTreeSet::from([3, 4]));
+        let change = |nodes: &[u64]| next_change(&state(&[1, 2], nodes, &[]), &wanted, &learners);
+        assert_eq!(change(&[1, 2, 3]), Some(Change::AddLearner(4)));
+        assert_eq!(change(&[1, 2, 3, 4]), None);
+        assert_eq!(change(&[1, 2, 3, 4, 5]), Some(Change::RemoveLearners([5].into())));
+    }
+
+    fn node(id: u64, stays: bool, is_up: bool) -> MetaNode {
+        MetaNode { id, stays, is_up }
+    }
+
+    proptest! {
+        /// Whoever comes, goes or dies: there are voters, at most five unless some cannot leave yet, no past ones, and every
+        /// node is a member. Done once, it is done.
+    }
+}

@@ -1,0 +1,220 @@
+//! Everything that replicas need from outside. The server and the simulator both implement these traits.
+//!
+//! A method may be called during a replica's turn, on any thread. It must not block, and must not call back into a
+//! [`Replica`] except for the methods marked "never waits". Returned futures have no such limit.
+
+use std::any::Any;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use headwater_core::catalog::{self, Catalog, CatalogCommand, CatalogResponse, NodeName, StreamEntry};
+use headwater_core::format_level::FormatLevel;
+use headwater_core::ids::{RaftNodeId, StreamId, Term, Timestamp};
+use headwater_core::memory::MemoryBudget;
+use headwater_core::recovery::{Doubts, Stop};
+use headwater_core::stream::StreamState;
+use headwater_protocol::api::stream::PeerInfo;
+use headwater_raft::{GroupState, RaftNet, Receiver};
+use headwater_storage::blocks::{FlushJob, StoreOptions};
+use headwater_storage::disk::Disk;
+use headwater_storage::flusher::FlushCallback;
+use headwater_storage::wal::Wal;
+use tokio_util::sync::CancellationToken;
+
+use crate::recorder::Start;
+use crate::{Replica, ReplicaSpec};
+
+/// A node, by the incarnation of its store.
+pub type NodeId = RaftNodeId;
+
+/// Why a port failed. Replicas log it and retry.
+pub type PortError = Box<dyn std::error::Error + Send + Sync>;
+
+/// A client connection. Replicas only hand it back to [`Clients::reply`].
+pub type Connection = Arc<dyn Any + Send + Sync>;
+
+/// What the replicas of one shard run on.
+pub struct Env {
+    pub node: Node,
+    pub disk: Arc<dyn Disk>,
+    pub wal: Wal,
+    pub budget: Arc<MemoryBudget>,
+    pub net: RaftNet,
+    pub receiver: Receiver,
+    pub host: Arc<dyn Host>,
+    pub clients: Arc<dyn Clients>,
+    pub peers: Arc<dyn Peers>,
+    pub catalog: Arc<dyn CatalogAccess>,
+    pub routing: Arc<dyn Routing>,
+    /// Cancelled when shutdown begins.
+    pub told_to_stop: CancellationToken,
+    /// Cancelled when nothing is served any more.
+    pub stopping: CancellationToken,
+}
+
+/// This node and this boot.
+pub struct Node {
+    pub id: NodeId,
+    pub name: NodeName,
+    pub store_dir: PathBuf,
+    pub boot_epoch: u64,
+    /// When the process started.
+    pub started: Start,
+    /// Whether the store has been used before.
+    pub has_run_before: bool,
+    pub last_stop: Stop,
+    /// Whether the last run acknowledged anything before fsync.
+    pub last_run_was_weak: bool,
+}
+
+/// The process and its machine.
+pub trait Host: Send + Sync {
+    /// The wall clock.
+    fn now(&self) -> Timestamp;
+    fn random(&self) -> u64;
+    /// Runs a task on the shard's thread.
+    fn spawn(&self, task: BoxFuture<'static, ()>);
+    /// Runs work that waits for the disk. It must start after this call has returned, or on another thread.
+    fn spawn_blocking(&self, work: Box<dyn FnOnce() + Send>);
+    /// Runs a flush job. `done` must be called after this call has returned, or on another thread.
+    fn flush(&self, job: FlushJob, done: FlushCallback);
+    /// Whether a node, which may be this one, is short of disk space.
+    fn is_low_on_space(&self, node: NodeId) -> bool;
+    /// Free bytes on the store's volume, once measured.
+    fn free_bytes(&self) -> Option<u64>;
+    /// The earlier boots that may have lost unsynced writes.
+    fn doubts(&self) -> Doubts;
+    /// Records durably that this boot acknowledges before fsync. Called from blocking work only.
+    fn record_weak_promise(&self);
+    /// Ends the process, because a safety record cannot be written.
+    fn abort(&self);
+    /// Adjusts the options that a store is opened with.
+    fn store_options(&self, options: StoreOptions) -> StoreOptions {
+        options
+    }
+    /// Observes each applied entry before it is acknowledged. `frame` is empty for Raft's own entries.
+    fn applied(&self, _replica: &ReplicaSpec, _frame: &[u8], _state: &StreamState) {}
+}
+
+/// A core NATS message.
+#[derive(Clone, Copy, Debug)]
+pub struct Message<'a> {
+    pub subject: &'a [u8],
+    pub reply: Option<&'a [u8]>,
+    /// The whole `NATS/1.0` block, or empty.
+    pub headers: &'a [u8],
+    pub payload: &'a [u8],
+}
+
+/// Whom a delivery reached.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Reach {
+    pub any: bool,
+    /// Bytes that wait to be written to the receiver.
+    pub pending_bytes: usize,
+}
+
+/// Subscribers, on any node.
+pub trait Clients: Send + Sync {
+    /// The clients of one account. A replica calls this once, and uses only the result.
+    fn of_account(self: Arc<Self>, account: &str) -> Arc<dyn Clients>;
+    /// Sends a reply, straight to `connection` if that subscribes to `subject`.
+    fn reply(&self, connection: Option<&Connection>, subject: &[u8], payload: &[u8]);
+    /// Sends to subscribers only.
+    fn publish(&self, message: &Message<'_>);
+    /// Sends to the subscribers of `to`, under the message's own subject.
+    fn deliver(&self, to: &[u8], message: &Message<'_>) -> Reach;
+    /// As [`deliver`](Self::deliver), and to a stream that captures `to`, unless that is `except`.
+    fn emit(&self, except: Option<StreamId>, to: &[u8], message: &Message<'_>) -> Reach;
+    /// Publishes to a stream, and returns its ack if one arrives.
+    fn store<'a>(&'a self, stream: StreamId, message: Message<'a>) -> BoxFuture<'a, Option<Bytes>>;
+    /// The stream that captures a subject.
+    fn stream_for(&self, subject: &[u8]) -> Option<StreamId>;
+    fn has_subscriber(&self, subject: &[u8]) -> bool;
+    /// Whether a push consumer of `stream` has a receiver.
+    fn is_bound(&self, stream: StreamId, subject: &[u8], group: Option<&[u8]>) -> bool;
+    /// Changes whenever a subscription begins or ends.
+    fn generation(&self) -> u64;
+    /// Calls `on_change` when `subject` gains or loses a subscriber, until the result is dropped.
+    fn watch(&self, subject: &[u8], on_change: Arc<dyn Fn() + Send + Sync>) -> Box<dyn Any + Send>;
+}
+
+/// One-way messages that replicas send.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PeerMessage {
+    /// Acks of forwarded publishes, for [`read_acks`](crate::forward::read_acks).
+    PublishAcks,
+    /// For [`Replicas::on_drained`](crate::Replicas::on_drained).
+    Drained,
+    /// For [`Replicas::on_start_over`](crate::Replicas::on_start_over).
+    StartOver,
+}
+
+/// Requests between replicas, answered by [`Replicas::serve`](crate::Replicas::serve).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PeerRequest {
+    /// `stream u64`, answered with the replica's standing as JSON.
+    Standing,
+    /// `stream u64 | raft id u64`, answered once that learner has left the group.
+    RemoveLearner,
+    /// `stream u64`, answered with `index u64 | seq u64` by a leader that holds its lease. Format level 3.
+    ReadIndex,
+    /// One result of [`Replica::export_batches`]. Format level 3.
+    OpenBatches,
+}
+
+/// The other nodes.
+pub trait Peers: Send + Sync {
+    /// Drops the message if the link is down.
+    fn send(&self, to: NodeId, kind: PeerMessage, body: Bytes);
+    fn request(
+        &self,
+        to: NodeId,
+        kind: PeerRequest,
+        body: Bytes,
+        timeout: Duration,
+    ) -> BoxFuture<'_, Result<Bytes, PortError>>;
+    fn is_up(&self, node: NodeId) -> bool;
+    /// The node that hosts a group member.
+    fn node_of(&self, member: RaftNodeId) -> NodeId;
+    /// The name of that node.
+    fn name_of(&self, member: RaftNodeId) -> Option<String>;
+    /// A leader's followers, as advisories list them.
+    fn followers(&self, leader: &ReplicaSpec, group: &GroupState) -> Vec<PeerInfo>;
+}
+
+/// This node's copy of the catalog.
+pub trait CatalogAccess: Send + Sync {
+    /// Calls `read` once.
+    fn with(&self, read: &mut dyn FnMut(&Catalog));
+    fn propose(&self, command: CatalogCommand) -> BoxFuture<'_, Result<CatalogResponse, PortError>>;
+    /// Whether the copy has caught up since this boot.
+    fn is_current(&self) -> bool;
+    /// Why the copy has stopped, if it has.
+    fn failure(&self) -> Option<String>;
+    /// Asks for another [`Replicas::reconcile`](crate::Replicas::reconcile) of this stream.
+    fn reconcile_again(&self, stream: StreamId);
+    /// The next placement of a stream that this node leads. `None` if it stays as it is for now.
+    fn next_replicas(&self, entry: &StreamEntry) -> Result<Option<Vec<catalog::Replica>>, PortError>;
+    /// The formats that may be written.
+    fn format_level(&self) -> FormatLevel;
+    /// Records the catalog's format level on this node's disk.
+    fn follow_format_level(&self) -> BoxFuture<'_, Result<(), PortError>>;
+}
+
+/// Decides where requests for a stream go. Never called during a turn.
+pub trait Routing: Send + Sync {
+    /// The stream's replica on this node was opened, replaced or removed.
+    fn replica_changed(&self, stream: StreamId, replica: Option<Replica>);
+    /// The replica has started to lead.
+    fn elected(&self, replica: &Replica, term: Term);
+    /// The stream may have a new configuration or read lease.
+    fn progressed(&self, stream: StreamId);
+    /// The stream's leader, if that is another node.
+    fn remote_leader(&self, stream: StreamId) -> Option<NodeId>;
+    /// Transfers leadership to a voter on one of these nodes.
+    fn transfer_leadership(&self, replica: Replica, to: Vec<NodeId>) -> BoxFuture<'_, Result<(), PortError>>;
+}

@@ -1,0 +1,140 @@
+//! The replicas of one shard, kept in line with the catalog.
+
+mod open;
+mod peers;
+mod rejoin;
+mod resize;
+mod slots;
+mod supervisor;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use headwater_core::catalog::{CatalogCommand, StreamEntry, Verdict};
+use headwater_core::ids::{GroupId, StreamId};
+use headwater_crds::status::RecoveryCause;
+use headwater_storage::wal::PinnedGroup;
+use parking_lot::Mutex;
+use tokio::sync::Semaphore;
+
+pub use self::peers::ServeError;
+use self::slots::Slots;
+use self::supervisor::Supervisor;
+use crate::files::claim::{self, RemoveError};
+use crate::machine::Machine;
+use crate::ports::Env;
+
+/// Replicas that load their files at a time. Each holds a checkpoint image and read buffers meanwhile.
+const OPENING_MAX: usize = 8;
+
+/// The replicas of one shard. Clones refer to the same set.
+#[derive(Clone)]
+pub struct Replicas {
+    env: Arc<Env>,
+    slots: Arc<Mutex<Slots>>,
+    opening: Arc<Semaphore>,
+}
+
+impl Replicas {
+    pub fn new(env: Env) -> Self {
+        Self { env: Arc::new(env), slots: Arc::default(), opening: Arc::new(Semaphore::new(OPENING_MAX)) }
+    }
+
+    /// Opens, reconfigures or retires this node's replica of a stream. Call it for every new or changed record.
+    pub fn reconcile(&self, entry: &StreamEntry) {
+        let env = &self.env;
+        let is_new = self.insert(entry.id);
+        let is_here = entry.replica_on(env.node.name.as_str()).is_some();
+        if let Some(replica) = self.get(entry.id) {
+            if !is_here {
+                resize::retire(&replica, "the stream has its replicas on other nodes".to_owned());
+            } else if replica.spec().group != entry.group {
+                resize::retire(&replica, format!("the stream continues in group {}", entry.group));
+            }
+            replica.0.adopt(entry);
+        }
+        // A stream that is placed elsewhere may have left files here.
+        if (is_here || is_new)
+            && let Some(recovery) = self.begin_supervision(entry.id)
+        {
+            if is_on_former_store(env, entry) || (is_here && was_reassigned(env, entry, is_new)) {
+                recovery.recorder.lock().begin(RecoveryCause::Repair, env.node.started);
+            }
+            env.spawn(Supervisor::new(self.clone(), entry.id, recovery).run());
+        }
+    }
+
+    /// Stops serving a stream that the catalog no longer lists. Its data stays until there is a removal record.
+    pub async fn close(&self, stream: StreamId) {
+        let Some(replica) = self.forget(stream) else { return };
+        replica.0.turn(Machine::close);
+        if let Some(group) = replica.raft() {
+            group.shutdown().await;
+        }
+        replica.0.files_released().await;
+    }
+
+    /// Deletes the data of streams that have a removal record.
+    pub async fn remove_deleted(&self) {
+        let name = &self.env.node.name;
+        let due: Vec<_> = self.env.read_catalog(|catalog| {
+            let awaited =
+                catalog.removals().filter(|removal| removal.awaiting.contains(name)).map(|removal| &removal.stream);
+            awaited
+                .filter(|entry| catalog.verdict(entry.id, name) == Verdict::Removed)
+                .map(|entry| (entry.id, groups_of(entry)))
+                .collect()
+        });
+        for (stream, groups) in due {
+            // The record may be newer than the caller's last reconciliation.
+            self.close(stream).await;
+            if let Err(error) = remove_files(&self.env, stream, groups).await {
+                tracing::error!(%stream, %error, "the removed stream's data could not be deleted");
+            }
+        }
+    }
+
+    /// Ticks every replica, without yielding.
+    pub fn tick(&self) {
+        for replica in self.all() {
+            replica.tick();
+        }
+    }
+
+    /// Checkpoints a group that keeps old WAL segments alive, and purges what it kept for lagging followers.
+    pub async fn release_wal(&self, pinned: &PinnedGroup) {
+        let Some(replica) = self.in_group(pinned.group) else { return };
+        replica.0.turn_and_flush(Machine::note_wal_pressure);
+        if let (Some(group), Some(index)) = (replica.raft(), pinned.release_index) {
+            group.purge_log(index).await;
+        }
+    }
+}
+
+/// The stream's current and former groups.
+fn groups_of(entry: &StreamEntry) -> BTreeSet<GroupId> {
+    entry.past_groups.iter().copied().chain([entry.group]).collect()
+}
+
+async fn remove_files(env: &Arc<Env>, id: StreamId, groups: BTreeSet<GroupId>) -> Result<(), RemoveError> {
+    env.blocking(move |env| claim::remove(env, id, groups)).await?;
+    let (catalog, node) = (Arc::clone(&env.catalog), env.node.name.clone());
+    env.spawn(async move {
+        // The next start or catalog change repeats it.
+        let _retried = catalog.propose(CatalogCommand::ConfirmRemoval { id, node }).await;
+    });
+    Ok(())
+}
+
+/// Whether the catalog places the replica on a store that this node had before its current one.
+fn is_on_former_store(env: &Env, entry: &StreamEntry) -> bool {
+    entry.replica_on(env.node.name.as_str()).is_some_and(|replica| entry.incarnation_of(replica) != env.node.id)
+}
+
+/// Whether the replica was moved from a former store to this one before this node had a copy of the catalog.
+fn was_reassigned(env: &Env, entry: &StreamEntry, is_new: bool) -> bool {
+    !env.node.has_run_before
+        && entry.replaced
+        && (is_new || !env.catalog.is_current())
+        && env.read_catalog(|catalog| catalog.node(&env.node.name).is_some_and(|node| !node.past.is_empty()))
+}

@@ -1,0 +1,147 @@
+//! Opens a replica, and judges whether it can be trusted after the way its node stopped.
+
+use std::sync::Arc;
+
+use headwater_core::catalog::StreamEntry;
+use headwater_core::durability::SyncMode;
+use headwater_core::ids::LogIndex;
+use headwater_core::loss::Losses;
+use headwater_core::memory::Pool;
+use headwater_core::recovery::{
+    self, CheckpointFound, LastRun, LogEnd, OpenFacts, PhaseLatch, RecoveryPlan, RejoinReason,
+};
+use headwater_core::replica::lifecycle::Failure;
+use headwater_storage::loss_file;
+use headwater_storage::replica_file::ReplicaFile;
+use tokio::time::Instant;
+
+use crate::driver::{Driver, Recovery};
+use crate::files::snapshot::SnapshotMark;
+use crate::files::{OpenError, claim, load, log_check};
+use crate::machine::{Health, Machine};
+use crate::ports::Env;
+use crate::recorder::Found;
+use crate::{Replica, ReplicaSpec};
+
+pub(super) struct Opened {
+    /// Already stopped if its files or its log are incomplete.
+    pub(super) replica: Replica,
+    /// It may have lost acknowledged entries, and must not join its group as it is.
+    pub(super) needs_quarantine: bool,
+}
+
+/// Reads all of the replica's files. A failure leaves them unchanged. Blocking.
+pub(super) fn open(
+    env: &Arc<Env>,
+    spec: ReplicaSpec,
+    entry: &StreamEntry,
+    recovery: Arc<Recovery>,
+) -> Result<Opened, OpenError> {
+    let (disk, dir, spec) = (&*env.disk, env.dir_of(spec.stream), Arc::new(spec));
+    let mut file = claim::claim(env, &spec, entry)?;
+    for group in entry.past_groups.iter().filter(|group| env.wal.group(**group).is_some()) {
+        env.wal.drop_group(*group).map_err(|error| OpenError::Log(spec.name.clone(), std::io::Error::other(error)))?;
+    }
+    let last_run = env.host.doubts().since(file.judged, file.weakest);
+    let mut loaded = load::recover(env, &spec, entry.created, last_run.unsynced_lost)?;
+    let (mark, lost) = (SnapshotMark::read(disk, &dir), loaded.lost.take());
+    let checkpoint = loaded.head.as_ref().map(|head| head.at.index);
+    let log_end = env.wal.group(spec.group).and_then(|log| log.last);
+    let (persisted, log_last) = (checkpoint.unwrap_or_default(), log_end.unwrap_or_default().index);
+    let verdict = judge(env, &spec, &mut file, last_run, checkpoint)?;
+    let snapshot = mark.map(|mark| mark.at.index);
+    tracing::info!(stream = spec.name, plan = ?verdict.plan, %persisted, %log_last, snapshot = snapshot.map(LogIndex::get), "replica opened");
+    recovery.recorder.lock().opened(Found {
+        persisted,
+        is_verified: checkpoint.is_some() && lost.is_none(),
+        mark: snapshot,
+        replayed: loaded.state.applied().index.get().saturating_sub(persisted.get()),
+        log_end,
+    });
+
+    let mut phase = PhaseLatch::new(&verdict.plan, log_last);
+    if let Some(why) = verdict.quarantine {
+        phase.quarantined(format!("it may have lost what it confirmed ({why:?}); asks the other replicas"));
+    }
+    let fault = match (log_check::check_stream(disk, &dir, |_| log_last), verdict.plan) {
+        (Err(short_log), _) => Some(short_log.to_string()),
+        (_, RecoveryPlan::Repair { why }) => Some(format!("needs its peers' data: {why}")),
+        (_, RecoveryPlan::Refuse { why }) => Some(format!("refused: {why:?}")),
+        _ => None,
+    };
+    let losses = loss_file::load(disk, &env.node.store_dir, spec.stream).unwrap_or_else(|error| {
+        tracing::error!(stream = spec.name, %error, "the record of earlier losses cannot be read");
+        Losses::default()
+    });
+    let (health, unflushed) = (Health::new(phase, losses), env.budget.charge(Pool::Unflushed));
+    let mut machine = Machine::new(Arc::clone(&spec), loaded, mark, health, unflushed, Instant::now());
+    machine.record_load(lost, verdict.may_be_short, env.host.now());
+    let driver = Driver::new(Arc::clone(env), spec, machine, file, recovery);
+    // Losses are saved before a checkpoint can hide them. After a failure the next start judges the files again.
+    if driver.save_losses().is_ok() && verdict.settles_doubt {
+        driver.update_member_file(|file| file.judged = env.node.boot_epoch);
+    }
+    let needs_quarantine = verdict.quarantine.is_some() && fault.is_none();
+    if let Some(why) = fault {
+        driver.fail(Failure::permanent(why));
+    }
+    Ok(Opened { replica: Replica(driver), needs_quarantine })
+}
+
+struct Verdict {
+    plan: RecoveryPlan,
+    quarantine: Option<RejoinReason>,
+    /// An R1 stream may lack its newest acknowledged messages.
+    may_be_short: bool,
+    /// An R1 stream has nobody to ask, so loading it has dealt with the earlier stops.
+    settles_doubt: bool,
+}
+
+/// Decides how the replica recovers, and updates its member file to match.
+fn judge(
+    env: &Env,
+    spec: &ReplicaSpec,
+    file: &mut ReplicaFile,
+    last_run: LastRun,
+    checkpoint: Option<LogIndex>,
+) -> Result<Verdict, OpenError> {
+    let save = |file: &ReplicaFile| file.save(&*env.disk, &env.node.store_dir, spec.stream);
+    let may_have_lost = last_run.may_have_lost().filter(|_| env.node.has_run_before);
+    if env.node.last_stop.clean && file.weakest != SyncMode::Always && may_have_lost.is_none() {
+        // Everything is synced. A weak mode that is still in force is recorded again.
+        file.weakest = SyncMode::Always;
+        save(file)?;
+    }
+    let (log, persisted) = (env.wal.group(spec.group), checkpoint.unwrap_or_default());
+    let plan = recovery::decide(&OpenFacts {
+        last_run: env.node.has_run_before.then_some(last_run),
+        checkpoint: checkpoint.map_or(CheckpointFound::None, |persisted| CheckpointFound::Sound { persisted }),
+        log_end: LogEnd::Clean,
+        log_purged: log.as_ref().and_then(|log| log.purged).unwrap_or_default().index,
+        log_last: log.as_ref().and_then(|log| log.last).unwrap_or_default().index.max(persisted),
+        rolled_back: false,
+        is_replicated: spec.is_replicated,
+        in_memory: false,
+    });
+    let (plan, quarantine) = match plan {
+        // A node without a hard state is new, and so is its id in this group.
+        RecoveryPlan::RejoinAsLearner { why } => {
+            (RecoveryPlan::Replay { from: persisted }, (why != RejoinReason::Wiped).then_some(why))
+        }
+        plan => (plan, None),
+    };
+    if quarantine.is_some() && !file.may_have_lost {
+        // The next boot could not tell otherwise.
+        file.may_have_lost = true;
+        save(file)?;
+    }
+    if spec.is_replicated {
+        let quarantine = quarantine.or(file.may_have_lost.then_some(RejoinReason::UnsyncedConfirmed));
+        return Ok(Verdict { plan, quarantine, may_be_short: false, settles_doubt: false });
+    }
+    if let Some(why) = may_have_lost {
+        tracing::warn!(stream = spec.name, mode = ?file.weakest, ?why, "the stop was not clean: the newest acknowledged messages may be missing");
+    }
+    let may_be_short = may_have_lost.is_some();
+    Ok(Verdict { plan, quarantine, may_be_short, settles_doubt: may_be_short || last_run.unsynced_lost })
+}

@@ -1,0 +1,115 @@
+//! Answers the replicas on other nodes.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use headwater_core::catalog::StreamEntry;
+use headwater_core::ids::{Generation, RaftNodeId, StreamId};
+use headwater_core::rejoin::Standing;
+use headwater_raft::{GroupError, GroupState};
+
+use crate::env::{decode_numbers, encode_numbers};
+use crate::forward::read_batch;
+use crate::ports::PeerRequest;
+use crate::{Replica, Replicas};
+
+/// Why a peer's request was rejected.
+#[derive(Debug, thiserror::Error)]
+pub enum ServeError {
+    #[error("the {0:?} request does not parse")]
+    Malformed(PeerRequest),
+    #[error("not led here")]
+    NotLeader,
+    #[error("it votes, or is about to")]
+    NotALearner,
+    #[error(transparent)]
+    Group(#[from] GroupError),
+}
+
+impl Replicas {
+    /// Only [`PeerRequest::RemoveLearner`] ever suspends.
+    pub async fn serve(&self, request: PeerRequest, body: Bytes) -> Result<Bytes, ServeError> {
+        let malformed = || ServeError::Malformed(request);
+        let [stream] = decode_numbers(&body).ok_or_else(malformed)?.map(StreamId::new);
+        let leader = || self.get(stream).filter(Replica::leads).ok_or(ServeError::NotLeader);
+        match request {
+            PeerRequest::Standing => Ok(serde_json::to_vec(&self.standing(stream)).expect("plain data").into()),
+            PeerRequest::ReadIndex => read_index(&leader()?).ok_or(ServeError::NotLeader),
+            PeerRequest::RemoveLearner => {
+                let [_, learner] = decode_numbers(&body).ok_or_else(malformed)?;
+                remove_learner(&leader()?, RaftNodeId::new(learner)).await.map(|()| Bytes::new())
+            }
+            PeerRequest::OpenBatches => {
+                let (_, kind, parts) = read_batch(body).map_err(|_| malformed())?;
+                leader()?.import_batches(kind, &parts).then(Bytes::new).ok_or_else(malformed)
+            }
+        }
+    }
+
+    /// `stream u64 | generation u64 | raft id u64`: that replica has drained past the barrier of a durability change.
+    pub fn on_drained(&self, body: Bytes) {
+        if let Some([stream, generation, member]) = decode_numbers(&body)
+            && let Some(leader) = self.get(StreamId::new(stream)).filter(Replica::leads)
+        {
+            leader.0.complete_change(Generation::new(generation), RaftNodeId::new(member));
+        }
+    }
+
+    /// `stream u64 | eligible u8`: quarantined replicas resume with the logs they have. A member without a quorum
+    /// restarts, to forget what it knew about those logs.
+    pub fn on_start_over(&self, body: Bytes) {
+        let Some(replica) = decode_numbers(&body).and_then(|[stream]| self.get(StreamId::new(stream))) else { return };
+        if !replica.raft_state().is_some_and(|group| group.leads_a_majority()) {
+            replica.0.turn(|machine, fx| machine.request_restart(body.get(8) == Some(&1), fx));
+        }
+    }
+
+    /// What this node's replica tells its peers about itself. `None` while it is being opened.
+    pub fn standing(&self, stream: StreamId) -> Option<Standing> {
+        let replica = self.get(stream).filter(|replica| !replica.is_stopped());
+        let group = replica.as_ref().and_then(Replica::raft_state);
+        let leads = group.as_ref().is_some_and(GroupState::leads_a_majority);
+        // Once it leads, no peer may resume beside it with a shorter log.
+        if let Some(quarantine) = self.quarantine_of(stream).filter(|_| !leads) {
+            // Its log grows after it has resumed.
+            return Some(quarantine.with_log(replica.map(|replica| replica.0.log_end())));
+        }
+        let replica = replica?;
+        let own = replica.spec().raft_id;
+        let is_rejoining = self.env.read_catalog(|catalog| {
+            Some(catalog.stream(stream)?.rejoined.get(&own).is_some_and(|member| !member.votes))
+        })?;
+        // The catalog learns of a promotion after the group does.
+        if is_rejoining && !group.as_ref().is_some_and(|group| group.members.voters().contains(&own)) {
+            return Some(Standing::Rejoining);
+        }
+        group.map(|_| Standing::Sound { last: replica.0.log_end(), repairing: replica.corruption().is_some(), leads })
+    }
+
+    /// Asks every replica except `own` for its [`standing`](Self::standing).
+    pub async fn ask_standings(&self, entry: &StreamEntry, own: RaftNodeId) -> BTreeMap<RaftNodeId, Option<Standing>> {
+        self.env.ask_standings(entry, own).await
+    }
+}
+
+fn read_index(replica: &Replica) -> Option<Bytes> {
+    if !replica.has_leader_lease() {
+        return None;
+    }
+    // Messages in flight count, because the follower does not see the acks of fast-ingest batches.
+    replica
+        .0
+        .read(|machine| Some(encode_numbers([machine.applied().get(), machine.leader()?.admission.last_seq().get()])))
+}
+
+async fn remove_learner(leader: &Replica, learner: RaftNodeId) -> Result<(), ServeError> {
+    let group = leader.raft().ok_or(ServeError::NotLeader)?;
+    let members = group.state().members;
+    if members.is_joint() || members.voters().contains(&learner) {
+        return Err(ServeError::NotALearner);
+    }
+    if members.nodes.contains(&learner) {
+        group.remove_learners([learner].into()).await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,145 @@
+//! Quarantine. A replica that is corrupt, or may have lost acknowledged entries, must not vote under its old Raft id.
+//! It polls its peers, and [`headwater_core::rejoin`] decides whether it rejoins as a new member or all resume together.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use headwater_core::catalog::{CatalogCommand, CatalogResponse, StreamEntry};
+use headwater_core::ids::{LogPosition, RaftNodeId};
+use headwater_core::rejoin::{Next, Standing, decide};
+use headwater_raft::refound::last_members;
+use headwater_storage::replica_file::ReplicaFile;
+
+use crate::Replicas;
+use crate::driver::Recovery;
+use crate::env::{PEER_TIMEOUT, encode_numbers};
+use crate::ports::{PeerMessage, PeerRequest, PortError};
+
+const POLL: Duration = Duration::from_secs(1);
+
+/// How a quarantine ended.
+pub(super) enum Release {
+    /// The catalog has a new id for the replica.
+    NewMember,
+    /// It continues with its log as it is. Only the member with the `longest` log is eligible.
+    Resume { eligible: bool, longest: LogPosition },
+    /// The stream was closed, or the node stops.
+    Cancelled,
+}
+
+pub(super) struct Quarantine<'a> {
+    pub(super) set: &'a Replicas,
+    pub(super) recovery: &'a Recovery,
+    pub(super) entry: &'a StreamEntry,
+    pub(super) own: RaftNodeId,
+}
+
+impl Quarantine<'_> {
+    pub(super) async fn run(self, standing: Standing) -> Release {
+        let Self { set, entry, own, .. } = self;
+        let (env, stream) = (&set.env, &entry.key.name);
+        let votes_by_log = self.votes_by_log().await;
+        let mut logged = None;
+        while set.is_known(entry.id) && !env.stopping.is_cancelled() {
+            let current = env.entry(entry.id);
+            let votes = votes_by_log || current.as_ref().is_none_or(|entry| entry.votes(own));
+            // A learner has acknowledged nothing, and cannot be elected.
+            let why = if votes || standing == Standing::Damaged { standing } else { Standing::Rejoining };
+            *self.recovery.quarantine.lock() = Some(if votes { why } else { Standing::Rejoining });
+            if let Some(current) = current.filter(|entry| entry.members().all(|member| member.raft_id != own)) {
+                // The files are kept if the new group starts from them.
+                if current.regrouped.is_none_or(|regrouped| regrouped.source != own) {
+                    self.remove_member_file().await;
+                }
+                return Release::NewMember;
+            }
+            let others = env.ask_standings(entry, own).await;
+            let next = decide(own, why, votes, &others);
+            if logged.as_ref() != Some(&next) {
+                tracing::info!(stream, ?why, ?others, ?next, "this replica is quarantined");
+                self.show(why, &next);
+                logged = Some(next.clone());
+            }
+            match next {
+                Next::Rejoin => self.ask_for_new_id().await,
+                Next::RejoinWithout(leader) => match self.leave_group(leader).await {
+                    Ok(()) => self.ask_for_new_id().await,
+                    Err(error) => tracing::info!(stream, %error, "the leader has not removed this learner yet"),
+                },
+                Next::Resume { leader, last } => {
+                    self.restart_others(&others, leader);
+                    tracing::warn!(stream, longest = %leader, "most replicas may have lost acknowledged entries: resuming from the longest log");
+                    // Peers still see it as quarantined, because its log proves nothing until there is a leader.
+                    return Release::Resume { eligible: leader == own, longest: last };
+                }
+                Next::Wait { .. } | Next::Stuck => {}
+            }
+            env.pause(POLL).await;
+        }
+        Release::Cancelled
+    }
+
+    /// Whether the replica's log or checkpoint makes it a voter. The catalog learns of that later.
+    async fn votes_by_log(&self) -> bool {
+        let Some(replica) = self.set.get(self.entry.id) else { return false };
+        let group = replica.spec().group;
+        let (applied, persisted) = replica.0.read(|machine| (machine.head().members, machine.flush().persisted()));
+        let logged = self.set.env.blocking(move |env| last_members(&env.wal, group, persisted)).await;
+        logged.unwrap_or(applied).voters().contains(&self.own)
+    }
+
+    async fn ask_for_new_id(&self) {
+        let (env, stream) = (&self.set.env, &self.entry.key.name);
+        let (from, to) = (self.own, env.random_id());
+        let command = CatalogCommand::RejoinReplica { id: self.entry.id, node: env.node.name.clone(), from, to };
+        match env.catalog.propose(command).await {
+            Ok(CatalogResponse::Refused(why)) => tracing::info!(stream, %why, "no new id yet"),
+            Ok(_) => tracing::warn!(stream, %from, %to, "rejoining as a new member"),
+            Err(error) => tracing::debug!(stream, %error, "no new id yet"),
+        }
+    }
+
+    /// Asks `leader` to remove this learner.
+    async fn leave_group(&self, leader: RaftNodeId) -> Result<(), PortError> {
+        let leader =
+            self.entry.members().find(|member| member.raft_id == leader).ok_or("the leader is not a member")?;
+        let (node, body) = (self.entry.incarnation_of(leader), encode_numbers([self.entry.id.get(), self.own.get()]));
+        self.set.env.peers.request(node, PeerRequest::RemoveLearner, body, PEER_TIMEOUT).await.map(drop)
+    }
+
+    /// Explains the wait in the replica's status. That of a corrupt replica already names the corruption.
+    fn show(&self, why: Standing, next: &Next) {
+        let entry = self.entry;
+        let Some(replica) = self.set.get(entry.id).filter(|_| why != Standing::Damaged) else { return };
+        let waits = match next {
+            Next::Wait { silent } => {
+                let of = |id: &RaftNodeId| entry.members().find(|replica| replica.raft_id == *id);
+                let names: Vec<&str> = silent.iter().filter_map(of).map(|replica| replica.node.as_str()).collect();
+                format!("waits to hear from {}", names.join(" and "))
+            }
+            Next::Stuck => "most replicas are unsound, and one that may reach further is damaged".to_owned(),
+            Next::Rejoin | Next::RejoinWithout(_) => "rejoins as a new member".to_owned(),
+            Next::Resume { .. } => "goes on with all others".to_owned(),
+        };
+        replica.0.turn(|machine, _| machine.show_quarantined(&format!("it may have lost what it confirmed; {waits}")));
+    }
+
+    /// The remaining files then belong to nobody, and are removed when the new member opens.
+    async fn remove_member_file(&self) {
+        let stream = self.entry.id;
+        let removed = self.set.env.blocking(move |env| ReplicaFile::remove(&*env.disk, &env.node.store_dir, stream));
+        if let Err(error) = removed.await {
+            tracing::warn!(%stream, %error, "the former member's file could not be removed");
+        }
+    }
+
+    fn restart_others(&self, others: &BTreeMap<RaftNodeId, Option<Standing>>, leader: RaftNodeId) {
+        for member in self.entry.members() {
+            // A quarantined peer may have resumed already. One that is down restarts anyway.
+            if let Some(Some(Standing::Sound { .. } | Standing::MayHaveLost { .. })) = others.get(&member.raft_id) {
+                let body = [&self.entry.id.get().to_le_bytes()[..], &[u8::from(member.raft_id == leader)]].concat();
+                self.set.env.peers.send(self.entry.incarnation_of(member), PeerMessage::StartOver, body.into());
+            }
+        }
+    }
+}

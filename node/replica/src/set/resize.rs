@@ -1,0 +1,162 @@
+//! Changes the number or the placement of a stream's replicas.
+//!
+//! The leader chooses the next placement, and takes its group there one membership change at a time. An R1 stream first
+//! bootstraps a group on its files, and a group's last member leaves it. Both give the replica a new Raft id.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use headwater_core::catalog::{self, CatalogCommand, CatalogRefusal, CatalogResponse, Rejoined, StreamEntry};
+use headwater_core::ids::{RaftNodeId, StreamId};
+use headwater_raft::{GroupState, RaftGroup};
+use headwater_storage::replica_file::ReplicaFile;
+
+use crate::machine::{Log, Machine};
+use crate::membership::{self, Change};
+use crate::ports::Env;
+use crate::{Replica, Replicas};
+
+const APPLY_POLL: Duration = Duration::from_millis(5);
+/// Streams of the cluster that move at a time. Each copies all of its data.
+const MOVES_MAX: usize = 16;
+
+impl Replicas {
+    /// Takes a stream that is led here one step towards its placement. Call it once a second, which also retries.
+    pub async fn keep_members(&self, replica: &Replica) {
+        let (env, spec) = (&self.env, replica.spec());
+        let ids =
+            |replicas: &[catalog::Replica]| replicas.iter().map(|replica| replica.raft_id).collect::<BTreeSet<_>>();
+        let placed = env.read_catalog(|catalog| {
+            let entry = catalog.stream(spec.stream).filter(|entry| entry.group == spec.group)?;
+            let must_change = entry.wanted_replicas() != entry.replicas.len()
+                || entry.replicas.iter().any(|replica| catalog.must_move(entry, replica));
+            Some((must_change.then(|| entry.clone()), ids(&entry.replicas), ids(&entry.leaving)))
+        });
+        let Some((misplaced, wanted, leaving)) = placed else { return };
+        if let Some(entry) = misplaced
+            && propose_placement(env, replica, &entry).await
+        {
+            return;
+        }
+        let Some(group) = replica.raft() else { return };
+        let state = group.state();
+        let may_be_sole_voter =
+            || state.members.voters().len() == 1 || replica.0.turn_and_flush(Machine::may_be_sole_voter);
+        match membership::next_change(&state, &wanted, &BTreeSet::new()) {
+            Some(Change::SetVoters(voters)) if voters.len() == 1 && !may_be_sole_voter() => {}
+            Some(Change::HandOver) => {
+                let staying = wanted.iter().map(|member| env.peers.node_of(*member)).collect();
+                if let Err(error) = env.routing.transfer_leadership(replica.clone(), staying).await {
+                    tracing::warn!(stream = spec.name, %error, "the leader must leave, but no remaining voter took over");
+                }
+            }
+            Some(change) => membership::carry_out(&group, change, &spec.name).await,
+            None => {}
+        }
+        let state = group.state();
+        report_promotions(env, spec.stream, &state).await;
+        let left = membership::have_left(&state, &leaving);
+        if !left.is_empty() {
+            let command = CatalogCommand::MembersLeft { id: spec.stream, raft_ids: left.into_iter().collect() };
+            let _retried = env.catalog.propose(command).await;
+        }
+        if wanted.len() == 1 && leaving.is_empty() && state.members.nodes == wanted && !state.members.is_joint() {
+            env.spawn(leave_group(replica.clone(), group));
+        }
+    }
+}
+
+/// False if the placement stays as it is for now.
+async fn propose_placement(env: &Env, replica: &Replica, entry: &StreamEntry) -> bool {
+    let stream = &entry.key.name;
+    let is_corrupt_r1 = replica.0.read(|machine| {
+        let health = machine.health();
+        matches!(machine.log(), Log::Local(_))
+            && health.integrity.corruption().or(health.corruption_loss(machine.state())).is_some()
+    });
+    if is_corrupt_r1 {
+        // New replicas would not know what it has lost.
+        tracing::debug!(stream, "a corrupt R1 stream is not copied");
+        return false;
+    }
+    let next =
+        env.catalog.next_replicas(entry).inspect_err(|error| tracing::debug!(stream, %error, "no new placement"));
+    let Ok(Some(replicas)) = next else { return false };
+    if entry.replicas.len() == entry.wanted_replicas() && moving_streams(env) >= MOVES_MAX {
+        return false;
+    }
+    let on = replicas.iter().map(|replica| replica.node.as_str()).collect::<Vec<_>>().join(", ");
+    match env.catalog.propose(CatalogCommand::ResizeStream { id: entry.id, from: entry.group, replicas }).await {
+        Ok(CatalogResponse::Refused(why)) => tracing::info!(stream, %why, "the catalog rejected the new placement"),
+        Ok(_) => tracing::info!(stream, wanted = entry.wanted_replicas(), on, "its replicas change"),
+        Err(error) => tracing::debug!(stream, %error, "the new placement is not recorded yet"),
+    }
+    true
+}
+
+/// How many streams have a replica that is catching up.
+fn moving_streams(env: &Env) -> usize {
+    let is_up = |node| node == env.node.id || env.peers.is_up(node);
+    let catches_up = |member: &Rejoined| !member.votes && is_up(member.incarnation);
+    env.read_catalog(|catalog| catalog.streams().filter(|entry| entry.rejoined.values().any(catches_up)).count())
+}
+
+/// Tells the catalog which new members vote. They count when another replica wants to rejoin.
+async fn report_promotions(env: &Env, id: StreamId, state: &GroupState) {
+    if state.members.is_joint() {
+        return;
+    }
+    let voters = state.members.voters();
+    let promoted: Vec<RaftNodeId> = env.read_catalog(|catalog| {
+        let rejoined = catalog.stream(id).into_iter().flat_map(|entry| &entry.rejoined);
+        rejoined.filter(|(id, member)| !member.votes && voters.contains(id)).map(|(id, _)| *id).collect()
+    });
+    for raft_id in promoted {
+        let _retried = env.catalog.propose(CatalogCommand::MemberVotes { id, raft_id }).await;
+    }
+}
+
+/// A group's last member persists everything, records that it leaves, and stops. [`ask_to_leave`] follows.
+async fn leave_group(replica: Replica, group: RaftGroup) {
+    replica.close_intake();
+    while replica.0.read(Machine::applied) < group.state().accepted && !replica.is_stopped() {
+        tokio::time::sleep(APPLY_POLL).await;
+    }
+    replica.persist_all().await;
+    if !replica.is_stopped() {
+        let driver = Arc::clone(&replica.0);
+        // If this fails, it reopens as a member.
+        replica.0.env.blocking(move |_| driver.update_member_file(|file| file.leaves_group = true)).await;
+        replica.0.turn(|machine, fx| machine.stop_to_reopen("the stream has one replica, which needs no group", fx));
+    }
+}
+
+/// Asks the catalog to turn a group of one into an R1 stream.
+pub(super) async fn ask_to_leave(env: &Arc<Env>, entry: &StreamEntry, file: ReplicaFile) {
+    let (id, stream) = (entry.id, &entry.key.name);
+    match env.catalog.propose(CatalogCommand::LeaveGroup { id, from: entry.group, to: env.random_id() }).await {
+        Ok(CatalogResponse::Refused(CatalogRefusal::StillReplicated)) => {
+            tracing::info!(stream, "the replica stays in its group, which has grown again");
+            let file = ReplicaFile { leaves_group: false, ..file };
+            if let Err(error) = env.blocking(move |env| file.save(&*env.disk, &env.node.store_dir, id)).await {
+                tracing::warn!(stream, %error, "the replica's file is not saved");
+            }
+        }
+        // Any other response means that this node's copy of the catalog is about to change.
+        Ok(_) => {}
+        Err(error) => tracing::debug!(stream, %error, "the replica has not left its group yet"),
+    }
+}
+
+/// Stops a replica whose files now belong to another member, or to none.
+pub(super) fn retire(replica: &Replica, why: String) {
+    if replica.0.turn(|machine, fx| machine.retire(&why, fx)) {
+        let retiring = replica.clone();
+        replica.0.env.spawn(async move {
+            retiring.close_intake();
+            retiring.persist_all().await;
+            retiring.0.turn(|machine, fx| machine.stop_to_reopen(&why, fx));
+        });
+    }
+}

@@ -1,0 +1,262 @@
+//! The task that keeps one stream's replica open for as long as the catalog places it on this node.
+//!
+//! After a transient failure it reopens the files. A replica that is corrupt, or may have lost entries, is quarantined.
+
+use std::ops::ControlFlow::{self, Break, Continue};
+use std::sync::Arc;
+use std::time::Duration;
+
+use headwater_core::catalog::{PlacedHere, Regrouped, StreamEntry};
+use headwater_core::ids::{RaftNodeId, StreamId};
+use headwater_core::rejoin::Standing;
+use headwater_core::replica::lifecycle::{Failure, Lifecycle};
+use headwater_crds::status::RecoveryCause;
+use headwater_storage::replica_file::ReplicaFile;
+
+use super::open::{Opened, open};
+use super::rejoin::{Quarantine, Release};
+use super::{groups_of, is_on_former_store, remove_files, resize};
+use crate::driver::Recovery;
+use crate::files::OpenError;
+use crate::machine::Machine;
+use crate::panics::contain;
+use crate::recorder::{Start, cause_of};
+use crate::{Replica, ReplicaSpec, Replicas};
+
+const RETRY: Duration = Duration::from_secs(5);
+const CATALOG_POLL: Duration = Duration::from_millis(100);
+/// A replica that is corrupt more often than this in one boot is left to an administrator.
+const REPAIRS_MAX: u32 = 3;
+
+/// Whether to try again, and after how long.
+type Next = ControlFlow<(), Duration>;
+const AT_ONCE: Next = Continue(Duration::ZERO);
+
+pub(super) struct Supervisor {
+    set: Replicas,
+    stream: StreamId,
+    recovery: Arc<Recovery>,
+    repairs: u32,
+    is_first_attempt: bool,
+}
+
+impl Supervisor {
+    pub(super) fn new(set: Replicas, stream: StreamId, recovery: Arc<Recovery>) -> Self {
+        Self { set, stream, recovery, repairs: 0, is_first_attempt: true }
+    }
+
+    pub(super) async fn run(mut self) {
+        while self.set.is_known(self.stream) && !self.is_node_stopped() {
+            let Continue(delay) = self.attempt().await else { return };
+            if !delay.is_zero() {
+                self.set.env.pause(delay).await;
+            }
+        }
+    }
+
+    /// A node whose catalog has stopped serves nothing.
+    fn is_node_stopped(&self) -> bool {
+        self.set.env.stopping.is_cancelled() || self.set.env.catalog.failure().is_some()
+    }
+
+    async fn attempt(&mut self) -> Next {
+        let (env, stream) = (Arc::clone(&self.set.env), self.stream);
+        let Some(entry) = env.entry(stream) else { return Continue(CATALOG_POLL) };
+        let name = env.node.name.as_str();
+        let (file, on_disk) =
+            match env.blocking(move |env| ReplicaFile::load(&*env.disk, &env.node.store_dir, stream)).await {
+                Ok(file) => (file, file.map(|file| file.raft_id)),
+                // Opening the replica reports the error.
+                Err(_) => (None, entry.replica_on(name).map(|replica| replica.raft_id)),
+            };
+        if std::mem::take(&mut self.is_first_attempt) && file.is_some() {
+            self.recovery.recorder.lock().begin(cause_of(env.node.last_stop), env.node.started);
+        }
+        let own = match entry.at(name, env.node.id, on_disk, env.catalog.is_current()) {
+            PlacedHere::Member(own) => own,
+            PlacedHere::Nothing => return self.withdraw(&entry, file.is_some()).await,
+            PlacedHere::Unclear => return self.await_catalog(&entry).await,
+        };
+        if let Some(file) = file.filter(|file| file.leaves_group && file.raft_id == own) {
+            resize::ask_to_leave(&env, &entry, file).await;
+            return Continue(CATALOG_POLL);
+        }
+        let was_r1 =
+            |r: &Regrouped| r.had_no_log && r.founder == own && file.is_some_and(|file| file.raft_id == r.source);
+        if let Some(regrouped) = entry.regrouped.filter(was_r1)
+            && let Err(Failure { why, .. }) = self.checkpoint_r1(&entry, &regrouped).await
+        {
+            tracing::error!(stream = entry.key.name, error = why, "the R1 stream cannot bootstrap its group");
+            self.set.report_unopened(stream, why);
+            return Continue(RETRY);
+        }
+        match self.open(&entry, spec_of(&entry, own)).await {
+            Ok(opened) => self.serve(&entry, opened).await,
+            Err(error) => self.open_failed(&entry, own, error).await,
+        }
+    }
+
+    /// The stream has no replica here: removes what is left of one.
+    async fn withdraw(&self, entry: &StreamEntry, has_files: bool) -> Next {
+        let env = &self.set.env;
+        if (has_files || entry.left.contains(&env.node.name))
+            && let Err(error) = remove_files(env, self.stream, groups_of(entry)).await
+        {
+            tracing::error!(stream = entry.key.name, %error, "the files of a moved replica could not be deleted");
+            return Continue(RETRY);
+        }
+        self.set.end_supervision(self.stream);
+        // It may have been placed here again meanwhile.
+        env.catalog.reconcile_again(self.stream);
+        Break(())
+    }
+
+    /// The files may be newer than this node's catalog, which must catch up first.
+    async fn await_catalog(&self, entry: &StreamEntry) -> Next {
+        let env = &self.set.env;
+        let is_lost = |now: &StreamEntry| now.members().count() == 1 && is_on_former_store(env, now);
+        if env.catalog.is_current() && env.read_catalog(|catalog| catalog.stream(self.stream).is_some_and(is_lost)) {
+            let why = format!(
+                "this node has an empty disk in place of the one that held the only copy of {}, whose messages are lost: \
+                 delete the stream",
+                entry.key.name
+            );
+            self.set.report_lost(self.stream, why);
+        }
+        while !env.catalog.is_current() && !self.is_node_stopped() {
+            env.pause(CATALOG_POLL).await;
+        }
+        Continue(CATALOG_POLL)
+    }
+
+    /// Opens a former R1 stream as such once more, to checkpoint all of it. Its new group starts from that checkpoint.
+    async fn checkpoint_r1(&self, entry: &StreamEntry, regrouped: &Regrouped) -> Result<(), Failure> {
+        let spec = ReplicaSpec { group: regrouped.from, is_replicated: false, ..spec_of(entry, regrouped.source) };
+        let driver = self.open(entry, spec).await.map_err(|error| Failure::transient(error.to_string()))?.replica.0;
+        driver.persist_all().await;
+        let failure = driver.failure();
+        driver.turn(Machine::close);
+        driver.files_released().await;
+        failure.map_or(Ok(()), Err)
+    }
+
+    async fn open(&self, entry: &StreamEntry, spec: ReplicaSpec) -> Result<Opened, OpenError> {
+        let env = &self.set.env;
+        let _permit = self.set.opening.acquire().await;
+        // Peers may send newer formats as soon as the replica is open.
+        env.catalog.follow_format_level().await.map_err(OpenError::FormatLevel)?;
+        if !self.set.is_known(self.stream) || env.stopping.is_cancelled() {
+            // Opening would recreate the files of a stream that was deleted during the wait.
+            return Err(OpenError::Cancelled);
+        }
+        let (entry, recovery) = (entry.clone(), Arc::clone(&self.recovery));
+        env.blocking(move |env| contain(|| open(env, spec, &entry, recovery))?).await
+    }
+
+    async fn open_failed(&mut self, entry: &StreamEntry, own: RaftNodeId, error: OpenError) -> Next {
+        match error {
+            OpenError::Cancelled => return Break(()),
+            OpenError::Gone { .. } => self.set.report_lost(self.stream, error.to_string()),
+            _ => self.set.report_unopened(self.stream, error.to_string()),
+        }
+        tracing::error!(stream = entry.key.name, %error, "replica not opened; its files stay as they are");
+        if error.is_corruption() {
+            self.recovery.recorder.lock().begin(RecoveryCause::Repair, Start::new(self.set.env.host.now()));
+            if self.may_repair(entry) {
+                return self.repair(entry, own).await;
+            }
+        }
+        Continue(RETRY)
+    }
+
+    async fn serve(&mut self, entry: &StreamEntry, Opened { replica, needs_quarantine }: Opened) -> Next {
+        let (driver, env) = (&replica.0, &replica.0.env);
+        if env.stopping.is_cancelled() || !self.set.opened(&replica) {
+            driver.turn(Machine::close);
+            return Break(());
+        }
+        // The catalog may have changed or failed while the files were read.
+        env.catalog.reconcile_again(self.stream);
+        if let Some(why) = env.catalog.failure() {
+            replica.quarantine(&why);
+            return Break(());
+        }
+        if needs_quarantine {
+            match self.quarantine(entry, driver.spec.raft_id, Standing::MayHaveLost { last: driver.log_end() }).await {
+                Release::NewMember => {
+                    driver.turn(Machine::close);
+                    driver.files_released().await;
+                    return AT_ONCE;
+                }
+                Release::Cancelled => return Break(()),
+                Release::Resume { eligible, longest } => {
+                    let log_end = driver.log_end().index;
+                    driver.turn(|machine, _| machine.resume_after_loss(longest.term, eligible, log_end));
+                }
+            }
+        }
+        driver.run(entry).await;
+        self.await_reopening(&replica).await?;
+        driver.files_released().await;
+        tracing::info!(stream = entry.key.name, "reopening the replica");
+        AT_ONCE
+    }
+
+    /// Waits until reopening a stopped replica can help.
+    async fn await_reopening(&mut self, replica: &Replica) -> Next {
+        let (driver, env, spec) = (&replica.0, &replica.0.env, replica.spec());
+        let is_closed = || driver.read(|machine| *machine.lifecycle() == Lifecycle::Closed);
+        let is_same_member = |now: &StreamEntry| {
+            now.group == spec.group
+                && now.members().any(|member| member.raft_id == spec.raft_id)
+                && !driver.member_file().leaves_group
+        };
+        if is_closed() {
+            return Break(());
+        }
+        while env.read_catalog(|catalog| catalog.stream(spec.stream).is_none_or(is_same_member)) {
+            let is_transient = driver.failure().is_some_and(|failure| failure.is_transient);
+            env.pause(RETRY).await;
+            if self.is_node_stopped() || is_closed() {
+                return Break(());
+            }
+            if is_transient {
+                break;
+            }
+            // An R1 stream may have gained replicas since it was opened.
+            if let Some(now) = env.entry(spec.stream).filter(|now| self.may_repair(now)) {
+                return self.repair(&now, spec.raft_id).await;
+            }
+        }
+        AT_ONCE
+    }
+
+    fn may_repair(&self, entry: &StreamEntry) -> bool {
+        entry.members().count() > 1 && self.repairs < REPAIRS_MAX
+    }
+
+    async fn repair(&mut self, entry: &StreamEntry, own: RaftNodeId) -> Next {
+        match self.quarantine(entry, own, Standing::Damaged).await {
+            Release::NewMember => self.repairs += 1,
+            Release::Resume { .. } => {}
+            Release::Cancelled => return Break(()),
+        }
+        AT_ONCE
+    }
+
+    async fn quarantine(&self, entry: &StreamEntry, own: RaftNodeId, standing: Standing) -> Release {
+        // Boxed, so that healthy streams do not carry its state.
+        Box::pin(Quarantine { set: &self.set, recovery: &self.recovery, entry, own }.run(standing)).await
+    }
+}
+
+fn spec_of(entry: &StreamEntry, raft_id: RaftNodeId) -> ReplicaSpec {
+    ReplicaSpec {
+        stream: entry.id,
+        group: entry.group,
+        raft_id,
+        account: entry.key.account.clone(),
+        name: entry.key.name.clone(),
+        is_replicated: entry.is_replicated(),
+    }
+}

@@ -1,0 +1,282 @@
+//! The meta leader as planner: with nobody else to do it, it carries out what plain NATS clients have configured.
+//!
+//! A client's stream update puts a new durability into the catalogue and, from there, into the stream's log. The moves
+//! of its replicas, one by one, are what is left to do. While everything is in sync, by the replicas that are here,
+//! nothing is asked of any other node and nothing is written.
+
+use std::collections::HashMap;
+use std::fmt::Debug;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use headwater_core::catalog::{NodeState, StreamEntry};
+use headwater_core::ids::{Account, Generation, StreamId};
+use headwater_plan::{
+    Desired, NodeAnswer, Now, Observed, Plan, Request, Step, StreamView, WaitingOn, assemble, lint, plan, render,
+    request,
+};
+use headwater_replica::config::config_of;
+use headwater_replica::{Replica, View};
+use headwater_transport::NodeId;
+
+use super::Taken;
+use super::address::admin_url;
+use super::error::Refusal;
+use super::fence::Fences;
+use super::recovery::Reporter;
+use super::relay::{AdminRelay, PeerError};
+use super::steps::Steps;
+use super::streams::stream_report;
+use crate::admin;
+use crate::cluster::in_sync::is_in_sync;
+use crate::meta::Meta;
+use crate::meta::nodes::Nodes;
+use crate::runtime::{Shutdown, TimeSlice};
+use crate::shard::Shard;
+
+/// Pause between two looks.
+const PACE: Duration = Duration::from_secs(1);
+/// Pause while a change is on its way: a replica drains in a fraction of a second.
+const MOVING_PACE: Duration = Duration::from_millis(250);
+/// Longest wait for another node's report.
+const LOOK_DEADLINE: Duration = Duration::from_secs(2);
+/// How long the fence is asked for; it is given back after every step.
+const FENCE_TTL_MS: u64 = 3_000;
+
+/// Takes at most one step for each stream in a turn.
+pub(crate) struct Planner {
+    meta: Arc<Meta>,
+    nodes: Arc<Nodes>,
+    shard: Arc<Shard>,
+    fences: Arc<Fences>,
+    reporter: Arc<Reporter>,
+    admin_relay: Arc<AdminRelay>,
+    steps: Arc<Steps>,
+}
+
+impl Planner {
+    pub(crate) fn new(
+        meta: &Arc<Meta>,
+        nodes: &Arc<Nodes>,
+        shard: &Arc<Shard>,
+        fences: &Arc<Fences>,
+        reporter: &Arc<Reporter>,
+        admin_relay: &Arc<AdminRelay>,
+        steps: &Arc<Steps>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            meta: Arc::clone(meta),
+            nodes: Arc::clone(nodes),
+            shard: Arc::clone(shard),
+            fences: Arc::clone(fences),
+            reporter: Arc::clone(reporter),
+            admin_relay: Arc::clone(admin_relay),
+            steps: Arc::clone(steps),
+        })
+    }
+
+    /// Runs while the node does.
+    pub(crate) async fn run(self: Arc<Self>, shutdown: Shutdown) {
+        let mut memory = Memory::default();
+        let mut pace = PACE;
+        loop {
+            tokio::select! {
+                () = tokio::time::sleep(pace) => {}
+                () = shutdown.stopped.cancelled() => return,
+            }
+            pace = if self.turn(&mut memory).await { MOVING_PACE } else { PACE };
+        }
+    }
+
+    fn holder(&self) -> String {
+        format!("{}{}", admin::fence::NODE_HOLDER, self.nodes.own_name())
+    }
+
+    /// Whether planning is this node's business now.
+    fn is_due(&self) -> bool {
+        if !self.meta.leads() {
+            return false;
+        }
+        let (now, own) = (headwater_host::clock::now(), self.holder());
+        self.meta.read(|c| {
+            let fence = c.fence();
+            !fence.is_live(now) || fence.holder.as_deref() == Some(own.as_str())
+        })
+    }
+
+    /// One look at every stream; at most one step for each. True if anything is on its way.
+    async fn turn(&self, memory: &mut Memory) -> bool {
+        if !self.is_due() {
+            memory.told.clear();
+            return false;
+        }
+        let streams: Vec<StreamId> = self.meta.read(|c| {
+            memory.settled.retain(|id, _| c.stream(*id).is_some());
+            memory.told.retain(|id, _| c.stream(*id).is_some());
+            c.streams().map(|stream| stream.id).collect()
+        });
+        let (mut unsettled, mut slice) = (Vec::new(), TimeSlice::start());
+        for id in streams {
+            slice.yield_if_spent().await;
+            let Some(entry) = self.meta.read(|c| c.stream(id).cloned()) else { continue };
+            let is_settled = match self.shard.routes().replica(id) {
+                Some(replica) => in_sync_here(&replica, &entry),
+                None => memory.settled.get(&id) == Some(&entry.generation),
+            };
+            if !is_settled {
+                unsettled.push(entry);
+            }
+        }
+        if unsettled.is_empty() {
+            return false;
+        }
+        let answers = self.look().await;
+        let mut moving = false;
+        for entry in unsettled {
+            slice.yield_if_spent().await;
+            if !self.is_due() {
+                break;
+            }
+            moving |= self.pass(memory, &entry, &answers).await;
+        }
+        moving
+    }
+
+    /// Every node's report; this one's without a detour.
+    async fn look(&self) -> Vec<NodeAnswer> {
+        let nodes: Vec<(String, String, NodeId)> = self.meta.read(|c| {
+            let current = c.nodes().filter(|n| n.state != NodeState::Removed);
+            current.map(|n| (n.name.as_str().to_owned(), admin_url(n), n.incarnation)).collect()
+        });
+        join_all(nodes.into_iter().map(|(name, url, node)| async move {
+            let report = if node == self.nodes.own_id() {
+                Ok(self.reporter.report().await)
+            } else {
+                self.admin_relay.get(node, "/v1/recovery", LOOK_DEADLINE).await.map_err(|e| e.to_string())
+            };
+            NodeAnswer { name, url, pod: None, at: now(), report }
+        }))
+        .await
+    }
+
+    /// Plans one stream and takes the step, if there is one. True if its replicas are on their way.
+    async fn pass(&self, memory: &mut Memory, entry: &StreamEntry, answers: &[NodeAnswer]) -> bool {
+        let (account, name) = (&entry.key.account, &entry.key.name);
+        let desired = Desired::unmanaged(account, name);
+        let view = StreamView::Present(stream_report(entry).into());
+        let observed = assemble(account, name, answers, view, now());
+        let planned = checked(&desired, &observed);
+        let Some(step) = &planned.step else {
+            if planned.is_done() {
+                memory.settled.insert(entry.id, entry.generation);
+                return false;
+            }
+            tell(memory, entry, render::plan(&planned).trim_end());
+            return planned.waiting.iter().any(|w| matches!(w, WaitingOn::Drain { .. } | WaitingOn::Settling { .. }));
+        };
+        let words = render::step(step);
+        match self.take(step, &desired, &observed).await {
+            Ok(()) => {
+                tracing::info!(stream = name, step = words, "step taken");
+                true
+            }
+            Err(error) => {
+                tell(memory, entry, &format!("{words}: {error}"));
+                false
+            }
+        }
+    }
+
+    async fn take(&self, step: &Step, desired: &Desired, observed: &Observed) -> Result<(), StepError> {
+        let holder = self.holder();
+        let fence = self.fences.obtain(&holder, FENCE_TTL_MS).await.map_err(StepError::Here)?;
+        let result = self
+            .execute(&Account::new(&desired.account), &request(step, desired, observed, fence.get()), &desired.name)
+            .await;
+        // An operator that waits for the fence gets it between two steps; if this fails the fence runs out.
+        let _runs_out = self.fences.give_back(&holder).await;
+        result
+    }
+
+    /// Takes the step here if it can be taken here, otherwise at the node that must.
+    async fn execute(&self, account: &Account, call: &Request, stream: &str) -> Result<(), StepError> {
+        match call {
+            Request::Durability(step) => {
+                if let Taken::By(node) =
+                    self.steps.durability_step(account, stream, step).await.map_err(StepError::Here)?
+                {
+                    self.admin_relay.post(node, &admin::durability_path(account, stream), step).await?;
+                }
+            }
+            Request::Transfer(transfer) => {
+                if let Taken::By(node) = self.steps.transfer(account, transfer).await.map_err(StepError::Here)? {
+                    self.admin_relay.post(node, admin::LEADERSHIP_TRANSFER, transfer).await?;
+                }
+            }
+            // A wish without a manifest never asks for these.
+            Request::Put(_) | Request::Delete(_) => {}
+        }
+        Ok(())
+    }
+}
+
+/// Why a step was not taken.
+#[derive(Debug, thiserror::Error)]
+enum StepError {
+    #[error("{0}")]
+    Here(Refusal),
+    #[error(transparent)]
+    There(#[from] PeerError),
+}
+
+/// What one turn leaves for the next.
+#[derive(Default)]
+struct Memory {
+    /// Streams without a replica here that were seen in sync, at which generation of their configuration.
+    settled: HashMap<StreamId, Generation>,
+    /// What was last said about each stream, so that a wait is told once.
+    told: HashMap<StreamId, String>,
+}
+
+fn in_sync_here(replica: &Replica, entry: &StreamEntry) -> bool {
+    let config = config_of(entry);
+    let Ok(wanted) = headwater_replica::config::durability(&config) else {
+        // The catalogue holds checked configurations only.
+        return true;
+    };
+    let voters = replica.voters();
+    replica.read(|View { state, .. }| {
+        // Replicas start with the durability of the first configuration, which may still be on its way.
+        state.generation().get() == 0
+            || is_in_sync(state.durability(), wanted, &voters, replica.is_replicated(), state.settings().storage)
+    })
+}
+
+/// Logs what is awaited when that changes.
+fn tell(memory: &mut Memory, entry: &StreamEntry, what: &str) {
+    let told = memory.told.entry(entry.id).or_default();
+    if told != what {
+        tracing::info!(stream = entry.key.name, plan = what.replace('\n', "; "), "not in sync yet");
+        what.clone_into(told);
+    }
+}
+
+/// The wall clock, for the planner.
+pub fn now() -> Now {
+    let ms = headwater_host::clock::now().get() / 1_000_000;
+    Now::from_unix_ms(i64::try_from(ms).unwrap_or(i64::MAX))
+}
+
+/// The planner's answer, held back if it breaks a rule.
+pub fn checked(desired: &Desired, observed: &Observed) -> Plan {
+    let planned = plan(desired, observed, now());
+    match lint(desired, observed, &planned, now()) {
+        Ok(()) => planned,
+        Err(violations) => {
+            let why: Vec<String> = violations.iter().map(ToString::to_string).collect();
+            // A bug of ours: refusing to act is the point of the check.
+            Plan::wait(vec![WaitingOn::Refused { why: format!("the plan breaks a rule: {}", why.join("; ")) }])
+        }
+    }
+}

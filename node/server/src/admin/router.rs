@@ -1,0 +1,149 @@
+//! The routes. A handler names the components that it uses as `State` arguments.
+
+use std::sync::Arc;
+
+use axum::Router;
+use axum::extract::FromRef;
+use axum::http::{Method, StatusCode, Uri};
+use axum::response::{IntoResponse, Response};
+use axum::routing::{delete, get, post, put};
+use headwater_broker::Broker;
+use headwater_transport::Transport;
+
+use super::consumer_api::AdminConsumers;
+use super::error::Refusal;
+use super::fence::Fences;
+use super::health::Probes;
+use super::jsz::Jsz;
+use super::maintenance::MaintenanceMode;
+use super::metrics::node::NodeMetrics;
+use super::metrics::store::StoreMetrics;
+use super::monitor::Varz;
+use super::nodes::NodeAdmin;
+use super::recovery::Reporter;
+use super::relay::AdminRelay;
+use super::replace_check::ReplaceChecker;
+use super::steps::Steps;
+use super::{
+    LEADERSHIP_TRANSFER, clients, config, consumer_api, fence, health, jsz, losses, maintenance, metrics, monitor,
+    nodes, recover, recovery, replace_check, restart_check, steps, streams, topology,
+};
+use crate::cluster::balance::holds::Holds;
+use crate::cluster::regroup::Regrouper;
+use crate::config::NodeConfig;
+use crate::jetstream::client_api::ApiStats;
+use crate::jetstream::stream_catalog::StreamCatalog;
+use crate::meta::Meta;
+use crate::meta::formats::Formats;
+use crate::meta::nodes::Nodes;
+use crate::shard::Shard;
+use crate::store::space::Space;
+
+/// Private, so that no handler can ask for all of it.
+#[derive(Clone)]
+struct Shared(Arc<Handlers>);
+
+macro_rules! extractable {
+    ($($field:ident: $component:ty,)*) => {
+        /// The components that handlers can extract.
+        pub(crate) struct Handlers {
+            $(pub(crate) $field: $component,)*
+        }
+
+        $(impl FromRef<Shared> for $component {
+            fn from_ref(shared: &Shared) -> Self {
+                Self::clone(&shared.0.$field)
+            }
+        })*
+    };
+}
+
+extractable! {
+    config: Arc<NodeConfig>,
+    space: Arc<Space>,
+    transport: Transport,
+    broker: Broker,
+    meta: Arc<Meta>,
+    nodes: Arc<Nodes>,
+    holds: Arc<Holds>,
+    formats: Arc<Formats>,
+    shard: Arc<Shard>,
+    regrouper: Arc<Regrouper>,
+    api_stats: Arc<ApiStats>,
+    stream_catalog: Arc<StreamCatalog>,
+    admin_consumers: Arc<AdminConsumers>,
+    fences: Arc<Fences>,
+    probes: Arc<Probes>,
+    jsz: Arc<Jsz>,
+    maintenance: Arc<MaintenanceMode>,
+    node_metrics: Arc<NodeMetrics>,
+    store_metrics: Arc<StoreMetrics>,
+    varz: Arc<Varz>,
+    node_admin: Arc<NodeAdmin>,
+    reporter: Arc<Reporter>,
+    admin_relay: Arc<AdminRelay>,
+    replace_checker: Arc<ReplaceChecker>,
+    steps: Arc<Steps>,
+}
+
+pub(crate) fn build(handlers: Handlers) -> Router {
+    let stream = "/v1/streams/{account}/{name}";
+    Router::new()
+        .route("/", get(monitor::index))
+        .route("/livez", get(health::livez))
+        .route("/healthz", get(health::healthz))
+        .route("/readyz", get(health::readyz))
+        .route("/metrics", get(metrics::get))
+        .route("/varz", get(monitor::varz))
+        .route("/jsz", get(jsz::get))
+        .route("/connz", get(clients::connz))
+        .route("/subsz", get(clients::subsz))
+        .route("/accountz", get(clients::accountz))
+        .route("/accstatz", get(clients::accstatz))
+        .route("/routez", get(monitor::routez))
+        .route("/v1/config", get(config::get))
+        .route("/v1/recovery", get(recovery::get))
+        .route("/v1/restart-check", get(restart_check::get))
+        .route("/v1/fence", post(fence::post))
+        .route(LEADERSHIP_TRANSFER, post(steps::leadership::post))
+        .route("/v1/groups/{id}/recover", post(recover::post))
+        .route("/v1/maintenance", post(maintenance::post))
+        .route("/v1/balance/pause", post(topology::pause))
+        .route("/v1/topology", get(topology::get))
+        .route("/v1/nodes/{name}/topology", put(topology::put))
+        .route("/v1/nodes", get(nodes::list))
+        .route("/v1/nodes/{name}", get(nodes::get).delete(nodes::forget))
+        .route("/v1/nodes/{name}/leave", post(nodes::leave))
+        .route("/v1/nodes/{name}/replace-check", get(replace_check::get))
+        .route("/v1/nodes/{name}/stay", post(nodes::stay))
+        .route(stream, get(streams::get).put(streams::put).delete(streams::delete))
+        .route(&format!("{stream}/losses"), delete(losses::delete))
+        .route(&format!("{stream}/durability/step"), post(steps::durability::post))
+        .route(
+            "/v1/streams/{account}/{name}/consumers/{consumer}",
+            get(consumer_api::get).put(consumer_api::put).delete(consumer_api::delete),
+        )
+        .route("/v1/consumers", get(consumer_api::list))
+        .fallback(unknown)
+        .method_not_allowed_fallback(wrong_method)
+        .with_state(Shared(Arc::new(handlers)))
+}
+
+async fn unknown(uri: Uri) -> Response {
+    // Not `not_found`: that word means that a stream or node does not exist.
+    Refusal {
+        status: StatusCode::NOT_FOUND,
+        code: "no_such_path".to_owned(),
+        message: format!("there is nothing at {}", uri.path()),
+    }
+    .into_response()
+}
+
+async fn wrong_method(method: Method, uri: Uri) -> Response {
+    Refusal {
+        status: StatusCode::METHOD_NOT_ALLOWED,
+        code: "wrong_method".to_owned(),
+        message: format!("{} does not take {method}", uri.path()),
+    }
+    .into_response()
+}

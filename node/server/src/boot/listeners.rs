@@ -1,0 +1,70 @@
+//! The node's ports, and the broker behind the client port.
+
+use std::sync::Arc;
+
+use anyhow::Context as _;
+use headwater_broker::Broker;
+use headwater_transport::NodeId;
+
+use super::process::{connections_max, raise_file_limit};
+use crate::admin::health::Probes;
+use crate::config::NodeConfig;
+use crate::meta::nodes::CLUSTER_NAME;
+use crate::runtime::Shutdown;
+use crate::shard::catch_up::CatchUp;
+
+/// Where a node listens.
+pub(super) struct Listeners {
+    pub(super) clients: std::net::TcpListener,
+    pub(super) http: std::net::TcpListener,
+    pub(super) cluster: std::net::TcpListener,
+}
+
+impl Listeners {
+    pub(super) fn bind(config: &NodeConfig) -> anyhow::Result<Self> {
+        let bind = |what: &str, addr: std::net::SocketAddr| {
+            std::net::TcpListener::bind(addr).with_context(|| format!("--{what} {addr}: cannot listen"))
+        };
+        Ok(Self {
+            clients: bind("listen", config.listen)?,
+            http: bind("http", config.http)?,
+            cluster: bind("cluster-listen", config.cluster_listen)?,
+        })
+    }
+}
+
+pub(super) fn start_broker(config: &NodeConfig, node_id: NodeId) -> Broker {
+    let mut info = headwater_broker::ServerInfo::new(format!("HW{node_id:X}"), config.name.clone());
+    info.host = config.listen.ip().to_string();
+    info.port = config.listen.port();
+    info.client_advertise = Some(config.client_advertise.clone());
+    if !config.peers.is_empty() {
+        CLUSTER_NAME.clone_into(&mut info.cluster);
+    }
+    info.jetstream = true;
+    info.budget = Arc::clone(&config.budget);
+    info.limits.payload_bytes_max = config.max_payload;
+    info.limits.connections_max = connections_max(raise_file_limit()).min(info.limits.connections_max);
+    info.credentials.clone_from(&config.credentials);
+    info.tls.clone_from(&config.tls);
+    let broker = Broker::new(info);
+    if let Some(credentials) = config.credentials.clone() {
+        let broker = broker.clone();
+        tokio::spawn(async move { broker.follow_credentials(&credentials).await });
+    }
+    broker
+}
+
+/// Accepts clients once the node knows its streams. A node that has yet to join a cluster accepts them at once, and
+/// tells them that JetStream is not available.
+pub(super) async fn serve_clients(
+    listener: std::net::TcpListener,
+    broker: Broker,
+    catch_up: Arc<CatchUp>,
+    probes: Arc<Probes>,
+    shutdown: Shutdown,
+) {
+    shutdown.clients_rejected.run_until_cancelled(catch_up.after_start()).await;
+    probes.mark_serving();
+    headwater_broker::client::listener::run(listener, broker, shutdown.clients_rejected).await;
+}

@@ -1,0 +1,113 @@
+//! Builds a node from its components, and starts and stops them in order.
+
+mod listeners;
+mod peer_router;
+mod process;
+mod stop;
+mod tick;
+mod wiring;
+
+use std::process::ExitCode;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Context as _;
+
+use self::listeners::Listeners;
+use crate::config::NodeConfig;
+use crate::meta::replica::MetaReplica;
+use crate::runtime::Shutdown;
+use crate::store::repair::StoreOrigin;
+use crate::store::{Store, corruption, repair};
+
+pub use self::process::{process_start, stop_signal};
+
+/// How often a node that cannot start on a full disk tries again.
+const FULL_DISK_RETRY: Duration = Duration::from_secs(1);
+
+/// Runs a node until SIGTERM or Ctrl-C.
+pub async fn run(config: NodeConfig) -> anyhow::Result<ExitCode> {
+    process::die_with_parent();
+    headwater_raft::timing::set_max_round_trip(config.max_round_trip_ms);
+    let (config, shutdown) = (Arc::new(config), Shutdown::new(stop_signal()?));
+    let (listeners, store, origin) = tokio::select! {
+        opened = open_or_repair(&config) => opened?,
+        () = shutdown.requested.cancelled() => return Ok(ExitCode::SUCCESS),
+    };
+    let (node_id, boot) = (store.identity().node_id(), store.identity().boot_epoch());
+    tracing::info!(node = config.name, %node_id, boot, store = %config.store_dir.display(), "starting");
+    follow_files(&config);
+    let meta_replica = MetaReplica::open(&store).context("the catalogue cannot be opened")?;
+    meta_replica.begin_recovery(store.last_run(), process_start());
+
+    // From here on this thread serves, and must not wait for the disk.
+    let _no_syncs = headwater_storage::disk::NoSyncs::begin();
+    let node =
+        wiring::assemble(Arc::clone(&config), shutdown.clone(), listeners, Arc::new(store), origin, meta_replica);
+    let http = tokio::spawn(node.http);
+    let clients = tokio::spawn(node.clients);
+    match node.joiner.start(&shutdown.requested).await {
+        Ok(()) => {
+            for task in node.member_tasks {
+                tokio::spawn(task);
+            }
+            crate::runtime::watchdog::start(shutdown.stopped.clone()).context("no thread for the watchdog")?;
+            tracing::info!(clients = %config.listen, http = %config.http, "serving");
+            shutdown.requested.cancelled().await;
+        }
+        // Told to stop before it had joined a cluster.
+        Err(_) if shutdown.requested.is_cancelled() => {}
+        Err(error) => return Err(error),
+    }
+    node.stopper.stop(clients).await;
+    http.abort();
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Opens the store, waiting for free space or repairing it if needed. The ports are closed meanwhile.
+async fn open_or_repair(config: &NodeConfig) -> anyhow::Result<(Listeners, Store, StoreOrigin)> {
+    let (mut listeners, mut last_run, mut origin) = (Some(Listeners::bind(config)?), None, StoreOrigin::AsFound);
+    loop {
+        match crate::store::open::open_store(config, &mut last_run) {
+            Ok(store) => return Ok((listeners.map_or_else(|| Listeners::bind(config), Ok)?, store, origin)),
+            Err(error) if is_disk_full(&error) => {
+                if listeners.take().is_some() {
+                    tracing::error!(
+                        error = format!("{error:#}"),
+                        "the disk is full: this node starts when there is room"
+                    );
+                }
+                tokio::time::sleep(FULL_DISK_RETRY).await;
+            }
+            Err(error) if corruption::is_corruption(&error) && origin == StoreOrigin::AsFound => {
+                drop(listeners.take());
+                Box::pin(repair::run(config, &error)).await?;
+                (last_run, origin) = (None, StoreOrigin::Repaired);
+            }
+            Err(error) => return Err(error),
+        }
+    }
+}
+
+fn is_disk_full(error: &anyhow::Error) -> bool {
+    use std::io::ErrorKind::{QuotaExceeded, StorageFull};
+    let mut causes = error.chain().filter_map(|cause| cause.downcast_ref::<std::io::Error>());
+    causes.any(|cause| matches!(cause.kind(), StorageFull | QuotaExceeded))
+}
+
+/// Secrets and certificates are read again when their files change.
+fn follow_files(config: &NodeConfig) {
+    tokio::spawn(crate::config::secrets_backup::keep(config.clone()));
+    if let Some(tokens) = config.admin_tokens.clone() {
+        tokio::spawn(tokens.follow());
+    }
+    if let Some(secret) = config.cluster_secret.clone() {
+        tokio::spawn(secret.follow());
+    }
+    if let Some(credentials) = config.credentials.clone() {
+        tokio::spawn(credentials.follow());
+    }
+    if let Some(tls) = config.tls.clone() {
+        tokio::spawn(tls.follow());
+    }
+}

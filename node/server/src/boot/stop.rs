@@ -1,0 +1,106 @@
+//! The order of a graceful stop.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use headwater_broker::Broker;
+use headwater_replica::Replica;
+use headwater_storage::identity::Identity;
+use headwater_transport::Transport;
+use tokio::task::JoinHandle;
+use tokio::time::timeout;
+
+use crate::meta::Meta;
+use crate::peer;
+use crate::peer::messages::Leaving;
+use crate::runtime::{Shutdown, TimeSlice, blocking, join_sliced};
+use crate::shard::Shard;
+use crate::store::Store;
+
+/// How long it takes to hear from peers that are told to stop at the same moment.
+const LEAVING_DELAY: Duration = Duration::from_millis(100);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Notifies clients, transfers leadership, persists everything, and marks the stop as clean.
+pub(crate) struct Stopper {
+    store: Arc<Store>,
+    transport: Transport,
+    broker: Broker,
+    meta: Arc<Meta>,
+    shard: Arc<Shard>,
+    shutdown: Shutdown,
+}
+
+impl Stopper {
+    pub(crate) fn new(
+        store: &Arc<Store>,
+        transport: &Transport,
+        broker: &Broker,
+        meta: &Arc<Meta>,
+        shard: &Arc<Shard>,
+        shutdown: &Shutdown,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            store: Arc::clone(store),
+            transport: transport.clone(),
+            broker: broker.clone(),
+            meta: Arc::clone(meta),
+            shard: Arc::clone(shard),
+            shutdown: shutdown.clone(),
+        })
+    }
+
+    /// `clients` ends when every client has taken its last bytes or timed out.
+    pub(super) async fn stop(&self, clients: JoinHandle<()>) {
+        tracing::info!("stopping");
+        self.broker.lame_duck();
+        peer::broadcast(&self.transport, &Leaving);
+        tokio::time::sleep(LEAVING_DELAY).await;
+        // A group that was not transferred elects a new leader, as after a crash.
+        let _late = timeout(TRANSFER_TIMEOUT, self.transfer_leadership()).await;
+        for replica in self.shard.replicas().all() {
+            replica.close_intake();
+        }
+        let flushed = timeout(FLUSH_TIMEOUT, self.persist()).await == Ok(true);
+        // Every answer that may go out is in its connection's buffer now.
+        self.broker.close_clients();
+        self.shutdown.stopped.cancel();
+        for replica in self.shard.replicas().all() {
+            if let Some(raft) = replica.raft() {
+                raft.shutdown().await;
+            }
+        }
+        if let Some(raft) = self.meta.raft() {
+            raft.shutdown().await;
+        }
+        self.transport.shutdown();
+        let wal = self.store.wal().clone();
+        let synced = blocking(move || wal.shutdown()).await.is_ok();
+        if synced
+            && flushed
+            && let Err(error) = self.store.update_identity(Identity::record_clean_stop).await
+        {
+            tracing::warn!(%error, "the clean stop could not be marked; the next start counts as one after a crash");
+        }
+        let _panic_was_reported = clients.await;
+        tracing::info!(flushed, synced, "stopped");
+    }
+
+    async fn transfer_leadership(&self) {
+        let (leadership, leaders) = (self.shard.leadership(), self.shard.leaders());
+        let streams = join_sliced(leaders.iter().map(|replica| leadership.transfer(replica, None)).collect());
+        let meta = async { leadership.transfer_meta(&self.meta.raft_if_leader()?, |_| true).await.ok() };
+        tokio::join!(streams, meta);
+    }
+
+    /// Returns whether every replica is persisted. One that has failed is not.
+    async fn persist(&self) -> bool {
+        let mut slice = TimeSlice::start();
+        for replica in self.shard.replicas().all() {
+            replica.persist_all().await;
+            slice.yield_if_spent().await;
+        }
+        !self.shard.replicas().all().iter().any(Replica::is_stopped)
+    }
+}

@@ -1,0 +1,104 @@
+//! The node's periodic work.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use headwater_core::cluster::admission::WalSynced;
+use headwater_raft::RaftNet;
+use headwater_replica::Replica;
+use headwater_transport::Transport;
+
+use crate::cluster::members::MemberKeeper;
+use crate::meta::Meta;
+use crate::runtime::{Shutdown, TimeSlice};
+use crate::shard::Shard;
+use crate::store::Store;
+use crate::{meta, peer};
+
+const TICK: Duration = Duration::from_millis(100);
+const TICKS_PER_SECOND: u64 = 10;
+const TICKS_PER_CHECKPOINT: u64 = 50;
+
+/// One timer for all replicas.
+pub(crate) struct Ticker {
+    store: Arc<Store>,
+    transport: Transport,
+    net: RaftNet,
+    meta: Arc<Meta>,
+    shard: Arc<Shard>,
+    member_keeper: Arc<MemberKeeper>,
+    shutdown: Shutdown,
+}
+
+impl Ticker {
+    pub(crate) fn new(
+        store: &Arc<Store>,
+        transport: &Transport,
+        net: &RaftNet,
+        meta: &Arc<Meta>,
+        shard: &Arc<Shard>,
+        member_keeper: &Arc<MemberKeeper>,
+        shutdown: &Shutdown,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            store: Arc::clone(store),
+            transport: transport.clone(),
+            net: net.clone(),
+            meta: Arc::clone(meta),
+            shard: Arc::clone(shard),
+            member_keeper: Arc::clone(member_keeper),
+            shutdown: shutdown.clone(),
+        })
+    }
+
+    /// Runs until the node stops.
+    pub(super) async fn run(self: Arc<Self>) {
+        let mut timer = tokio::time::interval(TICK);
+        timer.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let (identity, mut count, mut reported) = (self.store.identity(), 0_u64, None);
+        while self.shutdown.stopped.run_until_cancelled(timer.tick()).await.is_some() {
+            count += 1;
+            let is_full_second = count.is_multiple_of(TICKS_PER_SECOND);
+            // Repeated for peers that have connected since.
+            if let Some(end) = self.store.wal().synced_end().filter(|end| reported != Some(*end) || is_full_second) {
+                let synced = WalSynced { boot_epoch: identity.boot_epoch(), segment: end.segment, offset: end.offset };
+                peer::broadcast(&self.transport, &synced);
+                reported = Some(end);
+            }
+            if let Some(state) = self.meta.state() {
+                self.meta.replica().observe_phase(identity.node_id(), &state);
+            }
+            if self.shutdown.stopped.run_until_cancelled(self.shard.for_each_replica(Replica::tick)).await.is_none() {
+                return;
+            }
+            self.shard.pauses().expire(Instant::now());
+            if is_full_second {
+                self.shard.forwards().tick();
+                self.release_wal().await;
+                tokio::spawn(Arc::clone(&self.member_keeper).run_pass());
+            }
+            if count.is_multiple_of(TICKS_PER_CHECKPOINT) {
+                self.meta.replica().checkpoint();
+            }
+        }
+    }
+
+    /// An idle group must not pin the WAL that all groups share, so it gives up what it keeps for lagging followers.
+    /// What is not persisted yet stays until a later call.
+    async fn release_wal(&self) {
+        let pinned_groups = self.store.wal().pinned_groups();
+        self.net.release_log(pinned_groups.iter().filter_map(|pinned| Some((pinned.group, pinned.release_index?))));
+        let mut slice = TimeSlice::start();
+        for pinned in pinned_groups {
+            if pinned.group == meta::GROUP {
+                self.meta.replica().checkpoint();
+                if let (Some(raft), Some(upto)) = (self.meta.raft(), pinned.release_index) {
+                    raft.purge_log(upto).await;
+                }
+            } else {
+                self.shard.replicas().release_wal(&pinned).await;
+            }
+            slice.yield_if_spent().await;
+        }
+    }
+}

@@ -1,0 +1,268 @@
+//! Creates the components, layer by layer, and gives each its collaborators.
+
+use std::sync::Arc;
+
+use futures::future::BoxFuture;
+use headwater_core::catalog::NodeName;
+use headwater_core::ids::Account;
+use headwater_raft::{RaftNet, Receiver};
+use headwater_replica::Replicas;
+use headwater_replica::ports::{Env, Node};
+use headwater_transport::Transport;
+
+use super::listeners::{Listeners, serve_clients, start_broker};
+use super::peer_router::{PeerRouter, Recipients};
+use super::process::process_start;
+use super::stop::Stopper;
+use super::tick::Ticker;
+use crate::admin;
+use crate::admin::consumer_api::AdminConsumers;
+use crate::admin::fence::Fences;
+use crate::admin::health::Probes;
+use crate::admin::jsz::Jsz;
+use crate::admin::maintenance::MaintenanceMode;
+use crate::admin::metrics::node::NodeMetrics;
+use crate::admin::metrics::store::StoreMetrics;
+use crate::admin::monitor::Varz;
+use crate::admin::nodes::NodeAdmin;
+use crate::admin::planner::Planner;
+use crate::admin::recovery::Reporter;
+use crate::admin::relay::AdminRelay;
+use crate::admin::repairs::Repairs;
+use crate::admin::replace_check::ReplaceChecker;
+use crate::admin::steps::Steps;
+use crate::cluster::admission::Admission;
+use crate::cluster::balance::Balancer;
+use crate::cluster::balance::holds::Holds;
+use crate::cluster::balance::mover::Mover;
+use crate::cluster::follow::{CatalogFollower, dial_targets};
+use crate::cluster::join::Joiner;
+use crate::cluster::level_raiser::LevelRaiser;
+use crate::cluster::members::MemberKeeper;
+use crate::cluster::meta_member::MetaMember;
+use crate::cluster::quarantine::Quarantine;
+use crate::cluster::register::Registration;
+use crate::cluster::regroup::Regrouper;
+use crate::cluster::space_watch::SpaceWatch;
+use crate::config::NodeConfig;
+use crate::jetstream::account::AccountApi;
+use crate::jetstream::api::ApiRelay;
+use crate::jetstream::client_api::{ApiStats, ClientApi};
+use crate::jetstream::consumers::ConsumerApi;
+use crate::jetstream::endpoints::Endpoints;
+use crate::jetstream::ingress::Ingress;
+use crate::jetstream::service::Service;
+use crate::jetstream::stream_catalog::StreamCatalog;
+use crate::jetstream::stream_info::StreamInfos;
+use crate::jetstream::streams::StreamApi;
+use crate::meta::Meta;
+use crate::meta::formats::Formats;
+use crate::meta::nodes::Nodes;
+use crate::meta::placer::Placer;
+use crate::meta::replica::MetaReplica;
+use crate::runtime::Shutdown;
+use crate::shard::Shard;
+use crate::shard::advisories::Advisories;
+use crate::shard::catch_up::CatchUp;
+use crate::shard::forwards::Forwards;
+use crate::shard::held::Held;
+use crate::shard::leadership::Leadership;
+use crate::shard::pauses::Pauses;
+use crate::shard::ports::catalog::CatalogPort;
+use crate::shard::ports::clients::ClientsPort;
+use crate::shard::ports::host::HostPort;
+use crate::shard::ports::peers::PeersPort;
+use crate::shard::ports::routing::RoutingPort;
+use crate::shard::quorum_watch::watch_quorums;
+use crate::shard::routes::Routes;
+use crate::shard::scrub::Scrubber;
+use crate::store::Store;
+use crate::store::repair::StoreOrigin;
+use crate::store::space::Space;
+
+/// What is left to start, in this order.
+pub(super) struct Assembled {
+    pub(super) http: BoxFuture<'static, ()>,
+    pub(super) clients: BoxFuture<'static, ()>,
+    pub(super) joiner: Arc<Joiner>,
+    /// These run once the node is a member of a cluster.
+    pub(super) member_tasks: Vec<BoxFuture<'static, ()>>,
+    pub(super) stopper: Arc<Stopper>,
+}
+
+/// It never yields, so no peer is served before every component exists.
+pub(super) fn assemble(
+    config: Arc<NodeConfig>,
+    shutdown: Shutdown,
+    listeners: Listeners,
+    store: Arc<Store>,
+    origin: StoreOrigin,
+    meta_replica: Arc<MetaReplica>,
+) -> Assembled {
+    let (node_id, wal) = (store.identity().node_id(), store.wal().clone());
+    let space = Arc::new(Space::new(node_id, config.min_free_space, config.max_store_size));
+    let admission = Admission::new(&config, &store, &meta_replica);
+    let peer_router = PeerRouter::new(&admission, &config.budget);
+    let transport = Transport::start(listeners.cluster, Arc::<PeerRouter>::clone(&peer_router));
+    let broker = start_broker(&config, node_id);
+
+    // meta
+    let meta = Arc::new(Meta::new(meta_replica, transport.clone()));
+    let nodes = Nodes::new(&config, store.identity(), &meta, &transport, &shutdown);
+    let formats = Formats::new(&config, &store, &transport, &meta);
+    let placer = Placer::new(&space, &meta, &nodes);
+
+    // shard
+    let net = RaftNet::new(transport.clone(), Arc::<Nodes>::clone(&nodes));
+    let receiver = Receiver::new();
+    let routes = Routes::new(node_id);
+    let held = Arc::new(Held::default());
+    let advisories = Advisories::new(&broker, &nodes);
+    let peers_port = PeersPort::new(&transport, &nodes);
+    let forwards = Forwards::new(&transport, &broker, &meta, &routes, &peers_port);
+    let pauses = Pauses::new(&transport, &nodes, &routes, &held, &forwards);
+    let leadership = Leadership::new(&transport, &nodes, &routes, &formats, &pauses, &shutdown);
+    let replicas = Replicas::new(Env {
+        node: this_boot(&config, &store),
+        disk: Arc::clone(store.disk()),
+        wal: wal.clone(),
+        budget: Arc::clone(&config.budget),
+        net: net.clone(),
+        receiver: receiver.clone(),
+        host: HostPort::new(&store, &space),
+        clients: ClientsPort::new(&broker, &Account::GLOBAL),
+        peers: peers_port,
+        catalog: CatalogPort::new(&meta, &formats, &placer),
+        routing: RoutingPort::new(&routes, &advisories, &leadership),
+        told_to_stop: shutdown.requested.clone(),
+        stopping: shutdown.stopped.clone(),
+    });
+    let shard = Shard::new(&nodes, &replicas, &routes, &held, &forwards, &leadership, &pauses);
+    let catch_up = CatchUp::new(&transport, &meta, &nodes, &formats, &shard);
+    let scrubber = Scrubber::new(&config, &store, &shard, &shutdown);
+
+    // cluster
+    let quarantine = Quarantine::new(&store, &meta, &nodes, &shard, &shutdown);
+    let meta_member = MetaMember::new(&store, &net, &receiver, &meta, &advisories, &shutdown);
+    let level_raiser = LevelRaiser::new(&transport, &meta, &nodes, &formats, &shard);
+    let joiner = Joiner::new(&config, &store, &transport, &meta, &nodes, &level_raiser, &meta_member);
+    let member_keeper = MemberKeeper::new(&store, &meta, &nodes, &shard, &joiner, &level_raiser);
+    let regrouper = Regrouper::new(&store, &transport, &meta, &nodes, &shard, &meta_member, &shutdown);
+    let space_watch = SpaceWatch::new(&store, &space, &transport, &meta, &advisories, &shard, &shutdown);
+    let holds = Arc::new(Holds::default());
+    let mover = Mover::new(&config, &space, &meta, &nodes, &holds, &shard, &member_keeper);
+    let balancer = Balancer::new(&transport, &meta, &nodes, &holds, &formats, &leadership, &mover);
+
+    // jetstream
+    let api_stats = ApiStats::new();
+    let ingress = Ingress::new(&transport, &broker, &meta, &shard, &shutdown);
+    let stream_catalog = StreamCatalog::new(&meta, &nodes, &formats, &placer, &advisories);
+    let stream_infos = StreamInfos::new(&transport, &meta, &nodes, &shard);
+    let stream_api = StreamApi::new(&meta, &nodes, &shard, &balancer, &stream_catalog, &stream_infos);
+    let consumer_api = ConsumerApi::new(&broker, &meta, &nodes, &formats, &shard);
+    let account_api = AccountApi::new(&transport, &meta, &nodes, &formats, &shard, &api_stats, &stream_infos);
+    let endpoints = Endpoints::new(&meta, &shard, &account_api, &consumer_api, &stream_infos, &stream_api);
+    let api_relay = ApiRelay::new(&transport, &meta, &nodes, &shard, &endpoints);
+    let client_api = ClientApi::new(&broker, &advisories, &catch_up, &shard, &api_relay, &api_stats);
+
+    // admin
+    let admin_relay = AdminRelay::new(&transport, &meta, &nodes);
+    let fences = Fences::new(&meta, &nodes);
+    let reporter = Reporter::new(&store, &space, &meta, &nodes, &formats, &shard);
+    let replace_checker = ReplaceChecker::new(&transport, &meta, &nodes, &reporter, &admin_relay);
+    let repairs = Repairs::new(&store, origin, &space, &meta, &nodes, &reporter, &replace_checker);
+    let maintenance = MaintenanceMode::new(&meta, &nodes, &holds, &shard, &shutdown);
+    let probes = Probes::new(&transport, &meta, &nodes, &shard, &reporter);
+    let jsz = Jsz::new(&config, &space, &meta, &nodes, &shard, &api_stats);
+    let steps = Steps::new(&nodes, &holds, &shard, &balancer, &fences);
+    let admin_routes = admin::router::build(admin::router::Handlers {
+        config: Arc::clone(&config),
+        space: Arc::clone(&space),
+        transport: transport.clone(),
+        broker: broker.clone(),
+        meta: Arc::clone(&meta),
+        nodes: Arc::clone(&nodes),
+        holds: Arc::clone(&holds),
+        formats: Arc::clone(&formats),
+        shard: Arc::clone(&shard),
+        regrouper: Arc::clone(&regrouper),
+        api_stats: Arc::clone(&api_stats),
+        stream_catalog: Arc::clone(&stream_catalog),
+        admin_consumers: AdminConsumers::new(&meta, &nodes, &shard, &consumer_api, &fences, &admin_relay),
+        fences: Arc::clone(&fences),
+        probes: Arc::clone(&probes),
+        jsz: Arc::clone(&jsz),
+        maintenance: Arc::clone(&maintenance),
+        node_metrics: NodeMetrics::new(&config, &transport, &meta, &nodes, &formats, &maintenance, &repairs),
+        store_metrics: StoreMetrics::new(&store, &space, &nodes, &scrubber, &repairs),
+        varz: Varz::new(&config, &transport, &broker, &meta, &nodes, &jsz, &maintenance),
+        node_admin: NodeAdmin::new(&transport, &meta, &nodes, &formats, &admission),
+        reporter: Arc::clone(&reporter),
+        admin_relay: Arc::clone(&admin_relay),
+        replace_checker: Arc::clone(&replace_checker),
+        steps: Arc::clone(&steps),
+    });
+
+    let member_tasks: Vec<BoxFuture<'static, ()>> = vec![
+        Box::pin(
+            CatalogFollower::new(&config, &transport, &broker, &meta, &formats, &shard, &quarantine)
+                .run(shutdown.clone()),
+        ),
+        Box::pin(Registration::new(&config, &store, &meta, &quarantine, &shutdown).run()),
+        Box::pin(Planner::new(&meta, &nodes, &shard, &fences, &reporter, &admin_relay, &steps).run(shutdown.clone())),
+        Box::pin(Arc::clone(&balancer).run(shutdown.clone())),
+        Box::pin(Ticker::new(&store, &transport, &net, &meta, &shard, &member_keeper, &shutdown).run()),
+        Box::pin(headwater_raft::pace::keep(receiver.clone(), shutdown.stopped.clone())),
+        Box::pin(watch_quorums(Arc::clone(&shard), advisories, shutdown.clone())),
+        Box::pin(Arc::clone(&repairs).delete_when_due(shutdown.clone())),
+        Box::pin(Arc::clone(&space_watch).run()),
+        Box::pin(scrubber.run()),
+    ];
+    let assembled = Assembled {
+        http: Box::pin(admin::server::serve(listeners.http, admin_routes.clone())),
+        clients: Box::pin(serve_clients(listeners.clients, broker.clone(), catch_up, probes, shutdown.clone())),
+        joiner: Arc::clone(&joiner),
+        member_tasks,
+        stopper: Stopper::new(&store, &transport, &broker, &meta, &shard, &shutdown),
+    };
+
+    broker.set_jetstream(Service::new(&wal, &shard, &client_api, &ingress));
+    tokio::spawn(broker.clone().store_emitted());
+    broker.set_transport(transport.clone());
+    let targets = dial_targets(&config, &meta, &transport);
+    peer_router.connect(Recipients {
+        broker,
+        receiver,
+        meta,
+        nodes,
+        shard,
+        balancer,
+        joiner,
+        level_raiser,
+        quarantine,
+        regrouper,
+        space_watch,
+        account_api,
+        api_relay,
+        ingress,
+        stream_infos,
+        repairs,
+        admin_routes,
+    });
+    transport.set_targets(targets);
+    assembled
+}
+
+fn this_boot(config: &NodeConfig, store: &Store) -> Node {
+    let last_run = store.last_run();
+    Node {
+        id: store.identity().node_id(),
+        name: NodeName::new(&*config.name),
+        store_dir: config.store_dir.clone(),
+        boot_epoch: store.identity().boot_epoch(),
+        started: process_start(),
+        has_run_before: last_run.known,
+        last_stop: last_run.stop,
+        last_run_was_weak: last_run.weak_since,
+    }
+}

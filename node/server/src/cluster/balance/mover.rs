@@ -1,0 +1,161 @@
+//! One node's part in balancing: it reports its load, and makes the moves of the streams that it leads.
+
+use std::sync::Arc;
+
+use headwater_core::balance::{Leadership, Mode, Move, NodeLoad};
+use headwater_core::catalog::{CatalogCommand, CatalogResponse, NodeName};
+use headwater_core::ids::RaftNodeId;
+use headwater_replica::Replica;
+
+use super::BalanceError;
+use super::holds::Holds;
+use crate::cluster::in_sync::is_in_sync;
+use crate::cluster::members::MemberKeeper;
+use crate::config::NodeConfig;
+use crate::meta::Meta;
+use crate::meta::nodes::Nodes;
+use crate::runtime::{TimeSlice, random_id};
+use crate::shard::Shard;
+use crate::store::space::Space;
+
+/// A follower counts as current if it answered within this time and is at most `LAG_ENTRIES_MAX` behind.
+const SILENCE_MS_MAX: u64 = 3_000;
+const LAG_ENTRIES_MAX: u64 = 256;
+
+/// Acts within `--balance` and the current holds.
+pub(crate) struct Mover {
+    space: Arc<Space>,
+    meta: Arc<Meta>,
+    nodes: Arc<Nodes>,
+    holds: Arc<Holds>,
+    shard: Arc<Shard>,
+    member_keeper: Arc<MemberKeeper>,
+    configured: Mode,
+}
+
+impl Mover {
+    pub(crate) fn new(
+        config: &NodeConfig,
+        space: &Arc<Space>,
+        meta: &Arc<Meta>,
+        nodes: &Arc<Nodes>,
+        holds: &Arc<Holds>,
+        shard: &Arc<Shard>,
+        member_keeper: &Arc<MemberKeeper>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            space: Arc::clone(space),
+            meta: Arc::clone(meta),
+            nodes: Arc::clone(nodes),
+            holds: Arc::clone(holds),
+            shard: Arc::clone(shard),
+            member_keeper: Arc::clone(member_keeper),
+            configured: config.spread.mode,
+        })
+    }
+
+    pub(super) async fn report(&self) -> NodeLoad {
+        self.holds.retain_pins(|stream| self.shard.routes().replica(stream).is_some());
+        let mut load = NodeLoad {
+            boot_id: self.nodes.boot_id(),
+            mode: self.mode(),
+            spare_bytes: self.space.report().map_or(0, |space| space.free_bytes.saturating_sub(space.min_free_bytes)),
+            quota_bytes: match self.space.max_store_size() {
+                Some(cap) => Some(cap.saturating_sub(self.shard.stored_bytes().await)),
+                None => None,
+            },
+            ..NodeLoad::default()
+        };
+        let mut slice = TimeSlice::start();
+        for replica in self.shard.replicas().all() {
+            slice.yield_if_spent().await;
+            load.leads.extend(self.leadership(&replica));
+            if !replica.is_healthy() {
+                load.unhealthy.insert(replica.spec().stream);
+            }
+        }
+        load
+    }
+
+    /// Makes a move, unless what it was planned from has changed.
+    pub(super) async fn execute(&self, planned: &Move) -> Result<(), BalanceError> {
+        let replica = self.shard.routes().replica(planned.stream).ok_or(BalanceError::NoReplica)?;
+        let led = self.leadership(&replica);
+        let led = led.filter(|led| led.term == planned.term).ok_or(BalanceError::LeaderChanged)?;
+        if led.is_busy || self.mode() == Mode::Off {
+            return Err(BalanceError::Paused);
+        }
+        if let Some(from) = &planned.replica_from {
+            return self.member_keeper.between_passes(self.move_replica(planned, from)).await;
+        }
+        if led.is_pinned || !led.followers.contains(&planned.to) {
+            return Err(BalanceError::PinnedOrBehind);
+        }
+        self.shard.leadership().transfer(&replica, Some(&planned.to)).await?;
+        let elected = replica.raft_state().and_then(|state| self.nodes.name_of(state.leader?));
+        if let Some(other) = elected.filter(|name| name.as_str() != planned.to.as_str()) {
+            return Err(BalanceError::OtherElected(other));
+        }
+        tracing::info!(stream = replica.spec().name, to = %planned.to, "balancing: leadership transferred");
+        Ok(())
+    }
+
+    pub(super) fn is_enabled(&self) -> bool {
+        self.configured != Mode::Off
+    }
+
+    fn mode(&self) -> Mode {
+        let is_held = self.holds.is_paused() || self.nodes.is_stopping() || self.space.is_low();
+        if is_held { Mode::Off } else { self.configured }
+    }
+
+    fn leadership(&self, replica: &Replica) -> Option<Leadership> {
+        if !replica.leads() {
+            return None;
+        }
+        let state = replica.raft_state()?;
+        let is_current = |voter: &RaftNodeId| {
+            *voter != replica.spec().raft_id
+                && state.heard_ms.iter().any(|(id, ms)| id == voter && *ms < SILENCE_MS_MAX)
+                && state.matched.iter().any(|(id, at)| id == voter && at.lag_behind(state.committed) <= LAG_ENTRIES_MAX)
+        };
+        let current = state.members.voters().into_iter().filter(is_current);
+        let followers = current.filter_map(|voter| self.nodes.name_of(voter)).map(NodeName::new).collect();
+        let bytes = replica.read(|view| view.state.bytes());
+        Some(Leadership {
+            stream: replica.spec().stream,
+            term: state.term.get(),
+            bytes,
+            is_pinned: self.holds.is_pinned(replica.spec().stream, state.term),
+            is_busy: is_changing_durability(replica),
+            followers,
+        })
+    }
+
+    /// Records the new set of replicas. The old replica keeps its vote until the new one has caught up.
+    async fn move_replica(&self, planned: &Move, from: &NodeName) -> Result<(), BalanceError> {
+        let entry = self.meta.read(|c| c.stream(planned.stream).cloned()).ok_or(BalanceError::Deleted)?;
+        // Only a cancellation returns to a replica that is leaving.
+        let new = match &entry.leaving[..] {
+            [] => headwater_core::catalog::Replica { node: planned.to.clone(), raft_id: random_id() },
+            [old] if old.node == planned.to => old.clone(),
+            _ => return Err(BalanceError::MoveInProgress),
+        };
+        let mut replicas = entry.replicas;
+        *replicas.iter_mut().find(|replica| replica.node == *from).ok_or(BalanceError::ReplicasChanged)? = new;
+        let command = CatalogCommand::ResizeStream { id: entry.id, from: entry.group, replicas };
+        if let CatalogResponse::Refused(why) = self.meta.write(None, command).await? {
+            return Err(why.into());
+        }
+        tracing::info!(stream = entry.key.name, %from, to = %planned.to, "balancing: moving a replica");
+        Ok(())
+    }
+}
+
+pub(super) fn is_changing_durability(replica: &Replica) -> bool {
+    let voters = replica.voters();
+    replica.read(|view| {
+        let (state, storage) = (view.state.durability(), view.state.settings().storage);
+        !is_in_sync(state, state.desired(), &voters, replica.is_replicated(), storage)
+    })
+}

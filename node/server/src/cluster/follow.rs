@@ -1,0 +1,113 @@
+//! Keeps links, client URLs, the format level and the shard in line with the catalog.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use headwater_broker::Broker;
+use headwater_core::catalog::{Catalog, NodeName, NodeState};
+use headwater_transport::{NodeId, Target, Transport};
+
+use super::quarantine::Quarantine;
+use crate::config::NodeConfig;
+use crate::meta::Meta;
+use crate::meta::formats::Formats;
+use crate::runtime::Shutdown;
+use crate::shard::Shard;
+
+/// A pass runs at least this often.
+const RECHECK: Duration = Duration::from_secs(5);
+
+/// Reacts to changes of the catalog.
+pub(crate) struct CatalogFollower {
+    config: Arc<NodeConfig>,
+    transport: Transport,
+    broker: Broker,
+    meta: Arc<Meta>,
+    formats: Arc<Formats>,
+    shard: Arc<Shard>,
+    quarantine: Arc<Quarantine>,
+}
+
+impl CatalogFollower {
+    pub(crate) fn new(
+        config: &Arc<NodeConfig>,
+        transport: &Transport,
+        broker: &Broker,
+        meta: &Arc<Meta>,
+        formats: &Arc<Formats>,
+        shard: &Arc<Shard>,
+        quarantine: &Arc<Quarantine>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            config: Arc::clone(config),
+            transport: transport.clone(),
+            broker: broker.clone(),
+            meta: Arc::clone(meta),
+            formats: Arc::clone(formats),
+            shard: Arc::clone(shard),
+            quarantine: Arc::clone(quarantine),
+        })
+    }
+
+    /// Runs until the node stops or its catalog fails.
+    pub(crate) async fn run(self: Arc<Self>, shutdown: Shutdown) {
+        loop {
+            self.hang_up_on_removed();
+            self.transport.set_targets(dial_targets(&self.config, &self.meta, &self.transport));
+            self.broker.set_connect_urls(self.meta.read(connect_urls));
+            if let Some(why) = self.meta.replica().failure() {
+                return self.quarantine.enter(&why).await;
+            }
+            if let Err(why) = self.formats.follow().await {
+                tracing::warn!(%why, "the cluster's format level is not followed yet");
+            }
+            self.shard.reconcile(&self.meta, &self.broker).await;
+            tokio::select! {
+                () = self.meta.replica().changed() => {}
+                () = tokio::time::sleep(RECHECK) => {}
+                () = shutdown.stopped.cancelled() => return,
+            }
+        }
+    }
+
+    /// A node that was removed while it ran learns of that in its next handshake.
+    fn hang_up_on_removed(&self) {
+        let removed: Vec<NodeId> = self
+            .meta
+            .read(|c| c.nodes().filter(|node| node.state == NodeState::Removed).map(|node| node.incarnation).collect());
+        for node in removed {
+            self.transport.hang_up(node);
+        }
+    }
+}
+
+/// The nodes to dial. A seed's host name is resolved at every dial, so it survives address changes. Other nodes state
+/// their address in the catalog, or on their own link, which a newcomer opens first.
+pub(crate) fn dial_targets(config: &NodeConfig, meta: &Meta, transport: &Transport) -> Vec<Target> {
+    let mut targets = BTreeMap::new();
+    meta.read(|c| {
+        for node in c.nodes().filter(|node| node.state != NodeState::Removed) {
+            targets.insert(node.name.to_string(), node.addresses.cluster.clone());
+        }
+        for caller in transport.callers() {
+            // Of two nodes with one name, the one that is running keeps it.
+            let known = c.node(&NodeName::new(&*caller.node_name)).map(|node| node.incarnation);
+            if known.is_none_or(|id| id == caller.node_id || !transport.is_up(id)) {
+                targets.insert(caller.node_name, caller.cluster_addr);
+            }
+        }
+    });
+    targets.extend(config.peers.iter().map(|peer| (peer.name.clone(), peer.addr.clone())));
+    targets.remove(&config.name);
+    targets.into_iter().map(|(name, addr)| Target { name, addr }).collect()
+}
+
+/// Includes this node, because a client may have reached it by another address. Wildcard addresses are left out.
+fn connect_urls(catalog: &Catalog) -> Vec<String> {
+    let is_routable = |url: &String| !["0.0.0.0:", "[::]:"].iter().any(|any| url.starts_with(any));
+    let mut urls: Vec<String> =
+        catalog.active_nodes().map(|n| n.addresses.client.clone()).filter(is_routable).collect();
+    urls.sort();
+    if urls.len() < 2 { Vec::new() } else { urls }
+}

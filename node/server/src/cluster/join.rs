@@ -1,0 +1,253 @@
+//! How an empty node becomes a member: it bootstraps a cluster, or asks to join and is invited.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Debug;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use anyhow::bail;
+use headwater_core::catalog::{Addresses, CatalogCommand, CatalogRefusal, CatalogResponse, NodeName};
+use headwater_core::cluster::bootstrap::{Heard, Move, decide};
+use headwater_storage::identity::IdentityError;
+use headwater_transport::{NodeId, PeerHello, Transport};
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tokio_util::sync::CancellationToken;
+
+use super::follow::dial_targets;
+use super::level_raiser::LevelRaiser;
+use super::meta_member::MetaMember;
+use crate::config::NodeConfig;
+use crate::meta::nodes::Nodes;
+use crate::meta::{Meta, MetaError};
+use crate::peer;
+use crate::peer::CallError;
+use crate::peer::requests::{Invitation, JoinRequest};
+use crate::store::Store;
+
+const CALL_TIMEOUT: Duration = Duration::from_secs(5);
+const RETRY: Duration = Duration::from_millis(200);
+/// How often a node that is part of no cluster logs that.
+const WARN_EVERY: Duration = Duration::from_secs(15);
+/// How long the link back to a node that asks to join may take.
+const LINK_TIMEOUT: Duration = Duration::from_secs(2);
+const LINK_POLL: Duration = Duration::from_millis(20);
+
+/// Both sides of joining.
+pub(crate) struct Joiner {
+    config: Arc<NodeConfig>,
+    store: Arc<Store>,
+    transport: Transport,
+    meta: Arc<Meta>,
+    nodes: Arc<Nodes>,
+    level_raiser: Arc<LevelRaiser>,
+    meta_member: Arc<MetaMember>,
+    heard: Mutex<BTreeMap<String, Heard>>,
+    wake: Notify,
+}
+
+/// Why a node was not taken in.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum JoinError {
+    #[error("it is part of no cluster itself")]
+    NoCluster,
+    #[error("a node called {0} runs already: this one needs another --name, or that one to stop")]
+    NameInUse(String),
+    #[error(
+        "there is no link back to {name}, which is dialled at {address}; unless it comes up in a moment, its address \
+         is another (--cluster-advertise, --peers), or a node with that name runs already"
+    )]
+    NoLinkBack { name: String, address: String },
+    #[error(transparent)]
+    Rejected(#[from] CatalogRefusal),
+    #[error(transparent)]
+    Meta(#[from] MetaError),
+    #[error(transparent)]
+    Call(#[from] CallError),
+}
+
+impl Joiner {
+    pub(crate) fn new(
+        config: &Arc<NodeConfig>,
+        store: &Arc<Store>,
+        transport: &Transport,
+        meta: &Arc<Meta>,
+        nodes: &Arc<Nodes>,
+        level_raiser: &Arc<LevelRaiser>,
+        meta_member: &Arc<MetaMember>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            config: Arc::clone(config),
+            store: Arc::clone(store),
+            transport: transport.clone(),
+            meta: Arc::clone(meta),
+            nodes: Arc::clone(nodes),
+            level_raiser: Arc::clone(level_raiser),
+            meta_member: Arc::clone(meta_member),
+            heard: Mutex::default(),
+            wake: Notify::default(),
+        })
+    }
+
+    /// Returns once this node is a member and its member of the meta group runs.
+    pub(crate) async fn start(&self, stop_requested: &CancellationToken) -> anyhow::Result<()> {
+        let seeds: Vec<String> = self.config.peers.iter().map(|peer| peer.name.clone()).collect();
+        let (mut last_move, mut last_error) = (None, None);
+        let mut warn_at = Instant::now() + WARN_EVERY;
+        // An invitation sets the cluster id.
+        while self.nodes.cluster_id().is_none() {
+            let next = decide(self.nodes.own_name(), self.nodes.own_id(), &seeds, &self.heard.lock());
+            if last_move.as_ref() != Some(&next) {
+                tracing::info!(?next, "the disk is empty");
+                last_move = Some(next.clone());
+            }
+            if Instant::now() >= warn_at {
+                tracing::warn!(
+                    ?next,
+                    "still part of no cluster: to join one, --peers must list a running member; to bootstrap one, \
+                     all listed nodes must run with the same --peers"
+                );
+                warn_at += WARN_EVERY;
+            }
+            match next {
+                Move::Found { voters } => return self.bootstrap(voters).await,
+                Move::Join { .. } | Move::AwaitCluster => {
+                    stop_requested.run_until_cancelled(self.ask_to_join(&mut last_error)).await;
+                }
+                Move::Refuse { clusters } => bail!("the peers belong to different clusters: {}", clusters.join(", ")),
+                Move::AwaitFounder { .. } | Move::Ask { .. } => {}
+            }
+            tokio::select! {
+                () = self.wake.notified() => {}
+                () = tokio::time::sleep(RETRY) => {}
+                () = stop_requested.cancelled() => bail!("stopped before this node was part of a cluster"),
+            }
+        }
+        self.meta_member.open().await.map(drop)
+    }
+
+    pub(crate) fn on_peer_up(&self, peer: &PeerHello) {
+        let heard = match &peer.cluster_id {
+            Some(cluster_id) => Heard::Member { cluster_id: cluster_id.clone() },
+            None => Heard::Empty { node_id: peer.node_id },
+        };
+        self.heard.lock().insert(peer.node_name.clone(), heard);
+        self.wake.notify_one();
+    }
+
+    /// Registers an empty node under the addresses from its handshake, and invites it.
+    pub(crate) async fn serve_join(&self, JoinRequest { node_id, name }: JoinRequest) -> Result<(), JoinError> {
+        self.nodes.cluster_id().ok_or(JoinError::NoCluster)?;
+        // It would displace a running node and its data.
+        if self.nodes.id_of(&NodeName::new(&*name)).is_some_and(|id| id != node_id && self.nodes.is_up(id)) {
+            return Err(JoinError::NameInUse(name));
+        }
+        let Some(hello) = self.await_link(node_id).await else {
+            let target =
+                dial_targets(&self.config, &self.meta, &self.transport).into_iter().find(|target| target.name == name);
+            let address = target.map_or_else(|| "no address".to_owned(), |target| target.addr);
+            return Err(JoinError::NoLinkBack { name, address });
+        };
+        let command = CatalogCommand::RegisterNode {
+            name: NodeName::new(hello.node_name),
+            incarnation: node_id,
+            addresses: Addresses { client: hello.client_addr, cluster: hello.cluster_addr, http: hello.http_addr },
+            boot_epoch: hello.boot_epoch,
+            last_boot_epoch: None,
+            tags: BTreeSet::new(),
+            zone: None,
+        };
+        match self.meta.write(None, command).await? {
+            CatalogResponse::Refused(why) => Err(why.into()),
+            _ => self.invite(node_id).await,
+        }
+    }
+
+    pub(crate) async fn accept(&self, Invitation { cluster_id, name, .. }: Invitation) -> Result<(), IdentityError> {
+        if self.nodes.cluster_id().as_ref() != Some(&cluster_id) {
+            self.save_cluster_id(cluster_id.clone()).await?;
+            tracing::info!(cluster_id, by = name, "joined the cluster");
+            self.wake.notify_one();
+        }
+        Ok(())
+    }
+
+    /// Invites the members that were empty when their links came up.
+    pub(super) async fn repeat_invitations(&self) {
+        for peer in self.transport.peers() {
+            if peer.cluster_id.is_none() && self.nodes.is_member(peer.node_id) {
+                self.try_invite(peer.node_id).await;
+            }
+        }
+    }
+
+    async fn bootstrap(&self, voters: Vec<(String, NodeId)>) -> anyhow::Result<()> {
+        let cluster_id = format!("{:016x}", rand::random::<u64>());
+        tracing::info!(cluster_id, ?voters, "founding the cluster");
+        let raft = self.meta_member.open().await?;
+        // First the membership in the log, then the cluster id in the hard state, then the invitations. A crash in
+        // between leaves an empty node that bootstraps again, never a member of a cluster that does not exist.
+        if let Err(why) = raft.initialize(voters.iter().map(|(_, id)| *id).collect()).await {
+            bail!("the meta group could not be founded: {why}");
+        }
+        self.save_cluster_id(cluster_id.clone()).await?;
+        for (_, node) in voters {
+            if node != self.nodes.own_id() {
+                self.try_invite(node).await;
+            }
+        }
+        // The first votes were requested before the others could give them.
+        tokio::spawn(raft.stand_early(|| true));
+        let (meta, level_raiser) = (Arc::clone(&self.meta), Arc::clone(&self.level_raiser));
+        tokio::spawn(async move {
+            let command = CatalogCommand::InitCluster { cluster_id };
+            while !matches!(meta.write(None, command.clone()).await, Ok(CatalogResponse::Cluster { .. })) {
+                tokio::time::sleep(RETRY).await;
+            }
+            level_raiser.raise_at_bootstrap().await;
+        });
+        Ok(())
+    }
+
+    /// Asks every peer, because one that was empty in its handshake may be a member by now.
+    async fn ask_to_join(&self, last_error: &mut Option<String>) {
+        let request = JoinRequest { node_id: self.nodes.own_id(), name: self.nodes.own_name().to_owned() };
+        for peer in self.transport.peers() {
+            let Err(error) = peer::call(&self.transport, peer.node_id, &request, CALL_TIMEOUT).await else { return };
+            let error = error.to_string();
+            if last_error.as_ref() != Some(&error) {
+                tracing::warn!(peer = peer.node_name, error, "not admitted yet");
+                *last_error = Some(error);
+            }
+        }
+    }
+
+    async fn await_link(&self, node: NodeId) -> Option<PeerHello> {
+        let deadline = Instant::now() + LINK_TIMEOUT;
+        loop {
+            let linked = self.transport.peers().into_iter().find(|peer| peer.node_id == node);
+            if linked.is_some() || Instant::now() >= deadline {
+                return linked;
+            }
+            tokio::time::sleep(LINK_POLL).await;
+        }
+    }
+
+    /// An invitation that fails is repeated every second.
+    async fn try_invite(&self, node: NodeId) {
+        if let Err(error) = self.invite(node).await {
+            tracing::debug!(%node, %error, "invitation not taken");
+        }
+    }
+
+    async fn invite(&self, node: NodeId) -> Result<(), JoinError> {
+        let cluster_id = self.nodes.cluster_id().ok_or(JoinError::NoCluster)?;
+        let invitation =
+            Invitation { cluster_id, node_id: self.nodes.own_id(), name: self.nodes.own_name().to_owned() };
+        Ok(peer::call(&self.transport, node, &invitation, CALL_TIMEOUT).await?)
+    }
+
+    async fn save_cluster_id(&self, cluster_id: String) -> Result<(), IdentityError> {
+        self.store.update_identity(move |identity| identity.join_cluster(&cluster_id)).await
+    }
+}

@@ -1,0 +1,141 @@
+//! Raises the cluster's format level once every node supports a newer one and has recovered.
+//!
+//! First every store is marked, so that no older build opens it. Then the catalog says that the level is in use.
+
+use std::collections::HashMap;
+use std::fmt::Debug;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::try_join_all;
+use headwater_core::catalog::{CatalogCommand, CatalogResponse};
+use headwater_core::format_level::{FormatLevel, next_level};
+use headwater_core::ids::StreamId;
+use headwater_transport::{NodeId, Transport};
+
+use crate::meta::Meta;
+use crate::meta::formats::{Formats, LevelError};
+use crate::meta::nodes::Nodes;
+use crate::peer;
+use crate::peer::CallError;
+use crate::peer::requests::{LevelRequest, LevelStep};
+use crate::runtime::TimeSlice;
+use crate::shard::Shard;
+
+const CALL_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Both sides of raising the level.
+pub(crate) struct LevelRaiser {
+    transport: Transport,
+    meta: Arc<Meta>,
+    nodes: Arc<Nodes>,
+    formats: Arc<Formats>,
+    shard: Arc<Shard>,
+}
+
+/// Why a node is not ready for a higher level.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum NotReady {
+    #[error("the catalogue has not recovered")]
+    CatalogRecovering,
+    #[error("the replica of stream {0} is not open")]
+    NotOpen(StreamId),
+    #[error("the replica of {0} has not recovered")]
+    Recovering(String),
+    #[error(transparent)]
+    Level(#[from] LevelError),
+    #[error("{0}: {1}")]
+    Peer(NodeId, CallError),
+}
+
+impl LevelRaiser {
+    pub(crate) fn new(
+        transport: &Transport,
+        meta: &Arc<Meta>,
+        nodes: &Arc<Nodes>,
+        formats: &Arc<Formats>,
+        shard: &Arc<Shard>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            transport: transport.clone(),
+            meta: Arc::clone(meta),
+            nodes: Arc::clone(nodes),
+            formats: Arc::clone(formats),
+            shard: Arc::clone(shard),
+        })
+    }
+
+    /// Only the catalog's leader acts.
+    pub(super) async fn raise_when_ready(&self) {
+        if self.meta.leads() {
+            self.raise(&[LevelStep::Ask, LevelStep::Allow]).await;
+        }
+    }
+
+    /// A new cluster has no data to roll back to, so nothing waits for recovery. If this fails,
+    /// [`LevelRaiser::raise_when_ready`] raises the level later.
+    pub(super) async fn raise_at_bootstrap(&self) {
+        // A seed beyond the catalog's voters is no member yet, and must not be locked out before it can join.
+        if self.formats.all_support(self.formats.supported()) {
+            self.raise(&[LevelStep::Allow]).await;
+        }
+    }
+
+    pub(crate) async fn serve(&self, LevelRequest { level, step }: LevelRequest) -> Result<(), NotReady> {
+        self.formats.check_supported(level)?;
+        match step {
+            LevelStep::Ask => self.check_recovered().await,
+            LevelStep::Allow => Ok(self.formats.mark_store(level).await?),
+        }
+    }
+
+    async fn raise(&self, steps: &[LevelStep]) {
+        let Some(state) = self.meta.state() else { return };
+        let mut members = self.meta.current_nodes();
+        members.extend(&state.members.nodes);
+        let mut supported: HashMap<NodeId, FormatLevel> =
+            self.transport.peers().into_iter().map(|peer| (peer.node_id, peer.format_level)).collect();
+        supported.insert(self.nodes.own_id(), self.formats.supported());
+        let current = self.meta.read(|c| c.format_level());
+        let Some(level) = next_level(current, members.iter().map(|node| supported.get(node).copied())) else { return };
+        for &step in steps {
+            // A node that goes down between the steps leaves the other stores marked. The level stays until it is back.
+            if let Err(why) =
+                try_join_all(members.iter().map(|node| self.ask(*node, LevelRequest { level, step }))).await
+            {
+                return tracing::debug!(%why, %level, "the format level does not rise yet");
+            }
+        }
+        match self.meta.write(None, CatalogCommand::RaiseFormatLevel { to: level, ready: members }).await {
+            Ok(CatalogResponse::Refused(why)) => tracing::info!(%why, "the format level does not rise yet"),
+            Ok(_) => tracing::info!(%level, "every node is ready: the cluster's format level has risen"),
+            Err(error) => tracing::info!(%error, "the format level does not rise yet"),
+        }
+    }
+
+    async fn ask(&self, node: NodeId, request: LevelRequest) -> Result<(), NotReady> {
+        if node == self.nodes.own_id() {
+            return self.serve(request).await;
+        }
+        peer::call(&self.transport, node, &request, CALL_TIMEOUT).await.map_err(|error| NotReady::Peer(node, error))
+    }
+
+    /// Until everything here works with this build, an administrator may want the previous one back.
+    async fn check_recovered(&self) -> Result<(), NotReady> {
+        if !self.meta.replica().is_recovered() {
+            return Err(NotReady::CatalogRecovering);
+        }
+        let replicas = self.shard.replicas();
+        if let Some((stream, _)) = replicas.unopened().iter().find(|(id, _)| replicas.lost_since(*id).is_none()) {
+            return Err(NotReady::NotOpen(*stream));
+        }
+        let mut slice = TimeSlice::start();
+        for replica in replicas.all() {
+            if !replica.is_recovered() {
+                return Err(NotReady::Recovering(replica.spec().name.clone()));
+            }
+            slice.yield_if_spent().await;
+        }
+        Ok(())
+    }
+}

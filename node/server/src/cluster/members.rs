@@ -1,0 +1,106 @@
+//! Moves the groups that this node leads towards the members that the catalog wants.
+
+use std::sync::Arc;
+
+use headwater_core::catalog::CatalogCommand;
+use headwater_core::cluster::membership::{MetaMembers, MetaStep, next_meta_step, replicas_on_new_stores};
+use headwater_replica::membership::{Change, carry_out, next_change};
+
+use super::join::Joiner;
+use super::level_raiser::LevelRaiser;
+use crate::meta::Meta;
+use crate::meta::nodes::Nodes;
+use crate::runtime::TimeSlice;
+use crate::shard::Shard;
+use crate::store::Store;
+
+/// Makes one pass at a time.
+pub(crate) struct MemberKeeper {
+    store: Arc<Store>,
+    meta: Arc<Meta>,
+    nodes: Arc<Nodes>,
+    shard: Arc<Shard>,
+    joiner: Arc<Joiner>,
+    level_raiser: Arc<LevelRaiser>,
+    pass: tokio::sync::Mutex<()>,
+}
+
+impl MemberKeeper {
+    pub(crate) fn new(
+        store: &Arc<Store>,
+        meta: &Arc<Meta>,
+        nodes: &Arc<Nodes>,
+        shard: &Arc<Shard>,
+        joiner: &Arc<Joiner>,
+        level_raiser: &Arc<LevelRaiser>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            store: Arc::clone(store),
+            meta: Arc::clone(meta),
+            nodes: Arc::clone(nodes),
+            shard: Arc::clone(shard),
+            joiner: Arc::clone(joiner),
+            level_raiser: Arc::clone(level_raiser),
+            pass: tokio::sync::Mutex::default(),
+        })
+    }
+
+    /// Called once a second, so a step that fails is simply retried. Does nothing while the last pass still runs.
+    pub(crate) async fn run_pass(self: Arc<Self>) {
+        let Ok(_exclusive) = self.pass.try_lock() else { return };
+        self.joiner.repeat_invitations().await;
+        self.keep_meta_members().await;
+        self.level_raiser.raise_when_ready().await;
+        // Every change of a stream's members is written to the catalog, before or after.
+        if self.meta.leader().is_none() {
+            return;
+        }
+        if self.meta.leads() {
+            self.adopt_new_stores().await;
+        }
+        let mut slice = TimeSlice::start();
+        for replica in self.shard.replicas().all() {
+            if replica.leads() {
+                self.shard.replicas().keep_members(&replica).await;
+            }
+            slice.yield_if_spent().await;
+        }
+    }
+
+    /// Runs another change of members between two passes.
+    pub(super) async fn between_passes<T>(&self, change: impl Future<Output = T>) -> T {
+        let _exclusive = self.pass.lock().await;
+        change.await
+    }
+
+    async fn keep_meta_members(&self) {
+        let Some(raft) = self.meta.raft_if_leader() else { return };
+        let (state, lost) = (raft.state(), self.store.identity().lost());
+        let step = self.meta.read(|c| next_meta_step(c, &state.members.voters(), &lost, |id| self.nodes.is_up(id)));
+        let MetaMembers { voters, learners } = match step {
+            MetaStep::Converge(members) => members,
+            MetaStep::RecordLost(incarnations) => {
+                let _retried = self.meta.write(None, CatalogCommand::LoseNodes { incarnations }).await;
+                return;
+            }
+        };
+        match next_change(&state, &voters, &learners) {
+            Some(Change::HandOver) => {
+                if let Err(why) = self.shard.leadership().transfer_meta(&raft, |node| voters.contains(&node)).await {
+                    tracing::warn!(%why, "this node is to leave, and nobody takes the catalogue over");
+                }
+            }
+            Some(change) => carry_out(&raft, change, "meta").await,
+            None => {}
+        }
+    }
+
+    /// A node that came back with a new store takes its place in every stream that had a replica on it.
+    async fn adopt_new_stores(&self) {
+        for id in self.meta.scan_streams(|c, stream| replicas_on_new_stores(c, stream).map(|_| stream.id)).await {
+            if let Some(replicas) = self.meta.read(|c| replicas_on_new_stores(c, c.stream(id)?)) {
+                let _retried = self.meta.write(None, CatalogCommand::PlaceStream { id, replicas }).await;
+            }
+        }
+    }
+}

@@ -1,0 +1,102 @@
+//! Starts and supervises this node's member of the meta group.
+
+use std::sync::Arc;
+
+use anyhow::Context as _;
+use headwater_core::durability::SyncMode;
+use headwater_raft::{EffectiveSync, GroupKind, GroupParams, RaftGroup, RaftNet, Receiver, Role};
+use headwater_storage::layout;
+use tokio_util::sync::CancellationToken;
+
+use crate::meta;
+use crate::meta::Meta;
+use crate::runtime::Shutdown;
+use crate::shard::advisories::Advisories;
+use crate::store::Store;
+
+/// Opens the member at the start, and again after a forced recovery.
+pub(crate) struct MetaMember {
+    store: Arc<Store>,
+    net: RaftNet,
+    receiver: Receiver,
+    meta: Arc<Meta>,
+    advisories: Arc<Advisories>,
+    shutdown: Shutdown,
+}
+
+impl MetaMember {
+    pub(crate) fn new(
+        store: &Arc<Store>,
+        net: &RaftNet,
+        receiver: &Receiver,
+        meta: &Arc<Meta>,
+        advisories: &Arc<Advisories>,
+        shutdown: &Shutdown,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            store: Arc::clone(store),
+            net: net.clone(),
+            receiver: receiver.clone(),
+            meta: Arc::clone(meta),
+            advisories: Arc::clone(advisories),
+            shutdown: shutdown.clone(),
+        })
+    }
+
+    pub(crate) async fn open(self: &Arc<Self>) -> anyhow::Result<RaftGroup> {
+        let params = GroupParams {
+            kind: GroupKind::Meta,
+            group: meta::GROUP,
+            raft_id: self.store.identity().node_id(),
+            wal: self.store.wal().clone(),
+            sync: EffectiveSync::new(SyncMode::Always),
+            replica: Arc::new(meta::replica::Machine(Arc::clone(self.meta.replica()))),
+            net: self.net.clone(),
+            receiver: self.receiver.clone(),
+            staging: layout::meta_staging_dir(self.store.dir()),
+            own_files: None,
+        };
+        let raft = RaftGroup::start(params).await.with_context(|| {
+            let store = self.store.dir().display();
+            format!(
+                "the catalogue in {store} cannot be opened; while its peers run, this node may join them as a new \
+                 one, with {store} moved away"
+            )
+        })?;
+        self.meta.replica().loaded();
+        tokio::spawn(raft.clone().stand_early(|| true));
+        let closed = self.meta.started(raft.clone());
+        tokio::spawn(Arc::clone(self).supervise(raft.clone(), closed));
+        Ok(raft)
+    }
+
+    /// Signals leader changes and reports checkpoints to Raft, until the member is `closed` to be reopened.
+    async fn supervise(self: Arc<Self>, raft: RaftGroup, closed: CancellationToken) {
+        let mut watch = raft.watch();
+        let mut announced = None;
+        loop {
+            let now = raft.standing();
+            if now.role == Role::Leader && announced.replace(now.term) != Some(now.term) {
+                self.advisories.catalog_leader_elected(&raft);
+            }
+            tokio::select! {
+                () = closed.cancelled() => return,
+                alive = watch.changed() => {
+                    if !alive || raft.fatal().is_some() {
+                        break;
+                    }
+                    self.meta.replica().notify_changed();
+                }
+                () = self.meta.replica().checkpointed() => raft.persisted_moved().await,
+            }
+        }
+        // Checked only now, because the token is cancelled before the member is stopped.
+        if closed.is_cancelled() || self.shutdown.stopped.is_cancelled() || self.meta.replica().failure().is_some() {
+            return;
+        }
+        // Nothing works without the catalog.
+        let why = raft.fatal().unwrap_or_else(|| "stopped".to_owned());
+        tracing::error!(why, "the meta group's task died: this node restarts");
+        self.shutdown.restart();
+    }
+}

@@ -1,0 +1,14 @@
+//! This node as a member of its cluster. The decisions are in [`headwater_core::cluster`].
+
+pub(crate) mod admission;
+pub(crate) mod balance;
+pub(crate) mod follow;
+pub(crate) mod in_sync;
+pub(crate) mod join;
+pub(crate) mod level_raiser;
+pub(crate) mod members;
+pub(crate) mod meta_member;
+pub(crate) mod quarantine;
+pub(crate) mod register;
+pub(crate) mod regroup;
+pub(crate) mod space_watch;

@@ -1,0 +1,307 @@
+//! Going on without replicas that never come back, by a person's order: hears the members, has it decided
+//! ([`headwater_core::regroup`]), and sees to it.
+//!
+//! A stream goes on in a new group, through the catalogue. The catalogue's own group keeps its number: whoever is given up
+//! is shut out for good first, on every disk that is left, and then the log of the one that is gone on from gets an entry
+//! that makes it the only voter.
+
+use std::collections::BTreeSet;
+use std::fmt::Debug;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use headwater_core::catalog::{CatalogCommand, CatalogRefusal, CatalogResponse, NodeName, Replica, StreamEntry};
+use headwater_core::ids::{GroupId, LogIndex, LogPosition, RaftNodeId};
+use headwater_core::regroup::{Known, Member, Order, RegroupRefusal, decide};
+use headwater_core::rejoin::Standing;
+use headwater_raft::{GroupState, RaftGroup, Role, refound};
+use headwater_storage::identity::IdentityError;
+use headwater_transport::{NodeId, Transport};
+
+use super::meta_member::MetaMember;
+use crate::meta::nodes::Nodes;
+use crate::meta::{Meta, MetaError};
+use crate::peer::requests::{DeclareLost, MemberReport, StandingQuery};
+use crate::runtime::{Shutdown, random_id};
+use crate::shard::Shard;
+use crate::store::Store;
+use crate::{meta, peer};
+
+const ASK_TIMEOUT: Duration = Duration::from_secs(2);
+/// Within the patience of who gives the order, together with the asking.
+const CATALOGUE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Runs one forced recovery of the catalog at a time.
+pub(crate) struct Regrouper {
+    store: Arc<Store>,
+    transport: Transport,
+    meta: Arc<Meta>,
+    nodes: Arc<Nodes>,
+    shard: Arc<Shard>,
+    meta_member: Arc<MetaMember>,
+    shutdown: Shutdown,
+    running: tokio::sync::Mutex<()>,
+}
+
+/// Why the order was not carried out.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum NotRegrouped {
+    #[error("there is no group {0} here; it may have gone on as another")]
+    NoSuchGroup(GroupId),
+    #[error("{0} has one replica, which goes on without others")]
+    OneReplica(String),
+    #[error(transparent)]
+    Refused(#[from] RegroupRefusal),
+    #[error(transparent)]
+    Catalogue(#[from] MetaError),
+    #[error(transparent)]
+    ByCatalogue(CatalogRefusal),
+    #[error("{0} could not write down who is lost: {1}")]
+    NotDeclared(NodeName, String),
+    #[error("the log could not be changed: {0}")]
+    Log(String),
+    #[error("another order is being carried out")]
+    Busy,
+    #[error("the catalogue has no majority either, and has to go on first: --catalogue, or --all for everything")]
+    NoMajority,
+}
+
+/// What will be done, or is.
+#[derive(Clone, Debug)]
+pub(crate) struct Plan {
+    pub(crate) source: NodeName,
+    pub(crate) source_id: RaftNodeId,
+    pub(crate) known: Known,
+    pub(crate) given_up: Vec<NodeName>,
+}
+
+impl Regrouper {
+    pub(crate) fn new(
+        store: &Arc<Store>,
+        transport: &Transport,
+        meta: &Arc<Meta>,
+        nodes: &Arc<Nodes>,
+        shard: &Arc<Shard>,
+        meta_member: &Arc<MetaMember>,
+        shutdown: &Shutdown,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            store: Arc::clone(store),
+            transport: transport.clone(),
+            meta: Arc::clone(meta),
+            nodes: Arc::clone(nodes),
+            shard: Arc::clone(shard),
+            meta_member: Arc::clone(meta_member),
+            shutdown: shutdown.clone(),
+            running: tokio::sync::Mutex::default(),
+        })
+    }
+
+    /// Describes the member on this node.
+    pub(crate) fn report(&self, group: GroupId) -> MemberReport {
+        let (standing, raft) = if group == meta::GROUP { self.meta_standing() } else { self.stream_standing(group) };
+        let state = raft.as_ref().map(RaftGroup::state);
+        MemberReport {
+            standing,
+            committed: state.as_ref().map_or(LogIndex::new(0), |state| state.committed),
+            heard_ms: raft.zip(state).and_then(|(raft, state)| heard_ms(&raft, &state)),
+        }
+    }
+
+    /// The stream of a group, and what its replicas being asked comes to.
+    pub(crate) async fn plan_stream(&self, group: GroupId, order: &Order) -> Result<(StreamEntry, Plan), NotRegrouped> {
+        let entry = self.meta.read(|c| c.streams().find(|s| s.group == group).cloned());
+        let entry = entry.ok_or(NotRegrouped::NoSuchGroup(group))?;
+        if !entry.is_replicated() {
+            return Err(NotRegrouped::OneReplica(entry.key.name));
+        }
+        let members: Vec<_> = entry.members().map(|r| (r.node.clone(), r.raft_id, entry.incarnation_of(r))).collect();
+        let plan = self.plan(group, &members, order).await?;
+        Ok((entry, plan))
+    }
+
+    /// The stream goes on from what `plan` says; the new group.
+    pub(crate) async fn regroup_stream(&self, entry: &StreamEntry, plan: &Plan) -> Result<GroupId, NotRegrouped> {
+        // A leader without a majority would take the order, and carry it out when the others are back and nobody wants it.
+        // What is written first changes nothing in a founded cluster.
+        let probe = CatalogCommand::InitCluster { cluster_id: self.nodes.cluster_id().ok_or(MetaError::NoLeader)? };
+        let probed = tokio::time::timeout(CATALOGUE_TIMEOUT, self.meta.write(None, probe)).await;
+        if !matches!(probed, Ok(Ok(_))) {
+            return Err(NotRegrouped::NoMajority);
+        }
+        let anew = |replica: &Replica| Replica { node: replica.node.clone(), raft_id: random_id() };
+        let replicas = entry.members().map(anew).collect();
+        let (id, from, source) = (entry.id, entry.group, plan.source_id);
+        match self.meta.write(None, CatalogCommand::RegroupStream { id, from, source, replicas }).await? {
+            CatalogResponse::Regrouped { group } => {
+                tracing::warn!(
+                    stream = entry.key.name,
+                    %from,
+                    %group,
+                    source = %plan.source,
+                    last = %plan.known.last.index,
+                    missing = plan.known.missing(),
+                    lost = plan.known.may_be_lost(),
+                    "by a person's order the stream goes on from one replica"
+                );
+                Ok(group)
+            }
+            CatalogResponse::Refused(why) => Err(NotRegrouped::ByCatalogue(why)),
+            other => Err(MetaError::Unknown(format!("{other:?}")).into()),
+        }
+    }
+
+    /// What asking the members of the catalogue's group comes to.
+    pub(crate) async fn plan_catalogue(&self, order: &Order) -> Result<Plan, NotRegrouped> {
+        let state = self.meta.state().ok_or(NotRegrouped::NoSuchGroup(meta::GROUP))?;
+
+        let voters = state.members.voters().into_iter();
+        let members: Vec<_> = voters.map(|id| (NodeName::new(self.nodes.label(id)), id, id)).collect();
+        self.plan(meta::GROUP, &members, order).await
+    }
+
+    /// Whoever is a member of the catalogue's group and not named is lost for good; this node goes on with the catalogue.
+    pub(crate) async fn regroup_catalogue(&self, plan: &Plan, order: &Order) -> Result<(), NotRegrouped> {
+        let _alone = self.running.try_lock().map_err(|_| NotRegrouped::Busy)?;
+        let state = self.meta.state().ok_or(NotRegrouped::NoSuchGroup(meta::GROUP))?;
+        let is_named = |id: &RaftNodeId| {
+            self.nodes.name_of(*id).is_some_and(|name| order.named.iter().any(|n| n.as_str() == name))
+        };
+        let stays = |id: &RaftNodeId| *id == self.nodes.own_id() || is_named(id);
+        let lost: BTreeSet<RaftNodeId> = state.members.voters().into_iter().filter(|id| !stays(id)).collect();
+        // Learners stay as they are; one that is down hears of it when it comes back.
+        let left: BTreeSet<RaftNodeId> = state.members.nodes.iter().copied().filter(|id| !lost.contains(id)).collect();
+        self.declare_lost(&left, &lost).await?;
+        tracing::warn!(
+            last = %plan.known.last.index,
+            missing = plan.known.missing(),
+            lost = plan.known.may_be_lost(),
+            given_up = ?plan.given_up,
+            "by a person's order the catalogue goes on from this node"
+        );
+        self.meta.stop_member().await;
+        self.meta.replica().reopen();
+        let (wal, founder) = (self.store.wal().clone(), self.nodes.own_id());
+        let changed = tokio::task::spawn_blocking(move || {
+            let seen = wal.group(meta::GROUP).and_then(|log| log.vote);
+            refound::go_on_alone(&wal, meta::GROUP, founder, &left, seen)
+        })
+        .await;
+        if let Err(error) = self.meta_member.open().await {
+            tracing::error!(%error, "the catalogue cannot be opened again: this node restarts");
+            self.shutdown.restart();
+        }
+        self.meta.replica().notify_changed();
+        let changed = changed.map_err(|e| NotRegrouped::Log(e.to_string()))?;
+        changed.map(|_at| ()).map_err(|e| NotRegrouped::Log(e.to_string()))
+    }
+
+    pub(crate) async fn record_lost(&self, DeclareLost(lost): DeclareLost) -> Result<(), NotRecorded> {
+        if lost.contains(&self.nodes.own_id()) {
+            return Err(NotRecorded::NamesThisNode);
+        }
+        tracing::warn!(?lost, "a person has declared these incarnations lost");
+        Ok(self.store.update_identity(move |identity| identity.declare_lost(&lost)).await?)
+    }
+
+    fn meta_standing(&self) -> (Option<Standing>, Option<RaftGroup>) {
+        if self.meta.replica().failure().is_some() {
+            return (Some(Standing::Damaged), None);
+        }
+        let raft = self.meta.raft();
+        let standing = raft.as_ref().map(|raft| match raft.state().members.voters().contains(&self.nodes.own_id()) {
+            true => Standing::Sound { last: self.log_end(meta::GROUP), repairing: false, leads: false },
+            false => Standing::Rejoining,
+        });
+        (standing, raft)
+    }
+
+    fn stream_standing(&self, group: GroupId) -> (Option<Standing>, Option<RaftGroup>) {
+        let Some(stream) = self.meta.read(|c| c.streams().find(|s| s.group == group).map(|s| s.id)) else {
+            return (None, None);
+        };
+        let raft = self.shard.routes().replica(stream).filter(|replica| !replica.is_stopped()).and_then(|r| r.raft());
+        (self.shard.replicas().standing(stream), raft)
+    }
+
+    fn log_end(&self, group: GroupId) -> LogPosition {
+        self.store.wal().group(group).and_then(|log| log.last).unwrap_or_default()
+    }
+
+    /// What each of `members` says: by name, Raft id and node.
+    async fn ask(
+        &self,
+        group: GroupId,
+        members: &[(NodeName, RaftNodeId, NodeId)],
+    ) -> Vec<(Member, Option<MemberReport>)> {
+        let asked = members.iter().map(|(name, raft_id, node)| async {
+            let reply = if *node == self.nodes.own_id() {
+                Some(self.report(group))
+            } else {
+                peer::call(&self.transport, *node, &StandingQuery(group), ASK_TIMEOUT).await.ok()
+            };
+            let is_up = self.nodes.is_up(*node);
+            let standing = reply.and_then(|reply: MemberReport| reply.standing);
+            (Member { node: name.clone(), raft_id: *raft_id, is_up, standing }, reply)
+        });
+        join_all(asked).await
+    }
+
+    /// Has it decided what would be done.
+    async fn plan(
+        &self,
+        group: GroupId,
+        members: &[(NodeName, RaftNodeId, NodeId)],
+        order: &Order,
+    ) -> Result<Plan, NotRegrouped> {
+        let heard = self.ask(group, members).await;
+        let standings: Vec<Member> = heard.iter().map(|(member, _)| member.clone()).collect();
+        let (source_id, last) = decide(&standings, order)?;
+        let source = standings.iter().find(|member| member.raft_id == source_id).map(|member| member.node.clone());
+        let of_source = heard.iter().find(|(member, _)| member.raft_id == source_id).and_then(|(_, reply)| *reply);
+        // Any of them may know of a commit.
+        let committed =
+            heard.iter().filter_map(|(_, reply)| reply.map(|reply| reply.committed)).max().unwrap_or(LogIndex::new(0));
+        let given_up = standings.iter().filter(|member| !order.named.contains(&member.node));
+        Ok(Plan {
+            source: source.unwrap_or_else(|| NodeName::new("?")),
+            source_id,
+            known: Known { last, committed, heard_ms: of_source.and_then(|reply| reply.heard_ms) },
+            given_up: given_up.map(|member| member.node.clone()).collect(),
+        })
+    }
+
+    /// Has every node that is left write down who is lost, this one last.
+    async fn declare_lost(&self, left: &BTreeSet<RaftNodeId>, lost: &BTreeSet<RaftNodeId>) -> Result<(), NotRegrouped> {
+        let request = DeclareLost(lost.clone());
+        let told = left.iter().filter(|node| self.nodes.is_linked(**node)).map(|node| async {
+            let answer = peer::call(&self.transport, *node, &request, ASK_TIMEOUT).await;
+            let name = self.nodes.label(*node);
+            answer.map_err(|e| NotRegrouped::NotDeclared(NodeName::new(name), e.to_string()))
+        });
+        for told in join_all(told).await {
+            told?;
+        }
+        let own = NodeName::new(self.nodes.own_name().to_owned());
+        let lost = lost.clone();
+        let declared = self.store.update_identity(move |identity| identity.declare_lost(&lost)).await;
+        declared.map_err(|e| NotRegrouped::NotDeclared(own, format!("{e:#}")))
+    }
+}
+
+/// A leader has all that it confirmed; what it may lack is what others confirmed since it last heard from a majority.
+fn heard_ms(raft: &RaftGroup, state: &GroupState) -> Option<u64> {
+    let led = state.quorum_ack_ms.filter(|_| state.role == Role::Leader);
+    let followed = raft.leader_heard().map(|ago| u64::try_from(ago.as_millis()).unwrap_or(u64::MAX));
+    led.into_iter().chain(followed).min()
+}
+
+/// Why a node did not record who is lost.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum NotRecorded {
+    #[error("this node is not lost")]
+    NamesThisNode,
+    #[error(transparent)]
+    NotSaved(#[from] IdentityError),
+}

@@ -1,0 +1,135 @@
+//! Measures free space, reports it to the peers, and moves leadership away while it is low.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use headwater_core::space::Room;
+use headwater_replica::Replica;
+use headwater_transport::{NodeId, Transport};
+
+use crate::meta::Meta;
+use crate::peer;
+use crate::peer::messages::LowSpace;
+use crate::runtime::{Shutdown, TimeSlice};
+use crate::shard::Shard;
+use crate::shard::advisories::Advisories;
+use crate::shard::leadership::TransferError;
+use crate::store::Store;
+use crate::store::space::Space;
+
+/// A fast disk writes some 100 MB in this time.
+const POLL: Duration = Duration::from_millis(250);
+/// The report is repeated after this many polls, for peers that have connected since.
+const REPEAT_POLLS: u64 = 4;
+
+/// Keeps [`Space`] current.
+pub(crate) struct SpaceWatch {
+    store: Arc<Store>,
+    space: Arc<Space>,
+    transport: Transport,
+    meta: Arc<Meta>,
+    advisories: Arc<Advisories>,
+    shard: Arc<Shard>,
+    shutdown: Shutdown,
+}
+
+impl SpaceWatch {
+    pub(crate) fn new(
+        store: &Arc<Store>,
+        space: &Arc<Space>,
+        transport: &Transport,
+        meta: &Arc<Meta>,
+        advisories: &Arc<Advisories>,
+        shard: &Arc<Shard>,
+        shutdown: &Shutdown,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            store: Arc::clone(store),
+            space: Arc::clone(space),
+            transport: transport.clone(),
+            meta: Arc::clone(meta),
+            advisories: Arc::clone(advisories),
+            shard: Arc::clone(shard),
+            shutdown: shutdown.clone(),
+        })
+    }
+
+    /// Runs until the node stops.
+    pub(crate) async fn run(self: Arc<Self>) {
+        for count in 0_u64.. {
+            let was_low = self.space.is_low();
+            self.measure().await;
+            let is_low = self.space.is_low();
+            if is_low != was_low {
+                self.announce_change();
+            }
+            if is_low != was_low || count.is_multiple_of(REPEAT_POLLS) {
+                peer::broadcast(&self.transport, &LowSpace(is_low));
+                if is_low {
+                    self.transfer_leadership().await;
+                }
+            }
+            if !self.shutdown.sleep(POLL).await {
+                return;
+            }
+        }
+    }
+
+    pub(crate) fn on_report(&self, from: NodeId, LowSpace(is_low): LowSpace) {
+        if self.space.set_peer(from, is_low) {
+            let shard = Arc::clone(&self.shard);
+            let refresh = |replica: &Replica| {
+                if replica.leads() {
+                    replica.refresh_capacity();
+                }
+            };
+            tokio::spawn(async move { shard.for_each_replica(refresh).await });
+        }
+    }
+
+    pub(crate) fn on_peer_down(&self, peer: NodeId) {
+        self.space.set_peer(peer, false);
+    }
+
+    async fn measure(&self) {
+        match self.store.with_files(|_, dir| rustix::fs::statvfs(dir)).await {
+            Ok(volume) => {
+                let bytes = |blocks: u64| blocks.saturating_mul(volume.f_frsize);
+                let stored = if self.space.max_store_size().is_some() { self.shard.stored_bytes().await } else { 0 };
+                self.space.observe(Room { free: bytes(volume.f_bavail), total: bytes(volume.f_blocks) }, stored);
+            }
+            Err(error) => tracing::debug!(%error, "the file system does not say how much is free"),
+        }
+    }
+
+    fn announce_change(&self) {
+        let (free, floor) = self.space.report().map_or((0, 0), |space| (space.free_bytes, space.min_free_bytes));
+        if let Some(why) = self.space.why() {
+            self.advisories.out_of_storage();
+            tracing::error!(
+                free,
+                floor,
+                why,
+                "too little room on the store's file system: no new messages are taken in"
+            );
+        } else {
+            tracing::info!(free, floor, "there is room on the store's file system again");
+        }
+    }
+
+    /// A group that no node with free space can lead stays here, and rejects messages.
+    async fn transfer_leadership(&self) {
+        let has_space = |node| !self.space.is_low_at(node);
+        let log = |why: TransferError| tracing::debug!(%why, "a group stays on a node that is low on space");
+        let (leadership, mut slice) = (self.shard.leadership(), TimeSlice::start());
+        for replica in self.shard.replicas().all() {
+            if replica.leads() && replica.is_replicated() {
+                leadership.transfer_where(&replica, has_space).await.unwrap_or_else(log);
+            }
+            slice.yield_if_spent().await;
+        }
+        if let Some(raft) = self.meta.raft_if_leader() {
+            leadership.transfer_meta(&raft, has_space).await.unwrap_or_else(log);
+        }
+    }
+}

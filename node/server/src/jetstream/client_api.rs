@@ -1,0 +1,102 @@
+//! API requests from this node's clients: counted, answered and audited.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use headwater_broker::{Broker, ConnHandle, Inbound};
+use headwater_core::ids::Account;
+use headwater_protocol::api::route::ApiRoute;
+
+use super::api::ApiRelay;
+use crate::shard::Shard;
+use crate::shard::advisories::Advisories;
+use crate::shard::catch_up::CatchUp;
+use crate::shard::held::OwnedMessage;
+
+/// Requests since the node started.
+pub(crate) struct ApiStats {
+    total: AtomicU64,
+    errors: AtomicU64,
+}
+
+impl ApiStats {
+    pub(crate) fn new() -> Arc<Self> {
+        Arc::new(Self { total: AtomicU64::default(), errors: AtomicU64::default() })
+    }
+
+    /// All requests, and those that failed.
+    pub(crate) fn counts(&self) -> (u64, u64) {
+        (self.total.load(Ordering::Relaxed), self.errors.load(Ordering::Relaxed))
+    }
+}
+
+/// Runs each request in a task of its own.
+pub(crate) struct ClientApi {
+    broker: Broker,
+    advisories: Arc<Advisories>,
+    catch_up: Arc<CatchUp>,
+    shard: Arc<Shard>,
+    api_relay: Arc<ApiRelay>,
+    api_stats: Arc<ApiStats>,
+}
+
+impl ClientApi {
+    pub(crate) fn new(
+        broker: &Broker,
+        advisories: &Arc<Advisories>,
+        catch_up: &Arc<CatchUp>,
+        shard: &Arc<Shard>,
+        api_relay: &Arc<ApiRelay>,
+        api_stats: &Arc<ApiStats>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            broker: broker.clone(),
+            advisories: Arc::clone(advisories),
+            catch_up: Arc::clone(catch_up),
+            shard: Arc::clone(shard),
+            api_relay: Arc::clone(api_relay),
+            api_stats: Arc::clone(api_stats),
+        })
+    }
+
+    /// `from` is `None` if the node itself published the request.
+    pub(super) fn serve(self: &Arc<Self>, account: &Account, from: Option<&ConnHandle>, msg: &Inbound<'_>) {
+        let (this, account, from, msg) = (Arc::clone(self), account.clone(), from.cloned(), OwnedMessage::new(msg));
+        tokio::spawn(async move { this.answer(&account, from.as_ref(), &msg.get()).await });
+    }
+
+    async fn answer(&self, account: &Account, from: Option<&ConnHandle>, msg: &Inbound<'_>) {
+        let Some(route) = ApiRoute::parse(msg.subject) else { return };
+        self.api_stats.total.fetch_add(1, Ordering::Relaxed);
+        let body = self.api_relay.call(account, 0, msg.subject, msg.headers, msg.payload).await;
+        let failed = body.len() < 1024 && body.windows(9).any(|w| w == b"\"error\":{");
+        if failed {
+            self.api_stats.errors.fetch_add(1, Ordering::Relaxed);
+        } else {
+            self.make_visible(account, &route).await;
+        }
+        if let Some(reply) = msg.reply {
+            self.broker.router(account).publish(&Inbound { subject: reply, reply: None, headers: &[], payload: &body });
+        }
+        // Stored messages stay out of the audit trail.
+        if failed || !matches!(route, ApiRoute::StreamMsgGet { .. }) {
+            self.advisories.api_audit(account, from, msg, &body);
+        }
+    }
+
+    /// Makes sure that the client's next request to this node sees what this one changed.
+    async fn make_visible(&self, account: &Account, route: &ApiRoute<'_>) {
+        use ApiRoute as R;
+        let stream = match route {
+            R::StreamCreate { stream } | R::StreamUpdate { stream } | R::StreamDelete { stream } => {
+                self.catch_up.after_change().await;
+                stream
+            }
+            R::StreamPurge { stream } | R::StreamMsgDelete { stream } | R::ConsumerDelete { stream, .. } => stream,
+            _ => return,
+        };
+        if let Some(id) = self.shard.routes().id_of(account, stream) {
+            self.shard.note_change(id);
+        }
+    }
+}

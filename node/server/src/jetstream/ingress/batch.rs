@@ -1,0 +1,121 @@
+//! Publishes that another node forwarded.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use headwater_broker::Inbound;
+use headwater_core::ids::StreamId;
+use headwater_replica::forward::{AckBuilder, Forwarded, read_batch};
+use headwater_replica::{AckTo, PublishOutcome};
+use headwater_transport::{Kind, NodeId};
+
+use super::Ingress;
+use crate::shard::held::{Attempt, Lane, Request};
+use crate::shard::routes::Owner;
+
+/// How long a forwarded batch waits for the link that its acks need. Then it is stored without.
+const RETURN_LINK_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Publishes that another node forwarded.
+struct Batch {
+    ingress: Arc<Ingress>,
+    from: NodeId,
+    number: u64,
+    messages: Vec<Forwarded>,
+    bytes: usize,
+}
+
+impl Batch {
+    /// Tells the publishers that nothing was stored from message `first` on.
+    fn reject_from(&self, stream: StreamId, first: u32) {
+        self.answer_from(
+            first,
+            &if self.ingress.meta.is_no_ack(stream) { PublishOutcome::Unknown } else { PublishOutcome::not_ready() },
+        );
+        for m in &self.messages[first as usize..] {
+            let fast = Inbound { subject: &m.subject, reply: m.fast_reply.as_deref(), headers: &[], payload: &[] };
+            self.ingress.reject(stream, None, &fast);
+        }
+    }
+
+    fn wants_acks(&self) -> bool {
+        self.messages.iter().any(|m| m.wants_ack)
+    }
+
+    /// Links are one-way, and after a restart the one for the acks may come up second.
+    fn waits_for_return_link(&self, stream: StreamId, waited: Duration) -> bool {
+        !self.ingress.transport.is_up(self.from)
+            && self.wants_acks()
+            && waited < RETURN_LINK_TIMEOUT
+            && !self.ingress.shutdown.requested.is_cancelled()
+            && !self.ingress.shard.held().is_full((stream, Lane::Forwarded(self.from)))
+    }
+
+    fn answer_from(&self, first: u32, outcome: &PublishOutcome) {
+        let mut acks = AckBuilder::new(self.number);
+        for (message, _) in (0_u32..).zip(&self.messages).skip(first as usize).filter(|(_, m)| m.wants_ack) {
+            acks.push(message, outcome);
+        }
+        // If the link is down, the other node has already given up the batch.
+        let _down = self.ingress.transport.send(self.from, Kind::PublishAcks, &[acks.finish()]);
+    }
+}
+
+impl Request for Batch {
+    fn bytes(&self) -> usize {
+        self.bytes + size_of_val(self.messages.as_slice())
+    }
+
+    fn attempt(&self, stream: StreamId, waited: Duration) -> Attempt {
+        let shard = &self.ingress.shard;
+        let replica = match shard.leader(stream) {
+            Owner::Here(_) if self.waits_for_return_link(stream, waited) => return Attempt::Later,
+            // After a transfer, all nodes release their held publishes at once.
+            Owner::Here(replica) if shard.pauses().is_recent(stream) && replica.is_full() => return Attempt::Later,
+            Owner::Here(replica) => replica,
+            Owner::Node(_) => return Attempt::Rejected,
+            Owner::Nobody if !shard.routes().has_reconciled(stream) => return Attempt::Later,
+            Owner::Nobody => return self.ingress.without_leader(stream),
+        };
+        if self.wants_acks() && replica.read(|view| view.state.settings().no_ack) {
+            // Otherwise the other node would count the batch as in flight until it times out.
+            self.answer_from(0, &PublishOutcome::Unknown);
+        }
+        for (message, m) in (0_u32..).zip(&self.messages) {
+            let accepted = match &m.fast_reply {
+                Some(reply) => replica.publish_fast(&m.subject, &m.headers, &m.payload, reply),
+                None => {
+                    let to = m.wants_ack.then_some(AckTo::Peer { node: self.from, batch: self.number, message });
+                    replica.publish(&m.subject, &m.headers, &m.payload, to)
+                }
+            };
+            if !accepted {
+                self.reject_from(stream, message);
+                break;
+            }
+        }
+        Attempt::Taken
+    }
+
+    fn reject(&self, stream: StreamId, _waited: Duration) {
+        self.reject_from(stream, 0);
+    }
+}
+
+impl Ingress {
+    /// A batch of publishes from another node.
+    pub(crate) fn on_publish_batch(self: &Arc<Self>, from: NodeId, body: Bytes) {
+        let bytes = body.len();
+        let Ok((stream, number, messages)) = read_batch(body) else {
+            tracing::warn!(%from, "publish batch from a peer does not parse");
+            return;
+        };
+        let batch = Batch { ingress: Arc::clone(self), from, number, messages, bytes };
+        match self.shard.held().in_order(stream, Lane::Forwarded(from), || batch.attempt(stream, Duration::ZERO)) {
+            Attempt::Taken => {}
+            Attempt::Rejected => batch.reject(stream, Duration::ZERO),
+            Attempt::Later => self.shard.hold(stream, Lane::Forwarded(from), batch),
+        }
+    }
+}

@@ -1,0 +1,201 @@
+//! Pulls, acks and direct gets.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::{BufMut as _, Bytes, BytesMut};
+use headwater_broker::{Bottleneck, ConnHandle, Inbound, Turn};
+use headwater_core::ids::{Account, StreamId};
+use headwater_core::read_lease::ReadFrom;
+use headwater_protocol::api::route::ApiRoute;
+use headwater_transport::{Kind, NodeId};
+
+use super::{Ingress, block_on, taken_if};
+use crate::jetstream::{consumer_input, direct};
+use crate::shard::held::{Attempt, Lane, OwnedMessage, Request};
+use crate::shard::no_responders::tell_no_responders;
+use crate::shard::routes::Owner;
+
+/// Where a pull, an ack or a direct get came from.
+pub(crate) enum Origin {
+    Client(Option<ConnHandle>),
+    /// It is not forwarded a second time.
+    Peer,
+}
+
+impl Ingress {
+    /// Serves a pull, an ack or a direct get, or sends it to the stream's leader. False if there is no responder.
+    pub(crate) fn call(
+        self: &Arc<Self>,
+        turn: &mut Turn,
+        account: &Account,
+        origin: Origin,
+        msg: &Inbound<'_>,
+    ) -> bool {
+        let Some((name, lane)) = stream_of(msg.subject) else { return false };
+        let Some(stream) = self.shard.routes().id_of(account, name) else {
+            return consumer_input::is_response(msg.subject) && !self.meta.replica().is_current();
+        };
+        if lane == Lane::Read && matches!(origin, Origin::Peer) {
+            // The peer expects a leader's answer, and leadership may have moved.
+            self.shard.note_change(stream);
+        }
+        let attempt = self.shard.held().in_order(stream, lane, || self.try_call(account, stream, lane, &origin, msg));
+        if attempt == Attempt::Later {
+            self.shard.hold(
+                stream,
+                lane,
+                Call { ingress: Arc::clone(self), account: account.clone(), lane, origin, msg: OwnedMessage::new(msg) },
+            );
+            if self.shard.held().is_full((stream, lane)) {
+                let bottleneck = if lane == Lane::Read { Bottleneck::HeldReads } else { Bottleneck::HeldConsumerInput };
+                block_on(turn, bottleneck(stream));
+            }
+        }
+        attempt != Attempt::Rejected
+    }
+
+    /// A SERVICE frame from another node.
+    pub(crate) fn on_forwarded_call(self: &Arc<Self>, account: &Account, body: &[u8]) {
+        match decode(body) {
+            // Not forwarded again: leadership that moved meanwhile is the client's to retry.
+            Some(msg) => {
+                if !self.call(&mut Turn::default(), account, Origin::Peer, &msg) {
+                    tell_no_responders(&self.broker, account, None, &msg);
+                }
+            }
+            None => tracing::warn!("service message from a peer does not parse"),
+        }
+    }
+
+    /// One attempt of a [`Call`].
+    fn try_call(&self, account: &Account, stream: StreamId, lane: Lane, origin: &Origin, msg: &Inbound<'_>) -> Attempt {
+        if matches!(origin, Origin::Client(_)) && self.shard.pauses().is_paused(stream) {
+            return Attempt::Later;
+        }
+        if lane == Lane::Read {
+            return self.read(account, stream, origin, msg);
+        }
+        let attempt = match self.shard.leader(stream) {
+            Owner::Here(replica) if consumer_input::take(&self.broker.router(account), &replica, msg) => Attempt::Taken,
+            // The consumer does not exist.
+            Owner::Here(replica) if replica.has_leader_lease() => return Attempt::Rejected,
+            Owner::Here(_) => Attempt::Rejected,
+            Owner::Node(node) => taken_if(self.forward(node, origin, msg)),
+            Owner::Nobody => self.without_leader(stream),
+        };
+        // Some clients take any reply to an ack as success, even "no responders". An ack that found no leader gets none,
+        // and its message is redelivered.
+        if attempt == Attempt::Rejected && consumer_input::is_response(msg.subject) { Attempt::Taken } else { attempt }
+    }
+
+    fn read(&self, account: &Account, stream: StreamId, origin: &Origin, msg: &Inbound<'_>) -> Attempt {
+        let follower =
+            self.shard.routes().replica(stream).filter(|r| r.is_replicated() && !r.leads() && r.serves_reads());
+        if let Some(replica) = &follower {
+            match replica.read_from() {
+                ReadFrom::Replica => return taken_if(direct::serve(&self.broker.router(account), replica, msg)),
+                ReadFrom::Nobody => return Attempt::Later,
+                ReadFrom::Leader => {}
+            }
+        }
+        match self.shard.leader(stream) {
+            Owner::Here(replica) if replica.has_leader_lease() => {
+                taken_if(direct::serve(&self.broker.router(account), &replica, msg))
+            }
+            Owner::Here(_) => Attempt::Later,
+            Owner::Node(node) if self.forward(node, origin, msg) => Attempt::Taken,
+            _ if follower.is_some() => Attempt::Later,
+            Owner::Node(_) | Owner::Nobody => self.without_leader(stream),
+        }
+    }
+
+    fn forward(&self, to: NodeId, origin: &Origin, msg: &Inbound<'_>) -> bool {
+        matches!(origin, Origin::Client(_)) && self.transport.send(to, Kind::Service, &[encode(msg)]).is_ok()
+    }
+}
+
+/// A pull, an ack or a direct get.
+struct Call {
+    ingress: Arc<Ingress>,
+    account: Account,
+    lane: Lane,
+    origin: Origin,
+    msg: OwnedMessage,
+}
+
+impl Request for Call {
+    fn bytes(&self) -> usize {
+        self.msg.bytes()
+    }
+
+    fn expires(&self) -> Option<Duration> {
+        // An ack that also pulls is still wanted when the pull has expired.
+        let msg = self.msg.get();
+        consumer_input::expires(&msg).filter(|_| !consumer_input::is_response(msg.subject))
+    }
+
+    fn attempt(&self, stream: StreamId, waited: Duration) -> Attempt {
+        let msg = self.msg.get();
+        let shortened = consumer_input::shorten_expiry(&msg, waited);
+        let payload = shortened.as_deref().unwrap_or(msg.payload);
+        self.ingress.try_call(&self.account, stream, self.lane, &self.origin, &Inbound { payload, ..msg })
+    }
+
+    fn reject(&self, _stream: StreamId, waited: Duration) {
+        let msg = self.msg.get();
+        match &self.origin {
+            _ if self.expires().is_some_and(|expires| waited >= expires) => {
+                consumer_input::tell_expired(&self.ingress.broker.router(&self.account), &msg)
+            }
+            _ if consumer_input::is_response(msg.subject) => {}
+            Origin::Client(from) => tell_no_responders(&self.ingress.broker, &self.account, from.as_ref(), &msg),
+            Origin::Peer => tell_no_responders(&self.ingress.broker, &self.account, None, &msg),
+        }
+    }
+}
+
+fn stream_of(subject: &[u8]) -> Option<(&str, Lane)> {
+    if consumer_input::is_response(subject) {
+        return consumer_input::stream_of_response(subject).map(|stream| (stream, Lane::Consumer));
+    }
+    match ApiRoute::parse(subject)? {
+        ApiRoute::ConsumerMsgNext { stream, .. } => Some((stream, Lane::Consumer)),
+        ApiRoute::DirectGet { stream, .. } => Some((stream, Lane::Read)),
+        _ => None,
+    }
+}
+
+/// `subject u16 | reply u16 | headers u32 | bytes`: one message for a stream's leader on another node.
+fn encode(msg: &Inbound<'_>) -> Bytes {
+    let reply = msg.reply.unwrap_or_default();
+    let mut out = BytesMut::with_capacity(8 + msg.subject.len() + reply.len() + msg.headers.len() + msg.payload.len());
+    out.put_u16_le(u16::try_from(msg.subject.len()).expect("a control line is at most 4 KiB"));
+    out.put_u16_le(u16::try_from(reply.len()).expect("a control line is at most 4 KiB"));
+    out.put_u32_le(u32::try_from(msg.headers.len()).expect("bounded by max_payload"));
+    for part in [msg.subject, reply, msg.headers, msg.payload] {
+        out.extend_from_slice(part);
+    }
+    out.freeze()
+}
+
+/// Reads what [`encode`] wrote.
+fn decode(body: &[u8]) -> Option<Inbound<'_>> {
+    let n16 = |at: usize| Some(usize::from(u16::from_le_bytes(body.get(at..at + 2)?.try_into().ok()?)));
+    let (s, r) = (n16(0)?, n16(2)?);
+    let h = u32::from_le_bytes(body.get(4..8)?.try_into().ok()?) as usize;
+    let (subject, rest) = body.get(8..)?.split_at_checked(s)?;
+    let (reply, rest) = rest.split_at_checked(r)?;
+    let (headers, payload) = rest.split_at_checked(h)?;
+    Some(Inbound { subject, reply: (!reply.is_empty()).then_some(reply), headers, payload })
+}
+
+/// Any bytes as a SERVICE frame: see `headwater::decoders`.
+///
+/// # Panics
+/// If the decoder contradicts itself.
+pub(crate) fn decode_any(body: &[u8]) {
+    if let Some(msg) = decode(body) {
+        assert_eq!(encode(&msg), body);
+    }
+}

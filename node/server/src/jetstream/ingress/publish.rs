@@ -1,0 +1,101 @@
+//! Publishes from this node's clients.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use headwater_broker::{Bottleneck, ConnHandle, Inbound, Turn};
+use headwater_core::ids::StreamId;
+use headwater_protocol::fast_ingest;
+use headwater_replica::AckTo;
+
+use super::{Ingress, block_on, taken_if};
+use crate::shard::held::{Attempt, Lane, OwnedMessage, Request};
+use crate::shard::routes::Owner;
+
+/// A held publish stops waiting for backpressure before it would expire. The hard limits still apply.
+const BACKPRESSURE_TIMEOUT: Duration = Duration::from_secs(3);
+
+impl Ingress {
+    /// False if there is no responder.
+    pub(crate) fn publish(
+        self: &Arc<Self>,
+        turn: &mut Turn,
+        from: Option<&ConnHandle>,
+        stream: StreamId,
+        msg: &Inbound<'_>,
+    ) -> bool {
+        let attempt = self.shard.held().in_order(stream, Lane::Publish, || {
+            let leader = self.shard.leader(stream);
+            let attempt = self.try_publish(&leader, from, stream, msg);
+            turn.wrote_wal |= matches!(leader, Owner::Here(_));
+            if let Some(bottleneck) = self.bottleneck(&leader, stream) {
+                block_on(turn, bottleneck);
+            }
+            attempt
+        });
+        if attempt == Attempt::Later {
+            let held = HeldPublish { ingress: Arc::clone(self), from: from.cloned(), msg: OwnedMessage::new(msg) };
+            self.shard.hold(stream, Lane::Publish, held);
+            if self.shard.held().is_full((stream, Lane::Publish)) {
+                block_on(turn, Bottleneck::HeldPublishes(stream));
+            }
+        }
+        attempt != Attempt::Rejected
+    }
+
+    fn bottleneck(&self, leader: &Owner, stream: StreamId) -> Option<Bottleneck> {
+        match leader {
+            Owner::Here(replica) => replica.is_full().then_some(Bottleneck::Replica(stream)),
+            Owner::Node(node) => self.shard.forwards().is_full(*node).then_some(Bottleneck::Link(*node)),
+            Owner::Nobody => None,
+        }
+    }
+
+    fn try_publish(&self, leader: &Owner, from: Option<&ConnHandle>, stream: StreamId, msg: &Inbound<'_>) -> Attempt {
+        if self.shard.pauses().is_paused(stream) {
+            return Attempt::Later;
+        }
+        let fast_reply = msg.reply.filter(|reply| fast_ingest::is_fast(reply));
+        taken_if(match (leader, fast_reply) {
+            (Owner::Here(replica), Some(reply)) => replica.publish_fast(msg.subject, msg.headers, msg.payload, reply),
+            (Owner::Here(replica), None) => {
+                let to =
+                    |reply| AckTo::Reply { conn: from.map(ConnHandle::erase), reply: Bytes::copy_from_slice(reply) };
+                replica.publish(msg.subject, msg.headers, msg.payload, msg.reply.map(to))
+            }
+            (Owner::Node(node), _) => {
+                if fast_reply.is_some() {
+                    // The leader answers the publisher itself.
+                    self.shard.note_change(stream);
+                }
+                self.shard.forwards().push(*node, stream, from, msg)
+            }
+            (Owner::Nobody, _) => return self.without_leader(stream),
+        })
+    }
+}
+
+struct HeldPublish {
+    ingress: Arc<Ingress>,
+    from: Option<ConnHandle>,
+    msg: OwnedMessage,
+}
+
+impl Request for HeldPublish {
+    fn bytes(&self) -> usize {
+        self.msg.bytes()
+    }
+
+    fn attempt(&self, stream: StreamId, waited: Duration) -> Attempt {
+        let leader = self.ingress.shard.leader(stream);
+        if waited < BACKPRESSURE_TIMEOUT && self.ingress.bottleneck(&leader, stream).is_some() {
+            return Attempt::Later;
+        }
+        self.ingress.try_publish(&leader, self.from.as_ref(), stream, &self.msg.get())
+    }
+
+    fn reject(&self, stream: StreamId, _waited: Duration) {
+        self.ingress.reject(stream, self.from.as_ref(), &self.msg.get());
+    }
+}

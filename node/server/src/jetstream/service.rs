@@ -1,0 +1,108 @@
+//! JetStream as the broker sees it: where a client's message goes, and what its session waits for afterwards.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use headwater_broker::{Bottleneck, ConnHandle, Inbound, JetStream, Turn};
+use headwater_core::ids::{Account, StreamId};
+use headwater_protocol::api::route::ApiRoute;
+use headwater_storage::wal::Wal;
+
+use super::client_api::ClientApi;
+use super::consumer_input;
+use super::ingress::Ingress;
+use super::ingress::call::Origin;
+use crate::shard::Shard;
+use crate::shard::held::Lane;
+
+/// A session waits at most this long. Then it reads on: its publishes are rejected while the queue is full, and
+/// everything else is served.
+const BACKPRESSURE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Keeps no state. Backpressure is recorded in each session's [`Turn`].
+pub(crate) struct Service {
+    wal: Wal,
+    shard: Arc<Shard>,
+    client_api: Arc<ClientApi>,
+    ingress: Arc<Ingress>,
+}
+
+impl Service {
+    pub(crate) fn new(wal: &Wal, shard: &Arc<Shard>, client_api: &Arc<ClientApi>, ingress: &Arc<Ingress>) -> Arc<Self> {
+        Arc::new(Self {
+            wal: wal.clone(),
+            shard: Arc::clone(shard),
+            client_api: Arc::clone(client_api),
+            ingress: Arc::clone(ingress),
+        })
+    }
+}
+
+impl JetStream for Service {
+    fn service(&self, turn: &mut Turn, account: &Account, from: Option<&ConnHandle>, msg: &Inbound<'_>) -> bool {
+        if !consumer_input::is_response(msg.subject) {
+            match ApiRoute::parse(msg.subject) {
+                None => return false,
+                Some(ApiRoute::ConsumerMsgNext { .. } | ApiRoute::DirectGet { .. }) => {}
+                Some(_) => {
+                    self.client_api.serve(account, from, msg);
+                    return true;
+                }
+            }
+        }
+        self.ingress.call(turn, account, Origin::Client(from.cloned()), msg)
+    }
+
+    fn publish(
+        &self,
+        turn: &mut Turn,
+        _account: &Account,
+        from: Option<&ConnHandle>,
+        stream: StreamId,
+        msg: &Inbound<'_>,
+    ) -> bool {
+        self.ingress.publish(turn, from, stream, msg)
+    }
+
+    fn turn_end(&self) {
+        self.shard.forwards().turn_end();
+    }
+
+    fn backpressure(&self, turn: Turn) -> Option<BoxFuture<'static, ()>> {
+        let full_wal = (turn.wrote_wal && !self.wal.has_room()).then(|| self.wal.clone());
+        if turn.blocked_on.is_empty() && full_wal.is_none() {
+            return None;
+        }
+        let shard = Arc::clone(&self.shard);
+        let relieved = async move {
+            for bottleneck in turn.blocked_on {
+                until_relieved(&shard, bottleneck).await;
+            }
+            if let Some(wal) = full_wal {
+                let (tx, rx) = tokio::sync::oneshot::channel();
+                wal.when_room(Box::new(move || {
+                    let _session_gone = tx.send(());
+                }));
+                let _wal_shut_down = rx.await;
+            }
+        };
+        Some(Box::pin(async move {
+            let _reads_on = tokio::time::timeout(BACKPRESSURE_TIMEOUT, relieved).await;
+        }))
+    }
+}
+
+async fn until_relieved(shard: &Shard, bottleneck: Bottleneck) {
+    match bottleneck {
+        Bottleneck::Replica(stream) => {
+            if let Some(replica) = shard.routes().replica(stream) {
+                replica.until_not_full().await;
+            }
+        }
+        Bottleneck::Link(node) => shard.forwards().until_not_full(node).await,
+        Bottleneck::HeldPublishes(stream) => shard.held().until_drained((stream, Lane::Publish)).await,
+        Bottleneck::HeldReads(stream) => shard.held().until_drained((stream, Lane::Read)).await,
+        Bottleneck::HeldConsumerInput(stream) => shard.held().until_drained((stream, Lane::Consumer)).await,
+    }
+}

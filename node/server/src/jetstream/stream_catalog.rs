@@ -1,0 +1,227 @@
+//! Creates, updates and deletes streams in the catalog, for the JetStream API and the admin API.
+
+use std::fmt::Debug;
+use std::sync::Arc;
+use std::time::Duration;
+
+use headwater_core::catalog::{
+    CatalogCommand, CatalogRefusal, CatalogResponse, FenceNumber, Owner, StreamEntry, StreamKey,
+};
+use headwater_core::format_level::FormatLevel;
+use headwater_core::ids::{Account, Generation};
+use headwater_protocol::api::error::ApiError;
+use headwater_protocol::api::stream_config::StreamConfig;
+use headwater_protocol::api::stream_rules::Context as Rules;
+use headwater_protocol::api::{error, level, stream_rules};
+use headwater_replica::config::config_of;
+
+use super::placement::{check_update, required_tags};
+use crate::meta::formats::Formats;
+use crate::meta::nodes::Nodes;
+use crate::meta::placer::Placer;
+use crate::meta::{Meta, MetaError};
+use crate::shard::advisories::Advisories;
+
+/// How long a new cluster's nodes take at most to be written down.
+const FOUNDERS_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Runs at the catalog's leader.
+pub(crate) struct StreamCatalog {
+    meta: Arc<Meta>,
+    nodes: Arc<Nodes>,
+    formats: Arc<Formats>,
+    placer: Arc<Placer>,
+    advisories: Arc<Advisories>,
+}
+
+/// Why a stream could not be created, changed or deleted.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ChangeError {
+    #[error("{}", .0.description)]
+    Api(ApiError),
+    #[error(transparent)]
+    Refused(#[from] CatalogRefusal),
+    #[error(transparent)]
+    Meta(#[from] MetaError),
+}
+
+impl From<ApiError> for ChangeError {
+    fn from(e: ApiError) -> Self {
+        Self::Api(e)
+    }
+}
+
+impl From<ChangeError> for ApiError {
+    fn from(e: ChangeError) -> Self {
+        match e {
+            ChangeError::Api(e) => e,
+            ChangeError::Refused(CatalogRefusal::StreamExists) => error::STREAM_NAME_EXISTS,
+            ChangeError::Refused(CatalogRefusal::StreamNotFound) => error::STREAM_NOT_FOUND,
+            ChangeError::Refused(CatalogRefusal::SubjectsOverlap { .. }) => error::STREAM_SUBJECT_OVERLAP,
+            ChangeError::Refused(CatalogRefusal::BadReplica { .. } | CatalogRefusal::NoReplicas) => {
+                error::CLUSTER_NO_PEERS
+            }
+            ChangeError::Refused(why) => error::stream_invalid_config(why),
+            ChangeError::Meta(_) => error::CLUSTER_NOT_AVAILABLE,
+        }
+    }
+}
+
+/// What a create came to.
+pub(crate) struct Created {
+    pub(crate) entry: StreamEntry,
+    pub(crate) is_new: bool,
+}
+
+impl StreamCatalog {
+    pub(crate) fn new(
+        meta: &Arc<Meta>,
+        nodes: &Arc<Nodes>,
+        formats: &Arc<Formats>,
+        placer: &Arc<Placer>,
+        advisories: &Arc<Advisories>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            meta: Arc::clone(meta),
+            nodes: Arc::clone(nodes),
+            formats: Arc::clone(formats),
+            placer: Arc::clone(placer),
+            advisories: Arc::clone(advisories),
+        })
+    }
+
+    /// Creates a stream in the catalogue; only at the catalogue's leader.
+    pub(crate) async fn create_in_catalog(
+        &self,
+        account: &Account,
+        config: StreamConfig,
+        pedantic: bool,
+        owner: Option<Owner>,
+        fence: Option<FenceNumber>,
+    ) -> Result<Created, ChangeError> {
+        self.await_nodes(config.num_replicas).await;
+        let config = stream_rules::validate_stream_config(config, &self.rules(pedantic))?;
+        headwater_replica::config::durability(&config).map_err(error::stream_invalid_config)?;
+        self.require_format_level(&config).await?;
+        let key = StreamKey::new(account.as_str(), config.name.clone());
+        if let Some(entry) = self.meta.read(|c| c.stream_by_name(&key).cloned()) {
+            return if config.is_same_request(&config_of(&entry)) {
+                Ok(Created { entry, is_new: false })
+            } else {
+                Err(CatalogRefusal::StreamExists.into())
+            };
+        }
+        let mut stored = config.clone();
+        level::stamp_stored(&mut stored.metadata, config.required_level());
+        let wanted = usize::try_from(config.num_replicas).unwrap_or(1);
+        let tags = required_tags(&self.meta, &self.nodes, &config)?;
+        let replicas = self.placer.new_stream(&key, wanted, &tags)?;
+        let command = CatalogCommand::CreateStream {
+            key: key.clone(),
+            subjects: stored.subjects.clone(),
+            config: serde_json::to_value(&stored).expect("a configuration is plain data"),
+            replicas,
+            owner,
+        };
+        let is_new = match self.meta.write(fence, command).await? {
+            CatalogResponse::Created { .. } => true,
+            CatalogResponse::Existing { .. } => false,
+            CatalogResponse::Refused(why) => return Err(why.into()),
+            other => return Err(MetaError::Unknown(format!("{other:?}")).into()),
+        };
+        if is_new {
+            self.advisories.stream_created(account, &key.name);
+        }
+        let entry = self.meta.read(|c| c.stream_by_name(&key).cloned()).ok_or(CatalogRefusal::StreamNotFound)?;
+        Ok(Created { entry, is_new })
+    }
+
+    /// Changes a stream in the catalogue; only at the catalogue's leader. Returns the entry as it is then.
+    pub(crate) async fn update_in_catalog(
+        &self,
+        account: &Account,
+        config: StreamConfig,
+        pedantic: bool,
+        expected: Option<Generation>,
+        owner: Option<Owner>,
+        fence: Option<FenceNumber>,
+    ) -> Result<StreamEntry, ChangeError> {
+        let key = StreamKey::new(account.as_str(), config.name.clone());
+        let find = || self.meta.read(|c| c.stream_by_name(&key).cloned()).ok_or(error::STREAM_NOT_FOUND);
+        let mut entry = find()?;
+        if config.num_replicas > config_of(&entry).num_replicas {
+            self.await_nodes(config.num_replicas).await;
+            // It may have been changed meanwhile.
+            entry = find()?;
+        }
+        let current = config_of(&entry);
+        let next = stream_rules::validate_stream_update(&current, config, &self.rules(pedantic))?;
+        headwater_replica::config::durability(&next).map_err(error::stream_invalid_config)?;
+        self.require_format_level(&next).await?;
+        if next == current && owner.as_ref().is_none_or(|o| entry.owner.as_ref() == Some(o)) {
+            self.advisories.stream_updated(account, &key.name);
+            return Ok(entry);
+        }
+        let mut stored = next.clone();
+        level::stamp_stored(&mut stored.metadata, next.required_level());
+        check_update(&self.meta, &self.nodes, &entry, &current, &next, fence.is_some())?;
+        if next.num_replicas != current.num_replicas && next.placement == current.placement {
+            // Its leader chooses them; whether there is a place for them is said now.
+            self.placer.check_resize(&entry, usize::try_from(next.num_replicas).unwrap_or(1))?;
+        }
+        let command = CatalogCommand::UpdateStream {
+            id: entry.id,
+            subjects: stored.subjects.clone(),
+            config: serde_json::to_value(&stored).expect("a configuration is plain data"),
+            expected_generation: expected,
+            owner,
+        };
+        match self.meta.write(fence, command).await? {
+            CatalogResponse::Updated { .. } | CatalogResponse::Done => {
+                self.advisories.stream_updated(account, &key.name)
+            }
+            CatalogResponse::Refused(why) => return Err(why.into()),
+            other => return Err(MetaError::Unknown(format!("{other:?}")).into()),
+        }
+        self.meta.read(|c| c.stream_by_name(&key).cloned()).ok_or_else(|| CatalogRefusal::StreamNotFound.into())
+    }
+
+    /// Removes a stream from the catalogue; nodes remove the data when they see that record.
+    pub(crate) async fn delete_in_catalog(
+        &self,
+        account: &Account,
+        stream: &str,
+        expected_owner: Option<Owner>,
+        fence: Option<FenceNumber>,
+    ) -> Result<(), ChangeError> {
+        let key = StreamKey::new(account.as_str(), stream);
+        let entry = self.meta.read(|c| c.stream_by_name(&key).cloned()).ok_or(error::STREAM_NOT_FOUND)?;
+        match self.meta.write(fence, CatalogCommand::RemoveStream { id: entry.id, expected_owner }).await? {
+            CatalogResponse::Refused(why) => Err(why.into()),
+            _ => {
+                self.advisories.stream_deleted(account, &entry);
+                Ok(())
+            }
+        }
+    }
+
+    fn rules(&self, pedantic: bool) -> Rules {
+        let nodes = self.meta.read(|c| c.active_nodes().count());
+        Rules { clustered: self.nodes.is_clustered(), nodes, pedantic }
+    }
+
+    /// Waits for the nodes of a cluster that has just been founded: they are about to be written down.
+    async fn await_nodes(&self, wanted: i64) {
+        let wanted = usize::try_from(wanted).unwrap_or(0).min(self.nodes.seed_count());
+        let deadline = tokio::time::Instant::now() + FOUNDERS_TIMEOUT;
+        while self.meta.read(|c| c.active_nodes().count()) < wanted && tokio::time::Instant::now() < deadline {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    }
+
+    /// Rejects a configuration that some node of the cluster could not apply.
+    async fn require_format_level(&self, config: &StreamConfig) -> Result<(), ApiError> {
+        let Some(field) = config.level_3_field() else { return Ok(()) };
+        self.formats.require(FormatLevel::STREAM_FEATURES, field).await.map_err(error::stream_invalid_config)
+    }
+}

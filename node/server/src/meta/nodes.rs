@@ -1,0 +1,162 @@
+//! The node directory: who this node is, who the others are, and which of them can be reached.
+
+mod peer_info;
+
+use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use headwater_core::catalog::{NodeName, StreamEntry};
+use headwater_core::ids::{GroupId, RaftNodeId};
+use headwater_storage::identity::Identity;
+use headwater_transport::{NodeId, Transport};
+use parking_lot::{Mutex, RwLock};
+use tokio_util::sync::CancellationToken;
+
+use super::Meta;
+use crate::config::NodeConfig;
+use crate::runtime::Shutdown;
+
+/// The cluster's name, as clients see it.
+pub(crate) const CLUSTER_NAME: &str = "headwater";
+
+/// Combines the catalog's nodes with the state of the links.
+pub(crate) struct Nodes {
+    own_id: NodeId,
+    own_name: String,
+    seed_count: usize,
+    started: Instant,
+    identity: Arc<Identity>,
+    meta: Arc<Meta>,
+    transport: Transport,
+    /// The node of each group member that has rejoined. Any other member's Raft id is its node's incarnation.
+    rejoined: RwLock<HashMap<RaftNodeId, NodeId>>,
+    /// Peers that are about to stop.
+    leaving: Mutex<BTreeSet<NodeId>>,
+    stop_requested: CancellationToken,
+}
+
+impl Nodes {
+    pub(crate) fn new(
+        config: &NodeConfig,
+        identity: &Arc<Identity>,
+        meta: &Arc<Meta>,
+        transport: &Transport,
+        shutdown: &Shutdown,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            own_id: identity.node_id(),
+            own_name: config.name.clone(),
+            seed_count: config.peers.len(),
+            started: Instant::now(),
+            identity: Arc::clone(identity),
+            meta: Arc::clone(meta),
+            transport: transport.clone(),
+            rejoined: RwLock::default(),
+            leaving: Mutex::default(),
+            stop_requested: shutdown.requested.clone(),
+        })
+    }
+
+    pub(crate) fn own_id(&self) -> NodeId {
+        self.own_id
+    }
+
+    pub(crate) fn own_name(&self) -> &str {
+        &self.own_name
+    }
+
+    /// Differs at every start of this node.
+    pub(crate) fn boot_id(&self) -> String {
+        format!("{:x}-{}", self.own_id.get(), self.identity.boot_epoch())
+    }
+
+    pub(crate) fn uptime(&self) -> Duration {
+        self.started.elapsed()
+    }
+
+    /// `None` until this node has joined a cluster.
+    pub(crate) fn cluster_id(&self) -> Option<String> {
+        self.identity.cluster_id()
+    }
+
+    /// The number of nodes in `--peers`.
+    pub(crate) fn seed_count(&self) -> usize {
+        self.seed_count
+    }
+
+    pub(crate) fn is_clustered(&self) -> bool {
+        self.seed_count > 0
+    }
+
+    /// Whether it is this node, or the link to it is up.
+    pub(crate) fn is_up(&self, node: NodeId) -> bool {
+        node == self.own_id || self.is_linked(node)
+    }
+
+    /// Whether it is another node, and the link to it is up.
+    pub(crate) fn is_linked(&self, node: NodeId) -> bool {
+        self.transport.is_up(node)
+    }
+
+    /// Whether it is a current member, by the catalog or by the meta group itself.
+    pub(crate) fn is_member(&self, node: NodeId) -> bool {
+        self.meta.current_nodes().contains(&node) || self.meta.state().is_some_and(|s| s.members.nodes.contains(&node))
+    }
+
+    /// Whether a node, which may be this one, is about to stop.
+    pub(crate) fn is_leaving(&self, node: NodeId) -> bool {
+        if node == self.own_id { self.is_stopping() } else { self.leaving.lock().contains(&node) }
+    }
+
+    pub(crate) fn is_stopping(&self) -> bool {
+        self.stop_requested.is_cancelled()
+    }
+
+    pub(crate) fn mark_leaving(&self, peer: NodeId) {
+        self.leaving.lock().insert(peer);
+    }
+
+    pub(crate) fn clear_leaving(&self, peer: NodeId) {
+        self.leaving.lock().remove(&peer);
+    }
+
+    /// Nodes that are down or about to stop.
+    pub(crate) fn unreachable(&self) -> BTreeSet<NodeName> {
+        let is_away = |node| !self.is_up(node) || self.is_leaving(node);
+        self.meta.read(|c| c.nodes().filter(|n| is_away(n.incarnation)).map(|n| n.name.clone()).collect())
+    }
+
+    pub(crate) fn id_of(&self, name: &NodeName) -> Option<NodeId> {
+        self.meta.read(|c| c.node(name).map(|node| node.incarnation))
+    }
+
+    /// The node that hosts a group member.
+    pub(crate) fn node_of(&self, member: RaftNodeId) -> NodeId {
+        self.rejoined.read().get(&member).copied().unwrap_or(member)
+    }
+
+    /// The name of the node that hosts a group member.
+    pub(crate) fn name_of(&self, member: RaftNodeId) -> Option<String> {
+        let node = self.node_of(member);
+        self.meta.read(|c| c.nodes().find(|n| n.incarnation == node).map(|n| n.name.to_string()))
+    }
+
+    /// As [`Nodes::name_of`], with the id in place of an unknown name.
+    pub(crate) fn label(&self, member: RaftNodeId) -> String {
+        self.name_of(member).unwrap_or_else(|| member.to_string())
+    }
+
+    /// Learns where the stream's rejoined members are.
+    pub(crate) fn learn_members(&self, stream: &StreamEntry) {
+        if !stream.rejoined.is_empty() {
+            self.rejoined.write().extend(stream.rejoined.iter().map(|(id, member)| (*id, member.incarnation)));
+        }
+    }
+}
+
+impl headwater_raft::Directory for Nodes {
+    fn node_of(&self, _group: GroupId, raft_id: RaftNodeId) -> Option<NodeId> {
+        Some(Nodes::node_of(self, raft_id))
+    }
+}

@@ -1,0 +1,69 @@
+//! Feeds the cluster's current conditions to the placement policy.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use headwater_core::catalog::moves::{Move, next_move};
+use headwater_core::catalog::placement::{NoSuitableNodes, PlacementRequest, place, resized};
+use headwater_core::catalog::{Catalog, NodeName, Replica, StreamEntry, StreamKey};
+use headwater_core::cluster::placement::{Conditions, replicas_on};
+use headwater_protocol::api::error::ApiError;
+
+use super::Meta;
+use super::nodes::Nodes;
+use crate::runtime::random_id;
+use crate::store::space::Space;
+
+/// Chooses the nodes of a stream.
+pub(crate) struct Placer {
+    space: Arc<Space>,
+    meta: Arc<Meta>,
+    nodes: Arc<Nodes>,
+}
+
+impl Placer {
+    pub(crate) fn new(space: &Arc<Space>, meta: &Arc<Meta>, nodes: &Arc<Nodes>) -> Arc<Self> {
+        Arc::new(Self { space: Arc::clone(space), meta: Arc::clone(meta), nodes: Arc::clone(nodes) })
+    }
+
+    pub(crate) fn new_stream(
+        &self,
+        key: &StreamKey,
+        replicas: usize,
+        tags: &BTreeSet<String>,
+    ) -> Result<Vec<Replica>, ApiError> {
+        self.choose(replicas, |catalog, avoid| {
+            place(catalog, key, &PlacementRequest { replicas, avoid, tags: tags.clone(), ..Default::default() })
+        })
+    }
+
+    /// Checks that there are nodes for another number of replicas. The stream's leader chooses them later.
+    pub(crate) fn check_resize(&self, stream: &StreamEntry, replicas: usize) -> Result<(), ApiError> {
+        self.choose(replicas, |catalog, avoid| resized(catalog, stream, replicas, avoid, None)).map(drop)
+    }
+
+    /// The next replicas of a stream that this node leads. `None` if they are as wanted, or a move is in progress.
+    pub(crate) fn next_replicas(&self, stream: &StreamEntry) -> Result<Option<Vec<Replica>>, ApiError> {
+        let leader = NodeName::new(self.nodes.own_name());
+        let next =
+            self.choose(stream.wanted_replicas(), |catalog, avoid| next_move(catalog, stream, avoid, Some(&leader)))?;
+        Ok(match next {
+            Move::Settled | Move::UnderWay => None,
+            Move::To(nodes) => Some(replicas_on(stream, nodes, random_id)),
+        })
+    }
+
+    fn choose<T>(
+        &self,
+        replicas: usize,
+        choose: impl Fn(&Catalog, BTreeSet<NodeName>) -> Result<T, NoSuitableNodes>,
+    ) -> Result<T, ApiError> {
+        let unreachable = self.nodes.unreachable();
+        self.meta.read(|catalog| {
+            let low = catalog.nodes().filter(|node| self.space.is_low_at(node.incarnation));
+            let low_on_space = low.map(|node| node.name.clone()).collect();
+            let conditions = Conditions { unreachable, low_on_space, seed_count: self.nodes.seed_count() };
+            conditions.place(catalog, replicas, |avoid| choose(catalog, avoid))
+        })
+    }
+}

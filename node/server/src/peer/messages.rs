@@ -1,0 +1,135 @@
+//! One-way messages. All integers are little endian.
+
+use std::fmt::Debug;
+
+use bytes::{Buf as _, Bytes};
+use headwater_core::cluster::admission::WalSynced;
+use headwater_core::ids::{StreamId, Term};
+use headwater_transport::{Kind, NodeId};
+
+use super::{Malformed, Message, Payload, words};
+
+/// `stream u64 | term u64`: the sender leads this stream.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Leads {
+    pub(crate) stream: StreamId,
+    pub(crate) term: Term,
+}
+
+impl Message for Leads {
+    const KIND: Kind = Kind::Leads;
+}
+
+impl Payload for Leads {
+    fn encode(&self) -> Bytes {
+        words([self.stream.get(), self.term.get()])
+    }
+
+    fn decode(mut body: Bytes) -> Result<Self, Malformed> {
+        Ok(Self { stream: StreamId::new(body.try_get_u64_le()?), term: Term::new(body.try_get_u64_le()?) })
+    }
+}
+
+/// The sender is about to stop, and must not be given leadership.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Leaving;
+
+impl Message for Leaving {
+    const KIND: Kind = Kind::Leaving;
+}
+
+impl Payload for Leaving {
+    fn encode(&self) -> Bytes {
+        Bytes::new()
+    }
+
+    fn decode(_body: Bytes) -> Result<Self, Malformed> {
+        Ok(Self)
+    }
+}
+
+/// `boot epoch u64 | segment u64 | offset u64`.
+impl Message for WalSynced {
+    const KIND: Kind = Kind::Synced;
+}
+
+impl Payload for WalSynced {
+    fn encode(&self) -> Bytes {
+        words([self.boot_epoch, self.segment, self.offset])
+    }
+
+    fn decode(mut body: Bytes) -> Result<Self, Malformed> {
+        Ok(Self { boot_epoch: body.try_get_u64_le()?, segment: body.try_get_u64_le()?, offset: body.try_get_u64_le()? })
+    }
+}
+
+/// `u8`: 1 while the sender is low on disk space.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct LowSpace(pub(crate) bool);
+
+impl Message for LowSpace {
+    const KIND: Kind = Kind::LowSpace;
+}
+
+impl Payload for LowSpace {
+    fn encode(&self) -> Bytes {
+        vec![u8::from(self.0)].into()
+    }
+
+    fn decode(body: Bytes) -> Result<Self, Malformed> {
+        Ok(Self(body.first() == Some(&1)))
+    }
+}
+
+/// A node's announcement that it leads a stream.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Claim {
+    pub(crate) term: Term,
+    pub(crate) node: NodeId,
+}
+
+/// Tells apart the pauses of one stream.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct PauseId(pub(crate) u64);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum PauseStep {
+    /// Hold the stream's requests.
+    Pause = 0,
+    /// Everything that the sender forwarded before has been sent.
+    Paused = 1,
+    Resume = 2,
+}
+
+/// `step u64 | stream u64 | pause u64 | term u64 | leader u64`, around a leadership transfer. Format level 3.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct TransferStep {
+    pub(crate) step: PauseStep,
+    pub(crate) stream: StreamId,
+    pub(crate) pause: PauseId,
+    /// The newest that the sender knows. `None` travels as zeros.
+    pub(crate) claim: Option<Claim>,
+}
+
+impl Message for TransferStep {
+    const KIND: Kind = Kind::TransferStep;
+}
+
+impl Payload for TransferStep {
+    fn encode(&self) -> Bytes {
+        let (term, leader) = self.claim.map_or((0, 0), |claim| (claim.term.get(), claim.node.get()));
+        words([self.step as u64, self.stream.get(), self.pause.0, term, leader])
+    }
+
+    fn decode(mut body: Bytes) -> Result<Self, Malformed> {
+        let step = match body.try_get_u64_le()? {
+            0 => PauseStep::Pause,
+            1 => PauseStep::Paused,
+            2 => PauseStep::Resume,
+            _ => return Err(Malformed::Not("a transfer step")),
+        };
+        let (stream, pause) = (StreamId::new(body.try_get_u64_le()?), PauseId(body.try_get_u64_le()?));
+        let claim = Claim { term: Term::new(body.try_get_u64_le()?), node: NodeId::new(body.try_get_u64_le()?) };
+        Ok(Self { step, stream, pause, claim: (claim.node.get() != 0).then_some(claim) })
+    }
+}

@@ -1,0 +1,323 @@
+//! Requests and their replies. All integers are little endian.
+
+use std::collections::BTreeSet;
+use std::fmt::Debug;
+
+use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
+use headwater_core::format_level::FormatLevel;
+use headwater_core::ids::{GroupId, LogIndex, StreamId, Term};
+use headwater_protocol::api::stream::StreamInfo;
+use headwater_transport::{Kind, NodeId};
+use serde::{Deserialize, Serialize};
+
+use super::{JsonPayload, Malformed, Payload, Request, words};
+
+/// An empty node asks to become a member.
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct JoinRequest {
+    pub(crate) node_id: NodeId,
+    pub(crate) name: String,
+}
+
+impl JsonPayload for JoinRequest {}
+
+impl Request for JoinRequest {
+    const KIND: Kind = Kind::Join;
+    type Reply = ();
+}
+
+/// A member tells an empty node which cluster it is part of.
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Invitation {
+    pub(crate) cluster_id: String,
+    pub(crate) node_id: NodeId,
+    pub(crate) name: String,
+}
+
+impl JsonPayload for Invitation {}
+
+impl Request for Invitation {
+    const KIND: Kind = Kind::Bootstrap;
+    type Reply = ();
+}
+
+/// An encoded catalog entry, for the leader to propose.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct CatalogWrite(pub(crate) Bytes);
+
+impl Request for CatalogWrite {
+    const KIND: Kind = Kind::CatalogWrite;
+    type Reply = CatalogWritten;
+}
+
+impl Payload for CatalogWrite {
+    fn encode(&self) -> Bytes {
+        self.0.clone()
+    }
+
+    fn decode(body: Bytes) -> Result<Self, Malformed> {
+        Ok(Self(body))
+    }
+}
+
+/// `1 | response`, or `0`.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum CatalogWritten {
+    Applied(Bytes),
+    NotLeader,
+}
+
+impl Payload for CatalogWritten {
+    fn encode(&self) -> Bytes {
+        match self {
+            Self::Applied(response) => [&[1], &response[..]].concat().into(),
+            Self::NotLeader => Bytes::from_static(&[0]),
+        }
+    }
+
+    fn decode(body: Bytes) -> Result<Self, Malformed> {
+        Ok(if body.first() == Some(&1) { Self::Applied(body.slice(1..)) } else { Self::NotLeader })
+    }
+}
+
+/// Asks for the index of the last command that the catalog has applied. Format level 3.
+pub(crate) struct AppliedQuery;
+
+impl Request for AppliedQuery {
+    const KIND: Kind = Kind::CatalogApplied;
+    type Reply = LogIndex;
+}
+
+impl Payload for AppliedQuery {
+    fn encode(&self) -> Bytes {
+        Bytes::new()
+    }
+
+    fn decode(_body: Bytes) -> Result<Self, Malformed> {
+        Ok(Self)
+    }
+}
+
+impl Payload for LogIndex {
+    fn encode(&self) -> Bytes {
+        words([self.get()])
+    }
+
+    fn decode(mut body: Bytes) -> Result<Self, Malformed> {
+        Ok(Self::new(body.try_get_u64_le()?))
+    }
+}
+
+/// `level u16 | step u8`: prepares a node for a higher format level.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct LevelRequest {
+    pub(crate) level: FormatLevel,
+    pub(crate) step: LevelStep,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum LevelStep {
+    /// Is the node ready? Nothing changes yet.
+    Ask = 0,
+    /// The node's store may hold the newer formats from now on.
+    Allow = 1,
+}
+
+impl Request for LevelRequest {
+    const KIND: Kind = Kind::FormatLevel;
+    type Reply = ();
+}
+
+impl Payload for LevelRequest {
+    fn encode(&self) -> Bytes {
+        let [low, high] = self.level.get().to_le_bytes();
+        vec![low, high, self.step as u8].into()
+    }
+
+    fn decode(body: Bytes) -> Result<Self, Malformed> {
+        let [low, high, step @ 0..=1] = body[..] else { return Err(Malformed::Not("a format level")) };
+        let step = if step == 0 { LevelStep::Ask } else { LevelStep::Allow };
+        Ok(Self { level: FormatLevel::new(u16::from_le_bytes([low, high])), step })
+    }
+}
+
+/// `group u64`: asks about the receiver's member of a group.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct StandingQuery(pub(crate) GroupId);
+
+impl Request for StandingQuery {
+    const KIND: Kind = Kind::GroupStanding;
+    type Reply = MemberReport;
+}
+
+impl Payload for StandingQuery {
+    fn encode(&self) -> Bytes {
+        words([self.0.get()])
+    }
+
+    fn decode(mut body: Bytes) -> Result<Self, Malformed> {
+        Ok(Self(GroupId::new(body.try_get_u64_le()?)))
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct MemberReport {
+    pub(crate) standing: Option<headwater_core::rejoin::Standing>,
+    pub(crate) committed: LogIndex,
+    /// Time since it last heard from a leader or a quorum.
+    pub(crate) heard_ms: Option<u64>,
+}
+
+impl JsonPayload for MemberReport {}
+
+/// Incarnations that are permanently lost. Answered once that is on disk.
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct DeclareLost(pub(crate) BTreeSet<NodeId>);
+
+impl JsonPayload for DeclareLost {}
+
+impl Request for DeclareLost {
+    const KIND: Kind = Kind::DeclareLost;
+    type Reply = ();
+}
+
+/// The name of a stream that the receiver leads.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct InfoQuery(pub(crate) String);
+
+impl Request for InfoQuery {
+    const KIND: Kind = Kind::StreamInfo;
+    type Reply = StreamInfo;
+}
+
+impl Payload for InfoQuery {
+    fn encode(&self) -> Bytes {
+        self.0.clone().into()
+    }
+
+    fn decode(body: Bytes) -> Result<Self, Malformed> {
+        Ok(Self(String::from_utf8_lossy(&body).into_owned()))
+    }
+}
+
+impl JsonPayload for StreamInfo {}
+
+/// `hops u8 | subject length u16 | headers length u32 | subject | headers | payload`: a JetStream API request.
+/// The reply is the response body, or empty if the receiver is not the node to answer.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct ApiCall {
+    pub(crate) hops: u8,
+    pub(crate) subject: Bytes,
+    pub(crate) headers: Bytes,
+    pub(crate) payload: Bytes,
+}
+
+impl Request for ApiCall {
+    const KIND: Kind = Kind::ApiCall;
+    type Reply = Bytes;
+}
+
+impl Payload for ApiCall {
+    fn encode(&self) -> Bytes {
+        let Self { hops, subject, headers, payload } = self;
+        let mut out = BytesMut::with_capacity(7 + subject.len() + headers.len() + payload.len());
+        out.put_u8(*hops);
+        out.put_u16_le(u16::try_from(subject.len()).expect("a control line is at most 4 KiB"));
+        out.put_u32_le(u32::try_from(headers.len()).expect("bounded by max_payload"));
+        for part in [subject, headers, payload] {
+            out.extend_from_slice(part);
+        }
+        out.freeze()
+    }
+
+    fn decode(mut body: Bytes) -> Result<Self, Malformed> {
+        let hops = body.try_get_u8()?;
+        let (subject, headers) = (usize::from(body.try_get_u16_le()?), body.try_get_u32_le()? as usize);
+        if body.len() < subject.saturating_add(headers) {
+            return Err(Malformed::Not("an API call"));
+        }
+        Ok(Self { hops, subject: body.split_to(subject), headers: body.split_to(headers), payload: body })
+    }
+}
+
+/// Asks what the streams that the receiver leads use. Format level 3.
+pub(crate) struct UsageQuery;
+
+impl Request for UsageQuery {
+    const KIND: Kind = Kind::Usage;
+    type Reply = StreamUsage;
+}
+
+impl Payload for UsageQuery {
+    fn encode(&self) -> Bytes {
+        Bytes::new()
+    }
+
+    fn decode(_body: Bytes) -> Result<Self, Malformed> {
+        Ok(Self)
+    }
+}
+
+#[derive(Default, Serialize, Deserialize)]
+pub(crate) struct StreamUsage {
+    pub(crate) storage: u64,
+    pub(crate) memory: u64,
+    pub(crate) consumers: u64,
+}
+
+impl JsonPayload for StreamUsage {}
+
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum BalanceRequest {
+    /// Answered with the node's load as JSON. The other replies are empty.
+    Report,
+    Move(headwater_core::balance::Move),
+    /// An administrator made the receiver the leader of this term.
+    Pin {
+        stream: StreamId,
+        term: Term,
+        expires: bool,
+    },
+}
+
+impl JsonPayload for BalanceRequest {}
+
+impl JsonPayload for headwater_core::balance::NodeLoad {}
+
+impl Request for BalanceRequest {
+    const KIND: Kind = Kind::Balance;
+    type Reply = Bytes;
+}
+
+/// An HTTP request to the admin API. `body` is JSON, or empty.
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct AdminCall {
+    pub(crate) method: String,
+    pub(crate) path: String,
+    pub(crate) body: String,
+}
+
+impl JsonPayload for AdminCall {}
+
+impl Request for AdminCall {
+    const KIND: Kind = Kind::AdminCall;
+    type Reply = AdminReply;
+}
+
+/// `status u16 | body`.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct AdminReply {
+    pub(crate) status: u16,
+    pub(crate) body: Bytes,
+}
+
+impl Payload for AdminReply {
+    fn encode(&self) -> Bytes {
+        [&self.status.to_le_bytes(), &self.body[..]].concat().into()
+    }
+
+    fn decode(mut body: Bytes) -> Result<Self, Malformed> {
+        Ok(Self { status: body.try_get_u16_le()?, body })
+    }
+}

@@ -1,0 +1,67 @@
+//! The bytes that older builds send and expect.
+
+use bytes::Bytes;
+use headwater_core::cluster::admission::WalSynced;
+use headwater_core::format_level::FormatLevel;
+use headwater_core::ids::{GroupId, LogIndex, StreamId, Term};
+use headwater_transport::NodeId;
+
+use super::Payload;
+use super::messages::{Claim, Leads, Leaving, LowSpace, PauseId, PauseStep, TransferStep};
+use super::requests::{
+    AdminReply, ApiCall, CatalogWritten, DeclareLost, InfoQuery, Invitation, JoinRequest, LevelRequest, LevelStep,
+    MemberReport, StandingQuery,
+};
+
+#[track_caller]
+fn check<P: Payload + PartialEq + std::fmt::Debug>(payload: P, bytes: &[u8]) {
+    assert_eq!(payload.encode(), bytes);
+    assert_eq!(P::decode(Bytes::copy_from_slice(bytes)).unwrap(), payload);
+    for cut in 0..bytes.len() {
+        let _must_not_panic = P::decode(Bytes::copy_from_slice(&bytes[..cut]));
+    }
+}
+
+fn le(words: &[u8]) -> Vec<u8> {
+    words.iter().flat_map(|low| [*low, 0, 0, 0, 0, 0, 0, 0]).collect()
+}
+
+#[test]
+fn payloads_keep_their_wire_format() {
+    let (stream, term, node) = (StreamId::new(7), Term::new(3), NodeId::new(9));
+    check(Leads { stream, term }, &le(&[7, 3]));
+    check(Leaving, b"");
+    check(WalSynced { boot_epoch: 1, segment: 2, offset: 3 }, &le(&[1, 2, 3]));
+    check(LowSpace(true), &[1]);
+    let step = |step, claim| TransferStep { step, stream, pause: PauseId(5), claim };
+    check(step(PauseStep::Pause, None), &le(&[0, 7, 5, 0, 0]));
+    check(step(PauseStep::Resume, Some(Claim { term, node })), &le(&[2, 7, 5, 3, 9]));
+    check(JoinRequest { node_id: node, name: "n".into() }, br#"{"node_id":9,"name":"n"}"#);
+    check(
+        Invitation { cluster_id: "c".into(), node_id: node, name: "n".into() },
+        br#"{"cluster_id":"c","node_id":9,"name":"n"}"#,
+    );
+    check(CatalogWritten::Applied("x".into()), b"\x01x");
+    check(CatalogWritten::NotLeader, &[0]);
+    check(LogIndex::new(4), &le(&[4]));
+    check(LevelRequest { level: FormatLevel::new(3), step: LevelStep::Allow }, &[3, 0, 1]);
+    check(StandingQuery(GroupId::new(6)), &le(&[6]));
+    check(
+        MemberReport { standing: None, committed: LogIndex::new(4), heard_ms: Some(2) },
+        br#"{"standing":null,"committed":4,"heard_ms":2}"#,
+    );
+    check(DeclareLost([node].into()), b"[9]");
+    check(InfoQuery("S".into()), b"S");
+    check(
+        ApiCall { hops: 1, subject: "su".into(), headers: "hdr".into(), payload: "p".into() },
+        b"\x01\x02\0\x03\0\0\0suhdrp",
+    );
+    check(AdminReply { status: 404, body: "{}".into() }, b"\x94\x01{}");
+}
+
+#[test]
+fn unknown_steps_and_short_bodies_are_rejected() {
+    assert!(TransferStep::decode(le(&[3, 7, 5, 0, 0]).into()).is_err());
+    assert!(LevelRequest::decode(vec![3, 0, 2].into()).is_err());
+    assert!(Leads::decode(le(&[7]).into()).is_err());
+}

@@ -1,0 +1,25 @@
+//! What every task on a data thread needs to share that thread and to end with the node.
+
+mod shutdown;
+mod time_slice;
+pub(crate) mod watchdog;
+
+use headwater_core::ids::RaftNodeId;
+
+pub(crate) use self::shutdown::Shutdown;
+pub(crate) use self::time_slice::{TimeSlice, join_sliced};
+
+/// Runs disk IO or a long computation off the data thread.
+pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    match tokio::task::spawn_blocking(work).await {
+        Ok(result) => result,
+        Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
+        // The runtime is shutting down and is about to drop this task too.
+        Err(_cancelled) => std::future::pending().await,
+    }
+}
+
+/// A new Raft id or incarnation. It has 52 bits, so it is exact as a JSON number, and is never 0.
+pub(crate) fn random_id() -> RaftNodeId {
+    RaftNodeId::new((rand::random::<u64>() >> 12) | 1)
+}

@@ -1,0 +1,132 @@
+//! Advisories about streams, the cluster and API requests. One node announces each event.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use headwater_broker::{Broker, ConnHandle, Inbound};
+use headwater_core::catalog::StreamEntry;
+use headwater_core::ids::{Account, StreamId};
+use headwater_protocol::rfc3339::ApiTime;
+use headwater_raft::{GroupState, RaftGroup, Role};
+use headwater_replica::Replica;
+use parking_lot::Mutex;
+use serde_json::{Value, json};
+
+use crate::meta::nodes::{CLUSTER_NAME, Nodes};
+
+const DELETIONS_MAX: usize = 256;
+
+/// Remembers the last deletions, because concurrent requests to delete one stream all succeed.
+pub(crate) struct Advisories {
+    broker: Broker,
+    nodes: Arc<Nodes>,
+    deletions: Mutex<VecDeque<StreamId>>,
+}
+
+impl Advisories {
+    pub(crate) fn new(broker: &Broker, nodes: &Arc<Nodes>) -> Arc<Self> {
+        Arc::new(Self { broker: broker.clone(), nodes: Arc::clone(nodes), deletions: Mutex::default() })
+    }
+
+    pub(crate) fn stream_created(&self, account: &Account, stream: &str) {
+        self.stream_action(account, stream, "CREATED", "create");
+    }
+
+    pub(crate) fn stream_updated(&self, account: &Account, stream: &str) {
+        self.stream_action(account, stream, "UPDATED", "modify");
+    }
+
+    pub(crate) fn stream_deleted(&self, account: &Account, entry: &StreamEntry) {
+        let mut announced = self.deletions.lock();
+        if !announced.contains(&entry.id) {
+            announced.push_front(entry.id);
+            announced.truncate(DELETIONS_MAX);
+            self.stream_action(account, &entry.key.name, "DELETED", "delete");
+        }
+    }
+
+    /// This replica has started to lead. R1 streams have no elections.
+    pub(crate) fn stream_leader_elected(&self, replica: &Replica) {
+        let account = &Account::new(&replica.spec().account);
+        let stream = &replica.spec().name;
+        let Some(raft) = replica.raft() else { return };
+        let fields =
+            || json!({ "stream": stream, "leader": self.nodes.own_name(), "replicas": self.members(&raft.state()) });
+        self.publish(account, &format!("STREAM.LEADER_ELECTED.{stream}"), "stream_leader_elected", fields);
+    }
+
+    /// This node has started to lead the catalog.
+    pub(crate) fn catalog_leader_elected(&self, raft: &RaftGroup) {
+        if self.nodes.is_clustered() {
+            self.publish(&Account::GLOBAL, "DOMAIN.LEADER_ELECTED", "domain_leader_elected", || {
+                let replicas = self.members(&raft.state());
+                json!({ "leader": self.nodes.own_name(), "replicas": replicas, "cluster": CLUSTER_NAME })
+            });
+        }
+    }
+
+    /// This node's free space has fallen below its minimum.
+    pub(crate) fn out_of_storage(&self) {
+        self.publish(&Account::GLOBAL, "SERVER.OUT_OF_STORAGE", "server_out_of_space", || {
+            let cluster = if self.nodes.is_clustered() { CLUSTER_NAME.to_owned() } else { String::new() };
+            json!({ "server": self.nodes.own_name(), "server_id": format!("HW{:X}", self.nodes.own_id()), "cluster": cluster })
+        });
+    }
+
+    /// A client of this node got `response` to an API request.
+    pub(crate) fn api_audit(
+        &self,
+        account: &Account,
+        from: Option<&ConnHandle>,
+        request: &Inbound<'_>,
+        response: &[u8],
+    ) {
+        self.publish(account,  "API", "api_audit", || {
+            let (server, text) = (self.nodes.own_name(), String::from_utf8_lossy);
+            let mut client = from.map_or_else(|| json!({}), ConnHandle::client_info);
+            client["server"] = json!(server);
+            if self.nodes.is_clustered() {
+                client["cluster"] = json!(CLUSTER_NAME);
+            }
+            let mut fields =
+                json!({ "server": server, "client": client, "subject": text(request.subject), "response": text(response) });
+            if !request.payload.is_empty() {
+                fields["request"] = json!(text(request.payload));
+            }
+            fields
+        });
+    }
+
+    /// The leader announces the loss. If it is gone, the first of the members that can still reach each other does.
+    pub(crate) fn quorum_lost(&self, replica: &Replica, state: &GroupState) {
+        let account = &Account::new(&replica.spec().account);
+        let stream = &replica.spec().name;
+        let mut earlier = state.members.nodes.range(..replica.spec().raft_id);
+        if state.role == Role::Leader || !earlier.any(|id| self.nodes.is_linked(self.nodes.node_of(*id))) {
+            let fields = || json!({ "stream": stream, "replicas": self.members(state) });
+            self.publish(account, &format!("STREAM.QUORUM_LOST.{stream}"), "stream_quorum_lost", fields);
+        }
+    }
+
+    fn stream_action(&self, account: &Account, stream: &str, event: &str, action: &str) {
+        let fields = || json!({ "stream": stream, "action": action });
+        self.publish(account, &format!("STREAM.{event}.{stream}"), "stream_action", fields);
+    }
+
+    fn members(&self, state: &GroupState) -> Value {
+        json!(self.nodes.peers(state, &state.members.nodes))
+    }
+
+    /// Publishes at most once. `fields` runs only if a subscriber or a stream wants the advisory.
+    fn publish(&self, account: &Account, subject: &str, kind: &str, fields: impl FnOnce() -> Value) {
+        let (router, subject) = (self.broker.router(account), format!("$JS.EVENT.ADVISORY.{subject}"));
+        let subject = subject.as_bytes();
+        if router.is_wanted(subject) {
+            let mut body = fields();
+            body["type"] = format!("io.nats.jetstream.advisory.v1.{kind}").into();
+            body["id"] = format!("{:022X}", rand::random::<u128>() >> 40).into();
+            body["timestamp"] = ApiTime::from_ns(headwater_host::clock::now().get()).to_string().into();
+            router.emit(subject, &Inbound { subject, reply: None, headers: &[], payload: body.to_string().as_bytes() });
+        }
+    }
+}

@@ -1,0 +1,251 @@
+//! Publishes on their way to other nodes' leaders, and who waits for their acks here.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use headwater_broker::{Broker, ConnHandle, Inbound};
+use headwater_core::ids::{Account, StreamId};
+use headwater_protocol::fast_ingest;
+use headwater_replica::forward::{BatchBuilder, read_acks, read_batch};
+use headwater_replica::{AckWriter, PublishOutcome};
+use headwater_transport::{Kind, NodeId, Transport};
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+use super::no_responders::reject_publish;
+use super::ports::clients::ClientsPort;
+use super::ports::peers::PeersPort;
+use super::routes::Routes;
+use crate::meta::Meta;
+
+/// A batch is sent when it has this many bytes, or at the end of the turn.
+const BATCH_BYTES: usize = 256 << 10;
+/// Bytes under way to all leaders before publishers wait (I-14).
+const IN_FLIGHT_BYTES_MAX: usize = 16 << 20;
+/// Nothing signals that a link has written its queue.
+const LINK_POLL: Duration = Duration::from_millis(5);
+/// A batch without acks for this long is given up: its publishers time out and retry.
+const BATCH_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Batches publishes by leader and stream.
+pub(crate) struct Forwards {
+    transport: Transport,
+    broker: Broker,
+    meta: Arc<Meta>,
+    routes: Arc<Routes>,
+    peers_port: Arc<PeersPort>,
+    inner: Mutex<Inner>,
+    relieved: Notify,
+}
+
+struct Waiting {
+    conn: Option<ConnHandle>,
+    reply: Bytes,
+}
+
+struct Open {
+    stream: StreamId,
+    number: u64,
+    builder: BatchBuilder,
+    waiting: Vec<Option<Waiting>>,
+}
+
+struct Sent {
+    node: NodeId,
+    stream: StreamId,
+    bytes: usize,
+    at: Instant,
+    waiting: Vec<Option<Waiting>>,
+    left: usize,
+}
+
+struct Inner {
+    open: HashMap<(NodeId, StreamId), Open>,
+    sent: HashMap<u64, Sent>,
+    /// Starts anywhere: acks of a batch that an earlier boot of this node sent must not match one of this boot.
+    next: u64,
+    in_flight_bytes: usize,
+}
+
+impl Default for Inner {
+    fn default() -> Self {
+        Self { open: HashMap::new(), sent: HashMap::new(), next: rand::random(), in_flight_bytes: 0 }
+    }
+}
+
+impl Forwards {
+    pub(crate) fn new(
+        transport: &Transport,
+        broker: &Broker,
+        meta: &Arc<Meta>,
+        routes: &Arc<Routes>,
+        peers_port: &Arc<PeersPort>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            transport: transport.clone(),
+            broker: broker.clone(),
+            meta: Arc::clone(meta),
+            routes: Arc::clone(routes),
+            peers_port: Arc::clone(peers_port),
+            inner: Mutex::default(),
+            relieved: Notify::default(),
+        })
+    }
+
+    /// Takes a message for `node`; false if there is no room for it.
+    pub(crate) fn push(&self, node: NodeId, stream: StreamId, from: Option<&ConnHandle>, msg: &Inbound<'_>) -> bool {
+        let mut inner = self.inner.lock();
+        // Publishers that were asked to wait and could not any longer.
+        if inner.in_flight_bytes >= 2 * IN_FLIGHT_BYTES_MAX {
+            return false;
+        }
+        if !inner.open.contains_key(&(node, stream)) {
+            inner.next = inner.next.wrapping_add(1);
+            let number = inner.next;
+            let builder = BatchBuilder::new(stream, number);
+            inner.open.insert((node, stream), Open { stream, number, builder, waiting: Vec::new() });
+        }
+        let open = inner.open.get_mut(&(node, stream)).expect("inserted above");
+        open.builder.push(msg.reply, msg.subject, msg.headers, msg.payload);
+        // Whoever publishes a fast-ingest batch is answered by the leader.
+        let waits = msg.reply.filter(|reply| !fast_ingest::is_fast(reply));
+        open.waiting.push(waits.map(|reply| Waiting { conn: from.cloned(), reply: Bytes::copy_from_slice(reply) }));
+        if open.builder.len() >= BATCH_BYTES
+            && let Some(open) = inner.open.remove(&(node, stream))
+        {
+            self.send(&mut inner, node, open);
+        }
+        true
+    }
+
+    /// The turn is over: everything gathered leaves.
+    pub(crate) fn turn_end(&self) {
+        let mut inner = self.inner.lock();
+        if inner.open.is_empty() {
+            return;
+        }
+        let open: Vec<_> = inner.open.drain().collect();
+        for ((node, _), open) in open {
+            self.send(&mut inner, node, open);
+        }
+    }
+
+    /// Whether publishers to leaders on `node` must wait. Batches that want no acks are only in the link's queue.
+    pub(crate) fn is_full(&self, node: NodeId) -> bool {
+        self.inner.lock().in_flight_bytes >= IN_FLIGHT_BYTES_MAX
+            || self.transport.queued_bytes(node) >= IN_FLIGHT_BYTES_MAX
+    }
+
+    pub(crate) async fn until_not_full(&self, node: NodeId) {
+        loop {
+            let relieved = self.relieved.notified();
+            if !self.is_full(node) {
+                return;
+            }
+            let _polls_again = tokio::time::timeout(LINK_POLL, relieved).await;
+        }
+    }
+
+    /// Whether a batch of the stream that left by `at` still lacks acks.
+    pub(super) fn awaits_acks(&self, stream: StreamId, at: Instant) -> bool {
+        self.inner.lock().sent.values().any(|sent| sent.stream == stream && sent.at <= at)
+    }
+
+    /// Acks came back from a leader.
+    pub(crate) fn on_acks(&self, from: NodeId, body: Bytes) {
+        let Ok((number, acks)) = read_acks(body) else {
+            tracing::warn!("publish acks from a peer do not parse");
+            return;
+        };
+        let mut inner = self.inner.lock();
+        let Some(sent) = inner.sent.get_mut(&number).filter(|sent| sent.node == from) else { return };
+        let stream = sent.stream;
+        let mut answers = Vec::with_capacity(acks.len());
+        for (message, outcome) in acks {
+            let slot = sent.waiting.get_mut(message as usize).and_then(Option::take);
+            if let Some(waiting) = slot {
+                sent.left = sent.left.saturating_sub(1);
+                answers.push((waiting, outcome));
+            }
+        }
+        if sent.left == 0 {
+            let bytes = sent.bytes;
+            inner.sent.remove(&number);
+            inner.in_flight_bytes = inner.in_flight_bytes.saturating_sub(bytes);
+        }
+        drop(inner);
+        // The other node may not know the stream's configuration.
+        if answers.iter().any(|(_, outcome)| matches!(outcome, PublishOutcome::Refused(_)))
+            && self.meta.is_no_ack(stream)
+        {
+            answers.clear();
+        }
+        let replica = self.routes.replica(stream);
+        if let Some(replica) = &replica {
+            replica.note_acks(answers.iter().map(|(_, outcome)| outcome));
+        }
+        if let Some(writer) = replica.map(|replica| replica.ack_writer().clone()).or_else(|| self.ack_writer(stream)) {
+            for (waiting, outcome) in answers {
+                writer.relay(waiting.conn.as_ref().map(ConnHandle::erase).as_ref(), &waiting.reply, &outcome);
+            }
+        }
+        self.relieved.notify_waiters();
+    }
+
+    /// The link to `node` is gone: nobody will hear about what was sent there.
+    pub(crate) fn on_down(&self, node: NodeId) {
+        let mut inner = self.inner.lock();
+        inner.open.retain(|(to, _), _| *to != node);
+        forget(&mut inner, |sent| sent.node == node);
+        drop(inner);
+        self.relieved.notify_waiters();
+    }
+
+    pub(crate) fn tick(&self) {
+        forget(&mut self.inner.lock(), |sent| sent.at.elapsed() > BATCH_TIMEOUT);
+        self.relieved.notify_waiters();
+    }
+
+    fn send(&self, inner: &mut Inner, node: NodeId, open: Open) {
+        let bytes = open.builder.finish();
+        let left = open.waiting.iter().flatten().count();
+        let len = bytes.len();
+        if self.transport.send(node, Kind::PublishBatch, std::slice::from_ref(&bytes)).is_err() {
+            let (_, _, messages) = read_batch(bytes).expect("built above");
+            for (m, waiting) in messages.iter().zip(&open.waiting) {
+                let reply = waiting.as_ref().map(|w| &w.reply[..]).or(m.fast_reply.as_deref());
+                let from = waiting.as_ref().and_then(|w| w.conn.as_ref());
+                let msg = Inbound { subject: &m.subject, reply, headers: &[], payload: &[] };
+                reject_publish(&self.meta, &self.broker, &self.routes.account_of(open.stream), open.stream, from, &msg);
+            }
+            return;
+        }
+        if left == 0 {
+            return;
+        }
+        inner.in_flight_bytes += len;
+        let sent = Sent { node, stream: open.stream, bytes: len, at: Instant::now(), waiting: open.waiting, left };
+        inner.sent.insert(open.number, sent);
+    }
+
+    /// For a stream that has no replica here.
+    fn ack_writer(&self, stream: StreamId) -> Option<AckWriter> {
+        let key = self.meta.read(|c| c.stream(stream).map(|entry| entry.key.clone()))?;
+        let clients = ClientsPort::new(&self.broker, &Account::new(&key.account));
+        Some(AckWriter::new(clients, Arc::<PeersPort>::clone(&self.peers_port), &key.name))
+    }
+}
+
+fn forget(inner: &mut Inner, gone: impl Fn(&Sent) -> bool) {
+    let mut freed = 0;
+    inner.sent.retain(|_, sent| {
+        let drop = gone(sent);
+        if drop {
+            freed += sent.bytes;
+        }
+        !drop
+    });
+    inner.in_flight_bytes = inner.in_flight_bytes.saturating_sub(freed);
+}

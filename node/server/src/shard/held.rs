@@ -1,0 +1,240 @@
+//! Requests that wait for a stream to open, to get its first or next leader, or to renew a lease.
+
+use std::collections::{HashMap, VecDeque};
+use std::fmt::Debug;
+use std::hash::Hash;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use headwater_broker::Inbound;
+use headwater_core::ids::StreamId;
+use headwater_transport::NodeId;
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+use super::Shard;
+
+/// Backpressure: a connection that adds to a queue is not read while the queue, or the node, holds this many bytes.
+const QUEUE_BYTES_HIGH: usize = 4 << 20;
+const NODE_BYTES_HIGH: usize = 16 << 20;
+/// Further requests are rejected. Peers are not subject to backpressure, but stop at 32 MiB without acks.
+const QUEUE_BYTES_MAX: usize = 64 << 20;
+const NODE_BYTES_MAX: usize = 256 << 20;
+/// Bytes that a queue releases before other tasks run.
+const TURN_BYTES: usize = 256 << 10;
+/// What a request takes in memory besides its message.
+const OVERHEAD_BYTES: usize = 256;
+
+/// Requests of one lane and stream keep their order.
+#[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
+pub(crate) enum Lane {
+    Publish,
+    /// Publishes from one peer.
+    Forwarded(NodeId),
+    Read,
+    /// Pulls and acks.
+    Consumer,
+}
+
+impl Lane {
+    /// Clients wait 5 s for a reply by default, and 30 s for a pull.
+    fn timeout(self) -> Duration {
+        Duration::from_secs(if self == Self::Consumer { 30 } else { 4 })
+    }
+}
+
+/// The result of one attempt to serve a request.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum Attempt {
+    Taken,
+    /// Nothing was done, and the sender is to be told so.
+    Rejected,
+    Later,
+}
+
+/// A request that can wait.
+pub(crate) trait Request: Send + 'static {
+    fn bytes(&self) -> usize;
+    /// How long the sender waits, if it said so.
+    fn expires(&self) -> Option<Duration> {
+        None
+    }
+    fn attempt(&self, stream: StreamId, waited: Duration) -> Attempt;
+    /// Tells the sender that nothing was done.
+    fn reject(&self, stream: StreamId, waited: Duration);
+}
+
+/// A message that outlives its connection's read buffer.
+pub(crate) struct OwnedMessage {
+    parts: [Bytes; 3],
+    reply: Option<Bytes>,
+}
+
+impl OwnedMessage {
+    pub(crate) fn new(msg: &Inbound<'_>) -> Self {
+        let parts = [msg.subject, msg.headers, msg.payload].map(Bytes::copy_from_slice);
+        Self { parts, reply: msg.reply.map(Bytes::copy_from_slice) }
+    }
+
+    pub(crate) fn get(&self) -> Inbound<'_> {
+        let [subject, headers, payload] = &self.parts;
+        Inbound { subject, reply: self.reply.as_deref(), headers, payload }
+    }
+
+    pub(crate) fn bytes(&self) -> usize {
+        self.parts.iter().chain(&self.reply).map(Bytes::len).sum()
+    }
+}
+
+struct Entry {
+    since: Instant,
+    deadline: Instant,
+    bytes: usize,
+    request: Box<dyn Request>,
+}
+
+/// A queue exists for as long as a task drains it.
+#[derive(Default)]
+struct Queue {
+    entries: VecDeque<Entry>,
+    bytes: usize,
+    /// No entry has an earlier deadline.
+    next_deadline: Option<Instant>,
+    rejected: u64,
+}
+
+impl Queue {
+    fn take_expired(&mut self, now: Instant) -> VecDeque<Entry> {
+        if self.next_deadline.is_none_or(|deadline| now < deadline) {
+            return VecDeque::new();
+        }
+        let (expired, waiting) = self.entries.drain(..).partition(|entry| entry.deadline <= now);
+        self.entries = waiting;
+        self.next_deadline = self.entries.iter().map(|entry| entry.deadline).min();
+        expired
+    }
+}
+
+/// A stream and a lane.
+pub(crate) type Key = (StreamId, Lane);
+
+/// The requests that wait on this node.
+#[derive(Default)]
+pub(crate) struct Held {
+    queues: Mutex<HashMap<Key, Queue>>,
+    bytes: AtomicUsize,
+    drained: Notify,
+}
+
+impl Held {
+    /// Makes a first attempt, unless that would overtake a request that waits.
+    pub(crate) fn in_order(&self, stream: StreamId, lane: Lane, attempt: impl FnOnce() -> Attempt) -> Attempt {
+        if self.has_queue((stream, lane)) { Attempt::Later } else { attempt() }
+    }
+
+    pub(crate) fn has_queue(&self, key: Key) -> bool {
+        self.bytes.load(Ordering::Relaxed) > 0 && self.queues.lock().contains_key(&key)
+    }
+
+    /// Whether those who add to this queue must wait.
+    pub(crate) fn is_full(&self, key: Key) -> bool {
+        let node_is_full = self.bytes.load(Ordering::Relaxed) >= NODE_BYTES_HIGH;
+        self.queues.lock().get(&key).is_some_and(|queue| node_is_full || queue.bytes >= QUEUE_BYTES_HIGH)
+    }
+
+    /// Waits for the whole queue, so that a fast publisher cannot keep it alive.
+    pub(crate) async fn until_drained(&self, key: Key) {
+        loop {
+            let drained = self.drained.notified();
+            if !self.has_queue(key) {
+                return;
+            }
+            drained.await;
+        }
+    }
+
+    /// Only for the task that drains the queue.
+    fn with_queue<T>(&self, key: Key, f: impl FnOnce(&mut Queue) -> T) -> T {
+        f(self.queues.lock().get_mut(&key).expect("only its own task removes a queue"))
+    }
+
+    /// The oldest entry. An empty queue is removed.
+    fn pop(&self, key: Key) -> Option<Entry> {
+        let mut queues = self.queues.lock();
+        let next = queues.get_mut(&key)?.entries.pop_front();
+        if next.is_none()
+            && let Some(Queue { rejected: rejected @ 1.., .. }) = queues.remove(&key)
+        {
+            tracing::warn!(stream_id = %key.0, lane = ?key.1, rejected, "requests that waited for a stream were rejected");
+        }
+        next
+    }
+}
+
+impl Shard {
+    /// Retries a request until it is taken, and rejects it otherwise.
+    pub(crate) fn hold(self: &Arc<Self>, stream: StreamId, lane: Lane, request: impl Request) {
+        let held = &self.held;
+        let mut queues = held.queues.lock();
+        let queue = queues.entry((stream, lane)).or_insert_with(|| {
+            tokio::spawn(Arc::clone(self).drain((stream, lane)));
+            Queue::default()
+        });
+        if queue.bytes >= QUEUE_BYTES_MAX || held.bytes.load(Ordering::Relaxed) >= NODE_BYTES_MAX {
+            queue.rejected += 1;
+            drop(queues);
+            return request.reject(stream, Duration::ZERO);
+        }
+        let (since, bytes) = (Instant::now(), request.bytes() + OVERHEAD_BYTES);
+        let deadline = since + lane.timeout().min(request.expires().unwrap_or(Duration::MAX));
+        held.bytes.fetch_add(bytes, Ordering::Relaxed);
+        queue.bytes += bytes;
+        queue.next_deadline = Some(queue.next_deadline.map_or(deadline, |next| next.min(deadline)));
+        queue.entries.push_back(Entry { since, deadline, bytes, request: Box::new(request) });
+    }
+
+    async fn drain(self: Arc<Self>, key: Key) {
+        let (held, stream) = (&self.held, key.0);
+        let finish = |entry: Entry, taken: bool| {
+            if !taken {
+                entry.request.reject(stream, entry.since.elapsed());
+            }
+            held.bytes.fetch_sub(entry.bytes, Ordering::Relaxed);
+            held.with_queue(key, |queue| {
+                queue.bytes -= entry.bytes;
+                queue.rejected += u64::from(!taken);
+            });
+        };
+        let end_turn = || {
+            self.forwards.turn_end();
+            held.drained.notify_waiters();
+        };
+        let mut turn_bytes = 0;
+        while let Some(entry) = held.pop(key) {
+            let attempt = entry.request.attempt(stream, entry.since.elapsed());
+            // A stopping node waits only for leadership transfers.
+            if attempt == Attempt::Later && (!self.nodes.is_stopping() || self.pauses.is_recent(stream)) {
+                let expired = held.with_queue(key, |queue| {
+                    queue.entries.push_front(entry);
+                    queue.take_expired(Instant::now())
+                });
+                for entry in expired {
+                    finish(entry, false);
+                }
+                end_turn();
+                self.routes().progress(Some(stream)).await;
+                continue;
+            }
+            turn_bytes += entry.bytes;
+            finish(entry, attempt == Attempt::Taken);
+            if turn_bytes >= TURN_BYTES {
+                turn_bytes = 0;
+                end_turn();
+                tokio::task::yield_now().await;
+            }
+        }
+        end_turn();
+    }
+}

@@ -1,0 +1,244 @@
+//! Planned leadership transfers that publishers do not notice. Every node holds new requests, the leader answers those
+//! in flight, leadership and open batches move, and the held requests go to the new leader.
+//!
+//! No publish is sent twice, so a step that times out cannot cause a duplicate.
+
+use std::fmt::Debug;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use futures::StreamExt as _;
+use headwater_core::catalog::NodeName;
+use headwater_core::format_level::FormatLevel;
+use headwater_core::ids::{RaftNodeId, StreamId, Term};
+use headwater_raft::RaftGroup;
+use headwater_replica::Replica;
+use headwater_transport::{Kind, NodeId, Transport};
+
+use super::pauses::Pauses;
+use super::routes::Routes;
+use crate::meta::formats::Formats;
+use crate::meta::nodes::Nodes;
+use crate::peer;
+use crate::peer::messages::{Claim, Leads};
+use crate::runtime::{Shutdown, TimeSlice};
+
+/// Leadership must have moved within this time.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
+/// How often a transfer checks that the successor is still up.
+const SUCCESSOR_POLL: Duration = Duration::from_millis(50);
+/// Transfers that run at once when a node gives up all its streams.
+const CONCURRENT_TRANSFERS: usize = 32;
+/// After this long the transfer continues without the step: a leader with a stalled disk or peer must still step down.
+const STEP_TIMEOUT: Duration = Duration::from_secs(2);
+/// All steps between holding publishes and the transfer. Held publishes expire after 4 s.
+const QUIESCE_TIMEOUT: Duration = Duration::from_millis(2_500);
+const POLL_MAX: Duration = Duration::from_millis(20);
+
+/// Announces and transfers the leadership of groups.
+pub(crate) struct Leadership {
+    transport: Transport,
+    nodes: Arc<Nodes>,
+    routes: Arc<Routes>,
+    formats: Arc<Formats>,
+    pauses: Arc<Pauses>,
+    shutdown: Shutdown,
+}
+
+/// Why leadership did not move.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum TransferError {
+    #[error("a stream with one replica has nobody to hand over to")]
+    NotReplicated,
+    #[error("no follower that is up can take over")]
+    NoSuccessor,
+    #[error("the follower that was to take over is too far behind")]
+    SuccessorBehind,
+    #[error("the follower that was to take over went away")]
+    SuccessorGone,
+    #[error("another leadership transfer is in progress")]
+    InProgress,
+    #[error("leadership did not move in time")]
+    TimedOut,
+    #[error("the group has stopped")]
+    Stopped,
+}
+
+impl Leadership {
+    pub(crate) fn new(
+        transport: &Transport,
+        nodes: &Arc<Nodes>,
+        routes: &Arc<Routes>,
+        formats: &Arc<Formats>,
+        pauses: &Arc<Pauses>,
+        shutdown: &Shutdown,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            transport: transport.clone(),
+            nodes: Arc::clone(nodes),
+            routes: Arc::clone(routes),
+            formats: Arc::clone(formats),
+            pauses: Arc::clone(pauses),
+            shutdown: shutdown.clone(),
+        })
+    }
+
+    /// Tells every peer that this node leads the stream.
+    pub(super) fn announce(&self, stream: StreamId, term: Term) {
+        self.routes.record_claim(stream, Claim { term, node: self.nodes.own_id() });
+        peer::broadcast(&self.transport, &Leads { stream, term });
+    }
+
+    /// Repeats the announcement for a peer whose link has come up, if the replica leads.
+    pub(crate) fn announce_to(&self, to: NodeId, replica: &Replica) {
+        if replica.leads() {
+            let term = replica.raft().map_or(Term::new(1), |raft| raft.standing().term);
+            peer::send(&self.transport, to, &Leads { stream: replica.spec().stream, term });
+        }
+    }
+
+    /// Transfers a stream to `preferred`, or to the follower that is closest behind.
+    pub(crate) async fn transfer(&self, replica: &Replica, preferred: Option<&NodeName>) -> Result<(), TransferError> {
+        let preferred = preferred.map(|name| self.nodes.id_of(name));
+        self.transfer_where(replica, |node| preferred.is_none_or(|preferred| preferred == Some(node))).await
+    }
+
+    /// Transfers a stream to the follower that is closest behind, of those on `wanted` nodes.
+    pub(crate) async fn transfer_where(
+        &self,
+        replica: &Replica,
+        wanted: impl Fn(NodeId) -> bool,
+    ) -> Result<(), TransferError> {
+        let raft = replica.raft().ok_or(TransferError::NotReplicated)?;
+        let to = self.choose(&raft, wanted)?;
+        if self.formats.allows(FormatLevel::STREAM_FEATURES) {
+            Box::pin(self.move_with_publishes_held(replica, &raft, to)).await
+        } else {
+            self.move_to(&raft, to).await
+        }
+    }
+
+    /// As [`Leadership::transfer_where`], for the meta group, which has no publishers.
+    pub(crate) async fn transfer_meta(
+        &self,
+        raft: &RaftGroup,
+        wanted: impl Fn(NodeId) -> bool,
+    ) -> Result<(), TransferError> {
+        self.move_to(raft, self.choose(raft, wanted)?).await
+    }
+
+    pub(super) async fn transfer_each(
+        &self,
+        leaders: Vec<Replica>,
+        preferred: Option<&NodeName>,
+    ) -> Vec<(Replica, TransferError)> {
+        let (mut running, mut failures) = (futures::stream::FuturesUnordered::new(), Vec::new());
+        let mut slice = TimeSlice::start();
+        for replica in leaders {
+            if replica.is_replicated() {
+                running.push(async move { self.transfer(&replica, preferred).await.err().map(|why| (replica, why)) });
+            }
+            if running.len() >= CONCURRENT_TRANSFERS {
+                failures.extend(running.next().await.flatten());
+            }
+            slice.yield_if_spent().await;
+        }
+        while let Some(failure) = running.next().await {
+            failures.extend(failure);
+        }
+        failures
+    }
+
+    fn can_lead(&self, member: RaftNodeId) -> bool {
+        let node = self.nodes.node_of(member);
+        self.nodes.is_linked(node) && !self.nodes.is_leaving(node)
+    }
+
+    fn choose(&self, raft: &RaftGroup, wanted: impl Fn(NodeId) -> bool) -> Result<RaftNodeId, TransferError> {
+        let state = raft.state();
+        let fits = |id| id != raft.raft_id() && wanted(self.nodes.node_of(id)) && self.can_lead(id);
+        headwater_core::cluster::membership::successor(&state.members.voters(), &state.matched, fits)
+            .ok_or(TransferError::NoSuccessor)
+    }
+
+    async fn move_to(&self, raft: &RaftGroup, to: RaftNodeId) -> Result<(), TransferError> {
+        let gone = async {
+            while self.can_lead(to) {
+                tokio::time::sleep(SUCCESSOR_POLL).await;
+            }
+        };
+        tokio::select! {
+            // A transfer to a node that is gone would block writes until the next election.
+            biased;
+            () = gone => Err(TransferError::SuccessorGone),
+            moved = raft.transfer_leader(to, TRANSFER_TIMEOUT) => match moved {
+                Ok(true) => Ok(()),
+                Ok(false) => Err(TransferError::TimedOut),
+                Err(_stopped) => Err(TransferError::Stopped),
+            },
+        }
+    }
+
+    async fn move_with_publishes_held(
+        &self,
+        replica: &Replica,
+        raft: &RaftGroup,
+        to: RaftNodeId,
+    ) -> Result<(), TransferError> {
+        let (stream, name) = (replica.spec().stream, &replica.spec().name);
+        // Publishers do not wait while the successor catches up.
+        let committed = raft.state().committed;
+        let has_caught_up = || raft.state().matched.iter().any(|(id, at)| *id == to && *at >= committed);
+        if !until(|| !replica.leads() || has_caught_up()).await {
+            return Err(TransferError::SuccessorBehind);
+        }
+        if !until(|| !self.pauses.is_paused(stream)).await {
+            return Err(TransferError::InProgress);
+        }
+        if !replica.leads() {
+            return self.move_to(raft, to).await;
+        }
+        let term = raft.standing().term;
+        let _parked = replica.park_consumers();
+        let pause = self.pauses.begin(stream);
+        let deadline = tokio::time::Instant::now() + QUIESCE_TIMEOUT;
+        let confirmed = until(|| pause.is_confirmed()).await;
+        let answered = tokio::time::timeout_at(deadline, replica.answer_in_flight()).await.unwrap_or(false);
+        if !confirmed || !answered {
+            tracing::warn!(stream = name, confirmed, answered, "leadership moves with publishes in flight");
+        }
+        let batches = replica.export_batches();
+        self.move_to(raft, to).await?;
+        let elected = || self.routes.claim(stream).filter(|claim| claim.term > term);
+        until(|| !replica.leads() && elected().is_some()).await;
+        if let Some(Claim { node, .. }) = elected() {
+            for body in batches {
+                if let Err(error) = self.transport.request(node, Kind::OpenBatches, &[body], STEP_TIMEOUT).await {
+                    tracing::warn!(stream = name, %error, "open batches did not reach the new leader");
+                    break;
+                }
+            }
+        }
+        drop(pause);
+        if self.shutdown.requested.is_cancelled() {
+            // Clients are disconnected next. First their held publishes leave, then the acks return.
+            for _ in 0..2 {
+                let now = Instant::now();
+                until(|| !self.pauses.has_backlog(stream, now)).await;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// False if the step timed out.
+async fn until(is_done: impl Fn() -> bool) -> bool {
+    let began = Instant::now();
+    while !is_done() {
+        if began.elapsed() >= STEP_TIMEOUT {
+            return false;
+        }
+        tokio::time::sleep((began.elapsed() / 4).clamp(Duration::from_millis(1), POLL_MAX)).await;
+    }
+    true
+}

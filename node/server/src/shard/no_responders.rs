@@ -1,0 +1,28 @@
+//! Status 503, for requests that reach nobody.
+
+use headwater_broker::{Broker, ConnHandle, Inbound};
+use headwater_core::ids::{Account, StreamId};
+
+use crate::meta::Meta;
+
+/// `from` is `None` for a client of another node.
+pub(crate) fn tell_no_responders(broker: &Broker, account: &Account, from: Option<&ConnHandle>, msg: &Inbound<'_>) {
+    if let Some(reply) = msg.reply.filter(|_| from.is_none_or(ConnHandle::wants_no_responders)) {
+        let headers = headwater_protocol::status::no_responders(msg.subject);
+        broker.router(account).publish(&Inbound { subject: reply, reply: None, headers: &headers, payload: &[] });
+    }
+}
+
+/// Answers a publish that reached no leader, unless somebody else may reply to it.
+pub(crate) fn reject_publish(
+    meta: &Meta,
+    broker: &Broker,
+    account: &Account,
+    stream: StreamId,
+    from: Option<&ConnHandle>,
+    msg: &Inbound<'_>,
+) {
+    if msg.reply.is_some() && !meta.is_no_ack(stream) && !broker.router(account).has_interest(msg.subject) {
+        tell_no_responders(broker, account, from, msg);
+    }
+}

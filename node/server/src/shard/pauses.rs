@@ -1,0 +1,173 @@
+//! Streams whose requests this shard holds because their leader is transferring leadership.
+//! [`super::leadership`] has the leader's side.
+
+use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use headwater_core::ids::StreamId;
+use headwater_transport::{NodeId, Transport};
+use parking_lot::Mutex;
+
+use super::forwards::Forwards;
+use super::held::{Held, Lane};
+use super::routes::Routes;
+use crate::meta::nodes::Nodes;
+use crate::peer;
+use crate::peer::messages::{PauseId, PauseStep, TransferStep};
+
+/// A pause ends after this long if its leader does not end it. An ended one is remembered as long.
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Current and recent pauses, by stream. Those of successive leaders can overlap. Without any, a publish takes no lock
+/// here.
+pub(crate) struct Pauses {
+    transport: Transport,
+    nodes: Arc<Nodes>,
+    routes: Arc<Routes>,
+    held: Arc<Held>,
+    forwards: Arc<Forwards>,
+    records: Mutex<HashMap<StreamId, Vec<Record>>>,
+    has_records: AtomicBool,
+}
+
+struct Record {
+    id: PauseId,
+    leader: NodeId,
+    resumed: bool,
+    expires: Instant,
+    /// At the leader: peers that may still have requests on their way here.
+    unconfirmed: BTreeSet<NodeId>,
+}
+
+impl Pauses {
+    pub(crate) fn new(
+        transport: &Transport,
+        nodes: &Arc<Nodes>,
+        routes: &Arc<Routes>,
+        held: &Arc<Held>,
+        forwards: &Arc<Forwards>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            transport: transport.clone(),
+            nodes: Arc::clone(nodes),
+            routes: Arc::clone(routes),
+            held: Arc::clone(held),
+            forwards: Arc::clone(forwards),
+            records: Mutex::default(),
+            has_records: AtomicBool::default(),
+        })
+    }
+
+    /// Whether clients must wait for the stream's next leader.
+    pub(crate) fn is_paused(&self, stream: StreamId) -> bool {
+        self.has(stream, |record| !record.resumed && self.nodes.is_up(record.leader))
+    }
+
+    /// Whether the stream is paused, or was a moment ago.
+    pub(crate) fn is_recent(&self, stream: StreamId) -> bool {
+        self.has(stream, |_| true)
+    }
+
+    pub(crate) fn expire(&self, now: Instant) {
+        let mut records = self.records.lock();
+        records.retain(|_, all| {
+            all.retain(|record| now < record.expires);
+            !all.is_empty()
+        });
+        self.has_records.store(!records.is_empty(), Ordering::Relaxed);
+    }
+
+    pub(crate) fn on_step(&self, from: NodeId, TransferStep { step, stream, pause, claim }: TransferStep) {
+        match step {
+            PauseStep::Pause => {
+                self.add(stream, pause, from, BTreeSet::new());
+                // A message, not a response: it must travel on the link that the publishes took, behind them.
+                self.forwards.turn_end();
+                self.send(from, PauseStep::Paused, stream, pause);
+            }
+            PauseStep::Paused => self.update(stream, pause, |record| {
+                record.unconfirmed.remove(&from);
+            }),
+            PauseStep::Resume => {
+                if let Some(claim) = claim {
+                    self.routes.record_claim(stream, claim);
+                }
+                self.resume(stream, pause);
+            }
+        }
+    }
+
+    /// Has every node hold its clients' requests for the stream, until the result is dropped.
+    pub(super) fn begin(&self, stream: StreamId) -> Pause<'_> {
+        let id = PauseId(rand::random());
+        let peers: BTreeSet<NodeId> = self.transport.peers().iter().map(|peer| peer.node_id).collect();
+        self.add(stream, id, self.nodes.own_id(), peers.clone());
+        for peer in &peers {
+            self.send(*peer, PauseStep::Pause, stream, id);
+        }
+        Pause { pauses: self, stream, id, peers }
+    }
+
+    /// Whether publishes that this shard had at `at` are still held, or forwarded and not acknowledged.
+    pub(super) fn has_backlog(&self, stream: StreamId, at: Instant) -> bool {
+        self.held.has_queue((stream, Lane::Publish)) || self.forwards.awaits_acks(stream, at)
+    }
+
+    fn has(&self, stream: StreamId, matches: impl Fn(&Record) -> bool) -> bool {
+        self.has_records.load(Ordering::Relaxed)
+            && self.records.lock().get(&stream).is_some_and(|all| all.iter().any(matches))
+    }
+
+    fn update(&self, stream: StreamId, id: PauseId, change: impl FnOnce(&mut Record)) {
+        if let Some(record) = self.records.lock().get_mut(&stream).and_then(|all| all.iter_mut().find(|r| r.id == id)) {
+            change(record);
+        }
+    }
+
+    fn add(&self, stream: StreamId, id: PauseId, leader: NodeId, unconfirmed: BTreeSet<NodeId>) {
+        let mut records = self.records.lock();
+        let record = Record { id, leader, resumed: false, expires: Instant::now() + TIMEOUT, unconfirmed };
+        records.entry(stream).or_default().push(record);
+        self.has_records.store(true, Ordering::Relaxed);
+    }
+
+    fn send(&self, to: NodeId, step: PauseStep, stream: StreamId, pause: PauseId) {
+        peer::send(&self.transport, to, &TransferStep { step, stream, pause, claim: self.routes.claim(stream) });
+    }
+
+    fn resume(&self, stream: StreamId, id: PauseId) {
+        self.update(stream, id, |record| {
+            record.resumed = true;
+            record.expires = Instant::now() + TIMEOUT;
+        });
+        self.routes.signal_progress(stream);
+    }
+}
+
+/// A pause that this node began.
+pub(super) struct Pause<'a> {
+    pauses: &'a Pauses,
+    stream: StreamId,
+    id: PauseId,
+    peers: BTreeSet<NodeId>,
+}
+
+impl Pause<'_> {
+    /// Whether everything that peers forwarded before the pause has arrived.
+    pub(super) fn is_confirmed(&self) -> bool {
+        let Self { pauses, stream, id, peers } = self;
+        !pauses.has(*stream, |r| r.id == *id && r.unconfirmed.iter().any(|peer| pauses.nodes.is_linked(*peer)))
+            && !peers.iter().any(|peer| pauses.held.has_queue((*stream, Lane::Forwarded(*peer))))
+    }
+}
+
+impl Drop for Pause<'_> {
+    fn drop(&mut self) {
+        for peer in &self.peers {
+            self.pauses.send(*peer, PauseStep::Resume, self.stream, self.id);
+        }
+        self.pauses.resume(self.stream, self.id);
+    }
+}

@@ -1,0 +1,80 @@
+//! The real clock, runtime and disk.
+
+use std::sync::Arc;
+
+use futures::future::BoxFuture;
+use headwater_core::ids::Timestamp;
+use headwater_core::recovery::Doubts;
+use headwater_replica::ports::Host;
+use headwater_storage::blocks::FlushJob;
+use headwater_storage::flusher::FlushCallback;
+use headwater_transport::NodeId;
+
+use crate::store::Store;
+use crate::store::space::Space;
+
+/// The exit code after an IO error that the node cannot continue from.
+const EX_IOERR: i32 = 74;
+
+/// Spawns on the runtime that created it.
+pub(crate) struct HostPort {
+    store: Arc<Store>,
+    space: Arc<Space>,
+    runtime: tokio::runtime::Handle,
+}
+
+impl HostPort {
+    pub(crate) fn new(store: &Arc<Store>, space: &Arc<Space>) -> Arc<Self> {
+        Arc::new(Self {
+            store: Arc::clone(store),
+            space: Arc::clone(space),
+            runtime: tokio::runtime::Handle::current(),
+        })
+    }
+}
+
+impl Host for HostPort {
+    fn now(&self) -> Timestamp {
+        headwater_host::clock::now()
+    }
+
+    fn random(&self) -> u64 {
+        rand::random()
+    }
+
+    fn spawn(&self, task: BoxFuture<'static, ()>) {
+        self.runtime.spawn(task);
+    }
+
+    fn spawn_blocking(&self, work: Box<dyn FnOnce() + Send>) {
+        self.runtime.spawn_blocking(work);
+    }
+
+    fn flush(&self, job: FlushJob, done: FlushCallback) {
+        self.store.flusher().submit(job, done);
+    }
+
+    fn is_low_on_space(&self, node: NodeId) -> bool {
+        self.space.is_low_at(node)
+    }
+
+    fn free_bytes(&self) -> Option<u64> {
+        self.space.report().map(|space| space.free_bytes)
+    }
+
+    fn doubts(&self) -> Doubts {
+        self.store.identity().doubts()
+    }
+
+    fn record_weak_promise(&self) {
+        if let Err(error) = self.store.identity().record_weak_promise(self.now()) {
+            tracing::error!(%error, "hard state not saved; this node stops");
+            self.abort();
+        }
+    }
+
+    #[expect(clippy::exit, reason = "without the safety record, a loss could go unnoticed")]
+    fn abort(&self) {
+        std::process::exit(EX_IOERR);
+    }
+}

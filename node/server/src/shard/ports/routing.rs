@@ -1,0 +1,56 @@
+//! Keeps the routes in line with what the replicas do.
+
+use std::sync::Arc;
+
+use futures::future::BoxFuture;
+use headwater_core::ids::{StreamId, Term};
+use headwater_replica::Replica;
+use headwater_replica::ports::{PortError, Routing};
+use headwater_transport::NodeId;
+
+use crate::shard::advisories::Advisories;
+use crate::shard::leadership::Leadership;
+use crate::shard::routes::{Owner, Routes};
+
+/// Also announces elections to peers and clients.
+pub(crate) struct RoutingPort {
+    routes: Arc<Routes>,
+    advisories: Arc<Advisories>,
+    leadership: Arc<Leadership>,
+}
+
+impl RoutingPort {
+    pub(crate) fn new(routes: &Arc<Routes>, advisories: &Arc<Advisories>, leadership: &Arc<Leadership>) -> Arc<Self> {
+        Arc::new(Self {
+            routes: Arc::clone(routes),
+            advisories: Arc::clone(advisories),
+            leadership: Arc::clone(leadership),
+        })
+    }
+}
+
+impl Routing for RoutingPort {
+    fn replica_changed(&self, stream: StreamId, replica: Option<Replica>) {
+        self.routes.set_replica(stream, replica);
+    }
+
+    fn elected(&self, replica: &Replica, term: Term) {
+        self.leadership.announce(replica.spec().stream, term);
+        self.advisories.stream_leader_elected(replica);
+    }
+
+    fn progressed(&self, stream: StreamId) {
+        self.routes.signal_progress(stream);
+    }
+
+    fn remote_leader(&self, stream: StreamId) -> Option<NodeId> {
+        match self.routes.owner(stream) {
+            Owner::Node(node) => Some(node),
+            Owner::Here(_) | Owner::Nobody => None,
+        }
+    }
+
+    fn transfer_leadership(&self, replica: Replica, to: Vec<NodeId>) -> BoxFuture<'_, Result<(), PortError>> {
+        Box::pin(async move { Ok(self.leadership.transfer_where(&replica, |node| to.contains(&node)).await?) })
+    }
+}

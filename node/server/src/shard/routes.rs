@@ -1,0 +1,208 @@
+//! Where a shard sends the requests for each stream of the cluster.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+use std::time::Duration;
+
+use headwater_core::ids::{Account, LogIndex, StreamId};
+use headwater_replica::Replica;
+use headwater_transport::NodeId;
+use parking_lot::RwLock;
+use tokio::sync::Notify;
+
+use crate::peer::messages::Claim;
+
+/// Further claims for unknown streams displace those that are remembered.
+const EARLY_CLAIMS_MAX: usize = 1 << 16;
+/// Not every change is signalled, a link that comes up for one. Waiters check again after this long.
+const RECHECK: Duration = Duration::from_millis(20);
+
+/// Who answers for a stream.
+pub(crate) enum Owner {
+    /// Its leader is on this shard.
+    Here(Replica),
+    Node(NodeId),
+    Nobody,
+}
+
+/// One shard's routing table. A publish makes one hash lookup under a read lock that no other shard shares.
+pub(crate) struct Routes {
+    own: NodeId,
+    table: RwLock<Table>,
+    /// The catalog index that is in effect.
+    reconciled: tokio::sync::watch::Sender<Option<LogIndex>>,
+}
+
+#[derive(Default)]
+struct Table {
+    by_id: HashMap<StreamId, Route>,
+    by_name: BTreeMap<Account, HashMap<String, StreamId>>,
+    /// Claims for streams that this node's catalog does not have yet. A leader announces itself only once.
+    early_claims: HashMap<StreamId, Claim>,
+}
+
+struct Route {
+    account: Account,
+    name: String,
+    replica: Option<Replica>,
+    claim: Option<Claim>,
+    /// The node of an R1 stream, unless that is this one.
+    r1_node: Option<NodeId>,
+    progress: Arc<Notify>,
+}
+
+impl Routes {
+    pub(crate) fn new(own: NodeId) -> Arc<Self> {
+        Arc::new(Self { own, table: RwLock::default(), reconciled: Default::default() })
+    }
+
+    pub(crate) fn owner(&self, stream: StreamId) -> Owner {
+        let table = self.table.read();
+        let Some(route) = table.by_id.get(&stream) else { return Owner::Nobody };
+        let leader = match &route.replica {
+            Some(replica) if replica.leads() => return Owner::Here(replica.clone()),
+            // Raft knows best. But a new leader's claim may arrive before its first entry, and right behind that a
+            // client that was told of the new stream.
+            Some(replica) if replica.knows_its_leader() => replica.followed_leader(),
+            _ => route.r1_node.or(route.claim.map(|claim| claim.node)),
+        };
+        leader.filter(|node| *node != self.own).map_or(Owner::Nobody, Owner::Node)
+    }
+
+    pub(crate) fn id_of(&self, account: &Account, name: &str) -> Option<StreamId> {
+        self.table.read().by_name.get(account)?.get(name).copied()
+    }
+
+    /// Peers name a stream by id alone. One that is unknown here counts as the global account's.
+    pub(crate) fn account_of(&self, stream: StreamId) -> Account {
+        self.table.read().by_id.get(&stream).map_or(Account::GLOBAL, |route| route.account.clone())
+    }
+
+    pub(crate) fn replica(&self, stream: StreamId) -> Option<Replica> {
+        self.table.read().by_id.get(&stream)?.replica.clone()
+    }
+
+    pub(crate) fn known(&self) -> Vec<StreamId> {
+        self.table.read().by_id.keys().copied().collect()
+    }
+
+    /// The newest leader that has announced itself.
+    pub(crate) fn claim(&self, stream: StreamId) -> Option<Claim> {
+        self.table.read().by_id.get(&stream)?.claim
+    }
+
+    pub(crate) fn record_claim(&self, stream: StreamId, claim: Claim) {
+        let mut table = self.table.write();
+        let is_newer = |known: Option<Claim>| known.is_none_or(|known| known.term <= claim.term);
+        if let Some(route) = table.by_id.get_mut(&stream) {
+            if is_newer(route.claim) {
+                route.claim = Some(claim);
+                route.progress.notify_waiters();
+            }
+        } else if is_newer(table.early_claims.get(&stream).copied()) {
+            // Claims for streams that were deleted meanwhile are never collected.
+            if table.early_claims.len() >= EARLY_CLAIMS_MAX {
+                table.early_claims.clear();
+            }
+            table.early_claims.insert(stream, claim);
+        }
+    }
+
+    /// Resolves when the stream may have a new leader, configuration or read lease. `None` is a stream that is not known
+    /// here yet.
+    pub(crate) async fn progress(&self, stream: Option<StreamId>) {
+        let progress = stream.and_then(|id| Some(Arc::clone(&self.table.read().by_id.get(&id)?.progress)));
+        let signalled = async {
+            match progress {
+                Some(progress) => progress.notified().await,
+                None => self.reconciled.subscribe().changed().await.expect("self holds the sender"),
+            }
+        };
+        let _unsignalled = tokio::time::timeout(RECHECK, signalled).await;
+    }
+
+    /// Resolves when the catalog is in effect up to `index`.
+    pub(crate) async fn reconciled(&self, index: LogIndex) {
+        let mut reconciled = self.reconciled.subscribe();
+        reconciled.wait_for(|done| *done >= Some(index)).await.map(drop).expect("self holds the sender");
+    }
+
+    /// Whether the stream's creation is in effect. Its id is the catalog index of that.
+    pub(crate) fn has_reconciled(&self, stream: StreamId) -> bool {
+        *self.reconciled.borrow() >= Some(LogIndex::new(stream.get()))
+    }
+
+    pub(super) fn set_reconciled(&self, index: LogIndex) {
+        self.reconciled.send_replace(Some(index));
+    }
+
+    /// Wakes the callers of [`Routes::progress`].
+    pub(super) fn signal_progress(&self, stream: StreamId) {
+        if let Some(route) = self.table.read().by_id.get(&stream) {
+            route.progress.notify_waiters();
+        }
+    }
+
+    /// Adds or updates a route. Its replica and claim stay.
+    pub(super) fn upsert(&self, stream: StreamId, account: &Account, name: &str, r1_node: Option<NodeId>) {
+        let mut table = self.table.write();
+        let claim = table.early_claims.remove(&stream);
+        table.by_name.entry(account.clone()).or_default().insert(name.to_owned(), stream);
+        let route = table.by_id.entry(stream).or_insert_with(|| Route {
+            account: account.clone(),
+            name: name.to_owned(),
+            replica: None,
+            claim,
+            r1_node: None,
+            progress: Arc::default(),
+        });
+        route.r1_node = r1_node.filter(|node| *node != self.own);
+    }
+
+    pub(super) fn set_replica(&self, stream: StreamId, replica: Option<Replica>) {
+        let _dropped_after_unlock =
+            self.table.write().by_id.get_mut(&stream).map(|route| std::mem::replace(&mut route.replica, replica));
+    }
+
+    /// Returns the stream's account, if it had a route.
+    pub(super) fn remove(&self, stream: StreamId) -> Option<Account> {
+        let route = self.table.write().by_id.remove(&stream)?;
+        if let Some(names) = self.table.write().by_name.get_mut(&route.account)
+            && names.get(&route.name) == Some(&stream)
+        {
+            names.remove(&route.name);
+        }
+        Some(route.account)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_claim_may_come_before_its_stream() {
+        let (routes, stream) = (Routes::new(NodeId::new(1)), StreamId::new(7));
+        let claim = |term, node| routes.record_claim(stream, Claim { term: Term::new(term), node: NodeId::new(node) });
+        claim(3, 30);
+        claim(2, 20);
+        assert!(matches!(routes.owner(stream), Owner::Nobody));
+        routes.upsert(stream, &Account::GLOBAL, "S", None);
+        assert!(matches!(routes.owner(stream), Owner::Node(node) if node.get() == 30));
+        claim(4, 40);
+        assert!(matches!(routes.owner(stream), Owner::Node(node) if node.get() == 40));
+    }
+
+    #[test]
+    fn a_name_belongs_to_the_newest_stream_of_its_account() {
+        let (routes, other) = (Routes::new(NodeId::new(1)), Account::new("other"));
+        let [old, new, foreign] = [1, 2, 3].map(StreamId::new);
+        routes.upsert(old, &Account::GLOBAL, "S", None);
+        routes.upsert(new, &Account::GLOBAL, "S", None);
+        routes.upsert(foreign, &other, "S", None);
+        routes.remove(old);
+        assert_eq!((routes.id_of(&Account::GLOBAL, "S"), routes.id_of(&other, "S")), (Some(new), Some(foreign)));
+        routes.remove(new);
+        assert_eq!(routes.id_of(&Account::GLOBAL, "S"), None);
+    }
+}

@@ -1,0 +1,67 @@
+//! Which failures to open a store are corruption. I/O errors, missing files and newer formats are not: they point to a
+//! wrong mount or binary, and the data may be intact.
+
+use std::fmt::Debug;
+use std::io;
+use std::path::Path;
+
+use headwater_core::ids::StreamId;
+use headwater_replica::log_check::Lost;
+use headwater_storage::checkpoint::MetaCheckpoint;
+use headwater_storage::disk::{Disk, publish, read_file};
+use headwater_storage::set_aside::is_interrupted;
+use headwater_storage::wal::WalError;
+use headwater_storage::{FileError, layout};
+
+/// Describes the truncated WAL segment that the last start found.
+const TRUNCATION_NOTE: &str = "wal-truncated";
+
+/// Corruption that the WAL's own scan does not find.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Corruption {
+    #[error("the catalogue cannot be opened: {0}")]
+    Checkpoint(FileError),
+    #[error("{0}")]
+    EntriesLost(Lost),
+    #[error("the store is corrupt, and its repair was interrupted")]
+    Interrupted,
+}
+
+/// The checks that come before the WAL is opened.
+pub(crate) fn check_store(disk: &dyn Disk, store: &Path, incarnation: u64) -> anyhow::Result<()> {
+    if is_interrupted(disk, store, incarnation)? {
+        return Err(Corruption::Interrupted.into());
+    }
+    match MetaCheckpoint::load(disk, &layout::meta_dir(store)) {
+        Err(damage @ FileError::Damaged { .. }) => Err(Corruption::Checkpoint(damage).into()),
+        _ => Ok(()),
+    }
+}
+
+pub(crate) fn is_corruption(error: &anyhow::Error) -> bool {
+    error.is::<Corruption>()
+        || matches!(error.downcast_ref::<WalError>(), Some(WalError::Corrupt(_) | WalError::Hole { .. }))
+}
+
+/// No crash shortens a WAL segment, but a restore in progress looks that way. So a short segment counts as corrupt only
+/// when a second start finds the same length.
+pub(super) fn may_be_partial_copy(disk: &dyn Disk, store: &Path, error: &anyhow::Error) -> io::Result<bool> {
+    let Some(WalError::Corrupt(damage)) = error.downcast_ref::<WalError>() else { return Ok(false) };
+    if !disk.open_read(&damage.path).and_then(|file| file.len()).is_ok_and(|len| len <= damage.offset) {
+        return Ok(false);
+    }
+    let (note, found) = (store.join(TRUNCATION_NOTE), format!("{} {}\n", damage.segment, damage.offset));
+    if read_file(disk, &note).is_ok_and(|last| last == found.as_bytes()) {
+        return Ok(false);
+    }
+    publish(disk, &note, found.as_bytes())?;
+    Ok(true)
+}
+
+/// The streams that have a directory in the store.
+pub(super) fn stream_ids(disk: &dyn Disk, store: &Path) -> io::Result<Vec<StreamId>> {
+    match disk.list(&layout::streams_dir(store)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
+        entries => Ok(entries?.iter().filter_map(|entry| entry.name.parse().ok()).map(StreamId::new).collect()),
+    }
+}

@@ -1,0 +1,79 @@
+//! The node's data directory: its identity, WAL and free space, and what to do when it is corrupt.
+
+pub(crate) mod corruption;
+mod mount;
+pub(crate) mod open;
+pub(crate) mod repair;
+pub(crate) mod space;
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use headwater_storage::disk::Disk;
+use headwater_storage::flusher::Flusher;
+use headwater_storage::identity::{Identity, IdentityError};
+use headwater_storage::wal::{LogEnd, Wal};
+
+use self::open::LastRunFacts;
+use crate::runtime::blocking;
+
+/// The data directory, locked and open.
+pub(crate) struct Store {
+    dir: PathBuf,
+    disk: Arc<dyn Disk>,
+    identity: Arc<Identity>,
+    wal: Wal,
+    flusher: Flusher,
+    last_run: LastRunFacts,
+    /// Where the WAL's records ended at this start.
+    log_end: Option<LogEnd>,
+}
+
+impl Store {
+    pub(crate) fn dir(&self) -> &std::path::Path {
+        &self.dir
+    }
+
+    pub(crate) fn disk(&self) -> &Arc<dyn Disk> {
+        &self.disk
+    }
+
+    /// For reading. On a data thread, change it through [`Store::update_identity`].
+    pub(crate) fn identity(&self) -> &Arc<Identity> {
+        &self.identity
+    }
+
+    pub(crate) fn wal(&self) -> &Wal {
+        &self.wal
+    }
+
+    pub(crate) fn flusher(&self) -> &Flusher {
+        &self.flusher
+    }
+
+    pub(crate) fn last_run(&self) -> LastRunFacts {
+        self.last_run
+    }
+
+    pub(crate) fn log_end(&self) -> Option<LogEnd> {
+        self.log_end
+    }
+
+    /// Changes the hard state off the data thread.
+    pub(crate) async fn update_identity(
+        &self,
+        update: impl FnOnce(&Identity) -> Result<(), IdentityError> + Send + 'static,
+    ) -> Result<(), IdentityError> {
+        let identity = Arc::clone(&self.identity);
+        blocking(move || update(&identity)).await
+    }
+
+    /// Runs file operations in the data directory off the data thread.
+    pub(crate) async fn with_files<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&dyn Disk, &std::path::Path) -> T + Send + 'static,
+    ) -> T {
+        let (disk, dir) = (Arc::clone(&self.disk), self.dir.clone());
+        blocking(move || work(&*disk, &dir)).await
+    }
+}

@@ -1,0 +1,221 @@
+//! Opens the store: checks whose it is, finds out how the last run ended, and scans the WAL.
+
+use std::collections::BTreeSet;
+use std::fmt::Debug;
+use std::sync::Arc;
+
+use anyhow::{Context as _, bail, ensure};
+use headwater_core::ban::Ban;
+use headwater_core::format_level::FormatLevel;
+use headwater_core::ids::LogIndex;
+use headwater_core::recovery::{Doubts, Stop};
+use headwater_replica::log_check;
+use headwater_storage::disk::real_disk;
+use headwater_storage::failure_note::FailureNote;
+use headwater_storage::flusher::Flusher;
+use headwater_storage::hard_state::{DATA_FOLDERS, HardState, empty_store, lock_store};
+use headwater_storage::identity::Identity;
+use headwater_storage::layout;
+use headwater_storage::wal::{LastStop, Wal, WalError, WalFailure, WalOptions};
+
+use super::Store;
+use super::corruption::{Corruption, check_store};
+use crate::config::NodeConfig;
+use crate::runtime::random_id;
+
+/// How the node stopped last, as far as its disk can tell.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct LastRunFacts {
+    /// There was a last run.
+    pub(crate) known: bool,
+    /// Its boot epoch.
+    pub(crate) boot_epoch: u64,
+    pub(crate) stop: Stop,
+    pub(crate) weak_since: bool,
+}
+
+impl LastRunFacts {
+    /// What of the files may be missing.
+    pub(crate) fn last_stop(&self) -> LastStop {
+        if self.stop.kept_written() { LastStop::PageCacheKept } else { LastStop::PowerLost }
+    }
+}
+
+/// The next boot's number: later than the last, and not the same in two boots of two copies of one disk.
+fn next_epoch(last: u64) -> u64 {
+    (last + 1).max(headwater_host::clock::now().get() / 1_000_000)
+}
+
+fn os_boot_id() -> String {
+    #[expect(clippy::disallowed_methods, reason = "the kernel's boot id is no file of the store")]
+    let id = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
+    id.trim().to_owned()
+}
+
+/// Locks the store, finds or makes its identity, and opens its log. `last` is how the node stopped last; filled in by the first
+/// try of this process, whose own traces would look like an unclean stop to the next.
+pub(crate) fn open_store(config: &NodeConfig, last: &mut Option<LastRunFacts>) -> anyhow::Result<Store> {
+    let disk = real_disk();
+    let store = config.store_dir.clone();
+    let shown = store.display().to_string();
+    disk.create_dir_all(&store).with_context(|| format!("--store-dir {shown}: the folder cannot be made"))?;
+    let lock = lock_store(&*disk, &store)
+        .with_context(|| format!("--store-dir {shown}: cannot be locked; is another node using it?"))?;
+    let found = HardState::load(&*disk, &store)
+        .with_context(|| format!("--store-dir {shown}: the hard state cannot be read"))?;
+    let ban = found.as_ref().and_then(|s| s.refused.as_deref()).map(Ban::decode);
+    let found = if ban == Some(Ban::Forgotten) {
+        tracing::warn!(store = shown, "the node had left the cluster and was forgotten: its store is emptied");
+        empty_store(&*disk, &store).with_context(|| format!("--store-dir {shown}: the store cannot be emptied"))?;
+        None
+    } else {
+        found
+    };
+    if let Some(Ban::Quarantined(why)) = ban {
+        bail!(
+            "--store-dir {shown}: the cluster has refused this store: {why}. Put the newest copy back, or move the \
+             folder away: then the node comes back empty and gets its data from its peers"
+        );
+    }
+    if let Some(level) = found.as_ref().map(|s| s.format_level).filter(|level| *level > config.format_level) {
+        bail!(
+            "--store-dir {shown} may hold data of format level {level}, and --format-level {} keeps this node below \
+             that: the cluster uses that level, or was about to, so leave the setting out",
+            config.format_level
+        );
+    }
+    if let Some(state) = &found {
+        let owner = &state.node_name;
+        ensure!(*owner == config.name, "--store-dir {shown} belongs to node {owner:?}, not to --name {}", config.name);
+        check_store(&*disk, &store, state.node_incarnation).with_context(|| format!("--store-dir {shown}"))?;
+    }
+    let (note, log_failure) = FailureNote::open(&*disk, &store)
+        .with_context(|| format!("--store-dir {shown}: the note on the log cannot be opened"))?;
+    if let Some(why) = &log_failure {
+        tracing::warn!(why, "the log had failed: what was written and not synced may be gone");
+    }
+    let (boot, mount) = (os_boot_id(), super::mount::identity(&store).unwrap_or_default());
+    if mount.is_empty() {
+        tracing::warn!(store = shown, "cannot identify the store's mount: every crash will count as a power loss");
+    }
+    let stop_of = |s: &HardState| Stop {
+        clean: s.clean_stop,
+        same_boot_and_mount: !boot.is_empty() && !mount.is_empty() && s.os_boot_id == boot && s.mount_id == mount,
+        log_failed: log_failure.is_some(),
+    };
+    let last_run = *last.get_or_insert_with(|| LastRunFacts {
+        known: found.is_some(),
+        boot_epoch: found.as_ref().map_or(0, |s| s.boot_epoch),
+        stop: found.as_ref().map_or(Stop { clean: true, same_boot_and_mount: false, log_failed: false }, stop_of),
+        weak_since: found.as_ref().is_some_and(|s| s.weak_since.is_some()),
+    });
+    let was_member = found.as_ref().is_some_and(|s| s.cluster_id.is_some());
+    let state = match found {
+        Some(s) => {
+            let boot_epoch = next_epoch(s.boot_epoch);
+            let doubts = s.doubts.started(last_run.stop, boot_epoch);
+            // After an orderly stop nothing can be missing yet, so a start that is killed on its way is no power loss.
+            let (os_boot_id, mount_id) =
+                if last_run.stop.clean { (boot.clone(), mount.clone()) } else { (s.os_boot_id, s.mount_id) };
+            HardState { boot_epoch, os_boot_id, mount_id, clean_stop: false, doubts, ..s }
+        }
+        None => {
+            // A new node has none of these; with somebody's left-overs it would serve messages of another life.
+            for left in DATA_FOLDERS {
+                if !disk.list(&store.join(left)).map_or(true, |l| l.is_empty()) {
+                    bail!(
+                        "--store-dir {shown}: there is a {left} folder but no hard state; put the file {:?} back, or move \
+                         the folder away",
+                        headwater_storage::hard_state::HARD_STATE_FILE
+                    );
+                }
+            }
+            HardState {
+                cluster_id: None,
+                node_name: config.name.clone(),
+                node_incarnation: random_id().get(),
+                boot_epoch: next_epoch(0),
+                os_boot_id: boot.clone(),
+                mount_id: mount.clone(),
+                clean_stop: false,
+                weak_since: None,
+                doubts: Doubts::default(),
+                log_segment: 0,
+                refused: None,
+                lost: BTreeSet::new(),
+                format_level: FormatLevel::ONE,
+            }
+        }
+    };
+    state.save(&*disk, &store).with_context(|| format!("--store-dir {shown}: the hard state cannot be written"))?;
+    let note = Arc::new(note);
+    let noted = Arc::clone(&note);
+    let options = WalOptions {
+        last_stop: last_run.last_stop(),
+        on_failure: Some(Arc::new(move |failure: &WalFailure| {
+            // Nothing more can be confirmed from here: peers go on, and a restart finds out what is on disk.
+            tracing::error!(%failure, "the log failed; this node stops");
+            if failure.may_have_cost_written() {
+                note_failure(&noted, &failure.to_string());
+            }
+            #[expect(clippy::exit, reason = "a failed write or sync is final (I-6)")]
+            std::process::exit(74);
+        })),
+        ..WalOptions::default()
+    };
+    let wal_dir = layout::wal_dir(&store);
+    // Looked at before it is opened, which begins a segment: the next start must find the same.
+    if was_member {
+        let newest = Wal::newest_on_disk(&*disk, &wal_dir)
+            .with_context(|| format!("--store-dir {shown}: the log's folder cannot be read"))?;
+        match newest {
+            None => bail!(lost_log(&shown, "the log is gone, and with it this node's votes")),
+            Some(newest) if newest.get() < state.log_segment => {
+                let had = state.log_segment;
+                bail!(lost_log(
+                    &shown,
+                    &format!("the log ends with segment {newest}, and had segment {had} at the last start")
+                ));
+            }
+            Some(_) => {}
+        }
+    }
+    let opened = Wal::open(Arc::clone(&disk), &wal_dir, options);
+    if let Err(failure @ WalError::Io { op: "sync", .. }) = &opened {
+        // The kernel tells once of what it could not write, be it for a process that is gone by now.
+        note_failure(&note, &failure.to_string());
+    }
+    let (wal, scan) = opened.with_context(|| format!("--store-dir {shown}: the log cannot be opened"))?;
+    tracing::info!(end = ?scan.end, groups = scan.groups.len(), "log scanned");
+    let last = |group| wal.group(group).and_then(|g| g.last).map_or(LogIndex::new(0), |p| p.index);
+    if let Err(lost) = log_check::check(&*disk, &store, !last_run.weak_since, last) {
+        // Its threads must not outlive a repair.
+        wal.shutdown()?;
+        return Err(anyhow::Error::new(Corruption::EntriesLost(lost)).context(format!("--store-dir {shown}")));
+    }
+    // Only now: if this start had ended before the log was whole again, the next one would have had to be as careful.
+    let state = HardState { os_boot_id: boot, mount_id: mount, log_segment: wal.newest_segment().get(), ..state };
+    state.save(&*disk, &store).with_context(|| format!("--store-dir {shown}: the hard state cannot be written"))?;
+    if log_failure.is_some() {
+        note.clear().with_context(|| format!("--store-dir {shown}: the note on the log cannot be cleared"))?;
+    }
+    let flusher = Flusher::start(Arc::clone(&disk), wal.clone()).context("the flusher does not start")?;
+    let identity = Arc::new(Identity::new(Arc::clone(&disk), store.clone(), state, lock));
+    Ok(Store { dir: store, identity, disk, wal, flusher, last_run, log_end: scan.end_of_records() })
+}
+
+/// Tells the next start that what was written may be gone. A disk that does not even take that is one that has to be
+/// mounted anew before it takes anything.
+fn note_failure(note: &FailureNote, why: &str) {
+    if let Err(error) = note.set(why) {
+        tracing::error!(%error, "the next start may not know of this");
+    }
+}
+
+/// A node that has lost part of its log may have voted, and confirmed, what it does not know of.
+fn lost_log(store: &str, why: &str) -> String {
+    format!(
+        "--store-dir {store}: {why}. This node must not take part with what is left. Put the log back, or move the \
+         folder away: then the node comes back empty and gets its data from its peers"
+    )
+}

@@ -1,0 +1,83 @@
+//! Free space on this node's volume, and which peers are low on it. [`headwater_core::space`] decides what is low.
+
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use headwater_core::space::{Room, SpaceGuard, is_at_cap};
+use headwater_plan::wire::StoreSpace;
+use headwater_transport::NodeId;
+use parking_lot::Mutex;
+
+/// The latest measurement.
+pub(crate) struct Space {
+    own: NodeId,
+    max_store_size: Option<u64>,
+    guard: Mutex<SpaceGuard>,
+    measured: Mutex<Option<StoreSpace>>,
+    /// Mirrors `measured`, for callers that ask at every message.
+    is_low: AtomicBool,
+    /// `--max-store-size` is reached.
+    at_cap: AtomicBool,
+    low_peers: Mutex<BTreeSet<NodeId>>,
+}
+
+impl Space {
+    pub(crate) fn new(own: NodeId, min_free_space: Option<u64>, max_store_size: Option<u64>) -> Self {
+        Self {
+            own,
+            max_store_size,
+            guard: Mutex::new(SpaceGuard::new(min_free_space)),
+            measured: Mutex::default(),
+            is_low: AtomicBool::new(false),
+            at_cap: AtomicBool::new(false),
+            low_peers: Mutex::default(),
+        }
+    }
+
+    pub(crate) fn max_store_size(&self) -> Option<u64> {
+        self.max_store_size
+    }
+
+    pub(crate) fn is_low(&self) -> bool {
+        self.is_low.load(Ordering::Acquire)
+    }
+
+    /// Whether a node, which may be this one, is low on space.
+    pub(crate) fn is_low_at(&self, node: NodeId) -> bool {
+        if node == self.own { self.is_low() } else { self.low_peers.lock().contains(&node) }
+    }
+
+    /// `None` before the first measurement.
+    pub(crate) fn report(&self) -> Option<StoreSpace> {
+        *self.measured.lock()
+    }
+
+    /// Why new messages are rejected, if they are.
+    pub(crate) fn why(&self) -> Option<String> {
+        if self.at_cap.load(Ordering::Relaxed) {
+            return Some("the store has reached --max-store-size: no new messages".to_owned());
+        }
+        let StoreSpace { free_bytes: free, min_free_bytes: floor, .. } = self.report().filter(|space| space.is_low)?;
+        Some(format!(
+            "the store's file system has {free} bytes free, less than --min-free-space {floor}: no new messages"
+        ))
+    }
+
+    /// Records a measurement. `stored_bytes` matters only with a [`Space::max_store_size`].
+    pub(crate) fn observe(&self, volume: Room, stored_bytes: u64) {
+        let was_at_cap = self.at_cap.load(Ordering::Relaxed);
+        let at_cap = self.max_store_size.is_some_and(|cap| is_at_cap(stored_bytes, cap, was_at_cap));
+        let mut guard = self.guard.lock();
+        let is_low = guard.observe(volume) || at_cap;
+        self.at_cap.store(at_cap, Ordering::Relaxed);
+        *self.measured.lock() =
+            Some(StoreSpace { free_bytes: volume.free, min_free_bytes: guard.floor(volume.total), is_low });
+        self.is_low.store(is_low, Ordering::Release);
+    }
+
+    /// Records a peer's report. Returns whether it differs from the last.
+    pub(crate) fn set_peer(&self, peer: NodeId, is_low: bool) -> bool {
+        let mut low = self.low_peers.lock();
+        if is_low { low.insert(peer) } else { low.remove(&peer) }
+    }
+}
