@@ -31,38 +31,16 @@ pub enum DurationError {
 /// [`DurationError`] when the text is malformed or does not fit 63 bits of nanoseconds.
 pub fn parse(text: &str) -> Result<i64, DurationError> {
     let invalid = || DurationError::Invalid(text.to_owned());
-    let (negative, mut rest) = match text.as_bytes() {
+    let (negative, rest) = match text.as_bytes() {
         [b'-', ..] => (true, &text[1..]),
         [b'+', ..] => (false, &text[1..]),
         _ => (false, text),
     };
-    if rest == "0" {
-        return Ok(0);
-    }
-    if rest.is_empty() {
-        return Err(invalid());
-    }
-    let mut total: u64 = 0;
-    while !rest.is_empty() {
-        let (whole, after) = digits(rest);
-        let (fraction, after) = match after.strip_prefix('.') {
-            Some(after) => digits(after),
-            None => ("", after),
-        };
-        if whole.is_empty() && fraction.is_empty() {
-            return Err(invalid());
-        }
-        let unit_len = after.find(|c: char| c == '.' || c.is_ascii_digit()).unwrap_or(after.len());
-        let (unit, next) = after.split_at(unit_len);
-        if unit.is_empty() {
-            return Err(DurationError::MissingUnit(text.to_owned()));
-        }
-        let scale = unit_ns(unit).ok_or_else(|| DurationError::UnknownUnit(text.to_owned()))?;
-        let whole = if whole.is_empty() { 0 } else { whole.parse::<u64>().map_err(|_| invalid())? };
-        let part = whole.checked_mul(scale).and_then(|ns| ns.checked_add(fraction_ns(fraction, scale)));
-        total = part.and_then(|part| total.checked_add(part)).ok_or_else(invalid)?;
-        rest = next;
-    }
+    let total = Syntax::GO.parse(rest).map_err(|error| match error {
+        SyntaxError::Unit("") => DurationError::MissingUnit(text.to_owned()),
+        SyntaxError::Unit(_) => DurationError::UnknownUnit(text.to_owned()),
+        SyntaxError::Number | SyntaxError::Overflow => invalid(),
+    })?;
     match (negative, i64::try_from(total)) {
         (false, Ok(ns)) => Ok(ns),
         (true, Ok(ns)) => Ok(-ns),
@@ -76,20 +54,74 @@ pub fn parse_unsigned(text: &str) -> Option<u64> {
     parse(text).ok().and_then(|ns| u64::try_from(ns).ok())
 }
 
-fn digits(text: &str) -> (&str, &str) {
-    text.split_at(text.bytes().take_while(u8::is_ascii_digit).count())
+/// A variant of the duration grammar, which is `0` or a sequence of decimal numbers with units.
+#[derive(Debug, Clone, Copy)]
+pub struct Syntax {
+    /// The nanoseconds in a unit, or `None` for an unknown unit.
+    pub unit_ns: fn(&str) -> Option<i64>,
+    /// Whether a number may start with its decimal point, as in `.5s`.
+    pub allows_leading_point: bool,
 }
 
-fn unit_ns(unit: &str) -> Option<u64> {
-    Some(match unit {
-        "ns" => 1,
-        "us" | "µs" | "μs" => MICROSECOND as u64,
-        "ms" => MILLISECOND as u64,
-        "s" => SECOND as u64,
-        "m" => MINUTE as u64,
-        "h" => HOUR as u64,
-        _ => return None,
-    })
+/// Why [`Syntax::parse`] rejected a text.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum SyntaxError<'a> {
+    /// A number is missing.
+    Number,
+    /// A number is followed by this text, possibly empty, instead of a unit.
+    Unit(&'a str),
+    /// The duration exceeds 64 bits of nanoseconds.
+    Overflow,
+}
+
+impl Syntax {
+    /// The syntax of Go's `time.ParseDuration`.
+    pub const GO: Self = Self {
+        unit_ns: |unit| match unit {
+            "ns" => Some(1),
+            "us" | "µs" | "μs" => Some(MICROSECOND),
+            "ms" => Some(MILLISECOND),
+            "s" => Some(SECOND),
+            "m" => Some(MINUTE),
+            "h" => Some(HOUR),
+            _ => None,
+        },
+        allows_leading_point: true,
+    };
+
+    /// Parses a duration without a sign into nanoseconds.
+    ///
+    /// # Errors
+    /// The first [`SyntaxError`] in the text.
+    pub fn parse(self, mut text: &str) -> Result<u64, SyntaxError<'_>> {
+        if text == "0" {
+            return Ok(0);
+        }
+        let mut total: u64 = 0;
+        loop {
+            let (whole, rest) = digits(text);
+            let (fraction, rest) = rest.strip_prefix('.').map_or(("", rest), digits);
+            if whole.is_empty() && (fraction.is_empty() || !self.allows_leading_point) {
+                return Err(SyntaxError::Number);
+            }
+            let (unit, rest) = rest.split_at(rest.find(|c: char| c == '.' || c.is_ascii_digit()).unwrap_or(rest.len()));
+            let scale = (self.unit_ns)(unit).ok_or(SyntaxError::Unit(unit))?.unsigned_abs();
+            let whole = if whole.is_empty() { Some(0) } else { whole.parse::<u64>().ok() };
+            total = whole
+                .and_then(|whole| {
+                    whole.checked_mul(scale)?.checked_add(fraction_ns(fraction, scale))?.checked_add(total)
+                })
+                .ok_or(SyntaxError::Overflow)?;
+            if rest.is_empty() {
+                return Ok(total);
+            }
+            text = rest;
+        }
+    }
+}
+
+fn digits(text: &str) -> (&str, &str) {
+    text.split_at(text.bytes().take_while(u8::is_ascii_digit).count())
 }
 
 /// `0.<digits>` of a unit, truncated to nanoseconds.

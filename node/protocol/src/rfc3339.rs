@@ -2,10 +2,11 @@
 
 use std::fmt;
 
+use jiff::civil::{DateTime, datetime};
+use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error as _};
 
-const SECOND_NS: u64 = 1_000_000_000;
-const DAY_SECONDS: i64 = 86_400;
+const EPOCH: DateTime = datetime(1970, 1, 1, 0, 0, 0, 0);
 /// Go's zero time, which JSON bodies show for "none yet".
 const ZERO_TEXT: &str = "0001-01-01T00:00:00Z";
 
@@ -36,7 +37,8 @@ impl ApiTime {
 impl fmt::Display for ApiTime {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.0 {
-            Some(ns) => write_ns(f, ns),
+            // 64 bits of nanoseconds end in the year 2554, within jiff's range.
+            Some(ns) => write!(f, "{}", Timestamp::from_nanosecond(ns.into()).map_err(|_| fmt::Error)?),
             None => f.write_str(ZERO_TEXT),
         }
     }
@@ -77,129 +79,42 @@ pub fn format(ns: u64) -> String {
     ApiTime::from_ns(ns).to_string()
 }
 
-fn write_ns(f: &mut fmt::Formatter<'_>, ns: u64) -> fmt::Result {
-    let (seconds, fraction) = (ns / SECOND_NS, ns % SECOND_NS);
-    // At most 1.8e10 seconds: no overflow.
-    let (days, second_of_day) = (seconds as i64 / DAY_SECONDS, seconds as i64 % DAY_SECONDS);
-    let Date { year, month, day } = Date::from_days(days);
-    let (hour, minute, second) = (second_of_day / 3600, second_of_day / 60 % 60, second_of_day % 60);
-    write!(f, "{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}")?;
-    if fraction != 0 {
-        let digits = format!("{fraction:09}");
-        write!(f, ".{}", digits.trim_end_matches('0'))?;
-    }
-    f.write_str("Z")
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Date {
-    year: i64,
-    month: i64,
-    day: i64,
-}
-
-impl Date {
-    /// The proleptic Gregorian date `days` after 1970-01-01. Years start in March here, so that the leap day is last.
-    fn from_days(days: i64) -> Self {
-        let shifted = days + 719_468; // days from 0000-03-01 to 1970-01-01
-        let era = shifted.div_euclid(146_097); // days in 400 years
-        let day_of_era = shifted.rem_euclid(146_097);
-        let year_of_era = (day_of_era - day_of_era / 1_460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
-        let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-        let shifted_month = (5 * day_of_year + 2) / 153;
-        let day = day_of_year - (153 * shifted_month + 2) / 5 + 1;
-        let month = if shifted_month < 10 { shifted_month + 3 } else { shifted_month - 9 };
-        let year = era * 400 + year_of_era + i64::from(month <= 2);
-        Self { year, month, day }
-    }
-
-    fn to_days(self) -> i64 {
-        let year = self.year - i64::from(self.month <= 2);
-        let era = year.div_euclid(400);
-        let year_of_era = year.rem_euclid(400);
-        let shifted_month = if self.month > 2 { self.month - 3 } else { self.month + 9 };
-        let day_of_year = (153 * shifted_month + 2) / 5 + self.day - 1;
-        era * 146_097 + year_of_era * 365 + year_of_era / 4 - year_of_era / 100 + day_of_year - 719_468
-    }
-
-    fn is_real(self) -> bool {
-        (1..=12).contains(&self.month) && self.day >= 1 && Self::from_days(self.to_days()) == self
-    }
-}
-
-/// Reads fixed-width fields off the front.
-struct Reader<'a>(&'a [u8]);
-
-impl Reader<'_> {
-    fn number(&mut self, width: usize) -> Option<i64> {
-        let (digits, rest) = self.0.split_at_checked(width)?;
-        self.0 = rest;
-        digits.iter().try_fold(0i64, |n, b| b.is_ascii_digit().then(|| n * 10 + i64::from(b - b'0')))
-    }
-
-    fn literal(&mut self, wanted: u8) -> Option<()> {
-        let (first, rest) = self.0.split_first()?;
-        self.0 = rest;
-        (first.eq_ignore_ascii_case(&wanted)).then_some(())
-    }
-
-    /// `.digits`, truncated to nanoseconds; zero without a dot.
-    fn fraction(&mut self) -> Option<u64> {
-        let Some(rest) = self.0.strip_prefix(b".") else {
-            return Some(0);
-        };
-        let len = rest.iter().take_while(|b| b.is_ascii_digit()).count();
-        let (digits, rest) = rest.split_at_checked(len)?;
-        self.0 = rest;
-        if len == 0 {
-            return None;
-        }
-        let padded = digits.iter().copied().chain(std::iter::repeat(b'0')).take(9);
-        Some(padded.fold(0, |ns, b| ns * 10 + u64::from(b - b'0')))
-    }
-
-    /// `Z` or `±hh:mm`, in seconds east of UTC.
-    fn offset(&mut self) -> Option<i64> {
-        let (sign, rest) = self.0.split_first()?;
-        self.0 = rest;
-        let sign = match sign {
-            b'Z' | b'z' => return Some(0),
-            b'+' => 1,
-            b'-' => -1,
-            _ => return None,
-        };
-        let hours = self.number(2)?;
-        self.literal(b':')?;
-        let minutes = self.number(2)?;
-        (hours < 24 && minutes < 60).then_some(sign * (hours * 3600 + minutes * 60))
-    }
-}
-
 /// Nanoseconds since the epoch; earlier times count as the epoch.
+///
+/// The syntax is checked here because jiff's differs from Go's: it accepts leap seconds and other ISO 8601 forms, and
+/// rejects fractions of more than nine digits, which Go truncates.
 fn parse(text: &str) -> Option<u64> {
-    let mut reader = Reader(text.as_bytes());
-    let year = reader.number(4)?;
-    reader.literal(b'-')?;
-    let month = reader.number(2)?;
-    reader.literal(b'-')?;
-    let day = reader.number(2)?;
-    reader.literal(b'T')?;
-    let hour = reader.number(2)?;
-    reader.literal(b':')?;
-    let minute = reader.number(2)?;
-    reader.literal(b':')?;
-    let second = reader.number(2)?;
-    let fraction = reader.fraction()?;
-    let offset = reader.offset()?;
-    let date = Date { year, month, day };
-    if !reader.0.is_empty() || !date.is_real() || hour > 23 || minute > 59 || second > 59 {
+    const SECONDS: &str = "9999-99-99T99:59:59";
+    let (seconds, rest) = text.split_at_checked(SECONDS.len())?;
+    let (fraction, offset) = rest.split_at(rest.find(['Z', 'z', '+', '-'])?);
+    let is_fraction = fraction.strip_prefix('.').is_some_and(|digits| digits.bytes().all(|b| b.is_ascii_digit()));
+    if !matches_layout(seconds, SECONDS) || !(is_fraction || fraction.is_empty()) {
         return None;
     }
-    let seconds = date.to_days() * DAY_SECONDS + hour * 3600 + minute * 60 + second - offset;
-    match u64::try_from(seconds) {
-        Ok(seconds) => seconds.checked_mul(SECOND_NS)?.checked_add(fraction),
-        Err(_) => Some(0),
+    let local: DateTime = text[..seconds.len() + fraction.len().min(".999999999".len())].parse().ok()?;
+    let since_epoch = local.duration_since(EPOCH) - parse_offset(offset)?;
+    u64::try_from(since_epoch.as_nanos().max(0)).ok()
+}
+
+/// Parses `Z` or `±hh:mm` as the time ahead of UTC.
+fn parse_offset(text: &str) -> Option<SignedDuration> {
+    match text.split_at_checked(1)? {
+        ("Z" | "z", "") => Some(SignedDuration::ZERO),
+        (sign @ ("+" | "-"), time) if matches_layout(time, "99:59") => {
+            let offset = EPOCH.time().duration_until(time.parse().ok()?);
+            Some(if sign == "-" { -offset } else { offset })
+        }
+        _ => None,
     }
+}
+
+/// Whether `text` matches `layout`, in which a digit stands for any digit up to it. Case is ignored.
+fn matches_layout(text: &str, layout: &str) -> bool {
+    text.len() == layout.len()
+        && text.bytes().zip(layout.bytes()).all(|(found, wanted)| match wanted {
+            b'0'..=b'9' => (b'0'..=wanted).contains(&found),
+            _ => found.eq_ignore_ascii_case(&wanted),
+        })
 }
 
 #[cfg(test)]
@@ -211,7 +126,7 @@ mod tests {
     fn known_times() {
         for (ns, text) in [
             (0, "1970-01-01T00:00:00Z"),
-            (951_782_400 * SECOND_NS, "2000-02-29T00:00:00Z"),
+            (951_782_400_000_000_000, "2000-02-29T00:00:00Z"),
             (1_796_058_757_024_082_469, "2026-11-30T17:12:37.024082469Z"),
             (1_500_000_000, "1970-01-01T00:00:01.5Z"),
             (u64::MAX, "2554-07-21T23:34:33.709551615Z"),
@@ -223,6 +138,19 @@ mod tests {
         assert_eq!("1950-01-02T03:04:05Z".parse(), Ok(ApiTime::from_ns(0)));
         assert_eq!(ZERO_TEXT.parse(), Ok(ApiTime::ZERO));
         assert_eq!(ApiTime::ZERO.to_string(), ZERO_TEXT);
+    }
+
+    #[test]
+    fn unusual_times_are_accepted() {
+        for (text, ns) in [
+            ("1970-01-01t00:00:01z", 1_000_000_000),
+            ("1970-01-01T00:00:00.1234567899999Z", 123_456_789),
+            ("1969-12-31T00:01:00.5-23:59", 500_000_000),
+            ("1969-12-31T23:59:59.9Z", 0),
+            ("0000-01-01T00:00:00+23:59", 0),
+        ] {
+            assert_eq!(text.parse(), Ok(ApiTime::from_ns(ns)), "{text}");
+        }
     }
 
     #[test]
@@ -240,6 +168,18 @@ mod tests {
             "2600-01-01T00:00:00Z",
             "2026-01-00T00:00:00Z",
             "2026-01-01T00:00:00+25:00",
+            "2026-01-01T00:00:00+24:00",
+            "2026-01-01T00:00:00+01",
+            "2026-01-01T00:00:00+0100",
+            "2026-01-01T00:00:00+01:00:00",
+            "2026-01-01T00:00:00Z[UTC]",
+            "2026-01-01T00:00:00,5Z",
+            "2026-01-01T00:00:00.0000000000xZ",
+            "2026-01-01T00:00Z",
+            "20260101T000000.000Z",
+            "2016-12-31T23:59:60Z",
+            "2554-07-21T23:34:33.709551616Z",
+            "2026-01-01T00:00:0éZ",
         ] {
             assert!(text.parse::<ApiTime>().is_err(), "{text}");
         }
