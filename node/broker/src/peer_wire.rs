@@ -11,6 +11,7 @@
 //! flag is set, and one member there of each queue group named.
 
 use bytes::Bytes;
+use headwater_core::codec::Reader;
 
 use super::Inbound;
 
@@ -41,20 +42,13 @@ pub(super) struct Routed<'a> {
 }
 
 /// The names in a routed message's list of queue groups.
-pub(super) fn queue_names(mut list: &[u8]) -> impl Iterator<Item = &[u8]> {
-    std::iter::from_fn(move || take_u16(&mut list).and_then(|len| take(&mut list, usize::from(len))))
+pub(super) fn queue_names(list: &[u8]) -> impl Iterator<Item = &[u8]> {
+    let mut list = Reader::new(list);
+    std::iter::from_fn(move || read_name(&mut list))
 }
 
-fn take<'a>(rest: &mut &'a [u8], len: usize) -> Option<&'a [u8]> {
-    let (taken, tail) = rest.split_at_checked(len)?;
-    *rest = tail;
-    Some(taken)
-}
-
-fn take_u16(rest: &mut &[u8]) -> Option<u16> {
-    let (taken, tail) = rest.split_first_chunk()?;
-    *rest = tail;
-    Some(u16::from_le_bytes(*taken))
+fn read_name<'a>(from: &mut Reader<'a>) -> Option<&'a [u8]> {
+    from.u16().and_then(|len| from.raw(len.into())).ok()
 }
 
 fn put_len(out: &mut Vec<u8>, len: Option<usize>) {
@@ -72,21 +66,20 @@ pub(super) fn put_interest(out: &mut Vec<u8>, begins: bool, filter: &[u8], queue
 }
 
 /// Calls `each` for every change; false when the bytes are not a list of changes.
-pub(super) fn each_interest(mut body: &[u8], mut each: impl FnMut(bool, &[u8], Option<&[u8]>)) -> bool {
-    while let Some((op, mut rest)) = body.split_first() {
+pub(super) fn each_interest(body: &[u8], mut each: impl FnMut(bool, &[u8], Option<&[u8]>)) -> bool {
+    let mut from = Reader::new(body);
+    while let Ok(op) = from.u8() {
         let begins = match op {
             0 => false,
             1 => true,
             _ => return false,
         };
-        let (Some(queue_len), Some(filter_len)) = (take_u16(&mut rest), take_u16(&mut rest)) else { return false };
+        let (Ok(queue_len), Ok(filter_len)) = (from.u16(), from.u16()) else { return false };
         let queue_bytes = if queue_len == NONE { 0 } else { usize::from(queue_len) };
-        let (Some(queue), Some(filter)) = (take(&mut rest, queue_bytes), take(&mut rest, usize::from(filter_len)))
-        else {
+        let (Ok(queue), Ok(filter)) = (from.raw(queue_bytes), from.raw(usize::from(filter_len))) else {
             return false;
         };
         each(begins, filter, (queue_len != NONE).then_some(queue));
-        body = rest;
     }
     true
 }
@@ -123,24 +116,21 @@ pub(super) fn routed_body(msg: &Inbound<'_>) -> Bytes {
 
 /// Reads a routed message; `None` when the bytes are not one.
 pub(super) fn read_routed(body: &[u8]) -> Option<Routed<'_>> {
-    let (&[flags, queue_count], mut rest) = body.split_first_chunk()?;
-    let to_len = take_u16(&mut rest)?;
-    let subject_len = take_u16(&mut rest)?;
-    let reply_len = take_u16(&mut rest)?;
-    let (headers_len, mut rest) = rest.split_first_chunk()?;
-    let headers_len = usize::try_from(u32::from_le_bytes(*headers_len)).ok()?;
-    let before = rest;
+    let mut from = Reader::new(body);
+    let (flags, queue_count) = (from.u8().ok()?, from.u8().ok()?);
+    let (to_len, subject_len, reply_len) = (from.u16().ok()?, from.u16().ok()?, from.u16().ok()?);
+    let headers_len = from.u32().ok()? as usize;
+    let queues_at = from.offset();
     for _ in 0..queue_count {
-        let len = take_u16(&mut rest)?;
-        take(&mut rest, usize::from(len))?;
+        read_name(&mut from)?;
     }
-    let queues = &before[..before.len() - rest.len()];
-    let to = take(&mut rest, usize::from(to_len))?;
-    let mut optional = |len: u16| if len == NONE { Some(None) } else { take(&mut rest, usize::from(len)).map(Some) };
+    let queues = &body[queues_at..from.offset()];
+    let to = from.raw(to_len.into()).ok()?;
+    let mut optional = |len: u16| (len != NONE).then(|| from.raw(len.into())).transpose().ok();
     let subject = optional(subject_len)?.unwrap_or(to);
     let reply = optional(reply_len)?;
-    let headers = take(&mut rest, headers_len)?;
-    let msg = Inbound { subject, reply, headers, payload: rest };
+    let headers = from.raw(headers_len).ok()?;
+    let msg = Inbound { subject, reply, headers, payload: from.rest() };
     Some(Routed { to, plain: flags & PLAIN != 0, queues, msg })
 }
 

@@ -1,4 +1,8 @@
-//! A little binary reader and writer for images and command bodies: little endian, varints for counts.
+//! The binary reader that all formats share, and a writer for images and command bodies.
+//!
+//! Fixed-width integers are little endian; varints are LEB128.
+
+use bytes::{Buf, Bytes};
 
 /// Bytes that do not hold what they should.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -34,17 +38,12 @@ impl Writer {
         self.0.extend_from_slice(&value.to_le_bytes());
     }
 
-    pub(crate) fn varint(&mut self, mut value: u64) {
-        while value >= 0x80 {
-            self.0.push(value as u8 | 0x80);
-            value >>= 7;
-        }
-        self.0.push(value as u8);
+    pub(crate) fn varint(&mut self, value: u64) {
+        put_varint(&mut self.0, value);
     }
 
     pub(crate) fn bytes(&mut self, value: &[u8]) {
-        self.varint(value.len() as u64);
-        self.0.extend_from_slice(value);
+        put_bytes(&mut self.0, value);
     }
 
     pub(crate) fn raw(&mut self, value: &[u8]) {
@@ -60,37 +59,124 @@ impl Writer {
     }
 }
 
-/// Takes fields from a buffer; every read is bounds-checked.
-#[derive(Debug)]
-pub(crate) struct Reader<'a> {
-    bytes: &'a [u8],
-    at: usize,
+pub(crate) fn put_varint(out: &mut Vec<u8>, mut value: u64) {
+    while value >= 0x80 {
+        out.push(value as u8 | 0x80);
+        value >>= 7;
+    }
+    out.push(value as u8);
 }
 
-impl<'a> Reader<'a> {
-    pub(crate) fn new(bytes: &'a [u8]) -> Self {
-        Self { bytes, at: 0 }
+pub(crate) fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
+    put_varint(out, bytes.len() as u64);
+    out.extend_from_slice(bytes);
+}
+
+/// A contiguous buffer that can be split without copying.
+pub trait Source: Buf {
+    /// Removes and returns the first `len` bytes, which must exist.
+    fn split_front(&mut self, len: usize) -> Self;
+}
+
+impl Source for &[u8] {
+    #[inline]
+    fn split_front(&mut self, len: usize) -> Self {
+        let (front, rest) = self.split_at(len);
+        *self = rest;
+        front
+    }
+}
+
+impl Source for Bytes {
+    #[inline]
+    fn split_front(&mut self, len: usize) -> Self {
+        self.split_to(len)
+    }
+}
+
+/// A reader whose byte fields borrow from its input.
+pub type Reader<'a> = ByteReader<&'a [u8]>;
+/// A reader whose byte fields share its input's allocation.
+pub type SharedReader = ByteReader<Bytes>;
+
+/// Reads fields from the front of a buffer. Malformed input yields a [`DecodeError`], never a panic.
+#[derive(Clone, Debug)]
+pub struct ByteReader<B> {
+    rest: B,
+    input_len: usize,
+}
+
+impl<B: Source> ByteReader<B> {
+    /// Starts at the first byte of `input`.
+    pub fn new(input: B) -> Self {
+        Self { input_len: input.remaining(), rest: input }
     }
 
-    pub(crate) fn raw(&mut self, len: usize) -> Result<&'a [u8], DecodeError> {
-        let end = self.at.checked_add(len).ok_or(DecodeError::Length(self.at))?;
-        let slice = self.bytes.get(self.at..end).ok_or(DecodeError::Truncated(self.bytes.len()))?;
-        self.at = end;
-        Ok(slice)
+    /// The number of bytes read.
+    pub fn offset(&self) -> usize {
+        self.input_len - self.remaining()
     }
 
-    pub(crate) fn u8(&mut self) -> Result<u8, DecodeError> {
-        Ok(self.raw(1)?[0])
+    /// The number of unread bytes.
+    pub fn remaining(&self) -> usize {
+        self.rest.remaining()
     }
 
-    pub(crate) fn u64(&mut self) -> Result<u64, DecodeError> {
-        let mut raw = [0; 8];
-        raw.copy_from_slice(self.raw(8)?);
-        Ok(u64::from_le_bytes(raw))
+    /// Whether every byte has been read.
+    pub fn is_empty(&self) -> bool {
+        self.remaining() == 0
+    }
+
+    /// The unread bytes.
+    pub fn rest(self) -> B {
+        self.rest
+    }
+
+    /// Reads `len` bytes.
+    #[inline]
+    pub fn raw(&mut self, len: usize) -> Result<B, DecodeError> {
+        if len <= self.remaining() {
+            return Ok(self.rest.split_front(len));
+        }
+        Err(match self.offset().checked_add(len) {
+            Some(_) => DecodeError::Truncated(self.input_len),
+            None => DecodeError::Length(self.offset()),
+        })
+    }
+
+    #[inline]
+    fn array<const N: usize>(&mut self) -> Result<[u8; N], DecodeError> {
+        let array = *self.rest.chunk().first_chunk().ok_or(DecodeError::Truncated(self.input_len))?;
+        self.rest.advance(N);
+        Ok(array)
+    }
+
+    /// Reads a `u8`.
+    #[inline]
+    pub fn u8(&mut self) -> Result<u8, DecodeError> {
+        self.array().map(u8::from_le_bytes)
+    }
+
+    /// Reads a `u16`.
+    #[inline]
+    pub fn u16(&mut self) -> Result<u16, DecodeError> {
+        self.array().map(u16::from_le_bytes)
+    }
+
+    /// Reads a `u32`.
+    #[inline]
+    pub fn u32(&mut self) -> Result<u32, DecodeError> {
+        self.array().map(u32::from_le_bytes)
+    }
+
+    /// Reads a `u64`.
+    #[inline]
+    pub fn u64(&mut self) -> Result<u64, DecodeError> {
+        self.array().map(u64::from_le_bytes)
     }
 
     pub(crate) fn varint(&mut self) -> Result<u64, DecodeError> {
-        let start = self.at;
+        let start = self.offset();
         let mut value = 0u64;
         for shift in (0..70).step_by(7) {
             let byte = self.u8()?;
@@ -106,33 +192,75 @@ impl<'a> Reader<'a> {
         Err(DecodeError::Length(start))
     }
 
-    pub(crate) fn bytes(&mut self) -> Result<&'a [u8], DecodeError> {
-        let start = self.at;
+    pub(crate) fn bytes(&mut self) -> Result<B, DecodeError> {
+        let start = self.offset();
         let len = usize::try_from(self.varint()?).map_err(|_| DecodeError::Length(start))?;
         self.raw(len)
     }
 
     /// A count of items that take at least one byte each, so that a damaged count cannot ask for memory.
     pub(crate) fn count(&mut self) -> Result<usize, DecodeError> {
-        let start = self.at;
+        let start = self.offset();
         let count = usize::try_from(self.varint()?).map_err(|_| DecodeError::Length(start))?;
-        if count > self.bytes.len() - self.at {
+        if count > self.remaining() {
             return Err(DecodeError::Length(start));
         }
         Ok(count)
     }
 
-    pub(crate) fn end(self) -> Result<(), DecodeError> {
-        match self.bytes.len() - self.at {
+    /// Checks that every byte has been read.
+    pub fn end(self) -> Result<(), DecodeError> {
+        match self.remaining() {
             0 => Ok(()),
             left => Err(DecodeError::Trailing(left)),
         }
     }
 }
 
+/// The `u32` at offset `at` of a fixed layout.
+///
+/// # Panics
+/// If `bytes` is too short. The caller checks the layout's length first.
+#[inline]
+pub fn u32_at(bytes: &[u8], at: usize) -> u32 {
+    let mut raw = [0; 4];
+    raw.copy_from_slice(&bytes[at..at + 4]);
+    u32::from_le_bytes(raw)
+}
+
+/// The `u64` at offset `at` of a fixed layout.
+///
+/// # Panics
+/// If `bytes` is too short. The caller checks the layout's length first.
+#[inline]
+pub fn u64_at(bytes: &[u8], at: usize) -> u64 {
+    let mut raw = [0; 8];
+    raw.copy_from_slice(&bytes[at..at + 8]);
+    u64::from_le_bytes(raw)
+}
+
 #[cfg(test)]
 mod tests {
-    use super::{DecodeError, Reader, Writer};
+    use super::*;
+
+    #[test]
+    fn a_read_past_the_end_consumes_nothing() {
+        let mut read = Reader::new(&[1, 2, 3, 4, 5]);
+        assert_eq!(read.u16(), Ok(0x0201));
+        assert_eq!(read.u32(), Err(DecodeError::Truncated(5)));
+        assert_eq!(read.raw(4), Err(DecodeError::Truncated(5)));
+        assert_eq!(read.raw(usize::MAX), Err(DecodeError::Length(2)));
+        assert_eq!(read.rest(), [3, 4, 5]);
+    }
+
+    #[test]
+    fn shared_fields_are_not_copied() {
+        let input = Bytes::from(vec![2, 0, 0, 0, 7, 8]);
+        let mut read = SharedReader::new(input.clone());
+        assert_eq!(read.u32(), Ok(2));
+        assert_eq!(read.raw(2).unwrap().as_ptr_range(), input[4..].as_ptr_range());
+        assert_eq!(read.end(), Ok(()));
+    }
 
     #[test]
     fn fields_come_back_and_ends_are_checked() {

@@ -3,7 +3,8 @@
 //! All numbers are little endian. An entry on the wire is `index u64 | term u64 | kind u8 | len u32 | payload`;
 //! in the WAL the record carries index and term, and the payload is the same.
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes::{BufMut, Bytes, BytesMut};
+use headwater_core::codec::{DecodeError, SharedReader};
 use headwater_core::ids::{GroupId, RaftNodeId};
 use openraft::EntryPayload;
 use openraft::entry::RaftEntry;
@@ -23,46 +24,29 @@ const SHARED_BYTES_MIN: usize = 32 << 10;
 #[error("bad raft message: {0}")]
 pub(crate) struct BadMessage(&'static str);
 
-/// Bounds-checked reading: network input never panics.
-pub(super) struct Reader(pub(super) Bytes);
+impl From<DecodeError> for BadMessage {
+    fn from(_: DecodeError) -> Self {
+        Self("cut short")
+    }
+}
 
-impl Reader {
-    fn need(&self, n: usize) -> Result<(), BadMessage> {
-        if self.0.remaining() < n { Err(BadMessage("cut short")) } else { Ok(()) }
-    }
-    pub(super) fn u8(&mut self) -> Result<u8, BadMessage> {
-        self.need(1)?;
-        Ok(self.0.get_u8())
-    }
-    pub(super) fn u32(&mut self) -> Result<u32, BadMessage> {
-        self.need(4)?;
-        Ok(self.0.get_u32_le())
-    }
-    /// The group and member that a request is for.
-    pub(super) fn address(&mut self) -> Result<(GroupId, RaftNodeId), BadMessage> {
-        Ok((GroupId::new(self.u64()?), RaftNodeId::new(self.u64()?)))
-    }
+/// The group and member that a request is for.
+pub(super) fn read_address(r: &mut SharedReader) -> Result<(GroupId, RaftNodeId), BadMessage> {
+    Ok((GroupId::new(r.u64()?), RaftNodeId::new(r.u64()?)))
+}
 
-    pub(super) fn u64(&mut self) -> Result<u64, BadMessage> {
-        self.need(8)?;
-        Ok(self.0.get_u64_le())
+pub(super) fn read_log_id(r: &mut SharedReader) -> Result<Option<LogId>, BadMessage> {
+    if r.u8()? == 0 {
+        return Ok(None);
     }
-    pub(super) fn bytes(&mut self, n: usize) -> Result<Bytes, BadMessage> {
-        self.need(n)?;
-        Ok(self.0.split_to(n))
-    }
-    pub(super) fn log_id(&mut self) -> Result<Option<LogId>, BadMessage> {
-        if self.u8()? == 0 {
-            return Ok(None);
-        }
-        let (term, index) = (self.u64()?, self.u64()?);
-        Ok(Some(to_log_id(countable(term, index)?)))
-    }
-    pub(super) fn vote(&mut self) -> Result<Vote, BadMessage> {
-        let (term, node, committed) = (self.u64()?, self.u64()?, self.u8()?);
-        countable(term, 0)?;
-        Ok(if committed == 1 { Vote::new_committed(term, node) } else { Vote::new(term, node) })
-    }
+    let (term, index) = (r.u64()?, r.u64()?);
+    Ok(Some(to_log_id(countable(term, index)?)))
+}
+
+pub(super) fn read_vote(r: &mut SharedReader) -> Result<Vote, BadMessage> {
+    let (term, node, committed) = (r.u64()?, r.u64()?, r.u8()?);
+    countable(term, 0)?;
+    Ok(if committed == 1 { Vote::new_committed(term, node) } else { Vote::new(term, node) })
 }
 
 /// A position that counting may have led to: openraft counts on from what it is given.
@@ -149,15 +133,15 @@ pub(super) fn append_request(head: BytesMut, request: &AppendEntriesRequest<Type
     parts
 }
 
-pub(super) fn read_append_request(r: &mut Reader) -> Result<AppendEntriesRequest<TypeConfig>, BadMessage> {
-    let vote = r.vote()?;
-    let prev_log_id = r.log_id()?;
-    let leader_commit = r.log_id()?;
+pub(super) fn read_append_request(r: &mut SharedReader) -> Result<AppendEntriesRequest<TypeConfig>, BadMessage> {
+    let vote = read_vote(r)?;
+    let prev_log_id = read_log_id(r)?;
+    let leader_commit = read_log_id(r)?;
     let count = r.u32()? as usize;
     let mut entries = Vec::with_capacity(count.min(4096));
     for _ in 0..count {
         let (index, term, kind, len) = (r.u64()?, r.u64()?, r.u8()?, r.u32()? as usize);
-        let payload = r.bytes(len)?;
+        let payload = r.raw(len)?;
         // Entries live long, in the log's cache and the store: a small one must not keep the whole read buffer alive.
         let payload = if len < SHARED_BYTES_MIN { Bytes::copy_from_slice(&payload) } else { payload };
         entries.push(entry_from(term, index, kind, payload)?);
@@ -184,11 +168,11 @@ pub(super) fn put_append_result(out: &mut BytesMut, result: &AppendResult) {
     }
 }
 
-pub(super) fn read_append_result(r: &mut Reader) -> Result<AppendResult, BadMessage> {
+pub(super) fn read_append_result(r: &mut SharedReader) -> Result<AppendResult, BadMessage> {
     Ok(match r.u8()? {
-        0 => Ok(r.log_id()?),
-        1 => Err(StreamAppendError::Conflict(r.log_id()?.ok_or(BadMessage("conflict without a position"))?)),
-        2 => Err(StreamAppendError::HigherVote(r.vote()?)),
+        0 => Ok(read_log_id(r)?),
+        1 => Err(StreamAppendError::Conflict(read_log_id(r)?.ok_or(BadMessage("conflict without a position"))?)),
+        2 => Err(StreamAppendError::HigherVote(read_vote(r)?)),
         _ => return Err(BadMessage("unknown append result")),
     })
 }
@@ -199,8 +183,8 @@ pub(super) fn put_vote_request(out: &mut BytesMut, request: &VoteRequest<TypeCon
     out.put_u8(u8::from(request.leadership_transfer));
 }
 
-pub(super) fn read_vote_request(r: &mut Reader) -> Result<VoteRequest<TypeConfig>, BadMessage> {
-    let mut request = VoteRequest::new(r.vote()?, r.log_id()?);
+pub(super) fn read_vote_request(r: &mut SharedReader) -> Result<VoteRequest<TypeConfig>, BadMessage> {
+    let mut request = VoteRequest::new(read_vote(r)?, read_log_id(r)?);
     request.leadership_transfer = r.u8()? == 1;
     Ok(request)
 }
@@ -211,9 +195,9 @@ pub(super) fn put_vote_response(out: &mut BytesMut, response: &VoteResponse<Type
     out.put_u8(u8::from(response.vote_granted));
 }
 
-pub(super) fn read_vote_response(r: &mut Reader) -> Result<VoteResponse<TypeConfig>, BadMessage> {
-    let vote = r.vote()?;
-    let last = r.log_id()?;
+pub(super) fn read_vote_response(r: &mut SharedReader) -> Result<VoteResponse<TypeConfig>, BadMessage> {
+    let vote = read_vote(r)?;
+    let last = read_log_id(r)?;
     let granted = r.u8()? == 1;
     Ok(VoteResponse::new(vote, last, granted))
 }
@@ -245,10 +229,13 @@ mod tests {
             leader_commit: None,
         };
         let wire: Vec<u8> = append_request(BytesMut::new(), &request).concat();
-        let back = read_append_request(&mut Reader(Bytes::from(wire.clone()))).unwrap();
+        let back = read_append_request(&mut SharedReader::new(Bytes::from(wire.clone()))).unwrap();
         assert_eq!(format!("{back:?}"), format!("{request:?}"));
         for cut in 0..wire.len() {
-            assert!(read_append_request(&mut Reader(Bytes::copy_from_slice(&wire[..cut]))).is_err(), "cut at {cut}");
+            assert!(
+                read_append_request(&mut SharedReader::new(Bytes::copy_from_slice(&wire[..cut]))).is_err(),
+                "cut at {cut}"
+            );
         }
     }
 
@@ -262,13 +249,13 @@ mod tests {
         ] {
             let mut out = BytesMut::new();
             put_append_result(&mut out, &result);
-            assert_eq!(read_append_result(&mut Reader(out.freeze())).unwrap(), result);
+            assert_eq!(read_append_result(&mut SharedReader::new(out.freeze())).unwrap(), result);
         }
         let mut request = VoteRequest::new(Vote::new(5, 1), Some(id(4, 4)));
         request.leadership_transfer = true;
         let mut out = BytesMut::new();
         put_vote_request(&mut out, &request);
-        assert_eq!(read_vote_request(&mut Reader(out.freeze())).unwrap(), request);
+        assert_eq!(read_vote_request(&mut SharedReader::new(out.freeze())).unwrap(), request);
     }
 
     /// Found by fuzzing: the next term or index was past the largest number.
@@ -278,9 +265,13 @@ mod tests {
         for (term, index, is_read) in [(most, most, true), (most + 1, 1, false), (1, most + 1, false)] {
             let mut out = BytesMut::new();
             put_log_id(&mut out, Some(&id(term, index)));
-            assert_eq!(Reader(out.freeze()).log_id().is_ok(), is_read, "{term} {index}");
+            assert_eq!(read_log_id(&mut SharedReader::new(out.freeze())).is_ok(), is_read, "{term} {index}");
             assert_eq!(entry_from(term, index, ENTRY_BLANK, Bytes::new()).is_ok(), is_read, "{term} {index}");
-            assert_eq!(Reader(vote_bytes(&Vote::new(term, 7))).vote().is_ok(), term <= most, "{term}");
+            assert_eq!(
+                read_vote(&mut SharedReader::new(vote_bytes(&Vote::new(term, 7)))).is_ok(),
+                term <= most,
+                "{term}"
+            );
         }
     }
 
@@ -292,7 +283,7 @@ mod tests {
         let vote = vote_bytes(&Vote::new_committed(3, 77));
         assert_eq!(vote.len(), 17);
         shown(&hex(&vote));
-        assert_eq!(Reader(vote).vote().unwrap(), Vote::new_committed(3, 77));
+        assert_eq!(read_vote(&mut SharedReader::new(vote)).unwrap(), Vote::new_committed(3, 77));
         assert_eq!(vote_bytes(&Vote::new(3, 77)).last(), Some(&0));
 
         let json = |members: &Members| serde_json::to_string(members).unwrap();

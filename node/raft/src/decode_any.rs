@@ -2,7 +2,9 @@
 
 use bytes::{Bytes, BytesMut};
 
-use super::codec::{self, Reader};
+use headwater_core::codec::SharedReader;
+
+use super::codec;
 use super::types::Members;
 use super::{heartbeats, transfer};
 
@@ -18,28 +20,28 @@ pub fn decode_any(bytes: &[u8]) {
     match kind % 8 {
         0 => append_request(body),
         1 => {
-            if let Ok(result) = codec::read_append_result(&mut Reader(body)) {
+            if let Ok(result) = codec::read_append_result(&mut SharedReader::new(body)) {
                 codec::put_append_result(&mut out, &result);
-                assert_eq!(codec::read_append_result(&mut Reader(out.freeze())).ok(), Some(result));
+                assert_eq!(codec::read_append_result(&mut SharedReader::new(out.freeze())).ok(), Some(result));
             }
         }
         2 => {
-            if let Ok(request) = codec::read_vote_request(&mut Reader(body)) {
+            if let Ok(request) = codec::read_vote_request(&mut SharedReader::new(body)) {
                 codec::put_vote_request(&mut out, &request);
-                assert_eq!(codec::read_vote_request(&mut Reader(out.freeze())).ok(), Some(request));
+                assert_eq!(codec::read_vote_request(&mut SharedReader::new(out.freeze())).ok(), Some(request));
             }
         }
         3 => {
-            if let Ok(response) = codec::read_vote_response(&mut Reader(body)) {
+            if let Ok(response) = codec::read_vote_response(&mut SharedReader::new(body)) {
                 codec::put_vote_response(&mut out, &response);
-                assert_eq!(codec::read_vote_response(&mut Reader(out.freeze())).ok(), Some(response));
+                assert_eq!(codec::read_vote_response(&mut SharedReader::new(out.freeze())).ok(), Some(response));
             }
         }
         4 => {
             for request in heartbeats::read_requests(body).unwrap_or_default() {
-                let mut r = Reader(request);
+                let mut r = SharedReader::new(request);
                 if r.u64().is_ok() && r.u64().is_ok() {
-                    append_request(r.0);
+                    append_request(r.rest());
                 }
             }
         }
@@ -71,8 +73,8 @@ pub fn decode_any(bytes: &[u8]) {
 }
 
 fn append_request(body: Bytes) {
-    let Ok(request) = codec::read_append_request(&mut Reader(body)) else { return };
+    let Ok(request) = codec::read_append_request(&mut SharedReader::new(body)) else { return };
     let wire = Bytes::from(codec::append_request(BytesMut::new(), &request).concat());
-    let again = codec::read_append_request(&mut Reader(wire)).expect("what was written can be read");
+    let again = codec::read_append_request(&mut SharedReader::new(wire)).expect("what was written can be read");
     assert_eq!(format!("{again:?}"), format!("{request:?}"));
 }

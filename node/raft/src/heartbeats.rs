@@ -15,7 +15,8 @@ use bytes::{BufMut, Bytes, BytesMut};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use super::codec::{BadMessage, Reader};
+use super::codec::BadMessage;
+use headwater_core::codec::SharedReader;
 use headwater_transport::{NodeId, Rejection};
 
 /// How long a heartbeat waits for others to the same peer: far below any election timeout, and below the heartbeat's own
@@ -89,11 +90,11 @@ fn encode_requests(beats: &[Beat]) -> Bytes {
 
 /// The requests of a frame, each `group | target | append request`.
 pub(super) fn read_requests(body: Bytes) -> Result<Vec<Bytes>, BadMessage> {
-    let mut r = Reader(body);
+    let mut r = SharedReader::new(body);
     let mut requests = Vec::new();
     for _ in 0..r.u32()? {
         let len = r.u32()? as usize;
-        requests.push(r.bytes(len)?);
+        requests.push(r.raw(len)?);
     }
     Ok(requests)
 }
@@ -115,11 +116,11 @@ pub(super) fn encode_answers(answers: &[Answer]) -> Bytes {
 }
 
 pub(super) fn read_answers(body: Bytes) -> Result<Vec<Answer>, BadMessage> {
-    let mut r = Reader(body);
+    let mut r = SharedReader::new(body);
     let mut answers = Vec::new();
     for _ in 0..r.u32()? {
         let (status, len) = (r.u8()?, r.u32()? as usize);
-        let bytes = r.bytes(len)?;
+        let bytes = r.raw(len)?;
         answers.push(match status {
             ANSWERED => Ok(bytes),
             _ => Err(Rejection::decode(&bytes)),

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
 
 use bytes::Bytes;
+use headwater_core::codec::SharedReader;
 use headwater_core::durability::SyncMode;
 use headwater_core::ids::{GroupId, LogIndex};
 use headwater_storage::wal::{AppendBatch, GroupState as GroupLog, Need, Prefetched, Wal, WalEntry, WalFailure};
@@ -88,7 +89,7 @@ impl LogStore {
         persisted: Persisted,
     ) -> io::Result<Self> {
         let vote = match found.and_then(|f| f.vote.clone()) {
-            Some(bytes) => Some(codec::Reader(bytes).vote().map_err(io::Error::other)?),
+            Some(bytes) => Some(codec::read_vote(&mut SharedReader::new(bytes)).map_err(io::Error::other)?),
             None => None,
         };
         let purged = found.and_then(|f| f.purged.map(to_log_id));

@@ -12,6 +12,7 @@ use std::time::Duration;
 use bytes::{BufMut, Bytes, BytesMut};
 use futures::stream::Fuse;
 use futures::{Stream, StreamExt};
+use headwater_core::codec::SharedReader;
 use headwater_core::ids::{GroupId, LogIndex, RaftNodeId};
 use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
@@ -25,7 +26,7 @@ use tokio::io::AsyncReadExt;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, Sleep, sleep};
 
-use super::codec::{self, Reader};
+use super::codec;
 use super::heartbeats::Heartbeats;
 use super::machine::SnapshotBody;
 use super::transfer;
@@ -161,13 +162,18 @@ impl Client {
             transport.request(node, Kind::Heartbeats, &[body], patience).await.map_err(Rejection::failed)
         };
         let answer = self.net.heartbeats.beat(node, request.freeze(), carry).await.map_err(unreachable)?;
-        codec::read_append_result(&mut Reader(answer)).map_err(bad)
+        codec::read_append_result(&mut SharedReader::new(answer)).map_err(bad)
     }
 
-    async fn unary(&self, kind: Kind, parts: &[Bytes], option: &RPCOption) -> Result<Reader, RPCError<TypeConfig>> {
+    async fn unary(
+        &self,
+        kind: Kind,
+        parts: &[Bytes],
+        option: &RPCOption,
+    ) -> Result<SharedReader, RPCError<TypeConfig>> {
         let node = self.node()?;
         match self.net.transport.request(node, kind, parts, option.hard_ttl()).await {
-            Ok(body) => Ok(Reader(body)),
+            Ok(body) => Ok(SharedReader::new(body)),
             Err(e) => Err(unreachable(e).into()),
         }
     }
@@ -287,7 +293,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
             transfer::send(&mut socket, Arc::new(body)).await?;
             let mut answer = [0; 17];
             transfer::in_time(transfer::INSTALL_PATIENCE, socket.read_exact(&mut answer)).await?;
-            Reader(Bytes::copy_from_slice(&answer)).vote().map_err(io::Error::other)
+            codec::read_vote(&mut SharedReader::new(Bytes::copy_from_slice(&answer))).map_err(io::Error::other)
         };
         tokio::select! {
             sent = transfer => match sent {
@@ -464,7 +470,7 @@ where
         // An error, and no end: an end has openraft take up the order that began the stream, which may be older than the
         // last purge, and the entries that it wants then are gone.
         let result = match ready!(this.poll_answer(cx)) {
-            Some(Ok(body)) => codec::read_append_result(&mut Reader(body)).map_err(bad),
+            Some(Ok(body)) => codec::read_append_result(&mut SharedReader::new(body)).map_err(bad),
             Some(Err(lost)) => Err(unreachable(lost).into()),
             None => {
                 this.has_ended = true;

@@ -10,6 +10,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use futures::FutureExt;
 use futures::future::{BoxFuture, join_all};
+use headwater_core::codec::SharedReader;
 use headwater_core::ids::{GroupId, RaftNodeId};
 use headwater_storage::blocks::passes;
 use headwater_storage::disk::{Disk, RealDisk};
@@ -23,7 +24,7 @@ use tokio::task::unconstrained;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use super::codec::{self, AppendResult, Reader};
+use super::codec::{self, AppendResult};
 use super::group::{GroupError, GroupKind};
 use super::heartbeats;
 use super::machine::Replica;
@@ -248,7 +249,7 @@ impl Receiver {
 
     /// An APPEND_CLOSE frame: the sender has ended a stream.
     pub fn on_close(&self, from: NodeId, body: Bytes) {
-        let mut r = Reader(body);
+        let mut r = SharedReader::new(body);
         let (Ok(group), Ok(stream)) = (r.u64().map(GroupId::new), r.u64()) else {
             tracing::warn!(%from, "the end of a replication stream does not parse");
             return;
@@ -265,8 +266,8 @@ impl Receiver {
 
     /// An append of a replication stream. Must not block: it runs on the data thread between socket reads.
     fn append(&self, from: NodeId, body: Bytes, respond: Respond) -> Result<(), (Respond, NotServed)> {
-        let mut r = Reader(body);
-        let parsed = (|| Ok::<_, codec::BadMessage>((r.address()?, r.u64()?, r.u8()? != 0)))();
+        let mut r = SharedReader::new(body);
+        let parsed = (|| Ok::<_, codec::BadMessage>((codec::read_address(&mut r)?, r.u64()?, r.u8()? != 0)))();
         let parsed = parsed.and_then(|head| Ok((head, codec::read_append_request(&mut r)?)));
         let (((group, target), stream, is_first), request) = match parsed {
             Ok(parsed) => parsed,
@@ -308,7 +309,7 @@ impl Receiver {
         spawn(async move {
             let answer = match kind {
                 Kind::Heartbeats => this.answer_heartbeats(body).await,
-                _ => this.answer(kind, Reader(body)).await,
+                _ => this.answer(kind, SharedReader::new(body)).await,
             };
             respond.send(answer.map(|b| vec![b]).map_err(Rejection::failed));
         });
@@ -318,15 +319,15 @@ impl Receiver {
     async fn answer_heartbeats(&self, body: Bytes) -> Result<Bytes, NotServed> {
         let requests = heartbeats::read_requests(body)?;
         let answers = join_all(requests.into_iter().map(|request| async {
-            let answer = self.answer(Kind::AppendUnary, Reader(request));
+            let answer = self.answer(Kind::AppendUnary, SharedReader::new(request));
             let answer = tokio::time::timeout(HEARTBEAT_ANSWER_MAX, answer).await;
             answer.unwrap_or(Err(NotServed::Slow)).map_err(Rejection::failed)
         }));
         Ok(heartbeats::encode_answers(&answers.await))
     }
 
-    async fn answer(&self, kind: Kind, mut r: Reader) -> Result<Bytes, NotServed> {
-        let (group, target) = r.address()?;
+    async fn answer(&self, kind: Kind, mut r: SharedReader) -> Result<Bytes, NotServed> {
+        let (group, target) = codec::read_address(&mut r)?;
         let Some(Member { raft, told, .. }) = self.member(group, target) else {
             return Err(NotServed::NoMember { group, target });
         };
@@ -346,9 +347,9 @@ impl Receiver {
                 codec::put_vote_response(&mut out, &raft.pre_vote(request).await.map_err(GroupError::from)?);
             }
             Kind::TransferLeader => {
-                let from = r.vote()?;
-                let to = r.u64()?;
-                let last = r.log_id()?;
+                let from = codec::read_vote(&mut r)?;
+                let to = r.u64().map_err(codec::BadMessage::from)?;
+                let last = codec::read_log_id(&mut r)?;
                 let taken = raft.handle_transfer_leader(TransferLeaderRequest::new(from, to, last)).await;
                 taken.map_err(|e| GroupError::Stopped(e.into()))?.map_err(|e| GroupError::Rejected(e.into()))?;
             }

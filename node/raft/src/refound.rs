@@ -9,6 +9,7 @@ use std::io;
 use std::sync::mpsc::sync_channel;
 
 use bytes::Bytes;
+use headwater_core::codec::SharedReader;
 use headwater_core::ids::{GroupId, LogIndex, RaftNodeId, Term};
 use headwater_storage::wal::{AppendBatch, Done, Need, Wal, WalEntry};
 
@@ -53,7 +54,7 @@ pub fn go_on_alone(
 ) -> io::Result<LogPos> {
     let last = wal.group(group).and_then(|log| log.last);
     let voted = match seen {
-        Some(bytes) => codec::Reader(bytes).vote().map_err(io::Error::other)?.leader_id().term,
+        Some(bytes) => codec::read_vote(&mut SharedReader::new(bytes)).map_err(io::Error::other)?.leader_id().term,
         None => 0,
     };
     let term = voted.max(last.map_or(0, |last| last.term.get())) + 1;

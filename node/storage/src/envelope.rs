@@ -12,7 +12,8 @@
 
 use std::path::{Path, PathBuf};
 
-use bytes::{Buf, Bytes};
+use bytes::Bytes;
+use headwater_core::codec::{SharedReader, u32_at, u64_at};
 
 const CRC_AT: usize = 12;
 const BODY_AT: usize = 24;
@@ -106,16 +107,16 @@ pub(crate) fn unseal(path: &Path, magic: &[u8; 8], version: u32, bytes: Vec<u8>)
     if &bytes[..8] != magic {
         return damaged(0, format!("magic {magic:02x?}"), format!("{:02x?}", &bytes[..8]));
     }
-    let len = (&bytes[16..24]).get_u64_le();
+    let len = u64_at(&bytes, 16);
     if len != (bytes.len() - BODY_AT) as u64 {
         return damaged(16, format!("a body of {len} bytes"), format!("{} bytes", bytes.len() - BODY_AT));
     }
-    let stored = (&bytes[CRC_AT..16]).get_u32_le();
+    let stored = u32_at(&bytes, CRC_AT);
     let found = crc(&bytes);
     if stored != found {
         return damaged(12, format!("crc {stored:08x}"), format!("bytes with crc {found:08x}"));
     }
-    let found = (&bytes[8..12]).get_u32_le();
+    let found = u32_at(&bytes, 8);
     if found > version {
         return Err(FileError::Newer { path: path.to_owned(), what: "version", found, known: version });
     }
@@ -125,51 +126,44 @@ pub(crate) fn unseal(path: &Path, magic: &[u8; 8], version: u32, bytes: Vec<u8>)
     Ok(Bytes::from(bytes).slice(BODY_AT..))
 }
 
-/// Reads fields one after the other; running out is damage.
+/// A reader of a file's body whose errors name the file, the offset and the field.
 pub(crate) struct Fields<'a> {
     path: &'a Path,
-    rest: Bytes,
-    at: u64,
+    body: SharedReader,
 }
 
 impl<'a> Fields<'a> {
     pub(crate) fn new(path: &'a Path, body: Bytes) -> Self {
-        Self { path, rest: body, at: BODY_AT as u64 }
+        Self { path, body: SharedReader::new(body) }
     }
 
-    fn take(&mut self, len: u64, what: &str) -> Result<Bytes, FileError> {
-        if len > self.rest.len() as u64 {
-            let found = format!("{} bytes left", self.rest.len());
-            return Err(FileError::damaged(self.path, self.at, format!("{what} of {len} bytes"), found));
-        }
-        self.at += len;
-        Ok(self.rest.split_to(len as usize))
+    fn truncated(&self, what: &str, len: u64) -> FileError {
+        self.bad(&format!("{what} of {len} bytes"), format_args!("{} bytes left", self.body.remaining()))
     }
 
     pub(crate) fn u32(&mut self, what: &str) -> Result<u32, FileError> {
-        Ok(self.take(4, what)?.get_u32_le())
+        self.body.u32().map_err(|_| self.truncated(what, 4))
     }
 
     pub(crate) fn u64(&mut self, what: &str) -> Result<u64, FileError> {
-        Ok(self.take(8, what)?.get_u64_le())
+        self.body.u64().map_err(|_| self.truncated(what, 8))
     }
 
     pub(crate) fn bytes(&mut self, what: &str) -> Result<Bytes, FileError> {
         let len = self.u64(what)?;
-        self.take(len, what)
+        self.body.raw(usize::try_from(len).unwrap_or(usize::MAX)).map_err(|_| self.truncated(what, len))
     }
 
     /// What was read last cannot be.
     pub(crate) fn bad(&self, expected: &str, found: impl std::fmt::Display) -> FileError {
-        FileError::damaged(self.path, self.at, expected, found.to_string())
+        FileError::damaged(self.path, (BODY_AT + self.body.offset()) as u64, expected, found.to_string())
     }
 
     pub(crate) fn end(self) -> Result<(), FileError> {
-        if self.rest.is_empty() {
-            return Ok(());
+        match self.body.remaining() {
+            0 => Ok(()),
+            left => Err(self.bad("the end of the file", format_args!("{left} more bytes"))),
         }
-        let found = format!("{} more bytes", self.rest.len());
-        Err(FileError::damaged(self.path, self.at, "the end of the file", found))
     }
 }
 

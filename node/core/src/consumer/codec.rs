@@ -2,6 +2,9 @@
 
 use thiserror::Error;
 
+use crate::codec;
+pub(super) use crate::codec::{put_bytes, put_varint as put_u64};
+
 /// Bytes that are not what an encoder of this version writes.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Error)]
 #[error("malformed consumer {what} at byte {at}")]
@@ -12,62 +15,32 @@ pub struct Malformed {
     pub at: usize,
 }
 
-pub(super) fn put_u64(out: &mut Vec<u8>, mut value: u64) {
-    while value >= 0x80 {
-        out.push((value as u8) | 0x80);
-        value >>= 7;
-    }
-    out.push(value as u8);
-}
-
-pub(super) fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
-    put_u64(out, bytes.len() as u64);
-    out.extend_from_slice(bytes);
-}
-
-/// Reads what the `put_*` functions wrote; every read is bounds-checked.
-pub(super) struct Reader<'a> {
-    bytes: &'a [u8],
-    at: usize,
-}
+/// A [`codec::Reader`] whose errors name the field.
+pub(super) struct Reader<'a>(codec::Reader<'a>);
 
 impl<'a> Reader<'a> {
     pub(super) fn new(bytes: &'a [u8]) -> Self {
-        Self { bytes, at: 0 }
+        Self(codec::Reader::new(bytes))
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.at == self.bytes.len()
+        self.0.is_empty()
     }
 
     pub(super) fn remaining(&self) -> usize {
-        self.bytes.len() - self.at
+        self.0.remaining()
     }
 
     pub(super) fn fail(&self, what: &'static str) -> Malformed {
-        Malformed { what, at: self.at }
+        Malformed { what, at: self.0.offset() }
     }
 
     pub(super) fn u8(&mut self, what: &'static str) -> Result<u8, Malformed> {
-        let byte = *self.bytes.get(self.at).ok_or(Malformed { what, at: self.at })?;
-        self.at += 1;
-        Ok(byte)
+        self.0.u8().map_err(|_| self.fail(what))
     }
 
     pub(super) fn u64(&mut self, what: &'static str) -> Result<u64, Malformed> {
-        let mut value = 0u64;
-        for shift in (0..64).step_by(7) {
-            let byte = self.u8(what)?;
-            let part = u64::from(byte & 0x7f);
-            if shift == 63 && part > 1 {
-                return Err(self.fail(what));
-            }
-            value |= part << shift;
-            if byte & 0x80 == 0 {
-                return Ok(value);
-            }
-        }
-        Err(self.fail(what))
+        self.0.varint().map_err(|_| self.fail(what))
     }
 
     pub(super) fn u32(&mut self, what: &'static str) -> Result<u32, Malformed> {
@@ -87,8 +60,6 @@ impl<'a> Reader<'a> {
 
     pub(super) fn bytes(&mut self, what: &'static str) -> Result<&'a [u8], Malformed> {
         let len = self.count(what, 1)?;
-        let bytes = &self.bytes[self.at..self.at + len];
-        self.at += len;
-        Ok(bytes)
+        self.0.raw(len).map_err(|_| self.fail(what))
     }
 }

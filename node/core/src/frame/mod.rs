@@ -53,6 +53,7 @@ pub use parse::{Frame, FrameError, Records};
 pub use record::{OwnedRecord, Record, RecordFlags, StoredRecord};
 pub use scan::{FrameScan, scan};
 
+use crate::codec::{u32_at, u64_at};
 use crate::ids::{Ordinal, StreamId, StreamSeq, Term, Timestamp};
 
 /// Bytes of the frame header.
@@ -160,18 +161,6 @@ impl FrameCrc {
         let crc = crc32c::crc32c_append(self.crc, &self.pending[..self.used]);
         crc32c::crc32c_append(crc, table)
     }
-}
-
-fn u32_at(bytes: &[u8], at: usize) -> u32 {
-    let mut raw = [0; 4];
-    raw.copy_from_slice(&bytes[at..at + 4]);
-    u32::from_le_bytes(raw)
-}
-
-fn u64_at(bytes: &[u8], at: usize) -> u64 {
-    let mut raw = [0; 8];
-    raw.copy_from_slice(&bytes[at..at + 8]);
-    u64::from_le_bytes(raw)
 }
 
 #[cfg(test)]

@@ -21,6 +21,7 @@
 //! salt differs in the header and is part of the CRC. `synced` tells a torn tail from decay: below the
 //! highest `synced` that any valid record states, a bad record is corruption.
 
+pub(crate) use headwater_core::codec::{u32_at, u64_at};
 use headwater_core::ids::{GroupId, LogIndex, Term};
 
 /// Bytes before the payload.
@@ -180,18 +181,6 @@ pub(crate) fn parse(bytes: &[u8], salt: u64) -> Parsed<'_> {
     }
     let synced_bytes = u64::from(u32_at(bytes, 12)) * ALIGN as u64;
     Parsed::Record(Found { head, synced_bytes, payload, padded_len: padded(len) })
-}
-
-pub(crate) fn u32_at(bytes: &[u8], at: usize) -> u32 {
-    let mut raw = [0; 4];
-    raw.copy_from_slice(&bytes[at..at + 4]);
-    u32::from_le_bytes(raw)
-}
-
-pub(crate) fn u64_at(bytes: &[u8], at: usize) -> u64 {
-    let mut raw = [0; 8];
-    raw.copy_from_slice(&bytes[at..at + 8]);
-    u64::from_le_bytes(raw)
 }
 
 #[cfg(test)]
