@@ -68,7 +68,7 @@ pub trait Replica: Send + Sync + 'static {
     /// The state at `persisted` now.
     fn snapshot(&self) -> Option<SnapshotHead>;
     /// Pins the files of the state at `persisted` for a transfer.
-    fn pin(&self) -> io::Result<Option<(SnapshotHead, Box<dyn crate::transfer::Outgoing>)>>;
+    fn pin(&self) -> crate::transfer::Pinning<'_>;
     /// Replaces the state and its files by staged ones, which are completely on disk.
     fn install(&self, head: SnapshotHead, staged: crate::transfer::Staged) -> BoxFuture<'_, io::Result<()>>;
     /// A snapshot transfer brought this many bytes over the network.
@@ -192,6 +192,10 @@ impl RaftStateMachine<TypeConfig> for Machine {
     }
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<Snap>> {
-        Ok(self.replica.pin()?.map(|(head, body)| Snapshot { meta: meta(&head), snapshot: SnapshotBody::Pinned(body) }))
+        Ok(self
+            .replica
+            .pin()
+            .await?
+            .map(|(head, body)| Snapshot { meta: meta(&head), snapshot: SnapshotBody::Pinned(body) }))
     }
 }

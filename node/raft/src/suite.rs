@@ -76,8 +76,11 @@ impl Replica for InApply {
         load(&self.0)
     }
 
-    fn pin(&self) -> io::Result<Option<(SnapshotHead, Box<dyn Outgoing>)>> {
-        Ok(load(&self.0).map(|head| (head.clone(), Box::new(Pinned(checkpoint(&head).encode())) as Box<dyn Outgoing>)))
+    fn pin(&self) -> crate::transfer::Pinning<'_> {
+        Box::pin(async move {
+            Ok(load(&self.0)
+                .map(|head| (head.clone(), Box::new(Pinned(checkpoint(&head).encode())) as Box<dyn Outgoing>)))
+        })
     }
 
     fn install(&self, head: SnapshotHead, staged: Staged) -> BoxFuture<'_, io::Result<()>> {
@@ -260,8 +263,10 @@ impl Replica for Lagging {
         self.stored.clone()
     }
 
-    fn pin(&self) -> io::Result<Option<(SnapshotHead, Box<dyn Outgoing>)>> {
-        Ok(self.stored.clone().map(|head| (head, Box::new(Pinned(Vec::new())) as Box<dyn Outgoing>)))
+    fn pin(&self) -> crate::transfer::Pinning<'_> {
+        Box::pin(async move {
+            Ok(self.stored.clone().map(|head| (head, Box::new(Pinned(Vec::new())) as Box<dyn Outgoing>)))
+        })
     }
 
     fn install(&self, _head: SnapshotHead, _staged: Staged) -> BoxFuture<'_, io::Result<()>> {

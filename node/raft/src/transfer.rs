@@ -46,6 +46,9 @@ pub(super) async fn in_time<T>(limit: Duration, work: impl Future<Output = io::R
 
 pub use headwater_storage::arrivals::FileEntry;
 
+/// Resolves to the persisted state and its files, or to `None` if nothing is persisted.
+pub type Pinning<'a> = futures::future::BoxFuture<'a, io::Result<Option<(SnapshotHead, Box<dyn Outgoing>)>>>;
+
 /// Files pinned for sending; they stay readable until this is dropped.
 pub trait Outgoing: Send + Sync {
     fn files(&self) -> Vec<FileEntry>;

@@ -5,6 +5,7 @@
 
 mod advisories;
 mod background;
+mod cold_reads;
 mod commands;
 mod consumers;
 mod dead_letters;

@@ -4,6 +4,7 @@
 //! Replicated and R1 streams apply entries through the same handlers; [`Log`] holds what differs.
 
 mod apply;
+mod cold_reads;
 mod consumers;
 mod durability;
 mod effect;
@@ -32,6 +33,8 @@ use headwater_raft::{Members, SnapshotHead};
 use headwater_storage::blocks::StreamStore;
 use tokio::time::Instant;
 
+use self::cold_reads::ColdReads;
+pub(crate) use self::cold_reads::Publisher;
 pub(crate) use self::consumers::OpsBatch;
 use self::durability::WeakModes;
 pub(crate) use self::effect::{Advisory, Effect, Effects};
@@ -56,6 +59,7 @@ pub(crate) struct Machine {
     leader: Option<Leader>,
     gate: AckGate<Answers>,
     flush: FlushState,
+    cold_reads: ColdReads,
     weak_modes: WeakModes,
     health: Health,
     allows_direct: bool,
@@ -116,6 +120,7 @@ impl Machine {
             flush: FlushState::new(head, is_installed, unflushed, now),
             weak_modes: WeakModes::NONE,
             health,
+            cold_reads: ColdReads::default(),
             allows_direct: false,
             reads: FollowerReads::default(),
         }

@@ -2,16 +2,16 @@
 
 use std::ops::{Deref, DerefMut};
 
-use headwater_storage::disk::NoSyncs;
+use headwater_storage::disk::NonBlocking;
 use parking_lot::{Mutex, MutexGuard};
 
-/// A mutex that nobody may hold while a disk is synced: in a debug build that panics.
+/// A mutex that nobody may hold during a blocking disk call: in a debug build that panics.
 #[derive(Default)]
 pub struct NoSyncMutex<T>(Mutex<T>);
 
 pub struct NoSyncGuard<'a, T> {
     held: MutexGuard<'a, T>,
-    _no_syncs: NoSyncs,
+    _non_blocking: NonBlocking,
 }
 
 impl<T> NoSyncMutex<T> {
@@ -20,7 +20,7 @@ impl<T> NoSyncMutex<T> {
     }
 
     pub fn lock(&self) -> NoSyncGuard<'_, T> {
-        NoSyncGuard { held: self.0.lock(), _no_syncs: NoSyncs::begin() }
+        NoSyncGuard { held: self.0.lock(), _non_blocking: NonBlocking::begin() }
     }
 }
 

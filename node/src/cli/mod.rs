@@ -36,18 +36,25 @@ pub(crate) fn node(args: NodeArgs) -> ExitCode {
     };
     telemetry("info");
     headwater_replica::panics::end_on_panic();
-    run(headwater_server::boot::run(config))
+    // As a task, the node can also be stopped while a WAL write hangs.
+    run_with(|runtime| {
+        headwater_host::data_thread::block_on(runtime, runtime.spawn(headwater_server::boot::run(config)))??
+    })
 }
 
-/// Runs a command on one thread: the node's data thread, or a small client's only one.
+/// Runs a command on one thread.
 pub(crate) fn run(command: impl Future<Output = anyhow::Result<ExitCode>>) -> ExitCode {
+    run_with(|runtime| runtime.block_on(command))
+}
+
+fn run_with(command: impl FnOnce(&tokio::runtime::Runtime) -> anyhow::Result<ExitCode>) -> ExitCode {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         // A turn serves many ready sockets before it looks for new ones: larger batches under load.
         .event_interval(61)
         .build();
     let outcome = match runtime {
-        Ok(runtime) => runtime.block_on(command),
+        Ok(runtime) => command(&runtime),
         Err(e) => Err(e.into()),
     };
     outcome.unwrap_or_else(|error| {

@@ -530,7 +530,7 @@ impl StreamStore {
         let mark = self.mark.filter(|mark| own && sync && Some(mark.block) == newest);
         self.storing = true;
         self.flushed_at = self.reader.resources.now();
-        self.write_permit = self.write_permit.take().or_else(|| self.reader.resources.file_permit());
+        self.write_permit = self.write_permit.take().or_else(|| self.reader.resources.files.permit());
         self.checkpointing |= checkpoint.is_some();
         self.taken = self.pending.len();
         self.taken_end = self.blocks.back().map(|block| (block.number, block.len));

@@ -75,10 +75,10 @@ impl Resources {
         self.trim_caches();
     }
 
-    /// The right to keep one more file open, unless the node's share is used up.
+    /// The right to keep a file open for a snapshot transfer. Half of the permits are reserved for writers.
     #[must_use]
-    pub fn file_permit(&self) -> Option<FilePermit> {
-        self.files.permit()
+    pub fn pin_permit(&self) -> Option<FilePermit> {
+        self.files.permit().filter(|_| !self.files.are_permits_scarce())
     }
 
     /// Numbers for metrics.

@@ -37,6 +37,7 @@ impl Driver {
                 Effect::WriteMark => self.write_mark(machine),
                 Effect::SetLogMode(mode) => self.set_log_mode(mode),
                 Effect::RecordWeakMode(mode) => self.record_weak_mode(mode, machine.flush().use_files()),
+                Effect::ResumeAfter(read) => self.env.spawn(Arc::clone(self).resume_after(read)),
                 Effect::SaveLosses => self.save_losses_later(machine.flush().use_files()),
                 Effect::Repair => self.env.spawn(Arc::clone(self).stop_when_spare()),
             }

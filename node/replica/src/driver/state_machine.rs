@@ -55,19 +55,26 @@ impl headwater_raft::Replica for StateMachine {
         self.0.read(|machine| machine.flush().head().cloned())
     }
 
-    fn pin(&self) -> io::Result<Option<(SnapshotHead, Box<dyn Outgoing>)>> {
-        if self.snapshot().is_none() {
-            return Ok(None);
-        }
-        let driver = Arc::downgrade(&self.0);
-        let on_corruption = Box::new(move |error: &FileError| {
-            if let Some(driver) = driver.upgrade() {
-                driver.turn(|machine, _| machine.report_corruption(error, driver.now()));
+    fn pin(&self) -> headwater_raft::transfer::Pinning<'_> {
+        Box::pin(async move {
+            if self.snapshot().is_none() {
+                return Ok(None);
             }
-        });
-        // The checkpoint on disk may be newer than the machine knows, so its own head is used.
-        let (head, pinned) = PinnedFiles::pin(&self.0.env.disk, &self.0.dir, on_corruption)?;
-        Ok(Some((head, Box::new(pinned))))
+            let driver = Arc::downgrade(&self.0);
+            let on_corruption = Box::new(move |error: &FileError| {
+                if let Some(driver) = driver.upgrade() {
+                    driver.turn(|machine, _| machine.report_corruption(error, driver.now()));
+                }
+            });
+            // The checkpoint on disk may be newer than the machine knows, so its own head is used.
+            let (dir, in_use) = (self.0.dir.clone(), self.0.use_files());
+            let pinning = self.0.env.blocking(move |env| {
+                let _in_use = in_use;
+                PinnedFiles::pin(&env.disk, &env.wal.resources(), &dir, on_corruption)
+            });
+            let (head, pinned) = pinning.await?;
+            Ok(Some((head, Box::new(pinned) as Box<dyn Outgoing>)))
+        })
     }
 
     fn install(&self, head: SnapshotHead, staged: Staged) -> BoxFuture<'_, io::Result<()>> {

@@ -52,7 +52,7 @@ pub(crate) fn recover(
     }
     let has_previous = folders::settle(disk, dir).map_err(unsettled)?;
     let load = || load(&env.disk, options(env, spec, unsynced_lost), spec, dir, created);
-    let loaded = match load() {
+    let mut loaded = match load() {
         Err(error) if has_previous => {
             tracing::error!(stream = spec.name, %error, "an interrupted snapshot cannot be opened; using the state before it");
             folders::put_back(disk, dir).map_err(unsettled)?;
@@ -61,6 +61,7 @@ pub(crate) fn recover(
         loaded => loaded?,
     };
     folders::drop_replaced(disk, dir).map_err(unsettled)?;
+    loaded.store.attach(&env.wal.resources());
     Ok(loaded)
 }
 
@@ -74,7 +75,9 @@ pub(crate) fn install(env: &Env, spec: &ReplicaSpec, staged: &Path) -> io::Resul
         Ok(_) => folders::drop_replaced(disk, dir)?,
         Err(_) => folders::put_back(disk, dir)?,
     }
-    loaded.map_err(io::Error::other)
+    let mut loaded = loaded.map_err(io::Error::other)?;
+    loaded.store.attach(&env.wal.resources());
+    Ok(loaded)
 }
 
 /// The state before the first entry. The configuration arrives through the log.

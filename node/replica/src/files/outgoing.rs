@@ -9,6 +9,7 @@ use headwater_storage::FileError;
 use headwater_storage::blocks::{block_identity, check_block};
 use headwater_storage::checkpoint::{BlockExtent, CHECKPOINT_FILE, Checkpoint};
 use headwater_storage::disk::{Disk, DiskFile, read_exact_at, read_file};
+use headwater_storage::resources::{FilePermit, Resources};
 
 use headwater_raft::SnapshotHead;
 use headwater_raft::transfer::{FileEntry, Outgoing};
@@ -18,7 +19,8 @@ const PIN_TRIES_MAX: usize = 10;
 
 enum Source {
     Memory(Vec<u8>),
-    Block(Arc<dyn DiskFile>, BlockExtent),
+    /// Without a descriptor to spare, the file is opened for each read. If it is deleted first, the transfer starts again.
+    Block(Option<(Arc<dyn DiskFile>, FilePermit)>, BlockExtent),
 }
 
 /// Told of what is found damaged.
@@ -26,6 +28,7 @@ pub(crate) type OnDamage = Box<dyn Fn(&FileError) + Send + Sync>;
 
 /// A checkpoint and the block files it covers, at the lengths it covers.
 pub(crate) struct PinnedFiles {
+    disk: Arc<dyn Disk>,
     dir: PathBuf,
     stream: StreamId,
     files: Vec<(FileEntry, Source)>,
@@ -34,22 +37,34 @@ pub(crate) struct PinnedFiles {
 
 impl PinnedFiles {
     /// Pins the files, and tells the state they are at.
-    pub(crate) fn pin(disk: &Arc<dyn Disk>, dir: &Path, on_damage: OnDamage) -> io::Result<(SnapshotHead, Self)> {
+    pub(crate) fn pin(
+        disk: &Arc<dyn Disk>,
+        resources: &Resources,
+        dir: &Path,
+        on_damage: OnDamage,
+    ) -> io::Result<(SnapshotHead, Self)> {
         // A block may be removed after the checkpoint that lists it was read; the next checkpoint does not list it.
         let mut tries = 1;
         let (head, stream, files) = loop {
-            match try_pin(disk, dir) {
+            match try_pin(disk, resources, dir) {
                 Err(e) if e.kind() == io::ErrorKind::NotFound && tries < PIN_TRIES_MAX => tries += 1,
                 done => break done?,
             }
         };
-        Ok((head, Self { dir: dir.to_owned(), stream, files, on_damage }))
+        Ok((head, Self { disk: Arc::clone(disk), dir: dir.to_owned(), stream, files, on_damage }))
+    }
+
+    fn open(&self, file: usize) -> io::Result<Arc<dyn DiskFile>> {
+        match &self.files[file] {
+            (_, Source::Block(Some((open, _)), _)) => Ok(Arc::clone(open)),
+            (entry, _) => self.disk.open_read(&self.dir.join(&entry.name)),
+        }
     }
 }
 
 type Pinned = (SnapshotHead, StreamId, Vec<(FileEntry, Source)>);
 
-fn try_pin(disk: &Arc<dyn Disk>, dir: &Path) -> io::Result<Pinned> {
+fn try_pin(disk: &Arc<dyn Disk>, resources: &Resources, dir: &Path) -> io::Result<Pinned> {
     let path = dir.join(CHECKPOINT_FILE);
     let bytes = read_file(&**disk, &path)?;
     let checkpoint = Checkpoint::decode(&path, bytes.clone()).map_err(io::Error::other)?;
@@ -57,6 +72,7 @@ fn try_pin(disk: &Arc<dyn Disk>, dir: &Path) -> io::Result<Pinned> {
     for block in &checkpoint.blocks {
         let name = block.block.file_name();
         let file = disk.open_read(&dir.join(&name))?;
+        let file = resources.pin_permit().map(|permit| (file, permit));
         let identity = block_identity(&**disk, &dir.join(&name));
         files.push((FileEntry { name, bytes: block.valid_bytes, identity }, Source::Block(file, *block)));
     }
@@ -73,7 +89,7 @@ impl Outgoing for PinnedFiles {
 
     fn read(&self, file: usize, offset: u64, buf: &mut [u8]) -> io::Result<()> {
         match self.files.get(file).map(|(_, source)| source) {
-            Some(Source::Block(file, _)) => read_exact_at(&**file, offset, buf),
+            Some(Source::Block(..)) => read_exact_at(&*self.open(file)?, offset, buf),
             Some(Source::Memory(bytes)) => {
                 let start = usize::try_from(offset).map_err(io::Error::other)?;
                 let part = bytes.get(start..start + buf.len()).ok_or(io::ErrorKind::UnexpectedEof)?;
@@ -84,8 +100,8 @@ impl Outgoing for PinnedFiles {
         }
     }
     fn check(&self, file: usize) -> io::Result<()> {
-        let Some((entry, Source::Block(file, extent))) = self.files.get(file) else { return Ok(()) };
-        check_block(&**file, &self.dir.join(&entry.name), self.stream, *extent).map_err(|error| {
+        let Some((entry, Source::Block(_, extent))) = self.files.get(file) else { return Ok(()) };
+        check_block(&*self.open(file)?, &self.dir.join(&entry.name), self.stream, *extent).map_err(|error| {
             (self.on_damage)(&error);
             io::Error::other(error)
         })

@@ -1,34 +1,36 @@
 //! Publishes and commands.
 
 use headwater_core::durability::DurabilityCommand;
-use headwater_core::format_level::FormatLevel;
 use headwater_core::ids::{Generation, RaftNodeId};
 use headwater_core::stream::{Applied, Command, Publish};
 
 use crate::acks::Recipient;
-use crate::machine::{Effects, Machine, PublishFacts};
+use crate::machine::{Machine, Publisher};
 use crate::{AckTo, CommandError, Replica};
 
 impl Replica {
     /// Admits or rejects one message, and answers `to` when the outcome is durable. False if this replica does not lead.
     pub fn publish(&self, subject: &[u8], headers: &[u8], payload: &[u8], to: Option<AckTo>) -> bool {
         let message = Publish { subject, headers, payload, now: self.0.now() };
-        self.admit(|machine, facts, fx| machine.publish(message, to.map(Recipient::Publisher), facts, fx))
+        self.0.admit(|machine, facts, fx| {
+            if machine.must_defer(&message) {
+                machine.defer(message, Publisher::Plain(to), fx);
+                return true;
+            }
+            machine.publish(message, to.map(Recipient::Publisher), facts, fx)
+        })
     }
 
     /// As [`publish`](Self::publish), for a message of a fast-ingest batch.
     pub fn publish_fast(&self, subject: &[u8], headers: &[u8], payload: &[u8], reply: &[u8]) -> bool {
         let message = Publish { subject, headers, payload, now: self.0.now() };
-        self.admit(|machine, facts, fx| machine.publish_fast(message, reply, facts, fx))
-    }
-
-    fn admit(&self, handler: impl FnOnce(&mut Machine, PublishFacts<'_>, &mut Effects) -> bool) -> bool {
-        let facts = PublishFacts {
-            is_low_on_space: self.0.is_low_on_space(),
-            may_compress: self.0.env.catalog.format_level() >= FormatLevel::COMPRESSED_PAYLOADS,
-            has_lease: &|| self.has_leader_lease(),
-        };
-        self.0.turn(|machine, fx| handler(machine, facts, fx))
+        self.0.admit(|machine, facts, fx| {
+            if machine.must_defer(&message) {
+                machine.defer(message, Publisher::Fast(reply.into()), fx);
+                return true;
+            }
+            machine.publish_fast(message, reply, facts, fx)
+        })
     }
 
     /// Whether publishers must wait.

@@ -94,6 +94,7 @@ impl Machine {
         let turn = leader.pumps.set.poll(state.consumers(), &log.view(state, store), listeners, turn_max, now);
         // A read error that a pump ran into must not be blamed on the next delivery.
         self.take_read_error(now);
+        self.await_missed_read(fx);
         if !turn.actions.is_empty() {
             fx.push(Effect::Consumers(turn.actions));
         }

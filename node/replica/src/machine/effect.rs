@@ -7,6 +7,7 @@ use headwater_core::consumer::{ConsumerId, Notice, PumpAction};
 use headwater_core::durability::{Durability, SyncMode};
 use headwater_core::fast_batch::Told;
 use headwater_core::ids::Timestamp;
+use headwater_storage::blocks::PendingRead;
 
 use super::flush::Job;
 use super::leader::{CommandResult, CommandWaiter};
@@ -43,6 +44,8 @@ pub(crate) enum Effect {
     SetLogMode(Durability),
     /// Record on disk that this mode is about to be used.
     RecordWeakMode(SyncMode),
+    /// Resume the work that found a message not ready: after this read, or else in the next turn.
+    ResumeAfter(Option<PendingRead>),
     SaveLosses,
     /// Replace this member once the group can spare it.
     Repair,

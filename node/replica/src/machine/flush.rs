@@ -168,7 +168,11 @@ impl Machine {
     pub(super) fn charge_unflushed(&mut self, fx: &mut Effects) {
         let in_flight = self.leader.as_ref().map_or(0, |leader| leader.admission.in_flight_bytes());
         // A stopped replica never flushes, and must not keep the others under backpressure.
-        let bytes = if self.lifecycle.has_ended() { 0 } else { in_flight + self.store.dirty_bytes() as usize };
+        let bytes = if self.lifecycle.has_ended() {
+            0
+        } else {
+            in_flight + self.cold_reads.deferred_bytes + self.store.dirty_bytes() as usize
+        };
         self.flush.unflushed.set(bytes);
         let is_over = bytes > UNFLUSHED_EXEMPT_BYTES && self.flush.unflushed.budget().is_full(Pool::Unflushed);
         if std::mem::replace(&mut self.flush.is_over_budget, is_over) && !is_over {
@@ -203,6 +207,11 @@ impl Machine {
         self.poll_flush(facts, fx);
         // No WAL holds what an R1 stream acknowledged with `noWait`, so it goes to the kernel however little it is.
         if matches!(self.log, Log::Local(_)) && self.can_start_job() && self.flush.backlog.unwritten_bytes > 0 {
+            self.start_job(FlushWant::Write, facts.now, fx);
+        }
+        if self.store.wants_idle_sync() && self.can_start_job() {
+            self.start_job(FlushWant::Sync, facts.now, fx);
+        } else if self.store.wants_idle_write() && self.can_start_job() {
             self.start_job(FlushWant::Write, facts.now, fx);
         }
     }

@@ -36,6 +36,7 @@ impl Machine {
     /// Abandons the frames in flight and ends waiting pulls.
     pub(crate) fn stop_leading(&mut self, why: EndReason, fx: &mut Effects) {
         let Some(leader) = self.leader.take() else { return };
+        self.reject_all_deferred(fx);
         let outcome = self.abandoned_outcome();
         for (_, waiters) in leader.in_flight {
             waiters.abandon(&outcome, fx);

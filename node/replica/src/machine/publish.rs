@@ -166,7 +166,8 @@ impl Machine {
     /// Whether publishers must wait.
     pub(crate) fn is_full(&self) -> bool {
         self.leader.as_ref().is_some_and(|Leader { admission, .. }| {
-            self.flush.is_over_budget()
+            self.cold_reads.is_full()
+                || self.flush.is_over_budget()
                 || overload::needs_backpressure(!admission.has_room(), admission.is_halted(), self.store.dirty_bytes())
         })
     }

@@ -53,6 +53,7 @@ impl Machine {
         }
         leader.in_flight.shrink_to(16);
         leader.pumps.set.sweep(listeners, now);
+        self.await_missed_read(fx);
         self.wake_consumers_with_work(fx);
     }
 
@@ -75,6 +76,7 @@ impl Machine {
         if self.health.has_unsaved_losses && !self.lifecycle.has_ended() {
             fx.push(Effect::SaveLosses);
         }
+        self.store.release_idle();
         self.gate.shrink();
         fx.shrink();
     }

@@ -74,6 +74,7 @@ pub(super) async fn get(
     store_metrics.space(&mut registry);
     clients(&broker, &api_stats, &mut registry);
     store_metrics.wal(&mut registry);
+    store_metrics.resources(&mut registry);
     let groups = reporter.report().await.groups;
     let details = reporter.details().await;
     let lag = lag::collect(&nodes, &shard).await;

@@ -6,14 +6,13 @@ use std::time::Duration;
 
 use axum::extract::ConnectInfo;
 use axum::{Extension, Router};
+use headwater_host::descriptors::DescriptorBudget;
 use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 
-/// Connections at a time. More wait until one ends: each takes a file descriptor that the stores may need.
-const CONNECTIONS_MAX: usize = 256;
 /// A connection that has not sent a whole request head for this long is closed.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(30);
 /// After a failed accept (too many open files, say).
@@ -25,7 +24,7 @@ pub(crate) async fn serve(listener: std::net::TcpListener, router: Router) {
         Ok(listener) => listener,
         Err(error) => return tracing::error!(%error, "the admin API cannot listen"),
     };
-    let room = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    let room = Arc::new(Semaphore::new(DescriptorBudget::of_process().admin));
     loop {
         let Ok(permit) = Arc::clone(&room).acquire_owned().await else { return };
         let (stream, from) = match listener.accept().await {

@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use anyhow::Context as _;
 use headwater_broker::Broker;
+use headwater_host::descriptors::DescriptorBudget;
 use headwater_transport::NodeId;
 
-use super::process::{connections_max, raise_file_limit};
 use crate::admin::health::Probes;
 use crate::config::NodeConfig;
 use crate::meta::nodes::CLUSTER_NAME;
@@ -44,7 +44,7 @@ pub(super) fn start_broker(config: &NodeConfig, node_id: NodeId) -> Broker {
     info.jetstream = true;
     info.budget = Arc::clone(&config.budget);
     info.limits.payload_bytes_max = config.max_payload;
-    info.limits.connections_max = connections_max(raise_file_limit()).min(info.limits.connections_max);
+    info.limits.connections_max = DescriptorBudget::of_process().clients.min(info.limits.connections_max);
     info.credentials.clone_from(&config.credentials);
     info.tls.clone_from(&config.tls);
     let broker = Broker::new(info);

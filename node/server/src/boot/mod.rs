@@ -12,6 +12,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
+use headwater_host::descriptors::DescriptorBudget;
+use headwater_storage::disk::NonBlocking;
+use headwater_storage::resources::{ReadPool, Resources};
 
 use self::listeners::Listeners;
 use crate::config::NodeConfig;
@@ -36,12 +39,14 @@ pub async fn run(config: NodeConfig) -> anyhow::Result<ExitCode> {
     };
     let (node_id, boot) = (store.identity().node_id(), store.identity().boot_epoch());
     tracing::info!(node = config.name, %node_id, boot, store = %config.store_dir.display(), "starting");
+    let pool = ReadPool::start().context("no threads for the read pool")?;
+    store.wal().attach(&Resources::new(Arc::clone(&config.budget), DescriptorBudget::of_process().block_files, pool));
     follow_files(&config);
     let meta_replica = MetaReplica::open(&store).context("the catalogue cannot be opened")?;
     meta_replica.begin_recovery(store.last_run(), process_start());
 
     // From here on this thread serves, and must not wait for the disk.
-    let _no_syncs = headwater_storage::disk::NoSyncs::begin();
+    NonBlocking::for_this_thread();
     let node =
         wiring::assemble(Arc::clone(&config), shutdown.clone(), listeners, Arc::new(store), origin, meta_replica);
     let http = tokio::spawn(node.http);

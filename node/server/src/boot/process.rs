@@ -1,4 +1,4 @@
-//! Signals and limits of the process.
+//! The start and the signals of the process.
 
 use std::sync::OnceLock;
 
@@ -25,22 +25,6 @@ pub fn stop_signal() -> anyhow::Result<CancellationToken> {
     Ok(token)
 }
 
-/// Raises the soft limit of open files to the hard one and returns it.
-pub(super) fn raise_file_limit() -> usize {
-    use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-    let limit = getrlimit(Resource::Nofile);
-    if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, maximum: limit.maximum }) {
-        tracing::warn!(%error, "the limit of open files stays as it is");
-    }
-    let now = getrlimit(Resource::Nofile).current;
-    now.map_or(usize::MAX, |files| usize::try_from(files).unwrap_or(usize::MAX))
-}
-
-/// Clients at a time, so that the stores, the log and the peers never lack a file descriptor.
-pub(super) fn connections_max(files: usize) -> usize {
-    files - (files / 4).max(256.min(files / 2))
-}
-
 /// `dev` and `demo` start nodes that must not outlive them.
 pub(super) fn die_with_parent() {
     let Some(parent) = std::env::var("HEADWATER_PARENT").ok().and_then(|p| p.parse::<i32>().ok()) else { return };
@@ -59,14 +43,4 @@ pub(super) fn die_with_parent() {
 pub fn process_start() -> Start {
     static START: OnceLock<Start> = OnceLock::new();
     *START.get_or_init(|| Start::new(headwater_host::clock::now()))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn clients_leave_file_descriptors_to_the_stores() {
-        assert_eq!([150, 1024, 65_536, 1 << 20].map(connections_max), [75, 768, 49_152, 786_432]);
-    }
 }

@@ -73,6 +73,8 @@ impl Ticker {
             }
             self.shard.pauses().expire(Instant::now());
             if is_full_second {
+                self.store.wal().resources().tick();
+                self.store.wal().release_idle();
                 self.shard.forwards().tick();
                 self.release_wal().await;
                 tokio::spawn(Arc::clone(&self.member_keeper).run_pass());

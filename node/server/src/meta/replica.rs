@@ -371,10 +371,12 @@ impl Replica for Machine {
         self.0.inner.lock().persisted.clone()
     }
 
-    fn pin(&self) -> io::Result<Option<(SnapshotHead, Box<dyn Outgoing>)>> {
-        let inner = self.0.inner.lock();
-        let file: Box<dyn Outgoing> = Box::new(OneFile(inner.file.clone()));
-        Ok(inner.persisted.clone().map(|head| (head, file)))
+    fn pin(&self) -> headwater_raft::transfer::Pinning<'_> {
+        Box::pin(async move {
+            let inner = self.0.inner.lock();
+            let file: Box<dyn Outgoing> = Box::new(OneFile(inner.file.clone()));
+            Ok(inner.persisted.clone().map(|head| (head, file)))
+        })
     }
 
     fn install(&self, head: SnapshotHead, staged: Staged) -> BoxFuture<'_, io::Result<()>> {

@@ -55,7 +55,7 @@ impl OpenFiles {
         self.reading.lock().entries.len() + self.permits.load(Relaxed)
     }
 
-    pub(super) fn permit(&self) -> Option<FilePermit> {
+    pub(crate) fn permit(&self) -> Option<FilePermit> {
         let permit = FilePermit(Arc::clone(&self.permits));
         (self.permits.fetch_add(1, Relaxed) < self.half).then_some(permit)
     }

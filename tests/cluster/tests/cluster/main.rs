@@ -39,6 +39,7 @@ mod scale;
 mod self_repair;
 mod sequences;
 mod soak;
+mod storage_resources;
 mod stream_events;
 mod stream_features;
 mod transfers;

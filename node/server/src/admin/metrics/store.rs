@@ -55,6 +55,24 @@ impl StoreMetrics {
         counter(registry, "scrub_damaged_blocks", "Corrupt blocks found by the scrubber", scrub.damaged_blocks);
     }
 
+    pub(super) fn resources(&self, registry: &mut Registry) {
+        let stats = self.store.wal().resources().stats();
+        gauge(registry, "open_block_files", "Block files that are kept open", stats.open_files);
+        gauge(
+            registry,
+            "open_block_files_limit",
+            "Share of the file descriptors for block files",
+            stats.open_files_max,
+        );
+        counter(registry, "disk_pool_reads", "Cold reads of blocks and the WAL on the read pool", stats.pool_reads);
+        counter(
+            registry,
+            "disk_fallback_reads",
+            "Reads on the data thread of messages evicted after their prefetch",
+            stats.fallback_reads,
+        );
+    }
+
     pub(super) fn wal(&self, registry: &mut Registry) {
         let stats = self.store.wal().stats();
         gauge(registry, "wal_segments", "WAL segment files that hold records", stats.segment_count);

@@ -9,18 +9,22 @@ use headwater_replica::ports::Host;
 use headwater_storage::blocks::FlushJob;
 use headwater_storage::flusher::FlushCallback;
 use headwater_transport::NodeId;
+use tokio::sync::Semaphore;
 
 use crate::store::Store;
 use crate::store::space::Space;
 
 /// The exit code after an IO error that the node cannot continue from.
 const EX_IOERR: i32 = 74;
+/// Blocking jobs at a time. Each takes a thread and a descriptor or two.
+const BLOCKING_MAX: usize = 16;
 
 /// Spawns on the runtime that created it.
 pub(crate) struct HostPort {
     store: Arc<Store>,
     space: Arc<Space>,
     runtime: tokio::runtime::Handle,
+    blocking: Arc<Semaphore>,
 }
 
 impl HostPort {
@@ -29,6 +33,7 @@ impl HostPort {
             store: Arc::clone(store),
             space: Arc::clone(space),
             runtime: tokio::runtime::Handle::current(),
+            blocking: Arc::new(Semaphore::new(BLOCKING_MAX)),
         })
     }
 }
@@ -47,7 +52,11 @@ impl Host for HostPort {
     }
 
     fn spawn_blocking(&self, work: Box<dyn FnOnce() + Send>) {
-        self.runtime.spawn_blocking(work);
+        let permits = Arc::clone(&self.blocking);
+        self.runtime.spawn(async move {
+            let _permit = permits.acquire().await;
+            crate::runtime::blocking(work).await;
+        });
     }
 
     fn flush(&self, job: FlushJob, done: FlushCallback) {

@@ -1,0 +1,36 @@
+//! Turns that admit publishes, when they arrive or after the read pool has loaded what they need.
+
+use std::sync::Arc;
+
+use headwater_core::format_level::FormatLevel;
+use headwater_storage::blocks::PendingRead;
+
+use super::Driver;
+use crate::machine::{Effects, Machine, PublishFacts};
+
+impl Driver {
+    pub(crate) fn admit<T>(
+        self: &Arc<Self>,
+        handler: impl FnOnce(&mut Machine, PublishFacts<'_>, &mut Effects) -> T,
+    ) -> T {
+        let facts = PublishFacts {
+            is_low_on_space: self.is_low_on_space(),
+            may_compress: self.env.catalog.format_level() >= FormatLevel::COMPRESSED_PAYLOADS,
+            has_lease: &|| self.has_leader_lease(),
+        };
+        self.turn(|machine, fx| handler(machine, facts, fx))
+    }
+
+    pub(super) async fn resume_after(self: Arc<Self>, read: Option<PendingRead>) {
+        match read {
+            Some(read) => read.await,
+            None => tokio::task::yield_now().await,
+        }
+        let now = self.now();
+        self.admit(|machine, facts, fx| {
+            machine.resume_after_read(facts, now, fx);
+            // Otherwise expiry would advance by one read per tick.
+            machine.tick_leader(&*self, facts.is_low_on_space, now, fx);
+        });
+    }
+}
