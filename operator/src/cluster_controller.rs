@@ -156,6 +156,7 @@ async fn look(context: &Context, watched: &StreamCluster, platform: Platform) ->
     // External nodes have failure domains only if they were started with them.
     let spread = Box::pin(crate::topology::reconcile(context, cluster, &sight, false)).await.condition;
     computed.conditions.extend(Some(spread).filter(|spread| spread.status != ConditionStatus::Unknown));
+    computed.conditions.extend(sight.cluster_warnings(cluster));
     let outcome = outcome(&computed);
     publish(context, cluster, computed).await?;
     Ok(Next::new(outcome, if outcome == Outcome::Settled { AT_REST } else { IN_MOTION }))

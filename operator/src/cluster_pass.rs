@@ -387,6 +387,7 @@ impl Pass<'_> {
         let is_rolling = decision.operation.is_some();
         let spread = Box::pin(crate::topology::reconcile(self.context, self.cluster, sight, is_rolling)).await;
         computed.conditions.push(spread.condition);
+        computed.conditions.extend(sight.cluster_warnings(self.cluster));
         let outcome = crate::cluster_controller::outcome(&computed);
         // Whatever is done next must be written down before.
         let scales = |operation: Option<&ClusterOperation>| {

@@ -20,8 +20,8 @@ use tokio::time::Instant;
 use tracing::debug;
 
 use headwater_admin_client::{AdminClient, AdminToken, ClientError, FailureClass};
-use headwater_crds::{SecretKeyRef, StreamCluster, StreamStatus};
-use headwater_plan::wire::{DetailedReport, FenceRequest, NodeDetails, NodesReport};
+use headwater_crds::{Condition, SecretKeyRef, StreamCluster, StreamStatus};
+use headwater_plan::wire::{DetailedReport, FenceRequest, NodeDetails, NodeResources, NodesReport};
 use headwater_plan::{Desired, NodeAnswer, Now, Observed, Plan, Request, StreamView, scale, status};
 
 use crate::metrics::{Metrics, NodeCall};
@@ -65,13 +65,34 @@ pub(crate) struct Sight {
     /// One per URL of the spec, in its order; or one per pod, by ordinal, those that are missing included.
     pub(crate) answers: Vec<NodeAnswer>,
     /// In the order of `answers`.
-    details: Vec<NodeDetails>,
+    details: Vec<Details>,
     /// The pods, as they were when their nodes were asked; none of an external cluster.
     pub(crate) pods: Vec<Pod>,
     pub(crate) token: Result<(), TokenProblem>,
 }
 
+/// What a node reports for status only.
+#[derive(Debug, Default)]
+struct Details {
+    replicas: NodeDetails,
+    resources: Option<NodeResources>,
+}
+
 impl Sight {
+    fn resources(&self) -> impl Iterator<Item = (&str, NodeResources)> {
+        self.answers
+            .iter()
+            .zip(&self.details)
+            .filter_map(|(answer, details)| Some((node_name(answer), details.resources?)))
+    }
+
+    /// The conditions that warn of the nodes' resources.
+    pub(crate) fn cluster_warnings(&self, cluster: &StreamCluster) -> Vec<Condition> {
+        let previous = cluster.status.as_ref().map_or(&[][..], |status| &status.conditions);
+        let nodes: Vec<_> = self.resources().collect();
+        status::resource_warnings(&nodes, None, cluster.metadata.generation.unwrap_or(0), previous, now())
+    }
+
     /// The status of a stream, with its replicas' last recoveries and its counts.
     pub(crate) fn stream_status(
         &self,
@@ -84,8 +105,23 @@ impl Sight {
         status::add_details(&mut computed, |node| {
             let (answer, details) = self.answers.iter().zip(&self.details).find(|(a, _)| node_name(a) == node)?;
             let group = answer.report.as_ref().ok()?.stream(&desired.account, &desired.name)?;
-            details.get(&group.group).copied()
+            details.replicas.get(&group.group).copied()
         });
+        if let StreamView::Present(stream) = &observed.stream {
+            let nodes: Vec<_> = self
+                .resources()
+                .filter(|(node, _)| computed.replicas.iter().any(|replica| replica.node == *node))
+                .collect();
+            let previous = previous.map_or(&[][..], |status| &status.conditions);
+            let max_bytes = stream.config["max_bytes"].as_u64();
+            computed.conditions.extend(status::resource_warnings(
+                &nodes,
+                max_bytes,
+                desired.generation,
+                previous,
+                now(),
+            ));
+        }
         computed
     }
 }
@@ -234,7 +270,7 @@ impl Observatory {
         nodes: &AdminClient,
         target: Target,
         names: &BTreeMap<String, String>,
-    ) -> (NodeAnswer, NodeDetails, Option<FailureClass>) {
+    ) -> (NodeAnswer, Details, Option<FailureClass>) {
         let Target { url, pod } = target;
         let url = match url {
             Ok(url) => url,
@@ -242,14 +278,14 @@ impl Observatory {
                 let name = pod.clone().unwrap_or_default();
                 return (
                     NodeAnswer { name, url: String::new(), pod, at: now(), report: Err(why) },
-                    NodeDetails::new(),
+                    Details::default(),
                     None,
                 );
             }
         };
         let (report, details) = match nodes.detailed_recovery(&url).await {
-            Ok(DetailedReport { report, details }) => (Ok(report), details),
-            Err(error) => (Err(error), NodeDetails::new()),
+            Ok(DetailedReport { report, details, resources }) => (Ok(report), Details { replicas: details, resources }),
+            Err(error) => (Err(error), Details::default()),
         };
         self.metrics.node_called(NodeCall::Observe, report.is_ok());
         let class = report.as_ref().err().map(ClientError::class);

@@ -149,7 +149,7 @@ async fn look_in_detail(client: &AdminClient, members: &[Member]) -> Vec<Seen<De
 /// One line for each replica that has completed a recovery.
 fn render_records(seen: &[Seen<DetailedReport>]) -> String {
     let mut text = String::new();
-    for DetailedReport { report, details } in seen.iter().filter_map(|node| node.report.as_ref().ok()) {
+    for DetailedReport { report, details, .. } in seen.iter().filter_map(|node| node.report.as_ref().ok()) {
         for group in &report.groups {
             if let Some(record) = details.get(&group.group).and_then(|details| details.last_recovery) {
                 text += &format!("{}: {}: {}\n", report.node, stream_name(group), LastRecovery::from(record));

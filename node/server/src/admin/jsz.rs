@@ -7,6 +7,7 @@ use axum::Json;
 use axum::extract::{Query, State};
 use axum::response::{IntoResponse, Response};
 use headwater_core::ids::GLOBAL_ACCOUNT;
+use headwater_core::memory::Pressure;
 use headwater_core::stream::StorageKind;
 use headwater_protocol::api::consumer::ConsumerInfo;
 use headwater_protocol::info::API_LEVEL;
@@ -216,7 +217,7 @@ impl Jsz {
         let cap = self.config.max_store_size.unwrap_or(u64::MAX);
         json!({
             "store_dir": self.config.store_dir.display().to_string(),
-            "max_memory": -1,
+            "max_memory": i64::try_from(Pressure::High.threshold(self.config.budget.limit())).unwrap_or(-1),
             "max_storage": free.and_then(|free| i64::try_from(free.saturating_add(usage.storage).min(cap)).ok()).unwrap_or(-1),
         })
     }

@@ -17,6 +17,7 @@ pub(crate) mod jsz;
 
 mod losses;
 pub(crate) mod maintenance;
+mod memory;
 pub(crate) mod metrics;
 pub(crate) mod monitor;
 pub(crate) mod nodes;

@@ -10,6 +10,7 @@ use headwater_broker::Broker;
 use headwater_broker::stats::Subs;
 use headwater_core::catalog::NodeState;
 use headwater_core::ids::GLOBAL_ACCOUNT;
+use headwater_core::memory::Limit;
 use headwater_protocol::rfc3339::ApiTime;
 use headwater_transport::{PeerHello, Transport};
 use serde::Deserialize;
@@ -25,8 +26,7 @@ use crate::meta::Meta;
 use crate::meta::nodes::{CLUSTER_NAME, Nodes};
 use crate::runtime::blocking;
 
-const INDEX: &str =
-    "livez healthz readyz metrics varz jsz connz subsz routez accountz accstatz v1/config v1/recovery v1/restart-check";
+const INDEX: &str = "livez healthz readyz metrics varz jsz connz subsz routez accountz accstatz v1/config v1/memory v1/recovery v1/restart-check";
 
 /// Builds `/varz`.
 pub(crate) struct Varz {
@@ -144,6 +144,7 @@ impl Varz {
         });
         let limits = self.broker.limits();
         out["max_connections"] = limits.connections_max.into();
+        out["max_subscriptions"] = self.config.budget.limits().max(Limit::Subscriptions).into();
         out["max_control_line"] = limits.control_line_bytes_max.into();
         out["max_pending"] = limits.pending_bytes_max.into();
         out["ping_interval"] = json!(limits.ping_interval.as_nanos());

@@ -6,10 +6,11 @@ use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
 use headwater_core::ids::{LogIndex, RaftNodeId, StreamId};
+use headwater_core::memory::Reading;
 use headwater_crds::{ReplicaPhase, ReplicaRole, SyncMode};
 use headwater_plan::wire::{
-    DetailedReport, Durability, GroupReport, Loss, NodeDetails, RecoveryReport, ReplicaDetails, Snapshot, Voter,
-    Watermarks,
+    DetailedReport, Durability, GroupReport, Loss, NodeDetails, NodeResources, RecoveryReport, ReplicaDetails,
+    Snapshot, Voter, Watermarks,
 };
 use headwater_protocol::rfc3339;
 use headwater_replica::config::config_of;
@@ -23,6 +24,7 @@ use crate::meta::nodes::Nodes;
 use crate::runtime::{TimeSlice, blocking};
 use crate::shard::Shard;
 use crate::store::Store;
+use crate::store::memory::Memory;
 use crate::store::space::Space;
 
 /// The catalogue is always synced, and written to its file now and then.
@@ -39,13 +41,19 @@ pub(crate) struct Reporter {
     shard: Arc<Shard>,
 }
 
-pub(super) async fn get(State(reporter): State<Arc<Reporter>>, peer: Option<Extension<FromPeer>>) -> Response {
+pub(super) async fn get(
+    State(reporter): State<Arc<Reporter>>,
+    State(memory): State<Arc<Memory>>,
+    peer: Option<Extension<FromPeer>>,
+) -> Response {
     let report = reporter.report().await;
     if peer.is_some() {
         // Peers only plan with it.
         return blocking(move || Json(report).into_response()).await;
     }
-    let detailed = DetailedReport { report, details: reporter.details().await };
+    let memory = super::memory::describe(Reading::of(memory.budget()));
+    let resources = Some(NodeResources { memory, store_capacity_bytes: reporter.space.capacity() });
+    let detailed = DetailedReport { report, resources, details: reporter.details().await };
     blocking(move || Json(detailed).into_response()).await
 }
 

@@ -37,6 +37,7 @@ use crate::meta::Meta;
 use crate::meta::formats::Formats;
 use crate::meta::nodes::Nodes;
 use crate::shard::Shard;
+use crate::store::memory::Memory;
 use crate::store::space::Space;
 
 /// Private, so that no handler can ask for all of it.
@@ -61,6 +62,7 @@ macro_rules! extractable {
 extractable! {
     config: Arc<NodeConfig>,
     space: Arc<Space>,
+    memory: Arc<Memory>,
     transport: Transport,
     broker: Broker,
     meta: Arc<Meta>,
@@ -102,6 +104,7 @@ pub(crate) fn build(handlers: Handlers) -> Router {
         .route("/accstatz", get(clients::accstatz))
         .route("/routez", get(monitor::routez))
         .route("/v1/config", get(config::get))
+        .route("/v1/memory", get(super::memory::get))
         .route("/v1/recovery", get(recovery::get))
         .route("/v1/restart-check", get(restart_check::get))
         .route("/v1/fence", post(fence::post))

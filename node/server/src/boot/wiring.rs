@@ -77,6 +77,7 @@ use crate::shard::quorum_watch::watch_quorums;
 use crate::shard::routes::Routes;
 use crate::shard::scrub::Scrubber;
 use crate::store::Store;
+use crate::store::memory::Memory;
 use crate::store::repair::StoreOrigin;
 use crate::store::space::Space;
 
@@ -101,6 +102,7 @@ pub(super) fn assemble(
 ) -> Assembled {
     let (node_id, wal) = (store.identity().node_id(), store.wal().clone());
     let space = Arc::new(Space::new(node_id, config.min_free_space, config.max_store_size));
+    let memory = Memory::new(node_id, &config.budget);
     let admission = Admission::new(&config, &store, &meta_replica);
     let peer_router = PeerRouter::new(&admission, &config.budget);
     let transport = Transport::start(listeners.cluster, Arc::<PeerRouter>::clone(&peer_router));
@@ -110,16 +112,16 @@ pub(super) fn assemble(
     let meta = Arc::new(Meta::new(meta_replica, transport.clone()));
     let nodes = Nodes::new(&config, store.identity(), &meta, &transport, &shutdown);
     let formats = Formats::new(&config, &store, &transport, &meta);
-    let placer = Placer::new(&space, &meta, &nodes);
+    let placer = Placer::new(&space, &memory, &meta, &nodes);
 
     // shard
     let net = RaftNet::new(transport.clone(), Arc::<Nodes>::clone(&nodes));
     let receiver = Receiver::new();
     let routes = Routes::new(node_id);
-    let held = Arc::new(Held::default());
+    let held = Arc::new(Held::new(&config.budget));
     let advisories = Advisories::new(&broker, &nodes);
     let peers_port = PeersPort::new(&transport, &nodes);
-    let forwards = Forwards::new(&transport, &broker, &meta, &routes, &peers_port);
+    let forwards = Forwards::new(&transport, &broker, &meta, &routes, &peers_port, &config.budget);
     let pauses = Pauses::new(&transport, &nodes, &routes, &held, &forwards);
     let leadership = Leadership::new(&transport, &nodes, &routes, &formats, &pauses, &shutdown);
     let replicas = Replicas::new(Env {
@@ -148,7 +150,7 @@ pub(super) fn assemble(
     let joiner = Joiner::new(&config, &store, &transport, &meta, &nodes, &level_raiser, &meta_member);
     let member_keeper = MemberKeeper::new(&store, &meta, &nodes, &shard, &joiner, &level_raiser);
     let regrouper = Regrouper::new(&store, &transport, &meta, &nodes, &shard, &meta_member, &shutdown);
-    let space_watch = SpaceWatch::new(&store, &space, &transport, &meta, &advisories, &shard, &shutdown);
+    let space_watch = SpaceWatch::new(&store, &space, &memory, &transport, &meta, &advisories, &shard);
     let holds = Arc::new(Holds::default());
     let mover = Mover::new(&config, &space, &meta, &nodes, &holds, &shard, &member_keeper);
     let balancer = Balancer::new(&transport, &meta, &nodes, &holds, &formats, &leadership, &mover);
@@ -156,14 +158,23 @@ pub(super) fn assemble(
     // jetstream
     let api_stats = ApiStats::new();
     let ingress = Ingress::new(&transport, &broker, &meta, &shard, &shutdown);
-    let stream_catalog = StreamCatalog::new(&meta, &nodes, &formats, &placer, &advisories);
+    let stream_catalog = StreamCatalog::new(&meta, &nodes, &formats, &placer, &advisories, &config.budget);
     let stream_infos = StreamInfos::new(&transport, &meta, &nodes, &shard);
-    let stream_api = StreamApi::new(&meta, &nodes, &shard, &balancer, &stream_catalog, &stream_infos);
+    let stream_api = StreamApi::new(&meta, &nodes, &shard, &balancer, &stream_catalog, &stream_infos, &config.budget);
     let consumer_api = ConsumerApi::new(&broker, &meta, &nodes, &formats, &shard);
-    let account_api = AccountApi::new(&transport, &meta, &nodes, &formats, &shard, &api_stats, &stream_infos);
+    let account_api = AccountApi::new(
+        &transport,
+        &meta,
+        &nodes,
+        &formats,
+        &shard,
+        &api_stats,
+        &stream_infos,
+        *config.budget.limits(),
+    );
     let endpoints = Endpoints::new(&meta, &shard, &account_api, &consumer_api, &stream_infos, &stream_api);
     let api_relay = ApiRelay::new(&transport, &meta, &nodes, &shard, &endpoints);
-    let client_api = ClientApi::new(&broker, &advisories, &catch_up, &shard, &api_relay, &api_stats);
+    let client_api = ClientApi::new(&broker, &advisories, &catch_up, &shard, &api_relay, &api_stats, &config.budget);
 
     // admin
     let admin_relay = AdminRelay::new(&transport, &meta, &nodes);
@@ -178,6 +189,7 @@ pub(super) fn assemble(
     let admin_routes = admin::router::build(admin::router::Handlers {
         config: Arc::clone(&config),
         space: Arc::clone(&space),
+        memory,
         transport: transport.clone(),
         broker: broker.clone(),
         meta: Arc::clone(&meta),
@@ -215,7 +227,7 @@ pub(super) fn assemble(
         Box::pin(headwater_raft::pace::keep(receiver.clone(), shutdown.stopped.clone())),
         Box::pin(watch_quorums(Arc::clone(&shard), advisories, shutdown.clone())),
         Box::pin(Arc::clone(&repairs).delete_when_due(shutdown.clone())),
-        Box::pin(Arc::clone(&space_watch).run()),
+        Box::pin(Arc::clone(&space_watch).run(shutdown.clone())),
         Box::pin(scrubber.run()),
     ];
     let assembled = Assembled {

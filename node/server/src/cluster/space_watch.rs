@@ -1,8 +1,9 @@
-//! Measures free space, reports it to the peers, and moves leadership away while it is low.
+//! Measures free space, reports it to the peers with the memory reading, and moves leadership away while it is low.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use headwater_core::memory::Reading;
 use headwater_core::space::Room;
 use headwater_replica::Replica;
 use headwater_transport::{NodeId, Transport};
@@ -15,6 +16,7 @@ use crate::shard::Shard;
 use crate::shard::advisories::Advisories;
 use crate::shard::leadership::TransferError;
 use crate::store::Store;
+use crate::store::memory::Memory;
 use crate::store::space::Space;
 
 /// A fast disk writes some 100 MB in this time.
@@ -26,36 +28,36 @@ const REPEAT_POLLS: u64 = 4;
 pub(crate) struct SpaceWatch {
     store: Arc<Store>,
     space: Arc<Space>,
+    memory: Arc<Memory>,
     transport: Transport,
     meta: Arc<Meta>,
     advisories: Arc<Advisories>,
     shard: Arc<Shard>,
-    shutdown: Shutdown,
 }
 
 impl SpaceWatch {
     pub(crate) fn new(
         store: &Arc<Store>,
         space: &Arc<Space>,
+        memory: &Arc<Memory>,
         transport: &Transport,
         meta: &Arc<Meta>,
         advisories: &Arc<Advisories>,
         shard: &Arc<Shard>,
-        shutdown: &Shutdown,
     ) -> Arc<Self> {
         Arc::new(Self {
             store: Arc::clone(store),
             space: Arc::clone(space),
+            memory: Arc::clone(memory),
             transport: transport.clone(),
             meta: Arc::clone(meta),
             advisories: Arc::clone(advisories),
             shard: Arc::clone(shard),
-            shutdown: shutdown.clone(),
         })
     }
 
     /// Runs until the node stops.
-    pub(crate) async fn run(self: Arc<Self>) {
+    pub(crate) async fn run(self: Arc<Self>, shutdown: Shutdown) {
         for count in 0_u64.. {
             let was_low = self.space.is_low();
             self.measure().await;
@@ -64,19 +66,24 @@ impl SpaceWatch {
                 self.announce_change();
             }
             if is_low != was_low || count.is_multiple_of(REPEAT_POLLS) {
-                peer::broadcast(&self.transport, &LowSpace(is_low));
+                self.report_to_peers();
                 if is_low {
                     self.transfer_leadership().await;
                 }
             }
-            if !self.shutdown.sleep(POLL).await {
+            if !shutdown.sleep(POLL).await {
                 return;
             }
         }
     }
 
-    pub(crate) fn on_report(&self, from: NodeId, LowSpace(is_low): LowSpace) {
-        if self.space.set_peer(from, is_low) {
+    pub(crate) fn report_to_peers(&self) {
+        peer::broadcast(&self.transport, &LowSpace(self.space.is_low(), Some(Reading::of(self.memory.budget()))));
+    }
+
+    pub(crate) fn on_report(&self, from: NodeId, LowSpace(is_low, reading): LowSpace) {
+        let pressure_changed = self.memory.set_peer(from, reading);
+        if self.space.set_peer(from, is_low) || pressure_changed {
             let shard = Arc::clone(&self.shard);
             let refresh = |replica: &Replica| {
                 if replica.leads() {
@@ -89,6 +96,7 @@ impl SpaceWatch {
 
     pub(crate) fn on_peer_down(&self, peer: NodeId) {
         self.space.set_peer(peer, false);
+        self.memory.on_peer_down(peer);
     }
 
     async fn measure(&self) {

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use headwater_core::format_level::FormatLevel;
 use headwater_core::ids::{Account, RaftNodeId};
+use headwater_core::memory::{Limit, Limits};
 use headwater_core::stream::StorageKind;
 use headwater_protocol::api::account::{AccountInfo, AccountLimits, ApiStats as ApiCounts};
 use headwater_protocol::api::envelope::Success;
@@ -38,6 +39,7 @@ pub(crate) struct AccountApi {
     shard: Arc<Shard>,
     api_stats: Arc<ApiStats>,
     stream_infos: Arc<StreamInfos>,
+    limits: Limits,
 }
 
 impl StreamUsage {
@@ -49,6 +51,7 @@ impl StreamUsage {
 }
 
 impl AccountApi {
+    #[expect(clippy::too_many_arguments, reason = "one for each component")]
     pub(crate) fn new(
         transport: &Transport,
         meta: &Arc<Meta>,
@@ -57,6 +60,7 @@ impl AccountApi {
         shard: &Arc<Shard>,
         api_stats: &Arc<ApiStats>,
         stream_infos: &Arc<StreamInfos>,
+        limits: Limits,
     ) -> Arc<Self> {
         Arc::new(Self {
             transport: transport.clone(),
@@ -66,6 +70,7 @@ impl AccountApi {
             shard: Arc::clone(shard),
             api_stats: Arc::clone(api_stats),
             stream_infos: Arc::clone(stream_infos),
+            limits,
         })
     }
 
@@ -96,7 +101,14 @@ impl AccountApi {
 
     pub(crate) async fn info(&self, account: &Account, route: &ApiRoute<'_>) -> Answer {
         let streams = self.meta.read(|c| c.streams_of(account.as_str()).count()) as u64;
-        let mut info = AccountInfo { streams, limits: AccountLimits::default(), ..AccountInfo::default() };
+        // Like nats-server, it reports -1 for a limit that nobody has set.
+        let configured = |limit| match self.limits.max(limit) {
+            max if max == Limits::default().max(limit) => -1,
+            max => max as i64,
+        };
+        let (max_streams, max_consumers) = (configured(Limit::Streams), configured(Limit::Consumers));
+        let limits = AccountLimits { max_streams, max_consumers, ..AccountLimits::default() };
+        let mut info = AccountInfo { streams, limits, ..AccountInfo::default() };
         let parts = if self.formats.allows(FormatLevel::STREAM_FEATURES) {
             self.by_node(account).await
         } else {

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use headwater_broker::{Broker, ConnHandle, Inbound};
 use headwater_core::ids::Account;
+use headwater_core::memory::{MemoryBudget, RequestBytes};
 use headwater_protocol::api::route::ApiRoute;
 
 use super::api::ApiRelay;
@@ -30,6 +31,10 @@ impl ApiStats {
     }
 }
 
+/// What the task of a request takes besides its message.
+const TASK_BYTES: usize = 4096;
+const OVERLOADED: &[u8] = br#"{"error":{"code":503,"err_code":10008,"description":"JetStream system temporarily unavailable: too many requests for the node's memory limit"}}"#;
+
 /// Runs each request in a task of its own.
 pub(crate) struct ClientApi {
     broker: Broker,
@@ -38,6 +43,7 @@ pub(crate) struct ClientApi {
     shard: Arc<Shard>,
     api_relay: Arc<ApiRelay>,
     api_stats: Arc<ApiStats>,
+    in_progress: RequestBytes,
 }
 
 impl ClientApi {
@@ -48,6 +54,7 @@ impl ClientApi {
         shard: &Arc<Shard>,
         api_relay: &Arc<ApiRelay>,
         api_stats: &Arc<ApiStats>,
+        budget: &Arc<MemoryBudget>,
     ) -> Arc<Self> {
         Arc::new(Self {
             broker: broker.clone(),
@@ -56,13 +63,32 @@ impl ClientApi {
             shard: Arc::clone(shard),
             api_relay: Arc::clone(api_relay),
             api_stats: Arc::clone(api_stats),
+            in_progress: RequestBytes::new(budget),
         })
     }
 
     /// `from` is `None` if the node itself published the request.
     pub(super) fn serve(self: &Arc<Self>, account: &Account, from: Option<&ConnHandle>, msg: &Inbound<'_>) {
+        if !self.in_progress.admit(usize::MAX) {
+            self.api_stats.total.fetch_add(1, Ordering::Relaxed);
+            self.api_stats.errors.fetch_add(1, Ordering::Relaxed);
+            if let Some(reply) = msg.reply {
+                self.broker.router(account).publish(&Inbound {
+                    subject: reply,
+                    reply: None,
+                    headers: &[],
+                    payload: OVERLOADED,
+                });
+            }
+            return;
+        }
         let (this, account, from, msg) = (Arc::clone(self), account.clone(), from.cloned(), OwnedMessage::new(msg));
-        tokio::spawn(async move { this.answer(&account, from.as_ref(), &msg.get()).await });
+        let bytes = TASK_BYTES + msg.bytes();
+        self.in_progress.add(bytes);
+        tokio::spawn(async move {
+            this.answer(&account, from.as_ref(), &msg.get()).await;
+            this.in_progress.remove(bytes);
+        });
     }
 
     async fn answer(&self, account: &Account, from: Option<&ConnHandle>, msg: &Inbound<'_>) {

@@ -9,6 +9,7 @@ use headwater_core::catalog::{
 };
 use headwater_core::format_level::FormatLevel;
 use headwater_core::ids::{Account, Generation};
+use headwater_core::memory::{Limit, MemoryBudget};
 use headwater_protocol::api::error::ApiError;
 use headwater_protocol::api::stream_config::StreamConfig;
 use headwater_protocol::api::stream_rules::Context as Rules;
@@ -32,6 +33,9 @@ pub(crate) struct StreamCatalog {
     formats: Arc<Formats>,
     placer: Arc<Placer>,
     advisories: Arc<Advisories>,
+    budget: Arc<MemoryBudget>,
+    /// Held by a creation near the limit on streams.
+    creating: tokio::sync::Mutex<()>,
 }
 
 /// Why a stream could not be created, changed or deleted.
@@ -80,6 +84,7 @@ impl StreamCatalog {
         formats: &Arc<Formats>,
         placer: &Arc<Placer>,
         advisories: &Arc<Advisories>,
+        budget: &Arc<MemoryBudget>,
     ) -> Arc<Self> {
         Arc::new(Self {
             meta: Arc::clone(meta),
@@ -87,6 +92,8 @@ impl StreamCatalog {
             formats: Arc::clone(formats),
             placer: Arc::clone(placer),
             advisories: Arc::clone(advisories),
+            budget: Arc::clone(budget),
+            creating: tokio::sync::Mutex::default(),
         })
     }
 
@@ -104,6 +111,9 @@ impl StreamCatalog {
         headwater_replica::config::durability(&config).map_err(error::stream_invalid_config)?;
         self.require_format_level(&config).await?;
         let key = StreamKey::new(account.as_str(), config.name.clone());
+        let count = || self.meta.read(|c| c.stream_count());
+        let _one_at_a_time =
+            if self.budget.is_near(Limit::Streams, count()) { Some(self.creating.lock().await) } else { None };
         if let Some(entry) = self.meta.read(|c| c.stream_by_name(&key).cloned()) {
             return if config.is_same_request(&config_of(&entry)) {
                 Ok(Created { entry, is_new: false })
@@ -111,6 +121,7 @@ impl StreamCatalog {
                 Err(CatalogRefusal::StreamExists.into())
             };
         }
+        self.budget.admit_stream(count())?;
         let mut stored = config.clone();
         level::stamp_stored(&mut stored.metadata, config.required_level());
         let wanted = usize::try_from(config.num_replicas).unwrap_or(1);
@@ -162,6 +173,8 @@ impl StreamCatalog {
             self.advisories.stream_updated(account, &key.name);
             return Ok(entry);
         }
+        let size = |config| serde_json::to_vec(config).map_or(0, |json| json.len());
+        self.budget.admit_stream_update(size(&current), size(&next))?;
         let mut stored = next.clone();
         level::stamp_stored(&mut stored.metadata, next.required_level());
         check_update(&self.meta, &self.nodes, &entry, &current, &next, fence.is_some())?;

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use headwater_core::ids::{Account, StreamSeq};
+use headwater_core::memory::MemoryBudget;
 use headwater_core::stream::{Command, Purge, Rejection};
 use headwater_protocol::api::envelope::Success;
 use headwater_protocol::api::error::ApiError;
@@ -30,6 +31,8 @@ pub(crate) struct StreamApi {
     balancer: Arc<Balancer>,
     stream_catalog: Arc<StreamCatalog>,
     stream_infos: Arc<StreamInfos>,
+    /// A stream takes memory only when it opens, so a burst of creations must not pass admission all at once.
+    creations: tokio::sync::Semaphore,
 }
 
 /// The leader of a stream, which is here; otherwise why it is not.
@@ -62,6 +65,7 @@ impl StreamApi {
         balancer: &Arc<Balancer>,
         stream_catalog: &Arc<StreamCatalog>,
         stream_infos: &Arc<StreamInfos>,
+        budget: &MemoryBudget,
     ) -> Arc<Self> {
         Arc::new(Self {
             meta: Arc::clone(meta),
@@ -70,12 +74,14 @@ impl StreamApi {
             balancer: Arc::clone(balancer),
             stream_catalog: Arc::clone(stream_catalog),
             stream_infos: Arc::clone(stream_infos),
+            creations: tokio::sync::Semaphore::new(budget.concurrent_stream_creations()),
         })
     }
 
     pub(crate) async fn create(&self, account: &Account, route: &ApiRoute<'_>, stream: &str, payload: &[u8]) -> Answer {
         let request = StreamConfigRequest::parse(payload)?;
         stream_rules::check_subject_name(stream, &request.config)?;
+        let _permit = self.creations.acquire().await;
         let created =
             self.stream_catalog.create_in_catalog(account, request.config, request.pedantic, None, None).await?;
         let info = self.stream_infos.ready_info(account, &created.entry).await?;

@@ -7,23 +7,31 @@ use headwater_core::catalog::moves::{Move, next_move};
 use headwater_core::catalog::placement::{NoSuitableNodes, PlacementRequest, place, resized};
 use headwater_core::catalog::{Catalog, NodeName, Replica, StreamEntry, StreamKey};
 use headwater_core::cluster::placement::{Conditions, replicas_on};
+use headwater_core::memory::{Growth, NO_MEMORY_FOR_STREAM};
 use headwater_protocol::api::error::ApiError;
 
 use super::Meta;
 use super::nodes::Nodes;
 use crate::runtime::random_id;
+use crate::store::memory::Memory;
 use crate::store::space::Space;
 
 /// Chooses the nodes of a stream.
 pub(crate) struct Placer {
     space: Arc<Space>,
+    memory: Arc<Memory>,
     meta: Arc<Meta>,
     nodes: Arc<Nodes>,
 }
 
 impl Placer {
-    pub(crate) fn new(space: &Arc<Space>, meta: &Arc<Meta>, nodes: &Arc<Nodes>) -> Arc<Self> {
-        Arc::new(Self { space: Arc::clone(space), meta: Arc::clone(meta), nodes: Arc::clone(nodes) })
+    pub(crate) fn new(space: &Arc<Space>, memory: &Arc<Memory>, meta: &Arc<Meta>, nodes: &Arc<Nodes>) -> Arc<Self> {
+        Arc::new(Self {
+            space: Arc::clone(space),
+            memory: Arc::clone(memory),
+            meta: Arc::clone(meta),
+            nodes: Arc::clone(nodes),
+        })
     }
 
     pub(crate) fn new_stream(
@@ -63,7 +71,14 @@ impl Placer {
             let low = catalog.nodes().filter(|node| self.space.is_low_at(node.incarnation));
             let low_on_space = low.map(|node| node.name.clone()).collect();
             let conditions = Conditions { unreachable, low_on_space, seed_count: self.nodes.seed_count() };
-            conditions.place(catalog, replicas, |avoid| choose(catalog, avoid))
+            let full = catalog.nodes().filter(|node| !self.memory.pressure_at(node.incarnation).admits(Growth::Stream));
+            let full: BTreeSet<NodeName> = full.map(|node| node.name.clone()).collect();
+            conditions.place(catalog, replicas, |avoid| choose(catalog, &avoid | &full)).or_else(|_| {
+                // Memory is the cause only if placement succeeds without regard to it.
+                conditions.place(catalog, replicas, |avoid| choose(catalog, avoid))?;
+                self.memory.budget().count_rejection(Growth::Stream);
+                Err(NO_MEMORY_FOR_STREAM)
+            })
         })
     }
 }

@@ -5,6 +5,7 @@ use std::fmt::Debug;
 use bytes::{Buf as _, Bytes};
 use headwater_core::cluster::admission::WalSynced;
 use headwater_core::ids::{StreamId, Term};
+use headwater_core::memory::Reading;
 use headwater_transport::{Kind, NodeId};
 
 use super::{Malformed, Message, Payload, words};
@@ -63,9 +64,9 @@ impl Payload for WalSynced {
     }
 }
 
-/// `u8`: 1 while the sender is low on disk space.
+/// `u8`: 1 while the sender is low on disk space. A [`Reading`] follows, which older builds neither send nor read.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct LowSpace(pub(crate) bool);
+pub(crate) struct LowSpace(pub(crate) bool, pub(crate) Option<Reading>);
 
 impl Message for LowSpace {
     const KIND: Kind = Kind::LowSpace;
@@ -73,11 +74,15 @@ impl Message for LowSpace {
 
 impl Payload for LowSpace {
     fn encode(&self) -> Bytes {
-        vec![u8::from(self.0)].into()
+        let mut body = vec![u8::from(self.0)];
+        if let Some(reading) = &self.1 {
+            reading.encode(&mut body);
+        }
+        body.into()
     }
 
     fn decode(body: Bytes) -> Result<Self, Malformed> {
-        Ok(Self(body.first() == Some(&1)))
+        Ok(Self(body.first() == Some(&1), body.get(1..).and_then(Reading::decode)))
     }
 }
 

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use headwater_core::cluster::admission::WalSynced;
 use headwater_core::format_level::FormatLevel;
 use headwater_core::ids::{GroupId, LogIndex, StreamId, Term};
+use headwater_core::memory::{Pressure, Reading};
 use headwater_transport::NodeId;
 
 use super::Payload;
@@ -32,7 +33,9 @@ fn payloads_keep_their_wire_format() {
     check(Leads { stream, term }, &le(&[7, 3]));
     check(Leaving, b"");
     check(WalSynced { boot_epoch: 1, segment: 2, offset: 3 }, &le(&[1, 2, 3]));
-    check(LowSpace(true), &[1]);
+    check(LowSpace(true, None), &[1]);
+    let reading = Reading { pressure: Pressure::High, used: 3, limit: 4, rejections: 5 };
+    check(LowSpace(false, Some(reading)), &[&[0, 2][..], &le(&[3, 4, 5])].concat());
     let step = |step, claim| TransferStep { step, stream, pause: PauseId(5), claim };
     check(step(PauseStep::Pause, None), &le(&[0, 7, 5, 0, 0]));
     check(step(PauseStep::Resume, Some(Claim { term, node })), &le(&[2, 7, 5, 3, 9]));

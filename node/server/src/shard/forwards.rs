@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use headwater_broker::{Broker, ConnHandle, Inbound};
 use headwater_core::ids::{Account, StreamId};
+use headwater_core::memory::{MemoryBudget, RequestBytes};
 use headwater_protocol::fast_ingest;
 use headwater_replica::forward::{BatchBuilder, read_acks, read_batch};
 use headwater_replica::{AckWriter, PublishOutcome};
@@ -24,6 +25,8 @@ use crate::meta::Meta;
 const BATCH_BYTES: usize = 256 << 10;
 /// Bytes under way to all leaders before publishers wait (I-14).
 const IN_FLIGHT_BYTES_MAX: usize = 16 << 20;
+/// What a publisher that awaits its ack takes here: its entry and its reply subject.
+const WAITING_BYTES: usize = 96;
 /// Nothing signals that a link has written its queue.
 const LINK_POLL: Duration = Duration::from_millis(5);
 /// A batch without acks for this long is given up: its publishers time out and retry.
@@ -66,12 +69,17 @@ struct Inner {
     sent: HashMap<u64, Sent>,
     /// Starts anywhere: acks of a batch that an earlier boot of this node sent must not match one of this boot.
     next: u64,
-    in_flight_bytes: usize,
+    in_flight_bytes: RequestBytes,
 }
 
-impl Default for Inner {
-    fn default() -> Self {
-        Self { open: HashMap::new(), sent: HashMap::new(), next: rand::random(), in_flight_bytes: 0 }
+impl Inner {
+    fn new(budget: &Arc<MemoryBudget>) -> Self {
+        Self {
+            open: HashMap::new(),
+            sent: HashMap::new(),
+            next: rand::random(),
+            in_flight_bytes: RequestBytes::new(budget),
+        }
     }
 }
 
@@ -82,6 +90,7 @@ impl Forwards {
         meta: &Arc<Meta>,
         routes: &Arc<Routes>,
         peers_port: &Arc<PeersPort>,
+        budget: &Arc<MemoryBudget>,
     ) -> Arc<Self> {
         Arc::new(Self {
             transport: transport.clone(),
@@ -89,7 +98,7 @@ impl Forwards {
             meta: Arc::clone(meta),
             routes: Arc::clone(routes),
             peers_port: Arc::clone(peers_port),
-            inner: Mutex::default(),
+            inner: Mutex::new(Inner::new(budget)),
             relieved: Notify::default(),
         })
     }
@@ -98,7 +107,7 @@ impl Forwards {
     pub(crate) fn push(&self, node: NodeId, stream: StreamId, from: Option<&ConnHandle>, msg: &Inbound<'_>) -> bool {
         let mut inner = self.inner.lock();
         // Publishers that were asked to wait and could not any longer.
-        if inner.in_flight_bytes >= 2 * IN_FLIGHT_BYTES_MAX {
+        if !inner.in_flight_bytes.admit(2 * IN_FLIGHT_BYTES_MAX) {
             return false;
         }
         if !inner.open.contains_key(&(node, stream)) {
@@ -134,7 +143,7 @@ impl Forwards {
 
     /// Whether publishers to leaders on `node` must wait. Batches that want no acks are only in the link's queue.
     pub(crate) fn is_full(&self, node: NodeId) -> bool {
-        self.inner.lock().in_flight_bytes >= IN_FLIGHT_BYTES_MAX
+        self.inner.lock().in_flight_bytes.needs_backpressure(IN_FLIGHT_BYTES_MAX)
             || self.transport.queued_bytes(node) >= IN_FLIGHT_BYTES_MAX
     }
 
@@ -173,7 +182,7 @@ impl Forwards {
         if sent.left == 0 {
             let bytes = sent.bytes;
             inner.sent.remove(&number);
-            inner.in_flight_bytes = inner.in_flight_bytes.saturating_sub(bytes);
+            inner.in_flight_bytes.remove(bytes);
         }
         drop(inner);
         // The other node may not know the stream's configuration.
@@ -211,7 +220,7 @@ impl Forwards {
     fn send(&self, inner: &mut Inner, node: NodeId, open: Open) {
         let bytes = open.builder.finish();
         let left = open.waiting.iter().flatten().count();
-        let len = bytes.len();
+        let len = bytes.len() + left * WAITING_BYTES;
         if self.transport.send(node, Kind::PublishBatch, std::slice::from_ref(&bytes)).is_err() {
             let (_, _, messages) = read_batch(bytes).expect("built above");
             for (m, waiting) in messages.iter().zip(&open.waiting) {
@@ -225,7 +234,7 @@ impl Forwards {
         if left == 0 {
             return;
         }
-        inner.in_flight_bytes += len;
+        inner.in_flight_bytes.add(len);
         let sent = Sent { node, stream: open.stream, bytes: len, at: Instant::now(), waiting: open.waiting, left };
         inner.sent.insert(open.number, sent);
     }
@@ -247,5 +256,5 @@ fn forget(inner: &mut Inner, gone: impl Fn(&Sent) -> bool) {
         }
         !drop
     });
-    inner.in_flight_bytes = inner.in_flight_bytes.saturating_sub(freed);
+    inner.in_flight_bytes.remove(freed);
 }

@@ -4,12 +4,12 @@ use std::collections::{HashMap, VecDeque};
 use std::fmt::Debug;
 use std::hash::Hash;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use headwater_broker::Inbound;
 use headwater_core::ids::StreamId;
+use headwater_core::memory::{MemoryBudget, RequestBytes};
 use headwater_transport::NodeId;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -121,26 +121,29 @@ impl Queue {
 pub(crate) type Key = (StreamId, Lane);
 
 /// The requests that wait on this node.
-#[derive(Default)]
 pub(crate) struct Held {
     queues: Mutex<HashMap<Key, Queue>>,
-    bytes: AtomicUsize,
+    bytes: RequestBytes,
     drained: Notify,
 }
 
 impl Held {
+    pub(crate) fn new(budget: &Arc<MemoryBudget>) -> Self {
+        Self { queues: Mutex::default(), bytes: RequestBytes::new(budget), drained: Notify::new() }
+    }
+
     /// Makes a first attempt, unless that would overtake a request that waits.
     pub(crate) fn in_order(&self, stream: StreamId, lane: Lane, attempt: impl FnOnce() -> Attempt) -> Attempt {
         if self.has_queue((stream, lane)) { Attempt::Later } else { attempt() }
     }
 
     pub(crate) fn has_queue(&self, key: Key) -> bool {
-        self.bytes.load(Ordering::Relaxed) > 0 && self.queues.lock().contains_key(&key)
+        self.bytes.get() > 0 && self.queues.lock().contains_key(&key)
     }
 
     /// Whether those who add to this queue must wait.
     pub(crate) fn is_full(&self, key: Key) -> bool {
-        let node_is_full = self.bytes.load(Ordering::Relaxed) >= NODE_BYTES_HIGH;
+        let node_is_full = self.bytes.needs_backpressure(NODE_BYTES_HIGH);
         self.queues.lock().get(&key).is_some_and(|queue| node_is_full || queue.bytes >= QUEUE_BYTES_HIGH)
     }
 
@@ -182,14 +185,14 @@ impl Shard {
             tokio::spawn(Arc::clone(self).drain((stream, lane)));
             Queue::default()
         });
-        if queue.bytes >= QUEUE_BYTES_MAX || held.bytes.load(Ordering::Relaxed) >= NODE_BYTES_MAX {
+        if queue.bytes >= QUEUE_BYTES_MAX || !held.bytes.admit(NODE_BYTES_MAX) {
             queue.rejected += 1;
             drop(queues);
             return request.reject(stream, Duration::ZERO);
         }
         let (since, bytes) = (Instant::now(), request.bytes() + OVERHEAD_BYTES);
         let deadline = since + lane.timeout().min(request.expires().unwrap_or(Duration::MAX));
-        held.bytes.fetch_add(bytes, Ordering::Relaxed);
+        held.bytes.add(bytes);
         queue.bytes += bytes;
         queue.next_deadline = Some(queue.next_deadline.map_or(deadline, |next| next.min(deadline)));
         queue.entries.push_back(Entry { since, deadline, bytes, request: Box::new(request) });
@@ -201,7 +204,7 @@ impl Shard {
             if !taken {
                 entry.request.reject(stream, entry.since.elapsed());
             }
-            held.bytes.fetch_sub(entry.bytes, Ordering::Relaxed);
+            held.bytes.remove(entry.bytes);
             held.with_queue(key, |queue| {
                 queue.bytes -= entry.bytes;
                 queue.rejected += u64::from(!taken);

@@ -1,6 +1,7 @@
 //! The node's data directory: its identity, WAL and free space, and what to do when it is corrupt.
 
 pub(crate) mod corruption;
+pub(crate) mod memory;
 mod mount;
 pub(crate) mod open;
 pub(crate) mod repair;

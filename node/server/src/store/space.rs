@@ -18,6 +18,7 @@ pub(crate) struct Space {
     is_low: AtomicBool,
     /// `--max-store-size` is reached.
     at_cap: AtomicBool,
+    capacity: Mutex<Option<u64>>,
     low_peers: Mutex<BTreeSet<NodeId>>,
 }
 
@@ -30,6 +31,7 @@ impl Space {
             measured: Mutex::default(),
             is_low: AtomicBool::new(false),
             at_cap: AtomicBool::new(false),
+            capacity: Mutex::default(),
             low_peers: Mutex::default(),
         }
     }
@@ -52,6 +54,11 @@ impl Space {
         *self.measured.lock()
     }
 
+    /// The most bytes of messages that the store can hold. `None` before the first measurement.
+    pub(crate) fn capacity(&self) -> Option<u64> {
+        *self.capacity.lock()
+    }
+
     /// Why new messages are rejected, if they are.
     pub(crate) fn why(&self) -> Option<String> {
         if self.at_cap.load(Ordering::Relaxed) {
@@ -69,6 +76,8 @@ impl Space {
         let at_cap = self.max_store_size.is_some_and(|cap| is_at_cap(stored_bytes, cap, was_at_cap));
         let mut guard = self.guard.lock();
         let is_low = guard.observe(volume) || at_cap;
+        let usable = volume.total.saturating_sub(guard.floor(volume.total));
+        *self.capacity.lock() = Some(usable.min(self.max_store_size.unwrap_or(u64::MAX)));
         self.at_cap.store(at_cap, Ordering::Relaxed);
         *self.measured.lock() =
             Some(StoreSpace { free_bytes: volume.free, min_free_bytes: guard.floor(volume.total), is_low });

@@ -6,7 +6,7 @@ use headwater_crds::status::{LastRecovery, RecoveryCause};
 use headwater_protocol::rfc3339::ApiTime;
 use serde::{Deserialize, Serialize};
 
-use super::{GroupReport, RecoveryReport, StoreSpace, id_text};
+use super::{GroupReport, NodeResources, RecoveryReport, StoreSpace, id_text};
 
 /// A completed recovery of one replica. [`LastRecovery`] describes the fields.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
@@ -67,6 +67,7 @@ pub type NodeDetails = BTreeMap<u64, ReplicaDetails>;
 pub struct DetailedReport {
     pub report: RecoveryReport,
     pub details: NodeDetails,
+    pub resources: Option<NodeResources>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -81,6 +82,8 @@ struct Json {
     space: Option<StoreSpace>,
     #[serde(default = "super::first_level")]
     format_level: u16,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    resources: Option<NodeResources>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -92,20 +95,24 @@ struct Group {
 }
 
 impl From<DetailedReport> for Json {
-    fn from(DetailedReport { report, details }: DetailedReport) -> Self {
+    fn from(DetailedReport { report, details, resources }: DetailedReport) -> Self {
         let RecoveryReport { cluster_id, node, node_id, boot_id, groups, space, format_level } = report;
         let groups = groups
             .into_iter()
             .map(|report| Group { details: details.get(&report.group).copied().unwrap_or_default(), report })
             .collect();
-        Self { cluster_id, node, node_id, boot_id, groups, space, format_level }
+        Self { cluster_id, resources, node, node_id, boot_id, groups, space, format_level }
     }
 }
 
 impl From<Json> for DetailedReport {
-    fn from(Json { cluster_id, node, node_id, boot_id, groups, space, format_level }: Json) -> Self {
+    fn from(Json { cluster_id, resources, node, node_id, boot_id, groups, space, format_level }: Json) -> Self {
         let details = groups.iter().map(|group| (group.report.group, group.details)).collect();
         let groups = groups.into_iter().map(|group| group.report).collect();
-        Self { report: RecoveryReport { cluster_id, node, node_id, boot_id, groups, space, format_level }, details }
+        Self {
+            report: RecoveryReport { cluster_id, node, node_id, boot_id, groups, space, format_level },
+            details,
+            resources,
+        }
     }
 }

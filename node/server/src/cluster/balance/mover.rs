@@ -5,6 +5,7 @@ use std::sync::Arc;
 use headwater_core::balance::{Leadership, Mode, Move, NodeLoad};
 use headwater_core::catalog::{CatalogCommand, CatalogResponse, NodeName};
 use headwater_core::ids::RaftNodeId;
+use headwater_core::memory::{MemoryBudget, Pressure};
 use headwater_replica::Replica;
 
 use super::BalanceError;
@@ -25,6 +26,7 @@ const LAG_ENTRIES_MAX: u64 = 256;
 /// Acts within `--balance` and the current holds.
 pub(crate) struct Mover {
     space: Arc<Space>,
+    budget: Arc<MemoryBudget>,
     meta: Arc<Meta>,
     nodes: Arc<Nodes>,
     holds: Arc<Holds>,
@@ -45,6 +47,7 @@ impl Mover {
     ) -> Arc<Self> {
         Arc::new(Self {
             space: Arc::clone(space),
+            budget: Arc::clone(&config.budget),
             meta: Arc::clone(meta),
             nodes: Arc::clone(nodes),
             holds: Arc::clone(holds),
@@ -106,7 +109,12 @@ impl Mover {
 
     fn mode(&self) -> Mode {
         let is_held = self.holds.is_paused() || self.nodes.is_stopping() || self.space.is_low();
-        if is_held { Mode::Off } else { self.configured }
+        match self.configured {
+            _ if is_held => Mode::Off,
+            // Nobody knows how much memory a further replica would take.
+            Mode::All if self.budget.pressure() > Pressure::Normal => Mode::Leaders,
+            mode => mode,
+        }
     }
 
     fn leadership(&self, replica: &Replica) -> Option<Leadership> {
