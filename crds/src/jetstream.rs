@@ -6,17 +6,14 @@
 
 mod features;
 
+pub use headwater_admin::config::{
+    FieldChange, META_ALLOW_ASYNC_FLUSH, META_SYNC_INTERVAL, META_SYNC_MODE, allow_async_flush, sync_interval_ms,
+    sync_mode,
+};
 use serde_json::{Map, Value, json};
 
 use crate::duration::{DurationError, GoDuration};
 use crate::stream::{StreamSpec, SyncMode};
-
-/// Stream metadata key of `allowAsyncFlush`; `true` or `false`.
-pub const META_ALLOW_ASYNC_FLUSH: &str = "headwater.allow_async_flush";
-/// Stream metadata key of `syncMode`; `always`, `interval` or `noWait`.
-pub const META_SYNC_MODE: &str = "headwater.sync_mode";
-/// Stream metadata key of `syncInterval`; a Go duration.
-pub const META_SYNC_INTERVAL: &str = "headwater.sync_interval";
 
 const DEFAULT_DUPLICATE_WINDOW_NS: i64 = 120_000_000_000;
 
@@ -36,36 +33,6 @@ impl std::fmt::Display for BadDuration {
 }
 
 impl std::error::Error for BadDuration {}
-
-/// One key that differs between the server and the wish.
-#[derive(Clone, Debug, PartialEq)]
-pub struct FieldChange {
-    /// Key in the JetStream configuration; metadata keys as `metadata.<key>`.
-    pub field: String,
-    /// The server's value; null if absent.
-    pub from: Value,
-    /// The wanted value; null to remove.
-    pub to: Value,
-}
-
-impl FieldChange {
-    /// Whether the server cannot make this change to an existing stream. `wanted` is the whole new configuration.
-    pub fn is_impossible(&self, wanted: &Value) -> bool {
-        match self.field.as_str() {
-            "storage" | "first_seq" | "allow_msg_counter" => true,
-            "retention" => self.from == "workqueue" || self.to == "workqueue",
-            // A rollup purges, so no stream has both.
-            "allow_rollup_hdrs" | "deny_purge"
-                if wanted["allow_rollup_hdrs"] == true && wanted["deny_purge"] == true =>
-            {
-                true
-            }
-            "deny_delete" | "deny_purge" | "allow_msg_ttl" | "allow_msg_schedules" => self.to == false,
-            "allow_rollup_hdrs" => self.to == false && features::requires_rollup(wanted),
-            _ => false,
-        }
-    }
-}
 
 /// The default duplicate window for a `maxAge`: 2 minutes, or the age if that is shorter.
 pub fn default_duplicate_window(max_age: &str) -> String {
@@ -306,31 +273,6 @@ pub fn differences(server: &Value, wanted: &Value) -> Vec<FieldChange> {
 
 fn duration_of(value: Option<&Value>) -> Option<GoDuration> {
     value.and_then(Value::as_str).and_then(|text| text.parse().ok())
-}
-
-/// `syncMode` of a JetStream configuration; `always` where the key is absent or not understood.
-pub fn sync_mode(config: &Value) -> SyncMode {
-    match metadata_text(config, META_SYNC_MODE) {
-        Some("interval") => SyncMode::Interval,
-        Some("noWait") => SyncMode::NoWait,
-        _ => SyncMode::Always,
-    }
-}
-
-/// `syncInterval` of a JetStream configuration, in milliseconds.
-pub fn sync_interval_ms(config: &Value) -> Option<u64> {
-    metadata_text(config, META_SYNC_INTERVAL)
-        .and_then(|text| text.parse::<GoDuration>().ok())
-        .map(GoDuration::as_millis)
-}
-
-/// `allowAsyncFlush` of a JetStream configuration; true where the key is absent.
-pub fn allow_async_flush(config: &Value) -> bool {
-    metadata_text(config, META_ALLOW_ASYNC_FLUSH) != Some("false")
-}
-
-fn metadata_text<'a>(config: &'a Value, key: &str) -> Option<&'a str> {
-    config.get("metadata")?.get(key)?.as_str()
 }
 
 #[cfg(test)]

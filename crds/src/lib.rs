@@ -9,10 +9,8 @@
 
 pub mod bucket;
 pub mod cluster;
-pub mod conditions;
 pub mod consumer;
 pub mod crd;
-pub mod duration;
 pub mod jetstream;
 pub mod status;
 pub mod stream;
@@ -27,6 +25,7 @@ pub use cluster::{
 pub use conditions::{ClusterReason, Condition, ConditionStatus, ConditionType, Reason};
 pub use consumer::{Consumer, ConsumerSpec, ConsumerStatus};
 pub use duration::GoDuration;
+pub use headwater_admin::{conditions, duration};
 pub use status::{
     DurabilityStatus, FlushMode, FlushStatus, LastApplied, OperationStatus, ReplicaPhase, ReplicaRole, ReplicaStatus,
     SnapshotStatus, StreamStatus,

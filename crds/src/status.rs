@@ -3,14 +3,13 @@
 //! All indexes are Raft log indexes of the stream's group. What is not known is absent, never zero.
 
 mod json;
-mod recovery;
 
 use std::collections::BTreeMap;
 
+pub use headwater_admin::{LastRecovery, RecoveryCause, ReplicaPhase, ReplicaRole};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-pub use self::recovery::{LastRecovery, RecoveryCause};
 use crate::conditions::Condition;
 use crate::stream::SyncMode;
 
@@ -188,55 +187,6 @@ pub struct SnapshotStatus {
     #[serde(default)]
     #[schemars(range(min = 0))]
     pub missing: i64,
-}
-
-/// Role of a replica in its group.
-#[derive(Serialize, Deserialize, JsonSchema, Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ReplicaRole {
-    Leader,
-    Follower,
-    Candidate,
-    Learner,
-    Unknown,
-}
-
-/// How far recovery has come; latched per start of the node.
-#[derive(Serialize, Deserialize, JsonSchema, Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum ReplicaPhase {
-    Unknown,
-    LoadingSnapshot,
-    ReplayingLog,
-    CatchingUp,
-    Persisting,
-    Recovered,
-    /// An R1 stream is serving, but some of its messages are unreadable.
-    Damaged,
-    Repairing,
-    Quarantined,
-    Failed,
-}
-
-impl ReplicaPhase {
-    /// Whether its start is over and it serves, be it with messages missing.
-    pub fn serves(self) -> bool {
-        matches!(self, Self::Recovered | Self::Damaged)
-    }
-
-    /// The spelling used everywhere alike.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Unknown => "Unknown",
-            Self::LoadingSnapshot => "LoadingSnapshot",
-            Self::ReplayingLog => "ReplayingLog",
-            Self::CatchingUp => "CatchingUp",
-            Self::Persisting => "Persisting",
-            Self::Recovered => "Recovered",
-            Self::Damaged => "Damaged",
-            Self::Repairing => "Repairing",
-            Self::Quarantined => "Quarantined",
-            Self::Failed => "Failed",
-        }
-    }
 }
 
 /// The step being taken.

@@ -7,6 +7,7 @@ mod placement;
 
 use std::collections::BTreeMap;
 
+pub use headwater_admin::{Storage, SyncMode};
 use kube::{CustomResource, KubeSchema};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -365,15 +366,6 @@ fn default_cluster() -> String {
     crate::DEFAULT_CLUSTER.to_owned()
 }
 
-/// `memory` is accepted, but messages are always stored in files. Immutable. Default: file.
-#[derive(Serialize, Deserialize, JsonSchema, Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[serde(rename_all = "lowercase")]
-pub enum Storage {
-    #[default]
-    File,
-    Memory,
-}
-
 /// When messages are removed. `limits`: only at a limit. `interest`: also once all matching consumers have
 /// acknowledged them. `workqueue`: also once one has. Cannot change to or from `workqueue`. Default: limits.
 #[derive(Serialize, Deserialize, JsonSchema, Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -392,34 +384,6 @@ pub enum Discard {
     #[default]
     Old,
     New,
-}
-
-/// When a publish is acknowledged. `always`: a quorum has fsynced it. `interval`: a quorum has written it, and fsync
-/// runs every `syncInterval`. `noWait`: a quorum has it in memory. Default: always.
-#[derive(Serialize, Deserialize, JsonSchema, Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-#[serde(rename_all = "camelCase")]
-pub enum SyncMode {
-    #[default]
-    Always,
-    Interval,
-    NoWait,
-}
-
-impl SyncMode {
-    /// The spelling used in manifests, stream metadata and status.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Always => "always",
-            Self::Interval => "interval",
-            Self::NoWait => "noWait",
-        }
-    }
-}
-
-impl std::fmt::Display for SyncMode {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(self.as_str())
-    }
 }
 
 /// What happens to the data when the object is deleted: `Retain` keeps the stream on the server,

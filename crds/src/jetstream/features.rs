@@ -3,6 +3,7 @@
 //! The server completes these settings: it fills in defaults and turns on what they depend on. The desired
 //! configuration must anticipate that, or every reconcile would find drift.
 
+use headwater_admin::config::{has_delete_markers, requires_rollup};
 use serde_json::{Value, json};
 
 use super::{BadDuration, nanos};
@@ -62,15 +63,6 @@ pub(super) fn complete(mut config: Value, spec: &StreamSpec) -> Value {
         }
     }
     config
-}
-
-fn has_delete_markers(config: &Value) -> bool {
-    config["subject_delete_marker_ttl"].as_i64().is_some_and(|ttl| ttl > 0)
-}
-
-/// Whether the server turns `allow_rollup_hdrs` on in this configuration, whatever was requested.
-pub(super) fn requires_rollup(config: &Value) -> bool {
-    (has_delete_markers(config) || config["allow_msg_schedules"] == true) && config["sealed"] != true
 }
 
 /// The value of a key in a form that is equal whenever the meaning is.

@@ -2,11 +2,11 @@
 //!
 //! Records are not written to disk: every start of the node is a new recovery, which would replace them (ADR 18).
 
+use headwater_admin::LastRecovery;
+use headwater_admin::RecoveryCause;
+use headwater_admin::wire::RecoveryRecord;
 use headwater_core::ids::{LogIndex, LogPosition, Timestamp};
 use headwater_core::recovery::Stop;
-use headwater_crds::status::LastRecovery;
-use headwater_crds::status::RecoveryCause;
-use headwater_plan::wire::RecoveryRecord;
 use headwater_protocol::rfc3339::ApiTime;
 use tokio::time::Instant;
 

@@ -1,11 +1,11 @@
 //! Converts a replica's state to the admin API's types.
 
+use headwater_admin::ReplicaPhase;
+use headwater_admin::ReplicaRole;
+use headwater_admin::wire;
 use headwater_core::loss::{Loss, LossKind};
 use headwater_core::recovery::Phase;
 use headwater_core::watermark::Watermarks;
-use headwater_crds::ReplicaPhase;
-use headwater_crds::ReplicaRole;
-use headwater_plan::wire;
 use headwater_protocol::rfc3339;
 use headwater_raft::Role;
 
@@ -35,9 +35,9 @@ pub fn phase(phase: &Phase) -> (ReplicaPhase, Option<String>) {
 pub fn durability(d: headwater_core::durability::Durability) -> wire::Durability {
     use headwater_core::durability::{FlushMode, SyncMode};
     let (sync_mode, sync_interval_ms) = match d.sync {
-        SyncMode::Always => (headwater_crds::SyncMode::Always, None),
-        SyncMode::Interval => (headwater_crds::SyncMode::Interval, Some(u64::from(d.interval_ms))),
-        SyncMode::NoWait => (headwater_crds::SyncMode::NoWait, None),
+        SyncMode::Always => (headwater_admin::SyncMode::Always, None),
+        SyncMode::Interval => (headwater_admin::SyncMode::Interval, Some(u64::from(d.interval_ms))),
+        SyncMode::NoWait => (headwater_admin::SyncMode::NoWait, None),
     };
     wire::Durability { sync_mode, sync_interval_ms, allow_async_flush: d.flush == FlushMode::Async }
 }

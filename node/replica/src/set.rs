@@ -10,9 +10,9 @@ mod supervisor;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use headwater_admin::RecoveryCause;
 use headwater_core::catalog::{CatalogCommand, StreamEntry, Verdict};
 use headwater_core::ids::{GroupId, StreamId};
-use headwater_crds::status::RecoveryCause;
 use headwater_storage::wal::PinnedGroup;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;

@@ -26,4 +26,4 @@ mod runtime;
 mod shard;
 mod store;
 
-pub use self::admin::planner::{checked, now};
+pub use self::admin::planner::now;

@@ -13,7 +13,7 @@
 
 use std::fmt;
 
-use headwater_admin_client::credential_file::{BOM, credentials};
+use headwater_credentials::credential_file::{BOM, credentials};
 use ring::hmac;
 use tokio::io::{AsyncRead, AsyncWrite};
 

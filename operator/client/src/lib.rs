@@ -3,12 +3,9 @@
 //! A crate of its own, because the plan is pure and must not know HTTP. What a refusal means is decided here, once:
 //! [`FailureClass`].
 
-pub mod auth_file;
 mod client;
-pub mod credential_file;
 mod error;
-pub mod loaded_config;
-pub mod tls_files;
 
 pub use client::{AdminClient, AdminToken, Member};
 pub use error::{ClientError, FailureClass};
+pub use headwater_credentials::{auth_file, credential_file, loaded_config, tls_files};

@@ -5,8 +5,8 @@ mod config;
 mod observed;
 pub mod status;
 pub mod text;
-pub mod wire;
 
+pub use headwater_admin::consumer as wire;
 use headwater_crds::{Reason, UpdatePolicy};
 
 pub use self::config::DesiredConsumer;

@@ -201,10 +201,7 @@ impl Desired {
 
     /// Storage of the stream.
     pub fn storage(config: &Value) -> Storage {
-        match config.get("storage").and_then(Value::as_str) {
-            Some("memory") => Storage::Memory,
-            _ => Storage::File,
-        }
+        headwater_admin::config::storage(config)
     }
 }
 

@@ -1,22 +1,12 @@
 //! From a step to the admin call that takes it.
 
+pub use headwater_admin::request::Request;
+use headwater_admin::request::rollout_request;
+
 use crate::desired::Desired;
 use crate::observed::{Observed, StreamView};
 use crate::step::Step;
-use crate::wire::{DurabilityStep, DurabilityStepKind, LeadershipTransfer, Owner, StreamDelete, StreamPut};
-
-/// One admin call.
-#[derive(Clone, Debug, PartialEq)]
-pub enum Request {
-    /// `PUT /v1/streams/{account}/{name}`
-    Put(StreamPut),
-    /// `DELETE /v1/streams/{account}/{name}`
-    Delete(StreamDelete),
-    /// `POST /v1/streams/{account}/{name}/durability/step`
-    Durability(DurabilityStep),
-    /// `POST /v1/leadership/transfer`
-    Transfer(LeadershipTransfer),
-}
+use crate::wire::{Owner, StreamDelete, StreamPut};
 
 /// The call that takes `step` under this fence. Taking it twice does no more than taking it once.
 pub fn request(step: &Step, desired: &Desired, observed: &Observed, fence: u64) -> Request {
@@ -39,27 +29,9 @@ pub fn request(step: &Step, desired: &Desired, observed: &Observed, fence: u64) 
         Step::DeleteStream { generation } => {
             Request::Delete(StreamDelete { owner: Some(desired.owner.clone()), generation: *generation, fence })
         }
-        Step::ProposeDurability { generation, durability } => Request::Durability(DurabilityStep {
-            generation: *generation,
-            node: None,
-            kind: DurabilityStepKind::Propose,
-            desired: Some(*durability),
-            fence,
-        }),
-        Step::GrantDurability { node, generation } => Request::Durability(DurabilityStep {
-            generation: *generation,
-            node: Some(node.clone()),
-            kind: DurabilityStepKind::Grant,
-            desired: None,
-            fence,
-        }),
-        Step::TransferLeadership { from, to } => Request::Transfer(LeadershipTransfer {
-            account: desired.account.clone(),
-            stream: Some(desired.name.clone()),
-            from: from.clone(),
-            to: Some(to.clone()),
-            fence,
-        }),
+        Step::ProposeDurability { .. } | Step::GrantDurability { .. } | Step::TransferLeadership { .. } => {
+            rollout_request(step, &desired.account, &desired.name, fence).expect("these are the steps of a rollout")
+        }
     }
 }
 

@@ -4,7 +4,7 @@ use std::collections::{HashMap, HashSet};
 use std::fmt;
 use std::sync::Arc;
 
-use headwater_admin_client::auth_file::{self, Password};
+use headwater_credentials::auth_file::{self, Password};
 use headwater_host::watched_files::Unusable;
 use headwater_protocol::connect::ConnectOptions;
 use parking_lot::Mutex;

@@ -11,7 +11,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use headwater_admin_client::tls_files;
+use headwater_credentials::tls_files;
 use headwater_protocol::encode;
 use headwater_protocol::wire_error::WireError;
 use rustls::ServerConfig;
@@ -157,7 +157,7 @@ async fn refuse(mut stream: TcpStream) -> io::Result<()> {
 mod tests {
     use std::path::Path;
 
-    use headwater_admin_client::tls_files::certificates;
+    use headwater_credentials::tls_files::certificates;
     use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair};
     use rustls::pki_types::pem::PemObject as _;
     use rustls::pki_types::{PrivateKeyDer, ServerName};

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
+use headwater_admin::RecoveryCause;
 use headwater_core::ids::Timestamp;
 use headwater_core::recovery::Phase;
-use headwater_crds::status::RecoveryCause;
 use tokio::time::Instant;
 
 use super::Driver;

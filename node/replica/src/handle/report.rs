@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use headwater_admin::ReplicaPhase;
+use headwater_admin::ReplicaRole;
+use headwater_admin::wire;
 use headwater_core::ids::{Generation, LogIndex, RaftNodeId};
 use headwater_core::watermark::Watermarks;
-use headwater_crds::ReplicaPhase;
-use headwater_crds::ReplicaRole;
-use headwater_plan::wire;
 use headwater_raft::GroupState;
 
 use crate::machine::{LOCAL_TERM, Log, Machine};

@@ -6,11 +6,11 @@ use std::ops::ControlFlow::{self, Break, Continue};
 use std::sync::Arc;
 use std::time::Duration;
 
+use headwater_admin::RecoveryCause;
 use headwater_core::catalog::{PlacedHere, Regrouped, StreamEntry};
 use headwater_core::ids::{RaftNodeId, StreamId};
 use headwater_core::rejoin::Standing;
 use headwater_core::replica::lifecycle::{Failure, Lifecycle};
-use headwater_crds::status::RecoveryCause;
 use headwater_storage::replica_file::ReplicaFile;
 
 use super::open::{Opened, open};

@@ -162,7 +162,7 @@ mod tests {
 
     #[test]
     fn a_body_is_an_object_with_known_fields_only() {
-        use headwater_plan::wire::{FenceRequest, StreamDelete, StreamPut};
+        use headwater_admin::wire::{FenceRequest, StreamDelete, StreamPut};
         let call = |body: &'static str| Call {
             method: Method::POST,
             path: String::new(),

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use axum::Json;
 use axum::extract::State;
+use headwater_admin::wire;
 use headwater_core::catalog::{CatalogCommand, CatalogRefusal, CatalogResponse, FenceNumber, FenceRefusal};
-use headwater_plan::wire;
 
 use super::call::Call;
 use super::error::Refusal;

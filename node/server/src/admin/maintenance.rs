@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use axum::Json;
 use axum::extract::State;
+use headwater_admin::wire::Maintenance;
 use headwater_core::ids::RaftNodeId;
-use headwater_plan::wire::Maintenance;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 

@@ -9,14 +9,14 @@ use std::sync::Arc;
 use axum::Json;
 use axum::extract::{Path, State};
 use axum::response::{IntoResponse as _, Response};
+use headwater_admin::wire;
+use headwater_admin::wire::{CatalogueRole, NodeChange, NodeReport, NodesReport, StreamWait};
 use headwater_core::catalog::moves::{Move, next_move};
 use headwater_core::catalog::{
     Catalog, CatalogCommand, CatalogResponse, FenceNumber, NodeEntry, NodeName, NodeState, Replica, StreamEntry,
 };
 use headwater_core::format_level::FormatLevel;
 use headwater_core::ids::RaftNodeId;
-use headwater_plan::wire;
-use headwater_plan::wire::{CatalogueRole, NodeChange, NodeReport, NodesReport, StreamWait};
 use headwater_transport::Transport;
 use serde_json::json;
 

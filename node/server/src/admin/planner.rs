@@ -10,12 +10,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
+use headwater_admin::request::rollout_request;
+use headwater_admin::{NodeAnswer, Now, Request, ServerStream, Step, StreamView, WaitingOn, assemble, render, rollout};
 use headwater_core::catalog::{NodeState, StreamEntry};
 use headwater_core::ids::{Account, Generation, StreamId};
-use headwater_plan::{
-    Desired, NodeAnswer, Now, Observed, Plan, Request, Step, StreamView, WaitingOn, assemble, lint, plan, render,
-    request,
-};
 use headwater_replica::config::config_of;
 use headwater_replica::{Replica, View};
 use headwater_transport::NodeId;
@@ -163,10 +161,10 @@ impl Planner {
     /// Plans one stream and takes the step, if there is one. True if its replicas are on their way.
     async fn pass(&self, memory: &mut Memory, entry: &StreamEntry, answers: &[NodeAnswer]) -> bool {
         let (account, name) = (&entry.key.account, &entry.key.name);
-        let desired = Desired::unmanaged(account, name);
-        let view = StreamView::Present(stream_report(entry).into());
+        let server = ServerStream::from(stream_report(entry));
+        let view = StreamView::Present(server.clone());
         let observed = assemble(account, name, answers, view, now());
-        let planned = checked(&desired, &observed);
+        let planned = rollout::checked(&observed, &server, now());
         let Some(step) = &planned.step else {
             if planned.is_done() {
                 memory.settled.insert(entry.id, entry.generation);
@@ -176,7 +174,7 @@ impl Planner {
             return planned.waiting.iter().any(|w| matches!(w, WaitingOn::Drain { .. } | WaitingOn::Settling { .. }));
         };
         let words = render::step(step);
-        match self.take(step, &desired, &observed).await {
+        match self.take(step, account, name).await {
             Ok(()) => {
                 tracing::info!(stream = name, step = words, "step taken");
                 true
@@ -188,12 +186,11 @@ impl Planner {
         }
     }
 
-    async fn take(&self, step: &Step, desired: &Desired, observed: &Observed) -> Result<(), StepError> {
+    async fn take(&self, step: &Step, account: &str, stream: &str) -> Result<(), StepError> {
         let holder = self.holder();
         let fence = self.fences.obtain(&holder, FENCE_TTL_MS).await.map_err(StepError::Here)?;
-        let result = self
-            .execute(&Account::new(&desired.account), &request(step, desired, observed, fence.get()), &desired.name)
-            .await;
+        let call = rollout_request(step, account, stream, fence.get()).expect("the plan's checks allow no other step");
+        let result = self.execute(&Account::new(account), &call, stream).await;
         // An operator that waits for the fence gets it between two steps; if this fails the fence runs out.
         let _runs_out = self.fences.give_back(&holder).await;
         result
@@ -266,17 +263,4 @@ fn tell(memory: &mut Memory, entry: &StreamEntry, what: &str) {
 pub fn now() -> Now {
     let ms = headwater_host::clock::now().get() / 1_000_000;
     Now::from_unix_ms(i64::try_from(ms).unwrap_or(i64::MAX))
-}
-
-/// The planner's answer, held back if it breaks a rule.
-pub fn checked(desired: &Desired, observed: &Observed) -> Plan {
-    let planned = plan(desired, observed, now());
-    match lint(desired, observed, &planned, now()) {
-        Ok(()) => planned,
-        Err(violations) => {
-            let why: Vec<String> = violations.iter().map(ToString::to_string).collect();
-            // A bug of ours: refusing to act is the point of the check.
-            Plan::wait(vec![WaitingOn::Refused { why: format!("the plan breaks a rule: {}", why.join("; ")) }])
-        }
-    }
 }

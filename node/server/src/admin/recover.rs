@@ -5,10 +5,10 @@ use std::sync::Arc;
 use axum::Json;
 use axum::extract::{Path, State};
 use axum::response::{IntoResponse, Response};
+use headwater_admin::wire::{GroupRecover, GroupRecovered};
 use headwater_core::catalog::{NodeName, StreamEntry};
 use headwater_core::ids::GroupId;
 use headwater_core::regroup::{Order, RegroupRefusal};
-use headwater_plan::wire::{GroupRecover, GroupRecovered};
 
 use super::call::Call;
 use super::error::Refusal;

@@ -7,9 +7,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use headwater_admin::redundancy::summary;
 use headwater_core::catalog::Verdict;
 use headwater_core::ids::StreamId;
-use headwater_plan::redundancy::summary;
 use headwater_storage::set_aside;
 use headwater_transport::{BulkStream, NodeId};
 use parking_lot::Mutex;

@@ -6,11 +6,11 @@ use std::time::Duration;
 use axum::Json;
 use axum::extract::{Path, Request, State};
 use futures::future::join_all;
+use headwater_admin::redundancy;
+use headwater_admin::redundancy::{PlacedGroup, ReplaceCheck};
+use headwater_admin::wire::RecoveryReport;
 use headwater_core::catalog::{NodeName, StreamEntry};
 use headwater_core::ids::RaftNodeId;
-use headwater_plan::redundancy;
-use headwater_plan::redundancy::{PlacedGroup, ReplaceCheck};
-use headwater_plan::wire::RecoveryReport;
 use headwater_transport::Transport;
 
 use super::address;

@@ -1,15 +1,14 @@
 //! `GET /v1/restart-check`: would every group keep a quorum of recovered voters without this node?
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Json;
 use axum::extract::State;
 use futures::future::join_all;
+use headwater_admin::restart_check::{Reports, check};
+use headwater_admin::wire::RestartCheck;
 use headwater_core::catalog::NodeState;
-use headwater_crds::{ReplicaPhase, SyncMode};
-use headwater_plan::wire::{GroupReport, RecoveryReport, RestartCheck, RestartRisk, RiskKind};
 use headwater_transport::NodeId;
 
 use super::recovery::Reporter;
@@ -20,12 +19,6 @@ use crate::runtime::blocking;
 
 /// Longest wait for another node's report. Who does not answer in time does not count.
 const DEADLINE: Duration = Duration::from_millis(1500);
-/// A voter that is this many entries behind still counts: it catches up within moments.
-const LAG_ENTRIES_MAX: u64 = 1024;
-
-/// What each other node said, by name.
-type Reports = HashMap<String, Result<RecoveryReport, String>>;
-
 pub(super) async fn get(
     State(meta): State<Arc<Meta>>,
     State(nodes): State<Arc<Nodes>>,
@@ -48,182 +41,4 @@ async fn ask(meta: &Meta, nodes: &Nodes, admin_relay: &AdminRelay) -> Reports {
         (name, report.map_err(|e| format!("no report: {e}")))
     });
     join_all(asked).await.into_iter().collect()
-}
-
-fn check(own: &RecoveryReport, reports: &Reports) -> RestartCheck {
-    let blocked: Vec<RestartRisk> = own
-        .groups
-        .iter()
-        .filter_map(|group| {
-            let (kind, why) = risk(own, group, reports)?;
-            let (stream, account) = (group.stream.clone(), group.account.clone());
-            Some(RestartRisk { group: group.group, stream, account, kind, why })
-        })
-        .collect();
-    RestartCheck { safe: blocked.is_empty(), blocked }
-}
-
-/// Why the group would be without a quorum, if it would.
-fn risk(own: &RecoveryReport, group: &GroupReport, reports: &Reports) -> Option<(RiskKind, String)> {
-    if group.phase == ReplicaPhase::Failed {
-        // Nothing here serves the group, so nothing is taken from it; a restart may be what helps.
-        return None;
-    }
-    if group.voters.is_empty() {
-        return Some((RiskKind::Unknown, "its voters are not known here".to_owned()));
-    }
-    if !group.voters.iter().any(|voter| voter.node_id == own.node_id) {
-        return None;
-    }
-    if group.voters.len() == 1 {
-        let why = "its only replica is here: it does not serve until this node is back";
-        return Some((RiskKind::FewReplicas, why.to_owned()));
-    }
-    let quorum = group.voters.len() / 2 + 1;
-    let mut unfit = Vec::new();
-    let mut fit = 0;
-    for voter in group.voters.iter().filter(|voter| voter.node_id != own.node_id) {
-        match fitness(group, voter.node_id, reports.get(&voter.node)) {
-            Ok(()) => fit += 1,
-            Err(why) => unfit.push(format!("{}: {why}", voter.node)),
-        }
-    }
-    if fit >= quorum {
-        return None;
-    }
-    if unfit.is_empty() {
-        let why = "it has two replicas and needs both: it does not serve until this node is back";
-        return Some((RiskKind::FewReplicas, why.to_owned()));
-    }
-    let why = format!("{fit} of the {quorum} voters it needs would be left: {}", unfit.join("; "));
-    Some((RiskKind::OthersUnfit, why))
-}
-
-/// Whether a voter can be counted on. What is not known is not counted on.
-fn fitness(group: &GroupReport, id: u64, report: Option<&Result<RecoveryReport, String>>) -> Result<(), String> {
-    let report = match report {
-        None => return Err("the catalogue does not know it".to_owned()),
-        Some(Err(why)) => return Err(why.clone()),
-        Some(Ok(report)) => report,
-    };
-    if report.node_id != id {
-        return Err(format!("it runs as incarnation {}, and {id} votes", report.node_id));
-    }
-    let Some(theirs) = report.groups.iter().find(|g| g.group == group.group) else {
-        return Err("it has no replica of the group".to_owned());
-    };
-    if theirs.phase != ReplicaPhase::Recovered {
-        return Err(format!("it is {}", theirs.phase.as_str()));
-    }
-    // As safe there as a confirmation promises in the group's mode.
-    let (at, word) = match group.effective.sync_mode {
-        SyncMode::Always => (theirs.watermarks.synced, "synced"),
-        SyncMode::Interval => (theirs.watermarks.written, "written"),
-        SyncMode::NoWait => (theirs.watermarks.accepted, "accepted"),
-    };
-    let committed = group.watermarks.committed;
-    if at.saturating_add(LAG_ENTRIES_MAX) < committed {
-        return Err(format!("it has {word} {at} of {committed}"));
-    }
-    Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use headwater_plan::wire::{Durability, Voter, Watermarks};
-
-    use super::*;
-
-    const ALWAYS: Durability =
-        Durability { sync_mode: SyncMode::Always, sync_interval_ms: None, allow_async_flush: true };
-
-    fn report(id: u64, voters: &[u64], phase: ReplicaPhase, at: u64) -> RecoveryReport {
-        let group = GroupReport {
-            group: 1,
-            stream: "S".into(),
-            account: "$G".into(),
-            role: headwater_crds::ReplicaRole::Follower,
-            leader: None,
-            term: 1,
-            watermarks: Watermarks { committed: at, accepted: at, synced: at, written: at, ..Watermarks::default() },
-            snapshot: None,
-            phase,
-            phase_why: None,
-            losses: Vec::new(),
-            effective: ALWAYS,
-            desired: ALWAYS,
-            promise: ALWAYS,
-            generation: 1,
-            barrier: None,
-            quorum_acked_ms: None,
-            voters: voters
-                .iter()
-                .map(|id| Voter {
-                    node: format!("n{id}"),
-                    node_id: *id,
-                    effective: ALWAYS,
-                    generation: 1,
-                    granted: None,
-                })
-                .collect(),
-            learners: Vec::new(),
-        };
-        RecoveryReport {
-            cluster_id: "c".into(),
-            node: format!("n{id}"),
-            node_id: id,
-            boot_id: "b".into(),
-            groups: vec![group],
-            space: None,
-            format_level: 1,
-        }
-    }
-
-    fn with(others: &[(u64, ReplicaPhase, u64)]) -> RestartCheck {
-        let voters = [1, 2, 3];
-        let own = report(1, &voters, ReplicaPhase::Recovered, 50_000);
-        let reports = others.iter().map(|(id, phase, at)| (format!("n{id}"), Ok(report(*id, &voters, *phase, *at))));
-        check(&own, &reports.collect())
-    }
-
-    #[test]
-    fn safe_only_if_the_others_are_a_sound_quorum() {
-        use ReplicaPhase::{CatchingUp, Recovered};
-        assert!(with(&[(2, Recovered, 50_000), (3, Recovered, 49_999)]).safe);
-        for others in [
-            vec![(2, Recovered, 50_000)],
-            vec![(2, Recovered, 50_000), (3, CatchingUp, 50_000)],
-            vec![(2, Recovered, 50_000), (3, Recovered, 10)],
-        ] {
-            let check = with(&others);
-            assert!(!check.safe && check.blocked[0].why.contains("n3"), "{check:?}");
-            assert_eq!(check.blocked[0].kind, RiskKind::OthersUnfit);
-        }
-    }
-
-    #[test]
-    fn an_only_replica_does_not_serve_without_its_node() {
-        let own = report(1, &[1], ReplicaPhase::Recovered, 5);
-        let alone = check(&own, &Reports::new());
-        assert!(!alone.safe && alone.blocked[0].kind == RiskKind::FewReplicas, "{alone:?}");
-        let elsewhere = report(1, &[2], ReplicaPhase::Recovered, 5);
-        assert!(check(&elsewhere, &Reports::new()).safe, "a learner is not counted");
-    }
-
-    #[test]
-    fn of_two_replicas_both_are_needed_whether_or_not_the_other_is_well() {
-        let own = report(1, &[1, 2], ReplicaPhase::Recovered, 5);
-        for (phase, kind) in
-            [(ReplicaPhase::Recovered, RiskKind::FewReplicas), (ReplicaPhase::CatchingUp, RiskKind::OthersUnfit)]
-        {
-            let other = Reports::from([("n2".to_owned(), Ok(report(2, &[1, 2], phase, 5)))]);
-            assert_eq!(check(&own, &other).blocked[0].kind, kind);
-        }
-    }
-
-    #[test]
-    fn a_replica_that_has_failed_has_nothing_to_lose() {
-        let own = report(1, &[], ReplicaPhase::Failed, 0);
-        assert!(check(&own, &Reports::new()).safe);
-    }
 }

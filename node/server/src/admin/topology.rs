@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use axum::Json;
 use axum::extract::{Path, State};
+use headwater_admin::topology::{BalancePause, NodeSpread, NodeTopology, TopologyReport, concentrations};
 use headwater_core::catalog::{CatalogCommand, CatalogResponse, NodeName, NodeState, StreamEntry, Topology};
 use headwater_core::format_level::FormatLevel;
 use headwater_core::ids::StreamId;
-use headwater_plan::topology::{BalancePause, NodeSpread, NodeTopology, TopologyReport, concentrations};
 use headwater_transport::NodeId;
 
 use super::call::Call;

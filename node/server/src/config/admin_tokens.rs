@@ -1,6 +1,6 @@
 //! The token that changing calls must carry.
 
-use headwater_admin_client::credential_file::credentials;
+use headwater_credentials::credential_file::credentials;
 
 /// What the file of `--admin-token-file` holds: a token, or while it is being replaced the old and the new one.
 pub(crate) struct AdminTokens(Vec<String>);

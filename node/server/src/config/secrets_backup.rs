@@ -7,7 +7,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use headwater_admin_client::credential_file;
+use headwater_credentials::credential_file;
 use headwater_storage::disk::{publish, read_file, real_disk};
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use ring::hkdf;

@@ -7,4 +7,4 @@ pub(crate) use fleet::Fleet;
 pub(crate) use headwater_admin_client::{AdminClient, AdminToken, ClientError, Member};
 pub(crate) use reconciler::{Pass, Reconciler, Taken};
 
-use headwater_server::{checked, now};
+use headwater_server::now;

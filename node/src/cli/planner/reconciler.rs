@@ -5,7 +5,7 @@ use headwater_plan::consumer::{self, DesiredConsumer, text};
 use headwater_plan::{Desired, NodeAnswer, Observed, Plan, assemble, render, request};
 
 use super::fleet::Fleet;
-use super::{checked, now};
+use super::now;
 
 /// What became of a planned step.
 #[derive(Debug)]
@@ -54,7 +54,9 @@ impl Reconciler {
     pub(crate) async fn pass(&mut self, answers: &[NodeAnswer], desired: &Desired) -> Pass {
         let entry = self.fleet.entry(answers, &desired.account, &desired.name).await;
         let observed = assemble(&desired.account, &desired.name, answers, entry, now());
-        let plan = checked(desired, &observed);
+        let planned = headwater_plan::plan(desired, &observed, now());
+        let verdict = headwater_plan::lint(desired, &observed, &planned, now());
+        let plan = verdict.map_or_else(|violations| headwater_plan::lint::withheld(&violations), |()| planned);
         let Some(step) = &plan.step else {
             return Pass { observed, plan, step: None };
         };

@@ -4,7 +4,7 @@ use std::fmt::Debug;
 use std::hash::Hash;
 use std::sync::atomic::AtomicU64;
 
-use headwater_plan::wire::{GroupReport, NodeDetails, RecoveryRecord};
+use headwater_admin::wire::{GroupReport, NodeDetails, RecoveryRecord};
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;

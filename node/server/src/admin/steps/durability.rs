@@ -5,11 +5,11 @@ use std::sync::Arc;
 use axum::Json;
 use axum::extract::{Path, State};
 use axum::response::{IntoResponse, Response};
+use headwater_admin::wire;
+use headwater_admin::wire::{DurabilityStep, DurabilityStepKind};
 use headwater_core::durability::{Durability, DurabilityCommand, FlushMode, SyncMode};
 use headwater_core::ids::{Account, Generation, RaftNodeId};
 use headwater_core::stream::Command;
-use headwater_plan::wire;
-use headwater_plan::wire::{DurabilityStep, DurabilityStepKind};
 use headwater_replica::Replica;
 use serde_json::json;
 
@@ -102,9 +102,9 @@ fn from_wire(d: wire::Durability) -> Result<Durability, Refusal> {
     let ms = d.sync_interval_ms.unwrap_or(0);
     let durability = Durability {
         sync: match d.sync_mode {
-            headwater_crds::SyncMode::Always => SyncMode::Always,
-            headwater_crds::SyncMode::Interval => SyncMode::Interval,
-            headwater_crds::SyncMode::NoWait => SyncMode::NoWait,
+            headwater_admin::SyncMode::Always => SyncMode::Always,
+            headwater_admin::SyncMode::Interval => SyncMode::Interval,
+            headwater_admin::SyncMode::NoWait => SyncMode::NoWait,
         },
         interval_ms: u32::try_from(ms)
             .map_err(|_| Refusal::bad("bad_durability", format!("sync_interval_ms {ms} is too long")))?,
@@ -122,7 +122,7 @@ mod tests {
     fn settings_that_contradict_themselves_are_refused() {
         let wire =
             |sync_mode, sync_interval_ms| wire::Durability { sync_mode, sync_interval_ms, allow_async_flush: true };
-        use headwater_crds::SyncMode as Wire;
+        use headwater_admin::SyncMode as Wire;
         assert!(from_wire(wire(Wire::Always, None)).is_ok());
         assert!(from_wire(wire(Wire::Interval, Some(100))).is_ok());
         for bad in [wire(Wire::Interval, None), wire(Wire::Interval, Some(u64::MAX)), wire(Wire::Always, Some(5))] {

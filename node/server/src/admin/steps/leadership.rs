@@ -5,9 +5,9 @@ use std::sync::Arc;
 use axum::Json;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
+use headwater_admin::wire::LeadershipTransfer;
 use headwater_core::catalog::NodeName;
 use headwater_core::ids::Account;
-use headwater_plan::wire::LeadershipTransfer;
 use headwater_replica::Replica;
 use serde_json::json;
 

@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use headwater_crds::ReplicaRole;
 use serde::{Deserialize, Serialize};
 
+use crate::ReplicaRole;
 use crate::wire::{GroupReport, RecoveryReport};
 
 /// A leader that no quorum has answered for this long (ms) has lost it.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use headwater_crds::status::{LastRecovery, RecoveryCause};
+use crate::{LastRecovery, RecoveryCause};
 use headwater_protocol::rfc3339::ApiTime;
 use serde::{Deserialize, Serialize};
 

@@ -1,8 +1,7 @@
 //! How a node reports an R1 stream whose files are all gone.
 
-use headwater_crds::ReplicaPhase;
-
 use super::{GroupReport, Loss, LossKind, RecoveryReport};
+use crate::ReplicaPhase;
 
 /// Release 0.1.0 reports a lost volume only by a `phase_why` that starts like this.
 const LOST_IN_0_1_0: &str = "this node has an empty disk in place of the one that held the only copy of ";
@@ -19,7 +18,7 @@ impl Loss {
     }
 }
 
-pub(crate) fn is_lost(phase: ReplicaPhase, why: Option<&str>, losses: &[Loss]) -> bool {
+pub fn is_lost(phase: ReplicaPhase, why: Option<&str>, losses: &[Loss]) -> bool {
     phase == ReplicaPhase::Failed
         && (losses.iter().any(Loss::is_total) || why.is_some_and(|why| why.starts_with(LOST_IN_0_1_0)))
 }

@@ -3,11 +3,10 @@
 //! A group of n voters keeps serving with ⌊n/2⌋ of them away. A step that touches a replica therefore
 //! needs every *other* voter in view: with one missing already, the step would be the second loss.
 
-use headwater_crds::{Storage, SyncMode};
-
 use crate::observed::{GroupView, Observed, ReplicaView, failed};
 use crate::step::WaitingOn;
 use crate::wire::Durability;
+use crate::{Storage, SyncMode};
 
 /// How settings act in one group: its storage and size decide which of them have an effect.
 #[derive(Clone, Copy, Debug)]

@@ -2,11 +2,11 @@
 
 use std::fmt;
 
-use headwater_crds::jetstream::FieldChange;
-use headwater_crds::{Reason, ReplicaPhase};
+use crate::config::FieldChange;
 use serde_json::Value;
 
 use crate::wire::{Durability, Owner};
+use crate::{Reason, ReplicaPhase};
 
 /// At most one step, and everything that is awaited. Neither means that all is as wanted.
 #[derive(Clone, Debug, Default, PartialEq)]

@@ -3,11 +3,11 @@
 //! Every voter has a [`ReplicaView`], whether its node answered or not: a missing answer is a fact
 //! to plan with, not a gap to overlook.
 
-use headwater_crds::{ReplicaPhase, ReplicaRole};
 use serde_json::Value;
 
 use crate::time::Now;
 use crate::wire::{Durability, GroupReport, Loss, Owner, RecoveryReport, Snapshot, StreamReport, Watermarks};
+use crate::{ReplicaPhase, ReplicaRole};
 
 /// An answer older than this is no answer (ms): three reports of a node that is asked every 5 s.
 pub const ANSWER_AGE_MAX_MS: i64 = 15_000;
@@ -300,7 +300,7 @@ impl Observed {
 }
 
 /// Whether a replica in this phase confirms nothing and will not by itself.
-pub(crate) fn failed(phase: ReplicaPhase) -> bool {
+pub fn failed(phase: ReplicaPhase) -> bool {
     matches!(phase, ReplicaPhase::Failed | ReplicaPhase::Quarantined)
 }
 

@@ -1,9 +1,58 @@
-//! `Stream.status.replicas[].lastRecovery`.
+//! A replica's role, recovery phase and last recovery, as both the admin API and `Stream.status` report them.
 
 use std::fmt;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+
+/// Role of a replica in its group.
+#[derive(Serialize, Deserialize, JsonSchema, Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReplicaRole {
+    Leader,
+    Follower,
+    Candidate,
+    Learner,
+    Unknown,
+}
+
+/// How far recovery has come; latched per start of the node.
+#[derive(Serialize, Deserialize, JsonSchema, Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum ReplicaPhase {
+    Unknown,
+    LoadingSnapshot,
+    ReplayingLog,
+    CatchingUp,
+    Persisting,
+    Recovered,
+    /// An R1 stream is serving, but some of its messages are unreadable.
+    Damaged,
+    Repairing,
+    Quarantined,
+    Failed,
+}
+
+impl ReplicaPhase {
+    /// Whether its start is over and it serves, be it with messages missing.
+    pub fn serves(self) -> bool {
+        matches!(self, Self::Recovered | Self::Damaged)
+    }
+
+    /// The spelling used everywhere alike.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Unknown => "Unknown",
+            Self::LoadingSnapshot => "LoadingSnapshot",
+            Self::ReplayingLog => "ReplayingLog",
+            Self::CatchingUp => "CatchingUp",
+            Self::Persisting => "Persisting",
+            Self::Recovered => "Recovered",
+            Self::Damaged => "Damaged",
+            Self::Repairing => "Repairing",
+            Self::Quarantined => "Quarantined",
+            Self::Failed => "Failed",
+        }
+    }
+}
 
 /// A completed recovery of one replica.
 #[derive(Serialize, Deserialize, JsonSchema, Clone, Debug, PartialEq, Eq)]

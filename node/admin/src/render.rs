@@ -2,9 +2,9 @@
 
 use std::fmt::Write as _;
 
-use headwater_crds::jetstream::FieldChange;
 use serde_json::Value;
 
+use crate::config::FieldChange;
 use crate::step::{Plan, Step};
 
 /// One line per fact: `do <step>`, then `wait: <what>`; `done` if there is neither.
@@ -47,7 +47,7 @@ pub fn step(step: &Step) -> String {
     }
 }
 
-pub(crate) fn list(changes: &[FieldChange]) -> String {
+pub fn list(changes: &[FieldChange]) -> String {
     if changes.is_empty() {
         return "nothing changes".to_owned();
     }

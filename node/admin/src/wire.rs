@@ -7,12 +7,12 @@ mod details;
 mod lost;
 mod memory;
 
-use headwater_crds::{ReplicaPhase, ReplicaRole, Storage, SyncMode, jetstream};
+use crate::{ReplicaPhase, ReplicaRole, Storage, SyncMode, config};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 pub use self::details::{Contents, DetailedReport, NodeDetails, RecoveryRecord, ReplicaDetails};
-pub(crate) use self::lost::is_lost;
+pub use self::lost::is_lost;
 pub use self::memory::{MemoryPressure, MemoryReport, NodeMemory, NodeResources};
 
 /// `GET /v1/recovery`: what one node knows of every group it keeps a replica of.
@@ -220,14 +220,14 @@ pub struct Durability {
 impl Durability {
     /// The setting in a JetStream configuration's metadata; absent keys mean the defaults.
     pub fn from_config(config: &Value) -> Self {
-        let sync_mode = jetstream::sync_mode(config);
+        let sync_mode = config::sync_mode(config);
         Self {
             sync_mode,
             sync_interval_ms: match sync_mode {
-                SyncMode::Interval => jetstream::sync_interval_ms(config),
+                SyncMode::Interval => config::sync_interval_ms(config),
                 SyncMode::Always | SyncMode::NoWait => None,
             },
-            allow_async_flush: jetstream::allow_async_flush(config),
+            allow_async_flush: config::allow_async_flush(config),
         }
     }
 
@@ -271,7 +271,7 @@ impl std::fmt::Display for Durability {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{}", self.sync_mode)?;
         if let Some(ms) = self.sync_interval_ms {
-            write!(f, "({})", headwater_crds::GoDuration::from_millis(ms))?;
+            write!(f, "({})", crate::GoDuration::from_millis(ms))?;
         }
         f.write_str(if self.allow_async_flush { "+async" } else { "+sync" })
     }

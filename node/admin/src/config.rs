@@ -1,0 +1,125 @@
+//! What planners read from a stream's JetStream configuration.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use crate::duration::GoDuration;
+
+/// Stream metadata key of `allowAsyncFlush`; `true` or `false`.
+pub const META_ALLOW_ASYNC_FLUSH: &str = "headwater.allow_async_flush";
+
+/// Stream metadata key of `syncMode`; `always`, `interval` or `noWait`.
+pub const META_SYNC_MODE: &str = "headwater.sync_mode";
+
+/// Stream metadata key of `syncInterval`; a Go duration.
+pub const META_SYNC_INTERVAL: &str = "headwater.sync_interval";
+
+/// `memory` is accepted, but messages are always stored in files. Immutable. Default: file.
+#[derive(Serialize, Deserialize, JsonSchema, Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[serde(rename_all = "lowercase")]
+pub enum Storage {
+    #[default]
+    File,
+    Memory,
+}
+
+/// When a publish is acknowledged. `always`: a quorum has fsynced it. `interval`: a quorum has written it, and fsync
+/// runs every `syncInterval`. `noWait`: a quorum has it in memory. Default: always.
+#[derive(Serialize, Deserialize, JsonSchema, Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+#[serde(rename_all = "camelCase")]
+pub enum SyncMode {
+    #[default]
+    Always,
+    Interval,
+    NoWait,
+}
+
+impl SyncMode {
+    /// The spelling used in manifests, stream metadata and status.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Always => "always",
+            Self::Interval => "interval",
+            Self::NoWait => "noWait",
+        }
+    }
+}
+
+impl std::fmt::Display for SyncMode {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(self.as_str())
+    }
+}
+
+/// One key that differs between the server and the wish.
+#[derive(Clone, Debug, PartialEq)]
+pub struct FieldChange {
+    /// Key in the JetStream configuration; metadata keys as `metadata.<key>`.
+    pub field: String,
+    /// The server's value; null if absent.
+    pub from: Value,
+    /// The wanted value; null to remove.
+    pub to: Value,
+}
+
+impl FieldChange {
+    /// Whether the server cannot make this change to an existing stream. `wanted` is the whole new configuration.
+    pub fn is_impossible(&self, wanted: &Value) -> bool {
+        match self.field.as_str() {
+            "storage" | "first_seq" | "allow_msg_counter" => true,
+            "retention" => self.from == "workqueue" || self.to == "workqueue",
+            // A rollup purges, so no stream has both.
+            "allow_rollup_hdrs" | "deny_purge"
+                if wanted["allow_rollup_hdrs"] == true && wanted["deny_purge"] == true =>
+            {
+                true
+            }
+            "deny_delete" | "deny_purge" | "allow_msg_ttl" | "allow_msg_schedules" => self.to == false,
+            "allow_rollup_hdrs" => self.to == false && requires_rollup(wanted),
+            _ => false,
+        }
+    }
+}
+
+/// `syncMode` of a JetStream configuration; `always` where the key is absent or not understood.
+pub fn sync_mode(config: &Value) -> SyncMode {
+    match metadata_text(config, META_SYNC_MODE) {
+        Some("interval") => SyncMode::Interval,
+        Some("noWait") => SyncMode::NoWait,
+        _ => SyncMode::Always,
+    }
+}
+
+/// `syncInterval` of a JetStream configuration, in milliseconds.
+pub fn sync_interval_ms(config: &Value) -> Option<u64> {
+    metadata_text(config, META_SYNC_INTERVAL)
+        .and_then(|text| text.parse::<GoDuration>().ok())
+        .map(GoDuration::as_millis)
+}
+
+/// `allowAsyncFlush` of a JetStream configuration; true where the key is absent.
+pub fn allow_async_flush(config: &Value) -> bool {
+    metadata_text(config, META_ALLOW_ASYNC_FLUSH) != Some("false")
+}
+
+fn metadata_text<'a>(config: &'a Value, key: &str) -> Option<&'a str> {
+    config.get("metadata")?.get(key)?.as_str()
+}
+
+pub fn has_delete_markers(config: &Value) -> bool {
+    config["subject_delete_marker_ttl"].as_i64().is_some_and(|ttl| ttl > 0)
+}
+
+/// Whether the server turns `allow_rollup_hdrs` on in this configuration, whatever was requested.
+pub fn requires_rollup(config: &Value) -> bool {
+    (has_delete_markers(config) || config["allow_msg_schedules"] == true) && config["sealed"] != true
+}
+
+/// Where a stream with this configuration keeps its messages.
+pub fn storage(config: &Value) -> Storage {
+    match config.get("storage").and_then(Value::as_str) {
+        Some("memory") => Storage::Memory,
+        _ => Storage::File,
+    }
+}
