@@ -18,8 +18,8 @@ pub struct Load {
     pub in_flight_bytes: usize,
     /// Applied and not yet written.
     pub dirty_bytes: u64,
-    /// Queued for the node's WAL, by all streams.
-    pub wal_queued_bytes: usize,
+    /// See [`is_wal_stalled`].
+    pub is_wal_stalled: bool,
     /// This node, or too many voters, lack disk space.
     pub is_out_of_space: bool,
 }
@@ -29,7 +29,7 @@ impl Load {
     pub fn rejection(self) -> Option<PubRefusal> {
         if self.in_flight_bytes >= 2 * IN_FLIGHT_BYTES_MAX
             || self.dirty_bytes >= 2 * DIRTY_BYTES_MAX
-            || self.wal_queued_bytes >= WAL_STALLED_BYTES
+            || self.is_wal_stalled
         {
             return Some(PubRefusal::NotReady);
         }
@@ -38,8 +38,14 @@ impl Load {
 
     /// Whether timers must not add messages.
     pub fn pauses_timers(self) -> bool {
-        self.is_out_of_space || self.wal_queued_bytes >= WAL_STALLED_BYTES || self.dirty_bytes >= DIRTY_BYTES_MAX
+        self.is_out_of_space || self.is_wal_stalled || self.dirty_bytes >= DIRTY_BYTES_MAX
     }
+}
+
+/// Whether the node's WAL is so far beyond the bound of its queue that backpressure has failed. The frames that all
+/// streams have in flight can take a healthy queue to three times a small bound.
+pub fn is_wal_stalled(queued_bytes: usize, queue_bytes_max: usize) -> bool {
+    queued_bytes >= queue_bytes_max.saturating_mul(4).min(WAL_STALLED_BYTES)
 }
 
 /// Whether publishers must wait. A halted sequencer rejects at once, so its full window holds nobody.
@@ -50,6 +56,12 @@ pub fn needs_backpressure(is_window_full: bool, is_halted: bool, dirty_bytes: u6
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_small_node_notices_a_stalled_wal_sooner() {
+        assert!(is_wal_stalled(32 << 20, 8 << 20) && !is_wal_stalled(31 << 20, 8 << 20));
+        assert!(is_wal_stalled(128 << 20, 64 << 20) && !is_wal_stalled(127 << 20, 64 << 20));
+    }
 
     #[test]
     fn publishers_wait_at_a_bound() {
@@ -67,7 +79,7 @@ mod tests {
             (Load { in_flight_bytes: 2 * IN_FLIGHT_BYTES_MAX, ..idle }, Some(PubRefusal::NotReady), false),
             (Load { dirty_bytes: 2 * DIRTY_BYTES_MAX - 1, ..idle }, None, true),
             (Load { dirty_bytes: 2 * DIRTY_BYTES_MAX, ..idle }, Some(PubRefusal::NotReady), true),
-            (Load { wal_queued_bytes: WAL_STALLED_BYTES, ..idle }, Some(PubRefusal::NotReady), true),
+            (Load { is_wal_stalled: true, ..idle }, Some(PubRefusal::NotReady), true),
             (Load { is_out_of_space: true, ..idle }, Some(PubRefusal::NoRoom), true),
         ] {
             assert_eq!((load.rejection(), load.pauses_timers()), (rejection, pauses_timers), "{load:?}");

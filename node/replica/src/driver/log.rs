@@ -8,6 +8,7 @@ use headwater_core::catalog::StreamEntry;
 use headwater_core::durability::{Durability, SyncMode};
 use headwater_core::ids::{LogIndex, LogPosition, Term};
 use headwater_core::replica::leader_lease::QuorumContact;
+use headwater_core::replica::overload::is_wal_stalled;
 use headwater_core::space::takes_messages;
 use headwater_raft::timing::Timing;
 use headwater_raft::{Committed, EffectiveSync, GroupKind, GroupState, RaftGroup, Role};
@@ -127,7 +128,7 @@ impl Driver {
         let voters = group.map_or_else(|| [self.spec.raft_id].into(), |group| group.members.voters());
         let low = voters.iter().filter(|voter| env.host.is_low_on_space(env.peers.node_of(**voter))).count();
         Capacity {
-            wal_queued_bytes: env.wal.queued_bytes(),
+            is_wal_stalled: is_wal_stalled(env.wal.queued_bytes(), env.wal.queue_bytes_max()),
             quorum_lacks_space: !takes_messages(voters.len().max(1), low, self.is_low_on_space()),
         }
     }

@@ -18,7 +18,7 @@ use crate::{AckTo, PublishOutcome};
 /// Load outside the replica, sampled on each tick.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Capacity {
-    pub(crate) wal_queued_bytes: usize,
+    pub(crate) is_wal_stalled: bool,
     pub(crate) quorum_lacks_space: bool,
 }
 
@@ -36,7 +36,7 @@ impl Leader {
         Load {
             in_flight_bytes: self.admission.in_flight_bytes(),
             dirty_bytes: store.dirty_bytes(),
-            wal_queued_bytes: self.capacity.wal_queued_bytes,
+            is_wal_stalled: self.capacity.is_wal_stalled,
             is_out_of_space: is_low_on_space || self.capacity.quorum_lacks_space,
         }
     }
