@@ -3,21 +3,20 @@
 use roaring::RoaringTreemap;
 
 /// First and length of every run, ascending; two runs never touch.
-pub(crate) fn of(set: &RoaringTreemap) -> Vec<(u64, u64)> {
-    let mut runs: Vec<(u64, u64)> = Vec::new();
-    for (high, part) in set.bitmaps() {
-        let base = u64::from(high) << 32;
+pub(crate) fn of(set: &RoaringTreemap) -> impl Iterator<Item = (u64, u64)> {
+    let parts = set.bitmaps().flat_map(|(high, part)| {
         let mut part = part.iter();
-        while let Some(range) = part.next_range() {
-            let first = base + u64::from(*range.start());
-            let len = u64::from(*range.end()) - u64::from(*range.start()) + 1;
-            match runs.last_mut() {
-                Some((before, before_len)) if *before + *before_len == first => *before_len += len,
-                _ => runs.push((first, len)),
-            }
+        let ranges = std::iter::from_fn(move || part.next_range().map(|range| range.into_inner()));
+        ranges.map(move |(first, last)| ((u64::from(high) << 32) + u64::from(first), u64::from(last - first) + 1))
+    });
+    let mut parts = parts.peekable();
+    std::iter::from_fn(move || {
+        let (first, mut len) = parts.next()?;
+        while let Some((_, more)) = parts.next_if(|(next, _)| *next == first + len) {
+            len += more;
         }
-    }
-    runs
+        Some((first, len))
+    })
 }
 
 #[cfg(test)]
@@ -32,8 +31,8 @@ mod tests {
         set.insert_range(5..3 << 32);
         set.insert(7 << 32);
         set.insert_range((3 << 32) + 1..=(3 << 32) + 9);
-        assert_eq!(of(&set), [(5, (3 << 32) - 5), ((3 << 32) + 1, 9), (7 << 32, 1)]);
-        assert_eq!(of(&RoaringTreemap::new()), []);
+        assert_eq!(of(&set).collect::<Vec<_>>(), [(5, (3 << 32) - 5), ((3 << 32) + 1, 9), (7 << 32, 1)]);
+        assert_eq!(of(&RoaringTreemap::new()).count(), 0);
     }
 
     proptest! {

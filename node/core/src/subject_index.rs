@@ -1,6 +1,6 @@
 //! Which live messages each subject has.
 //!
-//! Subjects live in a slab and hash tables point into it, so iteration order does not depend on hashing. An index of
+//! Subjects live in a slab and a hash table points into it, so iteration order does not depend on hashing. An index of
 //! many subjects also keeps an inverted index of their tokens and a timeline of their messages, which answer wildcard
 //! filters (ADR 0013). Every part grows in small steps. The index is derived: it is rebuilt from the blocks and never
 //! stored.
@@ -8,6 +8,7 @@
 mod chunk;
 #[cfg(test)]
 mod cost_tests;
+mod listing;
 mod matcher;
 #[cfg(test)]
 mod model_tests;
@@ -15,26 +16,29 @@ mod packed;
 mod plan;
 mod postings;
 mod queries;
+mod selection;
 mod slab;
 mod terms;
 mod timeline;
+mod walk;
 
-use hashbrown::HashTable;
 use headwater_protocol::subject;
 
+#[cfg(test)]
+pub(crate) use self::cost_tests::steps;
+pub use self::listing::SubjectListing;
+pub use self::selection::{PerSubject, Selection};
 use self::slab::Slab;
 use self::terms::Terms;
 use self::timeline::{Row, Timeline};
+use self::walk::Layout;
 use crate::hash;
 use crate::ids::StreamSeq;
 use crate::seq_set::SeqSet;
+use crate::table::Table;
 
 /// Entries in one piece of the slab.
 const PIECE: usize = 4096;
-/// Subjects from which on there are several hash tables.
-const SPREAD_FROM: usize = 1 << 14;
-/// How many there are then, by a few bits of the hash.
-const TABLES: usize = 256;
 /// Up to this many subjects, a wildcard filter is tested against each of them.
 const SMALL_MAX: u32 = 256;
 /// At this many subjects, an index that was large drops its wildcard index and its vacant slots.
@@ -58,10 +62,8 @@ struct WildcardIndex {
 #[derive(Clone, Debug, Default)]
 pub struct SubjectIndex {
     slab: Slab,
-    /// Slots whose subject lost its last message.
-    free: Vec<u32>,
-    /// None, one, or [`TABLES`]: the index of in-flight messages is recreated often and must start cheaply.
-    tables: Vec<HashTable<u32>>,
+    layout: Layout,
+    table: Table<u32>,
     /// Slot of the latest push: publishers send runs of one subject.
     latest: Option<u32>,
     /// Number of subjects.
@@ -69,11 +71,6 @@ pub struct SubjectIndex {
     wildcards: Option<Box<WildcardIndex>>,
     /// Whether `wildcards` is never built.
     is_for_literals: bool,
-}
-
-/// Which of so many tables has subjects of that hash. A table goes by the lowest and the highest seven bits.
-fn table_of(hash: u64, tables: usize) -> usize {
-    (hash >> 48) as usize & tables.saturating_sub(1)
 }
 
 /// A place in the index, valid until a subject is removed.
@@ -97,9 +94,7 @@ impl SubjectIndex {
     }
 
     fn slot_of(&self, subject: &[u8]) -> Option<u32> {
-        let hash = hash::bytes(subject);
-        let table = self.tables.get(table_of(hash, self.tables.len()))?;
-        table.find(hash, |&slot| self.is(slot, subject)).copied()
+        self.table.find(hash::seeded(subject), |&slot| self.is(slot, subject)).copied()
     }
 
     fn is(&self, slot: u32, subject: &[u8]) -> bool {
@@ -141,7 +136,7 @@ impl SubjectIndex {
     #[cold]
     fn index_wildcards(&mut self, next: StreamSeq) {
         let (mut terms, mut timeline) = (Terms::default(), Timeline::starting_at(next.get()));
-        for slot in 0..self.slab.slots() {
+        for slot in self.slab.allocated().collect::<Vec<_>>() {
             if let Some(subject) = self.slab.subject(slot).map(<[u8]>::to_vec) {
                 terms.add(&subject, slot, &mut self.slab, &mut timeline);
             }
@@ -153,7 +148,7 @@ impl SubjectIndex {
     #[cold]
     fn shrink(&mut self) {
         let mut large = std::mem::take(self);
-        for old in 0..large.slab.slots() {
+        for old in large.slab.allocated().collect::<Vec<_>>() {
             let Some(subject) = large.slab.subject(old) else { continue };
             let new = self.add(subject);
             if let Some(entry) = self.slab.get_mut(new) {
@@ -163,40 +158,13 @@ impl SubjectIndex {
     }
 
     fn add(&mut self, subject: &[u8]) -> u32 {
-        let slot = match self.free.pop() {
-            Some(slot) => {
-                self.slab.occupy(slot, subject);
-                slot
-            }
-            None => self.slab.push(subject),
-        };
+        let slot = self.slab.insert(subject);
         self.len += 1;
         if let Some(WildcardIndex { terms, timeline }) = self.wildcards.as_deref_mut() {
             terms.add(subject, slot, &mut self.slab, timeline);
         }
-        match &self.tables[..] {
-            [] => self.tables.push(HashTable::new()),
-            [only] if only.len() >= SPREAD_FROM => self.spread(),
-            _ => {}
-        }
-        self.enter(slot);
+        self.table.insert_unique(hash::seeded(subject), slot, |&slot| self.slab.hash(slot));
         slot
-    }
-
-    /// Enters a slot into its table.
-    fn enter(&mut self, slot: u32) {
-        let slab = &self.slab;
-        let hash_of = |&slot: &u32| slab.subject(slot).map_or(0, hash::bytes);
-        let (hash, tables) = (hash_of(&slot), self.tables.len());
-        self.tables[table_of(hash, tables)].insert_unique(hash, slot, hash_of);
-    }
-
-    fn spread(&mut self) {
-        let slots: Vec<u32> = self.tables.iter().flatten().copied().collect();
-        self.tables = vec![HashTable::new(); TABLES];
-        for slot in slots {
-            self.enter(slot);
-        }
     }
 
     /// The messages of the subject that was just pushed.
@@ -231,12 +199,8 @@ impl SubjectIndex {
             }
             terms.remove(subject, slot, &mut self.slab, timeline);
         }
-        let (hash, tables) = (hash::bytes(subject), self.tables.len());
-        if let Ok(found) = self.tables[table_of(hash, tables)].find_entry(hash, |&at| at == slot) {
-            found.remove();
-        }
+        self.table.remove(hash::seeded(subject), |&at| at == slot, |&slot| self.slab.hash(slot));
         self.slab.vacate(slot);
-        self.free.push(slot);
     }
 
     /// Forgets everything.
@@ -257,7 +221,7 @@ impl SubjectIndex {
 
     /// Every subject with its messages, in no promised order.
     pub fn iter(&self) -> impl Iterator<Item = (&[u8], &SeqSet)> {
-        (0..self.slab.slots()).filter_map(|slot| self.slab.item(slot))
+        self.slab.allocated().filter_map(|slot| self.slab.item(slot))
     }
 
     /// The last message of a literal subject.
@@ -282,7 +246,7 @@ pub(crate) fn is_everything(filter: &[u8]) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::{PIECE, SPREAD_FROM, SubjectIndex};
+    use super::{PIECE, SubjectIndex};
     use crate::ids::StreamSeq;
 
     fn index() -> SubjectIndex {
@@ -320,14 +284,14 @@ mod tests {
         assert_eq!(index.subject_count(), 3);
         assert!(index.get(b"a.z").is_none());
         index.push_back(b"new", StreamSeq::new(7));
-        assert_eq!(index.slab.0[0].len(), 4);
+        assert_eq!(index.slab.allocated().count(), 4);
         assert_eq!(index.last_by_subject(b"new"), Some(StreamSeq::new(7)));
     }
 
     #[test]
     fn many_subjects_survive_growth() {
         let mut index = SubjectIndex::new();
-        let subjects = (SPREAD_FROM + PIECE) as u64 + 7;
+        let subjects = (5 * PIECE) as u64 + 7;
         for i in 0..5 * subjects {
             index.push_back(format!("s.{}", i % subjects).as_bytes(), StreamSeq::new(i + 1));
         }

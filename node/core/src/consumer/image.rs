@@ -23,6 +23,11 @@ const VERSION: u8 = 1;
 pub(super) const EXHAUSTED_MAX: u64 = 1 << 32;
 
 impl ConsumerSet {
+    /// A copy without the derived indexes, which is only good for [`Self::image`].
+    pub(crate) fn clone_for_image(&self) -> Self {
+        Self { consumers: self.consumers.clone(), ids_given: self.ids_given, ..Self::default() }
+    }
+
     /// Everything, in a form that [`Self::from_image`] reads. Equal sets have equal images.
     pub fn image(&self) -> Vec<u8> {
         let mut out = vec![VERSION];
@@ -81,7 +86,7 @@ fn put_consumer(out: &mut Vec<u8>, state: &ConsumerState) {
     put_u64(out, delivered.stream.get());
     put_u64(out, last_delivered_at.map_or(0, Timestamp::get));
     put_u64(out, last_per_subject_through.map_or(0, |through| through.get().saturating_add(1)));
-    let exhausted = runs::of(exhausted).into_iter().map(|(first, len)| SeqRun { seq: StreamSeq::new(first), len });
+    let exhausted = runs::of(exhausted).map(|(first, len)| SeqRun { seq: StreamSeq::new(first), len });
     put_runs(out, &exhausted.collect::<Vec<_>>());
     put_u64(out, pending.len() as u64);
     let mut before = 0;

@@ -46,6 +46,12 @@ impl PartialEq for Lookup {
 
 impl Lookup {
     pub(super) fn add(&mut self, id: ConsumerId, state: &ConsumerState) {
+        self.add_filters(id, state);
+        self.pending.extend(state.iter_pending().map(|entry| (entry.seq.get() / CHUNK, id)));
+        self.note_exhausted(id, state);
+    }
+
+    pub(super) fn add_filters(&mut self, id: ConsumerId, state: &ConsumerState) {
         let filters: &Filters = &state.config.filters;
         if filters.is_all() {
             self.unfiltered.insert(id);
@@ -54,15 +60,17 @@ impl Lookup {
             // An invalid filter matches no subject.
             let _invalid = self.filtered.insert(filter.as_bytes(), None, id);
         }
-        self.pending.extend(state.iter_pending().map(|entry| (entry.seq.get() / CHUNK, id)));
-        self.note_exhausted(id, state);
     }
 
-    pub(super) fn remove(&mut self, id: ConsumerId, state: &ConsumerState) {
+    pub(super) fn remove_filters(&mut self, id: ConsumerId, state: &ConsumerState) {
         self.unfiltered.remove(&id);
         for filter in state.config.filters.as_slice() {
             self.filtered.remove(filter.as_bytes(), None, &id);
         }
+    }
+
+    pub(super) fn remove(&mut self, id: ConsumerId, state: &ConsumerState) {
+        self.remove_filters(id, state);
         for entry in state.iter_pending() {
             self.pending.remove(&(entry.seq.get() / CHUNK, id));
         }
@@ -82,6 +90,21 @@ impl Lookup {
     pub(super) fn holding(&self, first: StreamSeq, last: StreamSeq) -> impl Iterator<Item = &ConsumerId> {
         let pending = self.pending.range((first.get() / CHUNK, ConsumerId::new(0))..);
         pending.take_while(move |(chunk, _)| *chunk <= last.get() / CHUNK).map(|(_, id)| id).chain(&self.exhausted)
+    }
+
+    /// Shortens `first..=last` to about `most` items of [`Self::holding`]. Returns its new end and their number.
+    pub(super) fn holders_up_to(&self, first: StreamSeq, last: StreamSeq, most: usize) -> (StreamSeq, usize) {
+        let (mut end, mut count) = (last.get(), self.exhausted.len());
+        for (chunk, _) in self.pending.range((first.get() / CHUNK, ConsumerId::new(0))..) {
+            if *chunk > end / CHUNK {
+                break;
+            }
+            count += 1;
+            if count >= most {
+                end = end.min(chunk * CHUNK + (CHUNK - 1));
+            }
+        }
+        (StreamSeq::new(end), count)
     }
 
     /// Runs `change`, which may add or remove pending messages in `first..=last`, and keeps the index in step.

@@ -1,5 +1,7 @@
 //! All consumers of one stream.
 
+mod sliced;
+
 use std::collections::BTreeMap;
 
 use super::codec::Malformed;
@@ -152,9 +154,9 @@ impl ConsumerSet {
             ConsumerOp::Create { .. } | ConsumerOp::Delete { .. } => {}
             ConsumerOp::Update { update, .. } => {
                 if state.config.name == update.config.name {
-                    self.lookup.remove(id, state);
+                    self.lookup.remove_filters(id, state);
                     state.set_config(update.config.clone(), update.config_json.clone());
-                    self.lookup.add(id, state);
+                    self.lookup.add_filters(id, state);
                     effects.updated.push(id);
                 }
             }
@@ -183,16 +185,17 @@ impl ConsumerSet {
         }
     }
 
-    /// Notes for the leader's pumps what an entry removed; `None` if it removed everything.
-    pub(crate) fn list_removed<'a>(&mut self, removed: Option<impl Iterator<Item = (StreamSeq, &'a [u8])>>) {
-        let lookup = &self.lookup;
-        let pairs = removed.map(|removed| {
-            let removed = removed.take_while(|_| lookup.has_filtered());
-            let pairs =
-                removed.flat_map(|(seq, subject)| lookup.matching(subject).into_iter().map(move |id| (id, seq)));
-            pairs.take(REMOVED_MAX).collect::<Vec<_>>()
-        });
-        self.lookup.removed = pairs.filter(|pairs| pairs.len() < REMOVED_MAX);
+    /// Lists a removed message for each filtered consumer that it matches. Returns false if the list is too long.
+    pub(crate) fn list_matches(&self, seq: StreamSeq, subject: &[u8], list: &mut Vec<(ConsumerId, StreamSeq)>) -> bool {
+        if self.lookup.has_filtered() {
+            list.extend(self.lookup.matching(subject).into_iter().map(|id| (id, seq)));
+        }
+        list.len() < REMOVED_MAX
+    }
+
+    /// Notes for the leader's pumps what an entry removed; `None` makes them recount.
+    pub(crate) fn set_removed(&mut self, matches: Option<Vec<(ConsumerId, StreamSeq)>>) {
+        self.lookup.removed = matches;
     }
 
     /// Moves consumers back that are ahead of their stream (one that lost its tail under a relaxed mode); returns

@@ -109,9 +109,8 @@ impl ConsumerState {
         self.pending.iter()
     }
 
-    /// The pending and the exhausted messages.
-    pub(crate) fn outstanding(&self) -> Vec<SeqRun> {
-        SeqRun::collect(self.pending.iter().map(|entry| entry.seq).chain(self.exhausted.iter().map(StreamSeq::new)))
+    pub(super) fn exhausted_runs(&self) -> impl Iterator<Item = SeqRun> {
+        crate::runs::of(&self.exhausted).map(|(first, len)| SeqRun { seq: StreamSeq::new(first), len })
     }
 
     /// Number of pending entries.
@@ -137,15 +136,16 @@ impl ConsumerState {
         self.pending.get(seq).is_some() || self.exhausted.contains(seq.get())
     }
 
+    pub(super) fn waits_differ(&self, config: &ConsumerConfig) -> bool {
+        self.config.ack_wait_ns != config.ack_wait_ns || self.config.backoff_ns != config.backoff_ns
+    }
+
     pub(super) fn set_config(&mut self, config: ConsumerConfig, config_json: String) {
-        let waits_differ = self.config.ack_wait_ns != config.ack_wait_ns || self.config.backoff_ns != config.backoff_ns;
+        if self.waits_differ(&config) {
+            self.pending.update_range(StreamSeq::ZERO, StreamSeq::new(u64::MAX), |entry| entry.restart_wait(&config));
+        }
         self.config = config;
         self.config_json = config_json;
-        if waits_differ {
-            let config = &self.config;
-            self.pending
-                .update_all(|entry| entry.due = entry.delivered_at.plus_ns(config.wait_after_ns(entry.deliveries)));
-        }
     }
 
     /// Messages handed out at `ts`. A message that no longer exists moves the sequences but is not pending: nobody
@@ -264,7 +264,7 @@ impl ConsumerState {
     /// Messages `first..=last` left the stream, whoever removed them: they must not hold up the consumer.
     pub(super) fn messages_removed(&mut self, first: StreamSeq, last: StreamSeq) {
         self.pending.remove_range(first, last, |_| {});
-        take_range(&mut self.exhausted, first, last, |_| {});
+        self.exhausted.remove_range(first.get()..=last.get());
     }
 
     /// Moves the consumer back with a stream that lost its tail; `true` if it had been ahead.

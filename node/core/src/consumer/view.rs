@@ -3,6 +3,7 @@
 use super::config::Filters;
 use crate::ids::StreamSeq;
 use crate::ids::Timestamp;
+use crate::stream::StreamState;
 
 /// Which messages exist. Enough to apply a consumer operation, and alike on every replica at that log index.
 pub trait LiveMessages {
@@ -60,6 +61,11 @@ pub trait MessageView: LiveMessages {
 
     /// When a message was stored, if that is known.
     fn stored_at(&self, _seq: StreamSeq) -> Option<Timestamp> {
+        None
+    }
+
+    /// The state behind the view. With it, expensive searches and counts run in slices.
+    fn stream(&self) -> Option<&StreamState> {
         None
     }
 

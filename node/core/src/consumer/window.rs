@@ -1,11 +1,12 @@
 //! The delivered and not yet settled messages of one consumer.
-//!
-//! New deliveries come in stream order, so the entries are a sorted ring: appended at the back, mostly removed at
-//! the front. An entry removed in the middle leaves a tombstone that goes when it reaches an end, or when
-//! tombstones outnumber entries. Lookup first guesses that sequences are consecutive, then searches by halves.
+
+mod ring;
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 
+use self::ring::Ring;
+use super::config::ConsumerConfig;
 use crate::ids::{ConsumerSeq, StreamSeq, Timestamp};
 
 /// A message that was delivered and is neither acknowledged nor given up.
@@ -23,21 +24,29 @@ pub struct Pending {
     pub deliveries: u32,
 }
 
-const TOMBSTONE: u32 = 0;
-/// Below this many slots tombstones are not worth a compaction.
-const COMPACT_MIN: usize = 64;
+impl Pending {
+    /// Counts the wait that `config` allows from the last delivery.
+    pub(super) fn restart_wait(&mut self, config: &ConsumerConfig) {
+        self.due = self.delivered_at.plus_ns(config.wait_after_ns(self.deliveries));
+    }
+}
 
-/// See the module's description. First and last slot are never tombstones.
+/// Entries at which a ring is full.
+const RING_LEN: usize = 512;
+
+/// The entries in sequence order, in rings of bounded size. Clones share the older rings until one changes them.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Window {
-    slots: VecDeque<Pending>,
-    live: usize,
+    /// Each with the highest sequence that it may hold. None is empty.
+    older: VecDeque<(StreamSeq, Arc<Ring>)>,
+    newest: Ring,
+    len: usize,
     redelivered: usize,
 }
 
 impl Eq for Window {}
 
-/// Tombstones are how it came about, not what it is.
+/// How the entries are divided into rings does not matter.
 impl PartialEq for Window {
     fn eq(&self, other: &Self) -> bool {
         self.iter().eq(other.iter())
@@ -46,7 +55,7 @@ impl PartialEq for Window {
 
 impl Window {
     pub(super) fn len(&self) -> usize {
-        self.live
+        self.len
     }
 
     /// Entries that were delivered more than once.
@@ -55,109 +64,80 @@ impl Window {
     }
 
     pub(super) fn first(&self) -> Option<&Pending> {
-        self.slots.front()
+        self.ring(0).first()
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = &Pending> {
-        self.slots.iter().filter(|slot| slot.deliveries != TOMBSTONE)
+        self.iter_from(StreamSeq::ZERO)
+    }
+
+    /// The entries at or after `seq`.
+    pub(super) fn iter_from(&self, seq: StreamSeq) -> impl Iterator<Item = &Pending> {
+        (self.ring_of(seq)..self.older.len() + 1).flat_map(move |at| self.ring(at).iter_from(seq))
     }
 
     pub(super) fn get(&self, seq: StreamSeq) -> Option<&Pending> {
-        let at = self.find(seq).ok()?;
-        Some(&self.slots[at]).filter(|slot| slot.deliveries != TOMBSTONE)
+        self.ring(self.ring_of(seq)).get(seq)
     }
 
     /// The first entry at or after `seq`.
     pub(super) fn next_from(&self, seq: StreamSeq) -> Option<&Pending> {
-        let (Ok(at) | Err(at)) = self.find(seq);
-        self.slots.range(at..).find(|slot| slot.deliveries != TOMBSTONE)
+        self.iter_from(seq).next()
     }
 
     /// Adds an entry; one for the same message is replaced.
     pub(super) fn insert(&mut self, entry: Pending) {
-        assert!(entry.deliveries != TOMBSTONE, "an entry of {} has no delivery", entry.seq);
-        match self.find(entry.seq) {
-            Ok(at) => {
-                self.forget(at);
-                self.slots[at] = entry;
-            }
-            Err(at) => self.slots.insert(at, entry),
+        if let Some(last) = self.newest.last().map(|last| last.seq).filter(|_| self.newest.len() >= RING_LEN) {
+            self.older.push_back((last, Arc::new(std::mem::replace(&mut self.newest, Ring::with_capacity(RING_LEN)))));
         }
-        self.live += 1;
-        self.redelivered += usize::from(entry.deliveries > 1);
+        self.change_rings(entry.seq, entry.seq, |ring| ring.insert(entry));
     }
 
     /// Changes the entries from `first` through `last`. `change` must leave `seq` and `cseq` alone.
     pub(super) fn update_range(&mut self, first: StreamSeq, last: StreamSeq, mut change: impl FnMut(&mut Pending)) {
-        let (Ok(mut at) | Err(mut at)) = self.find(first);
-        while let Some(slot) = self.slots.get_mut(at).filter(|slot| slot.seq <= last) {
-            if slot.deliveries != TOMBSTONE {
-                let before = slot.deliveries > 1;
-                change(slot);
-                self.redelivered += usize::from(slot.deliveries > 1);
-                self.redelivered -= usize::from(before);
-            }
-            at += 1;
-        }
-    }
-
-    /// Changes every entry.
-    pub(super) fn update_all(&mut self, mut change: impl FnMut(&mut Pending)) {
-        for slot in self.slots.iter_mut().filter(|slot| slot.deliveries != TOMBSTONE) {
-            change(slot);
-        }
+        self.change_rings(first, last, |ring| ring.update_range(first, last, &mut change));
     }
 
     /// Removes the entries from `first` through `last`, telling `removed` of each.
     pub(super) fn remove_range(&mut self, first: StreamSeq, last: StreamSeq, mut removed: impl FnMut(&Pending)) {
-        let (Ok(mut at) | Err(mut at)) = self.find(first);
-        while let Some(slot) = self.slots.get(at).filter(|slot| slot.seq <= last) {
-            if slot.deliveries != TOMBSTONE {
-                removed(slot);
-                self.forget(at);
-            }
-            at += 1;
-        }
-        self.tidy();
+        self.change_rings(first, last, |ring| ring.remove_range(first, last, &mut removed));
     }
 
     pub(super) fn clear(&mut self) {
         *self = Self::default();
     }
 
-    fn forget(&mut self, at: usize) {
-        let slot = &mut self.slots[at];
-        if slot.deliveries == TOMBSTONE {
-            return;
+    fn ring_of(&self, seq: StreamSeq) -> usize {
+        if self.older.back().is_none_or(|(last, _)| *last < seq) {
+            return self.older.len();
         }
-        self.live -= 1;
-        self.redelivered -= usize::from(slot.deliveries > 1);
-        slot.deliveries = TOMBSTONE;
+        self.older.partition_point(|(last, _)| *last < seq)
     }
 
-    fn tidy(&mut self) {
-        while self.slots.front().is_some_and(|slot| slot.deliveries == TOMBSTONE) {
-            self.slots.pop_front();
-        }
-        while self.slots.back().is_some_and(|slot| slot.deliveries == TOMBSTONE) {
-            self.slots.pop_back();
-        }
-        if self.slots.len() >= COMPACT_MIN && self.live * 2 < self.slots.len() {
-            self.slots.retain(|slot| slot.deliveries != TOMBSTONE);
-        }
+    fn ring(&self, at: usize) -> &Ring {
+        self.older.get(at).map_or(&self.newest, |(_, ring)| ring)
     }
 
-    fn find(&self, seq: StreamSeq) -> Result<usize, usize> {
-        let Some(first) = self.slots.front() else {
-            return Err(0);
+    fn change_rings(&mut self, first: StreamSeq, last: StreamSeq, mut change: impl FnMut(&mut Ring)) {
+        let mut at = self.ring_of(first);
+        let mut counted = |ring: &mut Ring| {
+            (self.len, self.redelivered) = (self.len - ring.len(), self.redelivered - ring.redelivered());
+            change(ring);
+            (self.len, self.redelivered) = (self.len + ring.len(), self.redelivered + ring.redelivered());
         };
-        if self.slots.back().is_some_and(|last| last.seq < seq) {
-            return Err(self.slots.len());
+        while let Some((end, ring)) = self.older.get_mut(at) {
+            let (end, ring) = (*end, Arc::make_mut(ring));
+            counted(ring);
+            if ring.len() == 0 {
+                self.older.remove(at);
+            } else {
+                ring.shrink();
+                at += 1;
+            }
+            if last <= end {
+                return;
+            }
         }
-        let guess = usize::try_from(seq.get().wrapping_sub(first.seq.get())).unwrap_or(usize::MAX);
-        if self.slots.get(guess).is_some_and(|slot| slot.seq == seq) {
-            return Ok(guess);
-        }
-        self.slots.binary_search_by_key(&seq, |slot| slot.seq)
+        counted(&mut self.newest);
     }
 }

@@ -1,16 +1,30 @@
 //! `apply`: one log entry onto the state. It decides nothing but whether the entry is void, and is a function of state
 //! and entry only (I-10).
+//!
+//! An entry is planned as a list of resumable steps, so it can be applied in slices (ADR 0026).
 
-use super::command::{BeginBody, Command, ConfigChange, Expire, ExpireListed, Purge, decode_command};
-use super::limits::{Discard, Retention};
-use super::remove::{Removals, Source};
-use super::state::StreamState;
-use super::{Records, headers, schedule};
+mod commands;
+mod messages;
+pub(super) mod steps;
+
+use std::cell::Cell;
+
+use smallvec::smallvec;
+
+use self::steps::{Step, Steps};
+use super::Records;
+use super::command::{BeginBody, decode_command};
+use super::remove::Removals;
+use super::slice::{Source, Stop};
+use super::state::{StreamState, Summary};
+use crate::budget::Budget;
 use crate::consumer::ConsumerEffects;
 use crate::durability::DurabilityOutcome;
-use crate::frame::{Frame, FrameKind, Record, RecordFlags};
+use crate::frame::{Frame, FrameKind};
 use crate::ids::{Generation, LogPosition, RaftNodeId, StreamSeq};
-use crate::subject_index::{SubjectSlot, is_everything};
+
+/// Budget units for an entry that changes nothing.
+const ENTRY_COST: u64 = 32;
 
 /// Sequences from `first` to `last`, both included.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -116,11 +130,24 @@ pub struct Applied {
     /// Messages it stored. The frame goes to the store exactly if this is set.
     pub stored: Option<SeqRange>,
     /// Sequences it removed; a range may span some that were removed before.
+    ///
+    /// [`StreamState::apply_slice`] lists a bounded number of ranges, which includes the highest.
     pub removed: Vec<SeqRange>,
     /// Live messages it removed.
     pub removed_count: u64,
     /// What else happened.
     pub events: Vec<StreamEvent>,
+}
+
+/// Result of [`StreamState::apply_slice`].
+#[derive(Clone, Debug, PartialEq)]
+pub enum Progress {
+    /// The entry is applied.
+    Done(Applied),
+    /// The budget is spent. Continue after other tasks have run.
+    Yielded,
+    /// Continue when this record is [ready](Records::is_ready).
+    Reading(StreamSeq),
 }
 
 /// A live message could not be read although it had to be. The state is of no use any more: the replica
@@ -141,47 +168,126 @@ impl StreamState {
     /// # Panics
     /// If the state came from an image and [`StreamState::finish_rebuild`] was not called.
     pub fn apply(&mut self, at: LogPosition, frame: &Frame, records: &dyn Records) -> Result<Applied, Damaged> {
+        let progress = self.advance(at, frame, records, None)?;
+        self.garbage.clear();
+        match progress {
+            Progress::Done(applied) => Ok(applied),
+            paused => unreachable!("entry {} has no budget and ended as {paused:?}", at.index),
+        }
+    }
+
+    /// Applies as much of an entry as the budget and the records in memory allow. Call it with the same entry until it
+    /// is done. The state is then the one that [`apply`](Self::apply) reaches, wherever the slices ended.
+    ///
+    /// See [`is_applying`](Self::is_applying) for the time between slices, and call
+    /// [`take_garbage`](Self::take_garbage) afterwards.
+    ///
+    /// # Errors
+    /// As [`apply`](Self::apply).
+    ///
+    /// # Panics
+    /// As [`apply`](Self::apply), and if another entry is unfinished.
+    pub fn apply_slice(
+        &mut self,
+        at: LogPosition,
+        frame: &Frame,
+        records: &dyn Records,
+        budget: &mut Budget,
+    ) -> Result<Progress, Damaged> {
+        let progress = self.advance(at, frame, records, Some(budget));
+        budget.spend(ENTRY_COST);
+        progress
+    }
+
+    /// Whether an entry is partly applied.
+    ///
+    /// Positions, counts and the digest then describe the state before that entry, and [`super::Admission`] treats the
+    /// entry as in flight. Anything that reads messages, subjects or consumers must wait, and so must checkpoints.
+    pub fn is_applying(&self) -> bool {
+        self.applying.is_some()
+    }
+
+    fn advance(
+        &mut self,
+        at: LogPosition,
+        frame: &Frame,
+        records: &dyn Records,
+        budget: Option<&mut Budget>,
+    ) -> Result<Progress, Damaged> {
         assert!(self.rebuild.is_none(), "apply at {} before finish_rebuild", at.index);
         if let Some(seq) = self.damaged {
             return Err(Damaged { seq });
         }
         if at.index <= self.applied.index {
-            return Ok(Applied::void(Void::AlreadyApplied));
+            return Ok(Progress::Done(Applied::void(Void::AlreadyApplied)));
         }
-        self.applied = at;
-        if let Some(void) = self.admit_entry(at, frame) {
-            return Ok(Applied::void(void));
+        let mut entry = if let Some(entry) = self.applying.take() {
+            assert_eq!(entry.at, at, "an unfinished entry is continued first");
+            *entry
+        } else if let Some(void) = self.void_reason(at, frame) {
+            self.applied = at;
+            return Ok(Progress::Done(Applied::void(void)));
+        } else {
+            self.plan(at, frame)
+        };
+        let header = frame.header();
+        let source = Source {
+            frame: (header.kind == FrameKind::Messages).then_some(frame),
+            records,
+            budget: Cell::new(budget.as_deref().copied().unwrap_or_else(Budget::unlimited)),
+            is_sliced: budget.is_some(),
+        };
+        let result = self.run_steps(&mut entry.steps, &source, &mut entry.done);
+        if let Some(budget) = budget {
+            *budget = source.budget.get();
         }
-        let mut done = Done::default();
-        let result = match frame.header().kind {
-            FrameKind::Messages => self.apply_messages(frame, records, &mut done),
+        let paused = match result {
+            Err(Stop::Yield) => Progress::Yielded,
+            Err(Stop::Read(seq)) => Progress::Reading(seq),
+            Err(Stop::Damaged(damaged)) => {
+                (self.applied, self.damaged) = (at, Some(damaged.seq));
+                return Err(damaged);
+            }
+            Ok(()) => {
+                (self.applied, self.term, self.ordinal) = (at, header.term, header.ordinal);
+                return Ok(Progress::Done(self.finish(entry)));
+            }
+        };
+        self.applying = Some(Box::new(entry));
+        Ok(paused)
+    }
+
+    fn plan(&mut self, at: LogPosition, frame: &Frame) -> Applying {
+        let (before, mut done) = (self.summary(), Done::default());
+        let planned = match frame.header().kind {
+            FrameKind::Messages if frame.header().count == 0 => Ok(Steps::new()),
+            FrameKind::Messages => {
+                Ok(smallvec![Step::Store { next: 0, slot: None }, Step::ExpireIds, Step::DropUnwanted { next: 0 }])
+            }
             FrameKind::Begin => {
                 done.events.push(StreamEvent::Began);
-                Ok(Outcome::Done)
+                Ok(Steps::new())
             }
             kind => match frame.body().map(|body| decode_command(kind, body)) {
-                Some(Ok(command)) => self.apply_command(at, command, &Source { frame: None, records }, &mut done),
-                _ => Ok(Outcome::Rejected(Rejection::Malformed)),
+                Some(Ok(command)) => self.plan_command(at, command, &mut done),
+                _ => Err(Rejection::Malformed),
             },
         };
-        self.tell_consumers(&done);
-        match result {
-            Ok(outcome) => Ok(Applied {
-                outcome,
-                stored: done.stored,
-                removed: done.removals.ranges,
-                removed_count: done.removals.count,
-                events: done.events,
-            }),
-            Err(damaged) => {
-                self.damaged = Some(damaged.seq);
-                Err(damaged)
-            }
+        let outcome = planned.as_ref().map_or_else(|why| Outcome::Rejected(*why), |_| Outcome::Done);
+        Applying { at, before, outcome, steps: planned.unwrap_or_default(), done }
+    }
+
+    fn finish(&mut self, entry: Applying) -> Applied {
+        let Done { stored, removals, events } = entry.done;
+        if removals.count > 0 {
+            self.consumers.set_removed((!removals.is_unlisted).then_some(removals.matches));
         }
+        Applied { outcome: entry.outcome, stored, removed: removals.ranges, removed_count: removals.count, events }
     }
 
     /// Moves past an entry that carries no frame and says nothing of the stream.
     pub fn skip(&mut self, at: LogPosition) {
+        assert!(at <= self.applied || !self.is_applying(), "entry {} follows an unfinished one", at.index);
         self.applied = self.applied.max(at);
     }
 
@@ -193,8 +299,8 @@ impl StreamState {
         self.skip(at);
     }
 
-    /// The void rule. On `None` the entry has its place: term and ordinal moved on.
-    fn admit_entry(&mut self, at: LogPosition, frame: &Frame) -> Option<Void> {
+    /// The void rule.
+    fn void_reason(&self, at: LogPosition, frame: &Frame) -> Option<Void> {
         let header = frame.header();
         if header.stream != self.id {
             return Some(Void::OtherStream);
@@ -224,310 +330,24 @@ impl StreamState {
                 return Some(Void::Sequence);
             }
         }
-        self.term = header.term;
-        self.ordinal = header.ordinal;
         None
-    }
-
-    fn apply_messages(&mut self, frame: &Frame, records: &dyn Records, done: &mut Done) -> Result<Outcome, Damaged> {
-        let header = frame.header();
-        let source = Source { frame: Some(frame), records };
-        let limits = self.settings.limits;
-        let limited = limits.max_msgs.is_some() || limits.max_bytes.is_some() || limits.max_msgs_per_subject.is_some();
-        let mut last_flags = RecordFlags::NONE;
-        for record in frame.records() {
-            // Before the limits, so that a message takes the place of the schedule that it ends.
-            if self.settings.allow_msg_schedules {
-                self.update_schedules(&record, &source, &mut done.removals)?;
-            }
-            let slot = self.store(&record);
-            last_flags = record.flags;
-            if limited || record.flags.bits() & ROLLUPS != 0 {
-                self.make_room(&record, slot, &source, &mut done.removals)?;
-            }
-        }
-        if header.count == 0 {
-            return Ok(Outcome::Done);
-        }
-        let last = frame.get(header.count - 1);
-        let id = match last {
-            Some(record) if last_flags.has(RecordFlags::HAS_MSG_ID) => headers::msg_id(record.headers()),
-            _ => None,
-        };
-        if self.last_msg_id.as_deref() != id {
-            self.last_msg_id = id.map(Into::into);
-        }
-        self.log_time = self.log_time.max(self.last_ts);
-        self.dedup.expire(self.log_time, self.settings.duplicate_window_ns);
-        done.stored = Some(SeqRange { first: header.base_seq, last: self.last_seq });
-        self.drop_unwanted(&source, done)?;
-        Ok(Outcome::Done)
-    }
-
-    /// Adds a message to counters and indexes.
-    fn store(&mut self, record: &Record<'_>) -> SubjectSlot {
-        if self.messages == 0 {
-            self.first_seq = record.seq;
-        }
-        self.last_seq = record.seq;
-        self.last_ts = record.ts;
-        self.messages += 1;
-        self.bytes += self.len_of(record);
-        self.digest.add(record.seq, record.crc);
-        if record.flags.has(RecordFlags::HAS_MSG_ID)
-            && let Some(id) = headers::msg_id(record.headers())
-        {
-            self.dedup.insert(id, record.seq, record.ts);
-        }
-        self.index_derived(record)
-    }
-
-    /// Adds a live message to what is derived from live messages alone.
-    pub(super) fn index_derived(&mut self, record: &Record<'_>) -> SubjectSlot {
-        if let Some(deadline) = headers::deadline(record) {
-            self.ttls.insert((deadline, record.seq));
-        }
-        if let Some(due) = schedule::first_due(record) {
-            self.schedules.insert(record.seq, due);
-        }
-        self.subjects.push_back(record.subject(), record.seq)
-    }
-
-    /// Enforces rollups and limits after a stored message. The message itself never goes.
-    fn make_room(
-        &mut self,
-        record: &Record<'_>,
-        slot: SubjectSlot,
-        source: &Source<'_>,
-        removals: &mut Removals,
-    ) -> Result<(), Damaged> {
-        let before = StreamSeq::new(record.seq.get() - 1);
-        let limits = self.settings.limits;
-        if record.flags.has(RecordFlags::ROLLUP_ALL) {
-            self.remove_front(before, source, removals, |_| true)?;
-        } else if record.flags.has(RecordFlags::ROLLUP_SUBJECT) {
-            self.trim_subject(slot, 1, source, removals)?;
-        }
-        if let Some(max) = limits.max_msgs_per_subject {
-            self.trim_subject(slot, max.max(1), source, removals)?;
-        }
-        if self.settings.discard == Discard::Old {
-            self.enforce_totals(before, source, removals)?;
-        }
-        Ok(())
-    }
-
-    fn trim_subject(
-        &mut self,
-        slot: SubjectSlot,
-        keep: u64,
-        source: &Source<'_>,
-        removals: &mut Removals,
-    ) -> Result<(), Damaged> {
-        while self.subjects.at(slot).len() > keep {
-            let Some(oldest) = self.subjects.at(slot).first() else {
-                break;
-            };
-            self.remove_one(oldest, source, removals)?;
-        }
-        Ok(())
-    }
-
-    fn enforce_totals(
-        &mut self,
-        bound: StreamSeq,
-        source: &Source<'_>,
-        removals: &mut Removals,
-    ) -> Result<(), Damaged> {
-        let limits = self.settings.limits;
-        if let Some(max) = limits.max_msgs {
-            self.remove_front(bound, source, removals, |state| state.messages > max)?;
-        }
-        if let Some(max) = limits.max_bytes {
-            self.remove_front(bound, source, removals, |state| state.bytes > max)?;
-        }
-        Ok(())
-    }
-
-    fn apply_command(
-        &mut self,
-        at: LogPosition,
-        command: Command,
-        source: &Source<'_>,
-        done: &mut Done,
-    ) -> Result<Outcome, Damaged> {
-        match command {
-            Command::Expire(expire) => self.apply_expire(expire, source, &mut done.removals),
-            Command::ExpireListed(expire) => self.apply_listed(&expire, source, &mut done.removals),
-            Command::Purge(purge) => self.apply_purge(&purge, source, &mut done.removals),
-            Command::DeleteMessage(delete) => {
-                if !self.is_live(delete.seq) {
-                    return Ok(Outcome::Rejected(Rejection::NotFound));
-                }
-                self.remove_one(delete.seq, source, &mut done.removals)?;
-                if delete.erase {
-                    done.events.push(StreamEvent::Erase(delete.seq));
-                }
-                Ok(Outcome::Done)
-            }
-            Command::Config(change) => self.apply_config(*change, source, done),
-            Command::Consumers(ops) => self.apply_consumers(&ops, source, done),
-            Command::Durability(command) => Ok(match self.durability.apply(at.index, &command) {
-                DurabilityOutcome::Done => {
-                    done.events.push(StreamEvent::Durability);
-                    Outcome::Done
-                }
-                refused => Outcome::Rejected(Rejection::Durability(refused)),
-            }),
-            Command::Remove(_) => {
-                self.removed = true;
-                done.events.push(StreamEvent::Removed);
-                Ok(Outcome::Done)
-            }
-        }
-    }
-
-    fn apply_expire(
-        &mut self,
-        expire: Expire,
-        source: &Source<'_>,
-        removals: &mut Removals,
-    ) -> Result<Outcome, Damaged> {
-        self.log_time = self.log_time.max(expire.now);
-        let now = self.log_time;
-        self.dedup.expire(now, self.settings.duplicate_window_ns);
-        let most = u64::from(expire.max_count);
-        while removals.count < most {
-            let Some(&(deadline, seq)) = self.ttls.first() else {
-                break;
-            };
-            if deadline > now {
-                break;
-            }
-            if self.is_live(seq) {
-                self.remove_one(seq, source, removals)?;
-            }
-            self.ttls.remove(&(deadline, seq));
-        }
-        let Some(max_age_ns) = self.settings.limits.max_age_ns else {
-            return Ok(Outcome::Done);
-        };
-        // Times never go back, so the first message that is young enough ends the search.
-        let mut next = self.next_live(StreamSeq::FIRST);
-        while let Some(seq) = next
-            && removals.count < most
-        {
-            let (old, kept) = source
-                .with(seq, |record| (record.ts.plus_ns(max_age_ns) <= now, headers::never_expires(record)))
-                .or_else(|damaged| {
-                    // It goes when those behind it go.
-                    let near = || self.time_of(seq, source.records).plus_ns(max_age_ns) <= now;
-                    source.records.outline(seq).map(|_| (near(), false)).ok_or(damaged)
-                })?;
-            if !old {
-                break;
-            }
-            if !kept {
-                self.remove_one(seq, source, removals)?;
-            }
-            next = self.next_live(seq.next());
-        }
-        Ok(Outcome::Done)
-    }
-
-    fn apply_listed(
-        &mut self,
-        expire: &ExpireListed,
-        source: &Source<'_>,
-        removals: &mut Removals,
-    ) -> Result<Outcome, Damaged> {
-        self.log_time = self.log_time.max(expire.now);
-        self.dedup.expire(self.log_time, self.settings.duplicate_window_ns);
-        self.age_from = expire.age_from;
-        for seq in &expire.seqs {
-            if self.is_live(*seq) {
-                self.remove_one(*seq, source, removals)?;
-            }
-        }
-        Ok(Outcome::Done)
-    }
-
-    fn apply_purge(&mut self, purge: &Purge, source: &Source<'_>, removals: &mut Removals) -> Result<Outcome, Damaged> {
-        let newest = purge.up_to_last.min(self.last_seq);
-        // On the wire a zero is an absent field.
-        let bound = match purge.seq.map(StreamSeq::get) {
-            None | Some(0) => newest,
-            Some(seq) => newest.min(StreamSeq::new(seq - 1)),
-        };
-        let keep = purge.keep.unwrap_or(0);
-        let filter = purge.filter.as_deref().unwrap_or("").as_bytes();
-        if is_everything(filter) {
-            if bound == self.last_seq && keep == 0 {
-                self.remove_all(removals);
-                return Ok(Outcome::Done);
-            }
-            let covered = self.live_count_up_to(bound);
-            let goal = removals.count + covered.saturating_sub(keep);
-            while removals.count < goal {
-                self.remove_one(self.first_seq, source, removals)?;
-            }
-            return Ok(Outcome::Done);
-        }
-        let filters = [filter];
-        let covered = self.count_matching(&filters, StreamSeq::FIRST) - self.count_matching(&filters, bound.next());
-        let count = usize::try_from(covered.saturating_sub(keep)).unwrap_or(usize::MAX);
-        for seq in self.matching_from(&filters, StreamSeq::FIRST, count) {
-            self.remove_one(seq, source, removals)?;
-        }
-        Ok(Outcome::Done)
-    }
-
-    fn apply_config(&mut self, change: ConfigChange, source: &Source<'_>, done: &mut Done) -> Result<Outcome, Damaged> {
-        if change.generation < self.generation {
-            let (given, current) = (change.generation, self.generation);
-            return Ok(Outcome::Rejected(Rejection::Stale { given, current }));
-        }
-        let ConfigChange { mut settings, config_json, generation } = change;
-        // Storage cannot change, and the count of bytes depends on it.
-        if self.generation != Generation::default() {
-            settings.storage = self.settings.storage;
-        }
-        let becomes_interest =
-            settings.retention == Retention::Interest && self.settings.retention != Retention::Interest;
-        if self.messages == 0 {
-            self.last_seq = settings.starting_after(self.last_seq);
-            self.first_seq = self.last_seq.next();
-        }
-        self.settings = settings;
-        self.config_json = config_json;
-        self.generation = generation;
-        self.dedup.expire(self.log_time, self.settings.duplicate_window_ns);
-        if becomes_interest {
-            self.drop_what_no_one_needs(source, done)?;
-        }
-        if let Some(max) = self.settings.limits.max_msgs_per_subject
-            && !(self.settings.discard == Discard::New && self.settings.discard_new_per_subject)
-        {
-            let mut excess: Vec<StreamSeq> = self
-                .subjects
-                .iter()
-                .filter(|(_, seqs)| seqs.len() > max)
-                .flat_map(|(_, seqs)| seqs.iter().take((seqs.len() - max) as usize))
-                .collect();
-            excess.sort_unstable();
-            for seq in excess {
-                self.remove_one(seq, source, &mut done.removals)?;
-            }
-        }
-        if self.settings.discard == Discard::Old {
-            self.enforce_totals(self.last_seq, source, &mut done.removals)?;
-        }
-        done.events.push(StreamEvent::Configured(generation));
-        Ok(Outcome::Done)
     }
 }
 
-const ROLLUPS: u8 = RecordFlags::ROLLUP_SUBJECT.bits() | RecordFlags::ROLLUP_ALL.bits();
+/// An entry that is partly applied.
+pub(super) struct Applying {
+    at: LogPosition,
+    pub(super) before: Summary,
+    outcome: Outcome,
+    steps: Steps,
+    done: Done,
+}
+
+impl std::fmt::Debug for Applying {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Applying").field("at", &self.at).finish_non_exhaustive()
+    }
+}
 
 /// What an entry has done so far.
 #[derive(Debug, Default)]

@@ -1,16 +1,15 @@
 //! Consumers inside their stream: what their operations remove, and what removals mean to them.
 
-use std::collections::BTreeSet;
-
 use super::Records;
-use super::apply::{Damaged, Done, Outcome, Rejection, StreamEvent};
+use super::apply::StreamEvent;
+use super::apply::steps::{Step, Steps, Which};
 use super::limits::Retention;
-use super::remove::Source;
+use super::remove::Removals;
+use super::slice::{Source, Stop};
 use super::state::StreamState;
-use crate::consumer::{
-    ConsumerEffects, ConsumerOp, ConsumerState, Filters, LiveMessages, MessageView, Readable, decode_ops,
-};
+use crate::consumer::{ConsumerEffects, ConsumerOp, Filters, LiveMessages, MessageView, Readable};
 use crate::ids::{StreamSeq, Timestamp};
+use crate::subject_index::{PerSubject, Selection};
 
 use headwater_protocol::headers::{HeaderBuilder, name};
 use roaring::RoaringTreemap;
@@ -82,6 +81,14 @@ impl LiveMessages for StreamView<'_> {
 }
 
 impl MessageView for StreamView<'_> {
+    fn is_ready(&self, seq: StreamSeq) -> bool {
+        self.records.is_ready(seq)
+    }
+
+    fn stream(&self) -> Option<&StreamState> {
+        Some(self.state)
+    }
+
     fn next_matching(&self, filters: &Filters, from: StreamSeq) -> Option<StreamSeq> {
         let next = self.state.next_matching(filters.as_slice(), from)?;
         self.unsettled.is_none_or(|unsettled| next < unsettled).then_some(next)
@@ -177,57 +184,66 @@ fn released_by<'a>(consumers: &'a ConsumerSet, op: &ConsumerOp) -> Option<&'a Fi
     releases.then_some(filters)
 }
 
+/// The consumer operations of an entry, and how far they are applied.
+#[derive(Default)]
+pub(super) struct Operations {
+    ops: Vec<ConsumerOp>,
+    applied: usize,
+    /// The position within the next operation, once that has begun.
+    position: Option<StreamSeq>,
+    effects: ConsumerEffects,
+    released: Vec<Filters>,
+    /// The first `merged` runs of `effects.settled`. Many consumers acknowledge the same message in one entry.
+    settled: RoaringTreemap,
+    merged: usize,
+}
+
+impl Operations {
+    pub(super) fn new(ops: Vec<ConsumerOp>) -> Self {
+        Self { ops, ..Self::default() }
+    }
+}
+
 impl StreamState {
-    pub(super) fn apply_consumers(
+    /// Returns the steps that remove what the stream no longer keeps.
+    pub(super) fn apply_operations(
         &mut self,
-        ops: &[u8],
+        operations: &mut Operations,
         source: &Source<'_>,
-        done: &mut Done,
-    ) -> Result<Outcome, Damaged> {
-        let mut effects = ConsumerEffects::default();
+        events: &mut Vec<StreamEvent>,
+    ) -> Result<Steps, Stop> {
+        let Operations { ops, applied, position, effects, released, settled, merged } = operations;
         let live = Live { first: self.first_seq, last: self.last_seq, deleted: &self.deleted };
-        let Ok(ops) = decode_ops(ops) else { return Ok(Outcome::Rejected(Rejection::Malformed)) };
-        let mut released = Vec::new();
-        for op in &ops {
-            if self.settings.retention == Retention::Interest {
+        let is_interest = self.settings.retention == Retention::Interest;
+        while let Some(op) = ops.get(*applied) {
+            source.check()?;
+            if is_interest && position.is_none() {
                 released.extend(released_by(&self.consumers, op).cloned());
-                // What it got under an earlier filter is not covered by the present one.
-                if let ConsumerOp::Delete { id } | ConsumerOp::Reset { id, .. } = op {
-                    effects.settled.extend(self.consumers.get(*id).into_iter().flat_map(ConsumerState::outstanding));
-                }
             }
-            self.consumers.apply(op, &live, &mut effects);
+            let at = position.get_or_insert(StreamSeq::ZERO);
+            source
+                .run(|budget| self.consumers.apply_within(op, at, is_interest, &live, effects, budget).then_some(()))?;
+            (*applied, *position) = (*applied + 1, None);
         }
-        match self.settings.retention {
-            Retention::Limits => {}
-            Retention::WorkQueue => {
-                for seq in effects.settled.iter().flat_map(|run| run.iter()) {
-                    if self.is_live(seq) {
-                        self.remove_one(seq, source, &mut done.removals)?;
-                    }
-                }
-            }
-            Retention::Interest => {
-                // Many consumers acknowledge the same message in one entry.
-                let settled: BTreeSet<StreamSeq> = effects.settled.iter().flat_map(|run| run.iter()).collect();
-                for seq in settled {
-                    if self.is_live(seq) && !self.is_needed(seq, source)? {
-                        self.remove_one(seq, source, &mut done.removals)?;
-                    }
-                }
-                released.sort_unstable_by(|a: &Filters, b| a.as_slice().cmp(b.as_slice()));
-                released.dedup();
-                for filters in &released {
-                    self.drop_unneeded(filters, source, done)?;
-                }
-            }
+        while let Some(run) = effects.settled.get(*merged).filter(|_| self.settings.retention != Retention::Limits) {
+            source.check()?;
+            settled.insert_range(run.seq.get()..run.seq.get() + run.len);
+            source.spend(2);
+            *merged += 1;
         }
-        done.events.push(StreamEvent::Consumers(effects));
-        Ok(Outcome::Done)
+        let mut steps = Steps::new();
+        if !settled.is_empty() {
+            steps.push(Step::remove(std::mem::take(settled), if is_interest { Which::Unneeded } else { Which::All }));
+        }
+        released.sort_unstable_by(|a, b| a.as_slice().cmp(b.as_slice()));
+        released.dedup();
+        steps.extend(released.iter().map(|filters| self.drop_unneeded(filters)));
+        events.push(StreamEvent::Consumers(std::mem::take(effects)));
+        Ok(steps)
     }
 
     /// Whether any consumer needs a live message. Its subject is read only if that decides it.
-    fn is_needed(&self, seq: StreamSeq, source: &Source<'_>) -> Result<bool, Damaged> {
+    pub(super) fn is_needed(&self, seq: StreamSeq, source: &Source<'_>) -> Result<bool, Stop> {
         if self.consumers.needs_on_any_subject(seq) {
             return Ok(true);
         }
@@ -235,54 +251,35 @@ impl StreamState {
         if let Some(outline) = source.records.resident_outline(seq) {
             return Ok(needs(&outline.subject));
         }
-        source
-            .with(seq, |record| needs(record.subject()))
-            .or_else(|damaged| Ok(needs(&source.records.outline(seq).ok_or(damaged)?.subject)))
-    }
-
-    pub(super) fn drop_what_no_one_needs(&mut self, source: &Source<'_>, done: &mut Done) -> Result<(), Damaged> {
-        self.drop_unneeded(&Filters::default(), source, done)
-    }
-
-    fn drop_unneeded(&mut self, filters: &Filters, source: &Source<'_>, done: &mut Done) -> Result<(), Damaged> {
-        let consumers = &self.consumers;
-        let mut unwanted: Vec<StreamSeq> = self
-            .subjects
-            .by_filters(filters.as_slice())
-            .flat_map(|(subject, seqs)| seqs.iter().filter(move |seq| !consumers.needs(*seq, subject)))
-            .collect();
-        unwanted.sort_unstable();
-        for seq in unwanted {
-            self.remove_one(seq, source, &mut done.removals)?;
+        match source.with(seq, |record| needs(record.subject())) {
+            Err(stop @ Stop::Damaged(_)) => Ok(needs(&source.records.outline(seq).ok_or(stop)?.subject)),
+            read => read,
         }
-        Ok(())
     }
 
-    /// Interest retention: a message that no consumer wants goes as soon as it has its sequence.
-    pub(super) fn drop_unwanted(&mut self, source: &Source<'_>, done: &mut Done) -> Result<(), Damaged> {
-        if self.settings.retention != Retention::Interest {
-            return Ok(());
-        }
-        let Some(frame) = source.frame else {
+    /// The step that removes the messages under `filters` that no consumer needs.
+    pub(super) fn drop_unneeded(&self, filters: &Filters) -> Step {
+        let matching = Selection::new(filters.as_slice(), self.first_seq..=self.last_seq, PerSubject::All);
+        Step::select(matching, Which::Unneeded, 0)
+    }
+
+    /// Interest retention: a message that no consumer wants is removed as soon as it has its sequence.
+    pub(super) fn drop_unwanted(
+        &mut self,
+        next: &mut u32,
+        source: &Source<'_>,
+        removals: &mut Removals,
+    ) -> Result<(), Stop> {
+        let Some(frame) = source.frame.filter(|_| self.settings.retention == Retention::Interest) else {
             return Ok(());
         };
-        for record in frame.records() {
+        for record in (*next..).map_while(|nth| frame.get(nth)) {
             if self.is_live(record.seq) && !self.consumers.needs(record.seq, record.subject()) {
-                self.remove_one(record.seq, source, &mut done.removals)?;
+                self.remove_one(record.seq, source, removals)?;
             }
+            source.spend(1);
+            *next += 1;
         }
         Ok(())
-    }
-
-    /// Tells the consumers what left the stream.
-    pub(super) fn tell_consumers(&mut self, done: &Done) {
-        let removals = &done.removals;
-        if self.consumers.is_empty() || removals.count == 0 {
-            return;
-        }
-        self.consumers.list_removed((!removals.all).then(|| removals.subjects.iter()));
-        for range in &done.removals.ranges {
-            self.consumers.messages_removed(range.first, range.last);
-        }
     }
 }

@@ -1,95 +1,193 @@
 //! The duplicate window: which message ids were stored lately, by the log's time.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 
-use hashbrown::HashTable;
-
+use crate::budget::Budget;
 use crate::hash;
 use crate::ids::{StreamSeq, Timestamp};
+use crate::table::Table;
 
-#[derive(Clone, Debug)]
-pub(super) struct IdEntry {
-    pub(super) id: Box<[u8]>,
-    pub(super) seq: StreamSeq,
-    pub(super) ts: Timestamp,
-}
+/// Ids in a full chunk.
+const CHUNK: usize = 1024;
+/// Ids for which an empty window keeps capacity.
+const CAPACITY_KEPT: usize = 64;
 
 /// Ids in the order they were stored, with a table that finds the newest of each.
 #[derive(Clone, Debug, Default)]
 pub struct DedupWindow {
-    entries: VecDeque<IdEntry>,
-    /// Number of entries that ever left at the front: entry `i` of the queue is number `gone + i`.
-    gone: u64,
-    /// Entry numbers.
-    table: HashTable<u64>,
+    ids: IdQueue,
+    table: Table<Key>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Key {
+    /// Counts the ids ever stored, and wraps around.
+    number: u32,
+    hash: u32,
+}
+
+fn widen(hash: u32) -> u64 {
+    u64::from(hash).wrapping_mul(0x9e37_79b9_7f4a_7c15)
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Entry {
+    pub(super) seq: StreamSeq,
+    pub(super) ts: Timestamp,
+    hash: u32,
+    /// Where the id ends in the text of its chunk.
+    end: u32,
+}
+
+#[derive(Clone, Debug, Default)]
+struct Chunk {
+    entries: Vec<Entry>,
+    text: Vec<u8>,
+}
+
+/// A queue of ids. Clones share its full chunks.
+#[derive(Clone, Debug, Default)]
+pub(super) struct IdQueue {
+    full: VecDeque<Arc<Chunk>>,
+    tail: Chunk,
+    /// Entries that have left the first chunk.
+    popped: usize,
+    /// The [`Key::number`] of the front.
+    first: u32,
+}
+
+impl IdQueue {
+    fn len(&self) -> usize {
+        self.full.len() * CHUNK + self.tail.entries.len() - self.popped
+    }
+
+    fn get(&self, position: usize) -> (&[u8], Entry) {
+        let position = position + self.popped;
+        let (chunk, at) = (self.full.get(position / CHUNK).map_or(&self.tail, |chunk| &**chunk), position % CHUNK);
+        let start = at.checked_sub(1).map_or(0, |before| chunk.entries[before].end);
+        (&chunk.text[start as usize..chunk.entries[at].end as usize], chunk.entries[at])
+    }
+
+    fn by_key(&self, key: &Key) -> (&[u8], Entry) {
+        self.get(key.number.wrapping_sub(self.first) as usize)
+    }
+
+    fn entry(&self, position: usize) -> Option<Entry> {
+        (position < self.len()).then(|| self.get(position).1)
+    }
+
+    /// The number of entries at the front for which `is_before` holds.
+    fn partition_point(&self, is_before: impl Fn(Entry) -> bool) -> usize {
+        let (mut low, mut high) = (0, self.len());
+        while low < high {
+            let middle = low.midpoint(high);
+            if is_before(self.get(middle).1) { low = middle + 1 } else { high = middle }
+        }
+        low
+    }
+
+    /// The ids of the messages below `end`.
+    pub(super) fn below(&self, end: StreamSeq) -> impl DoubleEndedIterator<Item = (&[u8], Entry)> {
+        (0..self.partition_point(|entry| entry.seq < end)).map(|position| self.get(position))
+    }
+
+    fn push_back(&mut self, id: &[u8], seq: StreamSeq, ts: Timestamp, hash: u32) {
+        if self.tail.entries.len() == CHUNK {
+            self.tail.text.shrink_to_fit();
+            let next = Chunk { entries: Vec::with_capacity(CHUNK), text: Vec::with_capacity(self.tail.text.len()) };
+            self.full.push_back(Arc::new(std::mem::replace(&mut self.tail, next)));
+        }
+        self.tail.text.extend_from_slice(id);
+        let end =
+            u32::try_from(self.tail.text.len()).expect("an id is part of a header block, which is at most 64 KiB");
+        self.tail.entries.push(Entry { seq, ts, hash, end });
+    }
+
+    fn pop_front(&mut self) {
+        self.first = self.first.wrapping_add(1);
+        self.popped += 1;
+        if self.len() == 0 {
+            (self.full, self.popped) = (VecDeque::new(), 0);
+            self.tail.entries.clear();
+            self.tail.entries.shrink_to(CAPACITY_KEPT);
+            self.tail.text.clear();
+            self.tail.text.shrink_to(32 * CAPACITY_KEPT);
+        } else if self.popped == CHUNK {
+            self.full.pop_front();
+            self.popped = 0;
+        }
+    }
+
+    fn pop_back(&mut self) {
+        if self.tail.entries.is_empty() {
+            self.tail = self.full.pop_back().map(Arc::unwrap_or_clone).unwrap_or_default();
+        }
+        self.tail.entries.pop();
+        self.tail.text.truncate(self.tail.entries.last().map_or(0, |entry| entry.end as usize));
+    }
 }
 
 impl DedupWindow {
-    fn entry(&self, number: u64) -> &IdEntry {
-        &self.entries[(number - self.gone) as usize]
-    }
-
-    fn find(&self, id: &[u8]) -> Option<u64> {
-        self.table.find(hash::bytes(id), |&n| *self.entry(n).id == *id).copied()
-    }
-
     /// The message that an id stands for, if one was stored less than `window_ns` before `now`.
     pub fn lookup(&self, id: &[u8], now: Timestamp, window_ns: u64) -> Option<StreamSeq> {
-        let entry = self.entry(self.find(id)?);
+        let hash = hash::seeded(id) as u32;
+        let key = self.table.find(widen(hash), |key| key.hash == hash && self.ids.by_key(key).0 == id)?;
+        let (_, entry) = self.ids.by_key(key);
         (now.since_ns(entry.ts) < window_ns).then_some(entry.seq)
     }
 
     /// Notes a stored message; it replaces an older one of the same id. Sequences and times must not
     /// go back.
     pub fn insert(&mut self, id: &[u8], seq: StreamSeq, ts: Timestamp) {
-        let number = self.gone + self.entries.len() as u64;
-        let hash = hash::bytes(id);
-        self.entries.push_back(IdEntry { id: id.into(), seq, ts });
-        let Self { entries, gone, table } = self;
-        let entry = |n: u64| &entries[(n - *gone) as usize];
-        match table.find_mut(hash, |&n| *entry(n).id == *id) {
-            Some(newest) => *newest = number,
-            None => {
-                table.insert_unique(hash, number, |&n| hash::bytes(&entry(n).id));
-            }
+        let hash = hash::seeded(id) as u32;
+        let new = Key { number: self.ids.first.wrapping_add(self.ids.len() as u32), hash };
+        self.ids.push_back(id, seq, ts, hash);
+        match self.table.find_mut(widen(hash), |key| key.hash == hash && self.ids.by_key(key).0 == id) {
+            Some(newest) => *newest = new,
+            None => _ = self.table.insert_unique(widen(hash), new, |key| widen(key.hash)),
         }
     }
 
-    fn pop(&mut self) {
-        let number = self.gone;
-        let Some(front) = self.entries.front() else {
-            return;
-        };
-        // A newer message of the same id took over the table's entry; then only the queue's goes.
-        if let Ok(found) = self.table.find_entry(hash::bytes(&front.id), |&n| n == number) {
-            found.remove();
-        }
-        self.entries.pop_front();
-        self.gone += 1;
+    /// Removes an entry from the table, unless a newer message of the same id has taken its place.
+    fn unlink(&mut self, position: usize, entry: Entry) {
+        let number = self.ids.first.wrapping_add(position as u32);
+        self.table.remove(widen(entry.hash), |key| key.number == number, |key| widen(key.hash));
     }
 
     /// Forgets what is `window_ns` old or older.
     pub fn expire(&mut self, now: Timestamp, window_ns: u64) {
-        while self.entries.front().is_some_and(|entry| now.since_ns(entry.ts) >= window_ns) {
-            self.pop();
+        self.expire_within(now, window_ns, &mut Budget::unlimited());
+    }
+
+    /// As [`expire`](Self::expire), and returns whether the budget sufficed.
+    pub(super) fn expire_within(&mut self, now: Timestamp, window_ns: u64, budget: &mut Budget) -> bool {
+        while let Some(entry) = self.ids.entry(0).filter(|entry| now.since_ns(entry.ts) >= window_ns) {
+            if budget.is_spent() {
+                return false;
+            }
+            budget.spend(2);
+            self.unlink(0, entry);
+            self.ids.pop_front();
         }
+        true
     }
 
     /// Forgets ids of messages up to `seq`.
     pub(super) fn pop_through(&mut self, seq: StreamSeq) {
-        while self.entries.front().is_some_and(|entry| entry.seq <= seq) {
-            self.pop();
+        while let Some(entry) = self.ids.entry(0).filter(|entry| entry.seq <= seq) {
+            self.unlink(0, entry);
+            self.ids.pop_front();
         }
     }
 
     /// Forgets ids of messages after `seq`. An older message of such an id is forgotten, too.
     pub(super) fn pop_after(&mut self, seq: StreamSeq) {
-        while let Some(back) = self.entries.back().filter(|entry| entry.seq > seq) {
-            let number = self.gone + self.entries.len() as u64 - 1;
-            if let Ok(found) = self.table.find_entry(hash::bytes(&back.id), |&n| n == number) {
-                found.remove();
-            }
-            self.entries.pop_back();
+        while let Some(last) = self.ids.len().checked_sub(1)
+            && let Some(entry) = self.ids.entry(last).filter(|entry| entry.seq > seq)
+        {
+            self.unlink(last, entry);
+            self.ids.pop_back();
         }
     }
 
@@ -108,8 +206,12 @@ impl DedupWindow {
         self.table.is_empty()
     }
 
-    pub(super) fn entries(&self) -> impl DoubleEndedIterator<Item = &IdEntry> {
-        self.entries.iter()
+    pub(super) fn entries(&self) -> impl DoubleEndedIterator<Item = Entry> {
+        (0..self.ids.len()).map(|position| self.ids.get(position).1)
+    }
+
+    pub(super) fn ids(&self) -> &IdQueue {
+        &self.ids
     }
 }
 
@@ -142,6 +244,24 @@ mod tests {
         assert_eq!(window.lookup(b"a", at(260), 100), Some(seq(2)));
         window.pop_through(seq(2));
         assert!(window.is_empty());
+    }
+
+    #[test]
+    fn ids_are_taken_back_across_chunks_and_their_memory_is_freed() {
+        let mut window = DedupWindow::default();
+        window.ids.first = u32::MAX - 1_500;
+        let (seq, at) = (StreamSeq::new, Timestamp::new);
+        for (from, kept) in [(1, 1_024), (1_025, 3_000), (3_001, 9_000)] {
+            (from..10_000).for_each(|n| window.insert(n.to_string().as_bytes(), seq(n), at(n)));
+            window.pop_after(seq(kept));
+            for n in 1..10_000u64 {
+                assert_eq!(window.lookup(n.to_string().as_bytes(), at(n), 1), (n <= kept).then_some(seq(n)));
+            }
+        }
+        assert_eq!(window.len(), 9_000);
+        window.expire(at(10_000), 1);
+        assert!(window.is_empty() && window.ids.full.is_empty());
+        assert!(window.table.allocation_size() + window.ids.tail.text.capacity() < 12_000);
     }
 
     #[test]

@@ -15,14 +15,14 @@
 //! | timers (version 2) | where the age limit resumes; count, then (schedule, due time) |
 //! | crc | CRC32C of all before, u32 |
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 
 use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
 use super::apply::SeqRange;
 use super::consumers::ConsumerSet;
-use super::dedup::{DedupWindow, IdEntry};
+use super::dedup::{DedupWindow, IdQueue};
 use super::digest::Digest;
 use super::headers;
 use super::limits::Settings;
@@ -62,7 +62,7 @@ pub struct Mismatch {
     pub found: u64,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Debug, Serialize, Deserialize)]
 struct Head {
     id: StreamId,
     settings: Settings,
@@ -83,6 +83,13 @@ struct Head {
     removed: bool,
 }
 
+#[derive(Debug)]
+struct IdEntry {
+    id: Box<[u8]>,
+    seq: StreamSeq,
+    ts: Timestamp,
+}
+
 /// Counts taken while block frames come in.
 #[derive(Debug, Default)]
 pub(super) struct RebuildCounts {
@@ -90,7 +97,8 @@ pub(super) struct RebuildCounts {
     pub(super) messages: u64,
     pub(super) bytes: u64,
     pub(super) digest: Digest,
-    ids: Vec<IdEntry>,
+    /// The ids from the image that are not in the duplicate window yet, ascending.
+    ids: VecDeque<IdEntry>,
     /// Some frames cannot be read.
     pub(super) has_holes: bool,
     /// Sequences that did not come, in order. All of them are removed ones if there are no holes.
@@ -109,6 +117,13 @@ pub struct Lost {
 }
 
 impl RebuildCounts {
+    /// Moves the ids from the image that precede `end` into the window.
+    fn restore_ids(&mut self, end: StreamSeq, window: &mut DedupWindow) {
+        while let Some(IdEntry { id, seq, ts }) = self.ids.pop_front_if(|entry| entry.seq < end) {
+            window.insert(&id, seq, ts);
+        }
+    }
+
     /// What comes next has this sequence.
     pub(super) fn pass_over(&mut self, to: StreamSeq) {
         let first = self.next.max(StreamSeq::FIRST);
@@ -118,9 +133,71 @@ impl RebuildCounts {
     }
 }
 
+/// The content of an image. It shares message ids and pending messages with the state, which copies them on write.
+#[derive(Debug)]
+pub struct ImageCapture {
+    head: Head,
+    last_msg_id: Option<Box<[u8]>>,
+    deleted: RoaringTreemap,
+    ids: IdQueue,
+    consumers: ConsumerSet,
+    age_from: StreamSeq,
+    schedules: Vec<(StreamSeq, Timestamp)>,
+}
+
+impl ImageCapture {
+    /// The image of the state as it was captured.
+    pub fn encode(self) -> Vec<u8> {
+        let mut out = Writer::new();
+        out.raw(MAGIC);
+        let has_timers = self.age_from > StreamSeq::ZERO || !self.schedules.is_empty();
+        out.u8(if has_timers { VERSION_WITH_TIMERS } else { IMAGE_VERSION });
+        out.bytes(&serde_json::to_vec(&self.head).expect("numbers, strings and maps with number keys serialize"));
+        match &self.last_msg_id {
+            None => out.u8(0),
+            Some(id) => {
+                out.u8(1);
+                out.bytes(id);
+            }
+        }
+        write_runs(&self.deleted, &mut out);
+        let is_removed = |seq: StreamSeq| seq < self.head.first_seq || self.deleted.contains(seq.get());
+        let ids = self.ids.below(self.deleted.max().map_or(self.head.first_seq, |last| StreamSeq::new(last + 1)));
+        let mut removed: Vec<_> = ids.rev().filter(|(_, entry)| is_removed(entry.seq)).take(REMOVED_IDS_MAX).collect();
+        removed.reverse();
+        out.varint(removed.len() as u64);
+        for (id, entry) in removed {
+            out.bytes(id);
+            out.varint(entry.seq.get());
+            out.varint(entry.ts.get());
+        }
+        out.bytes(&self.consumers.image());
+        if has_timers {
+            out.varint(self.age_from.get());
+            out.varint(self.schedules.len() as u64);
+            for (seq, due) in self.schedules {
+                out.varint(seq.get());
+                out.varint(due.get());
+            }
+        }
+        let crc = crc32c::crc32c(out.written());
+        out.raw(&crc.to_le_bytes());
+        out.finish()
+    }
+}
+
 impl StreamState {
     /// The image. Equal states have equal images.
     pub fn image(&self) -> Vec<u8> {
+        self.capture_image().encode()
+    }
+
+    /// Captures what the image holds, so that another thread can encode it.
+    ///
+    /// # Panics
+    /// If an entry [is partly applied](Self::is_applying).
+    pub fn capture_image(&self) -> ImageCapture {
+        assert!(!self.is_applying(), "image within the entry after {}", self.applied.index);
         let head = Head {
             id: self.id,
             settings: self.settings.clone(),
@@ -140,36 +217,15 @@ impl StreamState {
             applied: self.applied,
             removed: self.removed,
         };
-        let mut out = Writer::new();
-        out.raw(MAGIC);
-        let has_timers = self.age_from > StreamSeq::ZERO || self.schedules.needs_image();
-        out.u8(if has_timers { VERSION_WITH_TIMERS } else { IMAGE_VERSION });
-        out.bytes(&serde_json::to_vec(&head).expect("numbers, strings and maps with number keys serialize"));
-        match &self.last_msg_id {
-            None => out.u8(0),
-            Some(id) => {
-                out.u8(1);
-                out.bytes(id);
-            }
+        ImageCapture {
+            head,
+            last_msg_id: self.last_msg_id.clone(),
+            deleted: self.deleted.clone(),
+            ids: self.dedup.ids().clone(),
+            consumers: self.consumers.clone_for_image(),
+            age_from: self.age_from,
+            schedules: self.schedules.moved(),
         }
-        write_runs(&self.deleted, &mut out);
-        let mut removed: Vec<&IdEntry> =
-            self.dedup.entries().rev().filter(|entry| !self.is_live(entry.seq)).take(REMOVED_IDS_MAX).collect();
-        removed.reverse();
-        out.varint(removed.len() as u64);
-        for entry in removed {
-            out.bytes(&entry.id);
-            out.varint(entry.seq.get());
-            out.varint(entry.ts.get());
-        }
-        out.bytes(&self.consumers.image());
-        if has_timers {
-            out.varint(self.age_from.get());
-            self.schedules.write(&mut out);
-        }
-        let crc = crc32c::crc32c(out.written());
-        out.raw(&crc.to_le_bytes());
-        out.finish()
     }
 
     /// Reads an image. The result must be given every message frame of the blocks
@@ -201,6 +257,8 @@ impl StreamState {
             let (seq, ts) = (StreamSeq::new(read.varint()?), Timestamp::new(read.varint()?));
             ids.push(IdEntry { id, seq, ts });
         }
+        ids.sort_by_key(|entry| entry.seq);
+        ids.dedup_by_key(|entry| entry.seq);
         let consumers =
             ConsumerSet::from_image(read.bytes()?).map_err(|_| DecodeError::Unknown("state image: consumers"))?;
         let (age_from, schedules) = match version {
@@ -235,7 +293,9 @@ impl StreamState {
             applied: head.applied,
             removed: head.removed,
             damaged: None,
-            rebuild: Some(Box::new(RebuildCounts { ids, ..RebuildCounts::default() })),
+            rebuild: Some(Box::new(RebuildCounts { ids: ids.into(), ..RebuildCounts::default() })),
+            applying: None,
+            garbage: Vec::new(),
         };
         state.check_counters()?;
         Ok(state)
@@ -273,7 +333,9 @@ impl StreamState {
                 && self.log_time.since_ns(record.ts) < self.settings.duplicate_window_ns
                 && let Some(id) = headers::msg_id(record.headers())
             {
-                counts.ids.push(IdEntry { id: id.into(), seq: record.seq, ts: record.ts });
+                counts.restore_ids(record.seq, &mut self.dedup);
+                counts.ids.pop_front_if(|entry| entry.seq == record.seq);
+                self.dedup.insert(id, record.seq, record.ts);
             }
             if self.is_live(record.seq) {
                 counts.messages += 1;
@@ -306,12 +368,7 @@ impl StreamState {
             }
         }
         self.schedules.finish_rebuild();
-        let mut ids = counts.ids;
-        ids.sort_by_key(|entry| entry.seq);
-        ids.dedup_by_key(|entry| entry.seq);
-        for IdEntry { id, seq, ts } in ids {
-            self.dedup.insert(&id, seq, ts);
-        }
+        counts.restore_ids(self.last_seq.next(), &mut self.dedup);
         self.dedup.expire(self.log_time, self.settings.duplicate_window_ns);
         Ok(lost)
     }
@@ -350,10 +407,9 @@ impl StreamState {
 
 /// Runs rather than a bitmap's own serialisation: the same set has one encoding, however it came about.
 fn write_runs(set: &RoaringTreemap, out: &mut Writer) {
-    let runs = runs::of(set);
-    out.varint(runs.len() as u64);
+    out.varint(runs::of(set).count() as u64);
     let mut end = 0;
-    for (first, len) in runs {
+    for (first, len) in runs::of(set) {
         out.varint(first - end);
         out.varint(len);
         end = first + len;
@@ -363,7 +419,7 @@ fn write_runs(set: &RoaringTreemap, out: &mut Writer) {
 /// Reads the runs of a stream whose messages are `first..=last`: all of them lie behind the first.
 fn read_runs(read: &mut Reader<'_>, first: StreamSeq, last: StreamSeq) -> Result<RoaringTreemap, DecodeError> {
     const BAD: DecodeError = DecodeError::Unknown("state image: deleted runs");
-    let mut runs = Vec::new();
+    let (mut set, mut long_runs) = (RoaringTreemap::new(), Vec::new());
     let (mut end, mut total) = (0u64, 0u64);
     for _ in 0..read.count()? {
         let start = end.checked_add(read.varint()?).ok_or(BAD)?;
@@ -373,11 +429,10 @@ fn read_runs(read: &mut Reader<'_>, first: StreamSeq, last: StreamSeq) -> Result
         if len == 0 || start <= first.get() || end - 1 > last.get() || total > DELETED_MAX {
             return Err(BAD);
         }
-        runs.push(start..end);
+        if len < 32 { set.extend(start..end) } else { long_runs.push(start..end) }
     }
-    // Only now, for even what a few bytes name can take much memory.
-    let mut set = RoaringTreemap::new();
-    for run in runs {
+    // These wait until all are valid, because a few bytes can name a run that takes much memory.
+    for run in long_runs {
         set.insert_range(run);
     }
     Ok(set)

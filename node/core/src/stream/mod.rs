@@ -22,6 +22,7 @@ mod refusal;
 mod remove;
 mod republish;
 mod schedule;
+mod slice;
 mod state;
 mod ttl;
 
@@ -29,16 +30,17 @@ pub use admission::{
     AbandonReason, Admission, Admitted, BATCH_BYTES_MAX, BATCH_MESSAGES_MAX, BatchPart, FRAME_BYTES_TARGET,
     FRAME_COUNT_MAX, HEADERS_LEN_MAX, IN_FLIGHT_BYTES_MAX, Proposed, Publish, Refused, TimerRound,
 };
-pub use apply::{Applied, Damaged, Outcome, Rejection, SeqRange, StreamEvent, Void};
+pub use apply::{Applied, Damaged, Outcome, Progress, Rejection, SeqRange, StreamEvent, Void};
 pub use block_index::{BlockIndex, BlockIndexBuilder, FrameEntry, FrameMessages, Rebuild};
 pub use command::{
     BeginBody, Command, ConfigChange, DeleteMessage, Expire, ExpireListed, Purge, Remove, decode_command,
 };
 pub use consumers::StreamView;
 pub use dedup::DedupWindow;
-pub use image::{IMAGE_VERSION, Lost, Mismatch};
+pub use image::{IMAGE_VERSION, ImageCapture, Lost, Mismatch};
 pub use limits::{Discard, Limits, Retention, Settings, StorageKind, stored_len};
 pub use queries::StreamCounts;
+pub use queries::search::Search;
 pub use refusal::{FeatureError, PubRefusal};
 pub use republish::{RepublishRule, Republished};
 pub use state::StreamState;

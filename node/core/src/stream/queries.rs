@@ -1,16 +1,19 @@
 //! Questions about live messages.
 
 mod gaps;
+pub(super) mod search;
 
 use std::ops::RangeInclusive;
 
+use headwater_protocol::subject;
 use roaring::RoaringTreemap;
 
-use super::state::StreamState;
+use super::state::{StreamState, Summary};
 use super::{FRAME_COUNT_MAX, Live, Records};
+use crate::budget::Budget;
 use crate::ids::{StreamSeq, Timestamp};
 use crate::seq_set::SeqSet;
-use crate::subject_index::is_everything;
+use crate::subject_index::{Selection, is_everything};
 
 impl Live for StreamState {
     fn includes(&self, seq: StreamSeq) -> bool {
@@ -66,15 +69,36 @@ impl StreamState {
 
     /// Counters as stream info shows them.
     pub fn counts(&self) -> StreamCounts {
+        let Summary { first_seq, last_seq, messages, bytes, subjects, last_ts, .. } = self.summary();
         StreamCounts {
-            messages: self.messages,
-            bytes: self.bytes,
-            first_seq: if self.last_seq == StreamSeq::ZERO { 0 } else { self.first_seq.get() },
-            last_seq: self.last_seq.get(),
-            num_subjects: self.subjects.subject_count(),
-            num_deleted: (self.last_seq.get() + 1).saturating_sub(self.first_seq.get() + self.messages),
-            last_ts: self.last_ts,
+            messages,
+            bytes,
+            first_seq: if last_seq == StreamSeq::ZERO { 0 } else { first_seq.get() },
+            last_seq: last_seq.get(),
+            num_subjects: subjects,
+            num_deleted: (last_seq.get() + 1).saturating_sub(first_seq.get() + messages),
+            last_ts,
         }
+    }
+
+    /// An estimate, in [`Budget`] units, of the most that a search or count of the matches from `from` on costs. A query
+    /// that exceeds a slice should use [`select`](Self::select).
+    pub fn query_cost<F: AsRef<[u8]>>(&self, filters: &[F], from: StreamSeq) -> u64 {
+        let seqs = from.max(self.first_seq).get()..self.last_seq.get() + 1;
+        // The common cases need no plan: one literal subject, or a reader at the end of the stream.
+        let is_plain = filters.len() <= 1 && !filters.iter().any(|filter| subject::has_wildcards(filter.as_ref()));
+        if is_plain || seqs.end.saturating_sub(seqs.start) <= 16 {
+            return 1;
+        }
+        self.subjects.query_cost(filters, seqs)
+    }
+
+    /// Runs one slice of a selection. The last slice returns the selected messages that are live then.
+    pub fn select(&self, selection: &mut Selection, budget: &mut Budget) -> Option<RoaringTreemap> {
+        let mut found = selection.advance(&self.subjects, budget, |_, _, _| true)?;
+        found.remove_range(..self.first_seq.get());
+        found -= &self.deleted;
+        Some(found)
     }
 
     /// The lowest live message at or above `from`.
@@ -161,7 +185,7 @@ impl StreamState {
     pub(super) fn time_of(&self, seq: StreamSeq, records: &dyn Records) -> Timestamp {
         // What is damaged is a frame; when more than one is, this answer is as good as any.
         let near = self.live_from(seq).take(FRAME_COUNT_MAX as usize);
-        let found = near.flat_map(|seq| records.stored_record(seq)).flatten().next();
+        let found = near.flat_map(|seq| records.stored_record(seq)).next().flatten();
         found.map_or(self.last_ts, |stored| stored.as_record().ts)
     }
 

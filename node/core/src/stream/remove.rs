@@ -1,61 +1,39 @@
 //! Removing messages: the one place where a message leaves the state.
 
-use super::apply::{Damaged, SeqRange};
+use std::collections::BTreeSet;
+use std::mem::take;
+
+use super::apply::SeqRange;
 use super::limits::stored_len;
 use super::schedule::Schedules;
+use super::slice::{Source, Stop};
 use super::state::StreamState;
-use super::{Outline, Records, headers};
-use crate::frame::{Frame, Record, StoredRecord};
+use super::{Outline, headers};
+use crate::consumer::ConsumerId;
+use crate::frame::Record;
 use crate::ids::{StreamSeq, Timestamp};
+use crate::subject_index::SubjectIndex;
 
-/// Where `apply` finds records: the frame at hand holds messages the store does not have yet.
-pub(super) struct Source<'a> {
-    pub(super) frame: Option<&'a Frame>,
-    pub(super) records: &'a dyn Records,
-}
+/// Budget units for removing a message.
+const REMOVE_COST: u64 = 10;
+/// Ranges that a sliced entry lists. After more than these, the leader's consumers recount.
+const RANGES_MAX: usize = 1 << 14;
 
-impl Source<'_> {
-    pub(super) fn with<T>(&self, seq: StreamSeq, read: impl FnOnce(&Record<'_>) -> T) -> Result<T, Damaged> {
-        if let Some(record) = self.frame.and_then(|frame| frame.by_seq(seq)) {
-            return Ok(read(&record));
-        }
-        let stored = self.records.stored_record(seq)?;
-        match stored.as_ref().map(StoredRecord::as_record) {
-            Some(record) if record.seq == seq => Ok(read(&record)),
-            _ => Err(Damaged { seq }),
-        }
-    }
-}
+/// Indexes that a purge detached. Freeing them takes time in proportion to their size.
+pub(super) type Garbage = (SubjectIndex, BTreeSet<(Timestamp, StreamSeq)>, Schedules);
 
-/// Removed sequences, adjacent ones joined.
+/// What an entry has removed.
 #[derive(Debug, Default)]
 pub(super) struct Removals {
+    /// The sequences, adjacent ones joined.
     pub(super) ranges: Vec<SeqRange>,
     pub(super) count: u64,
-    /// The messages that were removed one by one. Filled only if the stream has consumers.
-    pub(super) subjects: RemovedSubjects,
-    /// Whether the stream was emptied at once. `subjects` does not list those messages.
-    pub(super) all: bool,
-}
-
-/// Sequences and subjects of removed messages, in the order of their removal.
-#[derive(Debug, Default)]
-pub(super) struct RemovedSubjects {
-    text: Vec<u8>,
-    /// Each message, and where its subject ends in `text`.
-    ends: Vec<(StreamSeq, usize)>,
-}
-
-impl RemovedSubjects {
-    fn push(&mut self, seq: StreamSeq, subject: &[u8]) {
-        self.text.extend_from_slice(subject);
-        self.ends.push((seq, self.text.len()));
-    }
-
-    pub(super) fn iter(&self) -> impl Iterator<Item = (StreamSeq, &[u8])> {
-        let mut start = 0;
-        self.ends.iter().map(move |&(seq, end)| (seq, &self.text[std::mem::replace(&mut start, end)..end]))
-    }
+    /// Each message with the filtered consumers that it matched.
+    pub(super) matches: Vec<(ConsumerId, StreamSeq)>,
+    /// Whether `ranges` or `matches` is incomplete.
+    pub(super) is_unlisted: bool,
+    /// How many ranges the consumers were told of, and where the next one continues.
+    told: (usize, StreamSeq),
 }
 
 impl Removals {
@@ -69,23 +47,48 @@ impl Removals {
 }
 
 impl StreamState {
-    /// Removes a live message.
+    /// What purges have detached from the state, for another thread to drop.
+    pub fn take_garbage(&mut self) -> Option<impl Send + use<>> {
+        (!self.garbage.is_empty()).then(|| take(&mut self.garbage))
+    }
+
+    /// Tells the consumers what left the stream.
+    pub(super) fn tell_consumers(&mut self, source: &Source<'_>, removals: &mut Removals) -> Result<(), Stop> {
+        while let Some(range) = removals.ranges.get(removals.told.0).filter(|_| !self.consumers.is_empty()) {
+            source.check()?;
+            let (at, first) = (removals.told.0, range.first.max(removals.told.1));
+            let end = source.run(|budget| Some(self.consumers.messages_removed_within(first, range.last, budget)))?;
+            removals.told = if end < range.last { (at, end.next()) } else { (at + 1, StreamSeq::ZERO) };
+        }
+        Ok(())
+    }
+
+    /// Removes a live message. If it stops, the message is untouched.
     pub(super) fn remove_one(
         &mut self,
         seq: StreamSeq,
         source: &Source<'_>,
         removals: &mut Removals,
-    ) -> Result<(), Damaged> {
+    ) -> Result<(), Stop> {
         debug_assert!(self.is_live(seq), "{seq} is not live in {}..={}", self.first_seq, self.last_seq);
+        source.check()?;
+        if source.is_sliced && removals.ranges.len() >= RANGES_MAX {
+            self.tell_consumers(source, removals)?;
+            let highest = removals.ranges.drain(..).max_by_key(|range| range.last);
+            removals.ranges.extend(highest);
+            (removals.told, removals.is_unlisted) = (Default::default(), true);
+        }
+        let subjects = self.subjects.subject_count();
         let mut outline = source.records.resident_outline(seq);
         if outline.is_none() {
             let read = source.with(seq, |record| {
                 let len = self.len_of(record);
                 self.forget(seq, record.subject(), len, record.crc, headers::deadline(record), removals);
             });
-            if let Err(damaged) = read {
+            match read {
                 // An unreadable message can still be removed, so that an R1 stream continues.
-                outline = Some(source.records.outline(seq).ok_or(damaged)?);
+                Err(stop @ Stop::Damaged(_)) => outline = Some(source.records.outline(seq).ok_or(stop)?),
+                read => read?,
             }
         }
         if let Some(Outline { subject, headers_len, payload_len, crc, deadline }) = outline {
@@ -101,6 +104,9 @@ impl StreamState {
                 self.deleted.optimize();
             }
         }
+        // Dropping a subject costs as much again, and so does moving the start of the stream past a gap.
+        let extras = subjects - self.subjects.subject_count() + u64::from(self.first_seq > seq.next());
+        source.spend(REMOVE_COST * (1 + extras));
         removals.push(seq);
         Ok(())
     }
@@ -114,8 +120,8 @@ impl StreamState {
         deadline: Option<Timestamp>,
         removals: &mut Removals,
     ) {
-        if !self.consumers.is_empty() {
-            removals.subjects.push(seq, subject);
+        if !removals.is_unlisted {
+            removals.is_unlisted = !self.consumers.list_matches(seq, subject, &mut removals.matches);
         }
         self.subjects.remove(subject, seq);
         self.schedules.remove(seq);
@@ -150,15 +156,13 @@ impl StreamState {
         if self.messages == 0 {
             return;
         }
-        removals.all = true;
+        removals.is_unlisted = true;
         removals.count += self.messages;
         removals.ranges.push(SeqRange { first: self.first_seq, last: self.last_seq });
         self.messages = 0;
         self.bytes = 0;
         self.digest.clear();
-        self.subjects.clear();
-        self.ttls.clear();
-        self.schedules = Schedules::default();
+        self.garbage.push((take(&mut self.subjects), take(&mut self.ttls), take(&mut self.schedules)));
         self.deleted.clear();
         self.first_seq = self.last_seq.next();
     }
@@ -170,7 +174,7 @@ impl StreamState {
         source: &Source<'_>,
         removals: &mut Removals,
         more: impl Fn(&Self) -> bool,
-    ) -> Result<(), Damaged> {
+    ) -> Result<(), Stop> {
         while self.messages > 0 && self.first_seq <= bound && more(self) {
             self.remove_one(self.first_seq, source, removals)?;
         }

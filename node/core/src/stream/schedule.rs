@@ -11,11 +11,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 pub(super) use pattern::Pattern;
 
-use super::apply::Damaged;
 use super::headers::FeatureHeaders;
-use super::remove::{Removals, Source};
+use super::remove::Removals;
+use super::slice::{Source, Stop};
 use super::state::StreamState;
-use crate::codec::{DecodeError, Reader, Writer};
+use crate::codec::{DecodeError, Reader};
 use crate::frame::{Record, RecordFlags};
 use crate::ids::{StreamSeq, Timestamp};
 
@@ -63,16 +63,9 @@ impl Schedules {
         self.queue.iter().copied().take_while(move |(due, _)| *due <= now)
     }
 
-    pub(super) fn needs_image(&self) -> bool {
-        !self.moved.is_empty()
-    }
-
-    pub(super) fn write(&self, out: &mut Writer) {
-        out.varint(self.moved.len() as u64);
-        for (seq, due) in &self.moved {
-            out.varint(seq.get());
-            out.varint(due.get());
-        }
+    /// The due times that an image stores.
+    pub(super) fn moved(&self) -> Vec<(StreamSeq, Timestamp)> {
+        self.moved.iter().map(|(seq, due)| (*seq, *due)).collect()
     }
 
     pub(super) fn read(read: &mut Reader<'_>) -> Result<Self, DecodeError> {
@@ -104,7 +97,7 @@ impl StreamState {
         record: &Record<'_>,
         source: &Source<'_>,
         removals: &mut Removals,
-    ) -> Result<(), Damaged> {
+    ) -> Result<(), Stop> {
         // A schedule rolls up its subject, so it is the oldest message there.
         let oldest = |state: &Self, subject: &[u8]| state.subjects.get(subject)?.first();
         if !record.flags.has(RecordFlags::UPDATES_SCHEDULE) {

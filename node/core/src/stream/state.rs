@@ -4,11 +4,13 @@ use std::collections::BTreeSet;
 
 use roaring::RoaringTreemap;
 
+use super::apply::Applying;
 use super::consumers::ConsumerSet;
 use super::dedup::DedupWindow;
 use super::digest::Digest;
 use super::image::RebuildCounts;
 use super::limits::Settings;
+use super::remove::Garbage;
 use super::schedule::Schedules;
 use crate::durability::{Durability, DurabilityState};
 use crate::ids::{Generation, LogPosition, Ordinal, StreamId, StreamSeq, Term, Timestamp};
@@ -64,6 +66,22 @@ pub struct StreamState {
     pub(super) damaged: Option<StreamSeq>,
     /// Set between `from_image` and `finish_rebuild`.
     pub(super) rebuild: Option<Box<RebuildCounts>>,
+    pub(super) applying: Option<Box<Applying>>,
+    pub(super) garbage: Vec<Garbage>,
+}
+
+/// The figures of a stream after a whole entry.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Summary {
+    pub(super) first_seq: StreamSeq,
+    pub(super) last_seq: StreamSeq,
+    pub(super) messages: u64,
+    pub(super) bytes: u64,
+    pub(super) subjects: u64,
+    pub(super) last_ts: Timestamp,
+    consumers: usize,
+    digest: Digest,
+    generation: Generation,
 }
 
 impl StreamState {
@@ -106,7 +124,34 @@ impl StreamState {
             removed: false,
             damaged: None,
             rebuild: None,
+            applying: None,
+            garbage: Vec::new(),
         }
+    }
+
+    #[inline]
+    pub(super) fn summary(&self) -> Summary {
+        if let Some(entry) = &self.applying {
+            return entry.before;
+        }
+        let Self { first_seq, last_seq, messages, bytes, last_ts, digest, generation, .. } = *self;
+        Summary {
+            first_seq,
+            last_seq,
+            messages,
+            bytes,
+            subjects: self.subjects.subject_count(),
+            consumers: self.consumers.len(),
+            last_ts,
+            digest,
+            generation,
+        }
+    }
+
+    /// The messages and bytes to which admission adds what is in flight. That includes a partly stored frame.
+    pub(super) fn totals_for_admission(&self) -> (u64, u64) {
+        let before = self.summary();
+        if before.last_seq < self.last_seq { (before.messages, before.bytes) } else { (self.messages, self.bytes) }
     }
 
     /// The stream's id.
@@ -126,7 +171,7 @@ impl StreamState {
 
     /// Generation of the configuration in force.
     pub fn generation(&self) -> Generation {
-        self.generation
+        self.summary().generation
     }
 
     /// When the stream was created.
@@ -141,27 +186,27 @@ impl StreamState {
 
     /// The lowest live sequence, or one past the last if there is none.
     pub fn first_seq(&self) -> StreamSeq {
-        self.first_seq
+        self.summary().first_seq
     }
 
     /// The highest sequence ever stored; it never goes back.
     pub fn last_seq(&self) -> StreamSeq {
-        self.last_seq
+        self.summary().last_seq
     }
 
     /// Live messages.
     pub fn messages(&self) -> u64 {
-        self.messages
+        self.summary().messages
     }
 
     /// Their bytes, as [`super::stored_len`] counts.
     pub fn bytes(&self) -> u64 {
-        self.bytes
+        self.summary().bytes
     }
 
     /// Time of the last stored message; zero before the first.
     pub fn last_ts(&self) -> Timestamp {
-        self.last_ts
+        self.summary().last_ts
     }
 
     /// The latest time the log has stated.
@@ -194,6 +239,11 @@ impl StreamState {
         &self.consumers
     }
 
+    /// How many consumers there are.
+    pub fn consumer_count(&self) -> usize {
+        self.summary().consumers
+    }
+
     /// Term and ordinal of the last effective entry.
     pub fn last_effective(&self) -> (Term, Ordinal) {
         (self.term, self.ordinal)
@@ -216,7 +266,8 @@ impl StreamState {
 
     /// Identifies the live messages, sequences and configuration. Equal states have equal digests.
     pub fn digest(&self) -> u64 {
-        self.digest.read(self.first_seq, self.last_seq, self.generation)
+        let Summary { digest, first_seq, last_seq, generation, .. } = self.summary();
+        digest.read(first_seq, last_seq, generation)
     }
 
     /// Whether this message exists.

@@ -2,8 +2,6 @@
 
 use std::cell::Cell;
 
-use hashbrown::HashTable;
-
 use crate::hash::mix64;
 use crate::ids::StreamSeq;
 use crate::subject_index::SubjectIndex;
@@ -12,10 +10,9 @@ thread_local! {
     pub(super) static STEPS: Cell<u64> = const { Cell::new(0) };
 }
 
-/// A sixteenth of a million, so that the hash tables are as full as with a million.
 const SUBJECTS: u64 = 62_500;
 
-fn steps<T>(work: impl FnOnce() -> T) -> u64 {
+pub(crate) fn steps<T>(work: impl FnOnce() -> T) -> u64 {
     STEPS.set(0);
     work();
     STEPS.get()
@@ -30,9 +27,8 @@ fn filled(messages: u64, subject: impl Fn(u64) -> String) -> SubjectIndex {
 }
 
 fn heap_bytes(index: &SubjectIndex) -> u64 {
-    let tables: usize = index.tables.iter().map(HashTable::allocation_size).sum();
     let wildcards = index.wildcards.as_ref().map_or(0, |both| both.terms.heap_bytes() + both.timeline.heap_bytes());
-    (index.slab.heap_bytes() + index.free.capacity() * size_of::<u32>() + tables + wildcards) as u64
+    (index.slab.heap_bytes() + index.table.allocation_size() + wildcards) as u64
 }
 
 #[track_caller]

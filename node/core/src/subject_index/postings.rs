@@ -65,6 +65,9 @@ impl Postings {
         if self.len < LOAD / 2 * last {
             let merged = self.buckets.remove(last);
             self.bucket_mut(last as u32).extend(merged);
+            if self.buckets.capacity() > 4 * last {
+                self.buckets.shrink_to(2 * last);
+            }
         }
     }
 

@@ -1,7 +1,10 @@
 //! Subjects by slot, in pieces of fixed size, so that growing never copies more than one piece.
 
+use std::collections::BTreeSet;
+
 use super::timeline::Columns;
-use super::{PIECE, count_step};
+use super::{PIECE, SMALL_MAX, count_step};
+use crate::hash;
 use crate::seq_set::SeqSet;
 
 /// The `offset` of a slot without a subject.
@@ -30,15 +33,17 @@ impl Entry {
 
 /// Up to [`PIECE`] entries, whose subjects share one allocation.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Piece {
+struct Piece {
     entries: Vec<Entry>,
     text: Vec<u8>,
     /// Bytes of `text` that belong to removed subjects.
     garbage: usize,
+    /// Entries without a subject.
+    vacant: Vec<u16>,
 }
 
 impl Piece {
-    pub(super) fn len(&self) -> usize {
+    fn len(&self) -> usize {
         self.entries.len()
     }
 
@@ -72,24 +77,32 @@ impl Piece {
 }
 
 #[derive(Clone, Debug, Default)]
-pub(super) struct Slab(pub(super) Vec<Piece>);
+pub(super) struct Slab {
+    pieces: Vec<Piece>,
+    /// The pieces that are not full. The lowest is filled first, so that the others can become empty.
+    open: BTreeSet<usize>,
+}
 
 impl Slab {
     /// `None` for a slot without a subject.
     pub(super) fn get(&self, slot: u32) -> Option<&Entry> {
         count_step();
-        self.0.get(slot as usize / PIECE)?.entries.get(slot as usize % PIECE).filter(|entry| entry.offset != VACANT)
+        self.pieces
+            .get(slot as usize / PIECE)?
+            .entries
+            .get(slot as usize % PIECE)
+            .filter(|entry| entry.offset != VACANT)
     }
 
     pub(super) fn get_mut(&mut self, slot: u32) -> Option<&mut Entry> {
         count_step();
-        let piece = self.0.get_mut(slot as usize / PIECE)?;
+        let piece = self.pieces.get_mut(slot as usize / PIECE)?;
         piece.entries.get_mut(slot as usize % PIECE).filter(|entry| entry.offset != VACANT)
     }
 
     pub(super) fn item(&self, slot: u32) -> Option<(&[u8], &SeqSet)> {
         let entry = self.get(slot)?;
-        Some((&entry.stored(&self.0[slot as usize / PIECE].text)?[PREFIX..], &entry.seqs))
+        Some((&entry.stored(&self.pieces[slot as usize / PIECE].text)?[PREFIX..], &entry.seqs))
     }
 
     pub(super) fn subject(&self, slot: u32) -> Option<&[u8]> {
@@ -100,53 +113,68 @@ impl Slab {
         self.get(slot).map_or(0, |entry| entry.columns)
     }
 
-    /// Number of slots, vacant ones included.
-    pub(super) fn slots(&self) -> u32 {
-        let slots = self.0.last().map_or(0, |last| (self.0.len() - 1) * PIECE + last.len());
-        u32::try_from(slots).expect("fewer than 2^32 subjects fit in memory")
+    pub(super) fn hash(&self, slot: u32) -> u64 {
+        self.subject(slot).map_or(0, hash::seeded)
     }
 
-    /// Stores a subject in a new slot.
-    pub(super) fn push(&mut self, subject: &[u8]) -> u32 {
-        let slot = self.slots();
-        match self.0.last_mut() {
-            // The first piece grows on demand, because most streams have few subjects.
-            None => self.0.push(Piece::default()),
-            Some(full) if full.len() == PIECE => {
-                if full.text.capacity() > full.text.len() {
-                    full.compact(0);
-                }
-                let text = Vec::with_capacity(full.text.len());
-                self.0.push(Piece { entries: Vec::with_capacity(PIECE), text, garbage: 0 });
-            }
-            Some(_) => {}
+    /// The slots that may have a subject, ascending.
+    pub(super) fn allocated(&self) -> impl Iterator<Item = u32> {
+        self.pieces.iter().enumerate().flat_map(|(at, piece)| (at * PIECE) as u32..(at * PIECE + piece.len()) as u32)
+    }
+
+    /// Stores a subject and returns its slot.
+    pub(super) fn insert(&mut self, subject: &[u8]) -> u32 {
+        let number = self.open.first().copied().unwrap_or_else(|| self.add_piece());
+        let piece = &mut self.pieces[number];
+        let at = piece.vacant.pop().map_or(piece.len(), usize::from);
+        if at == piece.len() {
+            piece.entries.push(Entry::NONE);
         }
-        self.0[slot as usize / PIECE].entries.push(Entry::NONE);
-        self.occupy(slot, subject);
-        slot
+        piece.set(at, subject);
+        if piece.vacant.is_empty() && piece.len() == PIECE {
+            self.open.remove(&number);
+        }
+        u32::try_from(number * PIECE + at).expect("fewer than 2^32 subjects fit in memory")
     }
 
-    /// Stores a subject in a vacant slot.
-    pub(super) fn occupy(&mut self, slot: u32, subject: &[u8]) {
-        self.0[slot as usize / PIECE].set(slot as usize % PIECE, subject);
+    fn add_piece(&mut self) -> usize {
+        // The first piece grows on demand, because most streams have few subjects.
+        let mut piece = Piece::default();
+        if let Some(full) = self.pieces.last_mut() {
+            if full.text.capacity() > full.text.len() {
+                full.compact(0);
+            }
+            (piece.entries, piece.text) = (Vec::with_capacity(PIECE), Vec::with_capacity(full.text.len()));
+        }
+        self.open.insert(self.pieces.len());
+        self.pieces.push(piece);
+        self.pieces.len() - 1
     }
 
     /// Removes a subject and returns its messages.
     pub(super) fn vacate(&mut self, slot: u32) -> SeqSet {
-        let piece = &mut self.0[slot as usize / PIECE];
+        let piece = &mut self.pieces[slot as usize / PIECE];
         let entry = std::mem::replace(&mut piece.entries[slot as usize % PIECE], Entry::NONE);
         piece.garbage += entry.stored(&piece.text).map_or(0, <[u8]>::len);
-        if piece.garbage == piece.text.len() {
+        if piece.vacant.is_empty() {
+            self.open.insert(slot as usize / PIECE);
+        }
+        piece.vacant.push((slot as usize % PIECE) as u16);
+        let live_bytes = piece.text.len() - piece.garbage;
+        if live_bytes == 0 && piece.entries.capacity() > SMALL_MAX as usize {
+            *piece = Piece::default();
+        } else if piece.garbage > live_bytes + 4 * PIECE {
+            piece.compact(0);
+        } else if live_bytes == 0 {
             piece.garbage = 0;
             piece.text.clear();
-            piece.text.shrink_to(8 * PIECE);
         }
         entry.seqs
     }
 
     #[cfg(test)]
     pub(super) fn heap_bytes(&self) -> usize {
-        let own = self.0.iter().map(|piece| piece.entries.capacity() * size_of::<Entry>() + piece.text.capacity());
-        own.chain(self.0.iter().flat_map(|piece| &piece.entries).map(|entry| entry.seqs.heap_bytes())).sum()
+        let own = self.pieces.iter().map(|piece| piece.entries.capacity() * size_of::<Entry>() + piece.text.capacity());
+        own.chain(self.pieces.iter().flat_map(|piece| &piece.entries).map(|entry| entry.seqs.heap_bytes())).sum()
     }
 }

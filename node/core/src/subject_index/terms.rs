@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use hashbrown::HashTable;
 use headwater_protocol::subject;
 use roaring::RoaringBitmap;
 
@@ -10,6 +9,7 @@ use super::postings::Postings;
 use super::slab::Slab;
 use super::timeline::{Columns, Timeline};
 use crate::hash;
+use crate::table::Table;
 
 /// A term becomes frequent when it has this many subjects.
 const FREQUENT_FROM: u32 = 512;
@@ -33,7 +33,7 @@ impl Term<'_> {
     }
 
     pub(super) fn hash(self) -> u64 {
-        hash::mix64(hash::bytes(self.token), ((self.depth as u64) << 32) | self.position as u64)
+        hash::mix64(hash::seeded(self.token), ((self.depth as u64) << 32) | self.position as u64)
     }
 }
 
@@ -104,7 +104,7 @@ impl Frequent {
 pub(super) struct Terms {
     /// Number of subjects by depth.
     depths: BTreeMap<usize, u32>,
-    frequent: HashTable<Frequent>,
+    frequent: Table<Frequent>,
     /// The subjects of all other terms.
     rare: Postings,
     /// For each column, the hash of the term that took it last.
@@ -158,17 +158,16 @@ impl Terms {
         }
         for term in terms_of(subject, depth) {
             let hash = term.hash();
-            let Ok(mut found) = self.frequent.find_entry(hash, |frequent| frequent.term() == term) else {
+            let Some(frequent) = self.frequent.find_mut(hash, |frequent| frequent.term() == term) else {
                 self.rare.remove(hash as u32, slot);
                 continue;
             };
-            let frequent = found.get_mut();
             frequent.slots.remove(slot);
             frequent.len -= 1;
             if frequent.len < RARE_BELOW {
                 frequent.release_column(slab, timeline);
                 frequent.slots.iter().for_each(|slot| self.rare.insert(hash as u32, slot));
-                found.remove();
+                self.frequent.remove(hash, |frequent| frequent.term() == term, |frequent| frequent.term().hash());
             }
         }
     }

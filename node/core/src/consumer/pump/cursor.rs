@@ -4,9 +4,12 @@ use std::collections::VecDeque;
 
 use roaring::RoaringTreemap;
 
-use super::super::state::ConsumerState;
+use super::super::state::{ConsumerState, before};
 use super::super::view::MessageView;
+use crate::budget::Budget;
 use crate::ids::StreamSeq;
+use crate::stream::StreamState;
+use crate::subject_index::{PerSubject, Selection};
 
 /// Matches that one index query asks for: few at first, and twice as many whenever a query finds all of them.
 const AHEAD_MIN: usize = 64;
@@ -19,7 +22,7 @@ struct Counted {
     through: StreamSeq,
 }
 
-/// The last message of each subject, as far as it is neither delivered nor removed.
+/// Listed messages that are not removed: the last of each subject, then matches that are expensive to search for.
 #[derive(Debug)]
 struct Initial {
     seqs: RoaringTreemap,
@@ -35,7 +38,7 @@ impl Initial {
     }
 }
 
-/// Walks forward over matching messages. While the "last per subject" part lasts, it walks a list instead.
+/// Walks forward over matching messages. Up to `initial_through`, it walks a list instead.
 #[derive(Debug)]
 pub(super) struct Cursor {
     next: StreamSeq,
@@ -45,6 +48,10 @@ pub(super) struct Cursor {
     /// Built on first use.
     initial: Option<Initial>,
     initial_through: Option<StreamSeq>,
+    /// The end of the "last per subject" part.
+    lasts_through: Option<StreamSeq>,
+    /// Extends the list up to this sequence. The cursor does not move meanwhile.
+    listing: Option<Box<(Selection, StreamSeq)>>,
     counted: Option<Counted>,
     /// The last message reported to [`Self::message_stored`].
     last_stored: Option<StreamSeq>,
@@ -60,6 +67,8 @@ impl Cursor {
             ahead_max: AHEAD_MIN,
             initial: None,
             initial_through: state.last_per_subject_through().filter(|through| next <= *through),
+            lasts_through: state.last_per_subject_through(),
+            listing: None,
             counted: None,
             last_stored: None,
         }
@@ -68,6 +77,48 @@ impl Cursor {
     /// The first sequence that is not dealt with.
     pub(super) fn position(&self) -> StreamSeq {
         self.next
+    }
+
+    /// Does a slice of the work that makes [`Self::peek`] and [`Self::pending`] cheap, and returns whether they are.
+    pub(super) fn prepare(&mut self, state: &ConsumerState, view: &dyn MessageView, budget: &mut Budget) -> bool {
+        let Some(stream) = view.stream() else { return true };
+        loop {
+            if self.listing.is_none() {
+                self.listing = self.next_listing(state, stream, view.next_seq(), budget).map(Box::new);
+            }
+            let Some((selection, through)) = self.listing.as_deref_mut() else { return true };
+            self.counted = None;
+            let Some(mut seqs) = stream.select(selection, budget) else { return false };
+            if let Some(earlier) = self.initial.take() {
+                seqs |= earlier.seqs;
+            }
+            seqs.remove_range(..self.next.get());
+            self.initial = Some(Initial { left: seqs.len(), seqs });
+            self.initial_through = Some(*through);
+            self.listing = None;
+            self.ahead.clear();
+        }
+    }
+
+    fn next_listing(
+        &self,
+        state: &ConsumerState,
+        stream: &StreamState,
+        visible_end: StreamSeq,
+        budget: &mut Budget,
+    ) -> Option<(Selection, StreamSeq)> {
+        let (filters, last) = (state.config().filters.as_slice(), before(visible_end));
+        if let Some(through) = self.initial_through.filter(|_| self.initial.is_none()) {
+            let lasts = || Selection::new(filters, self.next..=through, PerSubject::LastUpTo(last));
+            return (through <= last).then(|| (lasts(), through));
+        }
+        let from = self.tail_start();
+        let cost = stream.query_cost(filters, from);
+        if budget.fits(cost) || last < from {
+            budget.spend(cost);
+            return None;
+        }
+        Some((Selection::new(filters, from..=last, PerSubject::All), last))
     }
 
     /// The next message to deliver for the first time.
@@ -141,7 +192,7 @@ impl Cursor {
             && let Some(counted) = self.counted.as_mut().filter(|counted| previous < counted.through)
         {
             counted.through = counted.through.max(seq);
-            if counted.count == 0 && self.initial_through.is_none() {
+            if counted.count == 0 && self.initial_through.is_none() && self.listing.is_none() {
                 self.next = self.next.max(seq);
             }
         }
@@ -170,12 +221,14 @@ impl Cursor {
     pub(super) fn recount(&mut self) {
         self.counted = None;
         self.initial = None;
+        self.listing = None;
+        self.initial_through = self.lasts_through.filter(|through| self.next <= *through);
         self.ahead.clear();
     }
 
     /// The first message of the "last per subject" part, while it lasts and once it was looked up.
     pub(super) fn first_initial(&self) -> Option<StreamSeq> {
-        self.initial.as_ref()?.from(self.next).next()
+        self.initial.as_ref()?.from(self.next).next().filter(|first| Some(*first) <= self.lasts_through)
     }
 
     fn tail_start(&self) -> StreamSeq {

@@ -44,6 +44,7 @@ use super::op::{ConsumerId, StartAt};
 use super::options::Options;
 use super::state::{ConsumerState, SequencePair};
 use super::view::MessageView;
+use crate::budget::Budget;
 use crate::ids::{ConsumerSeq, StreamSeq, Timestamp};
 use crate::memory::GroupBudget;
 
@@ -115,6 +116,10 @@ pub struct ConsumerPump {
     /// Messages handed out in one turn at most.
     turn_max: usize,
     backlog: bool,
+    /// The cursor needs more slices before it can find or count messages.
+    is_counting: bool,
+    /// [`Budget`] units that the last poll spent on searches and timers.
+    work: u64,
     /// The next message is being loaded from disk.
     awaits_read: bool,
     deleting: bool,
@@ -169,6 +174,8 @@ impl ConsumerPump {
             hold_until: None,
             turn_max: hand_out::TURN_MAX,
             backlog: false,
+            is_counting: false,
+            work: 0,
             awaits_read: false,
             deleting: false,
             options: Options::of(state),
@@ -321,7 +328,7 @@ impl ConsumerPump {
     /// When [`Self::poll`] has something to do without further input; [`Timestamp::ZERO`] is "at once".
     pub fn next_deadline(&self, state: &ConsumerState) -> Option<Timestamp> {
         let state = self.state(state);
-        if !self.arrivals.is_empty() || self.refused {
+        if !self.arrivals.is_empty() || self.refused || self.is_counting {
             return Some(Timestamp::ZERO);
         }
         if self.is_blocked() {
@@ -346,6 +353,11 @@ impl ConsumerPump {
         .into_iter()
         .flatten()
         .min()
+    }
+
+    /// Does a slice of the counting that [`Self::info`] would do at once, and returns whether it is complete.
+    pub fn prepare_info(&mut self, state: &ConsumerState, view: &dyn MessageView, budget: &mut Budget) -> bool {
+        self.cursor.prepare(self.local.as_ref().unwrap_or(state), view, budget)
     }
 
     /// The consumer's figures now.

@@ -7,6 +7,7 @@ use super::super::op::{ConsumerId, ConsumerOp, DeliveredRun};
 use super::super::set::{ConsumerSet, REMOVED_MAX};
 use super::super::view::{LiveMessages, MessageView};
 use super::{ConsumerPump, Listeners, Notice, PumpAction};
+use crate::budget::Budget;
 use crate::ids::{StreamSeq, Timestamp};
 use crate::memory::GroupBudget;
 
@@ -227,13 +228,16 @@ impl PumpSet {
         }
         self.due.extend(self.deadlines.iter().take_while(|(at, _)| *at <= now).map(|(_, id)| *id));
         let (mut turn, mut actions) = (Turn::default(), Vec::new());
+        let mut work = Budget::slice();
         while turn.actions.len() < TURN_ACTIONS_MAX
+            && !work.is_spent()
             && let Some(id) = self.take_due()
         {
             let (Some(slot), Some(state)) = (self.slots.get_mut(&id), consumers.get(id)) else { continue };
             slot.pump.parked = self.parked;
             slot.pump.limit_turn(turn_max);
             slot.pump.poll_with(state, view, listeners, now, &mut actions);
+            work.spend(slot.pump.work);
             turn.actions.extend(actions.drain(..).map(|action| (id, action)));
             turn.notices.extend(slot.pump.take_notices().into_iter().map(|notice| (id, notice)));
             if slot.last_match >= visible_end && slot.pump.requests.wants() {

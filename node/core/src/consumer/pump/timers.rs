@@ -14,22 +14,41 @@ type Entry = (Timestamp, StreamSeq);
 
 /// Stale entries tolerated beside the live ones before a sweep.
 const STALE_MAX: usize = 1024;
+/// Entries that one turn loads, and entries that it takes or drops.
+const TURN_MAX: usize = 8192;
 
 #[derive(Debug, Default)]
 pub(super) struct Timers {
     in_order: VecDeque<Entry>,
     others: BinaryHeap<Reverse<Entry>>,
+    /// Pending messages from this one on have no entry yet.
+    unloaded: Option<StreamSeq>,
+    /// Entries taken or dropped in this turn.
+    popped: usize,
 }
 
 impl Timers {
-    /// A timer for every pending message.
+    /// A timer for every pending message. The next turns load them.
     pub(super) fn of(state: &ConsumerState) -> Self {
-        let mut all: Vec<Entry> = state.iter_pending().map(|entry| (entry.due, entry.seq)).collect();
-        all.sort_unstable();
-        Self { in_order: all.into(), others: BinaryHeap::new() }
+        Self { unloaded: state.iter_pending().next().map(|entry| entry.seq), ..Self::default() }
+    }
+
+    /// Starts a turn, and returns how many entries it loaded.
+    pub(super) fn begin_turn(&mut self, state: &ConsumerState) -> usize {
+        self.popped = 0;
+        let Some(from) = self.unloaded.take() else { return 0 };
+        let mut entries = state.pending.iter_from(from).map(|entry| (entry.due, entry.seq));
+        let mut loaded: Vec<Entry> = entries.by_ref().take(TURN_MAX).collect();
+        loaded.sort_unstable();
+        loaded.iter().for_each(|&(due, seq)| self.push(due, seq));
+        self.unloaded = entries.next().map(|(_, seq)| seq);
+        loaded.len()
     }
 
     pub(super) fn push(&mut self, due: Timestamp, seq: StreamSeq) {
+        if self.unloaded.is_some_and(|from| from <= seq) {
+            return;
+        }
         if self.in_order.back().is_none_or(|(last, _)| *last <= due) {
             self.in_order.push_back((due, seq));
         } else {
@@ -41,9 +60,10 @@ impl Timers {
     pub(super) fn pop_due(&mut self, state: &ConsumerState, now: Timestamp) -> Option<StreamSeq> {
         self.drop_stale(state);
         let (due, seq) = self.head()?;
-        if due > now {
+        if due > now || self.popped >= TURN_MAX {
             return None;
         }
+        self.popped += 1;
         if self.in_order.front() == Some(&(due, seq)) {
             self.in_order.pop_front();
         } else {
@@ -54,6 +74,9 @@ impl Timers {
 
     /// The earliest due time; may be that of a message settled meanwhile.
     pub(super) fn next(&self, state: &ConsumerState) -> Option<Timestamp> {
+        if self.unloaded.is_some() || self.popped >= TURN_MAX {
+            return Some(Timestamp::ZERO);
+        }
         if state.pending_count() == 0 {
             return None;
         }
@@ -71,19 +94,24 @@ impl Timers {
 
     fn drop_stale(&mut self, state: &ConsumerState) {
         let live = |(due, seq): &Entry| state.pending(*seq).is_some_and(|entry| entry.due == *due);
-        while self.in_order.front().is_some_and(|entry| !live(entry)) {
-            self.in_order.pop_front();
-        }
-        while self.others.peek().is_some_and(|Reverse(entry)| !live(entry)) {
-            self.others.pop();
-        }
-        // A message that stays unacknowledged at the front would let settled ones pile up behind it.
+        // A message that stays unacknowledged at the front would let settled ones pile up behind it, so it moves aside.
         let most = state.pending_count() * 2 + STALE_MAX;
-        if self.in_order.len() > most {
-            self.in_order.retain(|entry| live(entry));
+        while self.popped < TURN_MAX {
+            let is_crowded = self.in_order.len() > most;
+            if let Some(entry) = self.in_order.pop_front_if(|entry| is_crowded || !live(entry)) {
+                self.others.extend((is_crowded && live(&entry)).then_some(Reverse(entry)));
+            } else if self.others.peek().is_some_and(|Reverse(entry)| !live(entry)) {
+                self.others.pop();
+            } else {
+                break;
+            }
+            self.popped += 1;
         }
-        if self.others.len() > most {
+        if self.popped < TURN_MAX && self.others.len() > most {
             self.others.retain(|Reverse(entry)| live(entry));
+        }
+        if self.in_order.is_empty() {
+            self.in_order.shrink_to(STALE_MAX);
         }
     }
 }

@@ -9,7 +9,8 @@ use super::super::view::MessageView;
 use super::flight::delivered_runs;
 use super::notice::{Everyone, Listeners, Notice};
 use super::requests::Ending;
-use super::{Ack, Assigned, ConsumerEvent, ConsumerPump, Cursor, PullRequest, PumpAction, Timers, Tracking};
+use super::{Ack, AckVerb, Assigned, ConsumerEvent, ConsumerPump, Cursor, PullRequest, PumpAction, Timers, Tracking};
+use crate::budget::Budget;
 use crate::ids::{StreamSeq, Timestamp};
 
 /// Sequences without a match that the cursor may be ahead before the log hears of it: a new leader repeats at most
@@ -106,6 +107,12 @@ impl ConsumerPump {
         if self.resync && self.in_flight.is_empty() {
             self.resynchronize(current);
         }
+        let mut work = Budget::slice();
+        let is_asked = self.requests.wants()
+            || !self.arrivals.is_empty()
+            || self.acks.iter().any(|ack| matches!(ack.verb, AckVerb::Next(_)));
+        self.is_counting = is_asked && !self.cursor.prepare(current, view, &mut work);
+        self.work = work.spent() + self.timers.begin_turn(current) as u64;
         let may_propose = !self.is_blocked();
         let mut decided = Decided::default();
         if may_propose {
@@ -216,7 +223,10 @@ impl ConsumerPump {
         now: Timestamp,
         out: &mut Vec<PumpAction>,
     ) {
-        while let Some((request, group)) = self.arrivals.pop_front() {
+        // The answer to a request that does not wait depends on the count.
+        while let Some((request, group)) =
+            self.arrivals.pop_front_if(|(request, _)| !(request.no_wait && self.is_counting))
+        {
             if group.as_ref().is_some_and(|group| !self.admit_to_group(&request, group, now, out)) {
                 continue;
             }
@@ -274,7 +284,7 @@ impl ConsumerPump {
         if !paused && before.is_some() && before == until {
             self.notices.push(Notice::PauseEnded);
         }
-        if self.parked || self.resync {
+        if self.parked || self.resync || self.is_counting {
             return;
         }
         if !self.returned.is_empty() && self.has_unsent() {

@@ -172,7 +172,8 @@ impl Admission {
             let count_of = |set: Option<&crate::seq_set::SeqSet>| set.map_or(0, |set| set.len());
             let in_flight = count_of(self.in_flight.subjects(open, false).get(publish.subject));
             let stored = state.subjects().get(publish.subject);
-            let total = count_of(stored) + in_flight;
+            // The messages of a partly applied frame are in both indexes.
+            let total = stored.map_or(0, |set| set.rank(state.last_seq())) + in_flight;
             if total >= max {
                 if per_subject {
                     return Err(PubRefusal::MaxMessagesPerSubject);
@@ -187,11 +188,12 @@ impl Admission {
         }
         let after =
             |total: u64, in_flight: i64, change: i64| i128::from(total) + i128::from(in_flight) + i128::from(change);
-        let messages = after(state.messages(), self.in_flight.net.messages, net.messages);
+        let (messages, bytes) = state.totals_for_admission();
+        let messages = after(messages, self.in_flight.net.messages, net.messages);
         if net.messages > 0 && limits.max_msgs.is_some_and(|max| messages > i128::from(max)) {
             return Err(PubRefusal::MaxMessages);
         }
-        let bytes = after(state.bytes(), self.in_flight.net.bytes, net.bytes);
+        let bytes = after(bytes, self.in_flight.net.bytes, net.bytes);
         if net.bytes > 0 && limits.max_bytes.is_some_and(|max| bytes > i128::from(max)) {
             return Err(PubRefusal::MaxBytes);
         }

@@ -15,6 +15,8 @@ use crate::stream::{Command, Expire, ExpireListed, PubRefusal, Records, StreamSt
 
 /// Most messages that a round examines for the age limit, and most that it takes by TTL.
 const EXPIRE_COUNT_MAX: u32 = 10_000;
+/// Lowers that limit if each message may need a delete marker, which costs as much as a publish.
+const MARKED_COUNT_MAX: usize = 1024;
 /// Most payload bytes that a round reads for the age limit, and most that it reads for the markers of TTLs.
 const EXPIRE_BYTES_MAX: usize = 32 << 20;
 
@@ -26,6 +28,10 @@ fn one_round(seqs: impl Iterator<Item = StreamSeq>, records: &dyn Records) -> im
         bytes += records.resident_outline(*seq).map_or(0, |outline| outline.payload_len);
         has_room
     })
+}
+
+fn round_len(state: &StreamState) -> usize {
+    if state.settings().marker_ttl_ns.is_some() { MARKED_COUNT_MAX } else { EXPIRE_COUNT_MAX as usize }
 }
 
 /// The circumstances of a round.
@@ -58,7 +64,8 @@ impl Admission {
         self.sync(state);
         let is_busy = self.timers.round.is_some_and(|last| state.last_effective() < (self.term, last));
         let is_changing = self.in_flight.settings.is_some() || self.in_flight.stream_removal.is_some();
-        if is_busy || is_changing || self.halted || state.is_removed() || state.settings().sealed {
+        if is_busy || state.is_applying() || is_changing || self.halted || state.is_removed() || state.settings().sealed
+        {
             return false;
         }
         let before = (self.next_ordinal, self.last_seq);
@@ -105,7 +112,12 @@ impl Admission {
     }
 
     fn list_expired(&mut self, state: &StreamState, records: &dyn Records, round: TimerRound) -> Option<ExpireListed> {
-        let by_ttl = state.ttls.iter().take_while(|(deadline, _)| *deadline <= round.now).map(|(_, seq)| *seq);
+        let by_ttl = state
+            .ttls
+            .iter()
+            .take_while(|(deadline, _)| *deadline <= round.now)
+            .map(|(_, seq)| *seq)
+            .take(round_len(state));
         // A marker needs the subject.
         let is_ready = |seq: &StreamSeq| state.settings().marker_ttl_ns.is_none() || records.is_ready(*seq);
         let mut seqs: Vec<StreamSeq> = one_round(by_ttl, records).take_while(is_ready).collect();
@@ -142,7 +154,7 @@ impl Admission {
                 _ => break,
             };
             self.timers.oldest = ts;
-            if ts > cutoff {
+            if ts > cutoff || seqs.len() >= 2 * round_len(state) {
                 break;
             }
             if is_exempt {

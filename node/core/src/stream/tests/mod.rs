@@ -7,5 +7,6 @@ mod features;
 mod growth;
 mod invariants;
 mod model;
+mod slices;
 mod timer_model;
 mod world;

@@ -54,6 +54,8 @@ pub(super) struct Replica {
     pub(super) state: StreamState,
     pub(super) store: Store,
     frames: Vec<Frame>,
+    /// The leader applies in slices and the others do not, so every comparison of replicas compares the two.
+    is_sliced: bool,
     /// Blocks whose index was enough.
     pub(super) restarted_by_index: u64,
 }
@@ -72,13 +74,23 @@ pub(super) fn fresh(settings: &Settings) -> StreamState {
 
 impl Replica {
     pub(super) fn new(settings: &Settings) -> Self {
-        Self { state: fresh(settings), store: Store::default(), frames: Vec::new(), restarted_by_index: 0 }
+        Self {
+            state: fresh(settings),
+            store: Store::default(),
+            frames: Vec::new(),
+            is_sliced: false,
+            restarted_by_index: 0,
+        }
     }
 
     pub(super) fn apply(&mut self, at: LogPosition, bytes: &Bytes) -> Applied {
         let frame = Frame::parse(bytes.clone()).unwrap();
         let before = (self.state.first_seq(), self.state.last_seq());
-        let applied = self.state.apply(at, &frame, &self.store).unwrap();
+        let applied = if self.is_sliced {
+            super::slices::apply_in_slices(&mut self.state, at, &frame, &self.store)
+        } else {
+            self.state.apply(at, &frame, &self.store).unwrap()
+        };
         if applied.stored.is_some() {
             for i in 0..frame.header().count {
                 let record = frame.stored_record(i).unwrap();
@@ -157,7 +169,7 @@ pub(super) struct World {
 
 impl World {
     pub(super) fn new(settings: Settings) -> Self {
-        let leader = Replica::new(&settings);
+        let leader = Replica { is_sliced: true, ..Replica::new(&settings) };
         let admission = Admission::new(&leader.state, Term::new(1));
         let mut world = Self { leader, admission, log: Vec::new(), term: 1, now: 1_000 };
         world.drain();

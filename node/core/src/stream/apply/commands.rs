@@ -1,0 +1,112 @@
+//! Starts a command: makes the changes that take constant time, and lists the steps for the rest.
+
+use smallvec::smallvec;
+
+use super::steps::{Step, Steps, Which};
+use super::{Done, Rejection, StreamEvent};
+use crate::consumer::{Filters, decode_ops};
+use crate::durability::DurabilityOutcome;
+use crate::ids::{Generation, LogPosition, StreamSeq};
+use crate::stream::consumers::Operations;
+use crate::stream::{Command, ConfigChange, Discard, Purge, Retention, StreamState};
+use crate::subject_index::{PerSubject, Selection, is_everything};
+
+impl StreamState {
+    pub(super) fn plan_command(
+        &mut self,
+        at: LogPosition,
+        command: Command,
+        done: &mut Done,
+    ) -> Result<Steps, Rejection> {
+        Ok(match command {
+            Command::Expire(expire) => {
+                self.log_time = self.log_time.max(expire.now);
+                let most = u64::from(expire.max_count);
+                smallvec![
+                    Step::ExpireIds,
+                    Step::ExpireByTtl { most },
+                    Step::ExpireByAge { next: StreamSeq::FIRST, most }
+                ]
+            }
+            Command::ExpireListed(expire) => {
+                self.log_time = self.log_time.max(expire.now);
+                self.age_from = expire.age_from;
+                smallvec![Step::ExpireIds, Step::remove(expire.seqs.iter().map(|seq| seq.get()).collect(), Which::All)]
+            }
+            Command::Purge(purge) => self.plan_purge(&purge, done),
+            Command::DeleteMessage(delete) if !self.is_live(delete.seq) => return Err(Rejection::NotFound),
+            Command::DeleteMessage(delete) => {
+                done.events.extend(delete.erase.then_some(StreamEvent::Erase(delete.seq)));
+                smallvec![Step::remove([delete.seq.get()].into(), Which::All)]
+            }
+            Command::Config(change) => self.plan_config(*change)?,
+            Command::Consumers(body) => {
+                let ops = decode_ops(&body).map_err(|_| Rejection::Malformed)?;
+                smallvec![Step::Consumers(Box::new(Operations::new(ops)))]
+            }
+            Command::Durability(command) => match self.durability.apply(at.index, &command) {
+                DurabilityOutcome::Done => {
+                    done.events.push(StreamEvent::Durability);
+                    Steps::new()
+                }
+                refused => return Err(Rejection::Durability(refused)),
+            },
+            Command::Remove(_) => {
+                self.removed = true;
+                done.events.push(StreamEvent::Removed);
+                Steps::new()
+            }
+        })
+    }
+
+    fn plan_purge(&mut self, purge: &Purge, done: &mut Done) -> Steps {
+        let newest = purge.up_to_last.min(self.last_seq);
+        // On the wire a zero is an absent field.
+        let bound = match purge.seq.map(StreamSeq::get) {
+            None | Some(0) => newest,
+            Some(seq) => newest.min(StreamSeq::new(seq - 1)),
+        };
+        let keep = purge.keep.unwrap_or(0);
+        let filter = purge.filter.as_deref().unwrap_or("").as_bytes();
+        if !is_everything(filter) {
+            let selection = Selection::new(&[filter], self.first_seq..=bound, PerSubject::All);
+            return smallvec![Step::select(selection, Which::All, keep)];
+        }
+        if bound == self.last_seq && keep == 0 {
+            self.remove_all(&mut done.removals);
+            return Steps::new();
+        }
+        smallvec![Step::TrimTo { remaining: self.messages - self.live_count_up_to(bound).saturating_sub(keep) }]
+    }
+
+    fn plan_config(&mut self, change: ConfigChange) -> Result<Steps, Rejection> {
+        let ConfigChange { mut settings, config_json, generation } = change;
+        if generation < self.generation {
+            return Err(Rejection::Stale { given: generation, current: self.generation });
+        }
+        // Storage cannot change, and the count of bytes depends on it.
+        if self.generation != Generation::default() {
+            settings.storage = self.settings.storage;
+        }
+        if self.messages == 0 {
+            self.last_seq = settings.starting_after(self.last_seq);
+            self.first_seq = self.last_seq.next();
+        }
+        let mut steps: Steps = smallvec![Step::ExpireIds];
+        if settings.retention == Retention::Interest && self.settings.retention != Retention::Interest {
+            steps.push(self.drop_unneeded(&Filters::default()));
+        }
+        if let Some(max) = settings.limits.max_msgs_per_subject
+            && !(settings.discard == Discard::New && settings.discard_new_per_subject)
+        {
+            let excess = Selection::new(&[">"], self.first_seq..=self.last_seq, PerSubject::AllButNewest(max));
+            steps.push(Step::select(excess, Which::All, 0));
+        }
+        if settings.discard == Discard::Old {
+            steps.push(Step::EnforceTotals);
+        }
+        steps.push(Step::Configure { config_json, generation });
+        self.settings = settings;
+        Ok(steps)
+    }
+}

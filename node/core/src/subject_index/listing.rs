@@ -1,0 +1,124 @@
+//! One page of the sorted subjects that a filter covers, found a slice at a time.
+
+use std::collections::BTreeMap;
+
+use super::walk::Walk;
+use super::{SubjectIndex, covers_any};
+use crate::budget::Budget;
+use crate::hash::mix64;
+
+/// Subjects that are sampled to find where a page starts.
+const SAMPLES: u64 = 1024;
+/// Budget units for adding a subject to a sorted map.
+const INSERT_COST: u64 = 8;
+
+type Counts = BTreeMap<Box<[u8]>, u64>;
+
+/// A page after the first takes three passes, so that the subjects before it need not be copied.
+#[derive(Debug)]
+enum Pass {
+    /// Takes a uniform sample.
+    Sample(Vec<Box<[u8]>>),
+    /// Counts the subjects from the previous sample up to each one.
+    Rank(Vec<(Box<[u8]>, usize)>),
+    /// Keeps the lowest subjects from `start` on. The first `skip` of them precede the page.
+    Collect { start: Box<[u8]>, skip: usize },
+}
+
+/// A resumable [`SubjectIndex::subjects_page`]. Subjects that come or go meanwhile may be counted or not.
+#[derive(Debug)]
+pub struct SubjectListing {
+    filter: [Box<[u8]>; 1],
+    offset: usize,
+    limit: usize,
+    pass: Pass,
+    walk: Walk,
+    /// Matches of this pass so far.
+    total: usize,
+    lowest: Counts,
+}
+
+impl SubjectListing {
+    /// Lists up to `limit` subjects, after the first `offset`.
+    pub fn new(filter: &[u8], offset: usize, limit: usize) -> Self {
+        let pass =
+            if offset == 0 { Pass::Collect { start: Box::default(), skip: 0 } } else { Pass::Sample(Vec::new()) };
+        Self { filter: [filter.into()], offset, limit, pass, walk: Walk::default(), total: 0, lowest: Counts::new() }
+    }
+
+    /// Runs one slice and returns whether the page is complete.
+    pub fn advance(&mut self, index: &SubjectIndex, budget: &mut Budget) -> bool {
+        if self.walk.is_stale(index) {
+            *self = Self::new(&self.filter[0], self.offset, self.limit);
+        }
+        while self.advance_pass(index, budget) {
+            self.pass = match &mut self.pass {
+                Pass::Collect { .. } => return true,
+                _ if self.offset >= self.total => return true,
+                Pass::Sample(samples) => {
+                    samples.sort_unstable();
+                    Pass::Rank(samples.drain(..).map(|sample| (sample, 0)).collect())
+                }
+                Pass::Rank(samples) => {
+                    let (mut start, mut skip) = (Box::default(), self.offset);
+                    for (sample, below) in samples.drain(..) {
+                        let Some(left) = skip.checked_sub(below) else { break };
+                        (start, skip) = (sample, left);
+                    }
+                    Pass::Collect { start, skip }
+                }
+            };
+            (self.walk, self.total) = (Walk::default(), 0);
+        }
+        false
+    }
+
+    /// How many subjects match.
+    pub fn total(&self) -> usize {
+        self.total
+    }
+
+    /// The subjects of the page in order, with their message counts.
+    pub fn into_page(self) -> impl Iterator<Item = (Box<[u8]>, u64)> {
+        let skip = if let Pass::Collect { skip, .. } = self.pass { skip } else { 0 };
+        self.lowest.into_iter().skip(skip)
+    }
+
+    fn advance_pass(&mut self, index: &SubjectIndex, budget: &mut Budget) -> bool {
+        let Self { filter, limit, pass, walk, total, lowest, offset: _ } = self;
+        let filter = filter.as_slice();
+        walk.advance(index, filter, budget, |_, subject, seqs, budget| {
+            if !covers_any(filter, subject) {
+                return true;
+            }
+            *total += 1;
+            match pass {
+                Pass::Sample(samples) if (samples.len() as u64) < SAMPLES => samples.push(subject.into()),
+                Pass::Sample(samples) => {
+                    if let Some(replaced) = samples.get_mut(mix64(*total as u64, 1) as usize % *total) {
+                        *replaced = subject.into();
+                    }
+                }
+                Pass::Rank(samples) => {
+                    budget.spend(1);
+                    let above = samples.partition_point(|(sample, _)| **sample <= *subject);
+                    if let Some((_, below)) = samples.get_mut(above) {
+                        *below += 1;
+                    }
+                }
+                Pass::Collect { start, skip } => {
+                    let most = limit.saturating_add(*skip);
+                    let displaces = || lowest.last_key_value().is_some_and(|(last, _)| *subject < **last);
+                    if **start <= *subject && (lowest.len() < most || displaces()) {
+                        budget.spend(INSERT_COST);
+                        lowest.insert(subject.into(), seqs.len());
+                        if lowest.len() > most {
+                            lowest.pop_last();
+                        }
+                    }
+                }
+            }
+            true
+        })
+    }
+}
