@@ -68,7 +68,8 @@ fn config(kind: GroupKind, group: GroupId, log_entries_to_keep: u64) -> openraft
         max_append_entries: Some(1024),
         api_channel_size: Some(API_CHANNEL),
         notification_channel_size: Some(1024),
-        state_machine_channel_size: Some(256),
+        // A full channel blocks the group and its heartbeats, and commits queue here while a large entry is applied.
+        state_machine_channel_size: Some(1 << 14),
         ..openraft::Config::default()
     }
 }
@@ -189,8 +190,8 @@ fn drop_contradicted(wal: &Wal, group: GroupId, at: LogPos) -> std::io::Result<b
     if log.purged.is_some_and(|purged| purged.index >= at.index) || log.last.is_none_or(|last| last.index < at.index) {
         return Ok(false);
     }
-    let there = wal.read(group, at.index..at.index.next(), usize::MAX).map_err(std::io::Error::other)?;
-    if there.first().is_some_and(|entry| entry.term == at.term) {
+    let missing = || std::io::Error::other(format!("the log of group {group} has no entry {}", at.index));
+    if wal.position(group, at.index).ok_or_else(missing)?.term == at.term {
         return Ok(false);
     }
     tracing::warn!(%group, index = %at.index, "the log ends differently than the snapshot that came: it is cut");

@@ -63,6 +63,10 @@ pub trait Replica: Send + Sync + 'static {
     fn recovered(&self) -> (Option<LogPos>, Members);
     /// Applies one entry; the answer goes to the proposer, if it is here.
     fn apply(&self, at: LogPos, what: Committed<'_>) -> Bytes;
+    /// What [`apply`](Self::apply) has left to do. The entry counts as applied once this resolves.
+    fn finish_apply(&self) -> Option<BoxFuture<'_, ()>> {
+        None
+    }
     /// One run of entries has been applied.
     fn applied_run(&self);
     /// The state at `persisted` now.
@@ -155,6 +159,9 @@ impl RaftStateMachine<TypeConfig> for Machine {
                     self.replica.apply(at, Committed::Members(&from_stored(&stored)))
                 }
             };
+            if let Some(rest) = self.replica.finish_apply() {
+                rest.await;
+            }
             if let Some(responder) = responder {
                 responder.send(Reply(reply));
             }

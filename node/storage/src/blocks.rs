@@ -539,6 +539,7 @@ impl StreamStore {
             blocks_dir: self.blocks_dir.clone(),
             stream_dir: self.dir.clone(),
             extents: self.extents(),
+            capture: None,
             newest,
             file: self.write_file.clone(),
             keeps_file: self.write_permit.is_some(),

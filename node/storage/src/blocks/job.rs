@@ -10,9 +10,11 @@
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use headwater_core::ids::{GroupId, LogIndex, StreamId};
+use headwater_core::stream::ImageCapture;
 
 use super::format::{header, index_path, mark, path};
 use super::rewrite::{Rewrite, Rewritten};
@@ -161,6 +163,8 @@ pub struct FlushJob {
     pub(crate) mark: Option<SyncMark>,
     pub(crate) upto: Option<LogIndex>,
     pub(crate) checkpoint: Option<Checkpoint>,
+    /// The checkpoint's image if it is not encoded yet, and where its size is reported.
+    pub(crate) capture: Option<(Box<ImageCapture>, Arc<AtomicU64>)>,
     /// Blocks that the checkpoint covers, take no more frames, and have no index yet.
     pub(crate) closed: Vec<BlockExtent>,
     /// Blocks to compact or merge.
@@ -194,6 +198,13 @@ impl FlushJob {
     #[must_use]
     pub fn at_once(mut self) -> Self {
         self.rewrite = None;
+        self
+    }
+
+    /// Makes the job encode the image of its checkpoint, and store the size in `image_bytes`.
+    #[must_use]
+    pub fn with_image(mut self, capture: ImageCapture, image_bytes: Arc<AtomicU64>) -> Self {
+        self.capture = Some((Box::new(capture), image_bytes));
         self
     }
 
@@ -304,6 +315,10 @@ impl FlushJob {
     /// Stage 2; `None` if the job has none.
     pub(crate) fn checkpoint(&mut self, disk: &dyn Disk, barrier: &LogBarrier<'_>) -> Option<FlushDone> {
         let mut checkpoint = self.checkpoint.take()?;
+        if let Some((capture, image_bytes)) = self.capture.take() {
+            checkpoint.state.image = capture.encode().into();
+            image_bytes.store(checkpoint.state.image.len() as u64, Ordering::Relaxed);
+        }
         let persisted = checkpoint.state.applied.index;
         let stage = match self.publish(disk, barrier, &mut checkpoint) {
             Ok(rewritten) => FlushStage::Persisted { persisted, removed: std::mem::take(&mut self.dead), rewritten },
