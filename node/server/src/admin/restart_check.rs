@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use axum::Json;
 use axum::extract::State;
+use axum::response::{IntoResponse as _, Response};
 use futures::future::join_all;
 use headwater_admin::restart_check::{Reports, check};
-use headwater_admin::wire::RestartCheck;
 use headwater_core::catalog::NodeState;
 use headwater_transport::NodeId;
 
@@ -19,16 +19,17 @@ use crate::runtime::blocking;
 
 /// Longest wait for another node's report. Who does not answer in time does not count.
 const DEADLINE: Duration = Duration::from_millis(1500);
+
 pub(super) async fn get(
     State(meta): State<Arc<Meta>>,
     State(nodes): State<Arc<Nodes>>,
     State(reporter): State<Arc<Reporter>>,
     State(admin_relay): State<Arc<AdminRelay>>,
-) -> Json<RestartCheck> {
+) -> Response {
     // Ours first: what the others say after it can only be further on.
     let own = reporter.report().await;
     let reports = ask(&meta, &nodes, &admin_relay).await;
-    Json(blocking(move || check(&own, &reports)).await)
+    blocking(move || Json(check(&own, &reports)).into_response()).await
 }
 
 async fn ask(meta: &Meta, nodes: &Nodes, admin_relay: &AdminRelay) -> Reports {

@@ -60,7 +60,10 @@ impl Quarantine {
             Ban::Quarantined(why) => why,
             Ban::Forgotten if self.has_left().await => {
                 self.record(Ban::Forgotten).await;
-                tracing::warn!(why = %Ban::Forgotten, "this node ends; at its next start it empties its store, and joins as a new one");
+                tracing::warn!(
+                    why = %Ban::Forgotten,
+                    "this node ends; at its next start it empties its store, and joins as a new one"
+                );
                 self.shutdown.restart()
             }
             Ban::Forgotten => format!("{ban}, which its own copy of the catalogue does not confirm"),

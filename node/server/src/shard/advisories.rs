@@ -69,7 +69,8 @@ impl Advisories {
     pub(crate) fn out_of_storage(&self) {
         self.publish(&Account::GLOBAL, "SERVER.OUT_OF_STORAGE", "server_out_of_space", || {
             let cluster = if self.nodes.is_clustered() { CLUSTER_NAME.to_owned() } else { String::new() };
-            json!({ "server": self.nodes.own_name(), "server_id": format!("HW{:X}", self.nodes.own_id()), "cluster": cluster })
+            let id = format!("HW{:X}", self.nodes.own_id());
+            json!({ "server": self.nodes.own_name(), "server_id": id, "cluster": cluster })
         });
     }
 
@@ -81,15 +82,15 @@ impl Advisories {
         request: &Inbound<'_>,
         response: &[u8],
     ) {
-        self.publish(account,  "API", "api_audit", || {
+        self.publish(account, "API", "api_audit", || {
             let (server, text) = (self.nodes.own_name(), String::from_utf8_lossy);
             let mut client = from.map_or_else(|| json!({}), ConnHandle::client_info);
             client["server"] = json!(server);
             if self.nodes.is_clustered() {
                 client["cluster"] = json!(CLUSTER_NAME);
             }
-            let mut fields =
-                json!({ "server": server, "client": client, "subject": text(request.subject), "response": text(response) });
+            let (subject, response) = (text(request.subject), text(response));
+            let mut fields = json!({ "server": server, "client": client, "subject": subject, "response": response });
             if !request.payload.is_empty() {
                 fields["request"] = json!(text(request.payload));
             }

@@ -7,7 +7,9 @@ use anyhow::{Context, ensure};
 use async_nats::{Client, RequestErrorKind};
 use futures::StreamExt;
 use headwater_cluster_tests::Cluster;
+use serde_json::json;
 
+use crate::answers::call;
 use crate::{run, sleep};
 
 async fn next(subscriber: &mut async_nats::Subscriber) -> anyhow::Result<String> {
@@ -139,6 +141,24 @@ fn new_streams_take_messages_through_every_node() {
                 })
                 .await?;
         }
+        Ok(())
+    });
+}
+
+/// The catalog is scanned 64 streams at a time, in the order of creation.
+#[test]
+fn listings_that_take_several_turns_are_complete_and_sorted() {
+    run(async |cluster| {
+        let client = cluster.client(1).await?;
+        let names: Vec<String> = (0..70).map(|n| format!("S{n:02}")).collect();
+        for name in names.iter().rev() {
+            call(&client, &format!("STREAM.CREATE.{name}"), json!({"name": name, "storage": "memory"})).await?;
+        }
+        let page = call(&client, "STREAM.NAMES", json!({"offset": 3})).await?;
+        ensure!(page["total"] == 70 && page["streams"] == json!(names[3..]), "{page}");
+        let page = call(&client, "STREAM.LIST", json!({})).await?;
+        let listed = page["streams"].as_array().context("no streams")?.iter().map(|info| &info["config"]["name"]);
+        ensure!(listed.eq(&names), "{page}");
         Ok(())
     });
 }

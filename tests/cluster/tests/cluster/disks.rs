@@ -204,7 +204,10 @@ fn b39_copy_of_a_running_store_is_refused() {
         sleep(1000).await;
         let node = cluster.leader_of("LIVE").await?;
         let (store, copy) = (cluster.nodes()[node].store(), cluster.nodes()[node].log().with_extension("copy"));
+        // A copy with a checkpoint newer than its WAL would be repaired as corrupt instead.
+        cluster.pause(node)?;
         copy_tree(&store, &copy)?;
+        cluster.cont(node)?;
         sleep(1000).await;
         put_back_and_refused(cluster, node, &copy, "or has lost records").await?;
         load.finish().await?;

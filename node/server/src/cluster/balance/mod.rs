@@ -100,7 +100,8 @@ impl Balancer {
         if let Some((leader, term)) = elected.filter(|_| pins) {
             let pin = BalanceRequest::Pin { stream: replica.spec().stream, term, expires: to.is_none() };
             if let Err(error) = self.ask(self.nodes.node_of(leader), pin).await {
-                tracing::warn!(stream = replica.spec().name, %error, "the new leader is not pinned: the balancer may move it");
+                let stream = &replica.spec().name;
+                tracing::warn!(stream, %error, "the new leader is not pinned: the balancer may move it");
             }
         }
         Ok(())
@@ -116,7 +117,10 @@ impl Balancer {
         let loads = try_join_all(nodes.values().map(|id| self.poll(*id))).await?;
         let reports: Reports = nodes.keys().cloned().zip(loads).collect();
         let now_ms = || u64::try_from(self.nodes.uptime().as_millis()).unwrap_or(u64::MAX);
-        let moves = self.meta.read(|c| policy.plan(c, &reports, now_ms()));
+        // Planning ranks every replica of every stream. The copy of the catalog shares its entries.
+        let (mut planning, catalog, now) = (std::mem::take(policy), self.meta.read(Clone::clone), now_ms());
+        let (moves, planning) = blocking(move || (planning.plan(&catalog, &reports, now), planning)).await;
+        *policy = planning;
         for batch in moves.chunks(CONCURRENCY) {
             let asked =
                 batch.iter().map(|planned| self.ask(nodes[&planned.leader], BalanceRequest::Move(planned.clone())));

@@ -1,0 +1,153 @@
+//! The catalog as the meta group's state machine: entries and snapshots.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use headwater_core::catalog::{CatalogEntry, CatalogResponse};
+use headwater_raft::transfer::{FileEntry, Outgoing, Staged};
+use headwater_raft::{Committed, LogPos, Members, Replica, SnapshotHead};
+use headwater_replica::log_check;
+use headwater_storage::checkpoint::{CHECKPOINT_FILE, MetaCheckpoint};
+
+use super::{MetaReplica, read_catalog};
+
+/// How often it is looked whether a checkpoint is written.
+const POLL: Duration = Duration::from_millis(2);
+
+/// A checkpoint is written after this many entries, or one per stream if that is more, because it contains every
+/// stream. Quiet catalogs are written on the node's tick.
+const CHECKPOINT_ENTRIES: u64 = 64;
+
+/// The replica as its Raft group's state machine.
+pub(crate) struct Machine(pub(crate) Arc<MetaReplica>);
+
+impl Replica for Machine {
+    fn recovered(&self) -> (Option<LogPos>, Members) {
+        self.0.inner.lock().recovered.clone()
+    }
+
+    fn apply(&self, at: LogPos, what: Committed<'_>) -> Bytes {
+        let mut inner = self.0.inner.lock();
+        if inner.failed.is_some() {
+            return Bytes::new();
+        }
+        inner.applied = Some(at);
+        let bytes = if inner.leads { 0 } else { what.size() };
+        inner.recorder.applied(at, bytes);
+        match what {
+            Committed::Blank => Bytes::new(),
+            Committed::Members(members) => {
+                inner.members = members.clone();
+                Bytes::new()
+            }
+            Committed::Command(bytes) => match CatalogEntry::decode(bytes) {
+                Ok(entry) => {
+                    let response: CatalogResponse = inner.catalog.apply(at.index, &entry);
+                    if let Some(id) = entry.command.stream(at.index) {
+                        inner.mark(id);
+                    } else if entry.command.changes_nodes() {
+                        inner.to_reconcile = None;
+                    }
+                    Bytes::from(serde_json::to_vec(&response).expect("plain data"))
+                }
+                Err(error) => {
+                    // A newer node wrote it: applying around it would make the catalogues differ.
+                    drop(inner);
+                    self.0.fail(format!("catalogue entry {}: {:#}", at.index, anyhow::Error::from(error)));
+                    Bytes::new()
+                }
+            },
+        }
+    }
+
+    fn applied_run(&self) {
+        let due = {
+            let inner = self.0.inner.lock();
+            let applied = inner.applied.map_or(0, |a| a.index.get());
+            let persisted = inner.persisted.as_ref().map_or(0, |h| h.at.index.get());
+            applied >= persisted + CHECKPOINT_ENTRIES.max(inner.catalog.stream_count() as u64)
+        };
+        if due {
+            self.0.checkpoint();
+        }
+        self.0.changed.notify_one();
+    }
+
+    fn snapshot(&self) -> Option<SnapshotHead> {
+        self.0.inner.lock().persisted.clone()
+    }
+
+    fn pin(&self) -> headwater_raft::transfer::Pinning<'_> {
+        Box::pin(async move {
+            let inner = self.0.inner.lock();
+            let file: Box<dyn Outgoing> = Box::new(OneFile(inner.file.clone()));
+            Ok(inner.persisted.clone().map(|head| (head, file)))
+        })
+    }
+
+    fn install(&self, head: SnapshotHead, staged: Staged) -> BoxFuture<'_, io::Result<()>> {
+        Box::pin(async move {
+            self.0.inner.lock().recorder.installed(head.at.index, false);
+            // One writer at a time: an older checkpoint must not land on top of this one.
+            while std::mem::replace(&mut self.0.inner.lock().writing, true) {
+                tokio::time::sleep(POLL).await;
+            }
+            let this = Arc::clone(&self.0);
+            let read = tokio::task::spawn_blocking(move || {
+                let found = MetaCheckpoint::load(&*this.disk, &staged.dir)
+                    .map_err(io::Error::other)?
+                    .ok_or_else(|| io::Error::other("the staged catalogue has no checkpoint"))?;
+                let catalog = read_catalog(&found)?;
+                log_check::mark_installed(&*this.disk, &this.dir)?;
+                found.publish(&*this.disk, &this.dir)?;
+                Ok((catalog, Bytes::from(found.encode())))
+            });
+            let read = read.await.map_err(io::Error::other).flatten();
+            let mut inner = self.0.inner.lock();
+            inner.writing = false;
+            let (catalog, file) = read?;
+            let replaced = std::mem::replace(&mut inner.catalog, catalog);
+            self.0.runtime.spawn_blocking(move || drop(replaced));
+            inner.file = file;
+            inner.to_reconcile = None;
+            inner.members = head.members.clone();
+            inner.applied = Some(head.at);
+            inner.persisted = Some(head);
+            drop(inner);
+            self.0.changed.notify_one();
+            Ok(())
+        })
+    }
+
+    fn fetched(&self, bytes: u64) {
+        self.0.inner.lock().recorder.fetched(bytes);
+    }
+
+    fn cannot_stage(&self, error: &io::Error) {
+        // The catalogue is small, and needed as long as it can be read: it catches up when there is room.
+        tracing::warn!(%error, "a snapshot of the catalogue cannot be written");
+    }
+
+    fn room(&self) -> Option<BoxFuture<'_, ()>> {
+        None
+    }
+}
+
+/// A checkpoint that is being sent.
+struct OneFile(Bytes);
+
+impl Outgoing for OneFile {
+    fn files(&self) -> Vec<FileEntry> {
+        vec![FileEntry { name: CHECKPOINT_FILE.to_owned(), bytes: self.0.len() as u64, identity: None }]
+    }
+
+    fn read(&self, _file: usize, offset: u64, buf: &mut [u8]) -> io::Result<()> {
+        let start = usize::try_from(offset).map_err(io::Error::other)?;
+        let part = self.0.get(start..start + buf.len()).ok_or(io::ErrorKind::UnexpectedEof)?;
+        buf.copy_from_slice(part);
+        Ok(())
+    }
+}
