@@ -12,16 +12,17 @@ use tracing::{info, warn};
 
 use headwater_admin_client::AdminClient;
 
-use crate::claim::Claims;
 use crate::cli::{Settings, lease_name};
-use crate::context::Context;
-use crate::events::Events;
-use crate::http::{self, Probes};
-use crate::lease::{Elector, Timing};
-use crate::metrics::Metrics;
-use crate::observatory::Observatory;
-use crate::stop::until_stopped;
-use crate::{cluster_controller, definitions, object_controller, stop};
+use crate::cluster::claim::Claims;
+use crate::kubernetes::definitions;
+use crate::kubernetes::lease::{Elector, Timing};
+use crate::observer::Observer;
+use crate::reconciler::context::Context;
+use crate::stop::{self, until_stopped};
+use crate::telemetry::events::Events;
+use crate::telemetry::http::{self, Probes};
+use crate::telemetry::metrics::Metrics;
+use crate::{cluster, reconciler};
 
 /// Longest wait for an answer of the API server to a call that must not be retried.
 const QUICK_TIMEOUT: Duration = Duration::from_secs(5);
@@ -42,7 +43,7 @@ pub(crate) async fn run(settings: &Settings) -> anyhow::Result<()> {
     if config.proxy_url.take().is_some() {
         warn!("not using the configured proxy: the operator connects directly to the API server and the nodes");
     }
-    config.read_timeout = Some(crate::watches::READ_TIMEOUT);
+    config.read_timeout = Some(crate::kubernetes::watches::READ_TIMEOUT);
     config.reset_reader_on_write = true;
     let client = Client::try_from(config.clone()).context("cannot build a Kubernetes client")?;
     // The default client retries 429 and 503 for minutes: a renewal that waits that long has outlived its deadline.
@@ -56,7 +57,7 @@ pub(crate) async fn run(settings: &Settings) -> anyhow::Result<()> {
     let metrics = Arc::new(Metrics::new());
     let probes = Arc::new(Probes::new(Arc::clone(&metrics)));
     let (stop_http, http_stopped) = watch::channel(false);
-    let listener = TcpListener::bind(crate::detect::listen_address(settings.http))
+    let listener = TcpListener::bind(cluster::detect::listen_address(settings.http))
         .await
         .with_context(|| format!("--http: cannot listen on {}", settings.http))?;
     info!(address = %settings.http, identity = %settings.identity, "serving probes and metrics");
@@ -100,7 +101,7 @@ async fn lead(
         client.clone(),
         quick.clone(),
         settings.node_image.clone(),
-        Observatory::new(client.clone(), nodes, Arc::clone(&metrics), &settings.identity),
+        Observer::new(client.clone(), nodes, Arc::clone(&metrics), &settings.identity),
         Events::new(client, &settings.identity),
         Arc::clone(&metrics),
         held.tenure(),
@@ -125,7 +126,7 @@ async fn lead(
         // Whatever still runs ends with the process; nodes refuse it by its fence.
         Some(lost) => Err(anyhow!(lost).context("leadership lost")),
         None => {
-            if timeout(FAREWELL_LIMIT, context.observatory.give_fences_back()).await.is_err() {
+            if timeout(FAREWELL_LIMIT, context.observer.release_fences()).await.is_err() {
                 warn!("fences not given back in time; they run out by themselves");
             }
             held.release().await;
@@ -135,8 +136,8 @@ async fn lead(
 }
 
 async fn controllers(context: Arc<Context>, stop: watch::Receiver<bool>) -> anyhow::Result<()> {
-    let streams = object_controller::run(Arc::clone(&context), stop.clone());
-    let clusters = cluster_controller::run(context, stop.clone());
+    let streams = reconciler::controller::run(Arc::clone(&context), stop.clone());
+    let clusters = cluster::controller::run(context, stop.clone());
     futures::future::join(streams, clusters).await;
     if *stop.borrow() {
         info!("controllers stopped");

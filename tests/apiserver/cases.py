@@ -1125,7 +1125,7 @@ def alerts_and_panels_ask_for_what_is_exported(world):
     wrong |= {f"{name}{{{label}}}" for name, labels in asked for label in re.findall(r"(\w+)(?:=|!=|=~|!~)\"", labels)
               if label not in from_prometheus | exported.get(name, set())}
     # Both sets are closed, and not every value has been used by now.
-    known = (ROOT / "operator/src/metrics.rs").read_text() + world.http(world.nodes[0].http, "/metrics")
+    known = (ROOT / "operator/src/telemetry/metrics.rs").read_text() + world.http(world.nodes[0].http, "/metrics")
     values = {value for _, labels in asked for values in re.findall(r'(?:phase|outcome)(?:=|!=|=~)"([^"]*)"', labels) for value in values.split("|")}
     wrong |= {value for value in values if f'"{value}"' not in known}
     expect(not wrong, f"nobody exports {sorted(wrong)}")

@@ -206,7 +206,7 @@ class Probe:
 
     def observe(self, source: Path) -> None:
         self.routes("headwater", self.http, rust(source, "node/server/src/admin/**/*.rs"))
-        self.routes("headwater-operator", self.operator, rust(source, "operator/src/http.rs"))
+        self.routes("headwater-operator", self.operator, rust(source, "operator/src/**/http.rs"))
         self.monitoring()
         self.jetstream()
         self.cli()

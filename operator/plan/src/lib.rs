@@ -14,9 +14,11 @@
 // A panic here takes a node down, and the order of a hash map differs between replicas.
 #![warn(clippy::unwrap_used, clippy::iter_over_hash_type)]
 
+pub mod cluster;
 pub mod consumer;
 pub mod cordon;
 pub mod desired;
+pub mod events;
 pub mod lint;
 mod policy;
 pub mod replace;

@@ -1,0 +1,36 @@
+//! The status of a StreamCluster, computed from its pods and the answers of its nodes.
+
+pub mod names;
+pub mod node_status;
+pub mod operation;
+pub mod pod_status;
+
+use headwater_crds::ClusterReason;
+
+/// Why a cluster cannot be as its spec says.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Problem {
+    pub reason: ClusterReason,
+    pub why: String,
+}
+
+impl Problem {
+    pub fn new(reason: ClusterReason, why: impl Into<String>) -> Self {
+        Self { reason, why: why.into() }
+    }
+
+    /// Whether the pods' template is as the spec says all the same: the number of nodes and the size of their volumes are no
+    /// part of it.
+    pub fn spares_template(&self) -> bool {
+        matches!(self.reason, ClusterReason::ScaleBlocked | ClusterReason::VolumeProblem)
+    }
+}
+
+/// Why the admin token of a cluster does not work.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum TokenProblem {
+    /// The Secret or its key is missing, or may not be read.
+    NotFound(String),
+    /// A node refused it.
+    Refused(String),
+}

@@ -1,0 +1,31 @@
+//! Labels and addresses that a cluster's objects and its status share.
+
+use serde_json::json;
+
+use headwater_crds::StreamClusterSpec;
+
+/// Label that every object of a cluster carries, with the cluster's name. Pods are selected by it alone: a label that a
+/// newer template adds is not on the pods that are yet to be restarted.
+pub const CLUSTER_LABEL: &str = "headwater.dev/cluster";
+
+/// The port on which a node accepts NATS clients.
+pub const CLIENT_PORT: u16 = 4222;
+
+/// Where clients of a cluster connect.
+pub fn client_url(namespace: &str, name: &str, spec: &StreamClusterSpec) -> String {
+    let scheme = if spec.tls.is_some() { "tls" } else { "nats" };
+    format!("{scheme}://{name}.{namespace}.svc:{}", client_port(spec))
+}
+
+/// Selects the pods of a cluster.
+pub fn selector(cluster: &str) -> String {
+    format!("{CLUSTER_LABEL}={cluster}")
+}
+
+/// The port of the client Service.
+pub fn client_port(spec: &StreamClusterSpec) -> u64 {
+    let service = json!(spec.service);
+    let ports = service["spec"]["ports"].as_array().into_iter().flatten().rev();
+    let port = ports.filter(|port| port["name"] == "client").find_map(|port| port["port"].as_u64());
+    port.unwrap_or(u64::from(CLIENT_PORT))
+}

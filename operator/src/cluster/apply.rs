@@ -1,0 +1,272 @@
+//! Puts a cluster's objects in place, and says why one cannot be.
+
+mod secret_content;
+
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Secret};
+use k8s_openapi::api::events::v1::Event;
+use kube_client::api::{DeleteParams, DynamicObject, ListParams, Patch, PatchParams, PostParams, Preconditions};
+use kube_client::{Api, Client, ResourceExt as _};
+use serde_json::json;
+use tracing::info;
+
+use headwater_crds::cluster::Quantity;
+use headwater_crds::{ClusterReason, StreamClusterSpec};
+use headwater_plan::Now;
+use headwater_plan::cluster::Problem;
+
+use crate::cluster::ownership::{check_claims, conflict, find, is_numbered, is_ours};
+use crate::cluster::resources::{self, GeneratedSecret, Manifest};
+use crate::kubernetes::writes::{code, error_message};
+use crate::observer::now;
+use crate::reconciler::context::FIELD_MANAGER;
+
+/// How long a file system that grows in use may take to (ms).
+const RESIZE_MS: i64 = 120_000;
+
+/// Applies one object, whoever else has changed it, unless its name is taken by an object that is not the cluster's.
+///
+/// # Errors
+/// The API server's, unless it refuses the object itself, which is the inner error.
+pub(crate) async fn apply(
+    client: &Client,
+    namespace: &str,
+    manifest: &Manifest,
+) -> kube_client::Result<Result<(), Problem>> {
+    let api: Api<DynamicObject> = Api::namespaced_with(client.clone(), namespace, &manifest.resource);
+    let mut object = manifest.object.clone();
+    let cluster = manifest.object["metadata"]["labels"][resources::CLUSTER_LABEL].as_str().unwrap_or_default();
+    let existing = find(&api, &manifest.name).await?;
+    // Both preconditions fail if another object takes the name in between. No object has version 1, and a create ignores it.
+    match &existing {
+        Some(found) if is_ours(&found.metadata, cluster) => object["metadata"]["uid"] = json!(found.metadata.uid),
+        Some(_) => return Ok(Err(conflict(&manifest.resource.kind, &manifest.name))),
+        None => object["metadata"]["resourceVersion"] = json!("1"),
+    }
+    if let Some(wanted) = manifest.object["spec"]["replicas"].as_u64() {
+        let running = existing.and_then(|set| set.data["spec"]["replicas"].as_u64()).unwrap_or_default();
+        let claims = Api::namespaced(client.clone(), namespace);
+        if let Some(problem) = check_claims(&claims, cluster, running..wanted).await? {
+            return Ok(Err(problem));
+        }
+    }
+    // Strict: a field that Kubernetes does not know is a mistake in the spec's raw parts, and not to be dropped in silence.
+    let params = PatchParams::apply(FIELD_MANAGER).force().validation_strict();
+    match api.patch(&manifest.name, &params, &Patch::Apply(&object)).await {
+        Ok(_) => Ok(Ok(())),
+        Err(error) if is_refusal(&error) => {
+            let why = format!("{} {}: {}", manifest.resource.kind, manifest.name, error_message(&error));
+            Ok(Err(Problem::new(ClusterReason::Refused, why)))
+        }
+        Err(error) => Err(error),
+    }
+}
+
+/// Whether the object is at fault, and not the moment.
+fn is_refusal(error: &kube_client::Error) -> bool {
+    // A field that no schema has is answered like a fault of the server's own.
+    matches!(code(error), Some(400 | 403 | 422)) || error_message(error).contains("typed patch object")
+}
+
+/// Deletes an object that is no longer wanted, if it exists and is the cluster's.
+///
+/// # Errors
+/// The API server's.
+pub(crate) async fn remove<K>(api: &Api<K>, cluster: &str, name: &str) -> kube_client::Result<()>
+where
+    K: kube_client::Resource + Clone + std::fmt::Debug + serde::de::DeserializeOwned,
+{
+    let Some(found) = find(api, name).await?.filter(|found| is_ours(found.meta(), cluster)) else { return Ok(()) };
+    let preconditions = Some(Preconditions { uid: found.uid(), resource_version: None });
+    match api.delete(name, &DeleteParams { preconditions, ..DeleteParams::default() }).await {
+        Ok(_) => Ok(()),
+        Err(error) if code(&error) == Some(404) => Ok(()),
+        Err(error) => Err(error),
+    }
+}
+
+/// Generates a Secret unless it exists. An existing one is never changed.
+///
+/// # Errors
+/// The API server's; a name conflict is the inner answer.
+pub(crate) async fn ensure_secret(
+    client: &Client,
+    namespace: &str,
+    cluster: &str,
+    secret: &GeneratedSecret,
+) -> kube_client::Result<Option<Problem>> {
+    let api: Api<Secret> = Api::namespaced(client.clone(), namespace);
+    let Some(found) = api.get_opt(&secret.name).await? else {
+        api.create(&PostParams::default(), &secret.generate(namespace, cluster)).await?;
+        info!(namespace, secret = secret.name, "secret generated");
+        return Ok(None);
+    };
+    let usable = is_ours(&found.metadata, cluster) || found.data.is_some_and(|data| data.contains_key(secret.key));
+    Ok((!usable).then(|| conflict("Secret", &format!("{} (without the key {})", secret.name, secret.key))))
+}
+
+/// Asks for larger volumes where the spec does. A StatefulSet's own template of claims cannot be changed.
+///
+/// # Errors
+/// The API server's; why a volume does not grow is the inner answer.
+pub(crate) async fn grow_volumes(
+    client: &Client,
+    namespace: &str,
+    cluster: &str,
+    spec: &StreamClusterSpec,
+) -> kube_client::Result<Option<Problem>> {
+    let api: Api<PersistentVolumeClaim> = Api::namespaced(client.clone(), namespace);
+    let storage = spec.storage.clone().unwrap_or_default();
+    let bytes = |size: &str| Quantity::from(size).bytes().ok();
+    let mut waits = None;
+    for claim in api.list(&ListParams::default().labels(&resources::selector(cluster))).await? {
+        let requests = claim.spec.as_ref().and_then(|spec| spec.resources.as_ref()?.requests.as_ref());
+        let has = requests.and_then(|requests| bytes(&requests.get("storage")?.0));
+        let name = claim.name_any();
+        if !is_numbered(&name, &format!("data-{cluster}")) {
+            continue;
+        }
+        if has >= bytes(storage.size()) {
+            if let Some(why) = waits_for_restart(&claim, now()) {
+                let why = format!("storage.size: the volume {name} is larger only once its pod was restarted: {why}");
+                waits = waits.or(Some(Problem::new(ClusterReason::VolumeProblem, why)));
+            }
+            continue;
+        }
+        let larger = json!({"spec": {"resources": {"requests": {"storage": storage.size()}}}});
+        match api.patch(&name, &PatchParams::default(), &Patch::Merge(&larger)).await {
+            Ok(_) => info!(namespace, claim = name, size = storage.size(), "larger volume asked for"),
+            Err(error) if matches!(code(&error), Some(403 | 422)) => {
+                let why = format!("storage.size: the volume {name} cannot grow: {}", error_message(&error));
+                return Ok(Some(Problem::new(ClusterReason::VolumeProblem, why)));
+            }
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(waits)
+}
+
+/// What Kubernetes says of a volume whose file system does not grow while it is in use.
+fn waits_for_restart(claim: &PersistentVolumeClaim, now: Now) -> Option<String> {
+    let conditions = claim.status.as_ref()?.conditions.as_ref()?;
+    let pending = conditions.iter().find(|condition| condition.type_ == "FileSystemResizePending")?;
+    let since = Now::from_unix_ms(pending.last_transition_time.as_ref()?.0.as_millisecond());
+    let told = || pending.message.clone().unwrap_or_else(|| pending.type_.clone());
+    (pending.status == "True" && now.since_ms(since) > RESIZE_MS).then(told)
+}
+
+/// What keeps the StatefulSet's controller from making a pod or its claim, if that is the last thing that it said: a quota,
+/// or a policy. Best effort: it is said in events alone.
+pub(crate) async fn refused_pods(client: &Client, namespace: &str, cluster: &str) -> Option<String> {
+    let api: Api<Event> = Api::namespaced(client.clone(), namespace);
+    let of_set = format!("regarding.kind=StatefulSet,regarding.name={cluster}");
+    let events = api.list(&ListParams::default().fields(&of_set)).await.ok()?.items;
+    last_refusal(&events)
+}
+
+fn last_refusal(events: &[Event]) -> Option<String> {
+    let refused = |event: &Event| event.reason.as_deref() == Some("FailedCreate");
+    // Whole seconds: what was refused in the same one as something else was done is still to be made.
+    let last = events.iter().max_by_key(|event| (event.deprecated_last_timestamp.clone(), refused(event)))?;
+    last.note.clone().filter(|_| refused(last))
+}
+
+/// Checks that the Secrets that the spec names exist, and that a node would accept them.
+///
+/// # Errors
+/// The API server's; what is missing is the inner error.
+pub(crate) async fn check_secrets(
+    client: &Client,
+    namespace: &str,
+    spec: &StreamClusterSpec,
+) -> kube_client::Result<Result<(), Problem>> {
+    let api: Api<Secret> = Api::namespaced(client.clone(), namespace);
+    for (field, name, keys) in named_secrets(spec) {
+        let problem = |why: String| {
+            let why = format!("{field}.secretName: Secret {namespace}/{name} {why}");
+            Ok(Err(Problem::new(ClusterReason::SecretNotFound, why)))
+        };
+        let secret = match api.get_opt(name).await {
+            Ok(Some(secret)) => secret,
+            Ok(None) => return problem("does not exist".to_owned()),
+            Err(error) if code(&error) == Some(403) => {
+                return problem("may not be read: list it in rbac.secretNames of the operator's chart".to_owned());
+            }
+            Err(error) => return Err(error),
+        };
+        let data = secret.data.unwrap_or_default();
+        if let Some(missing) = keys.iter().find(|key| !data.contains_key(**key)) {
+            return problem(format!("has no key {missing}"));
+        }
+        if let Err(why) = secret_content::validate(field, &keys, &data) {
+            let why = format!("{field}.secretName: Secret {namespace}/{name} is invalid: {why}");
+            return Ok(Err(Problem::new(ClusterReason::SecretInvalid, why)));
+        }
+    }
+    Ok(Ok(()))
+}
+
+/// Field, name and keys of each.
+fn named_secrets(spec: &StreamClusterSpec) -> Vec<(&'static str, &str, Vec<&'static str>)> {
+    let tls = spec.tls.iter().map(|tls| {
+        let mut keys = vec!["tls.crt", "tls.key"];
+        if tls.client_certificates == Some(true) {
+            keys.push("ca.crt");
+        }
+        ("tls", tls.secret_name.as_str(), keys)
+    });
+    let auth = spec.auth.iter().map(|auth| ("auth", auth.secret_name.as_str(), vec!["auth.toml"]));
+    tls.chain(auth).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use kube_client::core::Status;
+
+    use super::*;
+
+    #[test]
+    fn a_refused_pod_is_told_until_one_is_made() {
+        let event = |second: u8, reason: &str| -> Event {
+            let at = format!("2026-01-01T00:00:{second:02}Z");
+            let event = serde_json::json!({"metadata": {}, "reason": reason, "note": "exceeded quota",
+                "eventTime": null, "deprecatedLastTimestamp": at});
+            serde_json::from_value(event).unwrap()
+        };
+        assert_eq!(last_refusal(&[]), None);
+        let mut events = vec![event(2, "FailedCreate"), event(1, "SuccessfulCreate"), event(2, "SuccessfulCreate")];
+        assert_eq!(last_refusal(&events).as_deref(), Some("exceeded quota"));
+        events.push(event(3, "SuccessfulCreate"));
+        assert_eq!(last_refusal(&events), None);
+    }
+
+    #[test]
+    fn a_file_system_that_does_not_grow_in_use_is_told_after_a_while() {
+        let condition = json!({"type": "FileSystemResizePending", "status": "True", "message": "restart the pod",
+            "lastTransitionTime": "1970-01-01T00:00:00Z"});
+        let claim = serde_json::from_value(json!({"metadata": {}, "status": {"conditions": [condition]}})).unwrap();
+        assert_eq!(waits_for_restart(&claim, Now::from_unix_ms(RESIZE_MS)), None);
+        let late = waits_for_restart(&claim, Now::from_unix_ms(RESIZE_MS + 1));
+        assert_eq!(late.as_deref(), Some("restart the pod"));
+    }
+
+    #[test]
+    fn a_refused_object_is_told_from_a_server_in_trouble() {
+        let answer = |code, message: &str| {
+            let status = Status { code, message: message.to_owned(), ..Status::default() };
+            kube_client::Error::Api(Box::new(status))
+        };
+        let unknown = "failed to create typed patch object (a/b; apps/v1, Kind=StatefulSet): .spec.x: field not declared in schema";
+        assert!(is_refusal(&answer(500, unknown)));
+        assert!(is_refusal(&answer(422, "spec.template.spec.affinity: Invalid value")));
+        assert!(!is_refusal(&answer(500, "etcdserver: request timed out")));
+        assert!(!is_refusal(&answer(409, "the object has been modified")));
+    }
+
+    #[test]
+    fn every_secret_of_the_spec_is_looked_for_with_its_keys() {
+        let spec = "{tls: {secretName: t, clientCertificates: true}, auth: {secretName: a}}";
+        let spec: StreamClusterSpec = serde_yaml::from_str(spec).unwrap();
+        let expected = [("tls", "t", vec!["tls.crt", "tls.key", "ca.crt"]), ("auth", "a", vec!["auth.toml"])];
+        assert_eq!(named_secrets(&spec), expected);
+    }
+}

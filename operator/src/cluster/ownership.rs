@@ -1,0 +1,118 @@
+//! Tells a cluster's objects from other objects of the same name, which the operator never changes or deletes.
+
+use std::fmt::Debug;
+
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use kube_client::api::{ListParams, ObjectMeta};
+use kube_client::{Api, Resource as _};
+use serde::de::DeserializeOwned;
+
+use headwater_crds::{ClusterReason, StreamCluster};
+use headwater_plan::cluster::Problem;
+
+use crate::cluster::resources::{CLUSTER_LABEL, MANAGED_BY};
+
+/// Whether the operator created this object for a StreamCluster of this name.
+///
+/// The owner's UID is not compared, and labels suffice for an orphan: a recreated or restored StreamCluster adopts the
+/// objects of its predecessor.
+pub(crate) fn is_ours(object: &ObjectMeta, cluster: &str) -> bool {
+    match object.owner_references.iter().flatten().find(|owner| owner.controller == Some(true)) {
+        Some(owner) => {
+            owner.api_version.split('/').next() == Some(headwater_crds::GROUP)
+                && owner.kind == StreamCluster::kind(&())
+                && owner.name == cluster
+        }
+        None => label(object, CLUSTER_LABEL) == Some(cluster) && label(object, MANAGED_BY.0) == Some(MANAGED_BY.1),
+    }
+}
+
+/// Whether `name` is `PREFIX-ORDINAL`. Copies of pods and PVCs carry the cluster's labels under other names.
+pub(crate) fn is_numbered(name: &str, prefix: &str) -> bool {
+    name.rsplit_once('-').is_some_and(|(start, ordinal)| start == prefix && ordinal.parse::<u32>().is_ok())
+}
+
+/// Reads one object with the `list` verb, which the operator has for every kind that it watches.
+///
+/// # Errors
+/// The API server's.
+pub(crate) async fn find<K>(api: &Api<K>, name: &str) -> kube_client::Result<Option<K>>
+where
+    K: Clone + Debug + DeserializeOwned,
+{
+    let named = ListParams::default().fields(&format!("metadata.name={name}"));
+    Ok(api.list(&named).await?.items.into_iter().next())
+}
+
+/// The conflict, if a new pod with one of these ordinals would mount another application's PVC.
+///
+/// # Errors
+/// The API server's.
+pub(crate) async fn check_claims(
+    api: &Api<PersistentVolumeClaim>,
+    cluster: &str,
+    ordinals: std::ops::Range<u64>,
+) -> kube_client::Result<Option<Problem>> {
+    for ordinal in ordinals {
+        let name = format!("data-{cluster}-{ordinal}");
+        if find(api, &name).await?.is_some_and(|claim| is_foreign_claim(&claim.metadata, cluster)) {
+            return Ok(Some(conflict("PersistentVolumeClaim", &name)));
+        }
+    }
+    Ok(None)
+}
+
+/// Administrators create PVCs in advance to restore volumes, so one counts as foreign only if it says so.
+fn is_foreign_claim(claim: &ObjectMeta, cluster: &str) -> bool {
+    let names_another = |key: &str| label(claim, key).is_some_and(|app| app != "headwater");
+    let has_workload = claim.owner_references.iter().flatten().any(|owner| owner.kind == "StatefulSet");
+    label(claim, CLUSTER_LABEL) != Some(cluster)
+        && (has_workload || names_another("app") || names_another("app.kubernetes.io/name"))
+}
+
+pub(crate) fn conflict(kind: &str, name: &str) -> Problem {
+    let why = format!(
+        "name conflict: {kind} {name} already exists and does not belong to this StreamCluster; \
+         give the StreamCluster another name, or remove that object"
+    );
+    Problem::new(ClusterReason::Refused, why)
+}
+
+fn label<'a>(object: &'a ObjectMeta, key: &str) -> Option<&'a str> {
+    object.labels.as_ref()?.get(key).map(String::as_str)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    fn metadata(value: &Value) -> ObjectMeta {
+        serde_json::from_value(value.clone()).unwrap()
+    }
+
+    #[test]
+    fn the_controller_decides_and_labels_count_only_for_orphans() {
+        let labels = json!({CLUSTER_LABEL: "orders", "app.kubernetes.io/managed-by": "headwater-operator"});
+        let owner = |version: &str, name: &str| json!([{"apiVersion": version, "kind": "StreamCluster", "name": name, "uid": "1", "controller": true}]);
+        for (object, expected) in [
+            (json!({}), false),
+            (json!({"labels": {CLUSTER_LABEL: "orders"}}), false),
+            (json!({"labels": labels}), true),
+            (json!({"ownerReferences": owner("headwater.dev/v1alpha1", "orders")}), true),
+            (json!({"ownerReferences": owner("headwater.dev/v1alpha1", "orders-nodes")}), false),
+            (json!({"labels": labels, "ownerReferences": owner("example.com/v1", "orders")}), false),
+        ] {
+            assert_eq!(is_ours(&metadata(&object), "orders"), expected, "{object}");
+        }
+    }
+
+    #[test]
+    fn a_pvc_created_in_advance_is_not_foreign() {
+        let foreign = |labels: Value| is_foreign_claim(&metadata(&json!({"labels": labels})), "orders");
+        assert!(!foreign(json!({"team": "shop"})));
+        assert!(!foreign(json!({"app": "shop", CLUSTER_LABEL: "orders"})));
+        assert!(foreign(json!({"app": "postgres"})));
+    }
+}

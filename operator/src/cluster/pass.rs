@@ -1,0 +1,231 @@
+//! One reconcile of a StreamCluster whose pods are the operator's: apply, observe, decide, write down, act, report.
+//!
+//! The planner decides what happens to pods (`headwater_plan::roll`). Here its step is written into `status.operation`
+//! first, guarded by the version that was read, so that of two operators only one acts; then it is taken.
+
+mod details;
+mod objects;
+mod report;
+mod restart;
+mod rollout;
+mod scaling;
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use k8s_openapi::api::apps::v1::StatefulSet;
+use k8s_openapi::api::core::v1::Pod;
+use kube_client::{Api, ResourceExt as _};
+use tracing::error;
+
+use headwater_crds::{ClusterOperation, ClusterReason, StreamCluster};
+use headwater_plan::cluster::pod_status::{self, Details, Findings};
+use headwater_plan::cluster::{Problem, operation};
+use headwater_plan::roll::{self, ClusterView, Decision, NodeAnswers, Operation, PodView, RollStep, Settings};
+use headwater_plan::scale::ScaleStep;
+
+use self::rollout::Rollout;
+use self::scaling::may_resize;
+use crate::cluster::apply::refused_pods;
+use crate::cluster::controller::IDLE_POLL;
+use crate::cluster::ownership::is_ours;
+use crate::observer::{Observation, now};
+use crate::reconciler::context::Context;
+use crate::reconciler::requeue::Next;
+use crate::telemetry::metrics::Outcome;
+
+/// Pause after a step, before looking at what it did.
+const AFTER_STEP: Duration = Duration::from_millis(300);
+/// Pause while something is on its way or awaited.
+const ACTIVE_POLL: Duration = Duration::from_secs(1);
+
+/// Pause between two looks while only a person can go on; what belongs to the cluster is watched anyway.
+const STALLED: Duration = Duration::from_secs(4);
+
+/// One reconcile; `cluster` was just read.
+///
+/// # Errors
+/// The API server's; a node's failure is part of what is reported.
+pub(crate) async fn reconcile(context: &Context, cluster: &StreamCluster) -> kube_client::Result<Next> {
+    let namespace = cluster.namespace().unwrap_or_default();
+    Pass { context, cluster, namespace, name: cluster.name_any(), uid: cluster.uid().unwrap_or_default() }.run().await
+}
+
+/// Pods that the StatefulSet asks for.
+fn pods_wanted(set: Option<&StatefulSet>) -> Option<i32> {
+    set?.spec.as_ref()?.replicas
+}
+
+/// Everything that one pass has found out.
+#[derive(Clone, Copy)]
+struct Seen<'a> {
+    set: Option<&'a StatefulSet>,
+    observation: &'a Observation,
+    view: &'a ClusterView,
+    decision: &'a Decision,
+    sizing: &'a ScaleStep,
+    rollout: &'a Rollout,
+    /// Why Kubernetes does not create a missing pod.
+    refused_pod: Option<&'a str>,
+}
+
+struct Pass<'a> {
+    context: &'a Context,
+    cluster: &'a StreamCluster,
+    namespace: String,
+    name: String,
+    uid: String,
+}
+
+impl Pass<'_> {
+    async fn run(&self) -> kube_client::Result<Next> {
+        let sets: Api<StatefulSet> = Api::namespaced(self.context.client.clone(), &self.namespace);
+        let set = sets.get_opt(&self.name).await?.filter(|set| is_ours(&set.metadata, &self.name));
+        let mut rollout = Box::pin(self.resume_rollout(set.as_ref())).await?;
+        let problem = self.ensure_objects(set.as_ref(), &rollout).await?;
+        // The template may just have changed.
+        let set = sets.get_opt(&self.name).await?.filter(|set| is_ours(&set.metadata, &self.name));
+        let observation = self.context.observer.poll_now(self.cluster).await;
+        self.renew_token(&observation).await;
+        let recorded = self.recorded();
+        let sizing = self.sizing(set.as_ref(), &observation, recorded.as_ref()).await;
+        let view = self.view(set.as_ref(), &observation, &sizing).await;
+        // A pod that its StatefulSet asks for and Kubernetes refuses leaves no other trace.
+        let refusal = match view.pods.len() < view.replicas {
+            true => refused_pods(&self.context.client, &self.namespace, &self.name).await,
+            false => None,
+        };
+        let refused_pod = refusal.as_deref();
+        let (decision, unstored) =
+            Box::pin(self.steer(&mut rollout, (set.as_ref(), &*observation, &view), recorded.as_ref(), refused_pod))
+                .await?;
+        let seen = Seen {
+            set: set.as_ref(),
+            observation: &observation,
+            view: &view,
+            decision: &decision,
+            sizing: &sizing,
+            rollout: &rollout,
+            refused_pod,
+        };
+        let refused = self.limit_disruptions(&seen).await?;
+        self.report_and_act(&seen, recorded.as_ref(), problem.or(unstored).or(refused)).await
+    }
+
+    async fn view(&self, set: Option<&StatefulSet>, observation: &Observation, sizing: &ScaleStep) -> ClusterView {
+        let at = now();
+        let pods = join_all(observation.pods.iter().map(|pod| self.pod(pod, observation))).await;
+        let rollout = self.cluster.spec.rollout();
+        ClusterView {
+            replicas: pods_wanted(set).and_then(|have| usize::try_from(have).ok()).unwrap_or_default(),
+            revision: set.and_then(roll::revision),
+            pods: pods.into_iter().map(|(pod, answers)| PodView::new(pod, answers, at)).collect(),
+            busy: sizing.node().map(|_| sizing.to_string()),
+            settings: Settings {
+                paused: rollout.is_paused(),
+                manual: rollout.strategy() == headwater_crds::RolloutStrategy::Manual,
+                recovery_timeout_ms: rollout.recovery_timeout_ms(),
+                leader_transfer_timeout_ms: rollout.leader_transfer_timeout_ms(),
+            },
+        }
+    }
+
+    async fn pod<'p>(&self, pod: &'p Pod, observation: &Observation) -> (&'p Pod, NodeAnswers) {
+        let name = pod.name_any();
+        let Some(answer) = observation.answers.iter().find(|answer| answer.pod.as_deref() == Some(name.as_str()))
+        else {
+            return (pod, NodeAnswers::none("it was not asked", now()));
+        };
+        let restart = match &answer.report {
+            Ok(_) => observation.nodes.restart_check(&answer.url).await.map_err(|error| error.to_string()),
+            Err(why) => Err(why.clone()),
+        };
+        (pod, NodeAnswers { at: answer.at, recovery: answer.report.clone(), restart })
+    }
+
+    /// The roll's operation, as status holds it.
+    fn recorded(&self) -> Option<Operation> {
+        let recorded = self.cluster.status.as_ref()?.operation.as_ref()?;
+        operation::recorded(recorded)
+    }
+
+    fn decide(&self, view: &ClusterView, recorded: Option<&Operation>) -> Decision {
+        let decision = roll::decide(view, recorded, now());
+        let Err(violations) = roll::lint(view, recorded, &decision, now()) else {
+            return decision;
+        };
+        let why: Vec<String> = violations.iter().map(ToString::to_string).collect();
+        let why = why.join("; ");
+        // A bug of ours: refusing to act is the point of the check.
+        error!(cluster = %self.name, %why, step = %decision.step, "the planner broke a rule; nothing is done");
+        let wait = roll::RollWait::Busy { why: format!("the operator's own check refused the plan: {why}") };
+        Decision { step: RollStep::Wait { why: vec![wait] }, operation: recorded.cloned(), ..decision }
+    }
+
+    async fn report_and_act(
+        &self,
+        seen: &Seen<'_>,
+        recorded: Option<&Operation>,
+        problem: Option<Problem>,
+    ) -> kube_client::Result<Next> {
+        let Seen { observation, view, decision, sizing, .. } = *seen;
+        let refused = self.context.note(&self.uid, |note| note.leave_refused.clone());
+        let refused = refused.filter(|_| matches!(sizing, ScaleStep::Leave { .. } | ScaleStep::Grow { .. }));
+        let refused = refused.map(|why| Problem::new(ClusterReason::ScaleBlocked, why));
+        let problem = match refused {
+            Some(refused) if problem.as_ref().is_none_or(Problem::spares_template) => Some(refused),
+            _ => problem,
+        };
+        let published = self.cluster.status.as_ref().and_then(|status| status.operation.as_ref());
+        let roll = decision.operation.as_ref().map(|operation| self.describe(operation, decision));
+        let operation = roll.or_else(|| operation::of_sizing(sizing, published, now()));
+        let details = Details {
+            revisions: seen.rollout.state.clone(),
+            loaded: details::loaded_configs(observation).await,
+            awaiting_autoscaler: self.awaiting_autoscaler(observation).await,
+        };
+        let findings = Findings {
+            cluster: self.cluster,
+            token: observation.token.as_ref().copied(),
+            refused: seen.refused_pod,
+            answers: &observation.answers,
+            pods: &observation.pods,
+            view,
+            decision,
+            problem: problem.as_ref(),
+            operation: operation.as_ref(),
+        };
+        let mut computed = pod_status::report_with(findings, &details, now());
+        let is_rolling = decision.operation.is_some();
+        let spread =
+            Box::pin(crate::cluster::topology::reconcile(self.context, self.cluster, observation, is_rolling)).await;
+        computed.conditions.push(spread.condition);
+        computed.conditions.extend(observation.cluster_warnings(self.cluster));
+        let outcome = crate::cluster::controller::outcome(&computed);
+        // Whatever is done next must be written down before.
+        let scales = |operation: Option<&ClusterOperation>| {
+            operation.map(|operation| (operation.r#type, operation.step, operation.pod.clone()))
+        };
+        let changed = decision.operation.as_ref() != recorded || scales(published) != scales(operation.as_ref());
+        self.publish(computed, changed).await?;
+        self.publish_wait_event(decision).await;
+        if !self.context.tenure.holds() {
+            // Another process may lead by now; the lease task is about to end this one.
+            return Ok(Next::new(Outcome::Blocked, ACTIVE_POLL));
+        }
+        if decision.step.pod().is_some() {
+            return self.act(seen).await;
+        }
+        if may_resize(sizing, view.replicas, decision.operation.is_some(), problem.as_ref()) {
+            return self.resize(seen).await;
+        }
+        self.leave_cordoned(observation, view, &spread.cordoned).await;
+        let pause = match outcome {
+            Outcome::Settled => IDLE_POLL,
+            Outcome::Stalled if decision.operation.is_some() && !decision.overdue => ACTIVE_POLL,
+            Outcome::Stalled => STALLED,
+            Outcome::Progressing | Outcome::Blocked | Outcome::Error => ACTIVE_POLL,
+        };
+        Ok(Next::new(outcome, pause))
+    }
+}

@@ -1,0 +1,154 @@
+//! Keeps the cluster's Kubernetes objects as the spec describes them.
+
+use std::time::Duration;
+
+use k8s_openapi::api::apps::v1::StatefulSet;
+use k8s_openapi::api::networking::v1::NetworkPolicy;
+use k8s_openapi::api::policy::v1::PodDisruptionBudget;
+use kube_client::{Api, Resource as _};
+use tokio::time::Instant;
+use tracing::debug;
+
+use headwater_plan::cluster::{Problem, TokenProblem};
+use headwater_plan::roll;
+
+use super::rollout::{Rollout, Wanted};
+use super::{Pass, Seen, pods_wanted};
+use crate::cluster::apply::{self, apply, ensure_secret};
+use crate::cluster::resources::{self, Blueprint, Manifest, founders, generated_secrets};
+use crate::observer::{Observation, now};
+use crate::reconciler::context::Applied;
+
+/// How long applied objects are taken to be in place, unless a watch says otherwise.
+const APPLIED_AGE_MAX: Duration = Duration::from_secs(300);
+
+impl Pass<'_> {
+    pub(super) fn blueprint<'b>(&'b self, set: Option<&'b StatefulSet>, replicas: i32) -> Blueprint<'b> {
+        let spec = &self.cluster.spec;
+        Blueprint {
+            namespace: &self.namespace,
+            name: &self.name,
+            uid: &self.uid,
+            spec,
+            default_image: &self.context.node_image,
+            founders: set.and_then(founders).map_or(spec.replicas(), |founders| founders_of(founders, replicas)),
+            replicas,
+            claim_size: set.and_then(resources::claim_size),
+        }
+    }
+
+    /// Applies what is not in place; says why something cannot be.
+    pub(super) async fn ensure_objects(
+        &self,
+        set: Option<&StatefulSet>,
+        rollout: &Rollout,
+    ) -> kube_client::Result<Option<Problem>> {
+        let (client, spec) = (&self.context.client, &self.cluster.spec);
+        let Wanted { set, others: mut manifests } = match Wanted::new(&self.current_blueprint(set), &rollout.secrets) {
+            Ok(wanted) => wanted,
+            Err(problem) => return Ok(Some(problem)),
+        };
+        manifests.push(set.manifest(&rollout.state));
+        // Its turn comes once the pods were seen; until then it stays as it is.
+        manifests.extend(self.context.note(&self.uid, |note| {
+            note.applied.as_ref().and_then(|done| done.manifests.iter().find(|manifest| is_budget(manifest)).cloned())
+        }));
+        if self.context.note(&self.uid, |note| note.applied.as_ref().is_some_and(|done| done.holds(&manifests))) {
+            return Ok(None);
+        }
+        if !self.context.tenure.holds() {
+            // What was read may be long over, and a successor at work.
+            return Ok(None);
+        }
+        // Before the work: what changes meanwhile is looked at again.
+        let applied = Applied { manifests: manifests.clone(), until: Instant::now() + APPLIED_AGE_MAX };
+        self.context.note(&self.uid, |note| note.applied = Some(applied));
+        let done = match self.apply_all(&manifests).await {
+            Ok(None) => apply::grow_volumes(client, &self.namespace, &self.name, spec).await,
+            otherwise => otherwise,
+        };
+        if !matches!(done, Ok(None)) {
+            self.context.note(&self.uid, |note| note.applied = None);
+        }
+        done
+    }
+
+    /// Has the disruption budget say which pods others may evict now; says why it cannot.
+    pub(super) async fn limit_disruptions(&self, seen: &Seen<'_>) -> kube_client::Result<Option<Problem>> {
+        let Some(replicas) = pods_wanted(seen.set) else { return Ok(None) };
+        let budget = roll::budget(seen.view, &seen.decision.step, now());
+        let manifest = self.blueprint(seen.set, replicas).disruption_budget(budget);
+        let holds = |done: &Applied| done.manifests.contains(&manifest);
+        if self.context.note(&self.uid, |note| note.applied.as_ref().is_some_and(holds)) || !self.context.tenure.holds()
+        {
+            return Ok(None);
+        }
+        if let Err(problem) = apply(&self.context.client, &self.namespace, &manifest).await? {
+            return Ok(Some(problem));
+        }
+        self.context.note(&self.uid, |note| {
+            if let Some(done) = &mut note.applied {
+                done.manifests.retain(|manifest| !is_budget(manifest));
+                done.manifests.push(manifest);
+            }
+        });
+        Ok(None)
+    }
+
+    async fn apply_all(&self, manifests: &[Manifest]) -> kube_client::Result<Option<Problem>> {
+        let client = &self.context.client;
+        for secret in generated_secrets(&self.name) {
+            if let Some(problem) = ensure_secret(client, &self.namespace, &self.name, &secret).await? {
+                return Ok(Some(problem));
+            }
+        }
+        for manifest in manifests {
+            if let Err(problem) = apply(client, &self.namespace, manifest).await? {
+                return Ok(Some(problem));
+            }
+        }
+        let policy = resources::policy_name(&self.name);
+        if !manifests.iter().any(|manifest| manifest.resource.kind == NetworkPolicy::kind(&())) {
+            apply::remove(&Api::<NetworkPolicy>::namespaced(client.clone(), &self.namespace), &self.name, policy)
+                .await?;
+        }
+        Ok(None)
+    }
+
+    /// Has the Secret of the admin token made anew if it is gone, and sees whether a refused one is taken by now.
+    pub(super) async fn renew_token(&self, observation: &Observation) {
+        match &observation.token {
+            Ok(()) => {}
+            Err(TokenProblem::NotFound(_)) => self.context.note(&self.uid, |note| note.applied = None),
+            Err(TokenProblem::Refused(_)) if self.context.tenure.holds() => {
+                if let Err(error) = self.context.observer.fence(observation).await {
+                    debug!(cluster = %self.name, %error, "the token is still refused");
+                }
+            }
+            Err(TokenProblem::Refused(_)) => {}
+        }
+    }
+}
+
+fn is_budget(manifest: &Manifest) -> bool {
+    manifest.resource.kind == PodDisruptionBudget::kind(&())
+}
+
+/// How many nodes a new cluster would be founded by. One that was founded by a single node and has grown counts its first
+/// three: alone on an empty disk, that node would found a second cluster. They are so many at once, also where the second
+/// pod comes before the third: each other number restarts the pods.
+fn founders_of(recorded: i32, replicas: i32) -> i32 {
+    if replicas > 1 { recorded.max(3) } else { recorded }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_cluster_that_has_grown_counts_three_founders_at_once() {
+        for (recorded, replicas, founders) in [(1, 1, 1), (1, 2, 3), (1, 5, 3), (3, 1, 3), (3, 5, 3), (5, 3, 5)] {
+            assert_eq!(founders_of(recorded, replicas), founders, "{recorded} {replicas}");
+        }
+    }
+}

@@ -1,0 +1,167 @@
+//! Transfers leadership away from pods and evicts them.
+
+use k8s_openapi::api::core::v1::Pod;
+use kube_client::Api;
+use kube_client::api::{DeleteParams, Preconditions};
+use kube_client::core::Status;
+use tracing::{info, warn};
+
+use headwater_plan::cluster::pod_status;
+use headwater_plan::cordon::{self, Place};
+use headwater_plan::events::Reason;
+use headwater_plan::events::cluster_events::{self, ClusterEvent};
+use headwater_plan::roll::{ClusterView, PodState, PodView, RollStep};
+use headwater_plan::wire::Maintenance;
+
+use super::{ACTIVE_POLL, AFTER_STEP, Pass, STALLED, Seen};
+use crate::kubernetes::writes::{code, error_message};
+use crate::observer::Observation;
+use crate::reconciler::requeue::Next;
+use crate::telemetry::metrics::{Kind, NodeCall, Outcome};
+
+/// How long a pod on a cordoned machine leads nothing (ms); it is asked again while that lasts.
+const CORDONED_MS: u64 = 60_000;
+
+/// What became of a pod that was to go.
+#[derive(Debug, PartialEq, Eq)]
+enum EvictionOutcome {
+    /// It goes.
+    Granted,
+    /// It changed since it was seen, or is gone.
+    Changed,
+    /// Kubernetes says no for now.
+    NotYet(String),
+    /// Kubernetes says no, and somebody has to change something.
+    Refused(String),
+}
+
+impl Pass<'_> {
+    pub(super) async fn act(&self, seen: &Seen<'_>) -> kube_client::Result<Next> {
+        let Seen { observation, view, decision, .. } = *seen;
+        let step = &decision.step;
+        let pods: Api<Pod> = Api::namespaced(self.context.quick.clone(), &self.namespace);
+        let exactly = |uid: &String, version: &String| DeleteParams {
+            preconditions: Some(Preconditions { uid: Some(uid.clone()), resource_version: Some(version.clone()) }),
+            ..DeleteParams::default()
+        };
+        let progressing = Next::new(Outcome::Progressing, AFTER_STEP);
+        let answer = match step {
+            RollStep::Grant { .. } | RollStep::Wait { .. } | RollStep::Done => Ok(None),
+            RollStep::TransferLeaders { pod, ttl_ms } => return self.transfer(observation, pod, *ttl_ms).await,
+            RollStep::Evict { pod, uid, .. } => crate::cluster::eviction::evict(&pods, pod, uid).await.map(Some),
+            RollStep::DeleteBroken { pod, uid, resource_version, .. } => {
+                pods.delete(pod, &exactly(uid, resource_version)).await.map(|answer| answer.right())
+            }
+        };
+        let (why, pause) = match eviction_outcome(answer)? {
+            EvictionOutcome::Granted => {
+                info!(cluster = %self.name, %step, "step taken");
+                self.context.metrics.step(Kind::StreamCluster, step.kind(), true);
+                self.context.note(&self.uid, |note| note.step_refused = None);
+                if let Some(events) = cluster_events::of_step(decision, view.replicas) {
+                    self.publish_event(events).await;
+                }
+                return Ok(progressing);
+            }
+            EvictionOutcome::Changed => return Ok(progressing),
+            EvictionOutcome::NotYet(why) => (why, ACTIVE_POLL),
+            EvictionOutcome::Refused(why) => (why, STALLED),
+        };
+        let why = format!("Kubernetes refuses to let the pod go: {why}");
+        warn!(cluster = %self.name, %step, %why, "step not taken");
+        self.context.metrics.step(Kind::StreamCluster, step.kind(), false);
+        self.context.note(&self.uid, |note| note.step_refused = Some(why));
+        Ok(Next::new(Outcome::Blocked, pause))
+    }
+
+    /// Asks a node to hand over everything that it leads. Whether it has is seen by the next look.
+    async fn transfer(&self, observation: &Observation, pod: &str, ttl_ms: u64) -> kube_client::Result<Next> {
+        let Some(answer) = observation.answers.iter().find(|answer| answer.pod.as_deref() == Some(pod)) else {
+            return Ok(Next::new(Outcome::Blocked, ACTIVE_POLL));
+        };
+        let asked = match self.context.observer.fence(observation).await {
+            Ok(fence) => observation.nodes.maintenance(&answer.url, &Maintenance { ttl_ms, fence }).await,
+            Err(error) => Err(error),
+        };
+        self.context.metrics.node_called(NodeCall::Maintenance, asked.is_ok());
+        self.context.metrics.step(Kind::StreamCluster, "TransferLeaders", asked.is_ok());
+        if let Err(error) = asked {
+            warn!(cluster = %self.name, pod, %error, "leadership not handed over yet");
+            let why = format!("{pod} does not hand over what it leads: {error}");
+            self.context.note(&self.uid, |note| note.step_refused = Some(why));
+            return Ok(Next::new(Outcome::Blocked, ACTIVE_POLL));
+        }
+        self.context.note(&self.uid, |note| note.step_refused = None);
+        Ok(Next::new(Outcome::Progressing, AFTER_STEP))
+    }
+
+    /// Has leadership moved away from machines that are about to be emptied. Best effort: a node that is stopped hands over
+    /// as well, only later.
+    pub(super) async fn leave_cordoned(&self, observation: &Observation, view: &ClusterView, cordoned: &[String]) {
+        if cordoned.is_empty() {
+            return;
+        }
+        let led = |pod: &PodView| pod.node.recovery.as_ref().map_or(0, pod_status::led);
+        let places: Vec<Place<'_>> = view
+            .pods
+            .iter()
+            .map(|pod| Place {
+                pod: &pod.name,
+                is_cordoned: cordoned.contains(&pod.name),
+                is_ready: pod.state == PodState::Ready,
+                leads: led(pod),
+            })
+            .collect();
+        for pod in cordon::hand_over(&places) {
+            info!(cluster = %self.name, pod, "its machine is cordoned: it hands over what it leads");
+            if self.transfer(observation, pod, CORDONED_MS).await.is_ok() {
+                let note = format!("{pod} hands over what it leads: its machine is cordoned");
+                self.publish_event(ClusterEvent::of(pod, Reason::LeaderTransferred, note)).await;
+            }
+        }
+    }
+}
+
+/// Reads the API server's answer to an eviction or a deletion.
+///
+/// # Errors
+/// What is no answer about the pod.
+fn eviction_outcome(answer: kube_client::Result<Option<Status>>) -> kube_client::Result<EvictionOutcome> {
+    match answer {
+        // A pod with two disruption budgets is refused with 500, in the body of a success.
+        Ok(Some(status)) if status.is_failure() => Ok(EvictionOutcome::Refused(status.message)),
+        Ok(_) => Ok(EvictionOutcome::Granted),
+        Err(error) => match code(&error) {
+            Some(404 | 409) => Ok(EvictionOutcome::Changed),
+            Some(429) => Ok(EvictionOutcome::NotYet(error_message(&error))),
+            Some(400..=500) => Ok(EvictionOutcome::Refused(error_message(&error))),
+            _ => Err(error),
+        },
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_refusal_of_an_eviction_has_its_words() {
+        let status = |code| Status::failure("why", "Reason").with_code(code);
+        let error = |code| Err(kube_client::Error::Api(status(code).boxed()));
+        let why = || "why".to_owned();
+        for (answer, expected) in [
+            (Ok(Some(Status::success())), EvictionOutcome::Granted),
+            (Ok(None), EvictionOutcome::Granted),
+            // More than one disruption budget: HTTP 201, and this in the body.
+            (Ok(Some(status(500))), EvictionOutcome::Refused(why())),
+            (error(409), EvictionOutcome::Changed),
+            (error(404), EvictionOutcome::Changed),
+            (error(429), EvictionOutcome::NotYet(why())),
+            (error(403), EvictionOutcome::Refused(why())),
+            (error(500), EvictionOutcome::Refused(why())),
+        ] {
+            assert_eq!(eviction_outcome(answer).unwrap(), expected);
+        }
+        assert!(eviction_outcome(error(503)).is_err());
+    }
+}

@@ -1,0 +1,190 @@
+//! Carries out the revision planner's decisions: switches the StatefulSet's template and sends canaries a test write.
+
+use std::time::Duration;
+
+use k8s_openapi::api::apps::v1::StatefulSet;
+use k8s_openapi::api::core::v1::Pod;
+use kube_client::api::ListParams;
+use kube_client::{Api, Resource as _, ResourceExt as _};
+use tokio::time::Instant;
+use tracing::{info, warn};
+
+use headwater_crds::{ClusterReason, StreamClusterSpec};
+use headwater_plan::cluster::Problem;
+use headwater_plan::cluster::node_status::format_level;
+use headwater_plan::roll::revisions::Revisions;
+use headwater_plan::roll::{ClusterView, Decision, Operation, RollStep, RollWait, Trial};
+
+use super::{Pass, pods_wanted};
+use crate::cluster::apply::{apply, check_secrets};
+use crate::cluster::ownership::is_numbered;
+use crate::cluster::resources::{self, Blueprint, Manifest, WantedSet};
+use crate::observer::{Observation, now};
+
+/// While a pod is being replaced, pods are polled at this interval, for this long per reconcile.
+const WINDOW_POLL: Duration = Duration::from_millis(200);
+const WINDOW_WATCH: Duration = Duration::from_secs(8);
+const TEST_WRITE_TIMEOUT: Duration = Duration::from_secs(4);
+
+/// What a reconcile knows about the cluster's revisions.
+pub(super) struct Rollout {
+    pub(super) state: Revisions,
+    /// Whether a node would accept the Secrets that the spec names.
+    pub(super) secrets: Result<(), Problem>,
+}
+
+/// The objects that the spec describes.
+pub(super) struct Wanted {
+    pub(super) set: WantedSet,
+    pub(super) others: Vec<Manifest>,
+}
+
+impl Wanted {
+    pub(super) fn new(blueprint: &Blueprint<'_>, secrets: &Result<(), Problem>) -> Result<Self, Problem> {
+        secrets.clone()?;
+        resources::check_overrides(blueprint.spec).map_err(|why| Problem::new(ClusterReason::InvalidSpec, why))?;
+        let mut others =
+            blueprint.manifests().map_err(|why| Problem::new(ClusterReason::InvalidSpec, why.to_string()))?;
+        let at = others.iter().position(|manifest| manifest.resource.kind == StatefulSet::kind(&()));
+        let set = others.remove(at.expect("a blueprint has a StatefulSet"));
+        Ok(Self { set: WantedSet::new(set), others })
+    }
+}
+
+impl Pass<'_> {
+    fn known_format_level(&self, observation: Option<&Observation>) -> u16 {
+        let published = self.cluster.status.as_ref().and_then(|status| status.format_level);
+        let level = published.max(observation.and_then(|observation| format_level(&observation.answers)));
+        level.and_then(|level| u16::try_from(level).ok()).unwrap_or(1)
+    }
+
+    /// The blueprint with as many pods as there are: that number changes in steps of its own.
+    pub(super) fn current_blueprint<'b>(&'b self, set: Option<&'b StatefulSet>) -> Blueprint<'b> {
+        self.blueprint(set, pods_wanted(set).unwrap_or_else(|| self.cluster.spec.replicas()))
+    }
+
+    /// Reads the rollout's state and closes its window if that is due.
+    pub(super) async fn resume_rollout(&self, set: Option<&StatefulSet>) -> kube_client::Result<Rollout> {
+        let mut state = set.map(|set| Revisions::of(set, self.known_format_level(None))).unwrap_or_default();
+        let blueprint = self.current_blueprint(set);
+        let secrets = check_secrets(&self.context.client, &self.namespace, &self.cluster.spec).await?;
+        let was_open = state.window.is_some();
+        match Wanted::new(&blueprint, &secrets) {
+            Ok(wanted) => state.want(&wanted.set.revision),
+            Err(_) => state.window = None,
+        }
+        self.watch_window(&mut state, usize::try_from(blueprint.replicas).unwrap_or_default()).await?;
+        let rollout = Rollout { state, secrets };
+        if was_open && rollout.state.window.is_none() {
+            // A refusal is reported when all objects are applied, which comes next.
+            self.store(set, &rollout).await?;
+        }
+        Ok(rollout)
+    }
+
+    /// Waits for the window's pod. Asking the nodes first would keep the window open for seconds longer.
+    async fn watch_window(&self, state: &mut Revisions, replicas: usize) -> kube_client::Result<()> {
+        let api: Api<Pod> = Api::namespaced(self.context.client.clone(), &self.namespace);
+        let ours = ListParams::default().labels(&resources::selector(&self.name));
+        let deadline = Instant::now() + WINDOW_WATCH;
+        while state.window.is_some() && Instant::now() < deadline {
+            let mut pods = api.list(&ours).await?.items;
+            pods.retain(|pod| is_numbered(&pod.name_any(), &self.name));
+            state.follow(&pods, replicas, now());
+            if state.window.as_ref().is_none_or(|window| window.is_unused(&pods)) {
+                break;
+            }
+            tokio::time::sleep(WINDOW_POLL).await;
+        }
+        Ok(())
+    }
+
+    /// Writes the state to the StatefulSet, with the template that it calls for.
+    async fn store(&self, set: Option<&StatefulSet>, rollout: &Rollout) -> kube_client::Result<Option<Problem>> {
+        let blueprint = self.current_blueprint(set);
+        let mut wanted = Wanted::new(&blueprint, &rollout.secrets);
+        if wanted.is_err() && rollout.state.held().is_some() {
+            // Returning to the last good template needs nothing else from an unusable spec.
+            let spec = StreamClusterSpec { storage: self.cluster.spec.storage.clone(), ..StreamClusterSpec::default() };
+            wanted = Wanted::new(&Blueprint { spec: &spec, ..blueprint }, &Ok(()));
+        }
+        match wanted {
+            Ok(wanted) if self.context.tenure.holds() => {
+                self.context.note(&self.uid, |note| note.applied = None);
+                Ok(apply(&self.context.client, &self.namespace, &wanted.set.manifest(&rollout.state)).await?.err())
+            }
+            wanted => Ok(wanted.err()),
+        }
+    }
+
+    /// Judges the canaries and decides the next step. `refused` says why Kubernetes does not create a missing pod.
+    pub(super) async fn steer(
+        &self,
+        rollout: &mut Rollout,
+        (set, observation, view): (Option<&StatefulSet>, &Observation, &ClusterView),
+        recorded: Option<&Operation>,
+        refused: Option<&str>,
+    ) -> kube_client::Result<(Decision, Option<Problem>)> {
+        let Some(live) = set else { return Ok((self.decide(view, recorded), None)) };
+        let level = self.known_format_level(Some(observation));
+        let stored = Revisions::of(live, self.known_format_level(None));
+        let wanted = Wanted::new(&self.current_blueprint(set), &rollout.secrets);
+        let canary_ms = self.cluster.spec.rollout().canary_duration_ms();
+        let written = self.context.note(&self.uid, |note| note.test_writes.clone());
+        let trial = Trial { view, pods: &observation.pods, canary_ms, written: &written, now: now() };
+
+        let state = &mut rollout.state;
+        trial.advance(state, wanted.as_ref().ok().map(|wanted| wanted.set.template()), level);
+        let missing = observation.answers.iter().find(|answer| view.pod(&answer.name).is_none());
+        if let (Some(pod), Some(why), Ok(_)) = (missing, refused, &wanted) {
+            trial.refused(state, &pod.name, why);
+        }
+        if self.context.note(&self.uid, |note| note.step_refused.is_some()) {
+            trial.eviction_refused(state);
+        }
+        let mut decision = self.decide(&trial.aim(state), recorded);
+        match &wanted {
+            Err(problem) if state.abandoned().is_none() && decision.step.pod().is_some() => {
+                decision.step = RollStep::Wait { why: vec![RollWait::Busy { why: problem.why.clone() }] };
+                decision.operation = None;
+            }
+            Err(_) => {}
+            Ok(_) => decision = trial.gate(state, decision, recorded),
+        }
+
+        let mut problem = None;
+        if rollout.state != stored {
+            problem = self.store(set, rollout).await?;
+            if let (Some(refusal), Some(window)) = (problem.clone(), rollout.state.window.clone()) {
+                rollout.state.fail(&window.pod, refusal.reason, refusal.why, now());
+                problem = self.store(set, rollout).await?;
+            }
+            if decision.step.pod().is_some() {
+                // The StatefulSet's controller must see the template before it recreates a pod.
+                decision.step = RollStep::Wait { why: vec![RollWait::Revision] };
+            }
+        }
+        if let Some(pod) = trial.awaiting_write(&rollout.state).first().filter(|_| decision.step.pod().is_none()) {
+            self.test_write(observation, &pod.name).await;
+        }
+        if !rollout.state.is_unproven() {
+            self.context.note(&self.uid, |note| note.test_writes.clear());
+        }
+        Ok((decision, problem))
+    }
+
+    async fn test_write(&self, observation: &Observation, pod: &str) {
+        if !self.context.tenure.holds() {
+            return;
+        }
+        let written =
+            tokio::time::timeout(TEST_WRITE_TIMEOUT, self.context.observer.test_write(observation, pod)).await;
+        match written.unwrap_or_else(|elapsed| Err(elapsed.to_string())) {
+            Ok(boot_id) => {
+                info!(cluster = %self.name, pod, "the canary took a test write");
+                self.context.note(&self.uid, |note| note.test_writes.push(boot_id));
+            }
+            Err(why) => warn!(cluster = %self.name, pod, why, "the canary has not taken a test write"),
+        }
+    }
+}

@@ -1,0 +1,147 @@
+//! Adds and removes nodes.
+
+use k8s_openapi::api::apps::v1::StatefulSet;
+use kube_client::ResourceExt as _;
+use tracing::{info, warn};
+
+use headwater_admin_client::FailureClass;
+use headwater_plan::cluster::Problem;
+use headwater_plan::events::cluster_events;
+use headwater_plan::roll::Operation;
+use headwater_plan::scale::{self, Electorate, ScaleStep, ScaleView};
+
+use super::rollout::Wanted;
+use super::{ACTIVE_POLL, AFTER_STEP, Pass, STALLED, Seen, pods_wanted};
+use crate::cluster::apply::apply;
+use crate::observer::{NodeOrder, Observation};
+use crate::reconciler::requeue::Next;
+use crate::telemetry::metrics::{Kind, Outcome};
+
+impl Pass<'_> {
+    /// What is to be done about the number of nodes.
+    pub(super) async fn sizing(
+        &self,
+        set: Option<&StatefulSet>,
+        observation: &Observation,
+        roll: Option<&Operation>,
+    ) -> ScaleStep {
+        let count = |n: i32| usize::try_from(n).unwrap_or_default();
+        let want = count(self.cluster.spec.replicas());
+        let pods: Vec<String> = observation.pods.iter().map(|pod| pod.name_any()).collect();
+        let nodes = self.context.observer.members(observation).await.map_err(|error| error.to_string());
+        let reports = observation.answers.iter().filter_map(|answer| answer.report.as_ref().ok());
+        let electorates: Vec<Electorate> = reports.filter_map(Electorate::of).collect();
+        let restarting = roll.and_then(|roll| roll.pod.as_ref()).map(|pod| format!("{} restarts", pod.name));
+        scale::decide(&ScaleView {
+            have: pods_wanted(set).map_or(want, count),
+            want,
+            cluster: &self.name,
+            pods: &pods,
+            nodes: nodes.as_ref().map_err(String::as_str),
+            electorates: &electorates,
+            busy: restarting.as_deref(),
+        })
+    }
+
+    /// Takes one step towards the number of nodes that the spec asks for.
+    pub(super) async fn resize(&self, seen: &Seen<'_>) -> kube_client::Result<Next> {
+        let Seen { set, observation, sizing: step, .. } = *seen;
+        let change = match step {
+            ScaleStep::Leave { node } => NodeOrder::Leave(node),
+            ScaleStep::Stay { node } => NodeOrder::Stay(node),
+            ScaleStep::Forget { node } => NodeOrder::Forget(node),
+            ScaleStep::Grow { to } | ScaleStep::Resume { to } | ScaleStep::Shrink { to, .. } => {
+                let replicas = i32::try_from(*to).unwrap_or(i32::MAX);
+                let wanted = Wanted::new(&self.blueprint(set, replicas), &seen.rollout.secrets);
+                let mut state = seen.rollout.state.clone();
+                if let Ok(wanted) = &wanted
+                    && wanted.set.revision != state.wanted
+                {
+                    // A single node grows. With its former peer list and an empty volume it would bootstrap a second cluster.
+                    let Some(committed) = state.committed_to(&wanted.set.revision) else {
+                        return Ok(Next::new(Outcome::Blocked, ACTIVE_POLL));
+                    };
+                    state = committed;
+                }
+                let set = wanted.ok().map(|wanted| wanted.set.manifest(&state));
+                if let Some(set) = set
+                    && let Err(problem) = apply(&self.context.client, &self.namespace, &set).await?
+                {
+                    warn!(cluster = %self.name, %step, why = problem.why, "step not taken");
+                    self.context.note(&self.uid, |note| note.leave_refused = Some(problem.why));
+                    return Ok(Next::new(Outcome::Blocked, STALLED));
+                }
+                return self.resized(step).await;
+            }
+            ScaleStep::Done | ScaleStep::Wait { .. } => return Ok(Next::new(Outcome::Blocked, ACTIVE_POLL)),
+        };
+        let observer = &self.context.observer;
+        // The number that is wanted in the end must be possible, or nothing is changed.
+        let possible = match step {
+            ScaleStep::Leave { .. } => {
+                let want = usize::try_from(self.cluster.spec.replicas()).unwrap_or_default();
+                observer.may_shrink_to(observation, want).await
+            }
+            _ => Ok(()),
+        };
+        let done = match possible {
+            Ok(()) => observer.order(observation, change).await,
+            refused => refused,
+        };
+        match done {
+            Ok(()) => self.resized(step).await,
+            Err(error) => {
+                warn!(cluster = %self.name, %step, %error, "step not taken");
+                self.context.metrics.step(Kind::StreamCluster, step.kind(), false);
+                let terminal = matches!(error.class(), FailureClass::Terminal);
+                self.context.note(&self.uid, |note| note.leave_refused = terminal.then(|| error.to_string()));
+                Ok(Next::new(Outcome::Blocked, if terminal { STALLED } else { ACTIVE_POLL }))
+            }
+        }
+    }
+
+    async fn resized(&self, step: &ScaleStep) -> kube_client::Result<Next> {
+        info!(cluster = %self.name, %step, "step taken");
+        self.context.metrics.step(Kind::StreamCluster, step.kind(), true);
+        self.context.note(&self.uid, |note| note.leave_refused = None);
+        if let Some(events) = cluster_events::of_sizing(step) {
+            self.publish_event(events).await;
+        }
+        Ok(Next::new(Outcome::Progressing, AFTER_STEP))
+    }
+}
+
+/// Whether a step towards another number of nodes may be taken now; `rolls` says whether a roll is under way, `have` how many
+/// pods the StatefulSet asks for.
+pub(super) fn may_resize(sizing: &ScaleStep, have: usize, rolls: bool, problem: Option<&Problem>) -> bool {
+    if matches!(sizing, ScaleStep::Done | ScaleStep::Wait { .. }) {
+        return false;
+    }
+    // The number is applied with the pods' whole template, which must not change while it cannot be as the spec says.
+    problem.is_none_or(Problem::spares_template) && (!rolls || sizing.goes_beside_a_roll(have))
+}
+
+#[cfg(test)]
+mod tests {
+    use headwater_crds::ClusterReason;
+
+    use super::*;
+
+    #[test]
+    fn nobody_comes_or_goes_while_the_template_cannot_be_as_the_spec_says() {
+        let grow = ScaleStep::Grow { to: 5 };
+        let leave = ScaleStep::Leave { node: "hw-4".to_owned() };
+        let problem = |reason| Some(Problem::new(reason, "why"));
+        for (step, rolls, problem, may) in [
+            (&grow, false, None, true),
+            (&grow, true, None, true),
+            (&leave, true, None, false),
+            (&leave, false, None, true),
+            (&grow, false, problem(ClusterReason::SecretNotFound), false),
+            (&grow, false, problem(ClusterReason::VolumeProblem), true),
+            (&ScaleStep::Done, false, None, false),
+        ] {
+            assert_eq!(may_resize(step, 3, rolls, problem.as_ref()), may, "{step} {rolls} {problem:?}");
+        }
+    }
+}

@@ -1,0 +1,191 @@
+//! `spec.podTemplate` and `spec.service`: how they merge into the generated objects, and what they may not change.
+
+#[cfg(test)]
+mod tests;
+
+use std::path::{Component, Path};
+
+use serde_json::{Map, Value, json};
+
+use headwater_crds::StreamClusterSpec;
+use headwater_crds::cluster::ObjectOverride;
+
+use super::pods::STORE;
+use super::{CLIENT_PORT, config, labels};
+
+const DIRECTIVE: &str = "$patch";
+/// Variables that would change a node's identity, data or membership.
+const RESERVED_ENV: [&str; 4] =
+    ["HEADWATER_NAME", "HEADWATER_STORE_DIR", "HEADWATER_PEERS", "HEADWATER_CLUSTER_ADVERTISE"];
+
+/// Merges `patch` into an object that has `metadata` and `spec`.
+pub(super) fn overridden(mut object: Value, patch: Option<&ObjectOverride>) -> Value {
+    if let Some(patch) = patch {
+        merge(&mut object, &json!(patch), None);
+    }
+    object
+}
+
+/// The key that identifies the items of a list. Lists without one are replaced.
+fn merge_key(field: &str) -> Option<&'static str> {
+    match field {
+        "containers" | "initContainers" | "env" | "volumes" | "imagePullSecrets" | "ports" => Some("name"),
+        "volumeMounts" => Some("mountPath"),
+        _ => None,
+    }
+}
+
+fn merge(target: &mut Value, patch: &Value, key: Option<&str>) {
+    match (patch, key) {
+        (Value::Object(_), _) if patch[DIRECTIVE] == "delete" => *target = Value::Null,
+        (Value::Object(fields), _) => {
+            let replaces = patch[DIRECTIVE] == "replace";
+            if replaces || !target.is_object() {
+                *target = Value::Object(Map::new());
+            }
+            // An unknown directive stays, so that the API server rejects it with its path.
+            for (field, value) in fields.iter().filter(|(field, _)| !replaces || field.as_str() != DIRECTIVE) {
+                merge(&mut target[field.as_str()], value, merge_key(field));
+            }
+        }
+        (Value::Array(patches), Some(key)) => {
+            let mut merged = items(target).to_vec();
+            for patch in patches {
+                let found = merged.iter().position(|item| !patch[key].is_null() && item[key] == patch[key]);
+                // A variable has `value` or `valueFrom`, and can refer only to those before it.
+                let is_variable = patch.get("value").or(patch.get("valueFrom")).is_some();
+                match found {
+                    Some(index) if !is_variable => merge(&mut merged[index], patch, None),
+                    _ => {
+                        if let Some(index) = found {
+                            merged.remove(index);
+                        }
+                        let mut item = Value::Null;
+                        merge(&mut item, patch, None);
+                        merged.push(item);
+                    }
+                }
+            }
+            merged.retain(|item| !item.is_null());
+            *target = Value::Array(merged);
+        }
+        _ => *target = patch.clone(),
+    }
+}
+
+fn items(list: &Value) -> &[Value] {
+    list.as_array().map(Vec::as_slice).unwrap_or_default()
+}
+
+/// Rejects overrides of what the operator depends on. The API server validates the rest.
+///
+/// # Errors
+/// The path of the first offending field, and what is wrong with it.
+pub(crate) fn check_overrides(spec: &StreamClusterSpec) -> Result<(), String> {
+    check_metadata("podTemplate", spec.pod_template.as_ref())?;
+    check_metadata("service", spec.service.as_ref())?;
+    check_pod(&json!(spec.pod_template)["spec"])?;
+    check_service(&json!(spec.service)["spec"])
+}
+
+fn check_metadata(path: &str, patch: Option<&ObjectOverride>) -> Result<(), String> {
+    let Some(metadata) = patch.and_then(|patch| patch.metadata.as_ref()) else { return Ok(()) };
+    let ours = labels("");
+    for (field, map) in [("labels", &metadata.labels), ("annotations", &metadata.annotations)] {
+        for key in map.keys() {
+            if key.starts_with("headwater.dev/") || key == DIRECTIVE || ours.contains_key(key) {
+                return Err(reserved(&format!("{path}.metadata.{field}[{key}]")));
+            }
+        }
+    }
+    Ok(())
+}
+
+fn check_pod(pod: &Value) -> Result<(), String> {
+    let path = "podTemplate.spec";
+    check_fields(path, pod, &[DIRECTIVE, "hostname", "subdomain"])?;
+    check_list(path, pod, "volumes", &["data", "settings"])?;
+    check_list(path, pod, "initContainers", &["node"])?;
+    check_list(path, pod, "containers", &[])?;
+    for field in ["containers", "initContainers"] {
+        for container in items(&pod[field]) {
+            let name = container["name"].as_str().unwrap_or_default();
+            let path = format!("{path}.{field}[{name}]");
+            if name == "node" {
+                check_node(&path, container)?;
+            } else if !container["image"].is_string() {
+                return Err(format!("{path}.image is required; the Headwater container is named node"));
+            }
+        }
+    }
+    Ok(())
+}
+
+fn check_node(path: &str, node: &Value) -> Result<(), String> {
+    if node.get("image").is_some() {
+        return Err(format!("{path}.image cannot be overridden: set spec.image"));
+    }
+    check_fields(path, node, &[DIRECTIVE, "command", "args"])?;
+    check_list(path, node, "env", &RESERVED_ENV)?;
+    check_mounts(path, node)?;
+    check_list(path, node, "ports", &["cluster", "http"])?;
+    check_client_port(path, node, "containerPort")
+}
+
+/// A mount at or beneath the store or the settings would hide their files.
+fn check_mounts(path: &str, node: &Value) -> Result<(), String> {
+    check_list(path, node, "volumeMounts", &[])?;
+    for written in items(&node["volumeMounts"]).iter().filter_map(|mount| mount["mountPath"].as_str()) {
+        let path = format!("{path}.volumeMounts[{written}]");
+        // The kubelet resolves a relative path from the root.
+        let target = Path::new("/").join(written);
+        if target.components().any(|part| part == Component::ParentDir) {
+            return Err(format!("{path}: the path must not contain .."));
+        }
+        if target.starts_with(STORE) || target.starts_with(config::FOLDER) {
+            return Err(reserved(&path));
+        }
+    }
+    Ok(())
+}
+
+fn check_service(service: &Value) -> Result<(), String> {
+    let path = "service.spec";
+    check_fields(path, service, &[DIRECTIVE, "selector", "externalName"])?;
+    check_list(path, service, "ports", &[])?;
+    check_client_port(path, service, "targetPort")
+}
+
+/// The client port may be published differently, but its `target` must remain where the node listens.
+fn check_client_port(path: &str, object: &Value, target: &str) -> Result<(), String> {
+    for port in items(&object["ports"]).iter().filter(|port| port["name"] == "client") {
+        let path = format!("{path}.ports[client]");
+        check_fields(&path, port, &[DIRECTIVE])?;
+        if port.get(target).is_some_and(|value| *value != CLIENT_PORT && *value != "client") {
+            return Err(reserved(&format!("{path}.{target}")));
+        }
+    }
+    Ok(())
+}
+
+fn check_fields(path: &str, object: &Value, forbidden: &[&str]) -> Result<(), String> {
+    match forbidden.iter().find(|field| object.get(**field).is_some()) {
+        Some(field) => Err(reserved(&format!("{path}.{field}"))),
+        None => Ok(()),
+    }
+}
+
+fn check_list(path: &str, object: &Value, field: &str, forbidden: &[&str]) -> Result<(), String> {
+    let (Some(list), Some(key)) = (object.get(field), merge_key(field)) else { return Ok(()) };
+    for item in list.as_array().ok_or_else(|| format!("{path}.{field} must be a list"))? {
+        let name = item[key].as_str().ok_or_else(|| format!("{path}.{field}: every item needs a {key}"))?;
+        if forbidden.contains(&name) {
+            return Err(reserved(&format!("{path}.{field}[{name}]")));
+        }
+    }
+    Ok(())
+}
+
+fn reserved(path: &str) -> String {
+    format!("{path} cannot be overridden: the operator depends on it")
+}

@@ -1,0 +1,6 @@
+//! API server access that is common to all kinds.
+
+pub(crate) mod definitions;
+pub(crate) mod lease;
+pub(crate) mod watches;
+pub(crate) mod writes;

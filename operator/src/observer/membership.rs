@@ -1,0 +1,77 @@
+//! Reads and changes a cluster's list of nodes.
+
+use headwater_admin_client::{ClientError, FailureClass};
+use headwater_plan::wire::NodesReport;
+use headwater_plan::{StreamView, scale};
+
+use super::{NodeOrder, Observation, Observer, answering};
+use crate::telemetry::metrics::NodeCall;
+
+impl Observer {
+    /// The cluster's nodes, as the first that answers knows them.
+    ///
+    /// # Errors
+    /// The last node's failure.
+    pub(crate) async fn members(&self, observation: &Observation) -> Result<NodesReport, ClientError> {
+        let mut last = ClientError::nobody(observation.answers.len());
+        for answer in answering(observation) {
+            let members = observation.nodes.nodes(&answer.url).await;
+            self.metrics.node_called(NodeCall::Observe, members.is_ok());
+            match members {
+                // A copy that is behind lacks nodes, and what they keep.
+                Ok(members) if members.current => return Ok(members),
+                Ok(_) => {}
+                Err(error) => last = error,
+            }
+        }
+        Err(last)
+    }
+
+    /// Whether every stream finds room on that many nodes. A node that is told to leave is refused only by what the very next
+    /// number makes impossible, and by then others may have left in vain.
+    ///
+    /// # Errors
+    /// A refusal as nodes give it; or that nobody can say.
+    pub(crate) async fn may_shrink_to(&self, observation: &Observation, nodes: usize) -> Result<(), ClientError> {
+        let reports = observation.answers.iter().filter_map(|answer| answer.report.as_ref().ok());
+        let mut short = Vec::new();
+        for (account, name) in scale::larger_than(nodes, reports) {
+            // The first ones are named; who has that many is not asked about thousands of others.
+            if short.len() >= scale::NAMED_MAX {
+                short.push((name, nodes + 1));
+                continue;
+            }
+            match self.entry(observation, account, name).await {
+                StreamView::Present(stream) if stream.replicas() > nodes => short.push((name, stream.replicas())),
+                StreamView::Present(_) | StreamView::Absent => {}
+                StreamView::Unknown { .. } => return Err(ClientError::nobody(observation.answers.len())),
+            }
+        }
+        match scale::too_few(nodes, &short) {
+            Some(message) => Err(ClientError::Refused { status: 409, code: "too_few_nodes".to_owned(), message }),
+            None => Ok(()),
+        }
+    }
+
+    /// Tells the cluster that a node leaves, stays or is gone for good.
+    ///
+    /// # Errors
+    /// The refusal, or the last node's failure.
+    pub(crate) async fn order(&self, observation: &Observation, order: NodeOrder<'_>) -> Result<(), ClientError> {
+        let fence = self.fence(observation).await?;
+        let mut last = Err(ClientError::nobody(observation.answers.len()));
+        for answer in answering(observation) {
+            let (nodes, via) = (&observation.nodes, &answer.url);
+            last = match order {
+                NodeOrder::Leave(node) => nodes.leave(via, node, fence).await.map(|_| ()),
+                NodeOrder::Stay(node) => nodes.stay(via, node, fence).await.map(|_| ()),
+                NodeOrder::Forget(node) => nodes.forget(via, node, fence).await,
+            };
+            self.metrics.node_called(NodeCall::Membership, last.is_ok());
+            if last.as_ref().err().is_none_or(|error| error.class() != FailureClass::Transient) {
+                break;
+            }
+        }
+        last
+    }
+}

@@ -1,0 +1,355 @@
+//! What the nodes of each cluster say, asked once for all who want to know at the same time.
+//!
+//! A hundred streams of one cluster share one round of questions, and one fence.
+
+mod fence;
+mod membership;
+mod streams;
+mod test_write;
+mod token;
+
+mod consumers;
+
+use std::collections::{BTreeMap, HashMap};
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use k8s_openapi::api::core::v1::Pod;
+use kube_client::api::ListParams;
+use kube_client::{Api, Client, ResourceExt as _};
+use tokio::sync::Mutex;
+use tokio::time::Instant;
+
+use headwater_admin_client::{AdminClient, AdminToken, ClientError, FailureClass};
+use headwater_crds::{Condition, SecretKeyRef, StreamCluster, StreamStatus};
+use headwater_plan::cluster::TokenProblem;
+use headwater_plan::wire::{DetailedReport, NodeDetails, NodeResources};
+use headwater_plan::{Desired, NodeAnswer, Now, Observed, Plan, StreamView, status};
+
+use crate::cluster::resources;
+use crate::telemetry::metrics::{Metrics, NodeCall};
+
+/// How long a round of answers serves everybody.
+const ROUND_MAX_AGE: Duration = Duration::from_secs(1);
+/// How long a fence stays live without another request. Short, so that a node's own planner may act between two changes.
+const FENCE_TTL: Duration = Duration::from_secs(15);
+
+/// A StreamCluster's namespace and name.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct ClusterKey {
+    pub(crate) namespace: String,
+    pub(crate) name: String,
+}
+
+impl ClusterKey {
+    pub(crate) fn of(cluster: &StreamCluster) -> Self {
+        Self { namespace: cluster.namespace().unwrap_or_default(), name: cluster.name_any() }
+    }
+}
+
+/// One round of answers.
+#[derive(Debug)]
+pub(crate) struct Observation {
+    pub(crate) key: ClusterKey,
+    /// Carries the cluster's token.
+    pub(crate) nodes: AdminClient,
+    /// One per URL of the spec, in its order; or one per pod, by ordinal, those that are missing included.
+    pub(crate) answers: Vec<NodeAnswer>,
+    /// In the order of `answers`.
+    details: Vec<Details>,
+    /// The pods, as they were when their nodes were asked; none of an external cluster.
+    pub(crate) pods: Vec<Pod>,
+    pub(crate) token: Result<(), TokenProblem>,
+}
+
+/// What a node reports for status only.
+#[derive(Debug, Default)]
+struct Details {
+    replicas: NodeDetails,
+    resources: Option<NodeResources>,
+}
+
+impl Observation {
+    fn resources(&self) -> impl Iterator<Item = (&str, NodeResources)> {
+        self.answers
+            .iter()
+            .zip(&self.details)
+            .filter_map(|(answer, details)| Some((node_name(answer), details.resources?)))
+    }
+
+    /// The conditions that warn of the nodes' resources.
+    pub(crate) fn cluster_warnings(&self, cluster: &StreamCluster) -> Vec<Condition> {
+        let previous = cluster.status.as_ref().map_or(&[][..], |status| &status.conditions);
+        let nodes: Vec<_> = self.resources().collect();
+        status::resource_warnings(&nodes, None, cluster.metadata.generation.unwrap_or(0), previous, now())
+    }
+
+    /// The status of a stream, with its replicas' last recoveries and its counts.
+    pub(crate) fn stream_status(
+        &self,
+        desired: &Desired,
+        observed: &Observed,
+        plan: &Plan,
+        previous: Option<&StreamStatus>,
+    ) -> StreamStatus {
+        let mut computed = status::report(desired, observed, plan, previous, now());
+        status::add_details(&mut computed, |node| {
+            let (answer, details) = self.answers.iter().zip(&self.details).find(|(a, _)| node_name(a) == node)?;
+            let group = answer.report.as_ref().ok()?.stream(&desired.account, &desired.name)?;
+            details.replicas.get(&group.group).copied()
+        });
+        if let StreamView::Present(stream) = &observed.stream {
+            let nodes: Vec<_> = self
+                .resources()
+                .filter(|(node, _)| computed.replicas.iter().any(|replica| replica.node == *node))
+                .collect();
+            let previous = previous.map_or(&[][..], |status| &status.conditions);
+            let max_bytes = stream.config["max_bytes"].as_u64();
+            computed.conditions.extend(status::resource_warnings(
+                &nodes,
+                max_bytes,
+                desired.generation,
+                previous,
+                now(),
+            ));
+        }
+        computed
+    }
+}
+
+/// What a cluster is told of one of its nodes, by name.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum NodeOrder<'a> {
+    /// It is to hand over everything.
+    Leave(&'a str),
+    /// It is to stay after all.
+    Stay(&'a str),
+    /// It is gone for good.
+    Forget(&'a str),
+}
+
+/// A node that is to be asked.
+struct Target {
+    /// Base URL of its admin API, or why it cannot be asked.
+    url: Result<String, String>,
+    pod: Option<String>,
+}
+
+/// What is remembered of one cluster between rounds. Losing it costs a question, nothing else.
+#[derive(Debug, Default)]
+struct ClusterCache {
+    /// UID and generation of the object that the rest was learnt from.
+    version: (String, i64),
+    token: Option<(Instant, Result<Option<AdminToken>, TokenProblem>)>,
+    token_refused: Option<String>,
+    round: Option<(Instant, Arc<Observation>)>,
+    /// Whether something was changed after `round`.
+    changed: bool,
+    fence: Option<(Instant, u64)>,
+    /// Last known name of the node at each URL, so that a silent node keeps its name.
+    names: BTreeMap<String, String>,
+    consumers: consumers::Listings,
+}
+
+/// Asks nodes, and remembers for a moment.
+pub(crate) struct Observer {
+    client: Client,
+    nodes: AdminClient,
+    metrics: Arc<Metrics>,
+    holder: String,
+    clusters: std::sync::Mutex<HashMap<ClusterKey, Arc<Mutex<ClusterCache>>>>,
+}
+
+impl Observer {
+    pub(crate) fn new(client: Client, nodes: AdminClient, metrics: Arc<Metrics>, holder: &str) -> Self {
+        Self { client, nodes, metrics, holder: holder.to_owned(), clusters: std::sync::Mutex::default() }
+    }
+
+    fn memory(&self, key: &ClusterKey) -> Arc<Mutex<ClusterCache>> {
+        let mut clusters = self.clusters.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        Arc::clone(clusters.entry(key.clone()).or_default())
+    }
+
+    /// Drops what is known of a cluster whose object is gone.
+    pub(crate) fn forget(&self, key: &ClusterKey) {
+        let mut clusters = self.clusters.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        clusters.remove(key);
+    }
+
+    /// Asks every node, whenever that was last done.
+    pub(crate) async fn poll_now(&self, cluster: &StreamCluster) -> Arc<Observation> {
+        let memory = self.memory(&ClusterKey::of(cluster));
+        memory.lock().await.changed = true;
+        self.poll(cluster).await
+    }
+
+    /// Asks every node, or returns a round that is younger than a second.
+    pub(crate) async fn poll(&self, cluster: &StreamCluster) -> Arc<Observation> {
+        self.poll_within(cluster, ROUND_MAX_AGE).await
+    }
+
+    /// Asks every node, or returns a round that is younger than that.
+    pub(crate) async fn poll_within(&self, cluster: &StreamCluster, max_age: Duration) -> Arc<Observation> {
+        let key = ClusterKey::of(cluster);
+        let memory = self.memory(&key);
+        // Held while asking: whoever comes meanwhile gets this round's answers.
+        let mut memory = memory.lock().await;
+        let version = (cluster.uid().unwrap_or_default(), cluster.metadata.generation.unwrap_or(0));
+        // Who brings an older object, as a watch remembers it, may use what a newer one led to.
+        if memory.version.0 != version.0 || memory.version.1 < version.1 {
+            *memory = ClusterCache { version, names: known_names(cluster), ..ClusterCache::default() };
+        }
+        if let Some((since, round)) = &memory.round
+            && since.elapsed() < max_age
+            && !memory.changed
+        {
+            return Arc::clone(round);
+        }
+        let round = Arc::new(self.ask(key, cluster, &mut memory).await);
+        memory.round = Some((Instant::now(), Arc::clone(&round)));
+        memory.changed = false;
+        round
+    }
+
+    async fn ask(&self, key: ClusterKey, cluster: &StreamCluster, memory: &mut ClusterCache) -> Observation {
+        let (reference, targets, pods) = if let Some(external) = &cluster.spec.external {
+            let target = |url: &String| Target { url: Ok(url.clone()), pod: None };
+            (external.admin_token_secret_ref.clone(), external.admin_urls.iter().map(target).collect(), Vec::new())
+        } else {
+            let own = SecretKeyRef { name: resources::admin_secret(&key.name), key: None };
+            let pods = self.pods(&key).await;
+            let targets = pod_targets(&key.name, cluster.spec.replicas(), pods.as_deref());
+            (Some(own), targets, pods.unwrap_or_default())
+        };
+        let token = self.token(&key.namespace, reference.as_ref(), memory).await;
+        let nodes = self.nodes.with_token(token.as_ref().ok().cloned().flatten());
+        let told = join_all(targets.into_iter().map(|target| self.answer(&nodes, target, &memory.names))).await;
+        let mut refused = memory.token_refused.clone();
+        let mut answers = Vec::with_capacity(told.len());
+        let mut details = Vec::with_capacity(told.len());
+        for (answer, of_node, class) in told {
+            details.push(of_node);
+            match &answer.report {
+                Ok(report) => {
+                    memory.names.insert(answer.url.clone(), report.node.clone());
+                }
+                Err(why) if class == Some(FailureClass::Credentials) => refused = Some(why.clone()),
+                Err(_) => {}
+            }
+            answers.push(answer);
+        }
+        let token = match (token, refused) {
+            (Err(problem), _) => Err(problem),
+            (Ok(_), Some(why)) => Err(TokenProblem::Refused(why)),
+            (Ok(_), None) => Ok(()),
+        };
+        Observation { key, nodes, answers, details, pods, token }
+    }
+
+    /// Every pod of the cluster, as the API server has it now: what a watch remembers may be old.
+    async fn pods(&self, key: &ClusterKey) -> Result<Vec<Pod>, String> {
+        let pods: Api<Pod> = Api::namespaced(self.client.clone(), &key.namespace);
+        let listed = pods.list(&ListParams::default().labels(&resources::selector(&key.name))).await;
+        let mut pods = listed.map_err(|error| format!("pods cannot be listed: {error}"))?.items;
+        pods.retain(|pod| crate::cluster::ownership::is_numbered(&pod.name_any(), &key.name));
+        pods.sort_by_key(|pod| ordinal(&pod.name_any()));
+        Ok(pods)
+    }
+
+    async fn answer(
+        &self,
+        nodes: &AdminClient,
+        target: Target,
+        names: &BTreeMap<String, String>,
+    ) -> (NodeAnswer, Details, Option<FailureClass>) {
+        let Target { url, pod } = target;
+        let url = match url {
+            Ok(url) => url,
+            Err(why) => {
+                let name = pod.clone().unwrap_or_default();
+                return (
+                    NodeAnswer { name, url: String::new(), pod, at: now(), report: Err(why) },
+                    Details::default(),
+                    None,
+                );
+            }
+        };
+        let (report, details) = match nodes.detailed_recovery(&url).await {
+            Ok(DetailedReport { report, details, resources }) => (Ok(report), Details { replicas: details, resources }),
+            Err(error) => (Err(error), Details::default()),
+        };
+        self.metrics.node_called(NodeCall::Observe, report.is_ok());
+        let class = report.as_ref().err().map(ClientError::class);
+        let place = || url.split("://").last().unwrap_or(&url).trim_end_matches('/').to_owned();
+        let answer = NodeAnswer {
+            // A node is called as its pod is.
+            name: pod.clone().or_else(|| names.get(&url).cloned()).unwrap_or_else(place),
+            url,
+            pod,
+            at: now(),
+            report: report.map_err(|error| error.to_string()),
+        };
+        (answer, details, class)
+    }
+}
+
+/// The number at the end of a pod's name.
+pub(crate) fn ordinal(pod: &str) -> Option<i32> {
+    pod.rsplit_once('-')?.1.parse().ok()
+}
+
+/// Whom to ask: every pod there is, and every one that should be.
+fn pod_targets(cluster: &str, replicas: i32, pods: Result<&[Pod], &String>) -> Vec<Target> {
+    let found = pods.unwrap_or_default();
+    let absent = |name: &String| !found.iter().any(|pod| pod.name_any() == *name);
+    let missing = (0..replicas).map(|ordinal| format!("{cluster}-{ordinal}")).filter(absent).map(|name| {
+        let why = pods.err().cloned().unwrap_or_else(|| "there is no such pod".to_owned());
+        Target { url: Err(why), pod: Some(name) }
+    });
+    let there = found.iter().map(|pod| Target { url: pod_url(pod), pod: Some(pod.name_any()) });
+    let mut targets: Vec<Target> = there.chain(missing).collect();
+    targets.sort_by_key(|target| target.pod.as_deref().and_then(ordinal));
+    targets
+}
+
+/// By address: names of pods are only known inside the cluster, and late.
+fn pod_url(pod: &Pod) -> Result<String, String> {
+    let address = pod.status.as_ref().and_then(|status| status.pod_ip.as_deref());
+    let address = address.ok_or_else(|| "its pod has no address yet".to_owned())?;
+    let ip: IpAddr = address.parse().map_err(|_| format!("its pod has the address {address:?}"))?;
+    Ok(format!("http://{}", SocketAddr::new(ip, resources::HTTP_PORT)))
+}
+
+/// Nodes that answered this round. One that did not is not asked again at once.
+fn answering(observation: &Observation) -> impl Iterator<Item = &NodeAnswer> {
+    observation.answers.iter().filter(|answer| answer.report.is_ok())
+}
+
+fn node_name(answer: &NodeAnswer) -> &str {
+    answer.report.as_ref().map_or(answer.name.as_str(), |report| report.node.as_str())
+}
+
+fn note_refusal(memory: &mut ClusterCache, error: &ClientError) {
+    match error.class() {
+        FailureClass::Credentials => {
+            memory.token_refused = Some(error.to_string());
+            memory.token = None;
+        }
+        // Somebody else got a later number: ours is worth nothing.
+        FailureClass::Overtaken => memory.fence = None,
+        FailureClass::Transient | FailureClass::NotFound | FailureClass::Terminal => {}
+    }
+}
+
+/// Names from the last published status: after a restart a silent node keeps its name.
+fn known_names(cluster: &StreamCluster) -> BTreeMap<String, String> {
+    let nodes = cluster.status.iter().flat_map(|status| &status.nodes);
+    nodes.filter_map(|node| Some((node.url.clone(), node.name.clone()?))).collect()
+}
+
+/// The wall clock, for the planner.
+pub(crate) fn now() -> Now {
+    Now::from_unix_ms(jiff::Timestamp::now().as_millisecond())
+}

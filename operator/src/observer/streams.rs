@@ -1,0 +1,73 @@
+//! Reads and changes streams through the admin API.
+
+use tracing::debug;
+
+use headwater_admin_client::{ClientError, FailureClass};
+use headwater_plan::{Request, StreamView};
+
+use super::{Observation, Observer, answering, node_name, note_refusal};
+use crate::telemetry::metrics::NodeCall;
+
+impl Observer {
+    /// The catalogue's entry of a stream, from the first node that can say.
+    pub(crate) async fn entry(&self, observation: &Observation, account: &str, name: &str) -> StreamView {
+        let mut why = Vec::new();
+        for answer in answering(observation) {
+            let report = observation.nodes.stream(&answer.url, account, name).await;
+            self.metrics.node_called(NodeCall::Observe, report.is_ok());
+            match report {
+                Ok(report) => return StreamView::Present(report.into()),
+                Err(error) if error.class() == FailureClass::NotFound => return StreamView::Absent,
+                Err(error) => why.push(format!("{}: {error}", answer.name)),
+            }
+        }
+        if why.is_empty() {
+            why = observation
+                .answers
+                .iter()
+                .filter_map(|answer| Some(format!("{}: {}", answer.name, answer.report.as_ref().err()?)))
+                .collect();
+        }
+        StreamView::Unknown { why: why.join("; ") }
+    }
+
+    /// Sends a change, to `first` before all others, until a node takes it or refuses it for good.
+    ///
+    /// # Errors
+    /// The refusal, or the last node's failure.
+    pub(crate) async fn send(
+        &self,
+        observation: &Observation,
+        first: Option<&str>,
+        (account, name): (&str, &str),
+        request: &Request,
+    ) -> Result<(), ClientError> {
+        let call = match request {
+            Request::Put(_) => NodeCall::PutStream,
+            Request::Delete(_) => NodeCall::DeleteStream,
+            Request::Durability(_) => NodeCall::DurabilityStep,
+            Request::Transfer(_) => NodeCall::Leadership,
+        };
+        let mut nodes: Vec<_> = answering(observation).collect();
+        nodes.sort_by_key(|answer| first != Some(node_name(answer)));
+        let mut result = Err(ClientError::nobody(observation.answers.len()));
+        for answer in nodes {
+            result = observation.nodes.send(&answer.url, account, name, request).await;
+            self.metrics.node_called(call, result.is_ok());
+            match &result {
+                Err(error) if error.class() == FailureClass::Transient => {
+                    debug!(node = %answer.name, %error, "change not taken; asking the next node");
+                }
+                _ => break,
+            }
+        }
+        let memory = self.memory(&observation.key);
+        let mut memory = memory.lock().await;
+        // Whatever happened, what was seen before it is old.
+        memory.changed = true;
+        if let Err(error) = &result {
+            note_refusal(&mut memory, error);
+        }
+        result
+    }
+}

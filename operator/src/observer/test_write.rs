@@ -1,0 +1,47 @@
+//! Checks that a node takes writes, without touching any stream.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use headwater_plan::wire::FenceRequest;
+
+use super::{FENCE_TTL, Observation, Observer};
+use crate::telemetry::metrics::NodeCall;
+
+/// A follower learns of a commit with the leader's next message.
+const APPLY_POLL: Duration = Duration::from_millis(200);
+const APPLY_POLLS: usize = 5;
+
+impl Observer {
+    /// Commits a catalog entry through the pod's node. Returns the node's boot ID once it has applied that entry, and
+    /// everything that its streams had committed on any node at the time of `observation`.
+    ///
+    /// # Errors
+    /// What it has not done.
+    pub(crate) async fn test_write(&self, observation: &Observation, pod: &str) -> Result<String, String> {
+        let answer = observation.answers.iter().find(|answer| answer.name == pod).ok_or("there is no such pod")?;
+        let mut due: HashMap<u64, u64> = HashMap::new();
+        for report in observation.answers.iter().filter_map(|answer| answer.report.as_ref().ok()) {
+            for group in &report.groups {
+                let index = due.entry(group.group).or_default();
+                *index = (*index).max(group.watermarks.committed + u64::from(group.stream.is_empty()));
+            }
+        }
+        let ttl_ms = u64::try_from(FENCE_TTL.as_millis()).unwrap_or(u64::MAX);
+        let written = observation.nodes.fence(&answer.url, &FenceRequest { holder: self.holder.clone(), ttl_ms }).await;
+        self.metrics.node_called(NodeCall::Fence, written.is_ok());
+        let number = written.map_err(|error| error.to_string())?.number;
+        self.memory(&observation.key).lock().await.fence = Some((tokio::time::Instant::now(), number));
+        for _ in 0..APPLY_POLLS {
+            tokio::time::sleep(APPLY_POLL).await;
+            let report = observation.nodes.recovery(&answer.url).await.map_err(|error| error.to_string())?;
+            if report
+                .live_groups()
+                .all(|group| due.get(&group.group).is_none_or(|due| group.watermarks.applied >= *due))
+            {
+                return Ok(report.boot_id);
+            }
+        }
+        Err("it has not applied all committed entries".to_owned())
+    }
+}

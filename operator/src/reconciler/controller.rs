@@ -1,0 +1,136 @@
+//! Watches Streams, KeyValues, ObjectStores and Consumers, and the StreamClusters that they wait for.
+
+use std::cell::RefCell;
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::channel::mpsc;
+use futures::{FutureExt as _, StreamExt as _};
+use kube_client::ResourceExt;
+use kube_runtime::controller::{Action, Config, Controller};
+use kube_runtime::reflector::{self, ObjectRef, Store};
+use kube_runtime::{Predicate as _, WatchStreamExt as _, predicates, watcher};
+use tokio::sync::watch;
+use tracing::debug;
+
+use headwater_crds::conditions::find;
+use headwater_crds::{ConditionType, Consumer, KeyValue, ObjectStore, Stream, StreamCluster};
+
+use crate::kubernetes::{definitions, watches};
+use crate::reconciler::context::Context;
+use crate::reconciler::kind::Object;
+use crate::reconciler::pass;
+use crate::reconciler::requeue::{self, Failure, Guarded, readable, within};
+use crate::stop::until_stopped;
+
+/// Objects of one kind reconciled at a time; most of one reconcile is waiting for nodes.
+const CONCURRENCY: u16 = 32;
+/// Longest reconcile: four node calls that each run into their deadline.
+const DEADLINE: Duration = Duration::from_secs(30);
+
+type Subscribers = RefCell<Vec<mpsc::UnboundedSender<Guarded<StreamCluster>>>>;
+
+/// Runs until `stop`, then until running reconciles have ended.
+pub(crate) async fn run(context: Arc<Context>, stop: watch::Receiver<bool>) {
+    let subscribers = Subscribers::default();
+    let controllers = futures::future::join_all([
+        control::<Stream>(Arc::clone(&context), &subscribers, stop.clone()).boxed_local(),
+        control::<KeyValue>(Arc::clone(&context), &subscribers, stop.clone()).boxed_local(),
+        control::<ObjectStore>(Arc::clone(&context), &subscribers, stop.clone()).boxed_local(),
+        control::<Consumer>(Arc::clone(&context), &subscribers, stop).boxed_local(),
+    ]);
+    futures::future::select(watch_clusters(&context, &subscribers).boxed_local(), controllers).await;
+}
+
+/// Keeps the cache of StreamClusters, and passes their changes to every controller that has started.
+async fn watch_clusters(context: &Context, subscribers: &Subscribers) {
+    let (reader, writer) = reflector::store::<Guarded<StreamCluster>>();
+    context.metrics.census.follow_clusters(reader.clone());
+    // Called once.
+    let _ = context.clusters.set(reader);
+    watches::watch(context.api::<Guarded<StreamCluster>>(), watcher::Config::default())
+        .modify(shrink)
+        .reflect(writer)
+        .touched_objects()
+        .predicate_filter(predicates::generation.combine(standing), kube_runtime::PredicateConfig::default())
+        .for_each(|changed| {
+            if let Ok(cluster) = changed {
+                subscribers.borrow_mut().retain(|subscriber| subscriber.unbounded_send(cluster.clone()).is_ok());
+            }
+            std::future::ready(())
+        })
+        .await;
+}
+
+async fn control<K: Object>(context: Arc<Context>, subscribers: &Subscribers, stop: watch::Receiver<bool>) {
+    tokio::select! {
+        () = definitions::until_listable(context.api::<K>()) => {}
+        () = until_stopped(stop.clone()) => return,
+    }
+    let (reader, writer) = reflector::store::<Guarded<K>>();
+    context.metrics.census.follow(reader.clone());
+    // Status writes must not trigger a reconcile.
+    let changed = predicates::generation.combine(predicates::finalizers).combine(predicates::annotations);
+    let objects = watches::watch(context.api::<Guarded<K>>(), watcher::Config::default())
+        .modify(shrink)
+        .reflect(writer)
+        .applied_objects()
+        .predicate_filter(changed, kube_runtime::PredicateConfig::default());
+    let (subscriber, clusters) = mpsc::unbounded::<Guarded<StreamCluster>>();
+    subscribers.borrow_mut().push(subscriber);
+    let waiting = reader.clone();
+    Controller::for_stream(objects, reader)
+        .with_config(Config::default().concurrency(CONCURRENCY))
+        .watches_stream(clusters.map(Ok), move |cluster| members(&cluster, &waiting))
+        .graceful_shutdown_on(until_stopped(stop))
+        .run(reconcile::<K>, after_failure::<K>, context)
+        .for_each(|ended| async move {
+            if let Err(error) = ended {
+                // Failed reconciles and watches are logged where they happen.
+                debug!(kind = ?K::KIND, %error, "controller");
+            }
+        })
+        .await;
+}
+
+/// Drops metadata that the operator never reads and that is larger than the rest of the object.
+fn shrink<K: ResourceExt>(object: &mut K) {
+    let metadata = object.meta_mut();
+    metadata.managed_fields = None;
+    if let Some(annotations) = &mut metadata.annotations {
+        annotations.remove("kubectl.kubernetes.io/last-applied-configuration");
+    }
+}
+
+/// What of a cluster's status concerns its streams: whose it is, and how it is.
+fn standing(cluster: &Guarded<StreamCluster>) -> Option<u64> {
+    let status = cluster.0.as_ref().ok()?.status.as_ref()?;
+    let of = |kind| find(&status.conditions, kind).map(|found| (found.status.as_str(), found.reason.as_str()));
+    let mut hasher = DefaultHasher::new();
+    (&status.operator, of(ConditionType::Ready), of(ConditionType::Stalled)).hash(&mut hasher);
+    // A restart between two polls changes no condition, but brings recovery records and perhaps a lost volume.
+    status.nodes.iter().for_each(|node| node.boot_id.hash(&mut hasher));
+    status.pods.iter().for_each(|pod| pod.boot_id.hash(&mut hasher));
+    Some(hasher.finish())
+}
+
+/// The objects that name this cluster.
+fn members<K: Object>(cluster: &Guarded<StreamCluster>, objects: &Store<Guarded<K>>) -> Vec<ObjectRef<Guarded<K>>> {
+    let (namespace, name) = (cluster.namespace(), cluster.name_any());
+    let is_member = |object: &K| object.cluster() == name && object.meta().namespace == namespace;
+    let members = objects.state().into_iter().filter(|object| object.0.as_ref().is_ok_and(is_member));
+    members.map(|object| ObjectRef::from_obj(object.as_ref())).collect()
+}
+
+async fn reconcile<K: Object>(object: Arc<Guarded<K>>, context: Arc<Context>) -> Result<Action, Failure> {
+    let Some(object) = readable::<K>(&context, K::KIND, &object) else {
+        return Ok(Action::requeue(context.resync));
+    };
+    let uid = object.uid().unwrap_or_default();
+    within(DEADLINE, &context, K::KIND, &uid, pass::reconcile(&context, object).boxed()).await
+}
+
+fn after_failure<K: Object>(object: Arc<Guarded<K>>, failure: &Failure, context: Arc<Context>) -> Action {
+    requeue::after_failure::<K>(K::KIND, &object, failure, &context)
+}

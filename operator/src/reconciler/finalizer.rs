@@ -1,0 +1,148 @@
+//! When an object carries our finalizer, and when it goes.
+//!
+//! Only an object whose deletion shall remove data needs one. Without the operator, every other object, and so every
+//! namespace of such objects, can be deleted.
+
+use kube_client::ResourceExt as _;
+
+use headwater_crds::{DeletionPolicy, FORCE_FINALIZE_ANNOTATION, STREAM_FINALIZER};
+use headwater_plan::events::Reason;
+
+use crate::reconciler::kind::Object;
+
+/// What is known of the StreamCluster object.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ClusterObject {
+    Present,
+    /// It does not exist, or is being deleted.
+    Gone,
+}
+
+/// Why the finalizer goes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Release {
+    /// The policy keeps the data; so it does when it was changed after the deletion began.
+    Retained,
+    /// Somebody forced it, with the annotation.
+    Forced,
+    /// There is no cluster object that could be asked any more.
+    ClusterGone,
+    /// The object goes because its CRD is being deleted, which is no request to delete data.
+    DefinitionDeleted,
+}
+
+impl Release {
+    /// The event for a released object; `noun` is what it declared.
+    pub(crate) fn event(self, noun: &str) -> (Reason, String) {
+        match self {
+            Self::Retained => {
+                (Reason::DataRetained, format!("deletionPolicy Retain: the {noun} and its data stay on the server"))
+            }
+            Self::Forced => {
+                (Reason::FinalizerForced, format!("forced by annotation: the {noun} may still be on the server"))
+            }
+            Self::ClusterGone => (
+                Reason::ClusterGone,
+                format!("its StreamCluster is gone, so the {noun} and its data stay with the nodes"),
+            ),
+            Self::DefinitionDeleted => {
+                (Reason::DataRetained, format!("the CRD is being deleted: the {noun} and its data stay on the server"))
+            }
+        }
+    }
+}
+
+/// What to do about the finalizer before anything else.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Finality {
+    /// Nothing: go on.
+    Keep,
+    /// Add it before anything may exist on the server.
+    Add,
+    /// Remove it; the object may then vanish.
+    Remove(Release),
+    /// The policy no longer wants it; the object lives on.
+    Drop,
+    /// Being deleted, and not held by us.
+    Leave,
+    /// Being deleted: remove the data, then the finalizer.
+    Delete,
+}
+
+/// Decides from the object and from whether its cluster object exists.
+pub(crate) fn decide(object: &impl Object, cluster: ClusterObject) -> Finality {
+    let held = holds(object);
+    let deletes = object.deletion() == DeletionPolicy::Delete;
+    if object.meta().deletion_timestamp.is_none() {
+        return match (held, deletes) {
+            (false, true) => Finality::Add,
+            (true, false) => Finality::Drop,
+            (true, true) | (false, false) => Finality::Keep,
+        };
+    }
+    if !held {
+        Finality::Leave
+    } else if !deletes {
+        Finality::Remove(Release::Retained)
+    } else if object.annotations().get(FORCE_FINALIZE_ANNOTATION).is_some_and(|value| value == "true") {
+        Finality::Remove(Release::Forced)
+    } else if cluster == ClusterObject::Gone {
+        Finality::Remove(Release::ClusterGone)
+    } else {
+        Finality::Delete
+    }
+}
+
+/// Whether our finalizer is on the object.
+pub(crate) fn holds(object: &impl Object) -> bool {
+    object.finalizers().iter().any(|name| name == STREAM_FINALIZER)
+}
+
+#[cfg(test)]
+mod tests {
+    use headwater_crds::Stream;
+
+    use super::*;
+
+    fn stream(policy: &str, held: bool, deleting: bool, forced: bool) -> Stream {
+        let mut object = serde_json::json!({
+            "apiVersion": "headwater.dev/v1alpha1",
+            "kind": "Stream",
+            "metadata": {"name": "s", "annotations": {}},
+            "spec": {"deletionPolicy": policy},
+        });
+        if held {
+            object["metadata"]["finalizers"] = serde_json::json!(["other/one", STREAM_FINALIZER]);
+        }
+        if deleting {
+            object["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z".into();
+        }
+        if forced {
+            object["metadata"]["annotations"][FORCE_FINALIZE_ANNOTATION] = "true".into();
+        }
+        serde_json::from_value(object).unwrap()
+    }
+
+    #[test]
+    fn the_finalizer_is_there_only_while_deletion_removes_data() {
+        use ClusterObject::{Gone, Present};
+        let table = [
+            // policy, held, deleting, forced, cluster, decision
+            ("Retain", false, false, false, Present, Finality::Keep),
+            ("Retain", true, false, false, Present, Finality::Drop),
+            ("Retain", false, true, false, Present, Finality::Leave),
+            ("Retain", true, true, false, Present, Finality::Remove(Release::Retained)),
+            ("Retain", true, true, true, Gone, Finality::Remove(Release::Retained)),
+            ("Delete", false, false, false, Gone, Finality::Add),
+            ("Delete", true, false, true, Gone, Finality::Keep),
+            ("Delete", true, true, false, Present, Finality::Delete),
+            ("Delete", true, true, false, Gone, Finality::Remove(Release::ClusterGone)),
+            ("Delete", true, true, true, Present, Finality::Remove(Release::Forced)),
+            ("Delete", false, true, false, Present, Finality::Leave),
+        ];
+        for (policy, held, deleting, forced, cluster, decision) in table {
+            let found = decide(&stream(policy, held, deleting, forced), cluster);
+            assert_eq!(found, decision, "{policy} held={held} deleting={deleting} forced={forced} {cluster:?}");
+        }
+    }
+}

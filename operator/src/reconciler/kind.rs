@@ -1,0 +1,121 @@
+//! What the shared reconciler in [`crate::reconciler::pass`] needs to know about each kind.
+
+use std::borrow::Cow;
+use std::fmt::Debug;
+
+use k8s_openapi::NamespaceResourceScope;
+use kube_client::Resource;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use headwater_admin_client::ClientError;
+use headwater_crds::{Condition, DeletionPolicy, StreamCluster, StreamStatus};
+use headwater_plan::events::Reason;
+use headwater_plan::wire::Owner;
+use headwater_plan::{Desired, Plan, Problems, Step, StreamView, WaitingOn};
+
+use crate::observer::Observation;
+use crate::reconciler::context::Context;
+use crate::telemetry::metrics::Kind;
+
+/// An object that declares a stream or a consumer.
+pub(crate) trait Object:
+    Resource<DynamicType = (), Scope = NamespaceResourceScope> + Clone + Debug + DeserializeOwned + Send + Sync + 'static
+{
+    type Target: Target;
+    const KIND: Kind;
+
+    fn cluster(&self) -> &str;
+    fn deletion(&self) -> DeletionPolicy;
+    fn published(&self) -> Option<&StatusOf<Self>>;
+    fn validate(&self) -> Result<Self::Target, Problems>;
+}
+
+pub(crate) type StatusOf<K> = <<K as Object>::Target as Target>::Status;
+
+/// How old an observation may be.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Freshness {
+    /// Enough to confirm that nothing has to be done.
+    Cached,
+    Current,
+}
+
+/// A validated stream or consumer: how it is observed, planned, changed and reported.
+pub(crate) trait Target: Send + Sync + 'static {
+    type Observed: Send + Sync;
+    type Status: Status;
+    const NOUN: &'static str;
+    const DELETED: Reason;
+    /// Whether steps must not overlap a pod restart, so that the cached StreamCluster is not recent enough.
+    const WAITS_FOR_ROLLS: bool;
+
+    /// Its name, owner and policies.
+    fn object(&self) -> &Desired;
+    fn observe(
+        &self,
+        context: &Context,
+        cluster: &StreamCluster,
+        observation: &Observation,
+        freshness: Freshness,
+    ) -> impl Future<Output = Self::Observed> + Send;
+    fn entry(observed: &mut Self::Observed) -> &mut StreamView;
+    /// Whether the object that `owner` names no longer exists.
+    fn is_gone(context: &Context, owner: &Owner) -> impl Future<Output = bool> + Send;
+    fn plan(&self, observed: &Self::Observed) -> Plan;
+    fn report(
+        &self,
+        observation: &Observation,
+        observed: &Self::Observed,
+        plan: &Plan,
+        published: Option<&Self::Status>,
+    ) -> Self::Status;
+    fn send(
+        &self,
+        context: &Context,
+        observation: &Observation,
+        observed: &Self::Observed,
+        step: &Step,
+        fence: u64,
+    ) -> impl Future<Output = Result<(), ClientError>> + Send;
+    fn step_name(step: &Step) -> &'static str;
+    fn step_event(&self, step: &Step, published: Option<&Self::Status>) -> (Reason, String);
+    fn wait_text(waiting: &WaitingOn) -> String;
+}
+
+/// A status. Logic that all kinds share is written for `StreamStatus`.
+pub(crate) trait Status: Clone + Default + Serialize + DeserializeOwned + Send + Sync {
+    fn conditions(&self) -> &[Condition];
+    fn shared(&self) -> Cow<'_, StreamStatus>;
+    fn with_shared(self, shared: StreamStatus) -> Self;
+    fn write_due(&self, new: &Self, since_ms: i64) -> bool;
+}
+
+/// Implements [`Object`] for a custom resource.
+macro_rules! object {
+    ($kind:ident, $target:ty, $validate:path, |$this:ident| $policies:expr) => {
+        impl $crate::reconciler::kind::Object for $kind {
+            type Target = $target;
+            const KIND: $crate::telemetry::metrics::Kind = $crate::telemetry::metrics::Kind::$kind;
+
+            fn cluster(&self) -> &str {
+                &self.spec.cluster_ref.name
+            }
+
+            fn deletion(&self) -> headwater_crds::DeletionPolicy {
+                let $this = self;
+                $policies.deletion()
+            }
+
+            fn published(&self) -> Option<&$crate::reconciler::kind::StatusOf<Self>> {
+                self.status.as_ref()
+            }
+
+            fn validate(&self) -> Result<$target, headwater_plan::Problems> {
+                $validate(self)
+            }
+        }
+    };
+}
+
+pub(crate) use object;

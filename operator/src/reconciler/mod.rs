@@ -1,0 +1,10 @@
+//! The reconciler that streams, buckets and consumers share, and the state and retry rules of every controller.
+
+mod backoff;
+pub(crate) mod context;
+pub(crate) mod controller;
+mod finalizer;
+pub(crate) mod kind;
+pub(crate) mod owner;
+mod pass;
+pub(crate) mod requeue;

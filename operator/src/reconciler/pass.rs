@@ -1,0 +1,310 @@
+//! One reconcile of a Stream, KeyValue, ObjectStore or Consumer: validate, observe, plan, take one step, report.
+
+mod deletion;
+mod execute;
+
+use std::borrow::Cow;
+use std::time::Duration;
+
+use kube_client::{Api, ResourceExt as _};
+use tokio::time::Instant;
+
+use headwater_crds::conditions::find;
+use headwater_crds::{ConditionType, StreamCluster, StreamStatus};
+use headwater_plan::events::object_events;
+use headwater_plan::{Plan, StreamView, WaitingOn, status};
+
+use crate::cluster::claim::Claim;
+use crate::kubernetes::definitions;
+use crate::kubernetes::writes::write_status;
+use crate::observer::{ClusterKey, Observation, now};
+use crate::reconciler::context::Context;
+use crate::reconciler::finalizer::{self, ClusterObject, Finality};
+use crate::reconciler::kind::{Freshness, Object, Status, Target};
+use crate::reconciler::owner;
+use crate::reconciler::requeue::Next;
+use crate::telemetry::metrics::Outcome;
+
+/// Pause after a step, before looking at what it did.
+const AFTER_STEP: Duration = Duration::from_millis(400);
+/// Pause while something is on its way or awaited.
+const ACTIVE_POLL: Duration = Duration::from_secs(2);
+/// Pause while the cluster object is missing; its appearance triggers a reconcile anyway.
+const WITHOUT_CLUSTER: Duration = Duration::from_secs(15);
+/// How long a refused step is not tried again, as long as it stays the same step.
+const REFUSED_PAUSE: Duration = Duration::from_secs(60);
+/// How old the nodes' answers may be for a stream about which nothing is to be done. Its cluster's own looks are closer.
+const CACHED_MAX_AGE: Duration = Duration::from_secs(12);
+
+/// One reconcile. Everything but the finalizer follows from the plan.
+///
+/// # Errors
+/// The API server's; a node's failure is part of what is reported.
+pub(crate) async fn reconcile<K: Object>(context: &Context, object: &K) -> kube_client::Result<Next> {
+    let pass = Pass { context, object, uid: object.uid().unwrap_or_default() };
+    if context.note(&pass.uid, |note| std::mem::take(&mut note.is_settled))
+        && let Some(next) = Box::pin(pass.check_cached()).await?
+    {
+        return Ok(next);
+    }
+    Box::pin(pass.run()).await
+}
+
+/// Whether status says, for this generation of the object, why a step was not taken. That stays until one is: if every
+/// attempt were announced, `Stalled` would begin anew each time, and nobody would be told of it.
+fn explains_refusal(published: Option<&StreamStatus>, generation: i64) -> bool {
+    use headwater_crds::Reason::{DeletionBlocked, NoLeader, Refused};
+    let conditions = published.map_or(&[][..], |status| &status.conditions);
+    find(conditions, ConditionType::Reconciling).is_some_and(|found| {
+        found.observed_generation == Some(generation)
+            && [Refused, NoLeader, DeletionBlocked].iter().any(|reason| reason.as_str() == found.reason)
+    })
+}
+
+struct Pass<'a, K> {
+    context: &'a Context,
+    object: &'a K,
+    uid: String,
+}
+
+impl<T: Target, K: Object<Target = T>> Pass<'_, K> {
+    /// Confirms from cached observations that a settled object still is. `None` calls for a full pass.
+    async fn check_cached(&self) -> kube_client::Result<Option<Next>> {
+        let is_unchanged = self.shared().and_then(|status| status.observed_generation) == Some(self.generation());
+        if !is_unchanged || finalizer::decide(self.object, ClusterObject::Present) != Finality::Keep {
+            return Ok(None);
+        }
+        let Some(cluster) = self.cached_cluster().await else { return Ok(None) };
+        let Ok(target) = self.object.validate() else { return Ok(None) };
+        let observation = self.context.observer.poll_within(&cluster, CACHED_MAX_AGE).await;
+        let observed = self.observe(&target, &cluster, &observation, Freshness::Cached).await;
+        let planned = self.plan(&target, &observed);
+        let computed = self.report(&target, &observation, &observed, &planned);
+        if planned.step.is_some() || self.pace(&planned, &computed).outcome != Outcome::Settled {
+            return Ok(None);
+        }
+        self.rest(&planned, computed).await.map(Some)
+    }
+
+    async fn run(&self) -> kube_client::Result<Next> {
+        let cluster = self.find_cluster().await?;
+        if let Some(cluster) = &cluster
+            && self.context.claims.of(cluster).await != Claim::Ours
+        {
+            // Another operator runs it, or this one is about to claim it, which triggers another reconcile.
+            return Ok(Next::new(Outcome::Settled, self.context.resync));
+        }
+        let presence = if cluster.is_some() { ClusterObject::Present } else { ClusterObject::Gone };
+        if let Some(next) = self.settle_finalizer(finalizer::decide(self.object, presence)).await? {
+            return Ok(next);
+        }
+        let target = match self.object.validate() {
+            Ok(target) => target,
+            Err(problems) => {
+                let shared = status::invalid(self.generation(), &problems, self.shared().as_deref(), now());
+                self.publish_unplanned(shared).await?;
+                return Ok(Next::new(Outcome::Stalled, self.context.resync));
+            }
+        };
+        let Some(cluster) = cluster else {
+            let (name, namespace) = (self.object.cluster(), self.object.namespace().unwrap_or_default());
+            let shared =
+                status::cluster_not_found(self.generation(), name, &namespace, self.shared().as_deref(), now());
+            self.publish_unplanned(shared).await?;
+            return Ok(Next::new(Outcome::Blocked, WITHOUT_CLUSTER));
+        };
+
+        let mut observation = self.context.observer.poll(&cluster).await;
+        let mut observed = self.observe(&target, &cluster, &observation, Freshness::Current).await;
+        let mut planned = self.plan(&target, &observed);
+        if planned.step.is_some() && T::WAITS_FOR_ROLLS {
+            // The cache may not show yet that a roll has begun.
+            let Some(live) = self.live_cluster().await? else { return Ok(Next::new(Outcome::Progressing, AFTER_STEP)) };
+            if self.context.claims.of(&live).await != Claim::Ours {
+                return Ok(Next::new(Outcome::Settled, self.context.resync));
+            }
+            if live.metadata.resource_version != cluster.metadata.resource_version {
+                observation = self.context.observer.poll(&live).await;
+                observed = self.observe(&target, &live, &observation, Freshness::Current).await;
+                planned = self.plan(&target, &observed);
+            }
+        }
+        if target.object().deleting && planned.is_done() {
+            return self.finish_deletion(&target, T::entry(&mut observed)).await;
+        }
+        let computed = self.report(&target, &observation, &observed, &planned);
+        match &planned.step {
+            Some(step) => self.take(step, &target, &observed, &observation, computed).await,
+            None => self.rest(&planned, computed).await,
+        }
+    }
+
+    fn generation(&self) -> i64 {
+        self.object.meta().generation.unwrap_or(0)
+    }
+
+    fn published(&self) -> Option<&T::Status> {
+        self.object.published()
+    }
+
+    fn shared(&self) -> Option<Cow<'_, StreamStatus>> {
+        self.published().map(Status::shared)
+    }
+
+    /// The object's StreamCluster from the watch cache, if this operator runs it.
+    async fn cached_cluster(&self) -> Option<StreamCluster> {
+        let cluster = self.context.remembered_cluster(&self.object.namespace()?, self.object.cluster())?;
+        (self.context.claims.of(&cluster).await == Claim::Ours).then_some(cluster)
+    }
+
+    /// The object's StreamCluster; one that is being deleted counts as gone.
+    async fn find_cluster(&self) -> kube_client::Result<Option<StreamCluster>> {
+        if self.object.meta().deletion_timestamp.is_none()
+            && let Some(cluster) = self.cached_cluster().await
+        {
+            return Ok(Some(cluster));
+        }
+        self.live_cluster().await
+    }
+
+    async fn live_cluster(&self) -> kube_client::Result<Option<StreamCluster>> {
+        let (name, namespace) = (self.object.cluster(), self.object.namespace().unwrap_or_default());
+        let clusters: Api<StreamCluster> = Api::namespaced(self.context.client.clone(), &namespace);
+        let found = clusters.get_opt(name).await?;
+        if found.is_none() {
+            self.context.observer.forget(&ClusterKey { namespace, name: name.to_owned() });
+        }
+        Ok(found.filter(|cluster| cluster.metadata.deletion_timestamp.is_none()))
+    }
+
+    async fn observe(
+        &self,
+        target: &T,
+        cluster: &StreamCluster,
+        observation: &Observation,
+        freshness: Freshness,
+    ) -> T::Observed {
+        let mut observed = target.observe(self.context, cluster, observation, freshness).await;
+        let entry = T::entry(&mut observed);
+        // The cluster's own status explains an outage best.
+        if let StreamView::Unknown { why } = &mut *entry
+            && let Some(published) = &cluster.status
+            && let Some(trouble) = status::cluster_trouble(&cluster.name_any(), &published.conditions)
+        {
+            *why = trouble;
+        }
+        if let Some(owner) = owner::in_the_way(target.object(), entry).cloned()
+            && T::is_gone(self.context, &owner).await
+            && let StreamView::Present(server) = entry
+        {
+            server.owner = None;
+        }
+        observed
+    }
+
+    /// The planner's answer, unless the server has just rejected the same step.
+    fn plan(&self, target: &T, observed: &T::Observed) -> Plan {
+        let planned = target.plan(observed);
+        let refusal = self.context.note(&self.uid, |note| note.refusal.clone());
+        match (refusal, &planned.step) {
+            (Some(refusal), Some(step)) if refusal.step == *step && refusal.at.elapsed() < REFUSED_PAUSE => {
+                Plan::wait(vec![WaitingOn::Refused { why: refusal.why }])
+            }
+            _ => planned,
+        }
+    }
+
+    /// The status for a plan. A blocked deletion names its way out.
+    fn report(&self, target: &T, observation: &Observation, observed: &T::Observed, planned: &Plan) -> T::Status {
+        let computed = target.report(observation, observed, planned, self.published());
+        if !target.object().deleting || planned.step.is_some() {
+            return computed;
+        }
+        let why: Vec<String> = planned.waiting.iter().map(T::wait_text).collect();
+        let mut shared = computed.shared().into_owned();
+        object_events::hold_deletion(&mut shared, &why.join("; "), self.generation(), self.shared().as_deref(), now());
+        computed.with_shared(shared)
+    }
+
+    /// Nothing is to be done now: says so, and when to look again.
+    async fn rest(&self, planned: &Plan, computed: T::Status) -> kube_client::Result<Next> {
+        let next = self.pace(planned, &computed);
+        self.publish(computed).await?;
+        self.context.note(&self.uid, |note| note.is_settled = next.outcome == Outcome::Settled);
+        Ok(next)
+    }
+
+    /// When to look again.
+    fn pace(&self, planned: &Plan, computed: &T::Status) -> Next {
+        let idle = |waiting: &WaitingOn| matches!(waiting, WaitingOn::DriftIgnored { .. } | WaitingOn::Paused);
+        if planned.stalled().is_some() {
+            Next::new(Outcome::Stalled, self.context.resync)
+        } else if planned.waiting.iter().any(|waiting| !idle(waiting)) {
+            Next::new(Outcome::Blocked, ACTIVE_POLL)
+        } else if computed.shared().replicas.iter().any(|replica| !replica.phase.serves()) {
+            Next::new(Outcome::Progressing, ACTIVE_POLL)
+        } else {
+            Next::new(Outcome::Settled, self.context.resync)
+        }
+    }
+
+    async fn publish_unplanned(&self, shared: StreamStatus) -> kube_client::Result<()> {
+        self.publish(self.published().cloned().unwrap_or_default().with_shared(shared)).await
+    }
+
+    /// Writes the status if that is due, with an event for each notable change.
+    async fn publish(&self, computed: T::Status) -> kube_client::Result<()> {
+        let (published, about) = (self.published().cloned().unwrap_or_default(), self.object.object_ref(&()));
+        let computed = definitions::storable(&K::kind(&()), computed);
+        let mut shared = computed.shared().into_owned();
+        self.context.events.publish_recoveries(&about, &published.shared(), &mut shared).await;
+        let computed = computed.with_shared(shared);
+        let written = self.context.note(&self.uid, |note| note.status_written);
+        let since_ms = written.map_or(i64::MAX, |at| i64::try_from(at.elapsed().as_millis()).unwrap_or(i64::MAX));
+        if !published.write_due(&computed, since_ms) {
+            return Ok(());
+        }
+        write_status(&self.context.client, self.object, &computed).await?;
+        self.context.metrics.status_written(K::KIND);
+        self.context.note(&self.uid, |note| note.status_written = Some(Instant::now()));
+        let events = object_events::between(&published.shared(), &computed.shared());
+        for (reason, note) in events {
+            self.context.events.publish(&about, reason, note).await;
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use headwater_crds::Stream;
+    use headwater_plan::{Desired, assemble};
+
+    use super::*;
+
+    #[test]
+    fn why_a_step_was_not_taken_stays_in_status_until_one_is() {
+        let manifest = serde_json::json!({
+            "apiVersion": "headwater.dev/v1alpha1",
+            "kind": "Stream",
+            "metadata": {"name": "s", "namespace": "n", "generation": 2},
+            "spec": {},
+        });
+        let stream: Stream = serde_json::from_value(manifest).unwrap();
+        let desired = Desired::from_stream(&stream).unwrap();
+        let observed = assemble(&desired.account, &desired.name, &[], StreamView::Absent, now());
+        let said = |waiting| status::report(&desired, &observed, &Plan::wait(vec![waiting]), None, now());
+
+        let refused = error_message(WaitingOn::Refused { why: "no room".to_owned() });
+        assert!(explains_refusal(Some(&refused), 2));
+        assert!(!explains_refusal(Some(&refused), 3), "the spec has changed, and with it the step");
+        let mut deleting = refused;
+        object_events::hold_deletion(&mut deleting, "no room", 2, None, now());
+        assert!(explains_refusal(Some(&deleting), 2));
+        assert!(explains_refusal(Some(&error_message(WaitingOn::Leader { why: "it was not taken".to_owned() })), 2));
+
+        let few = error_message(WaitingOn::TooFewNodes { have: 1, need: 3 });
+        assert!(!explains_refusal(Some(&few), 2), "no step was tried");
+        assert!(!explains_refusal(None, 2));
+    }
+}

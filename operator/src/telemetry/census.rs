@@ -1,0 +1,161 @@
+//! What the watched objects say of themselves, as metrics. It is counted when somebody asks, so an object that is gone is
+//! gone from here too.
+
+use std::sync::{Mutex, OnceLock, PoisonError};
+
+use kube_runtime::reflector::Store;
+use prometheus_client::encoding::EncodeLabelSet;
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::registry::Registry;
+
+use headwater_crds::{
+    ClusterReason, Condition, ConditionType, Reason, StreamCluster, StreamClusterSpec, StreamClusterStatus,
+};
+
+use crate::reconciler::kind::{Object, Status as _};
+use crate::reconciler::requeue::Guarded;
+use crate::telemetry::metrics::Kind;
+
+/// All values come from the API's own closed sets.
+#[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
+struct ConditionLabels {
+    kind: Kind,
+    condition: &'static str,
+    status: &'static str,
+    reason: &'static str,
+}
+
+#[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
+struct OperationLabels {
+    operation: &'static str,
+    step: &'static str,
+}
+
+#[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
+struct PodLabels {
+    state: &'static str,
+}
+
+/// Counts the conditions of one kind.
+type Counter = Box<dyn Fn(&Census) + Send>;
+
+/// The objects, and what is counted of them.
+#[derive(Default)]
+pub(crate) struct Census {
+    kinds: Mutex<Vec<Counter>>,
+    clusters: OnceLock<Store<Guarded<StreamCluster>>>,
+    conditions: Family<ConditionLabels, Gauge>,
+    operations: Family<OperationLabels, Gauge>,
+    pods: Family<PodLabels, Gauge>,
+}
+
+impl std::fmt::Debug for Census {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Census(..)")
+    }
+}
+
+impl Census {
+    pub(crate) fn register(&self, registry: &mut Registry) {
+        registry.register("conditions", "Objects by condition, status and reason", self.conditions.clone());
+        registry.register("operations", "Clusters by operation in progress and step", self.operations.clone());
+        registry.register(
+            "pods",
+            "Pods of all managed clusters by state: wanted, ready, recovered or updated",
+            self.pods.clone(),
+        );
+    }
+
+    /// Counts these from now on. Only a process that leads watches any.
+    pub(crate) fn follow_clusters(&self, clusters: Store<Guarded<StreamCluster>>) {
+        // Called once.
+        let _ = self.clusters.set(clusters);
+    }
+
+    pub(crate) fn follow<K: Object>(&self, objects: Store<Guarded<K>>) {
+        self.kinds.lock().unwrap_or_else(PoisonError::into_inner).push(Box::new(move |census: &Self| {
+            for object in objects.state() {
+                if let Some(status) = object.0.as_ref().ok().and_then(K::published) {
+                    census.count_conditions(K::KIND, status.conditions());
+                }
+            }
+        }));
+    }
+
+    /// Counts anew.
+    pub(crate) fn refresh(&self) {
+        self.conditions.clear();
+        self.operations.clear();
+        for count in self.kinds.lock().unwrap_or_else(PoisonError::into_inner).iter() {
+            count(self);
+        }
+        let mut pods = Pods::default();
+        for cluster in self.clusters.get().map(Store::state).unwrap_or_default() {
+            let Ok(cluster) = &cluster.0 else { continue };
+            let Some(status) = &cluster.status else { continue };
+            self.count_conditions(Kind::StreamCluster, &status.conditions);
+            if let Some(operation) = &status.operation {
+                let labels = OperationLabels { operation: operation.r#type.as_str(), step: operation.step.as_str() };
+                self.operations.get_or_create(&labels).inc();
+            }
+            pods.add(&cluster.spec, status);
+        }
+        for (state, count) in pods.counts() {
+            self.pods.get_or_create(&PodLabels { state }).set(count);
+        }
+    }
+
+    fn count_conditions(&self, kind: Kind, conditions: &[Condition]) {
+        for condition in conditions {
+            let Some(known) = ConditionType::ALL.iter().find(|known| known.as_str() == condition.r#type) else {
+                continue;
+            };
+            let labels = ConditionLabels {
+                kind,
+                condition: known.as_str(),
+                status: condition.status.as_str(),
+                reason: reason(kind, &condition.reason),
+            };
+            self.conditions.get_or_create(&labels).inc();
+        }
+    }
+}
+
+/// The reason, if it is one that this operator writes.
+fn reason(kind: Kind, text: &str) -> &'static str {
+    let known = match kind {
+        Kind::Stream | Kind::Consumer | Kind::KeyValue | Kind::ObjectStore => {
+            Reason::ALL.iter().map(|reason| reason.as_str()).find(|reason| *reason == text)
+        }
+        // What keeps both has the words of both.
+        Kind::StreamCluster => {
+            let own = ClusterReason::ALL.iter().map(|reason| reason.as_str());
+            own.chain(Reason::ALL.iter().map(|reason| reason.as_str())).find(|reason| *reason == text)
+        }
+    };
+    known.unwrap_or("Unknown")
+}
+
+/// Pods of the clusters that the operator runs.
+#[derive(Default)]
+struct Pods {
+    wanted: i64,
+    ready: i64,
+    recovered: i64,
+    updated: i64,
+}
+
+impl Pods {
+    fn add(&mut self, spec: &StreamClusterSpec, status: &StreamClusterStatus) {
+        let count = |count: Option<i32>| i64::from(count.unwrap_or_default());
+        self.wanted += i64::from(spec.replicas());
+        self.ready += count(status.ready_replicas);
+        self.recovered += count(status.recovered_replicas);
+        self.updated += count(status.updated_replicas);
+    }
+
+    fn counts(&self) -> [(&'static str, i64); 4] {
+        [("wanted", self.wanted), ("ready", self.ready), ("recovered", self.recovered), ("updated", self.updated)]
+    }
+}

@@ -1,0 +1,6 @@
+//! The operator's metrics, probes and Kubernetes events.
+
+mod census;
+pub(crate) mod events;
+pub(crate) mod http;
+pub(crate) mod metrics;
