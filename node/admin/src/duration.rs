@@ -3,6 +3,8 @@
 use std::fmt;
 use std::str::FromStr;
 
+use headwater_protocol::duration::{HOUR, Syntax, SyntaxError};
+
 /// A non-negative duration in nanoseconds; at most `i64::MAX` ns (about 292 years), as in Go.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct GoDuration(i64);
@@ -33,16 +35,20 @@ impl fmt::Display for DurationError {
 
 impl std::error::Error for DurationError {}
 
-const UNITS: [(&str, i64); 8] = [
-    ("ns", 1),
-    ("us", 1_000),
-    ("µs", 1_000),
-    ("ms", 1_000_000),
-    ("s", 1_000_000_000),
-    ("m", 60_000_000_000),
-    ("h", 3_600_000_000_000),
-    ("d", 86_400_000_000_000),
-];
+const MANIFEST: Syntax = Syntax { unit_ns, allows_leading_point: false };
+
+/// Go's units plus days. Of the two characters for "micro", manifests accept only the micro sign.
+fn unit_ns(unit: &str) -> Option<i64> {
+    match unit {
+        "d" => Some(24 * HOUR),
+        "\u{3bc}s" => None,
+        _ => (Syntax::GO.unit_ns)(unit),
+    }
+}
+
+fn starts_with_unit(text: &str) -> bool {
+    (1..="µs".len()).any(|len| text.get(..len).and_then(unit_ns).is_some())
+}
 
 impl GoDuration {
     /// No time at all.
@@ -76,56 +82,15 @@ impl FromStr for GoDuration {
         if text.is_empty() {
             return Err(DurationError::Empty);
         }
-        if text == "0" {
-            return Ok(Self::ZERO);
-        }
-        let mut rest = text;
-        let mut total: i64 = 0;
-        while !rest.is_empty() {
-            let (whole, after) = split_digits(rest);
-            let (fraction, after) = match after.strip_prefix('.') {
-                Some(tail) => split_digits(tail),
-                None => ("", after),
-            };
-            if whole.is_empty() {
-                return Err(DurationError::NumberExpected);
-            }
-            // The longest unit wins, so that `ms` is not read as minutes.
-            let (unit, scale) = UNITS
-                .into_iter()
-                .filter(|(unit, _)| after.starts_with(unit))
-                .max_by_key(|(unit, _)| unit.len())
-                .ok_or(DurationError::UnitExpected)?;
-            let whole: i64 = whole.parse().map_err(|_| DurationError::TooLong)?;
-            let part = whole
-                .checked_mul(scale)
-                .and_then(|ns| ns.checked_add(fraction_nanos(fraction, scale)))
-                .ok_or(DurationError::TooLong)?;
-            total = total.checked_add(part).ok_or(DurationError::TooLong)?;
-            rest = after.strip_prefix(unit).unwrap_or("");
-        }
-        Ok(Self(total))
+        let ns = MANIFEST.parse(text).map_err(|error| match error {
+            // In `1h 30m` the unit is valid, and what follows it is not a number.
+            SyntaxError::Unit(found) if starts_with_unit(found) => DurationError::NumberExpected,
+            SyntaxError::Unit(_) => DurationError::UnitExpected,
+            SyntaxError::Number => DurationError::NumberExpected,
+            SyntaxError::Overflow => DurationError::TooLong,
+        })?;
+        i64::try_from(ns).map(Self).map_err(|_| DurationError::TooLong)
     }
-}
-
-/// `0.fraction × scale`, exact to the nanosecond; digits beyond that are dropped.
-fn fraction_nanos(fraction: &str, scale: i64) -> i64 {
-    let mut ns = 0i64;
-    let mut unit = scale;
-    let mut carry = 0i64;
-    for digit in fraction.bytes().take(18) {
-        let digit = i64::from(digit - b'0');
-        // unit / 10 may leave a remainder only below a nanosecond, which is dropped.
-        carry += (unit % 10) * digit / 10;
-        unit /= 10;
-        ns += unit * digit;
-    }
-    ns + carry
-}
-
-fn split_digits(text: &str) -> (&str, &str) {
-    let end = text.bytes().position(|b| !b.is_ascii_digit()).unwrap_or(text.len());
-    text.split_at(end)
 }
 
 impl fmt::Display for GoDuration {
@@ -165,6 +130,9 @@ mod tests {
             ("1h30m", 5_400_000_000_000),
             ("1d12h", 129_600_000_000_000),
             ("2us3ns", 2_003),
+            ("1.s", 1_000_000_000),
+            ("0.5d", 43_200_000_000_000),
+            ("1.9ns", 1),
             ("2µs", 2_000),
             ("0.25s", 250_000_000),
             ("1.000000001s", 1_000_000_001),
@@ -180,6 +148,11 @@ mod tests {
             ("1w", DurationError::UnitExpected),
             ("5", DurationError::UnitExpected),
             ("-5s", DurationError::NumberExpected),
+            ("+5s", DurationError::NumberExpected),
+            ("1h.5s", DurationError::NumberExpected),
+            ("1h 30m", DurationError::NumberExpected),
+            ("5min", DurationError::NumberExpected),
+            ("1\u{3bc}s", DurationError::UnitExpected),
             ("h", DurationError::NumberExpected),
             (".5s", DurationError::NumberExpected),
             ("99999999999h", DurationError::TooLong),

@@ -19,6 +19,7 @@ pub mod restart_check;
 pub mod rollout;
 pub mod safety;
 pub mod step;
+pub mod table;
 pub mod time;
 pub mod topology;
 pub mod wire;

@@ -12,7 +12,7 @@ use headwater_audit::{Ledger, Report, Verifier, Way};
 use headwater_crds::ReplicaRole;
 use headwater_plan::ACCOUNT;
 
-use self::live::{Live, Progress, grouped};
+use self::live::{Live, grouped};
 use self::load::{Load, connect_only};
 use super::dev::keeper::Keeper;
 use super::dev::manifests::Manifests;
@@ -58,7 +58,7 @@ pub(crate) async fn run(args: DemoArgs) -> anyhow::Result<ExitCode> {
     let dir = std::env::temp_dir().join(format!("headwater-demo-{}", std::process::id()));
     std::fs::create_dir(&dir).with_context(|| format!("cannot create {}", dir.display()))?;
     let mut cluster = LocalCluster::new(NODES, free_base_port(NODES)?, &dir, true)?;
-    let mut live = Live::new();
+    let mut live = Live::new(args.msgs);
 
     let outcome = tokio::select! {
         outcome = act(&mut cluster, &mut live, args.msgs) => Some(outcome),
@@ -121,8 +121,7 @@ async fn act(cluster: &mut LocalCluster, live: &mut Live, msgs: u64) -> anyhow::
     live.say(&format!("\npublishing {} messages of 128 bytes; two nodes are killed meanwhile", grouped(msgs)));
     let ledger = Ledger::new();
     let load = Load::start(&clients, STREAM, PREFIX, msgs, &ledger).await?;
-    let mut stage =
-        Stage { cluster, live, client: &client, ledger: &ledger, load: &load, progress: Progress::new(msgs), msgs };
+    let mut stage = Stage { cluster, live, client: &client, ledger: &ledger, load: &load, msgs };
     tokio::time::timeout(LOAD_PATIENCE, stage.crashes()).await.map_err(|_| {
         anyhow::anyhow!(
             "the load was not over after {} s: {} confirmed",
@@ -132,6 +131,7 @@ async fn act(cluster: &mut LocalCluster, live: &mut Live, msgs: u64) -> anyhow::
     })??;
     let sum =
         tokio::time::timeout(LOAD_PATIENCE, load.finish()).await.context("publishers did not come to their end")??;
+    live.clear();
     live.say(&format!(
         "{} confirmed, {} sent again after a crash, {} without an answer, {} refused; writes stood still for {:.1} s at most",
         grouped(ledger.confirmed()),
@@ -166,7 +166,7 @@ async fn act(cluster: &mut LocalCluster, live: &mut Live, msgs: u64) -> anyhow::
 }
 
 /// Has the planner carry a manifest out, and says every step.
-async fn apply(keeper: &mut Keeper, manifest: &str, live: &mut Live) -> anyhow::Result<()> {
+async fn apply(keeper: &mut Keeper, manifest: &str, live: &Live) -> anyhow::Result<()> {
     let mut manifests = Manifests::default();
     manifests.read(Path::new(MANIFEST_NAME), manifest);
     if let Some(remark) = manifests.remarks.into_iter().find(|r| r.is_error) {
@@ -239,7 +239,6 @@ struct Stage<'a> {
     client: &'a AdminClient,
     ledger: &'a Ledger,
     load: &'a Load,
-    progress: Progress,
     msgs: u64,
 }
 
@@ -319,13 +318,8 @@ impl Stage<'_> {
     }
 
     fn draw(&mut self, seen: Option<&[Seen]>) {
-        let (mut text, mut key) = self.progress.render(self.ledger.confirmed());
-        if let Some(seen) = seen {
-            let table = recovery::render(seen, Some(STREAM));
-            text = format!("{table}{text}");
-            key += &phases(seen);
-        }
-        self.live.draw(&text, &key);
+        let (table, key) = seen.map(|seen| (recovery::render(seen, Some(STREAM)), phases(seen))).unwrap_or_default();
+        self.live.draw(self.ledger.confirmed(), table, key);
     }
 }
 

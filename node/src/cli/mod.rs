@@ -11,7 +11,6 @@ pub(crate) mod nodes;
 mod planner;
 pub(crate) mod recover;
 pub(crate) mod recovery;
-mod table;
 
 use std::future::Future;
 use std::io::IsTerminal;

@@ -4,11 +4,11 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::Context as _;
+use headwater_admin::table::Table;
 use headwater_plan::wire::{CatalogueRole, FenceRequest, MemoryReport, NodeMemory, NodeState, NodesReport};
 
 use super::recover::read_token;
 use super::recovery::base_url;
-use super::table::Table;
 use crate::cli::planner::{AdminClient, ClientError};
 
 /// How long a fence is waited for that another planner holds for a step.

@@ -6,12 +6,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
+use headwater_admin::table::Table;
 use headwater_crds::status::LastRecovery;
 use headwater_crds::{ReplicaPhase, ReplicaRole};
 use headwater_plan::wire::{DetailedReport, Durability, GroupReport, RecoveryReport, Snapshot};
 use serde_json::json;
 
-use super::table::Table;
 use crate::cli::planner::{AdminClient, Member};
 
 /// Pause between two looks with `--watch`.

@@ -10,7 +10,6 @@ mod proxy;
 mod replace;
 mod roll;
 mod show;
-mod table;
 mod transfer;
 
 use std::io::{Read as _, Write as _};

@@ -6,10 +6,9 @@ mod tests;
 
 use std::collections::hash_map::{Entry, HashMap};
 
+use headwater_admin::table::Table;
 use headwater_crds::conditions::{Condition, ConditionStatus, ConditionType, find};
 use headwater_crds::{GoDuration, ReplicaPhase, ReplicaStatus, Stream, StreamCluster, SyncMode};
-
-use crate::table::Table;
 
 /// How many objects with the same problem are listed by name.
 const NAMED_MAX: usize = 5;
@@ -75,7 +74,7 @@ fn awaits(conditions: &[Condition]) -> String {
 
 /// Clusters and streams, a line each, with what is awaited.
 pub(crate) fn status(objects: &Objects) -> String {
-    let mut clusters = Table::new(&["CLUSTER", "READY", "STATUS", "NODES", "AWAITS"]);
+    let mut clusters = Table::kubectl(&["CLUSTER", "READY", "STATUS", "NODES", "AWAITS"]);
     for cluster in &objects.clusters {
         let conditions = cluster_conditions(cluster);
         let nodes = cluster.status.as_ref().and_then(|status| status.nodes_ready.clone());
@@ -88,7 +87,8 @@ pub(crate) fn status(objects: &Objects) -> String {
             awaits(conditions),
         ]);
     }
-    let mut streams = Table::new(&["STREAM", "CLUSTER", "READY", "STATUS", "LEADER", "RECOVERED", "PROMISE", "AWAITS"]);
+    let mut streams =
+        Table::kubectl(&["STREAM", "CLUSTER", "READY", "STATUS", "LEADER", "RECOVERED", "PROMISE", "AWAITS"]);
     for stream in &objects.streams {
         let status = stream.status.as_ref();
         let conditions = stream_conditions(stream);
@@ -121,7 +121,7 @@ fn promise(status: &headwater_crds::StreamStatus) -> Option<String> {
 /// Every replica, and whether all have recovered.
 pub(crate) fn recovery(objects: &Objects) -> (String, bool) {
     let mut table =
-        Table::new(&["STREAM", "NODE", "ROLE", "PHASE", "APPLIED", "PERSISTED", "SNAPSHOT", "SEEN", "MESSAGE"]);
+        Table::kubectl(&["STREAM", "NODE", "ROLE", "PHASE", "APPLIED", "PERSISTED", "SNAPSHOT", "SEEN", "MESSAGE"]);
     let replicas: Vec<(String, &ReplicaStatus)> = objects
         .streams
         .iter()

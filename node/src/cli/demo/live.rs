@@ -1,92 +1,82 @@
-//! A few lines at the bottom of the terminal that are drawn over again, under what is said for good.
+//! The demo's output: permanent lines on stdout, and below them a progress bar on stderr.
 
-use std::fmt::Write as _;
-use std::io::{IsTerminal as _, Write as _};
-use std::time::Instant;
+use std::time::Duration;
 
-/// Cells of the bar.
+use indicatif::{ProgressBar, ProgressState, ProgressStyle};
+
+/// The width of the bar in characters.
 const BAR: usize = 30;
 
-/// Draws on stderr if that is a terminal; elsewhere every change of importance is one plain line.
+/// Without a terminal, progress is printed as plain lines when it changes significantly.
 pub(super) struct Live {
-    is_terminal: bool,
-    /// Lines on the screen that the next drawing replaces.
-    drawn: usize,
-    /// What was last printed where nothing can be drawn over.
-    printed: String,
+    wanted: u64,
+    /// Exists from the first [`Live::draw`] until [`Live::clear`].
+    bar: Option<ProgressBar>,
+    /// The tenth of the load and the key that were last printed without a terminal.
+    printed: Option<(u64, String)>,
 }
 
 impl Live {
-    pub(super) fn new() -> Self {
-        Self { is_terminal: std::io::stderr().is_terminal(), drawn: 0, printed: String::new() }
+    /// `wanted` is the number of messages to publish.
+    pub(super) fn new(wanted: u64) -> Self {
+        Self { wanted, bar: None, printed: None }
     }
 
-    /// Says something for good.
-    pub(super) fn say(&mut self, line: &str) {
-        self.clear();
-        println!("{line}");
+    /// Prints a permanent line.
+    pub(super) fn say(&self, line: &str) {
+        match &self.bar {
+            Some(bar) => bar.suspend(|| println!("{line}")),
+            None => println!("{line}"),
+        }
     }
 
-    /// Draws `text`. `key` is what of it matters: without a terminal the text is printed when that changes.
-    pub(super) fn draw(&mut self, text: &str, key: &str) {
-        if !self.is_terminal {
-            if self.printed != key {
-                key.clone_into(&mut self.printed);
-                println!("{}", text.trim_end());
-            }
+    /// Shows `table` above the bar. Without a terminal, it prints once per tenth of the load and when `key` changes.
+    pub(super) fn draw(&mut self, acknowledged: u64, table: String, key: String) {
+        let bar = self.bar.get_or_insert_with(|| ProgressBar::new(self.wanted).with_style(style()));
+        if !bar.is_hidden() {
+            bar.set_position(acknowledged);
+            bar.set_message(table);
             return;
         }
-        let lines = text.lines().count();
-        let text = text.trim_end().replace('\n', "\x1b[K\r\n");
-        let mut err = std::io::stderr().lock();
-        // A terminal that is gone shows nothing, and the demo goes on.
-        let _gone = write!(err, "{}{text}\x1b[K\r\n\x1b[J", up(self.drawn)).and_then(|()| err.flush());
-        self.drawn = lines;
+        let state = Some((share(acknowledged, self.wanted, 10), key));
+        if self.printed != state {
+            self.printed = state;
+            println!("{table}{}", plain_line(acknowledged, self.wanted, bar.elapsed()));
+        }
     }
 
-    /// Takes away what was drawn.
+    /// Removes the bar and the table.
     pub(super) fn clear(&mut self) {
-        if self.drawn > 0 {
-            let mut err = std::io::stderr().lock();
-            // As above.
-            let _gone = write!(err, "{}\x1b[J", up(self.drawn)).and_then(|()| err.flush());
-            self.drawn = 0;
+        if let Some(bar) = self.bar.take() {
+            bar.finish_and_clear();
         }
     }
 }
 
-fn up(lines: usize) -> String {
-    if lines == 0 { String::new() } else { format!("\x1b[{lines}A\r") }
+fn style() -> ProgressStyle {
+    let write_counts = |state: &ProgressState, out: &mut dyn std::fmt::Write| {
+        // indicatif passes a String, so the write cannot fail.
+        let _ = out.write_str(&counts(state.pos(), state.len().unwrap_or(0), state.elapsed()));
+    };
+    ProgressStyle::with_template(&format!("{{msg}}[{{bar:{BAR}}}] {{counts}}"))
+        .expect("the template is constant")
+        .progress_chars("#.")
+        .with_key("counts", write_counts)
 }
 
-/// How far the publishers have come.
-pub(super) struct Progress {
-    started: Instant,
-    wanted: u64,
+/// The progress line for a log file, to which indicatif does not draw.
+fn plain_line(acknowledged: u64, wanted: u64, elapsed: Duration) -> String {
+    let filled = "#".repeat(share(acknowledged, wanted, BAR as u64) as usize);
+    format!("[{filled:.<BAR$}] {}", counts(acknowledged, wanted, elapsed))
 }
 
-impl Progress {
-    pub(super) fn new(wanted: u64) -> Self {
-        Self { started: Instant::now(), wanted }
-    }
+fn share(done: u64, wanted: u64, steps: u64) -> u64 {
+    (done.saturating_mul(steps) / wanted.max(1)).min(steps)
+}
 
-    /// The bar, and the part of it that counts as news: every tenth.
-    pub(super) fn render(&self, confirmed: u64) -> (String, String) {
-        let share = (confirmed.saturating_mul(BAR as u64) / self.wanted.max(1)).min(BAR as u64);
-        let full = usize::try_from(share).unwrap_or(BAR);
-        let rate = confirmed as f64 / self.started.elapsed().as_secs_f64().max(0.001);
-        let mut text = String::new();
-        // Writing to a String cannot fail.
-        let _ = write!(
-            text,
-            "[{}{}] {} of {} confirmed, {rate:.0} a second",
-            "#".repeat(full),
-            ".".repeat(BAR - full),
-            grouped(confirmed),
-            grouped(self.wanted),
-        );
-        (text, format!("tenth {}", (confirmed.saturating_mul(10) / self.wanted.max(1)).min(10)))
-    }
+fn counts(acknowledged: u64, wanted: u64, elapsed: Duration) -> String {
+    let rate = acknowledged as f64 / elapsed.as_secs_f64().max(0.001);
+    format!("{} of {} confirmed, {rate:.0} a second", grouped(acknowledged), grouped(wanted))
 }
 
 /// Digits in groups of three.
@@ -115,11 +105,13 @@ mod tests {
 
     #[test]
     fn the_bar_fills_up_and_stays_in_its_bounds() {
-        let progress = Progress::new(1_000);
         for (confirmed, full) in [(0, 0), (500, 15), (1_000, 30), (5_000, 30)] {
-            let (text, _) = progress.render(confirmed);
+            let text = plain_line(confirmed, 1_000, Duration::ZERO);
             assert_eq!(text.matches('#').count(), full, "{text}");
         }
-        assert_ne!(progress.render(99).1, progress.render(100).1);
+        assert_eq!(
+            plain_line(100, 1_000, Duration::from_secs(2)),
+            "[###...........................] 100 of 1 000 confirmed, 50 a second"
+        );
     }
 }

@@ -1,9 +1,9 @@
 //! Consumers in `status` and `why-blocked`.
 
+use headwater_admin::table::Table;
 use headwater_crds::{Condition, Consumer};
 
 use super::{Objects, awaits, causes, ready};
-use crate::table::Table;
 
 fn conditions(consumer: &Consumer) -> &[Condition] {
     consumer.status.as_ref().map_or(&[], |status| &status.conditions)
@@ -11,7 +11,7 @@ fn conditions(consumer: &Consumer) -> &[Condition] {
 
 /// A table that follows those of `objects`; empty without consumers.
 pub(crate) fn status(objects: &Objects, consumers: &[Consumer]) -> String {
-    let mut table = Table::new(&["CONSUMER", "STREAM", "READY", "STATUS", "PENDING", "AWAITS"]);
+    let mut table = Table::kubectl(&["CONSUMER", "STREAM", "READY", "STATUS", "PENDING", "AWAITS"]);
     for consumer in consumers {
         let [is_ready, reason] = ready(conditions(consumer));
         let pending = consumer.status.as_ref().and_then(|status| status.pending);
