@@ -5,7 +5,8 @@
 //! seq u64`, a refusal followed by `len u16 | JSON`, an atomic batch by `count u64 | len u16 | name`, a counter (format
 //! level 3) by `len u32 | value`.
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes::{BufMut, Bytes, BytesMut};
+use headwater_core::codec::{DecodeError, SharedReader};
 use headwater_core::ids::StreamId;
 use headwater_core::stream::PubRefusal;
 use headwater_protocol::fast_ingest;
@@ -85,29 +86,27 @@ impl BatchBuilder {
 #[error("bad forwarded batch")]
 pub struct BadBatch;
 
-fn need(b: &Bytes, n: usize) -> Result<(), BadBatch> {
-    if b.remaining() < n { Err(BadBatch) } else { Ok(()) }
+impl From<DecodeError> for BadBatch {
+    fn from(_: DecodeError) -> Self {
+        Self
+    }
 }
 
 /// `len u16 | bytes`
-fn short(b: &mut Bytes) -> Result<Bytes, BadBatch> {
-    need(b, 2)?;
-    let n = b.get_u16_le() as usize;
-    need(b, n)?;
-    Ok(b.split_to(n))
+fn short(b: &mut SharedReader) -> Result<Bytes, DecodeError> {
+    let len = b.u16()?;
+    b.raw(len.into())
 }
 
 /// Stream, batch number and messages.
-pub fn read_batch(mut b: Bytes) -> Result<(StreamId, u64, Vec<Forwarded>), BadBatch> {
-    need(&b, 20)?;
-    let (stream, batch, count) = (b.get_u64_le(), b.get_u64_le(), b.get_u32_le());
-    let mut messages = Vec::with_capacity((count as usize).min(b.len() / 11 + 1));
+pub fn read_batch(body: Bytes) -> Result<(StreamId, u64, Vec<Forwarded>), BadBatch> {
+    let mut b = SharedReader::new(body);
+    let (stream, batch, count) = (b.u64()?, b.u64()?, b.u32()?);
+    let mut messages = Vec::with_capacity((count as usize).min(b.remaining() / 11 + 1));
     for _ in 0..count {
-        need(&b, 11)?;
-        let flags = b.get_u8();
-        let (s, h, p) = (b.get_u16_le() as usize, b.get_u32_le() as usize, b.get_u32_le() as usize);
-        need(&b, s.saturating_add(h).saturating_add(p))?;
-        let (subject, headers, payload) = (b.split_to(s), b.split_to(h), b.split_to(p));
+        let flags = b.u8()?;
+        let (s, h, p) = (b.u16()? as usize, b.u32()? as usize, b.u32()? as usize);
+        let (subject, headers, payload) = (b.raw(s)?, b.raw(h)?, b.raw(p)?);
         let fast_reply = match flags {
             0 | WANTS_ACK => None,
             IS_FAST => Some(short(&mut b)?),
@@ -228,28 +227,22 @@ impl AckBuilder {
     }
 }
 
-pub fn read_acks(mut b: Bytes) -> Result<(u64, Vec<(u32, PublishOutcome)>), BadBatch> {
-    need(&b, 12)?;
-    let (batch, count) = (b.get_u64_le(), b.get_u32_le());
-    let mut acks = Vec::with_capacity((count as usize).min(b.len() / 13 + 1));
+pub fn read_acks(body: Bytes) -> Result<(u64, Vec<(u32, PublishOutcome)>), BadBatch> {
+    let mut b = SharedReader::new(body);
+    let (batch, count) = (b.u64()?, b.u32()?);
+    let mut acks = Vec::with_capacity((count as usize).min(b.remaining() / 13 + 1));
     for _ in 0..count {
-        need(&b, 13)?;
-        let (message, kind, seq) = (b.get_u32_le(), b.get_u8(), b.get_u64_le());
+        let (message, kind, seq) = (b.u32()?, b.u8()?, b.u64()?);
         let outcome = match kind {
             0 => PublishOutcome::Stored { seq },
             1 => PublishOutcome::Duplicate { seq },
             2 => PublishOutcome::Refused(short(&mut b)?),
             3 => PublishOutcome::Unknown,
             4 => PublishOutcome::Kept,
-            5 => {
-                need(&b, 8)?;
-                PublishOutcome::Batch { seq, count: b.get_u64_le(), batch: short(&mut b)? }
-            }
+            5 => PublishOutcome::Batch { seq, count: b.u64()?, batch: short(&mut b)? },
             6 => {
-                need(&b, 4)?;
-                let len = b.get_u32_le() as usize;
-                need(&b, len)?;
-                PublishOutcome::Counted { seq, value: b.split_to(len) }
+                let len = b.u32()? as usize;
+                PublishOutcome::Counted { seq, value: b.raw(len)? }
             }
             _ => return Err(BadBatch),
         };

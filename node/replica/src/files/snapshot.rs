@@ -8,6 +8,7 @@
 use std::io;
 use std::path::Path;
 
+use headwater_core::codec::{u32_at, u64_at};
 use headwater_core::ids::{LogIndex, LogPosition, Term};
 use headwater_storage::disk::{Disk, read_file};
 
@@ -57,15 +58,13 @@ impl SnapshotMark {
         if bytes.len() != LEN || bytes[0..4] != *MAGIC || bytes[4..8] != VERSION.to_le_bytes() {
             return None;
         }
-        let crc = u32::from_le_bytes(bytes[40..44].try_into().ok()?);
-        if crc != crc32c::crc32c(&bytes[..40]) {
+        if u32_at(bytes, 40) != crc32c::crc32c(&bytes[..40]) {
             return None;
         }
-        let n = |at: usize| bytes[at..at + 8].try_into().map(u64::from_le_bytes).ok();
         let mark = Self {
-            at: LogPosition { term: Term::new(n(8)?), index: LogIndex::new(n(16)?) },
-            persisted: LogIndex::new(n(24)?),
-            digest: n(32)?,
+            at: LogPosition { term: Term::new(u64_at(bytes, 8)), index: LogIndex::new(u64_at(bytes, 16)) },
+            persisted: LogIndex::new(u64_at(bytes, 24)),
+            digest: u64_at(bytes, 32),
         };
         (mark.at.is_countable() && mark.persisted.is_countable()).then_some(mark)
     }

@@ -2,8 +2,9 @@
 
 use std::fmt::Debug;
 
-use bytes::{Buf as _, Bytes};
+use bytes::Bytes;
 use headwater_core::cluster::admission::WalSynced;
+use headwater_core::codec::SharedReader;
 use headwater_core::ids::{StreamId, Term};
 use headwater_core::memory::Reading;
 use headwater_transport::{Kind, NodeId};
@@ -26,8 +27,9 @@ impl Payload for Leads {
         words([self.stream.get(), self.term.get()])
     }
 
-    fn decode(mut body: Bytes) -> Result<Self, Malformed> {
-        Ok(Self { stream: StreamId::new(body.try_get_u64_le()?), term: Term::new(body.try_get_u64_le()?) })
+    fn decode(body: Bytes) -> Result<Self, Malformed> {
+        let mut body = SharedReader::new(body);
+        Ok(Self { stream: StreamId::new(body.u64()?), term: Term::new(body.u64()?) })
     }
 }
 
@@ -59,8 +61,9 @@ impl Payload for WalSynced {
         words([self.boot_epoch, self.segment, self.offset])
     }
 
-    fn decode(mut body: Bytes) -> Result<Self, Malformed> {
-        Ok(Self { boot_epoch: body.try_get_u64_le()?, segment: body.try_get_u64_le()?, offset: body.try_get_u64_le()? })
+    fn decode(body: Bytes) -> Result<Self, Malformed> {
+        let mut body = SharedReader::new(body);
+        Ok(Self { boot_epoch: body.u64()?, segment: body.u64()?, offset: body.u64()? })
     }
 }
 
@@ -126,15 +129,16 @@ impl Payload for TransferStep {
         words([self.step as u64, self.stream.get(), self.pause.0, term, leader])
     }
 
-    fn decode(mut body: Bytes) -> Result<Self, Malformed> {
-        let step = match body.try_get_u64_le()? {
+    fn decode(body: Bytes) -> Result<Self, Malformed> {
+        let mut body = SharedReader::new(body);
+        let step = match body.u64()? {
             0 => PauseStep::Pause,
             1 => PauseStep::Paused,
             2 => PauseStep::Resume,
             _ => return Err(Malformed::Not("a transfer step")),
         };
-        let (stream, pause) = (StreamId::new(body.try_get_u64_le()?), PauseId(body.try_get_u64_le()?));
-        let claim = Claim { term: Term::new(body.try_get_u64_le()?), node: NodeId::new(body.try_get_u64_le()?) };
+        let (stream, pause) = (StreamId::new(body.u64()?), PauseId(body.u64()?));
+        let claim = Claim { term: Term::new(body.u64()?), node: NodeId::new(body.u64()?) };
         Ok(Self { step, stream, pause, claim: (claim.node.get() != 0).then_some(claim) })
     }
 }

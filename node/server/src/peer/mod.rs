@@ -36,7 +36,7 @@ pub(crate) trait JsonPayload: Serialize + serde::de::DeserializeOwned {}
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Malformed {
     #[error("the message is truncated")]
-    Truncated(#[from] bytes::TryGetError),
+    Truncated(#[from] headwater_core::codec::DecodeError),
     #[error(transparent)]
     Json(#[from] serde_json::Error),
     #[error("not {0}")]

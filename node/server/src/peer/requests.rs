@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 use std::fmt::Debug;
 
-use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
+use bytes::{BufMut as _, Bytes, BytesMut};
+use headwater_core::codec::SharedReader;
 use headwater_core::format_level::FormatLevel;
 use headwater_core::ids::{GroupId, LogIndex, StreamId, Term};
 use headwater_protocol::api::stream::StreamInfo;
@@ -103,8 +104,9 @@ impl Payload for LogIndex {
         words([self.get()])
     }
 
-    fn decode(mut body: Bytes) -> Result<Self, Malformed> {
-        Ok(Self::new(body.try_get_u64_le()?))
+    fn decode(body: Bytes) -> Result<Self, Malformed> {
+        let mut body = SharedReader::new(body);
+        Ok(Self::new(body.u64()?))
     }
 }
 
@@ -155,8 +157,9 @@ impl Payload for StandingQuery {
         words([self.0.get()])
     }
 
-    fn decode(mut body: Bytes) -> Result<Self, Malformed> {
-        Ok(Self(GroupId::new(body.try_get_u64_le()?)))
+    fn decode(body: Bytes) -> Result<Self, Malformed> {
+        let mut body = SharedReader::new(body);
+        Ok(Self(GroupId::new(body.u64()?)))
     }
 }
 
@@ -230,13 +233,11 @@ impl Payload for ApiCall {
         out.freeze()
     }
 
-    fn decode(mut body: Bytes) -> Result<Self, Malformed> {
-        let hops = body.try_get_u8()?;
-        let (subject, headers) = (usize::from(body.try_get_u16_le()?), body.try_get_u32_le()? as usize);
-        if body.len() < subject.saturating_add(headers) {
-            return Err(Malformed::Not("an API call"));
-        }
-        Ok(Self { hops, subject: body.split_to(subject), headers: body.split_to(headers), payload: body })
+    fn decode(body: Bytes) -> Result<Self, Malformed> {
+        let mut body = SharedReader::new(body);
+        let hops = body.u8()?;
+        let (subject, headers) = (usize::from(body.u16()?), body.u32()? as usize);
+        Ok(Self { hops, subject: body.raw(subject)?, headers: body.raw(headers)?, payload: body.rest() })
     }
 }
 
@@ -317,7 +318,8 @@ impl Payload for AdminReply {
         [&self.status.to_le_bytes(), &self.body[..]].concat().into()
     }
 
-    fn decode(mut body: Bytes) -> Result<Self, Malformed> {
-        Ok(Self { status: body.try_get_u16_le()?, body })
+    fn decode(body: Bytes) -> Result<Self, Malformed> {
+        let mut body = SharedReader::new(body);
+        Ok(Self { status: body.u16()?, body: body.rest() })
     }
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::{BufMut as _, Bytes, BytesMut};
 use headwater_broker::{Bottleneck, ConnHandle, Inbound, Turn};
+use headwater_core::codec::Reader;
 use headwater_core::ids::{Account, StreamId};
 use headwater_core::read_lease::ReadFrom;
 use headwater_protocol::api::route::ApiRoute;
@@ -181,12 +182,10 @@ fn encode(msg: &Inbound<'_>) -> Bytes {
 
 /// Reads what [`encode`] wrote.
 fn decode(body: &[u8]) -> Option<Inbound<'_>> {
-    let n16 = |at: usize| Some(usize::from(u16::from_le_bytes(body.get(at..at + 2)?.try_into().ok()?)));
-    let (s, r) = (n16(0)?, n16(2)?);
-    let h = u32::from_le_bytes(body.get(4..8)?.try_into().ok()?) as usize;
-    let (subject, rest) = body.get(8..)?.split_at_checked(s)?;
-    let (reply, rest) = rest.split_at_checked(r)?;
-    let (headers, payload) = rest.split_at_checked(h)?;
+    let mut from = Reader::new(body);
+    let (subject_len, reply_len, headers_len) = (from.u16().ok()?, from.u16().ok()?, from.u32().ok()?);
+    let (subject, reply) = (from.raw(subject_len.into()).ok()?, from.raw(reply_len.into()).ok()?);
+    let (headers, payload) = (from.raw(headers_len as usize).ok()?, from.rest());
     Some(Inbound { subject, reply: (!reply.is_empty()).then_some(reply), headers, payload })
 }
 
