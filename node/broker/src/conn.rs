@@ -172,7 +172,7 @@ impl ConnHandle {
     }
 
     /// Where the client connected from.
-    pub fn remote(&self) -> Option<SocketAddr> {
+    pub(crate) fn remote(&self) -> Option<SocketAddr> {
         self.0.remote
     }
 
@@ -199,12 +199,12 @@ impl ConnHandle {
     }
 
     /// As [`ConnHandle::reply_direct`], for a message that shows another subject than the inbox `to` it goes to.
-    pub fn deliver_direct(&self, to: &[u8], msg: &Inbound<'_>) -> bool {
+    pub(crate) fn deliver_direct(&self, to: &[u8], msg: &Inbound<'_>) -> bool {
         self.batch().deliver(to, msg)
     }
 
     /// Several messages in a row under one lock. Nothing else of the broker may be called while the batch is held.
-    pub fn batch(&self) -> Batch<'_> {
+    pub(crate) fn batch(&self) -> Batch<'_> {
         Batch { conn: &self.0, state: Some(self.0.out.lock()) }
     }
 
@@ -288,14 +288,14 @@ impl ConnHandle {
 }
 
 /// The output of one connection, locked for several messages in a row.
-pub struct Batch<'a> {
+pub(crate) struct Batch<'a> {
     conn: &'a Conn,
     state: Option<parking_lot::MutexGuard<'a, OutState>>,
 }
 
 impl Batch<'_> {
     /// As [`ConnHandle::deliver_direct`].
-    pub fn deliver(&mut self, to: &[u8], msg: &Inbound<'_>) -> bool {
+    pub(crate) fn deliver(&mut self, to: &[u8], msg: &Inbound<'_>) -> bool {
         let broker = &self.conn.router.inner;
         let generation = broker.generation.load(Ordering::Acquire);
         let state = self.state.get_or_insert_with(|| self.conn.out.lock());

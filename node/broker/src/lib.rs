@@ -37,7 +37,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use headwater_core::ids::Account;
-use headwater_core::memory::MemoryBudget;
+use headwater_core::memory::{Limit, MemoryBudget};
 use headwater_protocol::decode::Limits;
 use headwater_protocol::encode;
 use headwater_protocol::info::Info;
@@ -129,6 +129,7 @@ pub struct ClientLimits {
     pub control_line_bytes_max: usize,
     /// Output that may wait for one connection before it counts as a slow consumer.
     pub pending_bytes_max: usize,
+    /// As many as there are file descriptors for. The broker lowers it to the limit in its budget.
     pub connections_max: usize,
     pub ping_interval: Duration,
     /// Pings that may stay unanswered.
@@ -146,7 +147,7 @@ impl Default for ClientLimits {
             payload_bytes_max: wire.payload_bytes_max,
             control_line_bytes_max: wire.control_line_bytes_max,
             pending_bytes_max: 64 << 20,
-            connections_max: 65_536,
+            connections_max: usize::MAX,
             ping_interval: Duration::from_secs(120),
             pings_unanswered_max: 2,
             write_deadline: Duration::from_secs(10),
@@ -216,6 +217,7 @@ impl Broker {
             ..Info::default()
         };
         let mut limits = server.limits;
+        limits.connections_max = limits.connections_max.min(server.budget.limits().max(Limit::Connections));
         if server.tls.is_some() {
             // It has to shake hands before.
             limits.login_deadline += tls::HANDSHAKE_DEADLINE;
@@ -316,10 +318,7 @@ impl Broker {
         stop: tokio_util::sync::CancellationToken,
     ) -> Option<ConnHandle> {
         let mut conns = self.inner.conns.lock();
-        if conns.len() >= self.inner.limits.connections_max {
-            return None;
-        }
-        let admission = self.inner.memory.admit_connection(conns.len())?;
+        let admission = self.inner.memory.admit_connection(conns.len(), self.inner.limits.connections_max)?;
         let id = self.inner.last_conn.fetch_add(1, Ordering::Relaxed) + 1;
         let conn = Arc::new(Conn::new(id, remote, admission, stop, self.global.clone()));
         conns.insert(id, Arc::clone(&conn));

@@ -112,9 +112,9 @@ impl Memory {
         self.reserved_interest_bytes.fetch_sub(cost, Relaxed);
     }
 
-    /// Decides on a connection while `count` are open. Counts a rejection.
-    pub(crate) fn admit_connection(&self, count: usize) -> Option<Admission> {
-        if !self.budget.admit_count(Limit::Connections, count) {
+    /// Decides on a connection while `count` of `max` are open. Counts a rejection.
+    pub(crate) fn admit_connection(&self, count: usize, max: usize) -> Option<Admission> {
+        if !self.budget.admit_count(Limit::Connections, count) || count >= max {
             return None;
         }
         if self.budget.pressure().admits(Growth::Connection) {

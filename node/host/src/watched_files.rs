@@ -28,14 +28,22 @@ pub struct WatchedFile {
 
 impl WatchedFile {
     /// Says what is wrong with this file.
-    fn blame(&self, why: impl fmt::Display) -> String {
-        format!("{} {}: {why}", self.flag, self.path.display())
+    fn blame(&self, why: impl fmt::Display) -> FileError {
+        FileError { file: self.clone(), why: why.to_string() }
     }
 
-    fn read(&self) -> Result<String, String> {
+    fn read(&self) -> Result<String, FileError> {
         let bytes = std::fs::read(&self.path).map_err(|error| self.blame(error))?;
         credential_file::decode(&bytes).map_err(|error| self.blame(error))
     }
+}
+
+/// A file that cannot be read or parsed.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{} {}: {why}", file.flag, file.path.display())]
+pub struct FileError {
+    file: WatchedFile,
+    why: String,
 }
 
 /// What is wrong with one of the files.
@@ -53,7 +61,7 @@ impl From<String> for Unusable {
     }
 }
 
-type Texts = Result<Vec<String>, String>;
+type Texts = Result<Vec<String>, FileError>;
 type Parse<T> = fn(&[String]) -> Result<T, Unusable>;
 
 /// What some files say together, now. Clones share it.
@@ -86,7 +94,7 @@ impl<T: Send + Sync + 'static> Watched<T> {
     ///
     /// # Errors
     /// The flag and the path of the file that cannot be used, and why.
-    pub fn open(files: Vec<WatchedFile>, parse: Parse<T>) -> Result<Watched<T>, String> {
+    pub fn open(files: Vec<WatchedFile>, parse: Parse<T>) -> Result<Watched<T>, FileError> {
         let first = read(&files)?;
         Self::from_texts(files, parse, first)
     }
@@ -95,16 +103,20 @@ impl<T: Send + Sync + 'static> Watched<T> {
     ///
     /// # Errors
     /// What is wrong with the files, if the backup does not have them.
-    pub fn open_or_restore(files: Vec<WatchedFile>, parse: Parse<T>, backup: &Contents) -> Result<Watched<T>, String> {
+    pub fn open_or_restore(
+        files: Vec<WatchedFile>,
+        parse: Parse<T>,
+        backup: &Contents,
+    ) -> Result<Watched<T>, FileError> {
         Self::open(files.clone(), parse).or_else(|why| {
             let texts: Option<Vec<String>> = files.iter().map(|file| backup.get(file.flag).cloned()).collect();
             let Some(Ok(restored)) = texts.map(|texts| Self::from_texts(files, parse, texts)) else { return Err(why) };
-            restored.0.report.lock().reload_error = Some(why);
+            restored.0.report.lock().reload_error = Some(why.to_string());
             Ok(restored)
         })
     }
 
-    fn from_texts(files: Vec<WatchedFile>, parse: Parse<T>, first: Vec<String>) -> Result<Watched<T>, String> {
+    fn from_texts(files: Vec<WatchedFile>, parse: Parse<T>, first: Vec<String>) -> Result<Watched<T>, FileError> {
         let now = parse(&first).map_err(|unusable| files[unusable.file].blame(unusable.why))?;
         let flags = files.iter().map(|file| file.flag.to_owned()).collect();
         let report = Mutex::new(LoadedFiles { flags, loaded_unix_ms: unix_ms(), ..LoadedFiles::default() });
@@ -161,7 +173,7 @@ impl<T: Send + Sync + 'static> Watched<T> {
     fn judge(&self, texts: &Texts) {
         let Inner { files, parse, now, report, loaded } = &*self.0;
         let blame = |unusable: Unusable| files[unusable.file].blame(unusable.why);
-        match texts.as_ref().map_err(String::clone).and_then(|texts| parse(texts).map_err(blame)) {
+        match texts.as_ref().map_err(FileError::clone).and_then(|texts| parse(texts).map_err(blame)) {
             Ok(new) => {
                 let flags: Vec<&str> = files.iter().map(|file| file.flag).collect();
                 tracing::info!(files = flags.join(" "), "read again after a change");
@@ -173,8 +185,8 @@ impl<T: Send + Sync + 'static> Watched<T> {
                 report.reload_error = None;
             }
             Err(why) => {
-                tracing::error!(why, "a changed file cannot be used: what it held before stays in force");
-                report.lock().reload_error = Some(why);
+                tracing::error!(%why, "a changed file cannot be used: what it held before stays in force");
+                report.lock().reload_error = Some(why.to_string());
             }
         }
     }
@@ -247,9 +259,9 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("n");
         let open = || Watched::open(vec![WatchedFile { flag: "--number-file", path: path.clone() }], number);
-        let missing = open().unwrap_err();
+        let missing = open().unwrap_err().to_string();
         assert!(missing.starts_with(&format!("--number-file {}: No such file", path.display())), "{missing}");
         write(&path, "x");
-        assert_eq!(open().unwrap_err(), format!("--number-file {}: \"x\" is no number", path.display()));
+        assert_eq!(open().unwrap_err().to_string(), format!("--number-file {}: \"x\" is no number", path.display()));
     }
 }

@@ -117,6 +117,11 @@ pub struct Reach {
     pub pending_bytes: usize,
 }
 
+impl Reach {
+    /// A consumer pauses while this many bytes wait for its receiver.
+    pub const CROWDED_BYTES: usize = 8 << 20;
+}
+
 /// Subscribers, on any node.
 pub trait Clients: Send + Sync {
     /// The clients of one account. A replica calls this once, and uses only the result.

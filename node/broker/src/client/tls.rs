@@ -26,7 +26,7 @@ use tokio_rustls::TlsAcceptor;
 use headwater_host::watched_files::Unusable;
 
 /// A client has this long for its handshake.
-pub const HANDSHAKE_DEADLINE: Duration = Duration::from_secs(2);
+pub(crate) const HANDSHAKE_DEADLINE: Duration = Duration::from_secs(2);
 /// What the session has written still reaches a client that takes it within this time.
 const CLOSING_MAX: Duration = Duration::from_secs(2);
 /// Bytes in each direction between the two threads, and in each buffer before and behind them: a client holds four of these

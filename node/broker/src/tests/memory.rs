@@ -111,3 +111,9 @@ async fn queues_of_the_nodes_own_messages_are_bounded() {
         );
     }
 }
+
+#[tokio::test]
+async fn the_connection_limit_can_be_raised() {
+    let budget = MemoryBudget::new(u64::MAX, Limits::default().with(Limit::Connections, 200_000));
+    assert_eq!(Broker::new(ServerInfo { budget, ..ServerInfo::new("SID", "one") }).limits().connections_max, 200_000);
+}

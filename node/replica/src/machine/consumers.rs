@@ -16,9 +16,7 @@ use crate::ports::Reach;
 
 /// Bytes that one consumer delivers in one turn, estimated from the stream's mean message size.
 const TURN_BYTES: u64 = 1 << 20;
-/// A consumer pauses while this many bytes wait for its client.
-const CROWDED_BYTES: usize = 8 << 20;
-/// The pause, by how many times [`CROWDED_BYTES`] wait.
+/// The pause, by how many times [`Reach::CROWDED_BYTES`] wait.
 const CROWDED_PAUSE_NS: u64 = 5_000_000;
 /// Until a message is read again after a temporary failure, such as too many open files.
 const READ_AGAIN_NS: u64 = 1_000_000_000;
@@ -45,7 +43,7 @@ impl OpsBatch {
 impl Reach {
     /// Whether the consumer can continue without [`Machine::delivery_stalled`].
     pub(crate) fn keeps_up(self) -> bool {
-        self.any && self.pending_bytes < CROWDED_BYTES
+        self.any && self.pending_bytes < Reach::CROWDED_BYTES
     }
 }
 
@@ -138,7 +136,7 @@ impl Machine {
     pub(crate) fn delivery_stalled(&mut self, id: ConsumerId, delivery: &Delivery, reach: Reach, now: Timestamp) {
         let Some(pump) = self.wake_pump(id) else { return };
         if reach.any {
-            pump.pause(now.plus_ns((reach.pending_bytes / CROWDED_BYTES) as u64 * CROWDED_PAUSE_NS));
+            pump.pause(now.plus_ns((reach.pending_bytes / Reach::CROWDED_BYTES) as u64 * CROWDED_PAUSE_NS));
         } else {
             pump.undelivered(delivery, now);
         }

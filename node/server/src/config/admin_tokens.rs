@@ -1,6 +1,7 @@
 //! The token that changing calls must carry.
 
 use headwater_credentials::credential_file::credentials;
+use headwater_host::watched_files::Unusable;
 
 /// What the file of `--admin-token-file` holds: a token, or while it is being replaced the old and the new one.
 pub(crate) struct AdminTokens(Vec<String>);
@@ -10,7 +11,7 @@ impl AdminTokens {
     ///
     /// # Errors
     /// What is wrong with the text.
-    pub(crate) fn parse(text: &str) -> Result<Self, String> {
+    pub(crate) fn parse(text: &str) -> Result<Self, Unusable> {
         let tokens = credentials(text).map_err(|why| why.to_string())?;
         Ok(Self(tokens.into_iter().map(|(_, token)| token.to_owned()).collect()))
     }
@@ -49,7 +50,7 @@ mod tests {
             }
         }
         for empty in ["", " \n\n"] {
-            assert_eq!(AdminTokens::parse(empty).err().as_deref(), Some("the file is empty"));
+            assert_eq!(AdminTokens::parse(empty).err().unwrap().why, "the file is empty");
         }
     }
 }

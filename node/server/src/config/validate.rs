@@ -115,21 +115,24 @@ pub(super) fn validate(args: NodeArgs) -> Result<NodeConfig, Vec<String>> {
     };
     let admin_tokens = args.admin_token_file.map(|path| {
         let file = WatchedFile { flag: "--admin-token-file", path: path.into() };
-        Watched::open_or_restore(vec![file], |texts| Ok(AdminTokens::parse(&texts[0])?), &backup)
+        Watched::open_or_restore(vec![file], |texts| AdminTokens::parse(&texts[0]), &backup)
     });
     let credentials = args.auth_file.map(|path| {
         let file = WatchedFile { flag: "--auth-file", path: path.into() };
-        Watched::open_or_restore(vec![file], |texts| Ok(Credentials::parse(&texts[0])?), &backup)
+        Watched::open_or_restore(vec![file], |texts| Credentials::parse(&texts[0]), &backup)
     });
     let tls = match (args.tls_cert_file, args.tls_key_file, args.tls_ca_file) {
         (Some(cert), Some(key), ca) => {
             let files = [("--tls-cert-file", Some(cert)), ("--tls-key-file", Some(key)), ("--tls-ca-file", ca)];
             let file = |(flag, path): (_, Option<String>)| Some(WatchedFile { flag, path: path?.into() });
-            Some(Watched::open_or_restore(files.into_iter().filter_map(file).collect(), ClientTls::parse, &backup))
+            Some(
+                Watched::open_or_restore(files.into_iter().filter_map(file).collect(), ClientTls::parse, &backup)
+                    .map_err(anyhow::Error::from),
+            )
         }
         (None, None, None) => None,
-        (None, _, _) => Some(Err("--tls-cert-file: missing; the other --tls flags need it".to_owned())),
-        (_, None, _) => Some(Err("--tls-key-file: missing; the other --tls flags need it".to_owned())),
+        (None, _, _) => Some(Err(anyhow::anyhow!("--tls-cert-file: missing; the other --tls flags need it"))),
+        (_, None, _) => Some(Err(anyhow::anyhow!("--tls-key-file: missing; the other --tls flags need it"))),
     };
     let admin_tokens = opened(admin_tokens, &mut problems);
     let cluster_secret = opened(cluster_secret, &mut problems);

@@ -1,6 +1,7 @@
 //! Direct gets: raw messages from any replica that is up to date.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
+use std::time::Duration;
 
 use bytes::Bytes;
 use headwater_broker::{Inbound, Router};
@@ -18,6 +19,8 @@ use headwater_storage::blocks::StreamStore;
 const TURN_BYTES: u64 = 1 << 20;
 /// Messages of a batch that are looked up and sent in one turn at most.
 const TURN_MESSAGES: usize = 1024;
+/// The pause after a turn for a requester that lags, since a batch can exceed the memory for all output.
+const CROWDED_PAUSE: Duration = Duration::from_millis(50);
 /// Bytes of one batch answer at most, also when the request names no limit.
 const BATCH_BYTES_MAX: u64 = 64 << 20;
 
@@ -33,11 +36,12 @@ struct Outbox<'a> {
     router: &'a Router,
     reply: &'a [u8],
     held: RefCell<Option<Vec<Held>>>,
+    crowded: Cell<bool>,
 }
 
 impl<'a> Outbox<'a> {
     fn new(router: &'a Router, reply: &'a [u8]) -> Self {
-        Self { router, reply, held: RefCell::new(None) }
+        Self { router, reply, held: RefCell::new(None), crowded: Cell::new(false) }
     }
 
     /// Holds everything back from here on if what `view` has can be lost.
@@ -53,7 +57,9 @@ impl<'a> Outbox<'a> {
             held.push((headers.to_vec(), payload.to_vec()));
             return true;
         }
-        self.router.publish(&Inbound { subject: self.reply, reply: None, headers, payload })
+        let reach = self.router.deliver(self.reply, &Inbound { subject: self.reply, reply: None, headers, payload });
+        self.crowded.set(reach.crowded);
+        reach.any
     }
 
     fn take(self) -> Vec<Held> {
@@ -206,12 +212,15 @@ fn answer(router: &Router, replica: &Replica, msg: &Inbound<'_>, subject: Option
         while !done {
             // Others on this thread, and this replica's own work, go between the turns.
             tokio::task::yield_now().await;
-            let held = {
+            let (crowded, held) = {
                 let out = Outbox::new(&router, &reply);
                 done = run.turn(&out, &replica);
-                out.take()
+                (out.crowded.get(), out.take())
             };
             release(&router, &replica, &reply, held).await;
+            if crowded {
+                tokio::time::sleep(CROWDED_PAUSE).await;
+            }
         }
     });
 }

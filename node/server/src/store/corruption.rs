@@ -12,6 +12,7 @@ use headwater_storage::disk::{Disk, publish, read_file};
 use headwater_storage::set_aside::is_interrupted;
 use headwater_storage::wal::WalError;
 use headwater_storage::{FileError, layout};
+use headwater_transport::NodeId;
 
 /// Describes the truncated WAL segment that the last start found.
 const TRUNCATION_NOTE: &str = "wal-truncated";
@@ -28,8 +29,8 @@ pub(crate) enum Corruption {
 }
 
 /// The checks that come before the WAL is opened.
-pub(crate) fn check_store(disk: &dyn Disk, store: &Path, incarnation: u64) -> anyhow::Result<()> {
-    if is_interrupted(disk, store, incarnation)? {
+pub(crate) fn check_store(disk: &dyn Disk, store: &Path, incarnation: NodeId) -> anyhow::Result<()> {
+    if is_interrupted(disk, store, incarnation.get())? {
         return Err(Corruption::Interrupted.into());
     }
     match MetaCheckpoint::load(disk, &layout::meta_dir(store)) {

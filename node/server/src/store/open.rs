@@ -17,6 +17,7 @@ use headwater_storage::hard_state::{DATA_FOLDERS, HardState, empty_store, lock_s
 use headwater_storage::identity::Identity;
 use headwater_storage::layout;
 use headwater_storage::wal::{LastStop, Wal, WalError, WalFailure, WalOptions};
+use headwater_transport::NodeId;
 
 use super::Store;
 use super::corruption::{Corruption, check_store};
@@ -87,7 +88,8 @@ pub(crate) fn open_store(config: &NodeConfig, last: &mut Option<LastRunFacts>) -
     if let Some(state) = &found {
         let owner = &state.node_name;
         ensure!(*owner == config.name, "--store-dir {shown} belongs to node {owner:?}, not to --name {}", config.name);
-        check_store(&*disk, &store, state.node_incarnation).with_context(|| format!("--store-dir {shown}"))?;
+        check_store(&*disk, &store, NodeId::new(state.node_incarnation))
+            .with_context(|| format!("--store-dir {shown}"))?;
     }
     let (note, log_failure) = FailureNote::open(&*disk, &store)
         .with_context(|| format!("--store-dir {shown}: the note on the log cannot be opened"))?;

@@ -37,13 +37,11 @@ impl Clients for ClientsPort {
     }
 
     fn deliver(&self, to: &[u8], message: &Message<'_>) -> Reach {
-        let reach = self.router.deliver(to, &inbound(message));
-        Reach { any: reach.any, pending_bytes: reach.pending_bytes }
+        reach(&self.router.deliver(to, &inbound(message)))
     }
 
     fn emit(&self, except: Option<StreamId>, to: &[u8], message: &Message<'_>) -> Reach {
-        let reach = self.router.emit_except(except, to, &inbound(message));
-        Reach { any: reach.any, pending_bytes: reach.pending_bytes }
+        reach(&self.router.emit_except(except, to, &inbound(message)))
     }
 
     fn store<'a>(&'a self, stream: StreamId, message: Message<'a>) -> BoxFuture<'a, Option<Bytes>> {
@@ -73,4 +71,10 @@ impl Clients for ClientsPort {
 
 fn inbound<'a>(&Message { subject, reply, headers, payload }: &Message<'a>) -> Inbound<'a> {
     Inbound { subject, reply, headers, payload }
+}
+
+/// A node that is short of memory calls a receiver crowded long before a replica would.
+fn reach(reach: &headwater_broker::route::Reach) -> Reach {
+    let at_least = if reach.crowded { Reach::CROWDED_BYTES } else { 0 };
+    Reach { any: reach.any, pending_bytes: reach.pending_bytes.max(at_least) }
 }
