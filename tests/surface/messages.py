@@ -158,15 +158,9 @@ class Types:
 
 
 def lines(source: Path) -> Iterator[str]:
-    details = (
-        "operator/client/src/loaded_config.rs",
-        "crds/src/status/recovery.rs",
-        "operator/plan/src/wire/*.rs",
-        "operator/plan/src/consumer/wire.rs",
-        "operator/plan/src/redundancy.rs",
-    )
-    plan = ("operator/plan/src/topology.rs", "operator/plan/src/wire.rs")
-    admin = Types(rust(source, *details, "node/server/src/admin/*.rs", "crds/src/*.rs", *plan))
+    details = ("node/credentials/src/loaded_config.rs", "node/admin/src/wire/*.rs", "node/server/src/admin/*.rs")
+    modules = ("recovery", "config", "consumer", "redundancy", "topology", "wire")
+    admin = Types(rust(source, *details, *(f"node/admin/src/{module}.rs" for module in modules)))
     nats = Types(rust(source, "node/protocol/src/*.rs", "node/protocol/src/api/*.rs"))
     for kind, table, types in (("admin", ADMIN, admin), ("nats", NATS, nats)):
         for message, name in table.items():

@@ -57,7 +57,7 @@ fn the_fuzzers_lock_file_fits() {
 #[test]
 fn forbidden_edges_are_absent() {
     let metadata = metadata();
-    let pure = ["headwater-protocol", "headwater-core", "headwater-crds", "headwater-plan"];
+    let pure = ["headwater-protocol", "headwater-core", "headwater-admin", "headwater-crds", "headwater-plan"];
     let runtimes = [
         "tokio",
         "async-std",
@@ -90,6 +90,62 @@ fn forbidden_edges_are_absent() {
         }
     }
     assert!(found.is_empty(), "forbidden edges:\n{}", found.join("\n"));
+}
+
+/// The crates of the server, and which of the workspace's crates each may depend on directly.
+const ALLOWED: [(&str, &str); 12] = [
+    ("protocol", ""),
+    ("credentials", ""),
+    ("runtime", ""),
+    ("core", "protocol"),
+    ("admin", "protocol"),
+    ("storage", "core"),
+    ("host", "core credentials storage"),
+    ("transport", "core credentials runtime"),
+    ("raft", "core runtime storage transport"),
+    ("broker", "core credentials host protocol transport"),
+    ("replica", "admin core protocol raft runtime storage"),
+    ("server", "admin broker core credentials host protocol raft replica storage transport"),
+];
+
+/// Every dependency that a workspace crate declares for its normal build, as (crate, dependency).
+fn declared(metadata: &Value) -> Vec<(&str, &str)> {
+    let mut edges = Vec::new();
+    for package in metadata["packages"].as_array().expect("packages").iter().filter(|p| p["source"].is_null()) {
+        for dep in package["dependencies"].as_array().expect("dependencies").iter().filter(|d| d["kind"].is_null()) {
+            edges.push((package["name"].as_str().expect("name"), dep["name"].as_str().expect("name")));
+        }
+    }
+    edges
+}
+
+#[test]
+fn the_servers_crates_use_only_the_allowed_ones() {
+    let metadata = metadata();
+    let (edges, server) = (declared(&metadata), linked(&metadata, "headwater-server"));
+    for name in server.keys().filter_map(|name| name.strip_prefix("headwater-")) {
+        let (_, allowed) =
+            ALLOWED.iter().find(|(n, _)| *n == name).unwrap_or_else(|| panic!("the server links {name}"));
+        let own = edges.iter().filter(|(from, _)| from.strip_prefix("headwater-") == Some(name));
+        for used in own.filter_map(|(_, to)| to.strip_prefix("headwater-")) {
+            assert!(allowed.split(' ').any(|a| a == used), "{name} may not depend on {used}");
+        }
+    }
+}
+
+#[test]
+fn the_server_builds_no_kubernetes_crate() {
+    let links = linked(&metadata(), "headwater-server");
+    let found: Vec<_> = links.keys().filter(|name| name.starts_with("kube") || name.starts_with("k8s")).collect();
+    assert!(found.is_empty(), "{found:?}");
+}
+
+#[test]
+fn only_the_raft_crate_uses_openraft() {
+    let metadata = metadata();
+    let users: BTreeSet<_> =
+        declared(&metadata).into_iter().filter(|(_, to)| to.starts_with("openraft")).map(|(from, _)| from).collect();
+    assert_eq!(users, ["headwater-raft"].into());
 }
 
 #[test]

@@ -37,20 +37,6 @@ fn no_code_waits_to_be_written() {
 }
 
 #[test]
-fn openraft_is_named_in_one_module_only() {
-    let offenders: Vec<_> = tracked()
-        .into_iter()
-        .filter(|(n, t)| {
-            n.ends_with(".rs")
-                && !n.starts_with("node/src/raft/")
-                && (t.contains("openraft::") || t.contains("use openraft"))
-        })
-        .map(|(n, _)| n)
-        .collect();
-    assert!(offenders.is_empty(), "openraft's types stay in node/src/raft: {offenders:?}");
-}
-
-#[test]
 fn only_the_disk_module_names_std_fs_in_storage() {
     let offenders: Vec<_> = tracked()
         .into_iter()
