@@ -8,7 +8,7 @@ TARGET_DIR = $(abspath $(or $(CARGO_TARGET_DIR),target))
 TOOLS_PATH = $(shell tests/tools/install path)
 export CARGO_TERM_COLOR ?= auto
 
-.PHONY: help demo test check upgrade e2e sim mutants soak sweep powerloss burst fuzz bench bench-quick bench-features scale micro restart fix generate tools
+.PHONY: help demo test check upgrade e2e sim mutants soak sweep powerloss burst fuzz bench bench-quick bench-features bench-stalls scale micro restart fix generate tools
 
 help: ## list the targets
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## (.*)/  make \1\t\2/' | expand -t 22
@@ -99,6 +99,12 @@ bench-features: ## filters, consumers, key-value and objects beside nats-server,
 	@tests/tools/install nats
 	@$(CARGO) build --release --locked -q -p headwater
 	@HEADWATER_BIN=$(TARGET_DIR)/release/headwater tests/bench/features.py
+
+SCALE ?= 1
+bench-stalls: ## how long one stream waits while another is purged, listed or flooded, beside nats-server; SCALE=10 for ten times the data; needs Go
+	@tests/tools/install nats
+	@$(CARGO) build --release --locked -q -p headwater
+	@HEADWATER_BIN=$(TARGET_DIR)/release/headwater tests/bench/stalls.py --scale $(SCALE)
 
 bench-quick: ## `make bench` in under 3 minutes
 	@tests/tools/install nats
