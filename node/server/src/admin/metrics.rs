@@ -4,6 +4,7 @@
 
 mod lag;
 mod last_recovery;
+mod memory;
 pub(crate) mod node;
 pub(crate) mod store;
 
@@ -71,6 +72,7 @@ pub(super) async fn get(
 ) -> Result<Response, Refusal> {
     let mut registry = Registry::with_prefix("headwater");
     node_metrics.node(&mut registry);
+    memory::register(node_metrics.budget(), &mut registry);
     store_metrics.space(&mut registry);
     clients(&broker, &api_stats, &mut registry);
     store_metrics.wal(&mut registry);

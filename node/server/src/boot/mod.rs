@@ -33,6 +33,7 @@ pub async fn run(config: NodeConfig) -> anyhow::Result<ExitCode> {
     process::die_with_parent();
     headwater_raft::timing::set_max_round_trip(config.max_round_trip_ms);
     let (config, shutdown) = (Arc::new(config), Shutdown::new(stop_signal()?));
+    let pressure = start_memory_monitor(&config)?;
     let (listeners, store, origin) = tokio::select! {
         opened = open_or_repair(&config) => opened?,
         () = shutdown.requested.cancelled() => return Ok(ExitCode::SUCCESS),
@@ -47,8 +48,15 @@ pub async fn run(config: NodeConfig) -> anyhow::Result<ExitCode> {
 
     // From here on this thread serves, and must not wait for the disk.
     NonBlocking::for_this_thread();
-    let node =
-        wiring::assemble(Arc::clone(&config), shutdown.clone(), listeners, Arc::new(store), origin, meta_replica);
+    let node = wiring::assemble(
+        Arc::clone(&config),
+        shutdown.clone(),
+        listeners,
+        Arc::new(store),
+        origin,
+        meta_replica,
+        pressure,
+    );
     let http = tokio::spawn(node.http);
     let clients = tokio::spawn(node.clients);
     match node.joiner.start(&shutdown.requested).await {
@@ -67,6 +75,18 @@ pub async fn run(config: NodeConfig) -> anyhow::Result<ExitCode> {
     node.stopper.stop(clients).await;
     http.abort();
     Ok(ExitCode::SUCCESS)
+}
+
+/// Starts before the store opens, so that recovery obeys the budget too.
+fn start_memory_monitor(
+    config: &NodeConfig,
+) -> anyhow::Result<tokio::sync::watch::Receiver<headwater_core::memory::Pressure>> {
+    let available = headwater_host::memory::available_bytes();
+    if let Some(limit) = config.memory_limit.filter(|limit| *limit > available && *limit != u64::MAX) {
+        tracing::warn!(limit, available, "--memory-limit exceeds the available memory: the node can be OOM-killed");
+    }
+    headwater_host::memory::Monitor::start(Arc::clone(&config.budget), config.memory_limit)
+        .context("no thread for the memory monitor")
 }
 
 /// Opens the store, waiting for free space or repairing it if needed. The ports are closed meanwhile.

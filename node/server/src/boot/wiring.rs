@@ -5,6 +5,7 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use headwater_core::catalog::NodeName;
 use headwater_core::ids::Account;
+use headwater_core::memory::Pressure;
 use headwater_raft::{RaftNet, Receiver};
 use headwater_replica::Replicas;
 use headwater_replica::ports::{Env, Node};
@@ -39,6 +40,7 @@ use crate::cluster::follow::{CatalogFollower, dial_targets};
 use crate::cluster::join::Joiner;
 use crate::cluster::level_raiser::LevelRaiser;
 use crate::cluster::members::MemberKeeper;
+use crate::cluster::memory_watch::watch_memory;
 use crate::cluster::meta_member::MetaMember;
 use crate::cluster::quarantine::Quarantine;
 use crate::cluster::register::Registration;
@@ -99,6 +101,7 @@ pub(super) fn assemble(
     store: Arc<Store>,
     origin: StoreOrigin,
     meta_replica: Arc<MetaReplica>,
+    pressure: tokio::sync::watch::Receiver<Pressure>,
 ) -> Assembled {
     let (node_id, wal) = (store.identity().node_id(), store.wal().clone());
     let space = Arc::new(Space::new(node_id, config.min_free_space, config.max_store_size));
@@ -229,6 +232,7 @@ pub(super) fn assemble(
         Box::pin(Arc::clone(&repairs).delete_when_due(shutdown.clone())),
         Box::pin(Arc::clone(&space_watch).run(shutdown.clone())),
         Box::pin(scrubber.run()),
+        Box::pin(watch_memory(pressure, Arc::clone(&config.budget), Arc::clone(&space_watch), shutdown.clone())),
     ];
     let assembled = Assembled {
         http: Box::pin(admin::server::serve(listeners.http, admin_routes.clone())),

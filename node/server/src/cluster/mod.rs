@@ -7,6 +7,7 @@ pub(crate) mod in_sync;
 pub(crate) mod join;
 pub(crate) mod level_raiser;
 pub(crate) mod members;
+pub(crate) mod memory_watch;
 pub(crate) mod meta_member;
 pub(crate) mod quarantine;
 pub(crate) mod register;

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use headwater_core::memory::MemoryBudget;
 use headwater_transport::Transport;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::family::Family;
@@ -46,6 +47,10 @@ impl NodeMetrics {
             maintenance: Arc::clone(maintenance),
             repairs: Arc::clone(repairs),
         })
+    }
+
+    pub(super) fn budget(&self) -> &MemoryBudget {
+        &self.config.budget
     }
 
     pub(super) fn node(&self, registry: &mut Registry) {

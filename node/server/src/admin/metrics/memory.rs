@@ -1,0 +1,39 @@
+//! The memory budget and the count limits.
+
+use headwater_core::memory::{Growth, Limit, MemoryBudget, Pool};
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::registry::Registry;
+
+use super::{gauge, whole};
+
+type Labeled<M> = Family<[(&'static str, &'static str); 1], M>;
+
+pub(super) fn register(budget: &MemoryBudget, registry: &mut Registry) {
+    let limit = Some(budget.limit()).filter(|limit| *limit != u64::MAX).unwrap_or(0);
+    gauge(registry, "memory_limit_bytes", "Memory limit of the node; 0 if it has none", limit);
+    gauge(registry, "memory_used_bytes", "Memory that counts against the limit", budget.used());
+    let help = "0 normal, 1 caches shrink, 2 stored state may not grow, 3 readers may not grow";
+    gauge(registry, "memory_pressure", help, budget.pressure().code());
+
+    let pools = Labeled::<Gauge>::default();
+    for pool in Pool::ALL {
+        pools.get_or_create(&[("pool", pool.label())]).set(whole(budget.charged(pool)));
+    }
+    registry.register("memory_pool_bytes", "Bytes in each kind of cache or queue", pools);
+
+    let rejections = Labeled::<Counter>::default();
+    for growth in Growth::ALL {
+        rejections.get_or_create(&[("kind", growth.label())]).inc_by(budget.rejections(growth));
+    }
+    registry.register("memory_rejections", "Requests rejected because this node or a peer lacked memory", rejections);
+
+    let (maxima, rejections) = (Labeled::<Gauge>::default(), Labeled::<Counter>::default());
+    for limit in Limit::ALL {
+        maxima.get_or_create(&[("limit", limit.label())]).set(whole(budget.limits().max(limit)));
+        rejections.get_or_create(&[("limit", limit.label())]).inc_by(budget.limit_rejections(limit));
+    }
+    registry.register("limit_max", "Value of each count limit", maxima);
+    registry.register("limit_rejections", "Requests rejected by a count limit", rejections);
+}

@@ -1,0 +1,43 @@
+//! Tells the peers and the log when this node's memory pressure changes.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use headwater_core::memory::{MemoryBudget, Pressure};
+use tokio::sync::watch;
+
+use super::space_watch::SpaceWatch;
+use crate::runtime::Shutdown;
+
+const RELEASE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Runs until the node stops.
+pub(crate) async fn watch_memory(
+    mut changes: watch::Receiver<Pressure>,
+    budget: Arc<MemoryBudget>,
+    space_watch: Arc<SpaceWatch>,
+    shutdown: Shutdown,
+) {
+    let mut known = Pressure::Normal;
+    loop {
+        let pressure = *changes.borrow_and_update();
+        if pressure != known {
+            space_watch.report_to_peers();
+            let (used, limit) = (budget.used(), budget.limit());
+            if pressure > known && pressure >= Pressure::High {
+                tracing::warn!(used, limit, ?pressure, "near the memory limit: rejecting what needs more memory");
+            } else if known >= Pressure::High && pressure < Pressure::High {
+                tracing::info!(used, limit, "memory is available again");
+            }
+            known = pressure;
+        }
+        tokio::select! {
+            Ok(()) = changes.changed() => {}
+            // Pages that this thread allocated and other threads emptied can only be released from here.
+            () = tokio::time::sleep(RELEASE_INTERVAL), if pressure >= Pressure::High => {
+                headwater_host::memory::release_free_pages();
+            }
+            () = shutdown.stopped.cancelled() => return,
+        }
+    }
+}
