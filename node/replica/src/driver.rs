@@ -17,6 +17,7 @@ mod log;
 mod raft;
 mod reads;
 mod repair;
+mod slices;
 mod state_machine;
 mod status;
 mod tick;

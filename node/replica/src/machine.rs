@@ -17,6 +17,7 @@ mod marks;
 mod proposals;
 mod publish;
 mod pumps;
+mod slices;
 #[cfg(test)]
 mod tests;
 mod tick;
@@ -24,7 +25,7 @@ mod tick;
 use std::sync::Arc;
 
 use headwater_core::ids::{LogIndex, RaftNodeId, StreamSeq};
-use headwater_core::memory::Charge;
+use headwater_core::memory::{Charge, GroupBudget};
 use headwater_core::read_lease::ReadLease;
 use headwater_core::replica::ack_gate::{AckGate, StoreProgress};
 use headwater_core::replica::lifecycle::Lifecycle;
@@ -45,6 +46,7 @@ pub use self::leader::CommandError;
 use self::leader::{Answers, Leader};
 pub(crate) use self::log::{LOCAL_TERM, Log};
 pub(crate) use self::publish::{Capacity, PublishFacts};
+use self::slices::Slices;
 use crate::ReplicaSpec;
 use crate::files::load::Loaded;
 use crate::files::snapshot::SnapshotMark;
@@ -59,10 +61,12 @@ pub(crate) struct Machine {
     leader: Option<Leader>,
     gate: AckGate<Answers>,
     flush: FlushState,
+    budget: GroupBudget,
     cold_reads: ColdReads,
     weak_modes: WeakModes,
     health: Health,
     allows_direct: bool,
+    pub(crate) slices: Slices,
     pub(crate) reads: FollowerReads,
 }
 
@@ -86,6 +90,11 @@ impl<'a> View<'a> {
     /// The messages as consumers see them.
     pub fn stream_view(&self) -> StreamView<'a> {
         self.machine.log.view(self.state, self.store)
+    }
+
+    /// The memory of the stream's nodes. Only a leader tracks that of its peers.
+    pub fn budget(&self) -> &'a GroupBudget {
+        &self.machine.budget
     }
 
     /// The voters as of the last applied entry. An R1 stream has one.
@@ -117,11 +126,13 @@ impl Machine {
             members: head.as_ref().map(|head| head.members.clone()).unwrap_or_default(),
             leader: None,
             gate: AckGate::default(),
+            budget: GroupBudget::new(Arc::clone(unflushed.budget())),
             flush: FlushState::new(head, is_installed, unflushed, now),
             weak_modes: WeakModes::NONE,
             health,
             cold_reads: ColdReads::default(),
             allows_direct: false,
+            slices: Slices::default(),
             reads: FollowerReads::default(),
         }
     }

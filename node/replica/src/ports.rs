@@ -10,10 +10,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use headwater_core::budget::Budget;
 use headwater_core::catalog::{self, Catalog, CatalogCommand, CatalogResponse, NodeName, StreamEntry};
 use headwater_core::format_level::FormatLevel;
 use headwater_core::ids::{RaftNodeId, StreamId, Term, Timestamp};
-use headwater_core::memory::MemoryBudget;
+use headwater_core::memory::{MemoryBudget, Pressure};
 use headwater_core::recovery::{Doubts, Stop};
 use headwater_core::stream::StreamState;
 use headwater_protocol::api::stream::PeerInfo;
@@ -83,6 +84,10 @@ pub trait Host: Send + Sync {
     fn flush(&self, job: FlushJob, done: FlushCallback);
     /// Whether a node, which may be this one, is short of disk space.
     fn is_low_on_space(&self, node: NodeId) -> bool;
+    /// How close another node is to its memory limit.
+    fn memory_pressure(&self, _node: NodeId) -> Pressure {
+        Pressure::Normal
+    }
     /// Free bytes on the store's volume, once measured.
     fn free_bytes(&self) -> Option<u64>;
     /// The earlier boots that may have lost unsynced writes.
@@ -94,6 +99,10 @@ pub trait Host: Send + Sync {
     /// Adjusts the options that a store is opened with.
     fn store_options(&self, options: StoreOptions) -> StoreOptions {
         options
+    }
+    /// The work after which an entry or a read lets other tasks run.
+    fn slice_budget(&self) -> Budget {
+        Budget::slice()
     }
     /// Observes each applied entry before it is acknowledged. `frame` is empty for Raft's own entries.
     fn applied(&self, _replica: &ReplicaSpec, _frame: &[u8], _state: &StreamState) {}

@@ -15,7 +15,7 @@ use crate::env::encode_numbers;
 use crate::ports::PeerMessage;
 use crate::{CommandError, config};
 
-/// How long a command waits for its quorum.
+/// How long a command waits for its quorum. It waits for large entries, its own included, as long as they take.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
 const ADOPT_RETRY: Duration = Duration::from_millis(100);
 
@@ -25,10 +25,14 @@ impl Driver {
         command: Command,
         resets: Option<ConsumerId>,
     ) -> Result<Box<Applied>, CommandError> {
-        let result = self.turn(|machine, fx| machine.propose(command, resets, self.now(), fx))?;
-        match tokio::time::timeout(COMMAND_TIMEOUT, result).await {
-            Ok(Ok(result)) => result,
-            Ok(Err(_)) | Err(_) => Err(CommandError::Unknown),
+        let mut result = self.turn(|machine, fx| machine.propose(command, resets, self.now(), fx))?;
+        loop {
+            let pauses = self.read(|machine| machine.slices.pauses());
+            match tokio::time::timeout(COMMAND_TIMEOUT, &mut result).await {
+                Ok(result) => return result.unwrap_or(Err(CommandError::Unknown)),
+                Err(_) if self.read(|machine| machine.unfinished().is_some() || machine.slices.pauses() > pauses) => {}
+                Err(_) => return Err(CommandError::Unknown),
+            }
         }
     }
 

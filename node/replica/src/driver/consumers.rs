@@ -69,6 +69,10 @@ impl Driver {
             return Some(now.plus_ns(LEASE_PAUSE_NS));
         }
         self.turn(|machine, fx| {
+            if machine.state().is_applying() {
+                // The last slice wakes this task.
+                return None;
+            }
             for id in self.consumers.rebound.lock().drain(..) {
                 machine.wake_pump(id);
             }

@@ -38,6 +38,8 @@ impl Driver {
                 Effect::SetLogMode(mode) => self.set_log_mode(mode),
                 Effect::RecordWeakMode(mode) => self.record_weak_mode(mode, machine.flush().use_files()),
                 Effect::ResumeAfter(read) => self.env.spawn(Arc::clone(self).resume_after(read)),
+                Effect::Discard(garbage) => self.discard(garbage),
+                Effect::RunTimers => machine.tick_leader(&**self, self.is_low_on_space(), self.now(), fx),
                 Effect::SaveLosses => self.save_losses_later(machine.flush().use_files()),
                 Effect::Repair => self.env.spawn(Arc::clone(self).stop_when_spare()),
             }

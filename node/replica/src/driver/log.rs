@@ -11,12 +11,12 @@ use headwater_core::replica::leader_lease::QuorumContact;
 use headwater_core::replica::overload::is_wal_stalled;
 use headwater_core::space::takes_messages;
 use headwater_raft::timing::Timing;
-use headwater_raft::{Committed, EffectiveSync, GroupKind, GroupState, RaftGroup, Role};
+use headwater_raft::{EffectiveSync, GroupKind, GroupState, RaftGroup, Role};
 use parking_lot::Mutex;
 
 use super::Driver;
 use crate::Replica;
-use crate::machine::{Capacity, Effects, Log, Machine};
+use crate::machine::{Capacity, Log};
 
 pub(crate) enum LogDriver {
     Raft(Member),
@@ -76,15 +76,6 @@ impl Driver {
         }
     }
 
-    /// Every entry of either log is applied here.
-    pub(super) fn apply(&self, machine: &mut Machine, at: LogPosition, entry: Committed<'_>, fx: &mut Effects) {
-        let frame: &[u8] = if let Committed::Command(frame) = entry { frame } else { &[] };
-        machine.apply(at, entry, self.now(), fx);
-        if !machine.lifecycle().has_ended() {
-            self.env.host.applied(&self.spec, frame, machine.state());
-        }
-    }
-
     pub(crate) fn has_leader_lease(&self) -> bool {
         let LogDriver::Raft(member) = &self.log else { return true };
         let now = u64::try_from(self.env.node.started.elapsed().as_millis()).unwrap_or(u64::MAX);
@@ -127,7 +118,10 @@ impl Driver {
         let env = &self.env;
         let voters = group.map_or_else(|| [self.spec.raft_id].into(), |group| group.members.voters());
         let low = voters.iter().filter(|voter| env.host.is_low_on_space(env.peers.node_of(**voter))).count();
+        let peers = group.iter().flat_map(|group| &group.members.nodes).filter(|id| **id != self.spec.raft_id);
+        let peer_pressure = peers.map(|id| env.host.memory_pressure(env.peers.node_of(*id))).max().unwrap_or_default();
         Capacity {
+            peer_pressure,
             is_wal_stalled: is_wal_stalled(env.wal.queued_bytes(), env.wal.queue_bytes_max()),
             quorum_lacks_space: !takes_messages(voters.len().max(1), low, self.is_low_on_space()),
         }

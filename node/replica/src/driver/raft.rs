@@ -46,6 +46,8 @@ impl Driver {
             self.turn(|machine, fx| machine.stop_leading(EndReason::LeadershipChange, fx));
             group.shutdown().await;
             self.status.set_leader(None);
+            // Neither a last checkpoint nor the next Raft task can start within an entry.
+            self.finish_entry().await;
             if self.status.has_ended() || self.env.stopping.is_cancelled() {
                 return;
             }
@@ -78,7 +80,7 @@ impl Driver {
             raft_id: self.spec.raft_id,
             wal: env.wal.clone(),
             sync: Arc::clone(&member.sync),
-            replica: Arc::new(StateMachine(Arc::clone(self))),
+            replica: Arc::new(StateMachine::new(Arc::clone(self))),
             net: env.net.clone(),
             receiver: env.receiver.clone(),
             staging: folders::incoming(&self.dir),

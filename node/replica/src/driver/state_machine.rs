@@ -10,14 +10,23 @@ use headwater_core::replica::overload::DIRTY_BYTES_MAX;
 use headwater_raft::transfer::{Outgoing, Staged};
 use headwater_raft::{Committed, LogPos, Members, SnapshotHead};
 use headwater_storage::FileError;
+use parking_lot::Mutex;
 
 use super::Driver;
+use super::slices::Pause;
 use crate::files::load;
 use crate::files::outgoing::PinnedFiles;
 use crate::machine::Machine;
 use crate::panics::contain;
 
-pub(super) struct StateMachine(pub(super) Arc<Driver>);
+/// The driver, and the pause that the last entry ended with.
+pub(super) struct StateMachine(Arc<Driver>, Mutex<Option<Pause>>);
+
+impl StateMachine {
+    pub(super) fn new(driver: Arc<Driver>) -> Self {
+        Self(driver, Mutex::default())
+    }
+}
 
 fn can_apply(machine: &Machine) -> bool {
     machine.lifecycle().has_ended() || machine.store().dirty_bytes() <= DIRTY_BYTES_MAX
@@ -30,18 +39,16 @@ impl headwater_raft::Replica for StateMachine {
     }
 
     fn apply(&self, at: LogPos, entry: Committed<'_>) -> Bytes {
-        let bytes = entry.size();
-        self.0.turn(|machine, fx| {
-            self.0.apply(machine, at, entry, fx);
-            if !machine.health().phase.is_recovered() {
-                let mut recorder = self.0.recovery.recorder.lock();
-                recorder.applied(at, if machine.leader().is_some() { 0 } else { bytes });
-                if machine.log().mark().is_some_and(|mark| mark.at == at) && !machine.lifecycle().has_ended() {
-                    recorder.verified();
-                }
-            }
-        });
+        let pause = self.0.turn(|machine, fx| self.0.apply(machine, at, entry, fx));
+        if pause.is_some() {
+            *self.1.lock() = pause;
+        }
         Bytes::new()
+    }
+
+    fn finish_apply(&self) -> Option<BoxFuture<'_, ()>> {
+        let pause = self.1.lock().take()?;
+        Some(Box::pin(self.0.resume(pause)))
     }
 
     fn applied_run(&self) {

@@ -104,6 +104,16 @@ impl Replica {
         let _stalled = tokio::time::timeout(ACKS_TIMEOUT, applied).await;
     }
 
+    /// Counts a consumer's pending messages in slices, so that [`consumer_info`](Self::consumer_info) is cheap next.
+    pub async fn count_pending(&self, name: &str) {
+        let counting = self.0.in_slices(|machine, fx, budget| {
+            let is_counted =
+                machine.with_pump(name, fx, |pump, consumer, view| pump.prepare_info(consumer, view, budget));
+            (is_counted != Some(false)).then_some(())
+        });
+        counting.await;
+    }
+
     /// The response to `CONSUMER.INFO`. `cluster` describes the stream's group.
     pub fn consumer_info(&self, name: &str, mut cluster: Option<ClusterInfo>) -> Option<ConsumerInfo> {
         let now = self.0.now();

@@ -1,6 +1,8 @@
 //! Reads, and when their results may be sent.
 
+use headwater_core::budget::Budget;
 use headwater_core::ids::StreamSeq;
+use headwater_core::memory::{Charge, Pool};
 use headwater_core::read_lease::ReadFrom;
 use headwater_core::recovery::Phase;
 
@@ -9,8 +11,30 @@ use crate::{PublishOutcome, Replica, View};
 
 impl Replica {
     /// Runs `read` between two turns. It may call only those methods of this replica that never wait.
+    ///
+    /// The state may be [within an entry](headwater_core::stream::StreamState::is_applying). Messages, subjects and
+    /// consumers are read with [`read_in_slices`](Self::read_in_slices).
     pub fn read<T>(&self, read: impl FnOnce(&View<'_>) -> T) -> T {
         self.0.read(|machine| read(&machine.view()))
+    }
+
+    /// Repeats `slice` between entries until it has a result. Other tasks run between the calls, and records that were
+    /// not ready are loaded. `None` if the replica stops first.
+    pub async fn read_in_slices<T>(&self, mut slice: impl FnMut(&View<'_>, &mut Budget) -> Option<T>) -> Option<T> {
+        self.0.in_slices(|machine, _, budget| slice(&machine.view(), budget)).await
+    }
+
+    /// Waits until no entry is partly applied. That holds until the caller next yields.
+    pub async fn between_entries(&self) {
+        self.0.until(|machine| machine.unfinished().is_none()).await;
+    }
+
+    /// Charges the node's memory budget for a request that has to wait. `None` if too many wait.
+    pub fn charge_request(&self, bytes: usize) -> Option<Charge> {
+        let budget = &self.0.env.budget;
+        let mut charge = (!budget.is_full(Pool::Requests)).then(|| budget.charge(Pool::Requests))?;
+        charge.set(bytes);
+        Some(charge)
     }
 
     /// Explains a message that [`read`](Self::read) found unreadable, and starts a repair if one is needed.

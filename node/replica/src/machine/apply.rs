@@ -1,22 +1,35 @@
 //! Applies entries and snapshots, and answers those who waited.
 
 use bytes::Bytes;
+use headwater_core::budget::Budget;
 use headwater_core::consumer::{EndReason, PumpAction};
 use headwater_core::frame::{Frame, FrameKind};
 use headwater_core::ids::{LogIndex, LogPosition, Ordinal, Timestamp};
 use headwater_core::replica::ack_gate::Need;
 use headwater_core::replica::lifecycle::Failure;
-use headwater_core::stream::{Applied, Outcome, StreamEvent};
+use headwater_core::stream::{Applied, Outcome, Progress, StreamEvent};
 use headwater_raft::{Committed, SnapshotHead};
 
+use super::lifecycle::wake_all;
 use super::marks::Marks;
 use super::{Answers, CommandError, Effect, Effects, Log, Machine};
 use crate::PublishOutcome;
 use crate::files::load::Loaded;
 use crate::panics::contain;
 
+/// An expiry of this size lists about a thousand messages, so more are probably due.
+const FULL_EXPIRY_BYTES: usize = 1024;
+
 impl Machine {
-    pub(crate) fn apply(&mut self, at: LogPosition, entry: Committed<'_>, now: Timestamp, fx: &mut Effects) {
+    /// Applies one slice. If the entry is then [unfinished](Self::unfinished), it must be passed again.
+    pub(crate) fn apply(
+        &mut self,
+        at: LogPosition,
+        entry: Committed<'_>,
+        budget: &mut Budget,
+        now: Timestamp,
+        fx: &mut Effects,
+    ) {
         match entry {
             Committed::Blank => {
                 if let Log::Raft(log) = &mut self.log
@@ -41,7 +54,7 @@ impl Machine {
             }
             Committed::Command(_) if self.lifecycle.has_ended() => {}
             Committed::Command(frame) => {
-                if let Err(failure) = self.apply_frame(at, frame, now, fx) {
+                if let Err(failure) = self.apply_frame(at, frame, budget, now, fx) {
                     self.fail(failure, fx);
                 }
             }
@@ -55,12 +68,32 @@ impl Machine {
         }
     }
 
-    fn apply_frame(&mut self, at: LogPosition, bytes: &Bytes, now: Timestamp, fx: &mut Effects) -> Result<(), Failure> {
+    fn apply_frame(
+        &mut self,
+        at: LogPosition,
+        bytes: &Bytes,
+        budget: &mut Budget,
+        now: Timestamp,
+        fx: &mut Effects,
+    ) -> Result<(), Failure> {
         let frame = Frame::parse_trusted(bytes.clone())
             .map_err(|error| Failure::permanent(format!("entry {} does not parse: {error}", at.index)))?;
         let header = frame.header();
         let bytes_before = self.state.bytes();
-        let applied = self.apply_to_state(at, &frame, now)?;
+        let Progress::Done(applied) = self.apply_to_state(at, &frame, budget, now)? else {
+            self.slices.unfinished = Some((at, bytes.clone()));
+            self.slices.pauses += 1;
+            return Ok(());
+        };
+        if self.slices.unfinished.take().is_some() {
+            wake_all(fx);
+        }
+        if let Some(garbage) = self.state.take_garbage() {
+            fx.push(Effect::Discard(Box::new(garbage)));
+        }
+        if header.kind == FrameKind::Expire && bytes.len() >= FULL_EXPIRY_BYTES {
+            fx.push(Effect::RunTimers);
+        }
         if let Some(leader) = &mut self.leader {
             leader.pumps.entry_applied(&self.state, &frame, &applied, now, fx);
         }
@@ -100,11 +133,17 @@ impl Machine {
         Ok(())
     }
 
-    fn apply_to_state(&mut self, at: LogPosition, frame: &Frame, now: Timestamp) -> Result<Applied, Failure> {
+    fn apply_to_state(
+        &mut self,
+        at: LogPosition,
+        frame: &Frame,
+        budget: &mut Budget,
+        now: Timestamp,
+    ) -> Result<Progress, Failure> {
         // An error that an earlier read left behind must not be blamed on this entry.
         self.take_read_error(now);
         // A panic here recurs on every replica and at every start. It must end one stream, not all nodes.
-        let applied = contain(|| self.state.apply(at, frame, &self.store))
+        let applied = contain(|| self.state.apply_slice(at, frame, &self.store, budget))
             .map_err(|panic| Failure::permanent(format!("entry {}: {panic}", at.index)))?;
         match (applied, self.take_read_error(now), &self.log) {
             (Ok(applied), None, _) | (Ok(applied), Some(_), Log::Local(_)) => Ok(applied),
@@ -191,6 +230,9 @@ impl Machine {
 
     pub(crate) fn finish_install(&mut self, head: SnapshotHead, loaded: Loaded, fx: &mut Effects) {
         tracing::info!(stream = self.spec.name, index = %head.at.index, "snapshot installed");
+        if let Some(replaced) = self.take_large_state() {
+            fx.push(Effect::Discard(replaced));
+        }
         (self.state, self.store, self.members) = (loaded.state, loaded.store, head.members.clone());
         self.flush.installed(head);
         if let Log::Raft(log) = &mut self.log {

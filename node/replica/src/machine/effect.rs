@@ -47,6 +47,10 @@ pub(crate) enum Effect {
     /// Resume the work that found a message not ready: after this read, or else in the next turn.
     ResumeAfter(Option<PendingRead>),
     SaveLosses,
+    /// Drop something large on another thread.
+    Discard(Box<dyn Send>),
+    /// Start the next round of expiry without waiting for a tick.
+    RunTimers,
     /// Replace this member once the group can spare it.
     Repair,
 }

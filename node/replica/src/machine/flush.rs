@@ -1,6 +1,7 @@
 //! Decides when the store is written, synced and checkpointed, and tracks the jobs that do it.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -78,7 +79,7 @@ pub(crate) struct FlushState {
     has_wal_pressure: bool,
     last_sync: Instant,
     /// The size of the last checkpoint's state image.
-    image_bytes: u64,
+    image_bytes: Arc<AtomicU64>,
     idle: IdleWatch,
     last_idle_poll: Instant,
     unflushed: Charge,
@@ -96,7 +97,7 @@ impl FlushState {
             barrier: None,
             has_wal_pressure: false,
             last_sync: now,
-            image_bytes: 0,
+            image_bytes: Arc::default(),
             idle: IdleWatch::default(),
             last_idle_poll: now,
             unflushed,
@@ -221,7 +222,8 @@ impl Machine {
         let Self { flush, state, store, health, .. } = self;
         // The log may end before an installed snapshot, and a checkpoint would remove the marker that excuses it.
         let is_ahead_of_log = flush.installed_at >= Some(state.applied().index);
-        let can_checkpoint = !flush.backlog.is_checkpointing
+        let can_checkpoint = !state.is_applying()
+            && !flush.backlog.is_checkpointing
             && !flush.backlog.is_suspended
             && !is_ahead_of_log
             && *health.phase.phase() == Phase::Recovered;
@@ -248,7 +250,7 @@ impl Machine {
             since_checkpoint_bytes: backlog.unpersisted_bytes,
             removed_bytes: backlog.removed_bytes,
             // With `noWait`, checkpoints bound what a power cut loses.
-            image_bytes: if mode.sync == SyncMode::NoWait { 0 } else { flush.image_bytes },
+            image_bytes: if mode.sync == SyncMode::NoWait { 0 } else { flush.image_bytes.load(Ordering::Relaxed) },
             applied,
             stored: progress.stored,
             persisted: flush.persisted(),
@@ -264,8 +266,8 @@ impl Machine {
             busy: false,
         };
         let mut want = flush_policy::decide(&facts);
-        if want == FlushWant::Checkpoint && backlog.is_checkpointing {
-            // One checkpoint runs at a time. Writes and syncs continue meanwhile.
+        if want == FlushWant::Checkpoint && (backlog.is_checkpointing || self.state.is_applying()) {
+            // Checkpoints run one at a time, and only between entries. Writes and syncs continue meanwhile.
             want = flush_policy::decide(&flush_policy::FlushFacts {
                 since_checkpoint_bytes: 0,
                 removed_bytes: 0,
@@ -302,16 +304,14 @@ impl Machine {
             applied: head.at,
             membership: serde_json::to_vec(&head.members).expect("a membership is plain data").into(),
             snapshot: Bytes::new(),
-            image: state.image().into(),
+            image: Bytes::new(),
             digest: state.digest(),
         });
-        if let Some(image) = &image {
-            flush.image_bytes = image.image.len() as u64;
-        }
         let live: &dyn Live = state;
-        let Some(job) = store.take_job(kind, image.map(|image| (image, live))) else { return };
+        let Some(mut job) = store.take_job(kind, image.map(|image| (image, live))) else { return };
         let is_urgent = std::mem::take(&mut flush.has_wal_pressure) || flush.barrier.is_some();
         if head.is_some() {
+            job = job.with_image(state.capture_image(), Arc::clone(&flush.image_bytes));
             flush.backlog = Backlog { is_checkpointing: true, ..Backlog::default() };
         }
         flush.backlog.is_writing = true;

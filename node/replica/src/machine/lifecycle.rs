@@ -23,12 +23,17 @@ impl Machine {
             Log::Raft(_) => self.state.applied().term == term,
             Log::Local(_) => true,
         };
-        self.leader.is_none() && self.lifecycle.may_lead() && leads_in.is_some_and(is_ready)
+        self.leader.is_none()
+            && !self.state.is_applying()
+            && self.lifecycle.may_lead()
+            && leads_in.is_some_and(is_ready)
     }
 
     pub(crate) fn start_leading(&mut self, term: Term, capacity: Capacity, now: Timestamp, fx: &mut Effects) {
-        let pumps = Pumps::start(&self.state, self.log.has_peers(), now, fx);
-        self.leader = Some(Leader::new(&self.state, term, pumps, capacity));
+        self.budget.set_peer_pressure(capacity.peer_pressure);
+        let pumps = Pumps::start(&self.state, &self.budget, self.log.has_peers(), now, fx);
+        let leader = self.leader.insert(Leader::new(&self.state, term, pumps, capacity));
+        leader.admission.set_budget(self.budget.clone());
         fx.push(Effect::WakeLog);
         fx.push(Effect::WakeConsumers);
     }
@@ -153,7 +158,7 @@ impl Machine {
     }
 }
 
-fn wake_all(fx: &mut Effects) {
+pub(super) fn wake_all(fx: &mut Effects) {
     fx.push(Effect::WakeWaiters);
     fx.push(Effect::WakeLog);
     fx.push(Effect::WakeConsumers);

@@ -11,6 +11,9 @@ use super::leader::CommandResult;
 use super::{CommandError, Effect, Effects, Machine};
 use crate::PublishOutcome;
 
+/// Proposals that may queue behind a partly applied entry. Later messages wait in the sequencer, in fewer frames.
+const QUEUED_MAX: usize = 1024;
+
 impl Machine {
     /// Queues a command. The pump of the consumer that it `resets` waits for the outcome, however long that takes.
     pub(crate) fn propose(
@@ -40,7 +43,8 @@ impl Machine {
 
     /// The next frame for Raft. [`proposal_decided`](Self::proposal_decided) must follow.
     pub(crate) fn seal_for_raft(&mut self, fx: &mut Effects) -> Option<(Term, Ordinal, Bytes)> {
-        let leader = self.leader.as_mut()?;
+        let leader =
+            self.leader.as_mut().filter(|leader| leader.undecided < QUEUED_MAX || !self.state.is_applying())?;
         let (ordinal, frame) = leader.admission.seal()?;
         leader.undecided += 1;
         let term = leader.term;

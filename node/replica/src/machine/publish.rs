@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use headwater_core::frame::FrameKind;
 use headwater_core::ids::Timestamp;
+use headwater_core::memory::Pressure;
 use headwater_core::replica::overload::{self, Load};
 use headwater_core::stream::{BatchPart, Publish};
 use headwater_protocol::api::error;
@@ -20,6 +21,8 @@ use crate::{AckTo, PublishOutcome};
 pub(crate) struct Capacity {
     pub(crate) is_wal_stalled: bool,
     pub(crate) quorum_lacks_space: bool,
+    /// The highest memory pressure among the other members, learners included.
+    pub(crate) peer_pressure: Pressure,
 }
 
 /// What admission needs to know about the node.
@@ -173,6 +176,7 @@ impl Machine {
     }
 
     pub(crate) fn set_capacity(&mut self, capacity: Capacity) {
+        self.budget.set_peer_pressure(capacity.peer_pressure);
         if let Some(leader) = &mut self.leader {
             leader.capacity = capacity;
         }

@@ -9,13 +9,14 @@ use headwater_core::consumer::{
 };
 use headwater_core::frame::Frame;
 use headwater_core::ids::Timestamp;
+use headwater_core::memory::GroupBudget;
 use headwater_core::stream::{Applied, Retention, StreamEvent, StreamState};
 
 use super::{Advisory, Effect, Effects};
 
 /// A new push consumer waits at most this long for its creation to be answered, since clients take the answer's
 /// `num_pending` for the number of messages to expect.
-const CREATED_PAUSE_NS: u64 = 2_000_000_000;
+const CREATED_PAUSE_NS: u64 = 15_000_000_000;
 
 pub(crate) struct Pumps {
     pub(crate) set: PumpSet,
@@ -25,8 +26,15 @@ pub(crate) struct Pumps {
 }
 
 impl Pumps {
-    pub(super) fn start(state: &StreamState, has_peers: bool, now: Timestamp, fx: &mut Effects) -> Self {
+    pub(super) fn start(
+        state: &StreamState,
+        budget: &GroupBudget,
+        has_peers: bool,
+        now: Timestamp,
+        fx: &mut Effects,
+    ) -> Self {
         let mut pumps = Self { set: PumpSet::default(), watches: BTreeMap::new(), has_peers };
+        pumps.set.set_budget(budget.clone());
         for (id, consumer) in state.consumers().iter() {
             pumps.insert(state, ConsumerPump::start(id, pumps.tracking(state, consumer), consumer, now), fx);
             fx.push(Effect::Advise(Advisory::ConsumerLeaderElected(consumer.config().name.clone())));

@@ -75,7 +75,7 @@ pub(super) async fn list(
         let limits = limits(&replica);
         for name in names_after(&replica, after) {
             slice.yield_if_spent().await;
-            let Some(info) = describe(&nodes, &replica, &name).filter(|info| info.config.is_durable()) else {
+            let Some(info) = describe(&nodes, &replica, &name).await.filter(|info| info.config.is_durable()) else {
                 continue;
             };
             let found = report(&replica.spec().account, info, limits.clone());
@@ -164,9 +164,9 @@ impl AdminConsumers {
         }
     }
 
-    fn current(&self, replica: &Replica, name: &str) -> Result<ConsumerReport, Refusal> {
+    async fn current(&self, replica: &Replica, name: &str) -> Result<ConsumerReport, Refusal> {
         let stream = &replica.spec().name;
-        match describe(&self.nodes, replica, name) {
+        match describe(&self.nodes, replica, name).await {
             Some(info) => Ok(report(&replica.spec().account, info, limits(replica))),
             None if replica.leads() && replica.read(|view| view.state.consumers().id_of(name)).is_none() => {
                 Err(Refusal::not_found(format!("stream {stream} has no consumer {name}")))
@@ -188,7 +188,7 @@ impl AdminConsumers {
         let (action, owner) = if put.generation == 0 {
             (ConsumerAction::Create, put.owner)
         } else {
-            let current = self.current(&replica, &name)?;
+            let current = self.current(&replica, &name).await?;
             if current.generation != put.generation {
                 return Err(stale(put.generation));
             }
@@ -222,7 +222,7 @@ impl AdminConsumers {
         };
         self.fences.verify(delete.fence).await?;
         let id = replica.read(|view| view.state.consumers().id_of(&name));
-        let current = self.current(&replica, &name)?;
+        let current = self.current(&replica, &name).await?;
         let id = id.filter(|_| current.generation == delete.generation).ok_or_else(|| stale(delete.generation))?;
         match (&delete.owner, &current.owner) {
             (None, None) => {}
@@ -248,7 +248,7 @@ pub(super) async fn get(
 ) -> Result<Response, Refusal> {
     let account = &check_account(&account, &stream)?;
     match admin_consumers.leader(account, &stream)? {
-        Leader::Here(replica) => Ok(Json(admin_consumers.current(&replica, &name)?).into_response()),
+        Leader::Here(replica) => Ok(Json(admin_consumers.current(&replica, &name).await?).into_response()),
         Leader::At(node) => {
             let call = Call {
                 method: Method::GET,

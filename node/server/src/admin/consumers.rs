@@ -1,12 +1,12 @@
 //! Reads the consumers of a local replica for `/jsz` and `/metrics`.
 
-use headwater_core::consumer::{ConsumerPump, SequencePair, StreamTraits, Tracking};
+use headwater_core::consumer::{ConsumerPump, ConsumerState, SequencePair, StreamTraits, Tracking};
 use headwater_core::ids::Timestamp;
 use headwater_core::stream::{Retention, StreamView};
 use headwater_protocol::api::consumer::{ConsumerInfo, SequenceInfo};
 use headwater_protocol::api::consumer_config::ConsumerConfig;
 use headwater_protocol::rfc3339::ApiTime;
-use headwater_replica::{Replica, View};
+use headwater_replica::Replica;
 
 use crate::jetstream::consumers::describe;
 use crate::meta::nodes::Nodes;
@@ -18,8 +18,10 @@ pub(super) async fn list(nodes: &Nodes, replica: &Replica, slice: &mut TimeSlice
         replica.read(|view| view.state.consumers().iter_by_name().map(|(name, _)| name.to_owned()).collect());
     let mut found = Vec::with_capacity(names.len());
     for name in names {
-        found
-            .extend(describe(nodes, replica, &name).or_else(|| replica.read(|view| at_follower(replica, view, &name))));
+        found.extend(match describe(nodes, replica, &name).await {
+            Some(info) => Some(info),
+            None => at_follower(replica, &name).await,
+        });
         slice.yield_if_spent().await;
     }
     found
@@ -27,19 +29,31 @@ pub(super) async fn list(nodes: &Nodes, replica: &Replica, slice: &mut TimeSlice
 
 /// What this replica would report if it became the leader now. The lag must be right here too: after a failed search
 /// for the leader, KEDA keeps using the node that it asked first.
-fn at_follower(replica: &Replica, view: &View<'_>, name: &str) -> Option<ConsumerInfo> {
-    let replicated = replica.is_replicated();
+async fn at_follower(replica: &Replica, name: &str) -> Option<ConsumerInfo> {
+    let (replicated, now, mut started) = (replica.is_replicated(), headwater_host::clock::now(), None);
+    let info = replica.read_in_slices(|view, budget| {
+        let state = view.state;
+        let Some((id, consumer)) = state.consumers().by_name(name) else { return Some(None) };
+        let traits = StreamTraits { replicated, limits_retention: state.settings().retention == Retention::Limits };
+        let tracking = Tracking::of(consumer.config(), traits);
+        if tracking == Tracking::Local {
+            return Some(None);
+        }
+        let view = StreamView { state, records: view.store, has_peers: replicated, unsettled: None };
+        let pump = started.get_or_insert_with(|| ConsumerPump::start(id, tracking, consumer, now));
+        pump.prepare_info(consumer, &view, budget).then(|| report(replica, pump, consumer, &view, now))
+    });
+    info.await?
+}
 
-    let state = view.state;
-    let (id, consumer) = state.consumers().by_name(name)?;
-    let traits = StreamTraits { replicated, limits_retention: state.settings().retention == Retention::Limits };
-    let tracking = Tracking::of(consumer.config(), traits);
-    if tracking == Tracking::Local {
-        return None;
-    }
-    let now = headwater_host::clock::now();
-    let view = StreamView { state, records: view.store, has_peers: replicated, unsettled: None };
-    let found = ConsumerPump::start(id, tracking, consumer, now).info(consumer, &view, now);
+fn report(
+    replica: &Replica,
+    pump: &mut ConsumerPump,
+    consumer: &ConsumerState,
+    view: &StreamView<'_>,
+    now: Timestamp,
+) -> Option<ConsumerInfo> {
+    let (state, found) = (view.state, pump.info(consumer, view, now));
     let config: ConsumerConfig = serde_json::from_str(consumer.config_json()).ok()?;
     let time = |at: Timestamp| ApiTime::from_ns(at.get());
     let sequences = |pair: SequencePair, at: Option<Timestamp>| SequenceInfo {
@@ -49,7 +63,7 @@ fn at_follower(replica: &Replica, view: &View<'_>, name: &str) -> Option<Consume
     };
     Some(ConsumerInfo {
         stream_name: replica.spec().name.clone(),
-        name: name.to_owned(),
+        name: consumer.config().name.clone(),
         created: time(consumer.created()),
         config: config.for_response(),
         delivered: sequences(found.delivered, found.last_delivered_at),

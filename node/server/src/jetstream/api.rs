@@ -24,7 +24,9 @@ const HOPS_MAX: u8 = 3;
 /// How long a request looks for a leader before it is told that there is none.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(4);
 /// How long a node waits for another node's answer.
-const CALL_TIMEOUT: Duration = Duration::from_secs(15);
+///
+/// A purge can take minutes. The other node limits its own waits, and a silent one loses its link in seconds.
+const CALL_TIMEOUT: Duration = Duration::from_secs(3600);
 const RETRY: Duration = Duration::from_millis(50);
 
 /// The result of one request: the JSON after `type`, or an error.
@@ -174,7 +176,7 @@ enum Place {
 }
 
 /// The stream whose leader carries a request out.
-fn stream_of<'r>(route: &'r ApiRoute<'_>) -> Option<&'r str> {
+pub(super) fn stream_of<'r>(route: &'r ApiRoute<'_>) -> Option<&'r str> {
     use ApiRoute as R;
     match route {
         R::StreamInfo { stream }

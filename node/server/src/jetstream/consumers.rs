@@ -54,6 +54,10 @@ impl ConsumerApi {
     /// Carries out a request about consumers.
     pub(super) async fn serve(&self, account: &Account, route: &ApiRoute<'_>, payload: &[u8]) -> Answer {
         use ApiRoute as R;
+        if let Some(replica) = super::api::stream_of(route).and_then(|stream| self.shard.replica_named(account, stream))
+        {
+            replica.between_entries().await;
+        }
         match route {
             R::ConsumerCreate { stream, .. } | R::ConsumerDurableCreate { stream, .. } => {
                 self.create(account, route, stream, payload).await
@@ -83,10 +87,10 @@ impl ConsumerApi {
         let (mut consumers, mut slice) = (Vec::new(), TimeSlice::start());
         for name in names {
             slice.yield_if_spent().await;
+            consumers.extend(describe(&self.nodes, &replica, &name).await);
             if !replica.leads() {
                 return Err(error::CLUSTER_NOT_AVAILABLE);
             }
-            consumers.extend(describe(&self.nodes, &replica, &name));
         }
         ok(route, &ConsumerListResponse { page, consumers, missing: Vec::new() })
     }
@@ -117,7 +121,7 @@ impl ConsumerApi {
         headwater_protocol::api::expect_no_body(payload)?;
         let replica = leader_of(&self.meta, &self.shard, account, stream)?;
         replica.consumer_caught_up(consumer).await;
-        let info = describe(&self.nodes, &replica, consumer).ok_or_else(|| missing(&replica))?;
+        let info = describe(&self.nodes, &replica, consumer).await.ok_or_else(|| missing(&replica))?;
         ok(route, &info)
     }
 }
@@ -127,7 +131,8 @@ fn missing(replica: &Replica) -> error::ApiError {
     if replica.leads() { error::CONSUMER_NOT_FOUND } else { error::CLUSTER_NOT_AVAILABLE }
 }
 
-pub(crate) fn describe(nodes: &Nodes, replica: &Replica, name: &str) -> Option<ConsumerInfo> {
+pub(crate) async fn describe(nodes: &Nodes, replica: &Replica, name: &str) -> Option<ConsumerInfo> {
+    replica.count_pending(name).await;
     replica.consumer_info(name, nodes.cluster_of(replica))
 }
 

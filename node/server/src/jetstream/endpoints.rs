@@ -72,10 +72,10 @@ impl Endpoints {
             R::StreamDelete { stream } => self.stream_api.delete(account, route, stream, payload).await,
             R::StreamNames => self.stream_infos.names(account, route, payload).await,
             R::StreamList => self.stream_infos.list(account, route, payload).await,
-            R::StreamInfo { stream } => self.stream_infos.info(account, route, stream, payload),
+            R::StreamInfo { stream } => self.stream_infos.info(account, route, stream, payload).await,
             R::StreamPurge { stream } => self.stream_api.purge(account, route, stream, payload).await,
             R::StreamLeaderStepdown { stream } => self.stream_api.stepdown(account, route, stream, payload).await,
-            R::StreamMsgGet { stream } => messages::get(&self.meta, &self.shard, account, route, stream, payload),
+            R::StreamMsgGet { stream } => messages::get(&self.meta, &self.shard, account, route, stream, payload).await,
             R::StreamMsgDelete { stream } => {
                 messages::delete(&self.meta, &self.shard, account, route, stream, payload).await
             }

@@ -10,12 +10,12 @@ use headwater_protocol::rfc3339::ApiTime;
 use headwater_replica::CommandError;
 
 use super::api::{Answer, ok};
-use super::direct::pick_one;
+use super::pick::Picker;
 use super::streams::{command_error, leader_of};
 use crate::meta::Meta;
 use crate::shard::Shard;
 
-pub(crate) fn get(
+pub(crate) async fn get(
     meta: &Meta,
     shard: &Shard,
     account: &Account,
@@ -25,19 +25,22 @@ pub(crate) fn get(
 ) -> Answer {
     let MsgGet { pick, no_hdr } = parse_msg_get(payload)?;
     let replica = leader_of(meta, shard, account, stream)?;
-    let found = replica.read(|view| {
-        let Some(seq) = pick_one(view.state, view.store, &pick) else { return Ok(None) };
-        Ok(view.store.record(seq)?.map(|record| StoredMessage {
-            subject: String::from_utf8_lossy(record.subject()).into_owned(),
-            seq: seq.get(),
-            headers: if no_hdr { Vec::new() } else { record.headers().to_vec() },
-            payload: record.payload().to_vec(),
-            time: ApiTime::from_ns(record.ts().get()),
-        }))
+    let mut picker = Picker::new(pick);
+    let found = replica.read_in_slices(|view, budget| {
+        let Some(seq) = picker.one(view, budget)? else { return Some(Ok(None)) };
+        Some(view.store.record(seq).map(|record| Some((seq, record?))))
     });
+    let found = found.await.ok_or(error::CLUSTER_NOT_AVAILABLE)?;
     let unreadable =
         |damaged: Damaged| error::stream_general(replica.take_read_error().unwrap_or_else(|| damaged.to_string()));
-    let message = found.map_err(unreadable)?.ok_or(error::NO_MESSAGE_FOUND)?;
+    let (seq, record) = found.map_err(unreadable)?.ok_or(error::NO_MESSAGE_FOUND)?;
+    let message = StoredMessage {
+        subject: String::from_utf8_lossy(record.subject()).into_owned(),
+        seq: seq.get(),
+        headers: if no_hdr { Vec::new() } else { record.headers().to_vec() },
+        payload: record.payload().to_vec(),
+        time: ApiTime::from_ns(record.ts().get()),
+    };
     ok(route, &MsgGetResponse { message })
 }
 
@@ -54,6 +57,7 @@ pub(crate) async fn delete(
     let seq = StreamSeq::new(request.seq);
     let not_there =
         || replica.read(|view| request.not_there(view.state.first_seq().get(), view.state.last_seq().get()));
+    replica.between_entries().await;
     if !replica.read(|view| view.state.is_live(seq)) {
         return Err(not_there());
     }

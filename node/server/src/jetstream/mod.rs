@@ -10,6 +10,7 @@ mod direct;
 pub(crate) mod endpoints;
 pub(crate) mod ingress;
 mod messages;
+mod pick;
 mod placement;
 pub(crate) mod service;
 pub(crate) mod stream_catalog;

@@ -8,14 +8,15 @@ use headwater_core::catalog::StreamEntry;
 use headwater_core::ids::{Account, Generation, StreamSeq};
 use headwater_core::replica::is_stricter;
 use headwater_core::stream::Records;
+use headwater_core::subject_index::SubjectListing;
 use headwater_protocol::api::error::ApiError;
 use headwater_protocol::api::page::{
     LIST_LIMIT, NAMES_LIMIT, Page, SUBJECTS_LIMIT, StreamListRequest, StreamListResponse, StreamNamesResponse,
 };
 use headwater_protocol::api::route::ApiRoute;
-use headwater_protocol::api::stream::{ClusterInfo, StreamInfo, StreamInfoRequest, StreamInfoResponse, StreamState};
+use headwater_protocol::api::stream::{StreamInfo, StreamInfoRequest, StreamInfoResponse, StreamState};
 use headwater_protocol::api::stream_config::StreamConfig;
-use headwater_protocol::api::{error, parse_optional_body};
+use headwater_protocol::api::{envelope, error, parse_optional_body};
 use headwater_protocol::rfc3339::ApiTime;
 use headwater_protocol::subject;
 use headwater_replica::{Replica, View};
@@ -35,6 +36,8 @@ use crate::shard::routes::Owner;
 const READY_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long an update waits until a stricter promise holds: clients wait for 5 s.
 const PROMISE_TIMEOUT: Duration = Duration::from_secs(4);
+/// Deleted sequences that a response lists. They take about 36 MB, over half of what may wait for a client.
+const DELETED_DETAILS_MAX: u64 = 4_000_000;
 const PEER_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a description waits for a stream that is starting or adopting a configuration.
 const STARTING_TIMEOUT: Duration = Duration::from_secs(1);
@@ -61,14 +64,20 @@ impl StreamInfos {
     /// that is waited for as well, though not for ever: a replica may be down.
     pub(crate) async fn ready_info(&self, account: &Account, entry: &StreamEntry) -> Result<StreamInfo, ApiError> {
         let started = Instant::now();
+        let mut deadline = started + READY_TIMEOUT;
         loop {
-            if let Some(info) = self.ask(account, &entry.key.name).await
-                && Generation::new(generation_of(&info)) >= entry.generation
-                && (!info.config.metadata.contains_key(PENDING_KEY) || started.elapsed() >= PROMISE_TIMEOUT)
-            {
-                return Ok(without_internals(info));
+            if let Some(info) = self.ask(account, &entry.key.name).await {
+                let pending = info.config.metadata.get(PENDING_KEY);
+                if pending.is_some_and(|what| what == APPLYING) {
+                    deadline = Instant::now() + READY_TIMEOUT;
+                }
+                if Generation::new(generation_of(&info)) >= entry.generation
+                    && (pending.is_none() || started.elapsed() >= PROMISE_TIMEOUT)
+                {
+                    return Ok(without_internals(info));
+                }
             }
-            if started.elapsed() >= READY_TIMEOUT {
+            if Instant::now() >= deadline {
                 return Err(error::CLUSTER_NOT_AVAILABLE);
             }
             if self.meta.read(|c| c.stream(entry.id).is_none()) {
@@ -128,11 +137,45 @@ impl StreamInfos {
         ok(route, &StreamListResponse { page, streams, missing })
     }
 
-    pub(crate) fn info(&self, account: &Account, route: &ApiRoute<'_>, stream: &str, payload: &[u8]) -> Answer {
+    pub(crate) async fn info(&self, account: &Account, route: &ApiRoute<'_>, stream: &str, payload: &[u8]) -> Answer {
         let request = StreamInfoRequest::parse(payload)?;
         let replica = leader_of(&self.meta, &self.shard, account, stream)?;
-        let (info, page) = self.describe(&replica, &request).ok_or(error::CLUSTER_NOT_AVAILABLE)?;
-        ok(route, &StreamInfoResponse { page, info: without_internals(info) })
+        if request.deleted_details || !request.subjects_filter.is_empty() {
+            return self.info_with_details(&replica, route, &request).await;
+        }
+        let info = self.describe(&replica).await.ok_or(error::CLUSTER_NOT_AVAILABLE)?;
+        ok(route, &StreamInfoResponse { page: Page::new(0, 0, 0), info: without_internals(info) })
+    }
+
+    /// Lists subjects in slices, and builds the response on another thread.
+    async fn info_with_details(&self, replica: &Replica, route: &ApiRoute<'_>, request: &StreamInfoRequest) -> Answer {
+        let (filter, offset) = (request.subjects_filter.as_bytes(), request.offset);
+        let mut listing = (!filter.is_empty())
+            .then(|| SubjectListing::new(filter, usize::try_from(offset).unwrap_or(0), SUBJECTS_LIMIT));
+        let found = replica.read_in_slices(|view, budget| {
+            let is_listed = listing.as_mut().is_none_or(|listing| listing.advance(view.state.subjects(), budget));
+            (is_listed && can_describe(view))
+                .then(|| Some((describe_view(view)?, request.deleted_details.then(|| view.state.deleted().clone()))))
+        });
+        let (mut info, deleted) = found.await.flatten().ok_or(error::CLUSTER_NOT_AVAILABLE)?;
+        if deleted.is_some() && info.state.num_deleted > DELETED_DETAILS_MAX {
+            let count = info.state.num_deleted;
+            return Err(error::stream_general(format!(
+                "deleted_details lists at most {DELETED_DETAILS_MAX} sequences, and the stream has {count}"
+            )));
+        }
+        info.cluster = self.nodes.cluster_of(replica);
+        let response_type = route.response_type();
+        let encoding = tokio::task::spawn_blocking(move || {
+            let page =
+                listing.as_ref().map_or(Page::new(0, 0, 0), |listing| Page::of_subjects(listing.total(), offset));
+            let subjects = listing.into_iter().flat_map(SubjectListing::into_page);
+            info.state.subjects =
+                subjects.map(|(subject, count)| (String::from_utf8_lossy(&subject).into_owned(), count)).collect();
+            info.state.deleted = deleted.into_iter().flatten().collect();
+            envelope::success(response_type, &StreamInfoResponse { page, info: without_internals(info) })
+        });
+        encoding.await.map_err(|_| error::CLUSTER_NOT_AVAILABLE)
     }
 
     /// The stream's leader. Waits briefly while the stream is created, opened or reconfigured on this node.
@@ -171,14 +214,26 @@ impl StreamInfos {
         if !replica.has_leader_lease() {
             return None;
         }
-        let (info, _) = self.describe(&replica, &StreamInfoRequest::default())?;
+        let mut info = self.describe(&replica).await?;
+        let wanted = self.meta.read(|c| c.stream(replica.spec().stream).map(|entry| entry.generation));
+        if replica.read(|view| view.state.is_applying() && Some(view.state.generation()) < wanted) {
+            info.config.metadata.insert(PENDING_KEY.to_owned(), APPLYING.to_owned());
+        }
         replica.settled().await.then_some(info)
     }
 
     /// Describes a stream that is led here; `None` before its configuration is applied.
-    fn describe(&self, replica: &Replica, request: &StreamInfoRequest) -> Option<(StreamInfo, Page)> {
-        let cluster = self.nodes.cluster_of(replica);
-        replica.read(|view| describe_view(view, cluster, request))
+    /// During a large entry, it shows the stream as it was before.
+    async fn describe(&self, replica: &Replica) -> Option<StreamInfo> {
+        loop {
+            match replica.read(|view| {
+                if can_describe(view) { Ok(describe_view(view)) } else { Err(view.store.take_pending_read()) }
+            }) {
+                Ok(info) => return Some(StreamInfo { cluster: self.nodes.cluster_of(replica), ..info? }),
+                Err(Some(read)) => read.await,
+                Err(None) => tokio::task::yield_now().await,
+            }
+        }
     }
 }
 
@@ -186,6 +241,8 @@ impl StreamInfos {
 const GENERATION_KEY: &str = "_headwater.generation";
 /// Internal key by which a leader says that it still confirms by a weaker mode than its description has.
 const PENDING_KEY: &str = "_headwater.pending";
+/// Its value while a large entry delays a new configuration. Older builds hide this key, and would show a new one.
+const APPLYING: &str = "applying";
 
 fn generation_of(info: &StreamInfo) -> u64 {
     info.config.metadata.get(GENERATION_KEY).and_then(|g| g.parse().ok()).unwrap_or(0)
@@ -197,11 +254,12 @@ fn without_internals(mut info: StreamInfo) -> StreamInfo {
     info
 }
 
-fn describe_view(
-    view: &View<'_>,
-    cluster: Option<ClusterInfo>,
-    request: &StreamInfoRequest,
-) -> Option<(StreamInfo, Page)> {
+/// Whether the first message, whose time a description shows, is in memory.
+fn can_describe(view: &View<'_>) -> bool {
+    view.state.messages() == 0 || view.store.is_ready(view.state.first_seq())
+}
+
+fn describe_view(view: &View<'_>) -> Option<StreamInfo> {
     let state = view.state;
     if state.generation().get() == 0 {
         return None;
@@ -219,15 +277,6 @@ fn describe_view(
         let stored = view.store.stored_record(seq).ok().flatten();
         stored.map_or(ApiTime::default(), |stored| ApiTime::from_ns(stored.as_record().ts.get()))
     };
-    let mut subjects = BTreeMap::new();
-    let mut page = Page::new(0, 0, 0);
-    if !request.subjects_filter.is_empty() {
-        let offset = usize::try_from(request.offset).unwrap_or(0);
-        let (total, found) = state.subjects().subjects_page(request.subjects_filter.as_bytes(), offset, SUBJECTS_LIMIT);
-        page = Page::of_subjects(total, request.offset);
-        subjects =
-            found.into_iter().map(|(subject, count)| (String::from_utf8_lossy(&subject).into_owned(), count)).collect();
-    }
     let first_ts = if counts.messages == 0 { ApiTime::default() } else { time(StreamSeq::new(counts.first_seq)) };
     let last_ts = if counts.last_ts.get() == 0 { ApiTime::default() } else { ApiTime::from_ns(counts.last_ts.get()) };
     let api_state = StreamState {
@@ -238,10 +287,10 @@ fn describe_view(
         last_seq: counts.last_seq,
         last_ts,
         num_subjects: counts.num_subjects,
-        subjects,
+        subjects: BTreeMap::new(),
         num_deleted: counts.num_deleted,
-        deleted: if request.deleted_details { state.deleted().iter().collect() } else { Vec::new() },
-        consumer_count: state.consumers().len() as u64,
+        deleted: Vec::new(),
+        consumer_count: state.consumer_count() as u64,
     };
 
     let info = StreamInfo {
@@ -249,8 +298,8 @@ fn describe_view(
         created: ApiTime::from_ns(state.created().get()),
         state: api_state,
         domain: String::new(),
-        cluster,
+        cluster: None,
         ts: ApiTime::from_ns(headwater_host::clock::now().get()),
     };
-    Some((info, page))
+    Some(info)
 }

@@ -18,6 +18,7 @@ mod durability;
 mod failovers;
 mod health;
 mod io_faults;
+mod large_requests;
 mod links;
 mod low_space;
 mod matrix;

@@ -15,6 +15,9 @@ use crate::meta::nodes::Nodes;
 use crate::runtime::TimeSlice;
 use crate::shard::Shard;
 
+/// A scrape leaves out the consumers of a stream that is busy with one entry for longer than this.
+const ENTRY_TIMEOUT: std::time::Duration = std::time::Duration::from_millis(500);
+
 /// Durable consumers per node that get series of their own. Ephemeral ones never do: their names keep changing.
 const LABELED_MAX: usize = 1000;
 
@@ -50,7 +53,9 @@ pub(super) async fn collect(nodes: &Nodes, shard: &Shard) -> Vec<StreamLag> {
     let mut slice = TimeSlice::start();
     let mut streams = Vec::new();
     for replica in shard.replicas().all() {
-        if consumers::is_leader(&replica) {
+        if consumers::is_leader(&replica)
+            && tokio::time::timeout(ENTRY_TIMEOUT, replica.between_entries()).await.is_ok()
+        {
             streams.push(summarize(&replica.spec().name, &consumers::list(nodes, &replica, &mut slice).await));
         }
         slice.yield_if_spent().await;

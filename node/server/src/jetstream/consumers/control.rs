@@ -68,10 +68,11 @@ impl ConsumerApi {
         self.formats.require(FormatLevel::STREAM_FEATURES, "consumer reset").await.map_err(error::consumer_create)?;
         let reset = async {
             replica.consumer_caught_up(consumer).await;
+            replica.between_entries().await;
             let target = replica.begin_reset(consumer, StreamSeq::new(request.seq));
             let (id, next) = target.unwrap_or_else(|| Err(missing(&replica)))?;
             let applied = replica.consumer_op(ConsumerOp::Reset { id, next }).await;
-            let info = describe(&self.nodes, &replica, consumer);
+            let info = describe(&self.nodes, &replica, consumer).await;
             replica.resume_consumer(consumer);
             applied.map_err(|e| command_error(&e))?;
             ok(route, &ResetResponse { info: info.ok_or_else(|| missing(&replica))?, reset_seq: next.get() })

@@ -1,10 +1,11 @@
 //! Creating and updating a consumer.
 
 use headwater_broker::Router;
-use headwater_core::consumer::{ConsumerOp, CreateConsumer, CreateOutcome, StartAt, UpdateConsumer};
+use headwater_core::consumer::{ConsumerOp, CreateConsumer, CreateOutcome, DeliverPolicy, StartAt, UpdateConsumer};
 use headwater_core::format_level::FormatLevel;
-use headwater_core::ids::Account;
-use headwater_core::stream::{Applied, StreamEvent};
+use headwater_core::ids::{Account, StreamSeq};
+use headwater_core::memory::Limit;
+use headwater_core::stream::{Applied, Search, StreamEvent};
 use headwater_protocol::api::consumer::{ConsumerAction, ConsumerInfo, CreateConsumerRequest};
 use headwater_protocol::api::consumer_config::ConsumerConfig;
 use headwater_protocol::api::consumer_rules::{
@@ -14,7 +15,7 @@ use headwater_protocol::api::error::ApiError;
 use headwater_protocol::api::route::ApiRoute;
 use headwater_protocol::api::stream_config::{Retention, StreamConfig};
 use headwater_protocol::api::{error, level};
-use headwater_replica::View;
+use headwater_replica::{Replica, View};
 
 use super::ConsumerApi;
 use crate::jetstream::api::{Answer, ok};
@@ -59,13 +60,20 @@ impl ConsumerApi {
         if let Some(field) = config.level_3_field() {
             self.formats.require(FormatLevel::STREAM_FEATURES, field).await.map_err(error::consumer_create)?;
         }
-        let depends_on_others = stream.retention == Retention::WorkQueue || stream.max_consumers > 0;
+        let is_near_limit =
+            replica.read(|view| view.budget().node().is_near(Limit::Consumers, view.state.consumers().len()));
+        let depends_on_others = is_near_limit || stream.retention == Retention::WorkQueue || stream.max_consumers > 0;
         let router = self.broker.router(account);
         let next_op =
             |view: &View<'_>| decide(&router, view, &stream, config.clone(), action, author, config.name == generated);
         let change = async {
             let mut is_new = false;
-            while let Some(op) = replica.read(next_op)? {
+            loop {
+                replica.between_entries().await;
+                let Some(mut op) = replica.read(next_op)? else { break };
+                if let ConsumerOp::Create { create, .. } = &mut op {
+                    create.start = find_start(&replica, &create.config).await.ok_or(error::CLUSTER_NOT_AVAILABLE)?;
+                }
                 let applied = replica.consumer_op(op).await.map_err(|e| command_error(&e))?;
                 let outcome = create_outcome(&applied);
                 is_new = matches!(outcome, Some(CreateOutcome::Created(_)));
@@ -74,7 +82,8 @@ impl ConsumerApi {
                     break;
                 }
             }
-            let info = super::describe(&self.nodes, &replica, &config.name).ok_or_else(|| super::missing(&replica))?;
+            let info =
+                super::describe(&self.nodes, &replica, &config.name).await.ok_or_else(|| super::missing(&replica))?;
             if is_new {
                 replica.resume_consumer(&config.name);
             }
@@ -132,12 +141,27 @@ fn decide(
         config.name.clear();
     }
     let config_json = serde_json::to_string(&config).expect("a configuration is plain data");
-    if let Some((id, _)) = existing {
+    if let Some((id, state)) = existing {
+        view.budget().admit_consumer_update(state.config_json().len(), config_json.len())?;
         return Ok(Some(ConsumerOp::Update { id, update: Box::new(UpdateConsumer { config: core, config_json }) }));
     }
-    let start = StartAt::resolve(&core, &view.stream_view());
+    view.budget().admit_consumer(consumers.len(), config.is_durable(), config_json.len())?;
+    // The caller looks for the start, which can take several slices.
+    let start = StartAt::AfterLast;
     let create = Box::new(CreateConsumer { config: core, config_json, start });
     Ok(Some(ConsumerOp::Create { ts: headwater_host::clock::now(), create }))
+}
+
+async fn find_start(replica: &Replica, config: &headwater_core::consumer::ConsumerConfig) -> Option<StartAt> {
+    let (mut search, filters) = (Search::default(), config.filters.as_slice());
+    let start = replica.read_in_slices(|view, budget| match config.deliver_policy {
+        DeliverPolicy::Last if !search.is_cheap(view.state, filters, StreamSeq::FIRST, budget) => {
+            Some(search.last(view.state, filters, budget)?.map_or(StartAt::AfterLast, StartAt::Next))
+        }
+        DeliverPolicy::ByStartTime(at) if !view.state.is_search_ready(at, view.store) => None,
+        _ => Some(StartAt::resolve(config, &view.stream_view())),
+    });
+    start.await
 }
 
 fn create_outcome(applied: &Applied) -> Option<CreateOutcome> {
