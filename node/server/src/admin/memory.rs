@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use axum::Json;
 use axum::extract::State;
+use headwater_admin::wire::{MemoryPressure, MemoryReport, NodeMemory};
 use headwater_core::catalog::NodeEntry;
 use headwater_core::memory::{Limit, Pressure, Reading};
-use headwater_plan::wire::{MemoryPressure, MemoryReport, NodeMemory};
 
 use crate::meta::Meta;
 use crate::store::memory::Memory;

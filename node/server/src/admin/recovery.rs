@@ -5,13 +5,13 @@ use std::sync::Arc;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
-use headwater_core::ids::{LogIndex, RaftNodeId, StreamId};
-use headwater_core::memory::Reading;
-use headwater_crds::{ReplicaPhase, ReplicaRole, SyncMode};
-use headwater_plan::wire::{
+use headwater_admin::wire::{
     DetailedReport, Durability, GroupReport, Loss, NodeDetails, NodeResources, RecoveryReport, ReplicaDetails,
     Snapshot, Voter, Watermarks,
 };
+use headwater_admin::{ReplicaPhase, ReplicaRole, SyncMode};
+use headwater_core::ids::{LogIndex, RaftNodeId, StreamId};
+use headwater_core::memory::Reading;
 use headwater_protocol::rfc3339;
 use headwater_replica::config::config_of;
 use headwater_replica::report;

@@ -8,12 +8,12 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use headwater_admin::RecoveryCause;
+use headwater_admin::wire::RecoveryRecord;
 use headwater_core::catalog::Catalog;
 use headwater_core::cluster::membership::stays_learner;
 use headwater_core::ids::{LogIndex, RaftNodeId, StreamId};
 use headwater_core::recovery::{Phase, PhaseLatch, Progress, RecoveryPlan};
-use headwater_crds::status::RecoveryCause;
-use headwater_plan::wire::RecoveryRecord;
 use headwater_raft::{LogPos, Members, SnapshotHead};
 use headwater_replica::log_check;
 use headwater_replica::no_sync_mutex::NoSyncMutex;

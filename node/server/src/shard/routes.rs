@@ -178,6 +178,8 @@ impl Routes {
 
 #[cfg(test)]
 mod tests {
+    use headwater_core::ids::Term;
+
     use super::*;
 
     #[test]

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use headwater_admin::wire::StoreSpace;
 use headwater_core::space::{Room, SpaceGuard, is_at_cap};
-use headwater_plan::wire::StoreSpace;
 use headwater_transport::NodeId;
 use parking_lot::Mutex;
 
