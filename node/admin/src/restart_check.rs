@@ -8,8 +8,10 @@ use crate::{ReplicaPhase, SyncMode};
 /// A voter that is this many entries behind still counts: it catches up within moments.
 const LAG_ENTRIES_MAX: u64 = 1024;
 
+/// The caller's error from fetching a report.
+pub type FetchError = Box<dyn std::error::Error + Send + Sync>;
 /// What each other node said, by name.
-pub type Reports = HashMap<String, Result<RecoveryReport, String>>;
+pub type Reports = HashMap<String, Result<RecoveryReport, FetchError>>;
 
 /// Judges a restart of the node that made the report `own`.
 pub fn check(own: &RecoveryReport, reports: &Reports) -> RestartCheck {
@@ -62,20 +64,24 @@ fn risk(own: &RecoveryReport, group: &GroupReport, reports: &Reports) -> Option<
 }
 
 /// Whether a voter can be counted on. What is not known is not counted on.
-fn fitness(group: &GroupReport, id: u64, report: Option<&Result<RecoveryReport, String>>) -> Result<(), String> {
+fn fitness<'a>(
+    group: &GroupReport,
+    id: u64,
+    report: Option<&'a Result<RecoveryReport, FetchError>>,
+) -> Result<(), Unfit<'a>> {
     let report = match report {
-        None => return Err("the catalogue does not know it".to_owned()),
-        Some(Err(why)) => return Err(why.clone()),
+        None => return Err(Unfit::Unknown),
+        Some(Err(why)) => return Err(Unfit::NoReport(why)),
         Some(Ok(report)) => report,
     };
     if report.node_id != id {
-        return Err(format!("it runs as incarnation {}, and {id} votes", report.node_id));
+        return Err(Unfit::Replaced { runs: report.node_id, votes: id });
     }
     let Some(theirs) = report.groups.iter().find(|g| g.group == group.group) else {
-        return Err("it has no replica of the group".to_owned());
+        return Err(Unfit::NoReplica);
     };
     if theirs.phase != ReplicaPhase::Recovered {
-        return Err(format!("it is {}", theirs.phase.as_str()));
+        return Err(Unfit::Phase(theirs.phase));
     }
     // As safe there as a confirmation promises in the group's mode.
     let (at, word) = match group.effective.sync_mode {
@@ -85,9 +91,26 @@ fn fitness(group: &GroupReport, id: u64, report: Option<&Result<RecoveryReport, 
     };
     let committed = group.watermarks.committed;
     if at.saturating_add(LAG_ENTRIES_MAX) < committed {
-        return Err(format!("it has {word} {at} of {committed}"));
+        return Err(Unfit::Lags { word, at, committed });
     }
     Ok(())
+}
+
+/// Why a voter cannot be counted on.
+#[derive(Debug, thiserror::Error)]
+enum Unfit<'a> {
+    #[error("the catalogue does not know it")]
+    Unknown,
+    #[error("no report: {0}")]
+    NoReport(&'a FetchError),
+    #[error("it runs as incarnation {runs}, and {votes} votes")]
+    Replaced { runs: u64, votes: u64 },
+    #[error("it has no replica of the group")]
+    NoReplica,
+    #[error("it is {}", .0.as_str())]
+    Phase(ReplicaPhase),
+    #[error("it has {word} {at} of {committed}")]
+    Lags { word: &'static str, at: u64, committed: u64 },
 }
 
 #[cfg(test)]

@@ -14,7 +14,7 @@ use rustls::{RootCertStore, ServerConfig};
 pub fn server_config(texts: &[String]) -> Result<ServerConfig, (usize, String)> {
     let text = |file: usize| texts.get(file).map_or("", String::as_str);
     let bad = |file: usize| move |why: String| (file, why);
-    let chain = certificates(text(0)).map_err(bad(0))?;
+    let chain = certificates(text(0)).map_err(|error| bad(0)(error.to_string()))?;
     let key = PrivateKeyDer::from_pem_slice(text(1).as_bytes())
         .map_err(|error| bad(1)(format!("holds no private key that can be read: {}", pem_problem(&error))))?;
     let provider = Arc::new(rustls::crypto::ring::default_provider());
@@ -25,7 +25,7 @@ pub fn server_config(texts: &[String]) -> Result<ServerConfig, (usize, String)> 
         None => builder.with_no_client_auth(),
         Some(authorities) => {
             let mut roots = RootCertStore::empty();
-            for certificate in certificates(authorities).map_err(bad(2))? {
+            for certificate in certificates(authorities).map_err(|error| bad(2)(error.to_string()))? {
                 roots.add(certificate).map_err(|error| bad(2)(error.to_string()))?;
             }
             let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider).build();
@@ -39,12 +39,12 @@ pub fn server_config(texts: &[String]) -> Result<ServerConfig, (usize, String)> 
 ///
 /// # Errors
 /// If there is none, or one is malformed.
-pub fn certificates(text: &str) -> Result<Vec<CertificateDer<'static>>, String> {
+pub fn certificates(text: &str) -> Result<Vec<CertificateDer<'static>>, InvalidCertificates> {
     let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text.as_bytes()).collect();
     match found {
-        Ok(found) if found.is_empty() => Err("holds no certificate in PEM form".to_owned()),
+        Ok(found) if found.is_empty() => Err(InvalidCertificates::Empty),
         Ok(found) => Ok(found),
-        Err(error) => Err(format!("holds a certificate that cannot be read: {}", pem_problem(&error))),
+        Err(error) => Err(InvalidCertificates::Malformed(pem_problem(&error))),
     }
 }
 
@@ -56,4 +56,15 @@ fn pem_problem(error: &pem::Error) -> &'static str {
         pem::Error::IllegalSectionStart { .. } => "its BEGIN line is malformed",
         _ => "it is no base64",
     }
+}
+
+/// What is wrong with a file of certificates.
+#[derive(Debug, thiserror::Error)]
+pub enum InvalidCertificates {
+    /// It has none.
+    #[error("holds no certificate in PEM form")]
+    Empty,
+    /// One is not valid PEM.
+    #[error("holds a certificate that cannot be read: {0}")]
+    Malformed(&'static str),
 }

@@ -35,8 +35,6 @@ use headwater_transport::{
     BulkStream, Kind, LocalHello, NodeId, PeerHandler, PeerHello, Refusal, Respond, Target, Transport,
 };
 
-type Runtime = <TypeConfig as openraft::RaftTypeConfig>::AsyncRuntime;
-
 const GROUP: GroupId = GroupId::new(7);
 
 fn checkpoint(head: &SnapshotHead) -> MetaCheckpoint {

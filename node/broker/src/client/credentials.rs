@@ -71,7 +71,7 @@ impl Credentials {
     /// # Errors
     /// What is wrong, and where. No secret is quoted.
     pub fn parse(text: &str) -> Result<Credentials, Unusable> {
-        let file = auth_file::parse(text)?;
+        let file = auth_file::parse(text).map_err(|why| why.to_string())?;
         let key = hmac::Key::new(hmac::HMAC_SHA256, &rand::random::<[u8; 32]>());
         let secret = |password: Password| match password {
             Password::Plain(text) => Secret::Plain(hmac::sign(&key, text.as_bytes())),

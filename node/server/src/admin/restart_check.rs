@@ -7,7 +7,7 @@ use axum::Json;
 use axum::extract::State;
 use axum::response::{IntoResponse as _, Response};
 use futures::future::join_all;
-use headwater_admin::restart_check::{Reports, check};
+use headwater_admin::restart_check::{FetchError, Reports, check};
 use headwater_core::catalog::NodeState;
 use headwater_transport::NodeId;
 
@@ -39,7 +39,7 @@ async fn ask(meta: &Meta, nodes: &Nodes, admin_relay: &AdminRelay) -> Reports {
     });
     let asked = others.into_iter().map(|(name, node)| async move {
         let report = admin_relay.get(node, "/v1/recovery", DEADLINE).await;
-        (name, report.map_err(|e| format!("no report: {e}")))
+        (name, report.map_err(FetchError::from))
     });
     join_all(asked).await.into_iter().collect()
 }

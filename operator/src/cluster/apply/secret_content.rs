@@ -18,7 +18,7 @@ pub(crate) fn validate(field: &str, keys: &[&str], data: &BTreeMap<String, ByteS
     }
     let parsed = match field {
         "tls" => tls_files::server_config(&texts).map(|_| ()),
-        _ => auth_file::parse(&texts.concat()).map(|_| ()).map_err(|why| (0, why)),
+        _ => auth_file::parse(&texts.concat()).map(|_| ()).map_err(|why| (0, why.to_string())),
     };
     parsed.map_err(|(file, why)| format!("{}: {why}", keys.get(file).copied().unwrap_or(field)))
 }
