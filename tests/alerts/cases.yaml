@@ -61,6 +61,14 @@
   within: 45
   series:
     headwater_peers_corrupt: [0, 1]
+- alert: HeadwaterMemoryPressure
+  within: 75
+  series:
+    headwater_memory_pressure: [1, 2]
+- alert: HeadwaterLimitReached
+  within: 90
+  series:
+    'headwater_limit_rejections_total{limit="streams"}': [3, 4]
 - alert: HeadwaterStoreFull
   within: 75
   series:

@@ -94,6 +94,20 @@ groups:
         annotations:
           summary: A node of {{ $labels.namespace }}/{{ $labels.streamcluster }} is missing
           description: Up to {{ $value }} nodes cannot be reached by the others. One more may end a quorum.
+      - alert: HeadwaterMemoryPressure
+        expr: headwater_memory_pressure >= 2
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.pod }} is near its memory limit"
+          description: Streams with a replica on {{ $labels.pod }} reject new messages and consumers.
+      - alert: HeadwaterLimitReached
+        expr: increase(headwater_limit_rejections_total[5m]) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.pod }} has reached its limit on {{ $labels.limit }}"
+          description: "{{ $labels.pod }} rejects requests for more {{ $labels.limit }}."
       - alert: HeadwaterStoreFull
         expr: headwater_store_low == 1
         for: 1m

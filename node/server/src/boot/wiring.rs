@@ -134,7 +134,7 @@ pub(super) fn assemble(
         budget: Arc::clone(&config.budget),
         net: net.clone(),
         receiver: receiver.clone(),
-        host: HostPort::new(&store, &space),
+        host: HostPort::new(&store, &space, &memory),
         clients: ClientsPort::new(&broker, &Account::GLOBAL),
         peers: peers_port,
         catalog: CatalogPort::new(&meta, &formats, &placer),

@@ -23,6 +23,7 @@ mod links;
 mod low_space;
 mod matrix;
 mod membership;
+mod memory;
 mod mounts;
 mod operations;
 mod partitions;

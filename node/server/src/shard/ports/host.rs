@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use headwater_core::ids::Timestamp;
+use headwater_core::memory::Pressure;
 use headwater_core::recovery::Doubts;
 use headwater_replica::ports::Host;
 use headwater_storage::blocks::FlushJob;
@@ -12,6 +13,7 @@ use headwater_transport::NodeId;
 use tokio::sync::Semaphore;
 
 use crate::store::Store;
+use crate::store::memory::Memory;
 use crate::store::space::Space;
 
 /// The exit code after an IO error that the node cannot continue from.
@@ -23,15 +25,17 @@ const BLOCKING_MAX: usize = 16;
 pub(crate) struct HostPort {
     store: Arc<Store>,
     space: Arc<Space>,
+    memory: Arc<Memory>,
     runtime: tokio::runtime::Handle,
     blocking: Arc<Semaphore>,
 }
 
 impl HostPort {
-    pub(crate) fn new(store: &Arc<Store>, space: &Arc<Space>) -> Arc<Self> {
+    pub(crate) fn new(store: &Arc<Store>, space: &Arc<Space>, memory: &Arc<Memory>) -> Arc<Self> {
         Arc::new(Self {
             store: Arc::clone(store),
             space: Arc::clone(space),
+            memory: Arc::clone(memory),
             runtime: tokio::runtime::Handle::current(),
             blocking: Arc::new(Semaphore::new(BLOCKING_MAX)),
         })
@@ -61,6 +65,10 @@ impl Host for HostPort {
 
     fn flush(&self, job: FlushJob, done: FlushCallback) {
         self.store.flusher().submit(job, done);
+    }
+
+    fn memory_pressure(&self, node: NodeId) -> Pressure {
+        self.memory.pressure_at(node)
     }
 
     fn is_low_on_space(&self, node: NodeId) -> bool {

@@ -1,0 +1,147 @@
+//! The memory limit and the count limits. `make floods` tests the same under a cgroup.
+
+use std::time::Duration;
+
+use anyhow::{Context as _, ensure};
+use async_nats::{Client, HeaderMap, Request};
+use futures::future::try_join_all;
+use headwater_cluster_tests::{Cluster, api};
+use serde_json::{Value, json};
+
+use crate::{one_node, run, run_on};
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+async fn publish(client: &Client, subject: String, header: Option<(&'static str, &str)>) -> anyhow::Result<Value> {
+    let mut request = Request::new().timeout(Some(TIMEOUT));
+    if let Some((name, value)) = header {
+        let mut headers = HeaderMap::new();
+        headers.insert(name, value);
+        request = request.headers(headers);
+    }
+    Ok(serde_json::from_slice(&client.send_request(subject, request).await?.payload)?)
+}
+
+async fn create_stream(client: &Client, name: &str, replicas: usize) -> anyhow::Result<Value> {
+    api(client, &format!("STREAM.CREATE.{name}"), &serde_json::to_value(Cluster::stream_config(name, replicas))?).await
+}
+
+async fn create_durable(client: &Client, name: &str) -> anyhow::Result<Value> {
+    let body = json!({"stream_name": "M", "config": {"durable_name": name, "ack_policy": "explicit"}});
+    api(client, &format!("CONSUMER.CREATE.M.{name}"), &body).await
+}
+
+/// Requires this error code; 0 is success.
+fn expect(code: u64, answer: Value) -> anyhow::Result<()> {
+    ensure!(answer["error"]["err_code"].as_u64().unwrap_or(0) == code, "expected {code}: {answer}");
+    Ok(())
+}
+
+async fn page(cluster: &Cluster, node: usize, path: &str) -> anyhow::Result<String> {
+    Ok(reqwest::get(format!("{}{path}", cluster.nodes()[node].http())).await?.text().await?)
+}
+
+async fn restart_with(cluster: &mut Cluster, node: usize, env: &[(&'static str, &str)]) -> anyhow::Result<()> {
+    cluster.kill9(node)?;
+    env.iter().for_each(|(name, value)| cluster.set_env(name, value));
+    cluster.restart(node)?;
+    cluster.wait_all_recovered(TIMEOUT).await
+}
+
+/// Long subjects fill the index with few messages.
+fn key(number: u64) -> String {
+    format!("M.{number:03000}")
+}
+
+#[test]
+fn a_follower_near_its_memory_limit_stops_growth_until_a_purge() {
+    run(async |cluster| {
+        if !cluster.is_headwater() {
+            return Ok(());
+        }
+        let mut config = Cluster::stream_config("M", 3);
+        config.max_messages_per_subject = 5;
+        cluster.create_stream(config).await?;
+        let leader = cluster.leader_of("M").await?;
+        let (client, follower) = (cluster.client(leader).await?, (leader + 1) % 3);
+        expect(0, create_durable(&client, "old").await?)?;
+        let mut stored = 0;
+        while stored < 8000 {
+            let answers = try_join_all((stored..stored + 100).map(|n| publish(&client, key(n), None))).await?;
+            answers.into_iter().try_for_each(|answer| expect(0, answer))?;
+            stored += 100;
+        }
+        cluster.wait_replicas("M").await?;
+
+        // The subjects alone take 23 MiB, so the store is above the threshold when it opens.
+        restart_with(cluster, follower, &[("HEADWATER_MEMORY_LIMIT", "32MiB")]).await?;
+        let is_known = async |cluster: &mut Cluster| {
+            let report: Value = serde_json::from_str(&page(cluster, leader, "/v1/memory").await?)?;
+            let pressure = &report["nodes"][cluster.nodes()[follower].name()]["pressure"];
+            ensure!(pressure == "high" || pressure == "critical", "{report}");
+            expect(10023, publish(&client, key(0), Some(("Nats-Msg-Id", &rand::random::<u64>().to_string()))).await?)
+        };
+        cluster.until(TIMEOUT, "the leader heeds its follower", is_known).await?;
+        expect(10023, publish(&client, key(stored), None).await?)?;
+        expect(10023, create_durable(&client, "new").await?)?;
+        expect(10028, create_stream(&client, "N", 3).await?)?;
+        let metrics = page(cluster, leader, "/metrics").await?;
+        ensure!(metrics.contains("headwater_memory_rejections_total{kind=\"consumer\"} 1"), "{metrics}");
+
+        let reader = cluster.client(follower).await?;
+        let last = reader.request("$JS.API.DIRECT.GET.M", json!({"seq": stored}).to_string().into()).await?;
+        ensure!(last.status.is_none(), "{last:?}");
+        expect(0, api(&reader, "CONSUMER.CREATE.M", &json!({"stream_name": "M", "config": {}})).await?)?;
+        let inbox = reader.new_inbox();
+        let pull = Request::new().inbox(inbox).payload("1".into());
+        let delivered = reader.send_request("$JS.API.CONSUMER.MSG.NEXT.M.old", pull).await?;
+        reader.request(delivered.reply.context("no delivery")?, "+ACK".into()).await?;
+        expect(0, publish(&reader, key(1), Some(("KV-Operation", "DEL"))).await?)?;
+        expect(0, api(&reader, "STREAM.PURGE.M", &json!({})).await?)?;
+        let resumes = async |_: &mut Cluster| expect(0, publish(&client, key(stored), None).await?);
+        cluster.until(TIMEOUT, "writes resume", resumes).await
+    });
+}
+
+#[test]
+fn count_limits_reject_only_what_is_new() {
+    run_on(one_node(), async |cluster| {
+        if !cluster.is_headwater() {
+            return Ok(());
+        }
+        let with_id = async |client: &Client, id| publish(client, "M.x".into(), Some(("Nats-Msg-Id", id))).await;
+        let client = cluster.client(0).await?;
+        for name in ["M", "N", "O"] {
+            expect(0, create_stream(&client, name, 1).await?)?;
+            expect(0, create_durable(&client, name).await?)?;
+            expect(0, with_id(&client, name).await?)?;
+        }
+        let limits = ["HEADWATER_MAX_STREAMS", "HEADWATER_MAX_CONSUMERS", "HEADWATER_MAX_MESSAGE_IDS"];
+        restart_with(cluster, 0, &limits.map(|name| (name, "2"))).await?;
+        let client = cluster.client(0).await?;
+        for name in ["M", "N", "O"] {
+            expect(0, create_stream(&client, name, 1).await?)?;
+            expect(0, create_durable(&client, name).await?)?;
+            ensure!(with_id(&client, name).await?["duplicate"] == true);
+        }
+        expect(10027, create_stream(&client, "P", 1).await?)?;
+        expect(10026, create_durable(&client, "P").await?)?;
+        expect(10077, with_id(&client, "P").await?)?;
+        expect(0, publish(&client, "M.x".into(), None).await?)?;
+        let info = api(&client, "INFO", &json!({})).await?;
+        ensure!(info["limits"]["max_streams"] == 2 && info["limits"]["max_consumers"] == 2, "{info}");
+
+        for name in ["N", "O"] {
+            expect(0, api(&client, &format!("STREAM.DELETE.{name}"), &json!({})).await?)?;
+            expect(0, api(&client, &format!("CONSUMER.DELETE.M.{name}"), &json!({})).await?)?;
+        }
+        let names = ["P", "Q", "R", "S"];
+        let streams = try_join_all(names.map(|name| create_stream(&client, name, 1))).await?;
+        let consumers = try_join_all(names.map(|name| create_durable(&client, name))).await?;
+        for answers in [streams, consumers] {
+            let created = answers.iter().filter(|answer| answer.get("error").is_none()).count();
+            ensure!(created == 1, "concurrent requests for the last place: {answers:?}");
+        }
+        Ok(())
+    });
+}
