@@ -71,7 +71,9 @@ impl Walk {
         } else if let Some(wildcards) = &index.wildcards {
             let filters = [filter];
             let plan = Plan::new(index, &wildcards.terms, &filters);
-            budget.spend(plan.candidates() as u64);
+            // The subjects of a rare term are tested one by one, and those of frequent terms as bitmaps.
+            let candidates = plan.candidates() as u64;
+            budget.spend(candidates.min(512) + candidates / 1024);
             self.slots |= plan.slots();
         } else {
             let matches = |slot: &u32| index.slab.subject(*slot).is_some_and(|name| covers_any(&[filter], name));

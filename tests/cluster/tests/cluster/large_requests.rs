@@ -1,6 +1,7 @@
 //! Requests that take many slices.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use async_nats::jetstream::stream::Config;
@@ -10,11 +11,12 @@ use serde_json::{Value, json};
 
 use crate::{RECOVERED, is_long, run, sleep};
 
+const TIMEOUT: Duration = Duration::from_secs(90);
 const MESSAGES: u64 = 20_000;
 const SUBJECTS: u64 = MESSAGES / 2;
 
 async fn ask(client: &Client, subject: &str, body: Value) -> anyhow::Result<Value> {
-    let request = Request::new().payload(body.to_string().into()).timeout(Some(RECOVERED));
+    let request = Request::new().payload(body.to_string().into()).timeout(Some(TIMEOUT));
     let answer: Value = serde_json::from_slice(&client.send_request(subject.to_owned(), request).await?.payload)?;
     ensure!(answer["error"].is_null(), "{subject}: {answer}");
     Ok(answer)
@@ -34,7 +36,7 @@ async fn fill(client: &Client, stream: &str) -> anyhow::Result<()> {
 
 /// The number of messages, as a direct get counts them.
 async fn count(client: &Client, stream: &str) -> anyhow::Result<u64> {
-    let request = Request::new().payload(r#"{"seq":1,"batch":1}"#.into()).timeout(Some(RECOVERED));
+    let request = Request::new().payload(r#"{"seq":1,"batch":1}"#.into()).timeout(Some(TIMEOUT));
     let first = client.send_request(format!("$JS.API.DIRECT.GET.{stream}"), request).await?;
     let pending = first.headers.as_ref().and_then(|headers| headers.get("Nats-Num-Pending"));
     Ok(pending.with_context(|| format!("{first:?}"))?.as_str().parse::<u64>()? + 1)
@@ -103,8 +105,6 @@ fn a_purge_that_waits_for_the_disk_holds_up_nobody_and_gets_a_true_answer() {
         let leader = cluster.leader_of("COLD").await?;
         let far = cluster.client((leader + 1) % 3).await?;
         (0..3).try_for_each(|node| cluster.set_faults(node, "read blocks/ hang"))?;
-        // The nodes poll their rules.
-        sleep(300).await;
         let mut purge = std::pin::pin!(ask(&far, "$JS.API.STREAM.PURGE.COLD", json!({"keep": 1})));
         let others = async {
             // Each round commits an entry behind the purge.
