@@ -19,6 +19,8 @@ use crate::blocks::Reader;
 
 /// Caches and files are released after this many ticks without use.
 pub(crate) const IDLE_TICKS: u64 = 5;
+/// A tick stops releasing idle caches after this many bytes, because freeing small frames takes time.
+const RELEASE_BYTES_MAX: usize = 32 << 20;
 
 /// The storage resources of a node. Stores and the WAL use them once they are attached.
 pub struct Resources {
@@ -71,7 +73,10 @@ impl Resources {
     pub fn tick(&self) {
         let idle_before = (self.ticks.fetch_add(1, Relaxed) + 1).saturating_sub(IDLE_TICKS);
         self.files.close_unused(idle_before);
-        self.caching.lock().retain(|reader| reader.upgrade().is_some_and(|reader| reader.keep_if_used(idle_before)));
+        let floor = self.budget.charged(Pool::ReadCache).saturating_sub(RELEASE_BYTES_MAX);
+        let stays =
+            |reader: Arc<Reader>| self.budget.charged(Pool::ReadCache) < floor || reader.keep_if_used(idle_before);
+        self.caching.lock().retain(|reader| reader.upgrade().is_some_and(stays));
         self.trim_caches();
     }
 

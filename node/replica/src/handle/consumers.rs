@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use headwater_core::consumer::{
-    Ack, ConsumerId, ConsumerOp, ConsumerPump, ConsumerState, GroupRequest, PullRequest, SequencePair, Tracking,
-    encode_ops,
+    Ack, ConsumerId, ConsumerOp, ConsumerPump, ConsumerState, DeliverPolicy, GroupRequest, PullRequest, SequencePair,
+    Tracking, encode_ops,
 };
 use headwater_core::ids::{StreamSeq, Timestamp};
 use headwater_core::stream::{Applied, Command, StreamView};
@@ -73,6 +73,17 @@ impl Replica {
     /// Returns whether the consumer has this priority group.
     pub fn unpin(&self, name: &str, group: &str) -> Option<bool> {
         self.with_pump(name, |pump, _, _| pump.unpin(group))
+    }
+
+    /// Waits until no entry is partly applied and the messages that [`begin_reset`](Self::begin_reset) reads are loaded.
+    pub async fn prepare_reset(&self, name: &str) {
+        let ready = self.read_in_slices(|view, _| {
+            match view.state.consumers().by_name(name).map(|(_, consumer)| consumer.config().deliver_policy) {
+                Some(DeliverPolicy::ByStartTime(start)) => view.state.is_search_ready(start, view.store).then_some(()),
+                _ => Some(()),
+            }
+        });
+        ready.await;
     }
 
     /// Resolves the target of a reset, and suspends delivery until [`resume_consumer`](Self::resume_consumer).

@@ -39,6 +39,9 @@ impl Replica {
 
     /// Waits until every publish admitted so far is answered. Consumers and timers keep proposing. False on a timeout.
     pub async fn answer_in_flight(&self) -> bool {
+        if !self.poll_until(|machine| !machine.has_deferred()).await {
+            return false;
+        }
         let last = self.0.read(|machine| machine.leader()?.admission.newest_in_flight());
         let is_applied = |machine: &Machine| {
             let (term, ordinal) = machine.state().last_effective();

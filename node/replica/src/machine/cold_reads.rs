@@ -62,6 +62,10 @@ impl Machine {
         !cold_reads.deferred.is_empty() || !leader.admission.is_ready(state, store, message)
     }
 
+    pub(crate) fn has_deferred(&self) -> bool {
+        !self.cold_reads.deferred.is_empty()
+    }
+
     pub(crate) fn defer(&mut self, message: Publish<'_>, publisher: Publisher, fx: &mut Effects) {
         if self.cold_reads.deferred_bytes >= DEFERRED_BYTES_MAX {
             return self.reject_deferred(publisher, fx);

@@ -146,8 +146,7 @@ impl StreamStore {
         // Callers look at the neighbours of an unreadable message without asking first.
         debug_assert!(
             self.announced.borrow().range(..=seq).next_back().is_some_and(|(_, end)| seq.get() < *end)
-                || self.reader.loads.lock().has_failed()
-                || std::env::var_os("HEADWATER_READ_GUARD").is_none(),
+                || self.reader.loads.lock().has_failed(),
             "message {seq} of stream {} is read from disk on the data thread without `is_ready`",
             self.stream,
         );

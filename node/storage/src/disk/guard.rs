@@ -53,10 +53,7 @@ pub(crate) fn allow_blocking<T>(call: impl FnOnce() -> T) -> T {
 }
 
 pub(super) fn check(call: &str) {
-    debug_assert!(
-        may_block() || std::env::var_os("HEADWATER_GUARD").is_none(),
-        "blocking disk call `{call}` on the data thread or under one of its locks"
-    );
+    debug_assert!(may_block(), "blocking disk call `{call}` on the data thread or under one of its locks");
 }
 
 /// Closing the last descriptor of a deleted file frees its blocks, and closing any file can flush it on a network volume.

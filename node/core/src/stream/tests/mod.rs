@@ -3,6 +3,7 @@
 mod admission;
 mod apply;
 mod batches;
+mod cold;
 mod features;
 mod growth;
 mod invariants;

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
+use super::cold::Cold;
 use super::invariants;
 use crate::durability::Durability;
 use crate::frame::{Frame, FrameKind, OwnedRecord, StoredRecord};
@@ -209,7 +210,9 @@ impl World {
         let headers = block(headers);
         let publish =
             Publish { subject: subject.as_bytes(), headers: &headers, payload, now: Timestamp::new(self.now) };
-        self.admission.admit(&self.leader.state, &self.leader.store, publish).map_err(|refused| refused.why)
+        let cold = Cold::new(&self.leader.store);
+        while !self.admission.is_ready(&self.leader.state, &cold, &publish) {}
+        self.admission.admit(&self.leader.state, &cold, publish).map_err(|refused| refused.why)
     }
 
     pub(super) fn seq(&mut self, subject: &str, headers: &[(&str, &str)]) -> u64 {

@@ -68,7 +68,7 @@ impl ConsumerApi {
         self.formats.require(FormatLevel::STREAM_FEATURES, "consumer reset").await.map_err(error::consumer_create)?;
         let reset = async {
             replica.consumer_caught_up(consumer).await;
-            replica.between_entries().await;
+            replica.prepare_reset(consumer).await;
             let target = replica.begin_reset(consumer, StreamSeq::new(request.seq));
             let (id, next) = target.unwrap_or_else(|| Err(missing(&replica)))?;
             let applied = replica.consumer_op(ConsumerOp::Reset { id, next }).await;
