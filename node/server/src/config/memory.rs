@@ -5,7 +5,7 @@ use headwater_core::memory::{Limit, Limits};
 use super::NodeArgs;
 
 /// An empty node needs about half of this.
-const MEMORY_LIMIT_MIN: u64 = 32 << 20;
+const MEMORY_LIMIT_MIN: u64 = 64 << 20;
 
 /// `--memory-limit` in bytes, with `u64::MAX` for no limit. `None` leaves it to the cgroup.
 pub(super) fn memory_limit(args: &NodeArgs, problems: &mut Vec<String>) -> Option<u64> {

@@ -73,8 +73,8 @@ fn a_follower_near_its_memory_limit_stops_growth_until_a_purge() {
         }
         cluster.wait_replicas("M").await?;
 
-        // The subjects alone take 23 MiB, so the store is above the threshold when it opens.
-        restart_with(cluster, follower, &[("HEADWATER_MEMORY_LIMIT", "32MiB")]).await?;
+        // An empty node takes 30 MiB and the subjects 23 MiB, so the store is above the threshold when it opens.
+        restart_with(cluster, follower, &[("HEADWATER_MEMORY_LIMIT", "64MiB")]).await?;
         let is_known = async |cluster: &mut Cluster| {
             let report: Value = serde_json::from_str(&page(cluster, leader, "/v1/memory").await?)?;
             let pressure = &report["nodes"][cluster.nodes()[follower].name()]["pressure"];
