@@ -43,11 +43,15 @@ const EARLY_TURN: Duration = Duration::from_millis(120);
 /// By then election timeouts have begun to pass.
 const EARLY_ROUNDS: u32 = 3;
 
+/// The pause before the proposal that follows a rejected one. A leader that has no quorum or is transferring leadership
+/// rejects at once, and the proposer's retries would otherwise occupy the data thread.
+const REJECTION_BACKOFF: Duration = Duration::from_millis(10);
+
 /// Requests that may wait for a group's task: never so many. Each sender has a bound of its own, and one that found no room
 /// would be overtaken by the next, which openraft takes for a log that was cut.
 const API_CHANNEL: u64 = 1 << 20;
 
-fn config(kind: GroupKind, group: GroupId, log_entries_to_keep: u64) -> openraft::Config {
+fn config(kind: GroupKind, group: GroupId) -> openraft::Config {
     let timing = Timing::of(kind);
     openraft::Config {
         cluster_name: format!("group-{group}"),
@@ -62,8 +66,9 @@ fn config(kind: GroupKind, group: GroupId, log_entries_to_keep: u64) -> openraft
         quorum_loss_probe_interval: None,
         // Checkpoints trigger snapshots: a snapshot is never taken by log volume alone.
         snapshot_policy: SnapshotPolicy::Never,
-        max_in_snapshot_log_to_keep: log_entries_to_keep,
-        purge_batch_size: (log_entries_to_keep / 4).max(1),
+        // `persisted_moved` purges instead. openraft's own policy panics if it arrives at a lower index than a requested
+        // purge that is still waiting for a follower.
+        max_in_snapshot_log_to_keep: u64::MAX,
         max_payload_entries: 256,
         max_append_entries: Some(1024),
         api_channel_size: Some(API_CHANNEL),
@@ -150,8 +155,6 @@ pub(super) struct Storage {
     pub(super) replica: Arc<dyn Replica>,
     /// Set when the member is shut down.
     pub(super) closed: Arc<AtomicBool>,
-    /// How many log entries are kept behind `persisted`.
-    pub(super) log_entries_to_keep: u64,
 }
 
 /// Starts openraft on a member's storage and `net`.
@@ -160,7 +163,7 @@ where
     N: RaftNetworkFactory<TypeConfig>,
     N::Network: NetSnapshot<TypeConfig, SnapshotData = SnapshotBody>,
 {
-    let Storage { kind, group, raft_id, wal, sync, replica, closed, log_entries_to_keep } = storage;
+    let Storage { kind, group, raft_id, wal, sync, replica, closed } = storage;
     let fail = |why: String| StartError::Raft { group, why };
 
     // openraft turns one violation of this into an error and another into a panic at the first apply.
@@ -178,7 +181,7 @@ where
         _ => found,
     };
     let log = LogStore::open(wal, group, found.as_ref(), sync, persisted).map_err(|e| fail(e.to_string()))?;
-    let config = config(kind, group, log_entries_to_keep).validate().map_err(|e| fail(e.to_string()))?;
+    let config = config(kind, group).validate().map_err(|e| fail(e.to_string()))?;
     let machine = Machine::new(replica, closed);
     Raft::new(raft_id.get(), Arc::new(config), net, log, machine).await.map_err(|e| fail(e.to_string()))
 }
@@ -210,6 +213,10 @@ pub struct RaftGroup {
     /// Last index of the log when the member was opened.
     opened_at: u64,
     closed: Arc<AtomicBool>,
+    was_rejected: Arc<AtomicBool>,
+    /// Weak, because the replica holds its group.
+    replica: std::sync::Weak<dyn Replica>,
+    log_entries_to_keep: u64,
 }
 
 impl RaftGroup {
@@ -220,17 +227,28 @@ impl RaftGroup {
         let net = Factory { net, group };
         let closed = Arc::<AtomicBool>::default();
         let member = Arc::clone(&replica);
-        let storage =
-            Storage { kind, group, raft_id, wal, sync, replica, closed: Arc::clone(&closed), log_entries_to_keep };
+        let storage = Storage { kind, group, raft_id, wal, sync, replica, closed: Arc::clone(&closed) };
         let raft = open_raft(storage, net).await?;
         let told = Arc::<Told>::default();
         let opened_at = raft.metrics().borrow_watched().last_log_index.unwrap_or(0);
+        let replica = Arc::downgrade(&member);
         let incoming = Incoming::new(staging, own_files);
         receiver.add(
             group,
             Member { id: raft_id, kind, raft: raft.clone(), replica: member, told: Arc::clone(&told), incoming },
         );
-        Ok(Self { raft, receiver, group, raft_id, told, opened_at, closed })
+        Ok(Self {
+            raft,
+            receiver,
+            group,
+            raft_id,
+            told,
+            opened_at,
+            closed,
+            was_rejected: Arc::default(),
+            replica,
+            log_entries_to_keep,
+        })
     }
 
     pub fn group(&self) -> GroupId {
@@ -290,7 +308,13 @@ impl RaftGroup {
 
     /// Proposes a frame for exactly this term; `done` is called once, on the data thread.
     pub async fn propose(&self, term: Term, frame: Bytes, done: impl FnOnce(Proposed) + Send + 'static) {
+        if self.was_rejected.load(Ordering::Relaxed) {
+            tokio::time::sleep(REJECTION_BACKOFF).await;
+            self.was_rejected.store(false, Ordering::Relaxed);
+        }
+        let was_rejected = Arc::clone(&self.was_rejected);
         let responder = CallbackResponder::new(move |result: Option<openraft::raft::ClientWriteResult<TypeConfig>>| {
+            was_rejected.store(!matches!(result, Some(Ok(_))), Ordering::Relaxed);
             done(match result {
                 Some(Ok(_)) => Proposed::Applied,
                 Some(Err(ClientWriteError::ForwardToLeader(_))) => Proposed::Refused,
@@ -387,10 +411,23 @@ impl RaftGroup {
         self.raft.metrics().borrow_watched().running_state.as_ref().err().map(ToString::to_string)
     }
 
-    /// A checkpoint was published: openraft may purge the log up to it.
+    /// A checkpoint was published: purges the log up to it, except for the entries kept for lagging followers.
     pub async fn persisted_moved(&self) {
-        // Fails only when the group stopped; its supervisor sees that.
-        let _stopped = self.raft.trigger().snapshot().await;
+        let Some(head) = self.replica.upgrade().and_then(|replica| replica.snapshot()) else { return };
+        let (raft, keep, persisted) = (self.raft.clone(), self.log_entries_to_keep, Some(to_log_id(head.at)));
+        let before = raft.metrics().borrow_watched().snapshot;
+        // These calls fail only when the group has stopped, which its supervisor sees.
+        let _stopped = raft.trigger().snapshot().await;
+        tokio::spawn(async move {
+            // openraft purges only what its snapshot covers.
+            let is_built = |now: &openraft::RaftMetrics<TypeConfig>| now.snapshot > before || now.snapshot >= persisted;
+            let Ok(now) = raft.wait(None).metrics(is_built, "snapshot built").await else { return };
+            let end = |id: Option<LogId>| id.map_or(0, |id| id.index() + 1);
+            let (purge_end, batch) = (end(now.snapshot).saturating_sub(keep), (keep / 4).max(1));
+            if end(now.purged) + batch <= purge_end {
+                let _stopped = raft.trigger().purge_log(purge_end - 1).await;
+            }
+        });
     }
 
     /// Purges the log up to `upto`, as far as it is persisted: also what is otherwise kept for followers that are behind,

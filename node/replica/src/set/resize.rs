@@ -88,7 +88,11 @@ async fn propose_placement(env: &Env, replica: &Replica, entry: &StreamEntry) ->
     }
     let on = replicas.iter().map(|replica| replica.node.as_str()).collect::<Vec<_>>().join(", ");
     match env.catalog.propose(CatalogCommand::ResizeStream { id: entry.id, from: entry.group, replicas }).await {
-        Ok(CatalogResponse::Refused(why)) => tracing::info!(stream, %why, "the catalog rejected the new placement"),
+        Ok(CatalogResponse::Refused(why)) => {
+            // It may not know yet that this leader votes, which only the remaining steps tell it.
+            tracing::info!(stream, %why, "the catalog rejected the new placement");
+            return false;
+        }
         Ok(_) => tracing::info!(stream, wanted = entry.wanted_replicas(), on, "its replicas change"),
         Err(error) => tracing::debug!(stream, %error, "the new placement is not recorded yet"),
     }

@@ -28,6 +28,12 @@ impl Flusher {
 }
 
 impl ManualLanes {
+    /// Whether a job makes the commit lane wait for an fsync.
+    #[must_use]
+    pub fn syncs_on_commit_lane(job: &crate::blocks::FlushJob) -> bool {
+        job.sync && !job.background
+    }
+
     /// Runs one round of the commit lane. Returns whether there was work.
     pub fn step_commit(&self) -> bool {
         let first = self.commit_queue.try_recv();
