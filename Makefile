@@ -8,7 +8,7 @@ TARGET_DIR = $(abspath $(or $(CARGO_TARGET_DIR),target))
 TOOLS_PATH = $(shell tests/tools/install path)
 export CARGO_TERM_COLOR ?= auto
 
-.PHONY: help demo test check upgrade e2e sim mutants soak sweep powerloss burst fuzz bench bench-quick bench-features bench-stalls scale micro restart fix generate tools
+.PHONY: help demo test check upgrade e2e sim mutants soak sweep powerloss burst floods fuzz bench bench-quick bench-features bench-stalls scale micro restart fix generate tools
 
 help: ## list the targets
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## (.*)/  make \1\t\2/' | expand -t 22
@@ -43,8 +43,7 @@ e2e: ## both charts on three real Kubernetes nodes, under load and audited, 6 mi
 SEEDS ?= 1000
 FIRST ?= 1
 sim: ## a simulated cluster under faults: SEEDS=n runs from FIRST=s on; a failure names its seed
-	@export CARGO_PROFILE_DEV_OPT_LEVEL=1 CARGO_TARGET_DIR=$${CARGO_TARGET_DIR:-target}/sim; \
-	  HEADWATER_SIM_SEEDS=$(SEEDS) HEADWATER_SIM_FIRST=$(FIRST) $(CARGO) test --locked -p headwater --lib raft::sim -- --nocapture
+	@CARGO=$(CARGO) tests/sim/run $(FIRST) $(SEEDS)
 
 mutants: ## known faults, put back into a copy, are noticed by the simulation and by real processes; needs root
 	@tests/mutants/run
@@ -52,12 +51,13 @@ mutants: ## known faults, put back into a copy, are noticed by the simulation an
 CYCLES ?= 500
 SEED ?= 1
 soak: ## CYCLES=500 kills and power cuts of real nodes under load, audited (8 s each), `make sweep`, ROUNDS=50 of anything on Kubernetes (30 s each), a Stream deleted and made anew a hundred times, and 1000 Streams at once; needs root
-	@$(CARGO) build --locked -q -p headwater
+	@$(CARGO) build --workspace --bin headwater --test cluster --locked -q
 	@HEADWATER_BIN=$(TARGET_DIR)/debug/headwater HEADWATER_SOAK_CYCLES=$(CYCLES) HEADWATER_SOAK_SEED=$(SEED) \
-	  $(CARGO) test --locked -q -p headwater-cluster-tests --test cluster -- --nocapture soak
+	  $(CARGO) test --workspace --locked -q --test cluster -- --nocapture soak
 	@HEADWATER_BIN=$(TARGET_DIR)/debug/headwater HEADWATER_LONG=1 \
-	  $(CARGO) test --locked -q -p headwater-cluster-tests --test cluster -- --nocapture --test-threads 1 applications:: balance::
+	  $(CARGO) test --workspace --locked -q --test cluster -- --nocapture --test-threads 1 applications:: balance::
 	@$(MAKE) --no-print-directory sweep
+	@$(MAKE) --no-print-directory floods
 	@$(MAKE) --no-print-directory e2e ONLY=rounds ROUNDS=$(or $(ROUNDS),50)
 	@HEADWATER_LONG=1 $(MAKE) --no-print-directory e2e ONLY=dead_nodes,leaders_even,canary_,broken_tls
 	@tests/tools/install all
@@ -68,9 +68,9 @@ soak: ## CYCLES=500 kills and power cuts of real nodes under load, audited (8 s 
 # The tests that have a long form: see `is_long` in tests/cluster/tests/cluster/main.rs.
 SWEEPS = b14_kill_at_each_operation b31_requests_happen_once b87_durability_flipped_under_load
 sweep: ## a node ends at each operation of its disk in turn, and at each change of durability; about 12 minutes
-	@$(CARGO) build --locked -q -p headwater
+	@$(CARGO) build --workspace --bin headwater --test cluster --locked -q
 	@HEADWATER_BIN=$(TARGET_DIR)/debug/headwater HEADWATER_LONG=1 \
-	  $(CARGO) test --locked -q -p headwater-cluster-tests --test cluster -- --nocapture $(SWEEPS)
+	  $(CARGO) test --workspace --locked -q --test cluster -- --nocapture $(SWEEPS)
 
 powerloss: ## what a power cut of three nodes costs, nats-server beside Headwater; needs root, 3 minutes
 	@tests/tools/install nats
@@ -116,6 +116,11 @@ scale: ## what many streams, subjects, consumers, connections and 50 GB cost; ab
 	@$(CARGO) build --release --locked -q -p headwater
 	@HEADWATER_BIN=$${CARGO_TARGET_DIR:-target}/release/headwater ONLY=$(PARTS) \
 	  $(CARGO) run --profile demo --locked -q -p headwater-cluster-tests --example scale
+
+floods: ## flood three nodes in memory cgroups until they reject; PARTS=subjects,ids,streams,consumers,readers,idle LIMIT_MIB=256; needs root
+	@$(CARGO) build --release --locked -q -p headwater
+	@HEADWATER_BIN=$(TARGET_DIR)/release/headwater ONLY=$(PARTS) \
+	  $(RUNNER) $(CARGO) run --profile demo --locked -q -p headwater-cluster-tests --example floods
 
 micro: ## each stage of the publish path by itself (criterion, which compares with its last run)
 	@$(CARGO) bench --locked -q -p headwater-micro

@@ -11,6 +11,10 @@ use std::task::{Context, Poll, Wake, Waker};
 
 use parking_lot::Mutex;
 use tokio::sim::Task;
+use tokio::time::Instant;
+
+/// The paused clock advances only when every task waits, so a task that runs this often at one instant is spinning.
+const POLLS_PER_INSTANT_MAX: u32 = 5000;
 
 thread_local! {
     static CURRENT: RefCell<Option<Process>> = const { RefCell::new(None) };
@@ -30,6 +34,7 @@ pub struct Process {
 struct Shared {
     state: State,
     tasks: BTreeMap<u64, Waker>,
+    after_turn: Option<Box<dyn Fn() + Send>>,
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
@@ -45,7 +50,7 @@ impl Process {
         Self { host, shared: Arc::default() }
     }
 
-    pub(crate) fn current() -> Option<Self> {
+    pub fn current() -> Option<Self> {
         CURRENT.with_borrow(Clone::clone)
     }
 
@@ -66,6 +71,15 @@ impl Process {
 
     pub fn is_running(&self) -> bool {
         self.shared.lock().state == State::Running
+    }
+
+    pub fn is_killed(&self) -> bool {
+        self.shared.lock().state == State::Killed
+    }
+
+    /// Calls `hook` whenever one of its tasks yields. It stands in for a condition variable that another thread awaits.
+    pub fn after_each_turn(&self, hook: impl Fn() + Send + 'static) {
+        self.shared.lock().after_turn = Some(Box::new(hook));
     }
 
     /// SIGSTOP.
@@ -106,7 +120,11 @@ impl Turn {
 
 impl Drop for Turn {
     fn drop(&mut self) {
-        CURRENT.set(self.outer.take());
+        if let Some(process) = CURRENT.replace(self.outer.take())
+            && let Some(hook) = &process.shared.lock().after_turn
+        {
+            hook();
+        }
         TURN_DEPTH.set(TURN_DEPTH.get() - 1);
         if TURN_DEPTH.get() == 0 {
             HELD.with_borrow_mut(|held| {
@@ -134,7 +152,7 @@ impl Wake for TaskWaker {
 
 pub(crate) fn adopt(task: Task) -> Task {
     let id = NEXT_TASK.replace(NEXT_TASK.get() + 1);
-    Box::pin(Adopted { id, process: Process::current(), task: Some(task), waker: None })
+    Box::pin(Adopted { id, process: Process::current(), task: Some(task), waker: None, polls: (Instant::now(), 0) })
 }
 
 struct Adopted {
@@ -142,13 +160,17 @@ struct Adopted {
     process: Option<Process>,
     task: Option<Task>,
     waker: Option<Waker>,
+    polls: (Instant, u32),
 }
 
 impl Future for Adopted {
     type Output = ();
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
-        let Self { id, process, task, waker } = self.get_mut();
+        let Self { id, process, task, waker, polls } = self.get_mut();
+        let now = Instant::now();
+        *polls = (now, if polls.0 == now { polls.1 + 1 } else { 0 });
+        assert!(polls.1 < POLLS_PER_INSTANT_MAX, "a task is in a busy loop");
         let waker = waker.get_or_insert_with(|| {
             if let Some(process) = process {
                 process.shared.lock().tasks.insert(*id, cx.waker().clone());

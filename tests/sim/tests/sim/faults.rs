@@ -1,129 +1,158 @@
-//! What befalls the simulated cluster.
+//! Random faults and configuration changes.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
+use std::sync::Arc;
 
-use headwater_storage::disk::Fault as DiskFault;
+use anyhow::Result;
+use headwater_core::ids::Term;
+use headwater_sim::random;
+use headwater_storage::disk::Fault;
+use headwater_transport::Kind;
 
-use super::Rng;
-use super::member::Running;
-use super::world::{Node, World};
+use crate::stream::{MODES, Stream, set_mode};
+use crate::world::{Crash, World, name_of};
 
-/// Clocks of two nodes are at most this far apart, in milliseconds. With the longest time that a client tries, less than
-/// the two minutes for which a message's id is remembered.
-const CLOCKS_APART_MS: u64 = 40_000;
-
-/// The faults that a full run must have injected.
-pub(super) const KINDS: [&str; 14] = [
-    "kill",
-    "power",
-    "kill-all",
-    "power-all",
-    "cut-short",
-    "partition",
-    "isolated",
-    "pause",
-    "disk-full",
-    "disk-error",
-    "transfer",
-    "wiped",
-    "clock-jump",
-    "voter-struck",
+/// Each kind of fault and its weight. A full run must have injected all of them.
+pub(crate) const KINDS: [(&str, usize); 19] = [
+    ("kill", 3),
+    ("power", 1),
+    ("kill-all", 1),
+    ("power-all", 1),
+    ("cut-short", 3),
+    ("stop", 1),
+    ("partition", 1),
+    ("isolated", 1),
+    ("pause", 1),
+    ("heal", 4),
+    ("disk-full", 1),
+    ("disk-error", 1),
+    ("disk-slow", 1),
+    ("transfer", 1),
+    ("wiped", 2),
+    ("clock-jump", 1),
+    ("resize", 2),
+    ("durability-change", 1),
+    ("limit-change", 1),
 ];
 
-/// Lets something happen; what, and to which node.
-pub(super) async fn befall(world: &World, rng: &mut Rng) -> Option<(&'static str, usize)> {
-    let count = world.nodes.lock().len();
-    let node = usize::try_from(rng.below(count as u64)).expect("few");
-    let all = 0..count;
-    let fault = match rng.below(17) {
-        0..3 => {
-            world.crash(node, false, rng);
-            "kill"
-        }
-        3 => {
-            world.crash(node, true, rng);
-            "power"
-        }
-        4 => {
-            all.for_each(|node| world.crash(node, false, rng));
-            "kill-all"
-        }
-        5 => {
-            all.for_each(|node| world.crash(node, true, rng));
-            "power-all"
-        }
-        6..9 => {
-            // The process dies inside one of its next disk operations.
-            let node = &mut world.nodes.lock()[node];
-            node.disk.stop_after(rng.below(40));
-            node.faulty = true;
-            "cut-short"
-        }
-        9 => {
-            let side: BTreeSet<usize> = all.filter(|_| rng.below(2) == 0).collect();
-            world.net.part(&side, rng.below(3) == 0);
-            "partition"
-        }
-        10 => {
-            world.net.part(&[node].into(), rng.below(3) == 0);
-            "isolated"
-        }
-        11 => {
-            world.net.pause(node, true);
-            "pause"
-        }
-        12 => {
-            let node = &mut world.nodes.lock()[node];
-            node.disk.set_full(true);
-            node.faulty = true;
-            "disk-full"
-        }
-        13 => {
-            let node = &mut world.nodes.lock()[node];
-            node.disk.fail_op(rng.below(30), DiskFault::Eio);
-            node.faulty = true;
-            "disk-error"
-        }
-        14 => {
-            let leader = world.leader()?;
-            let raft = world.nodes.lock()[leader].running.as_ref().map(|r| r.raft.clone())?;
-            let to = world.nodes.lock()[node].raft_id;
-            // Refused while `to` is behind.
-            let _tried = raft.trigger().transfer_leader(to).await;
-            "transfer"
-        }
-        15 if world.has_its_members() => {
-            world.crash(node, false, rng);
-            world.renew(node);
-            "wiped"
-        }
-        16 => {
-            world.nodes.lock()[node].clock_ahead_ms = rng.below(CLOCKS_APART_MS);
-            "clock-jump"
-        }
-        _ => {
-            world.net.heal();
-            "heal"
-        }
-    };
-    Some((fault, node))
+pub(crate) struct Nemesis {
+    stream: Arc<Stream>,
+    /// Whether it changes the replica count and the durability. Runs that do not keep the strictest promise throughout.
+    reconfigures: bool,
+    restart_at_ms: BTreeMap<usize, u64>,
+    terms: BTreeMap<usize, Term>,
 }
 
-/// Cuts the power of a node that has just voted, now and then: it must not vote again in that term.
-pub(super) fn strike_voter(world: &World, rng: &mut Rng) {
-    let voted = |node: &mut Node| {
-        let term = node.running.as_ref().map_or(node.term, Running::term);
-        std::mem::replace(&mut node.term, term) < term
-    };
-    let voted: Vec<usize> = {
-        let mut nodes = world.nodes.lock();
-        nodes.iter_mut().enumerate().filter_map(|(i, node)| voted(node).then_some(i)).collect()
-    };
-    for node in voted {
-        if rng.below(4) == 0 {
-            world.crash(node, true, rng);
-            world.nodes.lock()[node].due = Some(world.now_ms());
-            world.watch.count("voter-struck");
+impl Nemesis {
+    pub(crate) fn new(stream: &Arc<Stream>) -> Self {
+        stream.world.net.degrade(random::pick(&[0, 0, 2, 15]), is_vote_or_heartbeat);
+        Self {
+            stream: Arc::clone(stream),
+            reconfigures: random::one_in(2),
+            restart_at_ms: BTreeMap::new(),
+            terms: BTreeMap::new(),
         }
     }
+
+    pub(crate) async fn run_for(&mut self, ms: u64) -> Result<()> {
+        let world = Arc::clone(&self.stream.world);
+        let kinds: Vec<_> = KINDS.into_iter().flat_map(|(kind, weight)| std::iter::repeat_n(kind, weight)).collect();
+        let (end, mut next_fault) = (world.now_ms() + ms, world.now_ms() + 500);
+        while world.now_ms() < end {
+            world.run_for(10 + random::below(40)).await?;
+            for host in world.hosts() {
+                self.strike_voter(&world, host);
+                self.restart_if_due(&world, host)?;
+            }
+            if world.now_ms() >= next_fault {
+                next_fault = world.now_ms() + 50 + random::below(2500);
+                let (kind, host) = (random::pick(&kinds), random::index(world.hosts().len()));
+                if self.inject(&world, kind, host).is_some() {
+                    world.journal.event(kind, name_of(host));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// `None` if the fault does not apply now.
+    fn inject(&self, world: &World, kind: &str, host: usize) -> Option<()> {
+        let stream = Arc::clone(&self.stream);
+        match kind {
+            "kill" => world.crash(host, Crash::Kill),
+            "power" => world.crash(host, Crash::Power),
+            "kill-all" => world.crash_all(Crash::Kill),
+            "power-all" => world.crash_all(Crash::Power),
+            "cut-short" => world.faulty_disk(host).stop_after(random::below(40)),
+            "stop" => world.node(host).map(|node| node.process.spawn(Arc::clone(&node).shut_down()))?,
+            "partition" => {
+                partition(world, &world.hosts().filter(|_| random::one_in(2)).collect::<Vec<_>>(), random::one_in(3))
+            }
+            "isolated" => partition(world, &[host], random::one_in(3)),
+            "pause" => world.node(host)?.process.pause(),
+            "heal" => world.heal(),
+            "disk-full" => world.faulty_disk(host).set_full(true),
+            "disk-error" => world.faulty_disk(host).fail_op(random::below(30), Fault::Eio),
+            "disk-slow" => world.host(host).sync_ms = random::pick(&[0, 40, 150, 1500]),
+            "transfer" => drop(tokio::spawn(async move { stream.transfer_to(host).await })),
+            "wiped" if stream.is_healthy() && stream.entry().replicas.len() >= 3 => world.wipe(host),
+            "clock-jump" => world.set_clock(host, random::below(40_000)),
+            "resize" if self.reconfigures => stream.resize(random::pick(&[1, 1, 2, 3, 3, 5]).min(world.hosts().len())),
+            "durability-change" if self.reconfigures => stream.update(|config| set_mode(config, random::pick(&MODES))),
+            "limit-change" => stream.update(|config| {
+                config.max_msgs = random::pick(&[-1, -1, 20, 200]);
+                config.max_bytes = random::pick(&[-1, -1, 10_000]);
+                config.max_msgs_per_subject = random::pick(&[-1, -1, 1, 5]);
+            }),
+            _ => return None,
+        }
+        Some(())
+    }
+
+    /// Sometimes cuts the power of a node that has just voted. It must not vote again in that term.
+    fn strike_voter(&mut self, world: &World, host: usize) {
+        let Some(raft) = self.stream.replica(host).and_then(|replica| replica.raft()) else { return };
+        let term = raft.standing().term;
+        if self.terms.insert(host, term).is_some_and(|before| before < term) && random::one_in(4) {
+            world.crash(host, Crash::Power);
+            world.journal.event("voter-struck", name_of(host));
+            self.restart_at_ms.insert(host, 0);
+        }
+    }
+
+    fn restart_if_due(&mut self, world: &Arc<World>, host: usize) -> Result<()> {
+        if world.node(host).is_some() {
+            return Ok(());
+        }
+        let due = self.restart_at_ms.entry(host).or_insert_with(|| {
+            // A node that exited after a disk fault sometimes loses its page cache as well.
+            if random::one_in(4) {
+                world.crash(host, Crash::Power);
+            }
+            world.now_ms() + random::below(3000)
+        });
+        if *due <= world.now_ms() {
+            self.restart_at_ms.remove(&host);
+            world.start(host)?;
+        }
+        Ok(())
+    }
+}
+
+/// Cuts the links out of `side`, and those into it unless the partition `is_one_way`.
+pub(crate) fn partition(world: &World, side: &[usize], is_one_way: bool) {
+    for outside in world.hosts().filter(|host| !side.contains(host)) {
+        for inside in side {
+            world.net.cut(*inside, outside);
+            if !is_one_way {
+                world.net.cut(outside, *inside);
+            }
+        }
+    }
+}
+
+/// Whether a write is exactly one frame with a Raft request that may arrive twice.
+fn is_vote_or_heartbeat(write: &[u8]) -> bool {
+    let kinds = [Kind::Vote, Kind::PreVote, Kind::Heartbeats, Kind::TransferLeader].map(|kind| kind as u8);
+    write.len() > 16 && write.starts_with(&(write.len() as u32).to_le_bytes()) && kinds.contains(&write[4])
 }

@@ -1,401 +1,325 @@
-//! The cluster, and the course of a run.
+//! The simulated hosts, and the loop that watches them.
 
 use std::collections::BTreeMap;
-use std::fmt;
+use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::Duration;
+use std::sync::atomic::{AtomicU64, Ordering};
 
+use anyhow::{Context as _, Result, ensure};
+use headwater_core::catalog::{Addresses, CatalogCommand, CatalogResponse, NodeName};
+use headwater_core::cluster::membership::replicas_on_new_stores;
 use headwater_core::durability::SyncMode;
-use headwater_core::ids::Timestamp;
+use headwater_core::format_level::FormatLevel;
+use headwater_core::ids::{RaftNodeId, StreamId, Timestamp};
+use headwater_core::recovery::{Doubts, Stop};
+use headwater_sim::{Net, random, sleep_ms};
 use headwater_storage::disk::SimDisk;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 
-use super::Rng;
-use super::clients::{publisher, remover};
-use super::faults::{befall, strike_voter};
-use super::invariants::{Watch, check_watermarks};
-use super::member::{GROUP, Pace, Running, SimReplica, stands_at};
-use super::net::Net;
-use super::rejoin::{KeptOut, keep_members};
+use crate::catalog::CatalogLog;
+use crate::clients::Inboxes;
+use crate::disk::Rule;
+use crate::journal::Journal;
+use crate::node::Node;
+use crate::stream::Stream;
 
-/// How long faults go on, in simulated milliseconds.
-const FAULTS_MS: u64 = 30_000;
-/// Until everything is well again after the last fault, in simulated milliseconds.
-const HEAL_MS: u64 = 60_000;
-/// Until a leader that was cut off for a moment confirms again, in simulated milliseconds.
-const RESUME_MS: u64 = 12_000;
-const CLIENTS: u64 = 3;
+/// The cluster must be healthy this long after the last fault.
+pub(crate) const HEAL_MS: u64 = 60_000;
+pub(crate) const POLL_MS: u64 = 50;
 
-/// What one run, or many, came to.
-#[derive(Default)]
-pub(super) struct Report {
-    pub(super) trace: u64,
-    confirmed: usize,
-    leaders: usize,
-    counts: BTreeMap<&'static str, usize>,
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Crash {
+    Kill,
+    Power,
 }
 
-impl Report {
-    /// What so many seeds did too seldom to prove anything.
-    pub(super) fn too_rare(&self, seeds: usize) -> Vec<&'static str> {
-        let recoveries = ["installed", "purged", "rejoined", "resumed"];
-        let is_rare = |what: &&str| self.counts.get(what).copied().unwrap_or(0) < seeds / 10;
-        let idle = (self.confirmed < 10 * seeds).then_some("acknowledged messages");
-        super::faults::KINDS.into_iter().chain(recoveries).filter(is_rare).chain(idle).collect()
-    }
-
-    pub(super) fn add(&mut self, other: &Self) {
-        self.confirmed += other.confirmed;
-        self.leaders += other.leaders;
-        for (what, n) in &other.counts {
-            *self.counts.entry(what).or_default() += n;
-        }
-    }
+/// A machine. It also remembers what a real node keeps in its hard state.
+pub(crate) struct Host {
+    pub(crate) id: RaftNodeId,
+    pub(crate) disk: SimDisk,
+    pub(crate) boot_epoch: u64,
+    pub(crate) doubts: Doubts,
+    pub(crate) stop: Stop,
+    pub(crate) has_weak_promise: bool,
+    /// How many catalog entries its next boot starts with.
+    pub(crate) catalog_count: usize,
+    pub(crate) clock_ahead_ms: u64,
+    /// The least time that an fsync takes.
+    pub(crate) sync_ms: u64,
+    /// Its disk was told to fail in this boot.
+    pub(crate) is_faulty: bool,
+    node: Option<Arc<Node>>,
 }
 
-impl fmt::Display for Report {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} messages confirmed, {} terms with a leader;", self.confirmed, self.leaders)?;
-        self.counts.iter().try_for_each(|(what, n)| write!(f, " {what} {n}"))
-    }
-}
-
-pub(super) struct Node {
-    pub(super) disk: SimDisk,
-    pub(super) raft_id: u64,
-    pub(super) running: Option<Running>,
-    /// Starts again at this time.
-    pub(super) due: Option<u64>,
-    /// Its disk was told to fail, which only a new life ends.
-    pub(super) faulty: bool,
-    /// How far its log was purged when last looked at.
-    purged: u64,
-    /// Its term when last looked at.
-    pub(super) term: u64,
-    /// How far its clock is ahead of others'.
-    pub(super) clock_ahead_ms: u64,
-    /// It has been a voter.
-    pub(super) votes: bool,
-    /// It may have lost what it confirmed, until there is a leader over what is left.
-    pub(super) forgot: bool,
-    pub(super) kept_out: Option<KeptOut>,
-    /// It may ask for votes.
-    pub(super) stands: bool,
-}
-
-impl Node {
-    fn founder(raft_id: u64, clock_ahead_ms: u64) -> Self {
+impl Host {
+    fn new() -> Self {
         Self {
+            id: random_id(),
             disk: SimDisk::new(),
-            raft_id,
-            running: None,
-            due: None,
-            faulty: false,
-            purged: 0,
-            term: 0,
-            clock_ahead_ms,
-            votes: true,
-            forgot: false,
-            kept_out: None,
-            stands: true,
+            boot_epoch: 0,
+            doubts: Doubts::default(),
+            stop: Stop { clean: true, same_boot_and_mount: false, log_failed: false },
+            has_weak_promise: false,
+            catalog_count: 0,
+            clock_ahead_ms: 0,
+            sync_ms: 0,
+            is_faulty: false,
+            node: None,
         }
     }
 }
 
-pub(super) struct World {
-    pub(super) nodes: Mutex<Vec<Node>>,
-    pub(super) net: Net,
-    pub(super) watch: Arc<Watch>,
-    mode: SyncMode,
-    /// Log entries kept behind `persisted`: with few of them, snapshots travel.
-    keep: u64,
-    lives: AtomicU64,
-    started: tokio::time::Instant,
-    /// Panics of this thread before.
-    panics: u32,
-    pub(super) quiet: AtomicBool,
+pub(crate) fn random_id() -> RaftNodeId {
+    RaftNodeId::new(random::next() >> 12 | 1)
+}
+
+pub(crate) fn name_of(host: usize) -> NodeName {
+    NodeName::new(format!("n{host}"))
+}
+
+pub(crate) fn host_of(name: &NodeName) -> usize {
+    name.as_str()[1..].parse().expect("name_of made it")
+}
+
+pub(crate) struct World {
+    pub(crate) net: Net,
+    pub(crate) journal: Arc<Journal>,
+    pub(crate) catalog: Mutex<CatalogLog>,
+    pub(crate) streams: Mutex<BTreeMap<StreamId, Arc<Stream>>>,
+    pub(crate) inboxes: Inboxes,
+    /// With few entries kept, lagging followers need snapshots.
+    pub(crate) log_entries_to_keep: u64,
+    hosts: Vec<Mutex<Host>>,
+    clock_ahead_ms_max: AtomicU64,
 }
 
 impl World {
-    pub(super) fn now_ms(&self) -> u64 {
-        u64::try_from(self.started.elapsed().as_millis()).expect("minutes")
+    pub(crate) fn new(net: Net, hosts: usize) -> Arc<Self> {
+        let world = Arc::new(Self {
+            net,
+            journal: Arc::new(Journal::new()),
+            catalog: Mutex::default(),
+            streams: Mutex::default(),
+            inboxes: Inboxes::default(),
+            log_entries_to_keep: random::pick(&[1, 8, 64, 256]),
+            hosts: (0..hosts).map(|_| Mutex::new(Host::new())).collect(),
+            clock_ahead_ms_max: AtomicU64::new(0),
+        });
+        world.commit(CatalogCommand::InitCluster { cluster_id: "sim".to_owned() });
+        let ready = world.hosts().map(|host| world.register(host)).collect();
+        world.commit(CatalogCommand::RaiseFormatLevel { to: FormatLevel::NEWEST, ready });
+        world
     }
 
-    /// What the clock of a node says: none is right.
-    pub(super) fn clock(&self, node: usize) -> Timestamp {
-        let ahead = self.nodes.lock()[node].clock_ahead_ms;
-        Timestamp::new(1_700_000_000_000_000_000 + (self.now_ms() + ahead) * 1_000_000)
+    pub(crate) fn hosts(&self) -> Range<usize> {
+        0..self.hosts.len()
     }
 
-    async fn start(&self, node: usize, rng: &mut Rng) -> Result<(), String> {
-        let (disk, raft_id, stands, is_kept_out, votes) = {
-            let node = &mut self.nodes.lock()[node];
-            node.due = None;
-            let goes_on = node.kept_out.is_some_and(|kept_out| kept_out.asks_at.is_none());
-            (node.disk.clone(), node.raft_id, node.stands, node.forgot && !goes_on, node.votes)
+    pub(crate) fn host(&self, host: usize) -> MutexGuard<'_, Host> {
+        self.hosts[host].lock()
+    }
+
+    /// The host's node, unless it is dead.
+    pub(crate) fn node(&self, host: usize) -> Option<Arc<Node>> {
+        self.host(host).node.clone().filter(|node| !node.process.is_killed())
+    }
+
+    pub(crate) fn streams(&self) -> Vec<Arc<Stream>> {
+        self.streams.lock().values().cloned().collect()
+    }
+
+    pub(crate) fn now_ms(&self) -> u64 {
+        self.journal.now_ms()
+    }
+
+    pub(crate) fn clock(&self, ahead_ms: u64) -> Timestamp {
+        Timestamp::new(1_700_000_000_000_000_000 + (self.now_ms() + ahead_ms) * 1_000_000)
+    }
+
+    /// No host's clock has been past this time.
+    pub(crate) fn latest_clock(&self) -> Timestamp {
+        self.clock(self.clock_ahead_ms_max.load(Ordering::Relaxed))
+    }
+
+    pub(crate) fn set_clock(&self, host: usize, ahead_ms: u64) {
+        self.host(host).clock_ahead_ms = ahead_ms;
+        self.clock_ahead_ms_max.fetch_max(ahead_ms, Ordering::Relaxed);
+    }
+
+    pub(crate) fn synchronize_clocks(&self) {
+        self.hosts().for_each(|host| self.set_clock(host, self.clock_ahead_ms_max.load(Ordering::Relaxed)));
+    }
+
+    /// Changes the catalog as an administrator.
+    pub(crate) fn commit(&self, command: CatalogCommand) -> CatalogResponse {
+        let response = self.catalog.lock().commit(self.clock(0), command);
+        assert!(!matches!(response, CatalogResponse::Refused(_)), "{response:?}");
+        response
+    }
+
+    fn register(&self, host: usize) -> RaftNodeId {
+        let incarnation = self.host(host).id;
+        self.commit(CatalogCommand::RegisterNode {
+            name: name_of(host),
+            incarnation,
+            addresses: Addresses::default(),
+            boot_epoch: 1,
+            last_boot_epoch: None,
+            tags: [].into(),
+            zone: None,
+        });
+        incarnation
+    }
+
+    pub(crate) fn reaches_majority(&self, host: usize) -> bool {
+        let answers = |other: &usize| {
+            self.net.connects(host, *other) && self.node(*other).is_some_and(|node| node.process.is_running())
         };
-        let started = if is_kept_out {
-            stands_at(node, raft_id, votes, &disk, &self.watch).map(|standing| {
-                // What was opened to be looked at is closed.
-                disk.kill();
-                let asks_at = Some(self.now_ms());
-                self.nodes.lock()[node].kept_out = Some(KeptOut { standing, asks_at });
-                self.watch.happened(self.now_ms(), format_args!("node {node} is kept out: {standing:?}"));
-            })
-        } else {
-            let life = self.lives.fetch_add(1, Ordering::Relaxed) + 1;
-            let slow = 1 + rng.below(8) / 7 * 20;
-            let pace = Pace { mode: self.mode, seed: rng.next(), slow, keep: self.keep };
-            Running::start(node, raft_id, life, &disk, &self.net, &self.watch, pace).await.map(|running| {
-                running.raft.runtime_config().elect(stands);
-                self.watch.happened(self.now_ms(), format_args!("node {node} runs as {raft_id}, life {life}"));
-                self.nodes.lock()[node].running = Some(running);
-            })
-        };
-        match started {
-            Err(_) if self.nodes.lock()[node].faulty => self.crash(node, rng.below(2) == 0, rng),
-            Err(why) => return Err(format!("node {node} does not start: {why}")),
-            Ok(()) => {}
-        }
-        Ok(())
+        2 * self.hosts().filter(answers).count() > self.hosts.len()
     }
 
-    /// The process dies; with `power`, what was not synced is lost or kept as chance will have it.
-    pub(super) fn crash(&self, node: usize, power: bool, rng: &mut Rng) {
-        let mut nodes = self.nodes.lock();
-        let now = self.now_ms();
-        self.net.down(node);
-        self.watch.happened(now, format_args!("node {node} {}", if power { "loses power" } else { "is killed" }));
-        let node = &mut nodes[node];
-        if let Some(running) = node.running.take() {
-            running.end();
-        }
-        node.disk.set_full(false);
-        node.faulty = false;
-        if power {
-            node.disk.crash(rng.next())
-        } else {
-            node.disk.kill()
-        }
-        // As `core/recovery` decides it.
-        node.forgot |= match self.mode {
-            SyncMode::Always => false,
-            SyncMode::Interval => power,
-            SyncMode::NoWait => true,
-        };
-        (node.kept_out, node.stands) = (None, true);
-        node.due.get_or_insert(now + rng.below(4000));
-    }
-
-    pub(super) fn replica(&self, node: usize) -> Option<Arc<SimReplica>> {
-        self.nodes.lock()[node].running.as_ref().map(|r| Arc::clone(&r.replica))
-    }
-
-    /// The node whose leader is of the highest term.
-    pub(super) fn leader(&self) -> Option<usize> {
-        let nodes = self.nodes.lock();
-        let leads = |(i, node): (usize, &Node)| node.running.as_ref().filter(|r| r.leads()).map(|r| (r.term(), i));
-        nodes.iter().enumerate().filter_map(leads).max().map(|(_, i)| i)
-    }
-
-    /// Looks at every member once, and ends the lives that cannot go on.
-    fn look(&self, rng: &mut Rng) -> Result<(), String> {
-        if super::panics() > self.panics {
-            return Err("a task panicked".to_owned());
-        }
-        let mut ended = Vec::new();
-        let members = self.leader().and_then(|leader| Some(self.nodes.lock()[leader].running.as_ref()?.members()));
-        let voters = members.filter(|members| !members.is_joint()).map(|members| members.voters());
-        for (i, node) in self.nodes.lock().iter_mut().enumerate() {
-            node.votes |= voters.as_ref().is_some_and(|voters| voters.contains(&node.raft_id));
-            let Some(running) = &node.running else { continue };
-            if running.leads() {
-                self.watch.leader(running.term(), running.raft_id);
-            }
-            let purged = check_watermarks(i, running)?;
-            if std::mem::replace(&mut node.purged, purged) < purged {
-                self.watch.count("purged");
-            }
-            if node.votes {
-                self.watch.on_disk(i, running.applied_and_synced());
-            }
-            let excused = node.disk.stopped();
-            match running.trouble() {
-                Ok(None) if !excused => {}
-                Ok(why) => {
-                    self.watch.happened(self.now_ms(), format_args!("node {i} cannot go on: {why:?}"));
-                    ended.push(i);
-                }
-                Err(why) => return Err(why),
-            }
-        }
-        for node in ended {
-            // A failed sync or write is final, and what the kernel still holds may be anything.
-            self.crash(node, rng.below(2) == 0, rng);
-        }
-        self.let_in();
-        self.watch.first_broken().map_or(Ok(()), Err)
-    }
-
-    fn describe(&self) -> String {
-        let nodes = self.nodes.lock();
-        let all = nodes.iter().map(|n| n.running.as_ref().map_or_else(|| "down".to_owned(), Running::describe));
-        all.enumerate().map(|(i, what)| format!("  node {i}: {what}")).collect::<Vec<_>>().join("\n")
-    }
-
-    /// Waits until something more is confirmed.
-    async fn confirms(&self, rng: &mut Rng, limit_ms: u64) -> Result<(), String> {
-        let (confirmed, until) = (self.watch.confirmed(), self.now_ms() + limit_ms);
-        while self.watch.confirmed() <= confirmed {
-            tokio::time::sleep(Duration::from_millis(50)).await;
-            self.start_due(rng).await?;
-            self.look(rng)?;
-            if self.now_ms() > until {
-                return Err(format!(
-                    "nothing was confirmed for {limit_ms} ms although all is well\n{}",
-                    self.describe()
-                ));
+    /// Starts the host's node, unless it runs.
+    pub(crate) fn start(self: &Arc<Self>, host: usize) -> Result<()> {
+        self.reap(host);
+        if self.node(host).is_none() {
+            self.journal.event("start", name_of(host));
+            match Node::boot(self, host) {
+                Ok(node) => self.host(host).node = Some(node),
+                Err(_) if self.host(host).is_faulty => self.crash(host, Crash::Power),
+                Err(error) => return Err(error.context(format!("n{host} does not start"))),
             }
         }
         Ok(())
     }
 
-    async fn start_due(&self, rng: &mut Rng) -> Result<(), String> {
-        self.ask_for_those_kept_out();
-        let now = self.now_ms();
-        let due: Vec<usize> = {
-            let nodes = self.nodes.lock();
-            (0..nodes.len()).filter(|i| nodes[*i].due.is_some_and(|due| due <= now)).collect()
-        };
-        for node in due {
-            self.start(node, rng).await?;
-        }
-        Ok(())
+    pub(crate) fn start_all(self: &Arc<Self>) -> Result<()> {
+        self.hosts().try_for_each(|host| self.start(host))
     }
-}
 
-/// Waits until every member has applied the same, and looks at what each has.
-async fn settle(world: &World, rng: &mut Rng) -> Result<(), String> {
-    let until = world.now_ms() + HEAL_MS;
-    loop {
-        world.start_due(rng).await?;
-        tokio::time::sleep(Duration::from_millis(50)).await;
-        world.look(rng)?;
-        let found: Vec<_> = {
-            let nodes = world.nodes.lock();
-            nodes
-                .iter()
-                .map(|n| n.running.as_ref().map(|r| (r.replica.applied(), r.wal.watermarks(GROUP).accepted)))
-                .collect()
-        };
-        let is_level = found
-            .iter()
-            .all(|f| f.is_some_and(|(applied, accepted)| accepted == Some(applied.index)) && *f == found[0]);
-        if is_level && world.has_its_members() {
-            break;
+    /// Ends the host's node at once, and its disk faults with it.
+    pub(crate) fn crash(&self, host: usize, how: Crash) {
+        self.journal.event("down", format_args!("n{host}, {how:?}"));
+        let mut machine = self.host(host);
+        if let Some(node) = machine.node.take() {
+            node.process.kill();
         }
-        if world.now_ms() > until {
-            return Err(format!("not well {HEAL_MS} ms after the last fault\n{}", world.describe()));
+        machine.disk.set_full(false);
+        machine.is_faulty = false;
+        match how {
+            Crash::Kill => machine.disk.kill(),
+            Crash::Power => machine.disk.crash(random::next()),
+        }
+        machine.stop.same_boot_and_mount &= how == Crash::Kill;
+        let stop = machine.stop;
+        drop(machine);
+        if !stop.clean {
+            self.expose(host, if stop.kept_written() { SyncMode::NoWait } else { SyncMode::Interval });
         }
     }
-    let mut contents = Vec::new();
-    for (i, node) in world.nodes.lock().iter().enumerate() {
-        let Some(running) = &node.running else { continue };
-        let content = running.replica.content();
-        world.watch.content(i, &content)?;
-        contents.push(content);
-    }
-    match contents.iter().position(|content| *content != contents[0]) {
-        Some(i) => Err(format!("nodes 0 and {i} hold different streams")),
-        None => Ok(()),
-    }
-}
 
-pub(super) async fn run(seed: u64) -> Result<Report, String> {
-    let watch = Arc::<Watch>::default();
-    let before = super::panics();
-    let report = live(seed, &watch).await;
-    let report = if super::panics() > before { Err("a task panicked".to_owned()) } else { report };
-    report.map_err(|why| format!("{why}\n{}", watch.events()))
-}
-
-async fn live(seed: u64, watch: &Arc<Watch>) -> Result<Report, String> {
-    let mut rng = Rng::new(seed);
-    let count = if rng.below(3) == 0 { 5 } else { 3 };
-    let nodes = usize::try_from(count).expect("few");
-    let mode = [SyncMode::Always, SyncMode::Always, SyncMode::Interval, SyncMode::NoWait][rng.below(4) as usize];
-    let world = Arc::new(World {
-        nodes: Mutex::new((1..=count).map(|id| Node::founder(id, id % 3 * 700)).collect()),
-        net: Net::new(nodes, rng.next()),
-        watch: Arc::clone(watch),
-        mode,
-        keep: [1, 8, 64, 256][rng.below(4) as usize],
-        lives: AtomicU64::new(0),
-        started: tokio::time::Instant::now(),
-        panics: super::panics(),
-        quiet: AtomicBool::new(false),
-    });
-    for node in 0..nodes {
-        world.start(node, &mut rng).await?;
+    pub(crate) fn crash_all(&self, how: Crash) {
+        self.hosts().for_each(|host| self.crash(host, how));
     }
-    let founder = world.nodes.lock()[0].running.as_ref().map(|r| r.raft.clone()).ok_or("nobody runs")?;
-    let voters: BTreeMap<u64, openraft::EmptyNode> = (1..=count).map(|id| (id, openraft::EmptyNode::new())).collect();
-    founder.initialize(voters).await.map_err(|e| e.to_string())?;
-    for name in 0..CLIENTS {
-        publisher(&world, name, rng.fork());
-    }
-    remover(&world, rng.fork());
-    // A majority has heard that there is a cluster: before that, its founder alone could take it along.
-    world.confirms(&mut rng, HEAL_MS).await?;
 
-    keep_members(&world);
-    let mut next_fault = 1500;
-    while world.now_ms() < FAULTS_MS {
-        tokio::time::sleep(Duration::from_millis(20)).await;
-        world.look(&mut rng)?;
-        strike_voter(&world, &mut rng);
-        world.start_due(&mut rng).await?;
-        if world.now_ms() >= next_fault {
-            next_fault = world.now_ms() + 50 + rng.below(2500);
-            if let Some((fault, node)) = befall(&world, &mut rng).await {
-                world.watch.happened(world.now_ms(), format_args!("{fault} (node {node})"));
-                world.watch.count(fault);
+    /// Cleans up after a node that has exited by itself.
+    fn reap(&self, host: usize) {
+        if self.host(host).node.as_ref().is_some_and(|node| node.process.is_killed()) {
+            self.crash(host, Crash::Kill);
+        }
+    }
+
+    /// SIGTERM. Returns whether the stop was clean.
+    pub(crate) async fn stop(&self, host: usize) -> Result<bool> {
+        if let Some(node) = self.node(host) {
+            node.process.spawn(Arc::clone(&node).shut_down());
+        }
+        self.until_down(host).await?;
+        Ok(self.host(host).stop.clean)
+    }
+
+    pub(crate) async fn until_down(&self, host: usize) -> Result<()> {
+        self.until(30_000, "the node exits", || self.node(host).is_none()).await
+    }
+
+    /// Gives the host an empty disk, which takes the old one's place in every replicated stream.
+    pub(crate) fn wipe(&self, host: usize) {
+        self.crash(host, Crash::Power);
+        *self.host(host) = Host::new();
+        self.register(host);
+        for entry in self.streams().iter().map(|stream| stream.entry()) {
+            let replicas = replicas_on_new_stores(&self.catalog.lock().latest, &entry);
+            if let Some(replicas) = replicas {
+                self.commit(CatalogCommand::PlaceStream { id: entry.id, replicas });
             }
         }
     }
-    world.net.heal();
-    world.net.calm();
-    // Faults that are still to come are over with a new life.
-    (0..nodes).for_each(|node| world.crash(node, true, &mut rng));
-    world.confirms(&mut rng, HEAL_MS).await?;
-    // A leader that reaches nobody for a moment refuses what it is given, and goes on in the same term afterwards.
-    if let Some(leader) = world.leader() {
-        world.net.part(&[leader].into(), false);
-        tokio::time::sleep(Duration::from_millis(1500 + rng.below(1000))).await;
-        let refused = world.replica(leader).and_then(|replica| replica.publish("late", world.clock(leader)));
-        tokio::time::sleep(Duration::from_millis(20)).await;
-        drop(refused);
-        world.net.heal();
-        // What was accepted before the cut is confirmed by now.
-        tokio::time::sleep(Duration::from_secs(5)).await;
-        world.confirms(&mut rng, RESUME_MS).await?;
+
+    /// The host's disk, for injecting errors. A failed fsync loses as much as a power cut.
+    pub(crate) fn faulty_disk(&self, host: usize) -> SimDisk {
+        self.expose(host, SyncMode::Interval);
+        let mut host = self.host(host);
+        host.is_faulty = true;
+        host.disk.clone()
     }
-    let until = world.now_ms() + HEAL_MS;
-    while !world.has_its_members() && world.now_ms() <= until {
-        tokio::time::sleep(Duration::from_millis(50)).await;
-        world.start_due(&mut rng).await?;
-        world.look(&mut rng)?;
+
+    pub(crate) fn set_rule(&self, host: usize, rule: Option<Rule>) {
+        self.journal.event("disk-rule", format_args!("n{host}, {rule:?}"));
+        self.node(host).expect("it runs").mount.set_rule(rule);
     }
-    world.quiet.store(true, Ordering::Release);
-    settle(&world, &mut rng).await?;
-    // Once more from what the disks hold.
-    (0..nodes).for_each(|node| world.crash(node, true, &mut rng));
-    settle(&world, &mut rng).await?;
-    Ok(Report {
-        trace: watch.trace(),
-        confirmed: watch.confirmed(),
-        leaders: watch.leader_count(),
-        counts: watch.counts(),
-    })
+
+    fn expose(&self, host: usize, mode: SyncMode) {
+        self.streams().iter().for_each(|stream| stream.expose(host, mode));
+    }
+
+    /// Ends partitions and pauses.
+    pub(crate) fn heal(&self) {
+        self.net.heal();
+        self.hosts().filter_map(|host| self.node(host)).for_each(|node| node.process.resume());
+    }
+
+    fn poll(&self) -> Result<()> {
+        self.journal.verdict()?;
+        self.hosts().for_each(|host| self.reap(host));
+        self.streams().iter().try_for_each(|stream| stream.poll().with_context(|| stream.name.clone()))
+    }
+
+    /// Lets time pass, checking the invariants.
+    pub(crate) async fn run_for(&self, ms: u64) -> Result<()> {
+        let end = self.now_ms() + ms;
+        while self.now_ms() < end {
+            sleep_ms(POLL_MS.min(end - self.now_ms())).await;
+            self.poll()?;
+        }
+        Ok(())
+    }
+
+    pub(crate) async fn until(&self, limit_ms: u64, what: &str, mut is_done: impl FnMut() -> bool) -> Result<()> {
+        let deadline = self.now_ms() + limit_ms;
+        while !is_done() {
+            ensure!(self.now_ms() < deadline, "not within {limit_ms} ms: {what}");
+            self.run_for(POLL_MS).await?;
+        }
+        self.poll()
+    }
+
+    pub(crate) async fn until_healthy(&self, limit_ms: u64) -> Result<()> {
+        self.until(limit_ms, "every stream is healthy", || self.streams().iter().all(|stream| stream.is_healthy()))
+            .await
+    }
+
+    /// Checks that every stream takes messages, lets it become idle, and compares each replica with the ledger.
+    pub(crate) async fn audit(&self) -> Result<()> {
+        self.until_healthy(HEAL_MS).await?;
+        self.streams().iter().for_each(|stream| stream.stop_load());
+        futures::future::try_join_all(self.streams().iter().map(|stream| stream.publish_now("c.last", 0))).await?;
+        for stream in self.streams() {
+            self.until(HEAL_MS, "the stream is idle", || stream.is_idle()).await?;
+            stream.check_content().with_context(|| stream.name.clone())?;
+        }
+        Ok(())
+    }
+
+    pub(crate) fn describe(&self) -> String {
+        self.streams().iter().map(|stream| stream.describe()).collect()
+    }
 }

@@ -1,0 +1,120 @@
+//! A stream has one history. Only a suffix can be lost, and only if its sync mode and the faults allow that.
+
+use std::collections::BTreeMap;
+
+use anyhow::{Result, bail, ensure};
+use headwater_core::durability::SyncMode;
+use headwater_core::ids::RaftNodeId;
+use headwater_core::stream::StreamState;
+
+/// An entry and its result.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Fingerprint {
+    term: u64,
+    frame: u32,
+    digest: u64,
+    consumers: u32,
+}
+
+impl Fingerprint {
+    pub(super) fn of(frame: &[u8], state: &StreamState) -> Self {
+        let mut consumers = 0;
+        for (_, consumer) in state.consumers().iter() {
+            let cursors = [
+                consumer.delivered().stream.get(),
+                consumer.delivered().consumer.get(),
+                consumer.ack_floor().stream.get(),
+            ];
+            for number in cursors.into_iter().chain([consumer.pending_count() as u64]) {
+                consumers = crc32c::crc32c_append(consumers, &number.to_le_bytes());
+            }
+        }
+        Self { term: state.applied().term.get(), frame: crc32c::crc32c(frame), digest: state.digest(), consumers }
+    }
+}
+
+struct Entry {
+    fingerprint: Fingerprint,
+    is_replicated: bool,
+    at_ms: u64,
+    /// The weakest mode in force on any replica.
+    mode: SyncMode,
+    /// How durable it must be. A committed entry is promised at once, and an R1 entry when it is revealed.
+    promised: Option<SyncMode>,
+}
+
+#[derive(Default)]
+pub(crate) struct History {
+    entries: BTreeMap<u64, Entry>,
+    /// The strictest mode in which the faults since the stream was last healthy can lose something.
+    pub(crate) exposed: Option<SyncMode>,
+    /// How far each voter has both applied and synced.
+    pub(crate) synced: BTreeMap<RaftNodeId, u64>,
+    /// When the oldest promised entry that was lost had been applied.
+    pub(crate) lost_since_ms: Option<u64>,
+}
+
+impl History {
+    pub(crate) fn last_index(&self) -> u64 {
+        self.entries.last_key_value().map_or(0, |(index, _)| *index)
+    }
+
+    /// Whether this entry has been applied before. Fails if it had a different result then.
+    pub(super) fn is_repeat(&self, index: u64, new: Fingerprint, is_replicated: bool) -> Result<bool> {
+        let Some(known) = self.entries.get(&index) else { return Ok(false) };
+        let is_repeat = is_replicated && known.is_replicated && known.fingerprint.term == new.term;
+        ensure!(!is_repeat || known.fingerprint == new, "entry {index} is {new:x?}, and was {:x?}", known.fingerprint);
+        Ok(is_repeat)
+    }
+
+    pub(super) fn push(&mut self, fingerprint: Fingerprint, state: &StreamState, is_replicated: bool, at_ms: u64) {
+        let durability = state.durability();
+        let mode = durability
+            .replicas()
+            .values()
+            .map(|replica| replica.effective.sync)
+            .fold(durability.desired().sync, Ord::max);
+        let entry = Entry { fingerprint, is_replicated, at_ms, mode, promised: is_replicated.then_some(mode) };
+        self.entries.insert(state.applied().index.get(), entry);
+    }
+
+    /// A state that was opened or installed equals the one that applying the log produced.
+    pub(crate) fn check_state(&self, state: &StreamState) -> Result<()> {
+        let (index, found) = (state.applied().index.get(), Fingerprint::of(&[], state));
+        let known = self.entries.get(&index).map(|entry| entry.fingerprint);
+        let is_equal = known.is_some_and(|known| (known.digest, known.consumers) == (found.digest, found.consumers));
+        ensure!(index == 0 || is_equal, "the state at {index} is {found:x?}, and was {known:x?}");
+        Ok(())
+    }
+
+    /// The entry must be as durable as its own mode, or a weaker one that has come since, promises.
+    pub(super) fn promise(&mut self, index: u64) {
+        if let Some(mode) = self.entries.range(index..).map(|(_, entry)| entry.mode).max() {
+            self.promise_as(index, mode);
+        }
+    }
+
+    pub(crate) fn promise_as(&mut self, index: u64, mode: SyncMode) {
+        if let Some(entry) = self.entries.get_mut(&index) {
+            entry.promised = Some(entry.promised.map_or(mode, |before| before.min(mode)));
+        }
+    }
+
+    /// Drops the entries from `from` on, if they may be lost. Returns their number.
+    pub(super) fn truncate(&mut self, from: u64) -> Result<usize> {
+        let lost = self.entries.split_off(&from);
+        for (index, entry) in &lost {
+            if let Some((voter, synced)) = self.synced.iter().find(|(_, synced)| *synced >= index) {
+                bail!("entry {index} is lost, although voter {voter} had synced up to {synced}");
+            }
+            let (Some(promised), exposed) = (entry.promised, self.exposed) else { continue };
+            ensure!(
+                exposed.is_some_and(|exposed| promised >= exposed),
+                "entry {index} of {} ms is lost: it was promised as {promised}, and the faults exposed {exposed:?}",
+                entry.at_ms
+            );
+            self.lost_since_ms.get_or_insert(entry.at_ms);
+        }
+        Ok(lost.len())
+    }
+}

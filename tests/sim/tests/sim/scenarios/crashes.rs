@@ -1,0 +1,192 @@
+//! Kills, power cuts, failing WALs and restarts.
+
+use anyhow::ensure;
+use headwater_core::durability::{FlushMode, SyncMode};
+use headwater_storage::disk::Fault;
+
+use super::*;
+use crate::disk::{Effect, Op, Rule};
+use crate::node::SYNC_INTERVAL_MS;
+use crate::stream::{ALWAYS, INTERVAL, NO_WAIT};
+
+/// B01, B08, B12, B20: the promise table of `docs/durability.md`. The streams of one sync mode run together, because
+/// a stricter one would fsync the shared WAL for them.
+#[test]
+fn b08_every_mode_under_every_fault() {
+    // How the first hosts fail, how many do, and whether one of them lags and returns first.
+    let faults = [
+        (Crash::Kill, 1, false),
+        (Crash::Kill, 5, false),
+        (Crash::Power, 1, false),
+        (Crash::Power, 3, false),
+        (Crash::Power, 5, false),
+        (Crash::Power, 5, true),
+    ];
+    each(
+        5,
+        pairs(faults, [SyncMode::Always, SyncMode::Interval, SyncMode::NoWait]),
+        async |world, ((how, victims, has_laggard), sync)| {
+            for (flush, hosts) in pairs([FlushMode::Async, FlushMode::Sync], [&[0][..], &[0, 1, 4], &[0, 1, 2, 3, 4]]) {
+                Stream::create(world, config((sync, flush)), hosts.iter().copied()).start_publisher(200);
+            }
+            world.until_healthy(RECOVERED_MS).await?;
+            world.run_for(1000).await?;
+            if has_laggard {
+                world.node(4).expect("it runs").process.pause();
+            }
+            world.run_for(2000).await?;
+            let fault_ms = world.now_ms();
+            (0..victims).for_each(|host| world.crash(host, how));
+            world.streams().iter().for_each(|stream| stream.stop_load());
+            world.start(4)?;
+            world.run_for(500).await?;
+            world.start_all()?;
+            world.until_healthy(REJOINED_MS).await?;
+            for stream in world.streams() {
+                ensure!(stream.acknowledged.lock().iter().sum::<u64>() > 15, "{} was idle", stream.name);
+                let Some(lost_ms) =
+                    stream.audit.lock().history.lost_since_ms.map(|since| fault_ms.saturating_sub(since))
+                else {
+                    continue;
+                };
+                let is_allowed = match sync {
+                    _ if victims == 1 && stream.entry().is_replicated() => false,
+                    SyncMode::Always => false,
+                    SyncMode::Interval => how == Crash::Power && lost_ms <= SYNC_INTERVAL_MS + 300,
+                    SyncMode::NoWait => true,
+                };
+                ensure!(is_allowed, "{} lost its last {lost_ms} ms", stream.name);
+            }
+            Ok(())
+        },
+    );
+}
+
+/// B20, B36: whichever node starts first, `always` loses nothing, and `noWait` at most a suffix, which it reports.
+#[test]
+fn b20_kill_all_and_restart_in_every_order() {
+    each(3, [[0, 1, 2], [2, 1, 0], [1, 0, 2], [0, 2, 1], [2, 0, 1], [1, 2, 0]], async |world, order| {
+        let (strict, weak) = (loaded(world, ALWAYS, 3).await?, loaded(world, NO_WAIT, 3).await?);
+        world.crash_all(Crash::Kill);
+        for host in order {
+            world.start(host)?;
+            world.run_for(300).await?;
+        }
+        world.until_healthy(REJOINED_MS).await?;
+        let reports_loss = |stream: &Stream| stream.replicas().any(|(_, replica)| !replica.report().losses.is_empty());
+        ensure!(reports_loss(&weak) && !reports_loss(&strict));
+        strict.until_progress(RESUMED_MS).await
+    });
+}
+
+/// B01, B12: the leader or a follower fails in each mode. It rejoins only if it may have lost acknowledged entries.
+#[test]
+fn b12_one_node_fails() {
+    each(
+        3,
+        pairs(pairs([ALWAYS, INTERVAL, NO_WAIT], [Crash::Kill, Crash::Power]), [0, 1]),
+        async |world, ((mode, how), offset)| {
+            let stream = loaded(world, mode, 3).await?;
+            stream.start_consumer("ab");
+            let victim = (stream.leader()? + offset) % 3;
+            world.crash(victim, how);
+            stream.until_progress(RESUMED_MS).await?;
+            world.start(victim)?;
+            let rejoins = mode == NO_WAIT || (mode, how) == (INTERVAL, Crash::Power);
+            world.until_healthy(if rejoins { REJOINED_MS } else { RECOVERED_MS }).await?;
+            ensure!((world.journal.count_of("rejoined") > 0) == rejoins);
+            Ok(())
+        },
+    );
+}
+
+/// B05, B31: the leader or a follower dies inside a disk operation.
+#[test]
+fn b31_kill_at_a_disk_operation() {
+    let operations = [
+        (Op::Any, "", 39),
+        (Op::Name, "streams", 1),
+        (Op::Sync, "wal", 8),
+        (Op::SyncDir, "streams", 0),
+        (Op::Name, "wal", 0),
+        (Op::Write, "streams", 6),
+        (Op::Any, "streams", 22),
+    ];
+    each(3, pairs(operations, [0, 1]), async |world, ((op, dir, after), offset)| {
+        let victim = (loaded(world, ALWAYS, 3).await?.leader()? + offset) % 3;
+        world.set_rule(victim, Some(Rule(op, dir, Effect::KillAfter(after))));
+        world.until_down(victim).await?;
+        world.start(victim)?;
+        world.until_healthy(RECOVERED_MS).await
+    });
+}
+
+/// B03: after its WAL failed, a replica rejoins exactly if the failure may have cost what it acknowledged.
+#[test]
+fn b03_failed_wal() {
+    let (sync, write) = ((Op::Sync, Fault::Eio), (Op::Write, Fault::Enospc));
+    let cases = [
+        (ALWAYS, sync, false),
+        (ALWAYS, write, false),
+        (INTERVAL, sync, true),
+        (INTERVAL, write, false),
+        (NO_WAIT, sync, true),
+        (NO_WAIT, write, true),
+    ];
+    each(3, pairs(cases, [0, 1]), async |world, ((mode, (op, fault), rejoins), offset)| {
+        let victim = (loaded(world, mode, 3).await?.leader()? + offset) % 3;
+        world.set_rule(victim, Some(Rule(op, "wal", Effect::Fail(fault))));
+        world.until_down(victim).await?;
+        let cause = if fault == Fault::Eio { "Input/output error" } else { "No space left on device" };
+        ensure!(world.journal.last_events().contains(cause), "the cause is not reported");
+        world.start(victim)?;
+        world.until_healthy(REJOINED_MS).await?;
+        ensure!((world.journal.count_of("rejoined") > 0) == rejoins);
+        Ok(())
+    });
+}
+
+/// B05, I-2: nobody is elected by a vote that is not on disk yet.
+#[test]
+fn b05_a_vote_counts_once_it_is_synced() {
+    each(3, [1, 2], async |world, offset| {
+        let stream = loaded(world, ALWAYS, 3).await?;
+        let (leader, slow) = (stream.leader()?, (stream.leader()? + offset) % 3);
+        stream.stop_load();
+        world.run_for(500).await?;
+        world.host(slow).sync_ms = 9000;
+        world.crash(leader, Crash::Kill);
+        for _ in 0..100 {
+            world.run_for(50).await?;
+            let mut groups = stream.replicas().filter_map(|(_, replica)| replica.raft());
+            ensure!(
+                groups.all(|raft| raft.standing().role != headwater_raft::Role::Leader),
+                "a leader was elected by an unsynced vote"
+            );
+        }
+        world.host(slow).sync_ms = 0;
+        world.start(leader)
+    });
+}
+
+/// B37, B40, B94: busy and idle streams survive two rolling restarts, and a node that restarts faster than it recovers.
+#[test]
+fn b37_many_streams_through_restarts() {
+    each(3, [40], async |world, count| {
+        let streams: Vec<_> =
+            (0..count).map(|n| Stream::create(world, config(ALWAYS), (n..n + 3).map(|host| host % 3))).collect();
+        streams[..4].iter().for_each(|stream| stream.start_publisher(400));
+        world.until_healthy(RECOVERED_MS).await?;
+        for host in [0, 1, 2, 2, 1, 0] {
+            ensure!(world.stop(host).await?, "the stop was not clean");
+            world.start(host)?;
+            world.until_healthy(RECOVERED_MS).await?;
+        }
+        for round in 0..6 {
+            world.run_for(150 * round).await?;
+            world.crash(1, Crash::Kill);
+            world.start(1)?;
+        }
+        world.until_healthy(RECOVERED_MS).await
+    });
+}

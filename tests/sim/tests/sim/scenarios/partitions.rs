@@ -1,0 +1,73 @@
+//! Partitions between nodes that clients still reach.
+
+use anyhow::ensure;
+
+use super::*;
+use crate::stream::ALWAYS;
+
+/// B11, B12, B23, B46: the nodes that can serve do. A leader that hears nobody acknowledges nothing and loses its lease.
+#[test]
+fn b11_every_shape_of_partition() {
+    // Directed cuts, with hosts counted from the leader, and whether they depose it.
+    let shapes: [(&[(usize, usize)], bool); 6] = [
+        (&[(0, 1), (1, 0), (0, 2), (2, 0)], true),
+        (&[(0, 1), (1, 0)], false),
+        (&[(0, 1)], false),
+        (&[(1, 0)], false),
+        (&[(1, 0), (2, 0)], true),
+        (&[(0, 1), (0, 2)], true),
+    ];
+    each(3, shapes, async |world, (cuts, deposes)| {
+        let stream = loaded(world, ALWAYS, 3).await?;
+        let leader = stream.leader()?;
+        cuts.iter().for_each(|(from, to)| world.net.cut((leader + from) % 3, (leader + to) % 3));
+        world.run_for(100).await?;
+        let before = stream.acknowledged.lock().clone();
+        // Followers that still hear their leader notice only when its links time out.
+        let limit_ms = if deposes && !cuts.contains(&(0, 1)) { 15_000 } else { RESUMED_MS };
+        world
+            .until(limit_ms, "the majority has a leader", || {
+                stream.leader().is_ok_and(|now| (now != leader) == deposes)
+            })
+            .await?;
+        for _ in 0..2 {
+            // Clients also try the deposed leader, and wait there until they time out.
+            (0..if deposes { 12 } else { 0 }).for_each(|_| stream.start_publisher(400));
+            stream.until_progress(RESUMED_MS).await?;
+            world.run_for(3000).await?;
+        }
+        ensure!((stream.acknowledged.lock()[leader] == before[leader]) == deposes);
+        ensure!(stream.replica(leader).is_some_and(|replica| replica.has_leader_lease() != deposes));
+        world.heal();
+        stream.until_progress(RECOVERED_MS).await
+    });
+}
+
+#[test]
+fn b11_partitions_that_come_and_go() {
+    each(3, [600, 2000], async |world, cut_ms| {
+        let stream = loaded(world, ALWAYS, 3).await?;
+        for round in 0..10 {
+            let (from, to) = (round % 3, (round + 1 + round % 2) % 3);
+            world.net.cut(from, to);
+            if round % 4 == 0 {
+                world.net.cut(to, from);
+            }
+            world.run_for(cut_ms).await?;
+            world.heal();
+            world.run_for(300).await?;
+        }
+        stream.until_progress(RECOVERED_MS).await
+    });
+}
+
+/// The simulator fails a run in which a task spins.
+#[test]
+fn a_leader_without_a_quorum_does_not_spin_on_rejected_proposals() {
+    each(3, [10_000], async |world, cut_ms| {
+        let leader = loaded(world, ALWAYS, 3).await?.leader()?;
+        world.hosts().filter(|host| *host != leader).for_each(|host| world.crash(host, Crash::Kill));
+        world.run_for(cut_ms).await?;
+        world.start_all()
+    });
+}

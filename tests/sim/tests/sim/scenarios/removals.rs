@@ -1,0 +1,122 @@
+//! Crashes during removals.
+
+use std::cell::Cell;
+
+use anyhow::ensure;
+use headwater_core::ids::StreamSeq;
+use headwater_core::stream::{Command, DeleteMessage, Purge};
+use headwater_replica::Replica;
+
+use super::*;
+use crate::disk::{Effect, Op, Rule};
+use crate::stream::{ALWAYS, INTERVAL, NO_WAIT, set_max_age};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Removal {
+    All,
+    Keep,
+    UpTo,
+    Subject,
+    /// Of the last message, which carries the last sequence.
+    Delete,
+    Limit,
+    SubjectLimit,
+    Age,
+}
+
+impl Removal {
+    /// What it leaves of messages 1 to `last`.
+    fn leaves(self, last: u64) -> Vec<u64> {
+        let stays = |seq: &u64| match self {
+            Self::All | Self::Age => false,
+            Self::Keep => seq + 2 > last,
+            Self::UpTo => seq + 7 > last,
+            Self::Subject => seq % 3 != 1,
+            Self::Delete => *seq < last,
+            Self::Limit => seq + 5 > last,
+            Self::SubjectLimit => seq + 3 > last,
+        };
+        (1..=last).filter(stays).collect()
+    }
+
+    /// Returns whether the client got a success.
+    async fn request(self, stream: &Arc<Stream>, last: u64) -> bool {
+        let all = Purge::default();
+        let command = match self {
+            Self::All => Command::Purge(all),
+            Self::Keep => Command::Purge(Purge { keep: Some(2), ..all }),
+            Self::UpTo => Command::Purge(Purge { seq: Some(StreamSeq::new(last - 6)), ..all }),
+            Self::Subject => Command::Purge(Purge { filter: Some(format!("{}.a.*", stream.name)), ..all }),
+            Self::Delete => Command::DeleteMessage(DeleteMessage { seq: StreamSeq::new(last), erase: false }),
+            Self::Limit | Self::SubjectLimit | Self::Age => {
+                stream.update(|config| match self {
+                    Self::Limit => config.max_msgs = 5,
+                    Self::SubjectLimit => config.max_msgs_per_subject = 1,
+                    _ => set_max_age(config, 100),
+                });
+                // The client sees the effect in the stream's info.
+                let left = self.leaves(last).len() as u64;
+                let seen = stream.request(async move |replica: Replica| {
+                    while replica.read(|view| view.state.messages()) > left {
+                        headwater_sim::sleep_ms(20).await;
+                    }
+                    replica.settled().await
+                });
+                return seen.await == Some(true);
+            }
+        };
+        stream.remove(command).await
+    }
+}
+
+/// An idle stream with messages 1 to `last`, on three subjects in turn.
+async fn filled(world: &Arc<World>, mode: Mode, last: u64) -> Result<Arc<Stream>> {
+    let stream = Stream::create(world, config(mode), world.hosts());
+    world.until_healthy(RECOVERED_MS).await?;
+    let subjects: Vec<_> = ["a.0", "b.0", "c.0"].into_iter().cycle().take(last as usize).collect();
+    for batch in subjects.chunks(30) {
+        futures::future::try_join_all(batch.iter().map(|subject| stream.publish_now(subject, 0))).await?;
+    }
+    Ok(stream)
+}
+
+fn content(stream: &Stream) -> (Vec<u64>, u64) {
+    let ledger = &stream.audit.lock().ledger;
+    (ledger.live().iter().copied().collect(), ledger.last_seq())
+}
+
+/// B14: an R1 node dies at each disk operation from a removal to the end of a clean stop. An acknowledged removal
+/// stays in effect and keeps the last sequence. Any other one happens entirely or not at all.
+#[test]
+fn b14_crash_at_each_operation_of_a_removal() {
+    use Removal::*;
+    const LAST: u64 = 12;
+    let removals = [All, Keep, UpTo, Subject, Delete, Limit, SubjectLimit, Age];
+    for case in pairs(pairs(removals, [ALWAYS, INTERVAL, NO_WAIT]), [Crash::Kill, Crash::Power]) {
+        let has_survived = Cell::new(false);
+        each(
+            1,
+            (0..60).take_while(|_| !has_survived.get()).map(|after| (case, after)),
+            async |world, (((removal, mode), how), after)| {
+                let stream = filled(world, mode, LAST).await?;
+                world.set_rule(0, Some(Rule(Op::Any, "streams", Effect::KillAfter(after))));
+                let is_acknowledged = removal.request(&stream, LAST).await;
+                has_survived.set(world.stop(0).await?);
+                ensure!(after > 3 || !has_survived.get(), "too few operations were tried");
+                crash_and_restart(world, 0, how).await?;
+                world.until(RECOVERED_MS, "the stream is idle", || stream.is_idle()).await?;
+                let (live, last) = content(&stream);
+                // Limits and expiry follow the sync mode, so they do not make the messages before them durable.
+                let may_lose = (mode == NO_WAIT || (mode, how) == (INTERVAL, Crash::Power))
+                    && (!is_acknowledged || matches!((removal, how), (Limit | SubjectLimit, _) | (Age, Crash::Power)));
+                ensure!(last == LAST || may_lose, "the last sequence is {last}");
+                ensure!(
+                    live == removal.leaves(last) || (!is_acknowledged && live.len() as u64 == last),
+                    "{live:?} remain"
+                );
+                Ok(())
+            },
+        );
+        assert!(has_survived.get(), "{case:?} never finished");
+    }
+}

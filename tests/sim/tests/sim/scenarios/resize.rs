@@ -1,0 +1,107 @@
+//! Changes of the replica count under load.
+
+use anyhow::ensure;
+use headwater_core::catalog::CatalogCommand;
+use headwater_storage::disk::Fault;
+
+use super::*;
+use crate::disk::{Effect, Op, Rule};
+use crate::stream::{ALWAYS, NO_WAIT};
+
+async fn resized(stream: &Stream, replicas: usize) -> Result<()> {
+    stream.resize(replicas);
+    stream.world.until_healthy(REJOINED_MS).await?;
+    stream.until_progress(RECOVERED_MS).await
+}
+
+/// B11, B17, B94: the leader or another node is killed during each change.
+#[test]
+fn b17_a_node_dies_during_each_change() {
+    each(5, pairs([0, 1], [300, 1200]), async |world, (offset, after_ms)| {
+        let stream = loaded(world, ALWAYS, 1).await?;
+        for replicas in [3, 5, 3, 1, 3] {
+            let victim = (stream.leader()? + offset) % 5;
+            stream.resize(replicas);
+            world.run_for(after_ms).await?;
+            crash_and_restart(world, victim, Crash::Kill).await?;
+            resized(&stream, replicas).await?;
+        }
+        Ok(())
+    });
+}
+
+/// B17: without a crash, a stream that acknowledges from memory loses nothing, even if the count changes in mid-change.
+#[test]
+fn b17_messages_in_memory_are_not_left_behind() {
+    each(3, [250, 1100], async |world, pause_ms| {
+        let stream = loaded(world, NO_WAIT, 1).await?;
+        for replicas in [3, 1, 3, 1] {
+            resized(&stream, replicas).await?;
+        }
+        for replicas in [3, 1, 2] {
+            stream.resize(replicas);
+            world.run_for(pause_ms).await?;
+        }
+        resized(&stream, 3).await
+    });
+}
+
+/// B20: all nodes are killed at some moment while a `noWait` stream grows from one replica. It keeps a prefix.
+#[test]
+fn b20_kill_all_while_replicas_are_added() {
+    each(3, (400..=4000).step_by(400), async |world, after_ms| {
+        loaded(world, NO_WAIT, 1).await?.resize(3);
+        world.run_for(after_ms).await?;
+        world.crash_all(Crash::Kill);
+        world.start_all()?;
+        world.until_healthy(20_000).await
+    });
+}
+
+/// B17: the last replica has everything on disk once it is alone. One whose disk fails does not become the last.
+#[test]
+fn b17_the_last_replica_has_everything() {
+    each(3, pairs([false, true], [Crash::Power, Crash::Kill]), async |world, (disk_fails, how)| {
+        let stream = loaded(world, ALWAYS, 3).await?;
+        let leader = stream.leader()?;
+        if disk_fails {
+            world.set_rule(leader, Some(Rule(Op::Sync, "streams", Effect::Fail(Fault::Eio))));
+            stream.resize(1);
+            until_failed(&stream, leader, "Input/output error").await?;
+            ensure!(stream.entry().members().count() > 1, "the failed replica is the only one");
+            world.set_rule(leader, None);
+            resized(&stream, 3).await?;
+        } else {
+            world.host(leader).sync_ms = 500;
+        }
+        stream.resize(1);
+        world.until(REJOINED_MS, "one replica is left", || stream.entry().members().count() == 1).await?;
+        world.crash_all(how);
+        world.host(leader).sync_ms = 0;
+        world.start_all()?;
+        resized(&stream, 1).await?;
+        resized(&stream, 3).await
+    });
+}
+
+/// The catalog rejects a placement without a voter, so a new leader must report its own vote before it shrinks the group.
+#[test]
+fn a_leader_whose_vote_the_catalog_has_missed_can_shrink_its_stream() {
+    each(3, [1, 2], async |world, offset| {
+        let stream = loaded(world, NO_WAIT, 3).await?;
+        let host = (stream.leader()? + offset) % 3;
+        world.catalog.lock().is_lost = Some(|command| matches!(command, CatalogCommand::MemberVotes { .. }));
+        crash_and_restart(world, host, Crash::Kill).await?;
+        world
+            .until(REJOINED_MS, "it has rejoined", || stream.replica(host).is_some_and(|replica| replica.is_healthy()))
+            .await?;
+        stream.stop_load();
+        world.run_for(200).await?;
+        stream.transfer_to(host).await;
+        world.until(RESUMED_MS, "it leads", || stream.leader().is_ok_and(|leader| leader == host)).await?;
+        stream.resize(1);
+        world.run_for(2000).await?;
+        world.catalog.lock().is_lost = None;
+        world.until_healthy(REJOINED_MS).await
+    });
+}

@@ -1,0 +1,278 @@
+//! A stream as the tests see it: its catalog record, its replicas on all hosts, and its audit.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+
+use anyhow::{Context as _, Result};
+use headwater_core::catalog::{self, CatalogCommand, CatalogResponse, StreamEntry, StreamKey};
+use headwater_core::durability::{ALLOW_ASYNC_FLUSH_KEY, FlushMode, SYNC_INTERVAL_KEY, SYNC_MODE_KEY, SyncMode};
+use headwater_core::ids::{GLOBAL_ACCOUNT, LogIndex, StreamId};
+use headwater_protocol::api::stream_config::StreamConfig;
+use headwater_raft::Role;
+use headwater_replica::Replica;
+use headwater_replica::config::config_of;
+use headwater_storage::disk::Disk as _;
+use parking_lot::Mutex;
+use tokio_util::sync::CancellationToken;
+
+use crate::disk::store_path;
+use crate::invariants::Audit;
+use crate::node::SYNC_INTERVAL_MS;
+use crate::world::{World, host_of, name_of};
+
+pub(crate) type Mode = (SyncMode, FlushMode);
+
+pub(crate) const ALWAYS: Mode = (SyncMode::Always, FlushMode::Async);
+pub(crate) const INTERVAL: Mode = (SyncMode::Interval, FlushMode::Async);
+pub(crate) const NO_WAIT: Mode = (SyncMode::NoWait, FlushMode::Async);
+/// Every setting that acts differently.
+pub(crate) const MODES: [Mode; 5] =
+    [ALWAYS, (SyncMode::Always, FlushMode::Sync), INTERVAL, (SyncMode::Interval, FlushMode::Sync), NO_WAIT];
+
+pub(crate) fn config(mode: Mode) -> StreamConfig {
+    let mut config = StreamConfig { duplicate_window: 3_600_000_000_000, ..StreamConfig::default() };
+    set_mode(&mut config, mode);
+    config
+}
+
+pub(crate) fn set_mode(config: &mut StreamConfig, (sync, flush): Mode) {
+    config.metadata.clear();
+    config.metadata.insert(SYNC_MODE_KEY.into(), sync.to_string());
+    config.metadata.insert(ALLOW_ASYNC_FLUSH_KEY.into(), (flush == FlushMode::Async).to_string());
+    if sync == SyncMode::Interval {
+        config.metadata.insert(SYNC_INTERVAL_KEY.into(), format!("{SYNC_INTERVAL_MS}ms"));
+    }
+}
+
+pub(crate) fn set_max_age(config: &mut StreamConfig, ms: i64) {
+    (config.max_age, config.duplicate_window) = (ms * 1_000_000, ms * 1_000_000);
+}
+
+pub(crate) struct Stream {
+    pub(crate) world: Arc<World>,
+    pub(crate) id: StreamId,
+    pub(crate) name: String,
+    pub(crate) audit: Mutex<Audit>,
+    /// The number of publishes that each host has acknowledged.
+    pub(crate) acknowledged: Mutex<Vec<u64>>,
+    pub(crate) next_message: AtomicU64,
+    pub(crate) load: Mutex<CancellationToken>,
+    /// Hosts that have not recovered from a fault, with the strictest mode in which it can lose something.
+    exposed: Mutex<BTreeMap<usize, SyncMode>>,
+    purged: Mutex<BTreeMap<usize, LogIndex>>,
+}
+
+impl Stream {
+    /// Creates a stream with a replica on each of `hosts`. The first one is asked to lead.
+    pub(crate) fn create(
+        world: &Arc<World>,
+        config: StreamConfig,
+        hosts: impl IntoIterator<Item = usize>,
+    ) -> Arc<Self> {
+        let name = format!("S{}", world.streams.lock().len());
+        let replicas: Vec<_> = hosts
+            .into_iter()
+            .map(|host| catalog::Replica { node: name_of(host), raft_id: world.host(host).id })
+            .collect();
+        let subjects = vec![format!("{name}.>")];
+        let config = StreamConfig {
+            name: name.clone(),
+            subjects: subjects.clone(),
+            num_replicas: replicas.len() as i64,
+            ..config
+        };
+        let key = StreamKey::new(GLOBAL_ACCOUNT, &name);
+        let create =
+            CatalogCommand::CreateStream { key, subjects, config: serde_json::json!(config), replicas, owner: None };
+        let CatalogResponse::Created { id, .. } = world.commit(create) else { panic!("{name} exists") };
+        let stream = Arc::new(Self {
+            world: Arc::clone(world),
+            id,
+            name,
+            audit: Mutex::new(Audit::new(Arc::clone(&world.journal))),
+            acknowledged: Mutex::new(vec![0; world.hosts().len()]),
+            next_message: AtomicU64::new(0),
+            load: Mutex::default(),
+            exposed: Mutex::default(),
+            purged: Mutex::default(),
+        });
+        stream.record_config(config);
+        world.streams.lock().insert(id, Arc::clone(&stream));
+        tokio::spawn(Arc::clone(&stream).roll_out_durability());
+        stream
+    }
+
+    pub(crate) fn update(&self, change: impl FnOnce(&mut StreamConfig)) {
+        let mut config = config_of(&self.entry());
+        change(&mut config);
+        self.world.commit(CatalogCommand::UpdateStream {
+            id: self.id,
+            subjects: config.subjects.clone(),
+            config: serde_json::json!(config),
+            expected_generation: None,
+            owner: None,
+        });
+        self.record_config(config);
+    }
+
+    pub(crate) fn resize(&self, replicas: usize) {
+        self.update(|config| config.num_replicas = replicas as i64);
+    }
+
+    fn record_config(&self, config: StreamConfig) {
+        let StreamConfig { name, num_replicas, retention, metadata, .. } = &config;
+        self.world
+            .journal
+            .event("configured", format_args!("{name}, R{num_replicas}, {retention:?}, {:?}", metadata.values()));
+        self.audit.lock().ledger.configs.insert(self.entry().generation.get(), config);
+    }
+
+    fn with_entry<T>(&self, read: impl FnOnce(&StreamEntry) -> T) -> T {
+        read(self.world.catalog.lock().latest.stream(self.id).expect("streams are not deleted"))
+    }
+
+    pub(crate) fn entry(&self) -> StreamEntry {
+        self.with_entry(Clone::clone)
+    }
+
+    pub(crate) fn replica(&self, host: usize) -> Option<Replica> {
+        self.world.node(host)?.replicas().get(self.id)
+    }
+
+    pub(crate) fn replicas(&self) -> impl Iterator<Item = (usize, Replica)> {
+        self.world.hosts().filter_map(|host| Some((host, self.replica(host).filter(|replica| !replica.is_stopped())?)))
+    }
+
+    /// The host of the leader with the highest term.
+    pub(crate) fn leader(&self) -> Result<usize> {
+        let leaders = self.replicas().filter(|(_, replica)| replica.leads());
+        Ok(leaders.max_by_key(|(_, replica)| replica.raft().map(|raft| raft.standing().term)).context("no leader")?.0)
+    }
+
+    /// Runs one of the audit's checks. A violation ends the run at the next poll.
+    pub(crate) fn check(&self, check: impl FnOnce(&mut Audit) -> Result<()>) {
+        self.world.journal.check(check(&mut self.audit.lock()).with_context(|| self.name.clone()));
+    }
+
+    /// The replica on `host` may have lost what it acknowledged in `mode` or a weaker one.
+    pub(crate) fn expose(&self, host: usize, mode: SyncMode) {
+        self.exposed.lock().entry(host).and_modify(|before| *before = mode.min(*before)).or_insert(mode);
+        self.update_exposure();
+    }
+
+    /// A mode can lose entries only if the voters that no fault has exposed in that mode are no majority.
+    fn update_exposure(&self) {
+        let (exposed, history) = (self.exposed.lock(), &mut self.audit.lock().history);
+        self.with_entry(|entry| {
+            let loses = |mode: &SyncMode| {
+                let is_hit =
+                    |member: &catalog::Replica| exposed.get(&host_of(&member.node)).is_some_and(|hit| hit <= mode);
+                let intact = entry.members().filter(|member| entry.votes(member.raft_id) && !is_hit(member));
+                entry.members().any(is_hit) && 2 * intact.count() <= entry.members().count()
+            };
+            let before = history.exposed.filter(|_| !exposed.is_empty());
+            history.exposed = [SyncMode::Interval, SyncMode::NoWait].into_iter().filter(loses).chain(before).min();
+            history.synced.retain(|voter, _| entry.replicas.iter().any(|replica| replica.raft_id == *voter));
+        });
+    }
+
+    /// Samples every replica.
+    pub(crate) fn poll(&self) -> Result<()> {
+        for (host, replica) in self.replicas() {
+            self.sample(host, &replica).with_context(|| name_of(host))?;
+        }
+        self.exposed.lock().retain(|host, _| {
+            let is_member = self.with_entry(|entry| entry.replica_on(name_of(*host).as_str()).is_some());
+            let is_recovering = is_member && !self.replica(*host).is_some_and(|replica| replica.is_healthy());
+            is_recovering || self.world.host(*host).is_faulty
+        });
+        self.update_exposure();
+        Ok(())
+    }
+
+    fn sample(&self, host: usize, replica: &Replica) -> Result<()> {
+        let (spec, marks, mut audit) = (replica.spec(), replica.watermarks(), self.audit.lock());
+        // I-4
+        marks.check()?;
+        if replica.read(|view| view.state.is_applying()) {
+            self.world.journal.count("seen-between-slices", 1);
+        } else {
+            replica.read(|view| audit.history.check_state(view.state))?;
+        }
+        if let Some(standing) = replica.raft().map(|raft| raft.standing()) {
+            if standing.role == Role::Leader {
+                audit.leads(spec, standing.term)?;
+            }
+            if self.with_entry(|entry| entry.votes(spec.raft_id)) {
+                let synced = audit.history.synced.entry(spec.raft_id).or_default();
+                *synced = marks.synced.min(marks.applied).get().max(*synced);
+            }
+            let before = self.purged.lock().insert(host, marks.purged);
+            self.world.journal.count("log-purged", before.is_some_and(|before| before < marks.purged).into());
+        } else if !spec.is_replicated {
+            audit.history.promise_as(marks.stored.get(), SyncMode::Interval);
+            audit.history.promise_as(marks.synced.get(), SyncMode::Always);
+        }
+        Ok(())
+    }
+
+    /// Whether it has a leader, exactly the wanted replicas vote and act as configured, and no other host has its files.
+    pub(crate) fn is_healthy(&self) -> bool {
+        self.with_entry(|entry| {
+            let wanted = entry.wanted_replicas();
+            let is_as_placed = |host: usize| match entry.replica_on(name_of(host).as_str()) {
+                Some(member) => self.replica(host).is_some_and(|replica| {
+                    let is_member = replica.spec().raft_id == member.raft_id && entry.votes(member.raft_id);
+                    is_member
+                        && replica.is_healthy()
+                        && replica.read(|view| {
+                            let voters = view.voters();
+                            voters.len() == wanted
+                                && view.state.generation() == entry.generation
+                                && view.state.durability().in_sync(voters)
+                        })
+                }),
+                None => self.world.host(host).disk.list(&store_path(&format!("streams/{}", self.id))).is_err(),
+            };
+            entry.members().count() == wanted
+                && entry.is_replicated() == (wanted > 1)
+                && self.world.hosts().all(is_as_placed)
+                && self.replicas().any(|(_, replica)| replica.leads())
+        })
+    }
+
+    /// Whether every replica has applied everything, and nothing is left to consume or remove.
+    pub(crate) fn is_idle(&self) -> bool {
+        let audit = self.audit.lock();
+        self.is_healthy()
+            && self.replicas().all(|(_, replica)| {
+                replica.read(|view| {
+                    view.state.applied().index.get() == audit.history.last_index()
+                        && audit.ledger.unfinished(view.state, self.world.latest_clock()).is_none()
+                })
+            })
+    }
+
+    pub(crate) fn check_content(&self) -> Result<()> {
+        let audit = self.audit.lock();
+        self.replicas().try_for_each(|(host, replica)| {
+            replica.read(|view| audit.ledger.check_content(view)).with_context(|| name_of(host))
+        })
+    }
+
+    pub(crate) fn describe(&self) -> String {
+        let StreamEntry { replicas, leaving, rejoined, .. } = self.entry();
+        let mut text = format!("{}: {replicas:?}, leaving {leaving:?}, {rejoined:?}\n", self.name);
+        for (host, replica) in self.world.hosts().filter_map(|host| Some((host, self.replica(host)?))) {
+            let (report, marks) = (replica.report(), replica.watermarks());
+            let unfinished =
+                replica.read(|view| self.audit.lock().ledger.unfinished(view.state, self.world.latest_clock()));
+            text += &format!(
+                "  n{host}: {:?} in term {}, {:?} {:?}, applied {} of {}, awaiting {unfinished:?}\n",
+                report.role, report.term, report.phase, report.phase_why, marks.applied, marks.accepted
+            );
+        }
+        text
+    }
+}
