@@ -119,7 +119,7 @@ scale: ## what many streams, subjects, consumers, connections and 50 GB cost; ab
 
 floods: ## flood three nodes in memory cgroups until they reject; PARTS=subjects,ids,streams,consumers,readers,idle LIMIT_MIB=256; needs root
 	@$(CARGO) build --release --locked -q -p headwater
-	@HEADWATER_BIN=$(TARGET_DIR)/release/headwater ONLY=$(PARTS) \
+	@HEADWATER_BIN=$(TARGET_DIR)/release/headwater $(if $(filter-out file,$(origin PARTS)),ONLY=$(PARTS)) \
 	  $(RUNNER) $(CARGO) run --profile demo --locked -q -p headwater-cluster-tests --example floods
 
 micro: ## each stage of the publish path by itself (criterion, which compares with its last run)

@@ -111,15 +111,15 @@ async fn said_to_have_lost(cluster: &Cluster, stream: &str) -> anyhow::Result<()
     Ok(())
 }
 
-/// B20, B36: all three killed in mid-load within milliseconds, and started in each order there is. In `always` the same
+/// B20, B36: all three killed in mid-load within milliseconds, and started in two orders. In `always` the same
 /// stream and ledger go through all of it. In `noWait` what is lost is a suffix, the same on every replica: the log that
-/// reaches furthest goes on, whoever starts first.
+/// reaches furthest goes on, whoever starts first. The simulator tries every order.
 #[test]
-fn b20_kill_all_and_restart_in_every_order() {
+fn b20_kill_all_and_restart() {
     run(async |cluster| {
         cluster.create_stream(Cluster::stream_config("ORDERS", 3)).await?;
         let ledger = Ledger::new();
-        for order in [[0, 1, 2], [2, 1, 0], [1, 0, 2], [0, 2, 1], [2, 0, 1], [1, 2, 0]] {
+        for order in [[0, 1, 2], [2, 1, 0]] {
             let hasty = format!("HASTY{}{}{}", order[0], order[1], order[2]);
             let hasty_ledger = Ledger::named(&hasty);
             let durable = Durable { mode: Mode::NoWait, async_flush: true, replicas: 3 };

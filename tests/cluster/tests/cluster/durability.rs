@@ -164,9 +164,8 @@ pub(crate) async fn in_force(cluster: &mut Cluster, stream: &str, (mode, flush):
         .await
 }
 
-/// B87: durability changed through plain stream updates under load, from every setting to every other: four streams at once
-/// take five steps each. The leader of one of them is killed in the middle of it; in the long form, somebody at every step,
-/// and everybody once at each. Nothing is lost, and every change comes into force on every replica.
+/// B87: four streams change their durability under load, and a leader is killed meanwhile. Nothing is lost, and every
+/// change comes into force on every replica. The long form and the simulator make every change, each with a kill.
 #[test]
 fn b87_durability_flipped_under_load() {
     run(async |cluster| {
@@ -187,11 +186,11 @@ fn b87_durability_flipped_under_load() {
                 loads.push(Load::start(cluster, &name, &ledger, options).await?);
                 streams.push((name, ledger, &steps[1..]));
             }
-            for step in 0..5 {
+            for step in 0..if is_long() { 5 } else { 2 } {
                 for (name, _, steps) in &streams {
                     change(cluster, name, steps[step]).await?;
                 }
-                if is_long() || step == 2 {
+                if is_long() || step == 1 {
                     let killed = match is_long() {
                         true => (step + round) % 3,
                         false => cluster.leader_of(&streams[0].0).await?,

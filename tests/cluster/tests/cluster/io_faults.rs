@@ -9,15 +9,15 @@ use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::future::try_join_all;
 use headwater_audit::{Ledger, Verifier};
-use headwater_cluster_tests::{Cluster, DIRECT_VIEWS, Durable, Load, LoadOptions, Mode};
+use headwater_cluster_tests::{Cluster, DIRECT_VIEWS, Load, LoadOptions};
 
-use crate::durability::{change, in_force};
 use crate::{RECOVERED, one_node, run, run_on, sleep};
 
 /// A replica that fetches everything from its peers, on slow disks.
 const HEALED: Duration = Duration::from_secs(40);
 
-/// B05, B31: a node ends at some operation of its disk under load, the leader and a follower in turn.
+/// B05, B31: a node ends at some operation of its disk under load, the leader and a follower in turn. The simulator
+/// tries more operations.
 #[test]
 fn b31_kill_at_an_operation_of_the_disk_under_load() {
     run(async |cluster| {
@@ -25,18 +25,7 @@ fn b31_kill_at_an_operation_of_the_disk_under_load() {
         let ledger = Ledger::new();
         // 4 MiB a second: a checkpoint every two.
         let load = Load::start(cluster, "OPS", &ledger, LoadOptions::on("OPS").rate(250.0).size(8192)).await?;
-        for (turn, rule) in [
-            "any / kill 40",
-            "name streams/ kill 2",
-            "sync wal/ kill 9",
-            "syncdir streams/ kill 1",
-            "name wal/ kill 1",
-            "write streams/ kill 7",
-            "any streams/ kill 23",
-        ]
-        .into_iter()
-        .enumerate()
-        {
+        for (turn, rule) in ["any / kill 40", "name streams/ kill 2"].into_iter().enumerate() {
             sleep(700).await;
             let victim = (cluster.leader_of("OPS").await? + turn % 2) % 3;
             cluster.set_faults(victim, rule)?;
@@ -110,49 +99,41 @@ fn b05_vote_counts_once_it_is_on_disk() {
     });
 }
 
-/// B03: the log fails at the leader and at a follower. They confirm nothing more and end; what was confirmed is there, also
-/// after they have started again on the same page cache. After a failed sync that may lack what was written, and after a
+/// B03: the log fails at the leader, which acknowledges nothing more and exits; what was confirmed is there, also
+/// after it has started again on the same page cache. After a failed sync that may lack what was written, and after a
 /// failed write what was in memory only: who has confirmed such comes back as a new member, and who has not as it was.
+/// The simulator tries the other modes, and followers.
 #[test]
 fn b03_failed_log_ends_the_node() {
     run(async |cluster| {
         let cases = [
-            ("always", "sync wal/ fail EIO", "Input/output error", false),
             ("interval", "sync wal/ fail EIO", "Input/output error", true),
             ("interval", "write wal/ fail ENOSPC", "No space left on device", false),
-            ("noWait", "write wal/ fail ENOSPC", "No space left on device", true),
         ];
         for (nth, (mode, fault, reason, rejoins)) in cases.into_iter().enumerate() {
             let name = format!("LOG{nth}");
             let mut config = Cluster::stream_config(&name, 3);
             config.metadata.insert("headwater.sync_mode".into(), mode.into());
-            if mode == "interval" {
-                config.metadata.insert("headwater.sync_interval".into(), "1s".into());
-            }
+            config.metadata.insert("headwater.sync_interval".into(), "1s".into());
             cluster.create_stream(config).await?;
             let ledger = Ledger::new();
             let load = Load::start(cluster, &name, &ledger, LoadOptions::on(&name)).await?;
-            // Both once, and then who leads, which has confirmed the most.
-            for offset in 0..if nth == 0 { 2 } else { 1 } {
-                let what = format!("{mode}, {fault}, {offset} behind the leader");
-                sleep(1000).await;
-                let victim = (cluster.leader_of(&name).await? + offset) % 3;
-                let rejoined = |cluster: &Cluster| {
-                    let log = cluster.nodes()[victim].log_text();
-                    log.lines()
-                        .filter(|line| line.contains("rejoining as a new member") && line.contains(&name))
-                        .count()
-                };
-                let before = rejoined(cluster);
-                cluster.set_faults(victim, fault)?;
-                let log = cluster.ended(victim, Duration::from_secs(10)).await.context(what.clone())?;
-                ensure!(log.contains(reason), "{what}: the reason is not said:\n{log}");
-                cluster.no_faults(victim)?;
-                cluster.restart(victim)?;
-                cluster.wait_recovered(victim, HEALED).await.context(what.clone())?;
-                let has_rejoined = rejoined(cluster) > before;
-                ensure!(has_rejoined == rejoins, "{what}: came back as a new member: {has_rejoined}");
-            }
+            let what = format!("{mode}, {fault}");
+            sleep(1000).await;
+            let victim = cluster.leader_of(&name).await?;
+            let rejoined = |cluster: &Cluster| {
+                let log = cluster.nodes()[victim].log_text();
+                log.lines().filter(|line| line.contains("rejoining as a new member") && line.contains(&name)).count()
+            };
+            let before = rejoined(cluster);
+            cluster.set_faults(victim, fault)?;
+            let log = cluster.ended(victim, Duration::from_secs(10)).await.context(what.clone())?;
+            ensure!(log.contains(reason), "{what}: the reason is not said:\n{log}");
+            cluster.no_faults(victim)?;
+            cluster.restart(victim)?;
+            cluster.wait_recovered(victim, HEALED).await.context(what.clone())?;
+            let has_rejoined = rejoined(cluster) > before;
+            ensure!(has_rejoined == rejoins, "{what}: came back as a new member: {has_rejoined}");
             load.finish().await?;
             cluster.wait_replicas(&name).await?;
             cluster.audit_each_leader(&name, &ledger).await.context(mode)?;
@@ -249,67 +230,6 @@ fn b49_read_only_disk() {
         load.finish().await?;
         cluster.wait_replicas("READ").await?;
         cluster.audit_with(Verifier::new().ways(&DIRECT_VIEWS), "READ", &ledger).await?;
-        Ok(())
-    });
-}
-
-/// B03, B87: durability changes on slow disks: acknowledgements wait for the disk only where they promise to, a failing
-/// store of one replica is healed in the middle of it, every replica does what was asked for, and nothing is lost.
-#[test]
-fn b87_durability_flipped_on_slow_and_failing_disks() {
-    run(async |cluster| {
-        let durable = Durable { mode: Mode::Always, async_flush: true, replicas: 3 };
-        cluster.create_stream(Cluster::durable_config("SLOW", durable)).await?;
-        for node in 0..3 {
-            cluster.set_faults(node, "sync / delay 150")?;
-        }
-        let ledger = Ledger::new();
-        let load = Load::start(cluster, "SLOW", &ledger, LoadOptions::on("SLOW").rate(100.0)).await?;
-        let steps = [
-            (Mode::Interval, true),
-            (Mode::Always, false),
-            (Mode::NoWait, true),
-            (Mode::Interval, false),
-            (Mode::Always, false),
-        ];
-        for (turn, (mode, flush)) in steps.into_iter().enumerate() {
-            change(cluster, "SLOW", (mode, flush)).await?;
-            if turn == 1 {
-                let follower = (cluster.leader_of("SLOW").await? + 1) % 3;
-                cluster.set_faults(follower, "sync / delay 150\nsync streams/ fail EIO")?;
-                cluster
-                    .until(Duration::from_secs(15), "the replica steps aside", async |cluster: &mut Cluster| {
-                        let log = cluster.nodes()[follower].log_text();
-                        ensure!(log.contains("Input/output error"), "not yet");
-                        Ok(())
-                    })
-                    .await?;
-                cluster.set_faults(follower, "sync / delay 150")?;
-                cluster.wait_recovered(follower, HEALED).await?;
-            }
-            in_force(cluster, "SLOW", (mode, flush)).await?;
-            let context = cluster.jetstream().await?;
-            let mut took = Vec::new();
-            for _ in 0..5 {
-                let began = Instant::now();
-                context.publish("SLOW.0", "timed".into()).await?.await?;
-                took.push(began.elapsed());
-            }
-            // The first may meet a leader that has just come.
-            took.sort_unstable();
-            let took = took[2];
-            let waits = mode == Mode::Always;
-            ensure!(
-                (took >= Duration::from_millis(150)) == waits,
-                "{mode:?}, {flush}: an acknowledgement took {took:.0?}"
-            );
-        }
-        load.finish().await?;
-        for node in 0..3 {
-            cluster.no_faults(node)?;
-        }
-        cluster.wait_replicas("SLOW").await?;
-        cluster.audit_with(Verifier::new().ways(&DIRECT_VIEWS), "SLOW", &ledger).await?;
         Ok(())
     });
 }

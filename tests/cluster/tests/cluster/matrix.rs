@@ -1,4 +1,4 @@
-//! Every kind of stream under every fault: {always, interval, noWait} × {async on, off} × {R1, R3, R5}, all of them at
+//! Every kind of stream under a power cut: {always, interval, noWait} × {async on, off} × {R1, R3, R5}, all of them at
 //! once on five nodes, against what `promise` says, which is the table of `docs/durability.md`.
 
 use std::io::Write as _;
@@ -166,43 +166,14 @@ async fn goes_on(cluster: &mut Cluster, context: &jetstream::Context, name: &str
     Ok(())
 }
 
-fn every_mode(fault: Fault) {
+/// B01, B08, B12, B20. The simulator runs this matrix under the other faults.
+#[test]
+fn b08_every_mode_power_of_all_and_one_behind() {
+    let fault =
+        Fault { name: "power of all, one behind", cause: Cause::Power, victims: &[0, 1, 2, 3, 4], laggard: Some(4) };
     run_on(Cluster::on_power_disks(NODES, DISK_BYTES), async |cluster| {
         let said = strike(cluster, fault).await?;
         let _shown_or_not = writeln!(std::io::stderr(), "{said}");
         Ok(())
     });
-}
-
-// B01, B08, B12, B20: the columns of the matrix.
-
-#[test]
-fn b08_every_mode_kill_one() {
-    every_mode(Fault { name: "kill one", cause: Cause::Kill, victims: &[0], laggard: None });
-}
-
-#[test]
-fn b08_every_mode_kill_all() {
-    every_mode(Fault { name: "kill all", cause: Cause::Kill, victims: &[0, 1, 2, 3, 4], laggard: None });
-}
-
-#[test]
-fn b08_every_mode_power_of_one() {
-    every_mode(Fault { name: "power of one", cause: Cause::Power, victims: &[1], laggard: None });
-}
-
-#[test]
-fn b08_every_mode_power_of_a_majority() {
-    every_mode(Fault { name: "power of a majority", cause: Cause::Power, victims: &[1, 2, 3], laggard: None });
-}
-
-#[test]
-fn b08_every_mode_power_of_all() {
-    every_mode(Fault { name: "power of all", cause: Cause::Power, victims: &[0, 1, 2, 3, 4], laggard: None });
-}
-
-#[test]
-fn b08_every_mode_power_of_all_and_one_behind() {
-    let (name, victims) = ("power of all, one behind", &[0, 1, 2, 3, 4]);
-    every_mode(Fault { name, cause: Cause::Power, victims, laggard: Some(4) });
 }

@@ -1,5 +1,4 @@
-//! Networks that fail between nodes that run, and that clients reach: a leader cut off, packets that pass one way only,
-//! two of three nodes that do not hear each other, cuts that come and go.
+//! Partitions between nodes that clients still reach, and nodes that move. The simulator tries more shapes of partition.
 
 use std::time::Duration;
 
@@ -13,8 +12,6 @@ use crate::{RECOVERED, resumed, run_on, sleep};
 const STREAM: &str = "CUT";
 /// A leader answers for this long without its followers, and messages that were on their way arrive.
 const STILL_LEADS: u64 = 1500;
-/// A leader that is heard, but hears nobody, is noticed when its links are given up.
-const NOTICED: Duration = Duration::from_secs(15);
 
 /// How many messages of the publisher that stays with node `node` are confirmed.
 fn confirmed_by(ledger: &Ledger, node: usize) -> usize {
@@ -100,34 +97,6 @@ fn b11_cuts_between_nodes_that_run() {
         let around = cut(cluster, &ledger, &both_ways(leader, one), &[leader, other], limit).await;
         around.context("the leader and one follower do not hear each other")?;
 
-        let leader = cluster.leader_of(STREAM).await?;
-        let [one, other] = [(leader + 1) % 3, (leader + 2) % 3];
-        cut(cluster, &ledger, &[(leader, one)], &[leader, other], limit)
-            .await
-            .context("one does not hear the leader")?;
-
-        let leader = cluster.leader_of(STREAM).await?;
-        let [one, other] = [(leader + 1) % 3, (leader + 2) % 3];
-        cut(cluster, &ledger, &[(one, leader)], &[leader, other], limit)
-            .await
-            .context("the leader does not hear one")?;
-
-        let leader = cluster.leader_of(STREAM).await?;
-        let [one, other] = [(leader + 1) % 3, (leader + 2) % 3];
-        let deaf = cut(cluster, &ledger, &[(one, leader), (other, leader)], &[one, other], NOTICED).await;
-        deaf.context("the leader hears nobody")?;
-
-        for round in 0..10 {
-            let (from, to) = (round % 3, (round * 2 + 1) % 3);
-            let cuts = if from == to { both_ways(from, (from + 1) % 3).to_vec() } else { vec![(from, to)] };
-            for (from, to) in cuts {
-                cluster.cut(from, to)?;
-            }
-            sleep(600).await;
-            cluster.heal()?;
-            sleep(300).await;
-        }
-        heal(cluster, &ledger).await.context("after cuts that came and went")?;
         load.finish().await?;
         cluster.wait_replicas(STREAM).await?;
         cluster.audit(STREAM, &ledger).await?;

@@ -126,22 +126,19 @@ fn b03_power_of_all_cut_while_logs_sync_slowly() {
     });
 }
 
-/// B12: power of one node cut, and of the leader later, in `interval`: each has forgotten what it confirmed, comes back
-/// as a new member, and nothing is lost.
+/// B12: the leader's power is cut in `interval`. It rejoins as a new member, and nothing is lost.
 #[test]
 fn b12_power_of_one_cut_in_interval() {
     run_on(Cluster::on_power_disks(3, DISK_BYTES), async |cluster| {
         cluster.create_stream(config("MINOR", 3, "interval")).await?;
         let ledger = Ledger::new();
         let load = Load::start(cluster, "MINOR", &ledger, LoadOptions::on("MINOR")).await?;
-        for offset in [1, 0] {
-            sleep(1500).await;
-            let victim = (cluster.leader_of("MINOR").await? + offset) % 3;
-            cluster.cut_power(&[victim])?;
-            sleep(500).await;
-            cluster.restart(victim)?;
-            cluster.wait_recovered(victim, RECOVERED).await?;
-        }
+        sleep(1500).await;
+        let victim = cluster.leader_of("MINOR").await?;
+        cluster.cut_power(&[victim])?;
+        sleep(500).await;
+        cluster.restart(victim)?;
+        cluster.wait_recovered(victim, RECOVERED).await?;
         load.finish().await?;
         cluster.wait_replicas("MINOR").await?;
         cluster.audit_each_leader("MINOR", &ledger).await

@@ -139,7 +139,8 @@ async fn strike(cluster: &mut Cluster, removal: Removal, mode: Mode, nth: u64) -
 /// at whichever operation from the removal to the end of an orderly stop behind it the process ends. In `noWait` the kill
 /// may take what came last before a removal that it kept from being confirmed: no process had written that yet.
 ///
-/// Every operation is tried in some mode; in the long form, in each.
+/// The short form tries each operation of a full purge in some mode. The long form and the simulator try every
+/// combination.
 #[test]
 fn b14_kill_at_each_operation_of_a_removal() {
     // A node for each mode, side by side: most of this is waiting for starts.
@@ -148,7 +149,7 @@ fn b14_kill_at_each_operation_of_a_removal() {
         let step = if is_long() { 1 } else { Mode::ALL.len() };
         let swept = Mode::ALL.into_iter().zip([first, &mut second, &mut third]).enumerate();
         let swept = join_all(swept.map(|(turn, (mode, cluster))| async move {
-            for removal in Removal::EVERY {
+            for removal in Removal::EVERY.into_iter().filter(|removal| is_long() || *removal == Removal::All) {
                 let mut operations = (1 + turn as u64 % step as u64..OPERATIONS_MAX).step_by(step);
                 loop {
                     let nth = operations.next().with_context(|| format!("{removal:?}: no end"))?;

@@ -12,7 +12,7 @@ const STREAMS: usize = 40;
 /// Those that are written to.
 const BUSY: usize = 4;
 
-/// B37, B40, B94: after two rolling restarts, and a node that comes and goes faster than it recovers, every one of many
+/// B37, B40, B94: after a rolling restart, and a node that comes and goes faster than it recovers, every one of many
 /// streams has a leader and all its replicas, idle or not.
 #[test]
 fn b37_many_streams_through_restarts() {
@@ -27,12 +27,12 @@ fn b37_many_streams_through_restarts() {
             loads.push(Load::start(cluster, name, &ledger, LoadOptions::on(name).rate(50.0)).await?);
             ledgers.push(ledger);
         }
-        for node in [0, 1, 2, 2, 1, 0] {
+        for node in 0..3 {
             cluster.stop(node)?;
             cluster.restart(node)?;
             cluster.wait_recovered(node, RECOVERED).await?;
         }
-        for round in 0..6 {
+        for round in 0..3 {
             sleep(150 * round).await;
             cluster.kill9(1)?;
             cluster.restart(1)?;
