@@ -31,6 +31,8 @@ impl Machine {
         fx: &mut Effects,
     ) {
         match entry {
+            // The replica ended within an entry, so no later one can follow.
+            _ if self.lifecycle.has_ended() && self.state.is_applying() => return,
             Committed::Blank => {
                 if let Log::Raft(log) = &mut self.log
                     && log.lossy_term.take_if(|term| at.term > *term).is_some()
