@@ -45,11 +45,11 @@ mod tests {
             kube_client::Error::Api(serde_json::from_value(status).unwrap())
         };
         let named = serde_json::json!({"name": "nat", "group": "headwater.dev", "kind": "streams"});
-        assert!(says_gone(&error_message(404, named.clone()), "nat"));
-        assert!(!says_gone(&error_message(403, named.clone()), "nat"), "nobody who may not look knows");
-        assert!(!says_gone(&error_message(500, named), "nat"));
-        assert!(!says_gone(&error_message(404, serde_json::json!({})), "nat"), "the kind is not known");
-        assert!(!says_gone(&error_message(404, serde_json::Value::Null), "nat"));
+        assert!(says_gone(&said(404, named.clone()), "nat"));
+        assert!(!says_gone(&said(403, named.clone()), "nat"), "nobody who may not look knows");
+        assert!(!says_gone(&said(500, named), "nat"));
+        assert!(!says_gone(&said(404, serde_json::json!({})), "nat"), "the kind is not known");
+        assert!(!says_gone(&said(404, serde_json::Value::Null), "nat"));
         assert!(!says_gone(&kube_client::Error::LinesCodecMaxLineLengthExceeded, "nat"));
     }
 

@@ -295,15 +295,15 @@ mod tests {
         let observed = assemble(&desired.account, &desired.name, &[], StreamView::Absent, now());
         let said = |waiting| status::report(&desired, &observed, &Plan::wait(vec![waiting]), None, now());
 
-        let refused = error_message(WaitingOn::Refused { why: "no room".to_owned() });
+        let refused = said(WaitingOn::Refused { why: "no room".to_owned() });
         assert!(explains_refusal(Some(&refused), 2));
         assert!(!explains_refusal(Some(&refused), 3), "the spec has changed, and with it the step");
         let mut deleting = refused;
         object_events::hold_deletion(&mut deleting, "no room", 2, None, now());
         assert!(explains_refusal(Some(&deleting), 2));
-        assert!(explains_refusal(Some(&error_message(WaitingOn::Leader { why: "it was not taken".to_owned() })), 2));
+        assert!(explains_refusal(Some(&said(WaitingOn::Leader { why: "it was not taken".to_owned() })), 2));
 
-        let few = error_message(WaitingOn::TooFewNodes { have: 1, need: 3 });
+        let few = said(WaitingOn::TooFewNodes { have: 1, need: 3 });
         assert!(!explains_refusal(Some(&few), 2), "no step was tried");
         assert!(!explains_refusal(None, 2));
     }
