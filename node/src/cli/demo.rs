@@ -121,6 +121,8 @@ async fn act(cluster: &mut LocalCluster, live: &mut Live, msgs: u64) -> anyhow::
     live.say(&format!("\npublishing {} messages of 128 bytes; two nodes are killed meanwhile", grouped(msgs)));
     let ledger = Ledger::new();
     let load = Load::start(&clients, STREAM, PREFIX, msgs, &ledger).await?;
+    // The rate is measured from the first draw.
+    live.draw(0, String::new(), String::new());
     let mut stage = Stage { cluster, live, client: &client, ledger: &ledger, load: &load, msgs };
     tokio::time::timeout(LOAD_PATIENCE, stage.crashes()).await.map_err(|_| {
         anyhow::anyhow!(
