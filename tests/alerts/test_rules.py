@@ -70,7 +70,7 @@ class Rules(unittest.TestCase):
         """The operator's series need Kubernetes, so they are read from its source. The apiserver tier scrapes them."""
         exported = node_series()
         operator = {metric.name: metric.labels for metric in metrics.of_operator(ROOT)}
-        words = set(re.findall(r"\w+", rust(ROOT, "operator/src/telemetry/metrics.rs", "crds/src/conditions.rs")))
+        words = set(re.findall(r"\w+", rust(ROOT, "operator/src/telemetry/metrics.rs", "node/admin/src/conditions.rs")))
         for name, labels in (parse(series) for case in CASES for series in case["series"]):
             labels.pop("pod", None)
             if name in operator:

@@ -33,7 +33,7 @@ type Work = (Box<FlushJob>, FlushCallback);
 /// The two lanes. Dropping it finishes what was submitted and ends the threads.
 ///
 /// The queues need no bound of their own: whoever submits has at most `JOBS_MAX` jobs of a replica on their way
-/// (`node/src/stream/flush.rs`).
+/// (`node/replica/src/machine/flush.rs`).
 pub struct Flusher {
     commit: Option<Sender<Work>>,
     checkpoint: Option<Sender<Work>>,

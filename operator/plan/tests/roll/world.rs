@@ -224,7 +224,7 @@ impl World {
         }
     }
 
-    /// As `node/src/admin/restart_check.rs` judges.
+    /// As `node/admin/src/restart_check.rs` judges.
     fn check(&self, pod: usize) -> RestartCheck {
         let mut blocked = Vec::new();
         for (id, group) in self.groups.iter().enumerate().filter(|(_, group)| group.voters.contains(&pod)) {
