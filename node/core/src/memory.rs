@@ -10,6 +10,7 @@ mod limits;
 mod peer;
 mod pressure;
 mod requests;
+mod reserve;
 #[cfg(test)]
 mod tests;
 
@@ -20,3 +21,4 @@ pub use limits::{Limit, Limits};
 pub use peer::{PeerMemory, Reading};
 pub use pressure::{Growth, Pressure};
 pub use requests::RequestBytes;
+pub use reserve::raft_group_reserve;

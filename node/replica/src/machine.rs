@@ -25,7 +25,7 @@ mod tick;
 use std::sync::Arc;
 
 use headwater_core::ids::{LogIndex, RaftNodeId, StreamSeq};
-use headwater_core::memory::{Charge, GroupBudget};
+use headwater_core::memory::{Charge, GroupBudget, Pool, raft_group_reserve};
 use headwater_core::read_lease::ReadLease;
 use headwater_core::replica::ack_gate::{AckGate, StoreProgress};
 use headwater_core::replica::lifecycle::Lifecycle;
@@ -62,6 +62,8 @@ pub(crate) struct Machine {
     gate: AckGate<Answers>,
     flush: FlushState,
     budget: GroupBudget,
+    /// What the Raft group is still going to take, and when it was opened.
+    reserve: Option<(Charge, Instant)>,
     cold_reads: ColdReads,
     weak_modes: WeakModes,
     health: Health,
@@ -117,7 +119,8 @@ impl Machine {
         now: Instant,
     ) -> Self {
         let Loaded { state, store, head, is_installed, .. } = loaded;
-        Self {
+        let mut machine = Self {
+            reserve: spec.is_replicated.then(|| (unflushed.budget().charge(Pool::Reserved), now)),
             log: Log::new(&spec, head.clone(), mark),
             spec,
             lifecycle: Lifecycle::Running,
@@ -134,6 +137,14 @@ impl Machine {
             allows_direct: false,
             slices: Slices::default(),
             reads: FollowerReads::default(),
+        };
+        machine.update_reserve(now);
+        machine
+    }
+
+    fn update_reserve(&mut self, now: Instant) {
+        if let Some((charge, opened)) = &mut self.reserve {
+            charge.set(raft_group_reserve(now - *opened));
         }
     }
 

@@ -26,12 +26,22 @@ pub enum Pool {
     Peers,
     /// Held, forwarded and API requests.
     Requests,
+    /// Memory that is allocated and not yet resident. It has no capacity, and adds to the measured use.
+    Reserved,
 }
 
 impl Pool {
     /// Every pool, in declaration order.
-    pub const ALL: [Self; 7] =
-        [Self::ReadCache, Self::LogCache, Self::Unflushed, Self::WalQueue, Self::Clients, Self::Peers, Self::Requests];
+    pub const ALL: [Self; 8] = [
+        Self::ReadCache,
+        Self::LogCache,
+        Self::Unflushed,
+        Self::WalQueue,
+        Self::Clients,
+        Self::Peers,
+        Self::Requests,
+        Self::Reserved,
+    ];
 
     /// The name in metrics.
     pub fn label(self) -> &'static str {
@@ -43,6 +53,7 @@ impl Pool {
             Self::Clients => "clients",
             Self::Peers => "peers",
             Self::Requests => "requests",
+            Self::Reserved => "reserved",
         }
     }
 
@@ -53,6 +64,7 @@ impl Pool {
             Self::Clients => limit / 8,
             Self::Unflushed | Self::Peers | Self::Requests => limit / 16,
             Self::LogCache | Self::WalQueue => limit / 32,
+            Self::Reserved => 0,
         };
         match (self, pressure) {
             (_, Pressure::Normal) => share,
@@ -111,14 +123,15 @@ impl MemoryBudget {
     }
 
     /// Records a measurement of the node's use in bytes and returns the resulting pressure.
-    pub fn observe(&self, used: u64) -> Pressure {
+    pub fn observe(&self, measured: u64) -> Pressure {
+        let used = measured.saturating_add(self.charged(Pool::Reserved) as u64);
         let pressure = self.pressure().next(used, self.limit());
         self.used.store(used, Relaxed);
         self.pressure.store(pressure.code(), Relaxed);
         pressure
     }
 
-    /// The last measurement.
+    /// The last measurement, plus what was reserved then.
     pub fn used(&self) -> u64 {
         self.used.load(Relaxed)
     }

@@ -16,8 +16,8 @@ const READERS_RESERVED: usize = 8;
 const SMALL_CONFIG_BYTES: usize = 4096;
 /// This close to a count limit, creations run one at a time, so that concurrent ones do not exceed it.
 const NEAR_LIMIT: usize = 1024;
-/// A new stream takes up to 0.6 MiB, so those that are not yet measured stay below 8 % of the limit.
-const LIMIT_BYTES_PER_CREATION: u64 = 8 << 20;
+/// A new stream takes about 0.8 MiB, so those that are not yet counted stay below 5 % of the limit.
+const LIMIT_BYTES_PER_CREATION: u64 = 16 << 20;
 
 fn is_growth(old_bytes: usize, new_bytes: usize) -> bool {
     new_bytes > SMALL_CONFIG_BYTES && new_bytes > old_bytes.saturating_add(SMALL_CONFIG_BYTES / 16)

@@ -79,3 +79,13 @@ fn a_stream_can_be_read_and_reconfigured_at_any_pressure() {
     assert!(group.admit_consumer_update(500, 900).is_ok() && group.admit_consumer_update(500, 9000).is_err());
     assert!(group.node().admit_stream_update(9000, 9010).is_ok() && group.node().admit_stream_update(0, 9000).is_err());
 }
+
+#[test]
+fn new_raft_groups_count_before_their_memory_is_resident() {
+    let budget = MemoryBudget::new(100 << 20, Limits::default());
+    let mut groups = budget.charge(Pool::Reserved);
+    for (minutes, expected) in [(0, High), (60, Normal)] {
+        groups.set(100 * raft_group_reserve(std::time::Duration::from_secs(minutes * 60)));
+        assert_eq!(budget.observe(25 << 20), expected);
+    }
+}

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use headwater_core::memory::{MemoryBudget, Pressure};
+use headwater_core::memory::{MemoryBudget, Pool, Pressure};
 use tokio::sync::watch;
 
 use super::cgroup::Cgroup;
@@ -76,7 +76,8 @@ impl Monitor {
             let cgroup = self.cgroup.as_ref().filter(|_| self.is_confined);
             self.overhead = cgroup.map_or(0, |cgroup| cgroup.overhead(anonymous));
         }
-        let interval = match before.next(anonymous + self.overhead, self.budget.limit()) {
+        let reserved = self.budget.charged(Pool::Reserved) as u64;
+        let interval = match before.next(anonymous + self.overhead + reserved, self.budget.limit()) {
             // Free pages are never the reason for a higher level.
             next if next > before => Duration::ZERO,
             Pressure::Normal => RELEASE_INTERVAL,

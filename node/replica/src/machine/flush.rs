@@ -202,6 +202,7 @@ impl Machine {
 
     /// As [`poll_flush`](Self::poll_flush), with the work that only a tick starts.
     pub(crate) fn tick_flush(&mut self, facts: FlushFacts<'_>, free_bytes: Option<u64>, fx: &mut Effects) {
+        self.update_reserve(facts.now);
         if free_bytes.is_none_or(|free| free >= COMPACTION_FREE_BYTES) {
             self.survey_if_idle(facts.now);
         }

@@ -115,15 +115,19 @@ pub(crate) async fn slow_readers(cluster: &mut Cluster, ledger: &mut Ledger, lim
     }
     let mut padding = HeaderMap::new();
     padding.insert("Padding", "x".repeat(32 << 10));
-    let mut acked = 0;
-    for number in 0..limit / (64 << 10) {
+    let (mut number, mut retried) = (0, 0);
+    while number < limit / (64 << 10) {
         let message = Request::new().headers(padding.clone()).payload(Bytes::from(payload(number)));
         match ask(&client, format!("{STREAM}.large"), message).await {
             Ok(answer) if answer.get("error").is_none() => {
                 Item::Subject.record(ledger, number, &answer)?;
-                acked += 1;
+                number += 1;
             }
-            _ => cluster.check_alive()?,
+            _ => {
+                cluster.check_alive()?;
+                retried += 1;
+                tokio::time::sleep(Duration::from_millis(100)).await;
+            }
         }
     }
     let mut closed = 0;
@@ -132,5 +136,5 @@ pub(crate) async fn slow_readers(cluster: &mut Cluster, ledger: &mut Ledger, lim
         closed += varz["slow_consumers"].as_u64().context("/varz has no slow_consumers")?;
     }
     ensure!(closed > 0, "no slow reader was closed");
-    Ok(format!("{acked} of {} acknowledged, {closed} of {SLOW_READERS} readers closed", limit / (64 << 10)))
+    Ok(format!("{number} acknowledged, {retried} retried, {closed} of {SLOW_READERS} readers closed"))
 }

@@ -21,11 +21,12 @@ use ledger::{Ledger, STREAM, api, ask, read_batch};
 use serde_json::json;
 
 const PARTS: [&str; 6] = ["subjects", "ids", "streams", "consumers", "readers", "idle"];
-const PART_TIMEOUT: Duration = Duration::from_secs(1800);
+const PART_TIMEOUT: Duration = Duration::from_secs(3600);
 const STEP_TIMEOUT: Duration = Duration::from_secs(180);
 /// High enough that only idleness, never pressure, shrinks the caches.
 const IDLE_LIMIT: u64 = 4 << 30;
 const IDLE_TIME: Duration = Duration::from_secs(30);
+const SETTLED_BYTES_PER_STREAM: u64 = 4 << 10;
 const IDLE_EXTRA_MAX: u64 = 128 << 20;
 
 fn main() -> anyhow::Result<()> {
@@ -140,8 +141,15 @@ async fn idle(cluster: &Cluster, cgroups: &[Cgroup; 3]) -> anyhow::Result<()> {
         let answer = create_stream(&clients[0], &format!("S{i}")).await?;
         ensure!(answer.get("error").is_none(), "{answer}");
     }
-    tokio::time::sleep(IDLE_TIME).await;
-    let never_busy = cgroups.each_ref().map(Cgroup::used);
+    // Raft groups grow for some minutes even while idle. That is no effect of having been busy.
+    let mut never_busy = [0; 3];
+    loop {
+        tokio::time::sleep(IDLE_TIME).await;
+        let before = std::mem::replace(&mut never_busy, cgroups.each_ref().map(Cgroup::used));
+        if (0..3).all(|i| never_busy[i] < before[i] + streams * SETTLED_BYTES_PER_STREAM) {
+            break;
+        }
+    }
     report(cgroups, &format!("{streams} streams, never busy"))?;
     let incompressible: Bytes = (0..4096).map(|_| rand::random::<u8>()).collect();
     for i in 0..streams {
