@@ -30,8 +30,10 @@ pub fn next_change(
         return None;
     }
     if members.is_joint() {
-        // An interrupted change: finish it towards what is wanted now. One that is not committed is still under way.
-        return is_committed(state).then(|| Change::SetVoters(wanted.clone()));
+        // Finishes an interrupted change, once it is committed. A member that has no vote yet must catch up as a learner
+        // first, so the change then ends at its original goal.
+        let goal = if wanted.is_subset(&members.voters()) { wanted } else { members.configs.last()? };
+        return is_committed(state).then(|| Change::SetVoters(goal.clone()));
     }
     let voters = members.voters();
     if let Some(new) = wanted.union(learners).find(|id| !members.nodes.contains(id)) {
@@ -176,6 +178,7 @@ mod tests {
         let mut joint = state(&[1, 2, 3], &[1, 2, 3], &[]);
         joint.members.configs.push([1, 2].into());
         assert_eq!(next(&joint, &[1, 2, 3].into()), Some(Change::SetVoters([1, 2, 3].into())));
+        assert_eq!(next(&joint, &[1, 2, 4].into()), Some(Change::SetVoters([1, 2].into())), "4 is no member yet");
     }
 
     #[test]

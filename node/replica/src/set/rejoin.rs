@@ -46,28 +46,31 @@ impl Quarantine<'_> {
             // A learner has acknowledged nothing, and cannot be elected.
             let why = if votes || standing == Standing::Damaged { standing } else { Standing::Rejoining };
             *self.recovery.quarantine.lock() = Some(if votes { why } else { Standing::Rejoining });
-            if let Some(current) = current.filter(|entry| entry.members().all(|member| member.raft_id != own)) {
+            if let Some(current) = current.as_ref().filter(|entry| entry.members().all(|member| member.raft_id != own))
+            {
                 // The files are kept if the new group starts from them.
                 if current.regrouped.is_none_or(|regrouped| regrouped.source != own) {
                     self.remove_member_file().await;
                 }
                 return Release::NewMember;
             }
-            let others = env.ask_standings(entry, own).await;
+            // Members may have left or been replaced since the quarantine began, and those would never answer.
+            let latest = Quarantine { set, recovery: self.recovery, entry: current.as_ref().unwrap_or(entry), own };
+            let others = env.ask_standings(latest.entry, own).await;
             let next = decide(own, why, votes, &others);
             if logged.as_ref() != Some(&next) {
                 tracing::info!(stream, ?why, ?others, ?next, "this replica is quarantined");
-                self.show(why, &next);
+                latest.show(why, &next);
                 logged = Some(next.clone());
             }
             match next {
                 Next::Rejoin => self.ask_for_new_id().await,
-                Next::RejoinWithout(leader) => match self.leave_group(leader).await {
+                Next::RejoinWithout(leader) => match latest.leave_group(leader).await {
                     Ok(()) => self.ask_for_new_id().await,
                     Err(error) => tracing::info!(stream, %error, "the leader has not removed this learner yet"),
                 },
                 Next::Resume { leader, last } => {
-                    self.restart_others(&others, leader);
+                    latest.restart_others(&others, leader);
                     tracing::warn!(stream, longest = %leader, "most replicas may have lost acknowledged entries: resuming from the longest log");
                     // Peers still see it as quarantined, because its log proves nothing until there is a leader.
                     return Release::Resume { eligible: leader == own, longest: last };

@@ -116,13 +116,15 @@ fn r1(seed: u64) -> Result<Report> {
 fn each_seed(run: fn(u64) -> Result<Report>, expected: impl IntoIterator<Item = &'static str>) {
     let (first, count) = (env_number("HEADWATER_SIM_FIRST", 1), env_number("HEADWATER_SIM_SEEDS", SEEDS));
     assert!(count > 0, "HEADWATER_SIM_SEEDS=0 would test nothing");
-    let mut total = Counts::new();
+    let (mut total, mut failures) = (Counts::new(), Vec::new());
     for seed in first..first + count {
-        let report =
-            run(seed).unwrap_or_else(|error| panic!("seed {seed}: {error}\nagain: make sim FIRST={seed} SEEDS=1"));
-        report.counts.into_iter().for_each(|(kind, count)| *total.entry(kind).or_default() += count);
+        match run(seed) {
+            Ok(report) => report.counts.into_iter().for_each(|(kind, count)| *total.entry(kind).or_default() += count),
+            Err(error) => failures.push(format!("seed {seed}: {error}again: make sim FIRST={seed} SEEDS=1")),
+        }
     }
     println!("seeds {first} to {}: {total:?}", first + count - 1);
+    assert!(failures.is_empty(), "{}", failures.join("\n\n"));
     // A replay of a few seeds need not meet every fault, nor need each of the many batches of `make sim`.
     if first == 1 && count >= SEEDS {
         let minimums = expected.into_iter().map(|kind| (kind, count / 10)).chain([("acknowledged", count * 10)]);

@@ -66,7 +66,7 @@ impl Ledger {
     }
 
     fn reason_to_remove(&self, seq: u64, state: &StreamState, clock: Timestamp) -> Option<&'static str> {
-        let (config, message) = (self.config(state), &self.messages[&seq]);
+        let (config, message) = (self.configs.get(&state.generation().get())?, &self.messages[&seq]);
         let mut acks = interested(state, &message.subject).map(|consumer| self.acks_sent.contains(&(consumer, seq)));
         match config.retention {
             Retention::WorkQueue if acks.any(|is_acked| is_acked) => Some("removed-from-work-queue"),

@@ -190,3 +190,16 @@ fn b37_many_streams_through_restarts() {
         world.until_healthy(RECOVERED_MS).await
     });
 }
+
+/// B12: quarantined replicas stop waiting for a peer once an empty disk has taken its place.
+#[test]
+fn b12_a_quarantine_follows_changes_of_the_members() {
+    each(3, 0..3, async |world, wiped| {
+        loaded(world, NO_WAIT, 3).await?;
+        world.crash_all(Crash::Kill);
+        world.hosts().filter(|host| *host != wiped).try_for_each(|host| world.start(host))?;
+        world.run_for(2000).await?;
+        world.wipe(wiped);
+        world.start(wiped)
+    });
+}
