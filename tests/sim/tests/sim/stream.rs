@@ -7,7 +7,7 @@ use std::sync::atomic::AtomicU64;
 use anyhow::{Context as _, Result};
 use headwater_core::catalog::{self, CatalogCommand, CatalogResponse, StreamEntry, StreamKey};
 use headwater_core::durability::{ALLOW_ASYNC_FLUSH_KEY, FlushMode, SYNC_INTERVAL_KEY, SYNC_MODE_KEY, SyncMode};
-use headwater_core::ids::{GLOBAL_ACCOUNT, LogIndex, StreamId};
+use headwater_core::ids::{GLOBAL_ACCOUNT, LogIndex, StreamId, StreamSeq};
 use headwater_protocol::api::stream_config::StreamConfig;
 use headwater_raft::Role;
 use headwater_replica::Replica;
@@ -248,17 +248,25 @@ impl Stream {
         self.is_healthy()
             && self.replicas().all(|(_, replica)| {
                 replica.read(|view| {
-                    view.state.applied().index.get() == audit.history.last_index()
+                    !view.state.is_applying()
+                        && view.state.applied().index.get() == audit.history.last_index()
                         && audit.ledger.unfinished(view.state, self.world.latest_clock()).is_none()
                 })
             })
     }
 
-    pub(crate) fn check_content(&self) -> Result<()> {
-        let audit = self.audit.lock();
-        self.replicas().try_for_each(|(host, replica)| {
-            replica.read(|view| audit.ledger.check_content(view)).with_context(|| name_of(host))
-        })
+    pub(crate) async fn check_content(&self) -> Result<()> {
+        for (host, replica) in self.replicas() {
+            replica.read(|view| self.audit.lock().ledger.check_live(view.state)).with_context(|| name_of(host))?;
+        }
+        for (host, replica) in self.replicas() {
+            let mut next = StreamSeq::FIRST;
+            let compared = replica.read_in_slices(|view, _| {
+                self.audit.lock().ledger.check_records(view, &mut next).map(|is_done| is_done.then_some(())).transpose()
+            });
+            compared.await.context("the replica stopped").flatten().with_context(|| name_of(host))?;
+        }
+        Ok(())
     }
 
     pub(crate) fn describe(&self) -> String {

@@ -314,7 +314,7 @@ impl World {
         futures::future::try_join_all(self.streams().iter().map(|stream| stream.publish_now("c.last", 0))).await?;
         for stream in self.streams() {
             self.until(HEAL_MS, "the stream is idle", || stream.is_idle()).await?;
-            stream.check_content().with_context(|| stream.name.clone())?;
+            stream.check_content().await.with_context(|| stream.name.clone())?;
         }
         Ok(())
     }

@@ -122,16 +122,24 @@ impl Ledger {
             self.messages.iter().filter(|(_, message)| message.removed_at.is_none()).map(|(seq, _)| *seq).collect();
     }
 
-    /// A replica that has applied everything holds exactly the live messages, and can read each of them.
-    pub(crate) fn check_content(&self, view: &View<'_>) -> Result<()> {
-        let found: BTreeSet<u64> = view.state.live_from(StreamSeq::FIRST).map(StreamSeq::get).collect();
+    /// A replica that has applied everything holds exactly the live messages.
+    pub(crate) fn check_live(&self, state: &StreamState) -> Result<()> {
+        let found: BTreeSet<u64> = state.live_from(StreamSeq::FIRST).map(StreamSeq::get).collect();
         ensure!(found == self.live, "it differs in {:?}", found.symmetric_difference(&self.live).collect::<Vec<_>>());
-        for seq in found {
-            let record =
-                view.store.record(StreamSeq::new(seq))?.with_context(|| format!("message {seq} is missing"))?;
-            let Message { subject, payload, .. } = &self.messages[&seq];
+        Ok(())
+    }
+
+    /// Compares the replica's messages from `next` on. Returns false if it stopped at one that must be loaded first.
+    pub(crate) fn check_records(&self, view: &View<'_>, next: &mut StreamSeq) -> Result<bool> {
+        for seq in view.state.live_from(*next) {
+            *next = seq;
+            if !view.store.is_ready(seq) {
+                return Ok(false);
+            }
+            let record = view.store.record(seq)?.with_context(|| format!("message {seq} is missing"))?;
+            let Message { subject, payload, .. } = &self.messages[&seq.get()];
             ensure!(record.subject() == subject.as_bytes() && record.payload() == payload, "message {seq} differs");
         }
-        Ok(())
+        Ok(true)
     }
 }
