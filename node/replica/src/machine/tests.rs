@@ -1,1 +1,175 @@
+//! The machine on its own: each test plays the driver, and decides when jobs run.
 
+use std::path::Path;
+
+use headwater_core::budget::Budget;
+use headwater_core::durability::{Durability, DurabilityCommand, SyncMode};
+use headwater_core::ids::{Generation, GroupId, LogPosition, StreamId, Term, Timestamp};
+use headwater_core::loss::Losses;
+use headwater_core::memory::{MemoryBudget, Pool};
+use headwater_core::recovery::{PhaseLatch, RecoveryPlan};
+use headwater_core::replica::lifecycle::Failure;
+use headwater_core::stream::{Command, Publish};
+use headwater_raft::{Committed, Proposed};
+use headwater_storage::blocks::{StoreLog, StoreOptions};
+use headwater_storage::disk::{Disk, SimDisk};
+
+use super::*;
+use crate::acks::Recipient;
+use crate::files::load::load;
+use crate::{AckTo, PublishOutcome};
+
+const NOW: Timestamp = Timestamp::new(1_000_000_000);
+const TERM: Term = Term::new(1);
+
+struct Rig {
+    machine: Machine,
+    fx: Effects,
+    disk: Arc<dyn Disk>,
+    jobs: Vec<Job>,
+}
+
+impl Rig {
+    fn leader(log: StoreLog) -> Self {
+        let is_replicated = matches!(log, StoreLog::Wal);
+        let spec = ReplicaSpec {
+            stream: StreamId::new(7),
+            group: GroupId::new(7),
+            raft_id: RaftNodeId::new(1),
+            account: "$G".into(),
+            name: "S".into(),
+            is_replicated,
+        };
+        let (disk, dir): (Arc<dyn Disk>, _) = (Arc::new(SimDisk::new()), Path::new("/s"));
+        disk.create_dir_all(dir).unwrap();
+        let loaded = load(&disk, StoreOptions::new(log), &spec, dir, NOW).unwrap();
+        let phase = PhaseLatch::new(&RecoveryPlan::Replay { from: LogIndex::new(0) }, LogIndex::new(0));
+        let (health, charge) =
+            (Health::new(phase, Losses::default()), MemoryBudget::unlimited().charge(Pool::Unflushed));
+        let mut machine = Machine::new(Arc::new(spec), loaded, None, health, charge, Instant::now());
+        let mut fx = Effects::default();
+        if is_replicated {
+            assert!(!machine.observe_role(Some(TERM), &mut fx), "the term's first entry is not applied");
+            let at = LogPosition { term: TERM, index: LogIndex::new(1) };
+            machine.apply(at, Committed::Blank, &mut Budget::unlimited(), NOW, &mut fx);
+        }
+        assert!(machine.observe_role(Some(TERM), &mut fx));
+        machine.start_leading(TERM, Capacity::default(), NOW, &mut fx);
+        Self { machine, fx, disk, jobs: Vec::new() }
+    }
+
+    fn publish(&mut self) -> bool {
+        let to = Recipient::Publisher(AckTo::Reply { conn: None, reply: "inbox".into() });
+        let facts = PublishFacts { is_low_on_space: false, may_compress: false, has_lease: &|| true };
+        self.machine.publish(
+            Publish { subject: b"a", headers: b"", payload: b"x", now: NOW },
+            Some(to),
+            facts,
+            &mut self.fx,
+        )
+    }
+
+    /// Applies everything admitted, and returns the acks that are released without a flush.
+    fn commit(&mut self) -> Vec<PublishOutcome> {
+        while let Some((at, frame)) = self.machine.seal_local() {
+            self.machine.apply(at, Committed::Command(&frame), &mut Budget::unlimited(), NOW, &mut self.fx);
+        }
+        self.machine.poll_flush(FlushFacts { now: Instant::now(), is_stopping: &|| false }, &mut self.fx);
+        self.acks()
+    }
+
+    fn flush(&mut self) -> Vec<PublishOutcome> {
+        for Job { job, head, .. } in std::mem::take(&mut self.jobs) {
+            job.run(&*self.disk, &|_, _| Ok(()), &mut |done| {
+                drop(self.machine.flush_done(done, head.as_ref(), &mut self.fx))
+            });
+        }
+        self.acks()
+    }
+
+    fn acks(&mut self) -> Vec<PublishOutcome> {
+        let mut sent = Vec::new();
+        while let Some(effect) = self.fx.pop() {
+            match effect {
+                Effect::Ack(ack) => sent.push(ack.outcome),
+                Effect::Acks(acks) => sent.extend(acks.into_iter().map(|ack| ack.outcome)),
+                Effect::Flush(job) => self.jobs.push(*job),
+                _ => {}
+            }
+        }
+        sent
+    }
+}
+
+#[test]
+fn an_r1_message_is_neither_acknowledged_nor_readable_before_its_fsync() {
+    let mut rig = Rig::leader(StoreLog::Own);
+    rig.publish();
+    assert_eq!(rig.commit(), []);
+    assert_eq!(rig.machine.view().unsettled, Some(StreamSeq::FIRST));
+    assert_eq!(rig.flush(), [PublishOutcome::Stored { seq: 1 }]);
+    assert_eq!(rig.machine.view().unsettled, None);
+}
+
+#[test]
+fn a_weak_mode_is_used_only_after_it_is_recorded() {
+    let mut rig = Rig::leader(StoreLog::Own);
+    let desired = Durability { sync: SyncMode::NoWait, ..Durability::default() };
+    let change = DurabilityCommand::Change { desired, generation: Generation::new(1), voters: Vec::new() };
+    let _result = rig.machine.propose(Command::Durability(change), None, NOW, &mut rig.fx).unwrap();
+    rig.commit();
+    rig.flush();
+    rig.publish();
+    assert_eq!(rig.commit(), []);
+    assert_eq!(rig.flush(), [PublishOutcome::Stored { seq: 1 }]);
+    rig.machine.weak_mode_recorded(SyncMode::NoWait, &mut rig.fx);
+    rig.publish();
+    assert_eq!(rig.commit(), [PublishOutcome::Stored { seq: 2 }]);
+}
+
+#[test]
+fn a_failure_answers_each_waiting_publisher_once_and_ends_leadership() {
+    let mut rig = Rig::leader(StoreLog::Own);
+    rig.publish();
+    rig.commit();
+    rig.publish();
+    rig.machine.fail(Failure::transient("disk full"), &mut rig.fx);
+    assert!(matches!(rig.acks()[..], [PublishOutcome::Refused(_), PublishOutcome::Refused(_)]));
+    assert_eq!(rig.flush(), []);
+    assert!(!rig.publish() && !rig.machine.observe_role(Some(TERM), &mut rig.fx));
+}
+
+#[test]
+fn the_sequencer_restarts_only_when_every_proposal_is_decided() {
+    let mut rig = Rig::leader(StoreLog::Wal);
+    let mut ordinals = Vec::new();
+    for _ in 0..2 {
+        rig.publish();
+        ordinals.extend(std::iter::from_fn(|| rig.machine.seal_for_raft(&mut rig.fx)).map(|sealed| sealed.1));
+    }
+    for (decided, ordinal) in ordinals.iter().enumerate() {
+        rig.machine.proposal_decided(TERM, *ordinal, &Proposed::Refused, &mut rig.fx);
+        assert_eq!(rig.machine.leader().unwrap().admission.is_halted(), decided + 1 < ordinals.len());
+    }
+    assert_eq!(rig.acks(), [PublishOutcome::not_ready(), PublishOutcome::not_ready()]);
+}
+
+#[test]
+fn a_deposed_leader_does_not_reject_what_may_still_commit() {
+    let mut rig = Rig::leader(StoreLog::Wal);
+    rig.publish();
+    rig.machine.observe_role(None, &mut rig.fx);
+    assert_eq!(rig.acks(), [PublishOutcome::Unknown]);
+}
+
+#[test]
+fn a_fourth_job_waits_for_one_to_end() {
+    let mut rig = Rig::leader(StoreLog::Own);
+    let mut running = vec![rig.machine.flush().use_files(); 3];
+    rig.publish();
+    rig.commit();
+    assert!(rig.jobs.is_empty());
+    running.pop();
+    rig.commit();
+    assert_eq!(rig.jobs.len(), 1);
+}
