@@ -130,7 +130,9 @@ async fn verify(cluster: &mut Cluster, ledger: &Ledger, node: usize) -> anyhow::
     };
     cluster.until(STEP_TIMEOUT, "the node has every replica", has_replicas).await?;
     cluster.wait_all_recovered(STEP_TIMEOUT).await?;
-    ledger.verify(&cluster.client(node).await?).await
+    let client = cluster.client(node).await?;
+    // An election can interrupt the reads. What is lost fails every attempt.
+    cluster.until(STEP_TIMEOUT, "the ledger matches", async |_: &mut Cluster| ledger.verify(&client).await).await
 }
 
 /// Compares idle streams before and after each was written to and read on every node.
