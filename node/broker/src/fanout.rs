@@ -170,7 +170,8 @@ impl<'a> Fanout<'a> {
         let source = self.envelope.source;
         // All of a push consumer's messages start at its leader: preferring local members would starve the others.
         let pick = self.node.random(if source == Source::Node { locals + remotes().count() } else { locals });
-        if !(pick < locals && self.serve_member(&groups, pick))
+        let is_served = pick < locals && self.serve_member(&groups, pick);
+        if !is_served
             && !matches!(source, Source::Peer { .. })
             && let Some(node) = remotes().nth(self.node.random(remotes().count()))
         {

@@ -330,7 +330,7 @@ async fn member(
     targets: Vec<Target>,
 ) -> Result<(RaftGroup, SocketAddr), StartError> {
     let (listen, addr) = crate::test_support::listener();
-    let (id, receiver) = (NodeId::new(id), Receiver::new());
+    let (id, receiver) = (NodeId::new(id), Receiver::default());
     let host = Arc::new(Host { id, receiver: receiver.clone() });
     let transport = Transport::start(listen, Arc::clone(&host) as Arc<dyn PeerHandler>);
     transport.set_targets(targets);

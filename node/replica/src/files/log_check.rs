@@ -92,7 +92,7 @@ pub fn clear_installed(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use headwater_core::ids::{StreamId, Term};
+    use headwater_core::ids::{RaftNodeId, StreamId, Term};
     use headwater_storage::checkpoint::CheckpointImage;
     use headwater_storage::disk::SimDisk;
 
@@ -106,8 +106,10 @@ mod tests {
     fn stream(disk: &SimDisk, id: u64, persisted: u64, replicated: bool) -> std::path::PathBuf {
         let dir = Path::new("/d/streams").join(id.to_string());
         disk.create_dir_all(&dir).unwrap();
-        let members =
-            Members { configs: if replicated { vec![[1, 2, 3].into()] } else { Vec::new() }, ..Members::default() };
+        let members = Members {
+            configs: if replicated { vec![[1, 2, 3].map(RaftNodeId::new).into()] } else { Vec::new() },
+            ..Members::default()
+        };
         let state = CheckpointImage {
             group: GroupId::new(id),
             applied: at(persisted),

@@ -145,7 +145,7 @@ mod tests {
         wal.vote(REGROUPED.from, vote.into(), Box::new(|_| {}));
         if let Some(persisted) = persisted {
             let applied = LogPosition { term: LAST.term, index: LogIndex::new(persisted) };
-            let members = Members { configs: vec![[70, 71, 72].into()], ..Members::default() };
+            let members = Members { configs: vec![[70, 71, 72].map(RaftNodeId::new).into()], ..Members::default() };
             let state = CheckpointImage {
                 group: REGROUPED.from,
                 applied,
@@ -185,7 +185,7 @@ mod tests {
             assert_eq!((entry.term, &entry.payload), (LAST.term, &payload(entry.index.get())));
         }
         let members: Members = serde_json::from_slice(&read.last().unwrap().payload).unwrap();
-        assert_eq!((members.configs, members.nodes), (vec![[900].into()], [900].into()));
+        assert_eq!((members.configs, members.nodes), (vec![[REGROUPED.founder].into()], [REGROUPED.founder].into()));
         let checkpoint = Checkpoint::load(&**disk, &dir()).unwrap();
         assert_eq!(checkpoint.as_ref().map(|c| c.state.applied.index.get()), persisted);
         assert!(checkpoint.is_none_or(|c| c.state.group == spec().group && c.state.image == "image"));

@@ -113,6 +113,7 @@ fn r1(seed: u64) -> Result<Report> {
 }
 
 /// Runs the seeds that the environment names, and checks that they exercised what is `expected`.
+#[expect(clippy::print_stdout, reason = "the totals show what the seeds exercised")]
 fn each_seed(run: fn(u64) -> Result<Report>, expected: impl IntoIterator<Item = &'static str>) {
     let (first, count) = (env_number("HEADWATER_SIM_FIRST", 1), env_number("HEADWATER_SIM_SEEDS", SEEDS));
     assert!(count > 0, "HEADWATER_SIM_SEEDS=0 would test nothing");
