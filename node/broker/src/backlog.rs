@@ -72,8 +72,8 @@ impl Backlog {
 }
 
 impl Routes {
-    /// Queues the rest of a fan-out. A client must wait for the returned receiver before it publishes again. Other
-    /// sources cannot wait, so their messages are dropped when the backlog is full, as for a slow subscriber.
+    /// Queues the rest of a fan-out. A client must wait for the returned receiver before it publishes again. A peer's
+    /// link waits for a limited time, and this node cannot wait, so their messages are dropped when the backlog is full.
     pub(crate) fn defer(
         self: &Arc<Self>,
         interest: &mut Interest,

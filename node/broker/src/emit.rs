@@ -104,7 +104,11 @@ impl Emitted {
         let queue = by_stream.get_mut(&stream)?;
         let dropped = std::mem::take(&mut queue.dropped);
         if dropped > 0 {
-            tracing::warn!(%stream, dropped, "advisories or republished messages were dropped: the stream is too slow");
+            tracing::warn!(
+                stream = stream.get(),
+                dropped,
+                "advisories or republished messages were dropped: the stream is too slow"
+            );
         }
         if queue.messages.is_empty() {
             by_stream.remove(&stream);

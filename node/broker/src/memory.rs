@@ -53,6 +53,11 @@ impl Memory {
         })
     }
 
+    #[cfg(test)]
+    pub(crate) fn budget(&self) -> &MemoryBudget {
+        &self.budget
+    }
+
     pub(crate) fn hold(self: &Arc<Self>, purpose: Use, bytes: usize) -> Held {
         let mut held = Held { memory: Arc::clone(self), purpose, charge: self.budget.charge(Pool::Clients) };
         held.set(bytes);

@@ -13,6 +13,7 @@ use headwater_transport::{Kind, NodeId};
 use crate::Broker;
 use crate::interest::Interest;
 use crate::interest::index::{Group, Remote, Subscriber};
+use crate::memory::Use;
 use crate::peer_wire::{self, InterestKey};
 use crate::router::Routes;
 use crate::subscription::SubscriptionKey;
@@ -163,7 +164,7 @@ impl Routes {
             }
         });
         if !is_valid {
-            tracing::warn!(from = %node, "peer sent unreadable interest");
+            tracing::warn!(from = node.get(), "peer sent unreadable interest");
         }
         self.touch(interest);
     }
@@ -199,12 +200,18 @@ impl Broker {
         match kind {
             Kind::Routed => match peer_wire::read_routed(&body) {
                 Some(routed) => self.global.route_from_peer(&routed),
-                None => tracing::warn!(%from, "peer sent an unreadable message"),
+                None => tracing::warn!(from = from.get(), "peer sent an unreadable message"),
             },
             Kind::InterestSync | Kind::InterestDelta => routes.learn(from, kind, &body),
             Kind::InterestRequest => routes.start_sync(&mut routes.interest.lock(), from),
             _ => tracing::debug!(%from, ?kind, "unknown broker message"),
         }
+    }
+
+    /// Whether unfinished fan-outs hold half of their share. Peers must then wait, or their messages would be dropped.
+    pub fn is_behind(&self) -> bool {
+        let memory = &self.inner.memory;
+        memory.used(Use::Backlog) > memory.share(Use::Backlog) / 2
     }
 
     /// Peers with a link, and how many filters each wants, by node id.

@@ -65,7 +65,7 @@ impl Router {
             if interest.index.insert(subject.as_bytes(), None, Subscriber::Stream(stream)).is_some() {
                 kept.push(subject.as_bytes().into());
             } else {
-                tracing::warn!(%stream, %subject, "stream subject is invalid");
+                tracing::warn!(stream = stream.get(), %subject, "stream subject is invalid");
             }
         }
         interest.streams.insert(stream, kept);

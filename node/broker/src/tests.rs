@@ -43,6 +43,9 @@ impl PeerHandler for Glue {
         respond.send(Err(Rejection::Dropped));
     }
     fn on_turn_end(&self, _: NodeId) {}
+    fn is_behind(&self) -> bool {
+        self.broker.is_behind()
+    }
     fn on_bulk(&self, _: NodeId, _: BulkStream) {}
 }
 

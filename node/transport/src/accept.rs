@@ -2,12 +2,13 @@
 
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::io::AsyncReadExt as _;
 use tokio::net::TcpStream;
 use tokio::net::tcp::OwnedReadHalf;
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::frame::{FrameBuffer, Role};
@@ -20,6 +21,9 @@ use super::{BulkStream, Inner, Kind, NodeId, QUEUE_BYTES_MAX, Rejection, Respons
 pub(super) const BULK_HEADER_BYTES_MAX: usize = 1 << 20;
 /// Frames handled before other tasks run. One read can hold 50,000.
 const TURN_FRAMES_MAX: usize = 2048;
+/// The longest wait for a handler that is behind, because Raft's heartbeats arrive on the same link.
+const BEHIND_WAIT_MAX: Duration = Duration::from_millis(250);
+const BEHIND_POLL: Duration = Duration::from_millis(1);
 
 /// The one answer to a request; dropping it answers with an error.
 #[derive(Debug)]
@@ -68,7 +72,7 @@ pub(super) async fn run(inner: Arc<Inner>, listener: tokio::net::TcpListener) {
             }
             Err(error) => {
                 tracing::warn!(%error, "peer connection not accepted");
-                tokio::time::sleep(inner.timing.backoff_min).await;
+                sleep(inner.timing.backoff_min).await;
             }
         }
     }
@@ -174,6 +178,16 @@ async fn serve_link(inner: &Inner, stream: TcpStream, peer: &PeerHello, stop: Ca
     }
 }
 
+async fn end_turn(inner: &Inner, from: NodeId) {
+    inner.handler.on_turn_end(from);
+    if inner.handler.is_behind() {
+        let deadline = Instant::now() + BEHIND_WAIT_MAX;
+        while inner.handler.is_behind() && Instant::now() < deadline {
+            sleep(BEHIND_POLL).await;
+        }
+    }
+}
+
 async fn receive(
     inner: &Inner,
     read: &mut OwnedReadHalf,
@@ -215,13 +229,13 @@ async fn receive(
             }
             handed_over += 1;
             if handed_over == TURN_FRAMES_MAX {
-                inner.handler.on_turn_end(from);
+                end_turn(inner, from).await;
                 tokio::task::yield_now().await;
                 handed_over = 0;
             }
         }
         if handed_over > 0 {
-            inner.handler.on_turn_end(from);
+            end_turn(inner, from).await;
         }
         if filled.more {
             tokio::task::yield_now().await;

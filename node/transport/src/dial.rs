@@ -223,7 +223,7 @@ impl Dialer {
         let node_id = link.peer.node_id;
         inner.links.lock().insert(node_id, Arc::clone(&link));
         self.linked.store(true, Ordering::Relaxed);
-        tracing::info!(peer = %link.peer.node_name, %node_id, addr = %link.addr, "peer link up");
+        tracing::info!(peer = %link.peer.node_name, node_id = node_id.get(), addr = %link.addr, "peer link up");
         inner.handler.on_up(&link.peer);
         let (mut read, mut write) = stream.into_split();
         let ended = tokio::select! {
@@ -245,8 +245,10 @@ impl Dialer {
         }
         link.pending.lose();
         match ended {
-            Ok(()) => tracing::info!(peer = %link.peer.node_name, %node_id, "peer link closed"),
-            Err(error) => tracing::info!(peer = %link.peer.node_name, %node_id, %error, "peer link lost"),
+            Ok(()) => tracing::info!(peer = %link.peer.node_name, node_id = node_id.get(), "peer link closed"),
+            Err(error) => {
+                tracing::info!(peer = %link.peer.node_name, node_id = node_id.get(), %error, "peer link lost")
+            }
         }
         inner.handler.on_down(node_id);
     }

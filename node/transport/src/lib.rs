@@ -96,6 +96,10 @@ pub trait PeerHandler: Send + Sync + 'static {
     fn on_request(&self, from: NodeId, kind: Kind, body: Bytes, respond: Respond);
     /// All frames of one socket read were handed over.
     fn on_turn_end(&self, from: NodeId);
+    /// Whether work from earlier frames has piled up. Links are then read more slowly, which is backpressure on senders.
+    fn is_behind(&self) -> bool {
+        false
+    }
     /// A peer opened a bulk connection.
     fn on_bulk(&self, from: NodeId, stream: BulkStream);
 }

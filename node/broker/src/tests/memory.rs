@@ -117,3 +117,24 @@ async fn the_connection_limit_can_be_raised() {
     let budget = MemoryBudget::new(u64::MAX, Limits::default().with(Limit::Connections, 200_000));
     assert_eq!(Broker::new(ServerInfo { budget, ..ServerInfo::new("SID", "one") }).limits().connections_max, 200_000);
 }
+
+#[tokio::test]
+async fn a_burst_from_a_peer_waits_for_its_fanout_instead_of_being_dropped() {
+    const SUBSCRIBERS: usize = 40;
+    const MESSAGES: usize = 30_000;
+    let nodes = joined(2).await;
+    let (near, far) = (&nodes[0].server.broker, &nodes[1].server.broker);
+    // The backlog may hold 4 MiB, which is about a third of the burst.
+    far.inner.memory.budget().set_limit(128 << 20);
+    let mut reader = Client::new(&nodes[1].server).await;
+    reader.send(&(0..SUBSCRIBERS).map(|n| format!("SUB a {n:02}\r\n")).collect::<String>()).await;
+    reader.expect_nothing().await;
+    interest_everywhere(&nodes, "a").await;
+    for _ in 0..MESSAGES {
+        assert!(near.global.publish(&message("a", b"")));
+    }
+    let fanout: String = (0..SUBSCRIBERS).map(|n| format!("MSG a {n:02} 0\r\n\r\n")).collect();
+    for _ in 0..MESSAGES {
+        reader.expect(&fanout).await;
+    }
+}

@@ -39,7 +39,7 @@ pub async fn run(config: NodeConfig) -> anyhow::Result<ExitCode> {
         () = shutdown.requested.cancelled() => return Ok(ExitCode::SUCCESS),
     };
     let (node_id, boot) = (store.identity().node_id(), store.identity().boot_epoch());
-    tracing::info!(node = config.name, %node_id, boot, store = %config.store_dir.display(), "starting");
+    tracing::info!(node = config.name, node_id = node_id.get(), boot, store = %config.store_dir.display(), "starting");
     let pool = ReadPool::start().context("no threads for the read pool")?;
     store.wal().attach(&Resources::new(Arc::clone(&config.budget), DescriptorBudget::of_process().block_files, pool));
     follow_files(&config);

@@ -147,7 +147,7 @@ impl PeerHandler for PeerRouter {
             Kind::LowSpace => receive(from, body, |report| to.space_watch.on_report(from, report)),
             Kind::StartOver => to.shard.replicas().on_start_over(body),
             Kind::Drained => to.shard.replicas().on_drained(body),
-            _ => tracing::warn!(%from, ?kind, "unknown message from a peer"),
+            _ => tracing::warn!(from = from.get(), ?kind, "unknown message from a peer"),
         }
     }
 
@@ -166,13 +166,17 @@ impl PeerHandler for PeerRouter {
         }
     }
 
+    fn is_behind(&self) -> bool {
+        self.recipients.get().is_some_and(|to| to.broker.is_behind())
+    }
+
     fn on_bulk(&self, from: NodeId, bulk: BulkStream) {
         let Some(to) = self.unless_lost(from).cloned() else { return };
         tokio::spawn(async move {
             if bulk.header.starts_with(crate::store::repair::REQUEST) {
                 to.repairs.serve(from, bulk).await;
             } else if let Err(error) = to.receiver.on_bulk(bulk.header, bulk.stream).await {
-                tracing::warn!(%from, %error, "snapshot transfer failed; the leader sends it again");
+                tracing::warn!(from = from.get(), %error, "snapshot transfer failed; the leader sends it again");
             }
         });
     }

@@ -78,7 +78,9 @@ pub(crate) async fn call<R: Request>(
 pub(crate) fn receive<M: Message>(from: NodeId, body: Bytes, handle: impl FnOnce(M)) {
     match M::decode(body) {
         Ok(message) => handle(message),
-        Err(error) => tracing::warn!(%from, kind = ?M::KIND, %error, "a message from a peer does not parse"),
+        Err(error) => {
+            tracing::warn!(from = from.get(), kind = ?M::KIND, %error, "a message from a peer does not parse")
+        }
     }
 }
 

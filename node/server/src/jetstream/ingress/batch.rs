@@ -108,7 +108,7 @@ impl Ingress {
     pub(crate) fn on_publish_batch(self: &Arc<Self>, from: NodeId, body: Bytes) {
         let bytes = body.len();
         let Ok((stream, number, messages)) = read_batch(body) else {
-            tracing::warn!(%from, "publish batch from a peer does not parse");
+            tracing::warn!(from = from.get(), "publish batch from a peer does not parse");
             return;
         };
         let batch = Batch { ingress: Arc::clone(self), from, number, messages, bytes };
