@@ -79,6 +79,9 @@ pub trait Replica: Send + Sync + 'static {
     fn fetched(&self, _bytes: u64) {}
     /// A snapshot on its way here cannot be written, for a reason that may pass.
     fn cannot_stage(&self, error: &io::Error);
+    /// The leader has other entries where this replica has committed ones: the voters lost those while it was a learner.
+    /// That can only happen in a weak sync mode.
+    fn diverged(&self) {}
     /// Resolves when there is room for what the next entries bring; `None` if there is.
     fn room(&self) -> Option<BoxFuture<'_, ()>>;
 }

@@ -14,6 +14,7 @@ use headwater_core::codec::SharedReader;
 use headwater_core::ids::{GroupId, RaftNodeId};
 use headwater_storage::blocks::passes;
 use headwater_storage::disk::{Disk, RealDisk};
+use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::errors::RaftError;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, StreamAppendError, TransferLeaderRequest};
 use parking_lot::Mutex;
@@ -49,6 +50,8 @@ enum NotServed {
     NoMember { group: GroupId, target: RaftNodeId },
     #[error("conflict at the start of the log")]
     ConflictAtStart,
+    #[error("the member has committed other entries")]
+    Diverged,
     #[error("the stream has ended here")]
     StreamEnded,
     #[error("the stream has ended here, or too much of it waits")]
@@ -68,6 +71,24 @@ pub(super) struct Member {
     pub(super) replica: Arc<dyn Replica>,
     pub(super) told: Arc<Told>,
     pub(super) incoming: Arc<Incoming>,
+}
+
+impl Member {
+    /// Fails, and tells the replica, if a current leader has one of `ids` where this member has committed another entry.
+    /// openraft would panic on it.
+    fn check_history(&self, vote: &Vote, ids: impl IntoIterator<Item = LogId>) -> Result<(), NotServed> {
+        let (term, committed) = {
+            let watch = self.raft.metrics();
+            let metrics = watch.borrow_watched();
+            (metrics.current_term, metrics.local_committed.max(metrics.last_applied))
+        };
+        let Some(committed) = committed.filter(|_| vote.leader_id().term >= term) else { return Ok(()) };
+        if ids.into_iter().take_while(|id| id.index() <= committed.index()).any(|id| id > committed) {
+            self.replica.diverged();
+            return Err(NotServed::Diverged);
+        }
+        Ok(())
+    }
 }
 
 /// What leaders told a member in this boot.
@@ -135,10 +156,11 @@ fn told_commit(request: &AppendEntriesRequest<TypeConfig>) -> u64 {
 /// Whether the member's log goes on from where a snapshot of this leader ends; it then knows that so much is committed.
 /// A leader that lost answers does not know how far a follower is, and installing what it is beyond would set openraft's
 /// marks of it back.
-pub(super) async fn has_up_to(raft: &Raft, vote: Vote, at: LogPos) -> bool {
+async fn has_up_to(member: &Member, vote: Vote, at: LogPos) -> io::Result<bool> {
     let at = Some(to_log_id(at));
+    member.check_history(&vote, at).map_err(io::Error::other)?;
     let request = AppendEntriesRequest { vote, prev_log_id: at, entries: Vec::new(), leader_commit: at };
-    matches!(raft.append_entries(request).await, Ok(AppendEntriesResponse::Success))
+    Ok(matches!(member.raft.append_entries(request).await, Ok(AppendEntriesResponse::Success)))
 }
 
 /// An append that openraft was given.
@@ -152,17 +174,19 @@ struct Append {
 
 impl Append {
     /// Hands the request to openraft before it returns, so that requests stay in order.
-    fn new(raft: &Raft, request: AppendEntriesRequest<TypeConfig>) -> Self {
+    fn new(member: &Member, request: AppendEntriesRequest<TypeConfig>) -> Result<Self, NotServed> {
         let (commit, prev) = (told_commit(&request), request.prev_log_id);
+        member
+            .check_history(&request.vote, prev.into_iter().chain(request.entries.iter().map(|entry| entry.log_id)))?;
         let last = request.entries.last().map(|entry| entry.log_id).or(prev);
-        let raft = raft.clone();
+        let raft = member.raft.clone();
         // Tokio's budget could have the first poll do nothing, and a later request be first.
         let mut response = Box::pin(unconstrained(async move { raft.append_entries(request).await }));
         let response = match response.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
             Poll::Ready(response) => std::future::ready(response).boxed(),
             Poll::Pending => response as BoxFuture<'static, _>,
         };
-        Self { commit, prev, last, response }
+        Ok(Self { commit, prev, last, response })
     }
 
     async fn result(self, told: &Told) -> Result<AppendResult, NotServed> {
@@ -187,9 +211,8 @@ type Request = (Append, Respond);
 
 /// A replication stream: the member it is for, its sender's number for it, and who answers its requests.
 struct Feed {
-    target: RaftNodeId,
+    member: Member,
     stream: u64,
-    raft: Raft,
     queue: mpsc::Sender<Request>,
 }
 
@@ -204,11 +227,13 @@ pub struct Receiver {
     streams: Arc<Mutex<Streams>>,
 }
 
-impl Receiver {
-    pub fn new() -> Self {
+impl Default for Receiver {
+    fn default() -> Self {
         Self::staging_on(Arc::new(RealDisk))
     }
+}
 
+impl Receiver {
     /// A receiver that stages incoming snapshots on `disk`.
     pub fn staging_on(disk: Arc<dyn Disk>) -> Self {
         Self { disk, members: Arc::default(), streams: Arc::default() }
@@ -251,7 +276,7 @@ impl Receiver {
     pub fn on_close(&self, from: NodeId, body: Bytes) {
         let mut r = SharedReader::new(body);
         let (Ok(group), Ok(stream)) = (r.u64().map(GroupId::new), r.u64()) else {
-            tracing::warn!(%from, "the end of a replication stream does not parse");
+            tracing::warn!(from = from.get(), "the end of a replication stream does not parse");
             return;
         };
         self.end(from, group, stream);
@@ -279,22 +304,26 @@ impl Receiver {
                 return Err((respond, NotServed::NoMember { group, target }));
             };
             let (queue, requests) = mpsc::channel(STREAM_WINDOW);
-            streams.insert((from, group), Feed { target, stream, raft: member.raft, queue });
+            streams.insert((from, group), Feed { member: member.clone(), stream, queue });
             let this = self.clone();
             spawn(async move {
                 serve_stream(&member.told, requests).await;
                 this.end(from, group, stream);
             });
         }
-        let feed = streams.get(&(from, group)).filter(|feed| (feed.target, feed.stream) == (target, stream));
+        let feed = streams.get(&(from, group)).filter(|feed| (feed.member.id, feed.stream) == (target, stream));
         let Some(feed) = feed else { return Err((respond, NotServed::StreamEnded)) };
-        if let Ok(place) = feed.queue.try_reserve() {
-            place.send((Append::new(&feed.raft, request), respond));
-            return Ok(());
-        }
+        let place = feed.queue.try_reserve().map_err(|_| NotServed::StreamFull);
+        let why = match place.and_then(|place| Ok((place, Append::new(&feed.member, request)?))) {
+            Ok((place, append)) => {
+                place.send((append, respond));
+                return Ok(());
+            }
+            Err(why) => why,
+        };
         // What follows must not be taken without this one.
         streams.remove(&(from, group));
-        Err((respond, NotServed::StreamFull))
+        Err((respond, why))
     }
 
     /// A Raft request.
@@ -328,14 +357,13 @@ impl Receiver {
 
     async fn answer(&self, kind: Kind, mut r: SharedReader) -> Result<Bytes, NotServed> {
         let (group, target) = codec::read_address(&mut r)?;
-        let Some(Member { raft, told, .. }) = self.member(group, target) else {
-            return Err(NotServed::NoMember { group, target });
-        };
+        let member = self.member(group, target).ok_or(NotServed::NoMember { group, target })?;
+        let Member { raft, told, .. } = &member;
         let mut out = BytesMut::with_capacity(64);
         match kind {
             Kind::AppendUnary => {
                 let request = codec::read_append_request(&mut r)?;
-                let result = Append::new(&raft, request).result(&told).await?;
+                let result = Append::new(&member, request)?.result(told).await?;
                 codec::put_append_result(&mut out, &result);
             }
             Kind::Vote => {
@@ -376,7 +404,7 @@ impl Receiver {
         };
         let Incoming { staging, own_files, turn, .. } = &*member.incoming;
         let _turn = turn.lock().await;
-        if has_up_to(&member.raft, vote, head.at).await {
+        if has_up_to(&member, vote, head.at).await? {
             transfer::want_nothing(&mut socket).await?;
             return socket.write_all(&answer(&vote)).await;
         }
@@ -393,7 +421,7 @@ impl Receiver {
         member.replica.fetched(received);
         tracing::info!(group = %header.group, received, reused, "snapshot came, in bytes");
         // Appends that were on their way longer may have come meanwhile.
-        if has_up_to(&member.raft, vote, head.at).await {
+        if has_up_to(&member, vote, head.at).await? {
             return socket.write_all(&answer(&vote)).await;
         }
         let snapshot = openraft::storage::Snapshot {

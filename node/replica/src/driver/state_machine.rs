@@ -115,6 +115,10 @@ impl headwater_raft::Replica for StateMachine {
         self.0.fail(Failure::transient(format!("a snapshot cannot be written: {error}")));
     }
 
+    fn diverged(&self) {
+        self.0.fail(Failure::permanent("it has applied entries that its group lost in a crash"));
+    }
+
     fn room(&self) -> Option<BoxFuture<'_, ()>> {
         if self.0.read(can_apply) { None } else { Some(Box::pin(self.0.until(can_apply))) }
     }

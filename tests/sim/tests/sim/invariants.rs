@@ -51,7 +51,9 @@ impl Audit {
 
     /// A replica's files hold a state of the history. An R1 stream continues from there.
     pub(crate) fn opened(&mut self, spec: &ReplicaSpec, state: &StreamState) -> Result<()> {
-        self.history.check_state(state)?;
+        if !(spec.is_replicated && self.history.is_lost(state)) {
+            self.history.check_state(state)?;
+        }
         if spec.is_replicated { Ok(()) } else { self.truncate(state.applied().index.get() + 1) }
     }
 

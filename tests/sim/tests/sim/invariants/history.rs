@@ -46,6 +46,8 @@ struct Entry {
 #[derive(Default)]
 pub(crate) struct History {
     entries: BTreeMap<u64, Entry>,
+    /// Committed entries that were lost, by index and term. A learner may hold them until it hears from the new leader.
+    lost: BTreeMap<(u64, u64), Fingerprint>,
     /// The strictest mode in which the faults since the stream was last healthy can lose something.
     pub(crate) exposed: Option<SyncMode>,
     /// How far each voter has both applied and synced.
@@ -61,6 +63,9 @@ impl History {
 
     /// Whether this entry has been applied before. Fails if it had a different result then.
     pub(super) fn is_repeat(&self, index: u64, new: Fingerprint, is_replicated: bool) -> Result<bool> {
+        if is_replicated && self.lost.get(&(index, new.term)) == Some(&new) {
+            return Ok(true);
+        }
         let Some(known) = self.entries.get(&index) else { return Ok(false) };
         let is_repeat = is_replicated && known.is_replicated && known.fingerprint.term == new.term;
         ensure!(!is_repeat || known.fingerprint == new, "entry {index} is {new:x?}, and was {:x?}", known.fingerprint);
@@ -76,6 +81,13 @@ impl History {
             .fold(durability.desired().sync, Ord::max);
         let entry = Entry { fingerprint, is_replicated, at_ms, mode, promised: is_replicated.then_some(mode) };
         self.entries.insert(state.applied().index.get(), entry);
+    }
+
+    /// Whether `state` is the result of a committed entry that has been lost since.
+    pub(crate) fn is_lost(&self, state: &StreamState) -> bool {
+        let found = Fingerprint::of(&[], state);
+        let lost = self.lost.get(&(state.applied().index.get(), found.term));
+        lost.is_some_and(|lost| (lost.digest, lost.consumers) == (found.digest, found.consumers))
     }
 
     /// A state that was opened or installed equals the one that applying the log produced.
@@ -104,6 +116,9 @@ impl History {
     pub(super) fn truncate(&mut self, from: u64) -> Result<usize> {
         let lost = self.entries.split_off(&from);
         for (index, entry) in &lost {
+            if entry.is_replicated {
+                self.lost.insert((*index, entry.fingerprint.term), entry.fingerprint);
+            }
             if let Some((voter, synced)) = self.synced.iter().find(|(_, synced)| *synced >= index) {
                 bail!("entry {index} is lost, although voter {voter} had synced up to {synced}");
             }

@@ -6,7 +6,7 @@ use headwater_storage::disk::Fault;
 
 use super::*;
 use crate::disk::{Effect, Op, Rule};
-use crate::stream::{ALWAYS, NO_WAIT};
+use crate::stream::{ALWAYS, INTERVAL, NO_WAIT};
 
 async fn resized(stream: &Stream, replicas: usize) -> Result<()> {
     stream.resize(replicas);
@@ -56,6 +56,26 @@ fn b20_kill_all_while_replicas_are_added() {
         world.start_all()?;
         world.until_healthy(20_000).await
     });
+}
+
+/// The only voter loses power while a learner has more of the log than its disk has.
+#[test]
+fn a_learner_that_holds_lost_entries_rejoins() {
+    let diverged = std::cell::Cell::new(0);
+    each(3, (0..8).map(|case| 3000 + 130 * case), async |world, after_ms| {
+        let stream = loaded(world, INTERVAL, 1).await?;
+        stream.resize(3);
+        world.until(RECOVERED_MS, "it is placed", || stream.entry().members().count() == 3).await?;
+        // Learners are promoted together, so one that is down keeps the other a learner.
+        world.crash(2, Crash::Kill);
+        world.run_for(after_ms).await?;
+        world.crash(0, Crash::Power);
+        world.start_all()?;
+        world.until_healthy(REJOINED_MS).await?;
+        diverged.set(diverged.get() + world.journal.count_of("learner-diverged"));
+        stream.until_progress(RESUMED_MS).await
+    });
+    assert!(diverged.get() > 0, "no case lost an entry that a learner had applied");
 }
 
 /// B17: the last replica has everything on disk once it is alone. One whose disk fails does not become the last.
