@@ -18,8 +18,6 @@ use crate::conn::{ClientNames, Conn};
 use crate::subscription::SubscriptionDetail;
 use crate::{Broker, ConnHandle};
 
-/// About the size of one listed connection.
-const CONNECTION_BYTES: usize = 512;
 const CLOSED_MAX: usize = 1024;
 /// A closed connection keeps as many of its subscriptions as fit in this.
 const CLOSED_SUBSCRIPTION_BYTES_MAX: usize = 4096;
@@ -232,9 +230,6 @@ impl Broker {
         let mut connections = Vec::new();
         let mut space = PageSpace::new(self);
         for snapshot in selection.paging.of(&found) {
-            if !space.take(CONNECTION_BYTES) {
-                break;
-            }
             let conn = open.get(&snapshot.cid);
             connections.push(snapshot.describe(conn, selection, &mut space));
             if let Some(conn) = conn {

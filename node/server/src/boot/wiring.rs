@@ -119,7 +119,7 @@ pub(super) fn assemble(
 
     // shard
     let net = RaftNet::new(transport.clone(), Arc::<Nodes>::clone(&nodes));
-    let receiver = Receiver::new();
+    let receiver = Receiver::default();
     let routes = Routes::new(node_id);
     let held = Arc::new(Held::new(&config.budget));
     let advisories = Advisories::new(&broker, &nodes);
@@ -162,7 +162,7 @@ pub(super) fn assemble(
     let api_stats = ApiStats::new();
     let ingress = Ingress::new(&transport, &broker, &meta, &shard, &shutdown);
     let stream_catalog = StreamCatalog::new(&meta, &nodes, &formats, &placer, &advisories, &config.budget);
-    let stream_infos = StreamInfos::new(&transport, &meta, &nodes, &shard);
+    let stream_infos = StreamInfos::new(&transport, &meta, &nodes, &shard, &config.budget);
     let stream_api = StreamApi::new(&meta, &nodes, &shard, &balancer, &stream_catalog, &stream_infos, &config.budget);
     let consumer_api = ConsumerApi::new(&broker, &meta, &nodes, &formats, &shard);
     let account_api = AccountApi::new(

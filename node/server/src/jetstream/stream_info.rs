@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use headwater_core::catalog::StreamEntry;
 use headwater_core::ids::{Account, Generation, StreamSeq};
+use headwater_core::memory::MemoryBudget;
 use headwater_core::replica::is_stricter;
 use headwater_core::stream::Records;
 use headwater_core::subject_index::SubjectListing;
@@ -36,8 +37,10 @@ use crate::shard::routes::Owner;
 const READY_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long an update waits until a stricter promise holds: clients wait for 5 s.
 const PROMISE_TIMEOUT: Duration = Duration::from_secs(4);
-/// Deleted sequences that a response lists. They take about 36 MB, over half of what may wait for a client.
-const DELETED_DETAILS_MAX: u64 = 4_000_000;
+/// More deleted sequences than this cannot fit in the 64 MiB that may wait for a client.
+const DELETED_DETAILS_MAX: u64 = 8_600_000;
+/// A listed sequence takes about 32 bytes while the response is built, and that may take a quarter of the memory limit.
+const LIMIT_BYTES_PER_DELETED: u64 = 128;
 const PEER_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a description waits for a stream that is starting or adopting a configuration.
 const STARTING_TIMEOUT: Duration = Duration::from_secs(1);
@@ -48,15 +51,23 @@ pub(crate) struct StreamInfos {
     meta: Arc<Meta>,
     nodes: Arc<Nodes>,
     shard: Arc<Shard>,
+    budget: Arc<MemoryBudget>,
 }
 
 impl StreamInfos {
-    pub(crate) fn new(transport: &Transport, meta: &Arc<Meta>, nodes: &Arc<Nodes>, shard: &Arc<Shard>) -> Arc<Self> {
+    pub(crate) fn new(
+        transport: &Transport,
+        meta: &Arc<Meta>,
+        nodes: &Arc<Nodes>,
+        shard: &Arc<Shard>,
+        budget: &Arc<MemoryBudget>,
+    ) -> Arc<Self> {
         Arc::new(Self {
             transport: transport.clone(),
             meta: Arc::clone(meta),
             nodes: Arc::clone(nodes),
             shard: Arc::clone(shard),
+            budget: Arc::clone(budget),
         })
     }
 
@@ -158,10 +169,11 @@ impl StreamInfos {
                 .then(|| Some((describe_view(view)?, request.deleted_details.then(|| view.state.deleted().clone()))))
         });
         let (mut info, deleted) = found.await.flatten().ok_or(error::CLUSTER_NOT_AVAILABLE)?;
-        if deleted.is_some() && info.state.num_deleted > DELETED_DETAILS_MAX {
+        let max = DELETED_DETAILS_MAX.min(self.budget.limit() / LIMIT_BYTES_PER_DELETED);
+        if deleted.is_some() && info.state.num_deleted > max {
             let count = info.state.num_deleted;
             return Err(error::stream_general(format!(
-                "deleted_details lists at most {DELETED_DETAILS_MAX} sequences, and the stream has {count}"
+                "deleted_details lists at most {max} sequences on this node, and the stream has {count}"
             )));
         }
         info.cluster = self.nodes.cluster_of(replica);
