@@ -82,6 +82,10 @@ impl SpaceWatch {
     }
 
     pub(crate) fn on_report(&self, from: NodeId, LowSpace(is_low, reading): LowSpace) {
+        // Only the end of the outgoing link clears a report, so one that arrives without that link could stay forever.
+        if !self.transport.is_up(from) {
+            return;
+        }
         let pressure_changed = self.memory.set_peer(from, reading);
         if self.space.set_peer(from, is_low) || pressure_changed {
             let shard = Arc::clone(&self.shard);

@@ -1,6 +1,7 @@
 //! Streams through the API: created and changed in the catalogue, purged by their leader.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use headwater_core::ids::{Account, StreamSeq};
 use headwater_core::memory::MemoryBudget;
@@ -12,6 +13,7 @@ use headwater_protocol::api::stream::{PurgeRequest, PurgeResponse, StepdownReque
 use headwater_protocol::api::stream_config::StreamConfigRequest;
 use headwater_protocol::api::{error, expect_no_body, stream_rules};
 use headwater_replica::{CommandError, Replica};
+use tokio::time::timeout;
 
 use super::api::{Answer, ok};
 use super::placement::successor;
@@ -22,6 +24,9 @@ use crate::meta::nodes::Nodes;
 use crate::meta::{Meta, MetaError};
 use crate::shard::Shard;
 use crate::shard::routes::Owner;
+
+/// How long a creation waits for its turn. By then its sender has given up.
+const CREATION_WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// The endpoints that change a stream.
 pub(crate) struct StreamApi {
@@ -81,9 +86,12 @@ impl StreamApi {
     pub(crate) async fn create(&self, account: &Account, route: &ApiRoute<'_>, stream: &str, payload: &[u8]) -> Answer {
         let request = StreamConfigRequest::parse(payload)?;
         stream_rules::check_subject_name(stream, &request.config)?;
-        let _permit = self.creations.acquire().await;
+        let permit =
+            timeout(CREATION_WAIT_MAX, self.creations.acquire()).await.map_err(|_| error::CLUSTER_NOT_AVAILABLE)?;
         let created =
             self.stream_catalog.create_in_catalog(account, request.config, request.pedantic, None, None).await?;
+        // An existing stream takes no new memory, and may be unavailable for a long time.
+        let _until_open = created.is_new.then_some(permit);
         let info = self.stream_infos.ready_info(account, &created.entry).await?;
         ok(route, &StreamCreateResponse { info, did_create: created.is_new })
     }

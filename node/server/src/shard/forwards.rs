@@ -143,8 +143,10 @@ impl Forwards {
 
     /// Whether publishers to leaders on `node` must wait. Batches that want no acks are only in the link's queue.
     pub(crate) fn is_full(&self, node: NodeId) -> bool {
+        let queued = self.transport.queued_bytes(node);
         self.inner.lock().in_flight_bytes.needs_backpressure(IN_FLIGHT_BYTES_MAX)
-            || self.transport.queued_bytes(node) >= IN_FLIGHT_BYTES_MAX
+            || queued >= IN_FLIGHT_BYTES_MAX
+            || self.transport.is_crowded(queued)
     }
 
     pub(crate) async fn until_not_full(&self, node: NodeId) {
