@@ -372,7 +372,8 @@ impl Machine {
 
     /// Requests a checkpoint of everything applied. True once there is one, or there never will be.
     pub(crate) fn persist_applied(&mut self) -> bool {
-        self.lifecycle.has_ended() || self.flush.require_persisted(self.state.applied().index)
+        self.lifecycle.has_ended()
+            || (!self.state.is_applying() && self.flush.require_persisted(self.state.applied().index))
     }
 
     /// Whether the other voters may be removed: nothing is corrupt, and what was applied at the first call is persisted.

@@ -1,9 +1,6 @@
 //! Answers the replicas on other nodes.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
-use headwater_core::catalog::StreamEntry;
 use headwater_core::ids::{Generation, RaftNodeId, StreamId};
 use headwater_core::rejoin::Standing;
 use headwater_raft::{GroupError, GroupState};
@@ -84,11 +81,6 @@ impl Replicas {
             return Some(Standing::Rejoining);
         }
         group.map(|_| Standing::Sound { last: replica.0.log_end(), repairing: replica.corruption().is_some(), leads })
-    }
-
-    /// Asks every replica except `own` for its [`standing`](Self::standing).
-    pub async fn ask_standings(&self, entry: &StreamEntry, own: RaftNodeId) -> BTreeMap<RaftNodeId, Option<Standing>> {
-        self.env.ask_standings(entry, own).await
     }
 }
 

@@ -62,6 +62,10 @@ impl Stopper {
         for replica in self.shard.replicas().all() {
             replica.close_intake();
         }
+        // A long purge must not use up the time in which the other streams are persisted.
+        for replica in self.shard.replicas().all() {
+            replica.between_entries().await;
+        }
         let flushed = timeout(FLUSH_TIMEOUT, self.persist()).await == Ok(true);
         // Every answer that may go out is in its connection's buffer now.
         self.broker.close_clients();
