@@ -5,14 +5,18 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail, ensure};
-use async_nats::ConnectOptions;
-use async_nats::jetstream::{self, stream};
+use async_nats::{Client, ConnectOptions};
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use futures::{StreamExt as _, TryStreamExt as _};
 use serde::Deserialize;
+use serde_json::{Value, json};
 
 /// How long a connection, and any answer, may take.
 const PATIENCE: Duration = Duration::from_secs(10);
 /// What an interrupted check leaves behind is empty after this long.
 const MESSAGES_LIVE: Duration = Duration::from_secs(600);
+/// Publishes that await their acknowledgement at a time.
+const IN_FLIGHT: usize = 1000;
 
 /// Arguments of `headwater check`.
 #[derive(clap::Args)]
@@ -48,20 +52,13 @@ pub(crate) async fn run(args: CheckArgs) -> anyhow::Result<ExitCode> {
     let server = client.server_info();
     println!("connected to {} ({})", server.server_name, server.version);
 
-    let mut context = jetstream::new(client);
-    context.set_timeout(PATIENCE);
     let name = format!("headwater_check_{:08x}", rand::random::<u32>());
-    let config = stream::Config {
-        name: name.clone(),
-        subjects: vec![name.clone()],
-        num_replicas: args.replicas.into(),
-        max_age: MESSAGES_LIVE,
-        ..Default::default()
-    };
-    let made = context.create_stream(config).await;
-    let stream = made.with_context(|| format!("cannot make a stream with {} replicas", args.replicas))?;
-    let outcome = round_trip(&context, &stream, &name, args.msgs).await;
-    let deleted = context.delete_stream(&name).await;
+    let max_age = u64::try_from(MESSAGES_LIVE.as_nanos())?;
+    let config = json!({"name": name, "subjects": [name], "num_replicas": args.replicas, "max_age": max_age});
+    let made = ask(&client, format!("$JS.API.STREAM.CREATE.{name}"), config.to_string()).await;
+    made.with_context(|| format!("cannot make a stream with {} replicas", args.replicas))?;
+    let outcome = round_trip(&client, &name, args.msgs).await;
+    let deleted = ask(&client, format!("$JS.API.STREAM.DELETE.{name}"), String::new()).await;
     let took = outcome?;
     deleted.with_context(|| format!("cannot delete the stream {name}"))?;
     let (took, replicas) = (took.as_millis(), args.replicas);
@@ -70,35 +67,40 @@ pub(crate) async fn run(args: CheckArgs) -> anyhow::Result<ExitCode> {
 }
 
 /// Publishes, then reads every message by the sequence under which it was confirmed.
-async fn round_trip(
-    context: &jetstream::Context,
-    stream: &stream::Stream,
-    subject: &str,
-    msgs: u32,
-) -> anyhow::Result<Duration> {
+async fn round_trip(client: &Client, stream: &str, msgs: u32) -> anyhow::Result<Duration> {
     let begun = Instant::now();
-    let text = |number: u32| format!("{subject} {number}");
-    // All are on their way before the first confirmation is awaited.
-    let mut sent = Vec::new();
-    for number in 0..msgs {
-        let publish = context.publish(subject.to_owned(), text(number).into()).await;
-        sent.push((number, publish.with_context(|| format!("message {number}"))?));
-    }
-    let mut confirmed = Vec::new();
-    for (number, ack) in sent {
-        let ack = ack.await.with_context(|| format!("message {number} was not confirmed"))?;
-        confirmed.push((number, ack.sequence));
-    }
+    let text = |number: u32| format!("{stream} {number}");
+    let publish = async |number: u32| {
+        let ack = ask(client, stream.to_owned(), text(number)).await;
+        let sequence = ack.and_then(|ack| ack["seq"].as_u64().context("the answer has no sequence"));
+        anyhow::Ok((number, sequence.with_context(|| format!("message {number} was not confirmed"))?))
+    };
+    let confirmed: Vec<_> = futures::stream::iter(0..msgs).map(publish).buffered(IN_FLIGHT).try_collect().await?;
     for (number, sequence) in confirmed {
-        let found = stream.get_raw_message(sequence).await;
+        let found = ask(client, format!("$JS.API.STREAM.MSG.GET.{stream}"), json!({"seq": sequence}).to_string()).await;
         let found = found.with_context(|| format!("message {number}, confirmed as {sequence}, cannot be read"))?;
-        ensure!(found.payload == text(number), "message {number}, confirmed as {sequence}, came back as another one");
+        ensure!(
+            found["message"]["data"] == BASE64_STANDARD.encode(text(number)),
+            "message {number}, confirmed as {sequence}, came back as another one"
+        );
     }
     Ok(begun.elapsed())
 }
 
+/// Sends a JetStream request, and returns the answer unless it is an error.
+async fn ask(client: &Client, subject: String, body: String) -> anyhow::Result<Value> {
+    let reply = client.request(subject, body.into()).await?;
+    let answer: Value = serde_json::from_slice(&reply.payload).context("the answer is not JSON")?;
+    if let Some(error) = answer.get("error") {
+        let description = error["description"].as_str().unwrap_or("an error");
+        bail!("{description} (code {}, error code {})", error["code"], error["err_code"]);
+    }
+    Ok(answer)
+}
+
 fn options(args: &CheckArgs) -> anyhow::Result<ConnectOptions> {
-    let mut options = ConnectOptions::new().name("headwater check").connection_timeout(PATIENCE);
+    let mut options =
+        ConnectOptions::new().name("headwater check").connection_timeout(PATIENCE).request_timeout(Some(PATIENCE));
     if let Some(path) = &args.auth_file {
         let login =
             read(path).and_then(|text| login(&text)).with_context(|| format!("--auth-file {}", path.display()))?;
