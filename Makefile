@@ -66,7 +66,7 @@ soak: ## CYCLES=500 kills and power cuts of real nodes under load, audited (8 s 
 	@tests/apiserver/cost
 
 # The tests that have a long form: see `is_long` in tests/cluster/tests/cluster/main.rs.
-SWEEPS = b14_kill_at_each_operation b31_requests_happen_once b87_durability_flipped_under_load
+SWEEPS = b08_every_mode b14_kill_at_each_operation b31_requests_happen_once b87_durability_flipped_under_load
 sweep: ## a node ends at each operation of its disk in turn, and at each change of durability; about 12 minutes
 	@$(CARGO) build --workspace --bin headwater --test cluster --locked -q
 	@HEADWATER_BIN=$(TARGET_DIR)/debug/headwater HEADWATER_LONG=1 \

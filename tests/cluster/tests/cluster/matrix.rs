@@ -1,4 +1,4 @@
-//! Every kind of stream under a power cut: {always, interval, noWait} × {async on, off} × {R1, R3, R5}, all of them at
+//! Every kind of stream under a fault: {always, interval, noWait} × {async on, off} × {R1, R3, R5}, all of them at
 //! once on five nodes, against what `promise` says, which is the table of `docs/durability.md`.
 
 use std::io::Write as _;
@@ -9,7 +9,7 @@ use async_nats::jetstream;
 use headwater_audit::{Ledger, Verifier, Way};
 use headwater_cluster_tests::{Cause, Cluster, Durable, Load, LoadOptions, Loss, Mode, Moment, promise};
 
-use crate::{run_on, sleep};
+use crate::{is_long, run_on, sleep};
 
 const NODES: usize = 5;
 const DISK_BYTES: u64 = 1 << 30;
@@ -166,14 +166,24 @@ async fn goes_on(cluster: &mut Cluster, context: &jetstream::Context, name: &str
     Ok(())
 }
 
-/// B01, B08, B12, B20. The simulator runs this matrix under the other faults.
+/// `make test` runs the first and `make sweep` all of them, as the simulator does.
+const FAULTS: [Fault; 6] = [
+    Fault { name: "power of all, one behind", cause: Cause::Power, victims: &[0, 1, 2, 3, 4], laggard: Some(4) },
+    Fault { name: "power of one", cause: Cause::Power, victims: &[1], laggard: None },
+    Fault { name: "power of all", cause: Cause::Power, victims: &[0, 1, 2, 3, 4], laggard: None },
+    Fault { name: "power of a majority", cause: Cause::Power, victims: &[1, 2, 3], laggard: None },
+    Fault { name: "kill one", cause: Cause::Kill, victims: &[0], laggard: None },
+    Fault { name: "kill all", cause: Cause::Kill, victims: &[0, 1, 2, 3, 4], laggard: None },
+];
+
+/// B01, B08, B12, B20.
 #[test]
-fn b08_every_mode_power_of_all_and_one_behind() {
-    let fault =
-        Fault { name: "power of all, one behind", cause: Cause::Power, victims: &[0, 1, 2, 3, 4], laggard: Some(4) };
-    run_on(Cluster::on_power_disks(NODES, DISK_BYTES), async |cluster| {
-        let said = strike(cluster, fault).await?;
-        let _shown_or_not = writeln!(std::io::stderr(), "{said}");
-        Ok(())
-    });
+fn b08_every_mode_loses_at_most_what_it_may() {
+    for fault in FAULTS.into_iter().take(if is_long() { FAULTS.len() } else { 1 }) {
+        run_on(Cluster::on_power_disks(NODES, DISK_BYTES), async |cluster| {
+            let said = strike(cluster, fault).await.context(fault.name)?;
+            let _shown_or_not = writeln!(std::io::stderr(), "{said}");
+            Ok(())
+        });
+    }
 }
