@@ -119,6 +119,42 @@ spec:
                     maximum: 65535.0
                     minimum: 1.0
                     type: integer
+                  limits:
+                    description: |-
+                      Limits on what clients create. Nodes of release 0.1.0 do not start with them. The memory budget comes from
+                      `resources.limits.memory`.
+                    properties:
+                      connections:
+                        description: 'Client connections to one node. Default: 65536.'
+                        format: int32
+                        maximum: 2147483647.0
+                        minimum: 1.0
+                        type: integer
+                      consumers:
+                        description: 'Consumers of one stream. Default: 1000000.'
+                        format: int32
+                        maximum: 2147483647.0
+                        minimum: 1.0
+                        type: integer
+                      messageIds:
+                        description: 'Message ids in the duplicate window of one stream. Default: 500000000.'
+                        format: int32
+                        maximum: 2147483647.0
+                        minimum: 1.0
+                        type: integer
+                      streams:
+                        description: 'Streams in the cluster. Default: 100000.'
+                        format: int32
+                        maximum: 2147483647.0
+                        minimum: 1.0
+                        type: integer
+                      subscriptions:
+                        description: 'Subscriptions of one connection. Default: 50000000.'
+                        format: int32
+                        maximum: 2147483647.0
+                        minimum: 1.0
+                        type: integer
+                    type: object
                   maxPayload:
                     description: 'Maximum message payload, such as `8Mi`; at most 32Mi. Default: 1Mi.'
                     maxLength: 32
