@@ -29,7 +29,6 @@ impl Shutdown {
     /// Ends the process, for its supervisor to start it again on the same store.
     pub(crate) fn restart(&self) -> ! {
         self.stopped.cancel();
-        #[expect(clippy::exit, reason = "the supervisor restarts the process")]
         std::process::exit(70)
     }
 }

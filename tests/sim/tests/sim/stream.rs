@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use headwater_core::catalog::{self, CatalogCommand, CatalogResponse, StreamEntry, StreamKey};
 use headwater_core::durability::{ALLOW_ASYNC_FLUSH_KEY, FlushMode, SYNC_INTERVAL_KEY, SYNC_MODE_KEY, SyncMode};
 use headwater_core::ids::{GLOBAL_ACCOUNT, LogIndex, StreamId, StreamSeq};

@@ -90,7 +90,7 @@ impl Host for HostPort {
         }
     }
 
-    #[expect(clippy::exit, reason = "without the safety record, a loss could go unnoticed")]
+    /// Without the safety record, a loss could go unnoticed.
     fn abort(&self) {
         std::process::exit(EX_IOERR);
     }
