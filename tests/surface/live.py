@@ -108,12 +108,16 @@ class Probe:
         self.sample("admin recovery-response", self.recovery)
         self.sample("admin restart-check-response", lambda: self.call("GET", "/v1/restart-check"))
         self.sample("admin replace-check-response", lambda: self.call("GET", "/v1/nodes/n2/replace-check"))
-        self.sample("admin memory-response", lambda: self.call("GET", "/v1/memory"))
+        self.sample("admin memory-response", self.memory)
         self.sample("admin nodes-response", lambda: self.call("GET", "/v1/nodes"))
         self.sample("admin topology-response", lambda: self.call("GET", "/v1/topology"))
         self.sample("admin error-response", lambda: self.call("GET", "/no-such-path", status=404))
         self.metrics += metrics.scraped(self.servers.wait(self.leader_metrics))
         self.samples.update(metrics.lines(list(metrics.scraped(request(self.operator, "GET", "/metrics")[1]))))
+
+    def memory(self) -> Any:
+        """Both members are maps, whose keys are no part of the interface."""
+        return {name: {"*": next(iter(entries.values()))} for name, entries in self.call("GET", "/v1/memory").items()}
 
     def last_recovery(self) -> None:
         def scrape() -> list[metrics.Metric]:
@@ -176,7 +180,14 @@ class Probe:
             return [{key: {} if isinstance(value, dict) else value for key, value in node.items()} for node in nodes]
 
         self.record("headwater recovery", recovery, lambda nodes: any("error" not in node for node in nodes))
-        self.sample("admin nodes-response", lambda: json.loads(output("headwater", "nodes", "--json", url)))
+
+        def nodes() -> Any:
+            report = json.loads(output("headwater", "nodes", "--json", url))
+            added = {"nodes": [{"memory": node.pop("memory")} for node in report["nodes"]]}
+            self.samples.update(f"admin nodes-response {field}" for field in shape(report))
+            return added
+
+        self.record("headwater nodes", nodes)
 
     def changes(self) -> None:
         def delete_stream() -> Any:

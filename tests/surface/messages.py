@@ -31,6 +31,7 @@ ADMIN = {
     "jsz-query-request": "JszQuery",
     "leadership-transfer-request": "LeadershipTransfer",
     "maintenance-request": "Maintenance",
+    "memory-response": "MemoryReport",
     "node-request": "NodeChange",
     "node-response": "NodeReport",
     "nodes-response": "NodesReport",
