@@ -331,6 +331,8 @@ struct Pipeline<S> {
     idle: Pin<Box<Sleep>>,
     /// When the last answer came, or, with none to wait for before it, when the oldest request left.
     answered: Instant,
+    /// The last answer showed that the member needs entries which the log is to release.
+    is_too_slow: bool,
     has_ended: bool,
 }
 
@@ -356,6 +358,7 @@ where
             not_sent: None,
             idle: Box::pin(sleep(STREAM_IDLE)),
             answered: Instant::now(),
+            is_too_slow: false,
             has_ended: false,
         }
     }
@@ -466,6 +469,10 @@ where
         if this.has_ended {
             return Poll::Ready(None);
         }
+        if this.is_too_slow {
+            this.has_ended = true;
+            return Poll::Ready(Some(Err(unreachable("it is too slow for the log to be kept for it").into())));
+        }
         this.send_all(cx);
         // An error, and no end: an end has openraft take up the order that began the stream, which may be older than the
         // last purge, and the entries that it wants then are gone.
@@ -477,15 +484,10 @@ where
                 return Poll::Ready(None);
             }
         };
-        let result = result.and_then(|result| {
-            let matched = result.as_ref().ok().map(|id| id.as_ref().map(|id| LogIndex::new(id.index())));
-            match matched {
-                Some(at) if !this.net.keeps_log_for(this.group, at) => {
-                    Err(unreachable("it is too slow for the log to be kept for it").into())
-                }
-                _ => Ok(result),
-            }
-        });
+        // The answer still counts. The entries to release may be uncommitted, and then only its progress can free them.
+        if let Ok(Ok(matched)) = &result {
+            this.is_too_slow = !this.net.keeps_log_for(this.group, matched.map(|id| LogIndex::new(id.index())));
+        }
         this.has_ended = !matches!(result, Ok(Ok(_)));
         Poll::Ready(Some(result))
     }

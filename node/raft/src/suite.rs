@@ -322,18 +322,19 @@ struct Found {
     stored_snapshot: u64,
 }
 
-/// Starts a member of the group on a node of its own, which dials `targets`; also returns where that node listens.
+/// Starts a member of the group on a node of its own, which dials `targets`; also returns where that node listens, and its network.
 async fn member(
     id: u64,
     wal: &Wal,
     replica: &Arc<Lagging>,
     targets: Vec<Target>,
-) -> Result<(RaftGroup, SocketAddr), StartError> {
+) -> Result<(RaftGroup, SocketAddr, RaftNet), StartError> {
     let (listen, addr) = crate::test_support::listener();
     let (id, receiver) = (NodeId::new(id), Receiver::default());
     let host = Arc::new(Host { id, receiver: receiver.clone() });
     let transport = Transport::start(listen, Arc::clone(&host) as Arc<dyn PeerHandler>);
     transport.set_targets(targets);
+    let net = RaftNet::new(transport, host);
     let group = RaftGroup::start(GroupParams {
         kind: GroupKind::Meta,
         group: GROUP,
@@ -341,12 +342,12 @@ async fn member(
         wal: wal.clone(),
         sync: EffectiveSync::new(SyncMode::Always),
         replica: Arc::clone(replica) as Arc<dyn Replica>,
-        net: RaftNet::new(transport, host),
+        net: net.clone(),
         receiver,
         staging: PathBuf::from("/staging"),
         own_files: None,
     });
-    Ok((group.await?, addr))
+    Ok((group.await?, addr, net))
 }
 
 /// Starts the only member of the group.
@@ -356,14 +357,14 @@ async fn alone(wal: &Wal, replica: &Arc<Lagging>) -> Result<RaftGroup, StartErro
 
 /// Runs `test` on the members 1 and 2, of which the first reaches the second, and not the other way round; in the end both
 /// must have applied the same.
-fn on_two_members(test: impl AsyncFnOnce(&RaftGroup, &RaftGroup)) {
+fn on_two_members(test: impl AsyncFnOnce(&RaftGroup, &RaftGroup, &RaftNet)) {
     let wals = [(); 2].map(|()| Wal::open(Arc::new(SimDisk::new()), Path::new("/wal"), options()).unwrap().0);
     let replicas = [(); 2].map(|()| Arc::new(Lagging { found: None, stored: None, applied: Mutex::default() }));
     run(async {
-        let (follower, addr) = member(2, &wals[1], &replicas[1], Vec::new()).await.unwrap();
+        let (follower, addr, _) = member(2, &wals[1], &replicas[1], Vec::new()).await.unwrap();
         let to_follower = vec![crate::test_support::target("2", addr)];
-        let (leader, _) = member(1, &wals[0], &replicas[0], to_follower).await.unwrap();
-        test(&leader, &follower).await;
+        let (leader, _, net) = member(1, &wals[0], &replicas[0], to_follower).await.unwrap();
+        test(&leader, &follower, &net).await;
         crate::test_support::until("the follower has it all", || {
             *replicas[1].applied.lock() == *replicas[0].applied.lock()
         })
@@ -382,7 +383,7 @@ fn on_two_members(test: impl AsyncFnOnce(&RaftGroup, &RaftGroup)) {
 /// answers that have no way to it, while its heartbeats keep the others from standing for election.
 #[test]
 fn a_member_leads_over_the_links_that_its_node_dialed() {
-    on_two_members(async |leader, follower| {
+    on_two_members(async |leader, follower, _| {
         // It cannot ask for votes, as it reaches nobody.
         follower.stand_for_election(false);
         leader.initialize([1, 2].map(RaftNodeId::new).into()).await.unwrap();
@@ -394,11 +395,23 @@ fn a_member_leads_over_the_links_that_its_node_dialed() {
     });
 }
 
+/// A full WAL asks to release entries whether or not they are committed.
+#[test]
+fn a_group_commits_while_its_wal_is_to_be_released_beyond_its_followers() {
+    on_two_members(async |leader, follower, net| {
+        follower.stand_for_election(false);
+        net.release_log([(GROUP, LogIndex::new(100))].into_iter());
+        leader.initialize([1, 2].map(RaftNodeId::new).into()).await.unwrap();
+        crate::test_support::until("it commits", || leader.state().commit_known).await;
+        leader.write(Bytes::from_static(b"m")).await.unwrap();
+    });
+}
+
 /// More than may wait for one peer is sent in pieces, and what was answered counts: sent again and again, it would come too
 /// late for ever.
 #[test]
 fn a_new_member_gets_more_of_the_log_than_may_wait_for_it() {
-    on_two_members(async |leader, _| {
+    on_two_members(async |leader, _, _| {
         leader.initialize([1].map(RaftNodeId::new).into()).await.unwrap();
         crate::test_support::until("it commits", || leader.state().commit_known).await;
         let entry = Bytes::from(vec![7; 512 << 10]);

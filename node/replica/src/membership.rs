@@ -1,6 +1,7 @@
 //! Moves a Raft group towards the members that it should have, one change at a time.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use headwater_core::ids::RaftNodeId;
 use headwater_raft::{GroupState, RaftGroup};
@@ -17,6 +18,8 @@ pub enum Change {
 
 /// A learner is promoted when it is at most this many entries behind.
 const CAUGHT_UP_ENTRIES: u64 = 16;
+/// A node changes its groups one after the other, so one without a quorum must not hold up the rest.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The next change of a group that this member leads, towards exactly `wanted` voters, and `learners` beside them. `None`:
 /// nothing to do, or a change is under way, or somebody has still to catch up.
@@ -79,14 +82,18 @@ fn is_committed(state: &GroupState) -> bool {
 /// Makes one membership change of a group that is led here.
 pub async fn carry_out(raft: &RaftGroup, change: Change, of: &str) {
     tracing::info!(group = of, ?change, "membership");
-    let result = match change {
-        Change::AddLearner(id) => raft.add_learner(id).await,
-        Change::SetVoters(voters) => raft.set_voters(voters).await,
-        Change::RemoveLearners(ids) => raft.remove_learners(ids).await,
-        Change::HandOver => Ok(()),
+    let committed = async {
+        match change {
+            Change::AddLearner(id) => raft.add_learner(id).await,
+            Change::SetVoters(voters) => raft.set_voters(voters).await,
+            Change::RemoveLearners(ids) => raft.remove_learners(ids).await,
+            Change::HandOver => Ok(()),
+        }
     };
-    if let Err(error) = result {
-        tracing::warn!(group = of, %error, "membership change not made; tried again");
+    match tokio::time::timeout(CHANGE_TIMEOUT, committed).await {
+        Ok(Ok(())) => {}
+        Ok(Err(error)) => tracing::warn!(group = of, %error, "membership change not made; tried again"),
+        Err(_) => tracing::warn!(group = of, "membership change not committed yet; it is finished later"),
     }
 }
 

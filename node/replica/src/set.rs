@@ -50,6 +50,10 @@ impl Replicas {
                 resize::retire(&replica, "the stream has its replicas on other nodes".to_owned());
             } else if replica.spec().group != entry.group {
                 resize::retire(&replica, format!("the stream continues in group {}", entry.group));
+            } else if replica.is_replicated() && entry.members().all(|member| member.raft_id != replica.spec().raft_id)
+            {
+                // It was opened before this node's catalog had caught up.
+                resize::retire(&replica, "the replica continues as a new member".to_owned());
             }
             replica.0.adopt(entry);
         }

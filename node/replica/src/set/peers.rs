@@ -76,8 +76,8 @@ impl Replicas {
         let is_rejoining = self.env.read_catalog(|catalog| {
             Some(catalog.stream(stream)?.rejoined.get(&own).is_some_and(|member| !member.votes))
         })?;
-        // The catalog learns of a promotion after the group does.
-        if is_rejoining && !group.as_ref().is_some_and(|group| group.members.voters().contains(&own)) {
+        // The catalog learns of a promotion after the group does. One that is unfinished still needs the former voters.
+        if is_rejoining && !group.as_ref().is_some_and(|group| group.members.counts(own)) {
             return Some(Standing::Rejoining);
         }
         group.map(|_| Standing::Sound { last: replica.0.log_end(), repairing: replica.corruption().is_some(), leads })

@@ -6,6 +6,7 @@ mod crashes;
 mod damage;
 mod durability;
 mod partitions;
+mod rejoins;
 mod removals;
 mod resize;
 

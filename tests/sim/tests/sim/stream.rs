@@ -198,7 +198,7 @@ impl Stream {
         if replica.read(|view| view.state.is_applying()) {
             self.world.journal.count("seen-between-slices", 1);
         } else if spec.is_replicated && replica.read(|view| audit.history.is_lost(view.state)) {
-            let votes = replica.raft_state().is_some_and(|group| group.members.voters().contains(&spec.raft_id));
+            let votes = replica.raft_state().is_some_and(|group| group.members.counts(spec.raft_id));
             ensure!(!votes, "a voter holds entries that its group has lost");
             self.world.journal.count("learner-diverged", 1);
         } else {
