@@ -52,6 +52,8 @@ impl Quarantine<'_> {
                 if current.regrouped.is_none_or(|regrouped| regrouped.source != own) {
                     self.remove_member_file().await;
                 }
+                // Peers must not take the former member's log for the new one's.
+                *self.recovery.quarantine.lock() = Some(Standing::Rejoining);
                 return Release::NewMember;
             }
             // Members may have left or been replaced since the quarantine began, and those would never answer.
