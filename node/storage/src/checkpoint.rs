@@ -28,8 +28,8 @@ use bytes::Bytes;
 use headwater_core::ids::{GroupId, LogIndex, LogPosition, StreamId, Term};
 
 pub use crate::block_number::BlockNumber;
-use crate::disk::{Disk, publish, read_file};
-use crate::envelope::{Fields, FileError, put_bytes, seal, unseal};
+use crate::disk::{Disk, publish, publish_with, read_file};
+use crate::envelope::{Fields, FileError, header, put_bytes, seal, unseal};
 
 const STREAM_MAGIC: &[u8; 8] = b"HWSTRCKP";
 const META_MAGIC: &[u8; 8] = b"HWMETCKP";
@@ -84,21 +84,28 @@ impl Checkpoint {
     /// As bytes on disk.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
+        self.with_parts(|parts| parts.concat())
+    }
+
+    /// Passes the file's bytes to `consume` without copying the image, which can be a large part of the node's memory.
+    fn with_parts<T>(&self, consume: impl FnOnce([&[u8]; 4]) -> T) -> T {
         let Self { stream, state, blocks } = self;
         let CheckpointImage { group, applied, membership, snapshot, image, digest } = state;
-        let mut body = Vec::with_capacity(128 + image.len() + membership.len() + 16 * blocks.len());
+        let mut before = Vec::with_capacity(128 + membership.len());
         for number in [group.get(), stream.get(), applied.index.get(), applied.term.get(), *digest] {
-            body.extend_from_slice(&number.to_le_bytes());
+            before.extend_from_slice(&number.to_le_bytes());
         }
-        for bytes in [membership, snapshot, image] {
-            put_bytes(&mut body, bytes);
+        for bytes in [membership, snapshot] {
+            put_bytes(&mut before, bytes);
         }
-        body.extend_from_slice(&(blocks.len() as u32).to_le_bytes());
+        before.extend_from_slice(&(image.len() as u64).to_le_bytes());
+        let mut after = Vec::with_capacity(4 + 16 * blocks.len());
+        after.extend_from_slice(&(blocks.len() as u32).to_le_bytes());
         for BlockExtent { block, valid_bytes } in blocks {
-            body.extend_from_slice(&block.get().to_le_bytes());
-            body.extend_from_slice(&valid_bytes.to_le_bytes());
+            after.extend_from_slice(&block.get().to_le_bytes());
+            after.extend_from_slice(&valid_bytes.to_le_bytes());
         }
-        seal(STREAM_MAGIC, VERSION, &body)
+        consume([&header(STREAM_MAGIC, VERSION, &[&before, image, &after]), &before, image, &after])
     }
 
     /// Reads what [`encode`](Self::encode) wrote; `path` is for error messages.
@@ -147,7 +154,9 @@ impl Checkpoint {
     /// # Errors
     /// Whatever the disk reports.
     pub fn publish(&self, disk: &dyn Disk, dir: &Path) -> io::Result<()> {
-        publish(disk, &Self::path(dir), &self.encode())
+        self.with_parts(|parts| {
+            publish_with(disk, &Self::path(dir), |file| file.write_vectored_at(0, &parts.map(io::IoSlice::new)))
+        })
     }
 }
 

@@ -172,6 +172,15 @@ pub fn read_exact_at(file: &dyn DiskFile, offset: u64, buf: &mut [u8]) -> io::Re
 /// # Errors
 /// Whatever the disk reports. After an error either version may be the one on disk.
 pub fn publish(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> io::Result<()> {
+    publish_with(disk, path, |file| file.write_at(0, bytes))
+}
+
+/// As [`publish`], with the content that `write` gives the new file.
+pub(crate) fn publish_with(
+    disk: &dyn Disk,
+    path: &Path,
+    write: impl FnOnce(&dyn DiskFile) -> io::Result<()>,
+) -> io::Result<()> {
     let dir = path.parent().ok_or_else(|| io::Error::other("a published file needs a directory"))?;
     let mut temp = path.as_os_str().to_owned();
     temp.push(".tmp");
@@ -183,7 +192,7 @@ pub fn publish(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> io::Result<()> {
         Err(error) => return Err(error),
     }
     let file = disk.create(temp)?;
-    file.write_at(0, bytes)?;
+    write(&*file)?;
     file.sync_data()?;
     disk.rename(temp, path)?;
     disk.sync_dir(dir)

@@ -83,15 +83,16 @@ impl FileError {
 
 /// Wraps a body.
 pub(crate) fn seal(magic: &[u8; 8], version: u32, body: &[u8]) -> Vec<u8> {
-    let mut bytes = Vec::with_capacity(BODY_AT + body.len());
-    bytes.extend_from_slice(magic);
-    bytes.extend_from_slice(&version.to_le_bytes());
-    bytes.extend_from_slice(&[0; 4]);
-    bytes.extend_from_slice(&(body.len() as u64).to_le_bytes());
-    bytes.extend_from_slice(body);
-    let crc = crc(&bytes);
-    bytes[CRC_AT..CRC_AT + 4].copy_from_slice(&crc.to_le_bytes());
-    bytes
+    [&header(magic, version, &[body]), body].concat()
+}
+
+/// What precedes a body that consists of `parts`.
+pub(crate) fn header(magic: &[u8; 8], version: u32, parts: &[&[u8]]) -> Vec<u8> {
+    let len: u64 = parts.iter().map(|part| part.len() as u64).sum();
+    let mut header = [&magic[..], &version.to_le_bytes(), &[0; 4], &len.to_le_bytes()].concat();
+    let crc = parts.iter().fold(crc(&header), |crc, part| crc32c::crc32c_append(crc, part));
+    header[CRC_AT..CRC_AT + 4].copy_from_slice(&crc.to_le_bytes());
+    header
 }
 
 fn crc(bytes: &[u8]) -> u32 {

@@ -30,14 +30,21 @@ impl ConsumerSet {
 
     /// Everything, in a form that [`Self::from_image`] reads. Equal sets have equal images.
     pub fn image(&self) -> Vec<u8> {
-        let mut out = vec![VERSION];
-        put_u64(&mut out, self.ids_given);
-        put_u64(&mut out, self.consumers.len() as u64);
-        for (id, state) in &self.consumers {
-            put_u64(&mut out, id.get());
-            put_consumer(&mut out, state);
-        }
+        let mut out = Vec::new();
+        self.append_image(&mut out);
         out
+    }
+
+    pub(crate) fn append_image(&self, out: &mut Vec<u8>) {
+        // A buffer that grows is held twice for a moment, while capacity that stays unused takes no memory.
+        out.reserve(self.consumers.values().map(|state| 512 + 2 * state.config_json.len()).sum());
+        out.push(VERSION);
+        put_u64(out, self.ids_given);
+        put_u64(out, self.consumers.len() as u64);
+        for (id, state) in &self.consumers {
+            put_u64(out, id.get());
+            put_consumer(out, state);
+        }
     }
 
     /// Reads an image.
@@ -78,7 +85,7 @@ fn put_consumer(out: &mut Vec<u8>, state: &ConsumerState) {
         pending,
         exhausted,
     } = state;
-    let configs = UpdateConsumer { config: config.clone(), config_json: config_json.clone() };
+    let configs = UpdateConsumer { config: (**config).clone(), config_json: (**config_json).to_owned() };
     let json = serde_json::to_vec(&configs).expect("strings and numbers always serialize");
     put_bytes(out, &json);
     put_u64(out, created.get());
@@ -127,8 +134,8 @@ fn read_consumer(from: &mut Reader<'_>) -> Result<ConsumerState, Malformed> {
         exhausted.insert_range(run.seq.get()..run.seq.get() + run.len);
     }
     Ok(ConsumerState {
-        config,
-        config_json,
+        config: config.into(),
+        config_json: config_json.into(),
         created,
         delivered,
         last_delivered_at,

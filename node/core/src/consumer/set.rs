@@ -155,7 +155,7 @@ impl ConsumerSet {
             ConsumerOp::Update { update, .. } => {
                 if state.config.name == update.config.name {
                     self.lookup.remove_filters(id, state);
-                    state.set_config(update.config.clone(), update.config_json.clone());
+                    state.set_config(update.config.clone(), &update.config_json);
                     self.lookup.add_filters(id, state);
                     effects.updated.push(id);
                 }
@@ -210,7 +210,7 @@ impl ConsumerSet {
 
     fn create(&mut self, ts: Timestamp, create: &CreateConsumer, live: &dyn LiveMessages) -> CreateOutcome {
         if let Some((id, existing)) = self.by_name(&create.config.name) {
-            let same = existing.config == create.config && existing.config_json == create.config_json;
+            let same = *existing.config == create.config && *existing.config_json == create.config_json;
             return if same { CreateOutcome::Existing(id) } else { CreateOutcome::Conflict(id) };
         }
         self.ids_given += 1;
@@ -226,7 +226,7 @@ impl ConsumerSet {
         if let Some(state) = self.consumers.remove(&id) {
             self.lookup.remove(id, &state);
             self.names.remove(&state.config.name);
-            effects.deleted.push((id, state.config.name));
+            effects.deleted.push((id, state.config.name.clone()));
         }
     }
 }

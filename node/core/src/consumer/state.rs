@@ -1,5 +1,7 @@
 //! The replicated state of one consumer.
 
+use std::sync::Arc;
+
 use roaring::RoaringTreemap;
 
 use super::config::{AckPolicy, ConsumerConfig};
@@ -25,8 +27,9 @@ pub struct SequencePair {
 /// ```
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct ConsumerState {
-    pub(super) config: ConsumerConfig,
-    pub(super) config_json: String,
+    /// Both forms are shared with the copy that a checkpoint encodes.
+    pub(super) config: Arc<ConsumerConfig>,
+    pub(super) config_json: Arc<str>,
     pub(super) created: Timestamp,
     pub(super) delivered: SequencePair,
     pub(super) last_delivered_at: Option<Timestamp>,
@@ -47,8 +50,8 @@ impl ConsumerState {
             StartAt::LastPerSubject => (StreamSeq::ZERO, Some(last)),
         };
         Self {
-            config: create.config.clone(),
-            config_json: create.config_json.clone(),
+            config: Arc::new(create.config.clone()),
+            config_json: create.config_json.as_str().into(),
             created,
             delivered: SequencePair { consumer: ConsumerSeq::default(), stream: start_after },
             last_delivered_at: None,
@@ -140,12 +143,12 @@ impl ConsumerState {
         self.config.ack_wait_ns != config.ack_wait_ns || self.config.backoff_ns != config.backoff_ns
     }
 
-    pub(super) fn set_config(&mut self, config: ConsumerConfig, config_json: String) {
+    pub(super) fn set_config(&mut self, config: ConsumerConfig, config_json: &str) {
         if self.waits_differ(&config) {
             self.pending.update_range(StreamSeq::ZERO, StreamSeq::new(u64::MAX), |entry| entry.restart_wait(&config));
         }
-        self.config = config;
-        self.config_json = config_json;
+        self.config = Arc::new(config);
+        self.config_json = config_json.into();
     }
 
     /// Messages handed out at `ts`. A message that no longer exists moves the sequences but is not pending: nobody

@@ -171,7 +171,7 @@ impl ImageCapture {
             out.varint(entry.seq.get());
             out.varint(entry.ts.get());
         }
-        out.bytes(&self.consumers.image());
+        out.bytes_in_place(|out| self.consumers.append_image(out));
         if has_timers {
             out.varint(self.age_from.get());
             out.varint(self.schedules.len() as u64);

@@ -287,7 +287,7 @@ impl ConsumerPump {
     /// An update entry of this consumer was applied.
     pub fn config_changed(&mut self, state: &ConsumerState) {
         if let Some(local) = &mut self.local {
-            local.set_config(state.config().clone(), state.config_json().to_owned());
+            local.set_config(state.config().clone(), state.config_json());
         }
         let old = std::mem::replace(&mut self.options, Options::of(state));
         if old.push.as_ref().map(|push| &*push.subject) != self.deliver_subject() {

@@ -107,7 +107,8 @@ impl ConsumerSet {
             Some(last) => *next = last.next(),
             // The update then finds nothing to reschedule.
             None => {
-                (state.config.ack_wait_ns, state.config.backoff_ns) = (config.ack_wait_ns, config.backoff_ns.clone())
+                let own = std::sync::Arc::make_mut(&mut state.config);
+                (own.ack_wait_ns, own.backoff_ns) = (config.ack_wait_ns, config.backoff_ns.clone())
             }
         }
         cut.is_none()
