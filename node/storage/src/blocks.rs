@@ -117,6 +117,9 @@ impl IndexedFrame {
     }
 }
 
+/// A block with this many messages is full. Building its index takes up to 160 bytes of memory for each.
+const BLOCK_MESSAGES_MAX: u64 = 1 << 17;
+
 /// Where a frame lies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 struct FramePlace {
@@ -361,7 +364,8 @@ impl StreamStore {
     fn assign(&mut self, len: u64) -> FramePlace {
         let fits = self.blocks.back().is_some_and(|block| {
             let end = block.len + len;
-            let has_room = end <= self.options.block_bytes_max || block.len == HEADER_PAGE;
+            let is_full = end > self.options.block_bytes_max || block.summary.held() >= BLOCK_MESSAGES_MAX;
+            let has_room = !is_full || block.len == HEADER_PAGE;
             has_room && end <= u64::from(u32::MAX) && !block.ended
         });
         if !fits {

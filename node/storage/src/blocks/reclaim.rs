@@ -6,7 +6,7 @@ use headwater_core::stream::Live;
 
 use super::format::HEADER_PAGE;
 use super::rewrite::{Compacted, Replaced, Rewrite, Rewritten, Source};
-use super::{Block, IndexedFrame, StreamStore, passes};
+use super::{BLOCK_MESSAGES_MAX, Block, IndexedFrame, StreamStore, passes};
 use crate::checkpoint::BlockNumber;
 
 /// Compaction must free at least this fraction of a full block.
@@ -125,6 +125,7 @@ impl StreamStore {
         let is_small = |block: &Block| {
             block.can_be_rewritten()
                 && block.usage.compacted_len < small
+                && block.usage.messages < BLOCK_MESSAGES_MAX / SMALL_PART
                 && (block.compaction_due || block.len < 2 * small)
         };
         let blocks: Vec<&Block> = self.blocks.iter().filter(|block| !block.dead).collect();
@@ -137,6 +138,7 @@ impl StreamStore {
                 && run.iter().all(|block| is_small(block))
                 && run.iter().map(|block| block.len).sum::<u64>() / 2 <= full
                 && run.iter().map(|block| block.usage.compacted_len).sum::<u64>() <= full / 2
+                && run.iter().map(|block| block.usage.messages).sum::<u64>() <= BLOCK_MESSAGES_MAX / 2
         };
         let mut last = first;
         while first > 0 && can_merge(&blocks[first - 1..=last]) {

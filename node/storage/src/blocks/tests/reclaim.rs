@@ -250,3 +250,21 @@ fn a_corrupt_block_is_left_out_of_a_merge() {
     let blocks: Vec<_> = churn.store.blocks.iter().map(|block| (block.number.place(), block.len > 8192)).collect();
     assert_eq!(blocks, [(1, false), (2, true), (3, false), (5, false)]);
 }
+
+/// Each of these blocks is far below the size at which neighbors are merged.
+#[test]
+fn tiny_messages_fill_a_block_by_their_number_and_are_not_merged_again() {
+    const FRAME_MESSAGES: u64 = 4096;
+    let disk = SimDisk::new();
+    let roomy = StoreOptions { block_bytes_max: 1 << 30, ..options(StoreLog::Wal) };
+    let (mut store, ..) = open(&disk, roomy).unwrap();
+    let frames = 2 * BLOCK_MESSAGES_MAX / FRAME_MESSAGES + 1;
+    for nth in 1..=frames {
+        store.push(index(nth), messages(nth, (nth - 1) * FRAME_MESSAGES + 1, FRAME_MESSAGES, 0));
+    }
+    assert!(run(&mut store, &disk, FlushWant::Checkpoint, Some(image(frames))));
+    store.survey_idle(&EVERY);
+    assert!(!store.is_sparse());
+    let held: Vec<_> = store.blocks.iter().map(|block| block.summary.held()).collect();
+    assert_eq!(held, [BLOCK_MESSAGES_MAX, BLOCK_MESSAGES_MAX, FRAME_MESSAGES]);
+}
