@@ -391,6 +391,13 @@ impl RaftGroup {
                 .flatten()
                 .map(|(id, at)| (RaftNodeId::new(*id), LogIndex::new(index(at))))
                 .collect(),
+            in_term: m
+                .replication
+                .iter()
+                .flatten()
+                .filter(|(_, at)| at.is_some_and(|at| at.committed_leader_id().term == term.get()))
+                .map(|(id, _)| RaftNodeId::new(*id))
+                .collect(),
             heard_ms: m
                 .heartbeat
                 .iter()

@@ -162,6 +162,8 @@ pub struct GroupState {
     pub members: Members,
     /// At the leader: the last log index each other member is known to hold.
     pub matched: Vec<(RaftNodeId, LogIndex)>,
+    /// At the leader: the members that hold an entry of its term, and therefore nothing that contradicts its log.
+    pub in_term: BTreeSet<RaftNodeId>,
     /// At the leader: milliseconds since each other member last answered; none for one that never did.
     pub heard_ms: Vec<(RaftNodeId, u64)>,
     /// Milliseconds since a quorum last answered the leader.

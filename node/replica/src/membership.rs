@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use headwater_core::ids::RaftNodeId;
+use headwater_core::ids::{LogIndex, RaftNodeId};
 use headwater_raft::{GroupState, RaftGroup};
 
 /// One membership change.
@@ -46,10 +46,14 @@ pub fn next_change(
         // Where there are to be fewer, those that stay must have everything: they are all there is then.
         let are_fewer = wanted.len() < voters.len();
         let caught_up = |id: &RaftNodeId| {
+            // One that was never heard has nothing, however short the log.
+            let is_close = |(member, at): &(RaftNodeId, LogIndex)| {
+                member == id && at.get() > 0 && at.lag_behind(state.accepted) <= CAUGHT_UP_ENTRIES
+            };
             (voters.contains(id) && !are_fewer)
                 || state.leader == Some(*id)
-                // One that was never heard has nothing, however short the log.
-                || state.matched.iter().any(|(m, at)| m == id && at.get() > 0 && at.lag_behind(state.accepted) <= CAUGHT_UP_ENTRIES)
+                // One that matches only earlier terms may hold entries that the voters have lost.
+                || (state.in_term.contains(id) && state.matched.iter().any(is_close))
         };
         if !wanted.iter().all(caught_up) {
             return None;
@@ -99,7 +103,7 @@ pub async fn carry_out(raft: &RaftGroup, change: Change, of: &str) {
 
 #[cfg(test)]
 mod tests {
-    use headwater_core::ids::{LogIndex, Term};
+    use headwater_core::ids::Term;
 
     use super::*;
     use headwater_raft::{LogPos, Members, Role};
@@ -123,6 +127,7 @@ mod tests {
             applied: LogIndex::new(1000),
             members: Members { at: None, configs: vec![ids(voters)], nodes: ids(nodes) },
             matched: matched.iter().map(|&(id, at)| (RaftNodeId::new(id), LogIndex::new(at))).collect(),
+            in_term: matched.iter().map(|&(id, _)| RaftNodeId::new(id)).collect(),
             heard_ms: Vec::new(),
             quorum_ack_ms: Some(1),
         }
@@ -141,6 +146,14 @@ mod tests {
         let cleanup = next(&state(&[1, 2, 9], &[1, 2, 3, 9], &[]), &wanted);
         assert_eq!(cleanup, Some(Change::RemoveLearners(ids(&[3]))));
         assert_eq!(next(&state(&[1, 2, 9], &[1, 2, 9], &[]), &wanted), None);
+    }
+
+    #[test]
+    fn a_learner_is_not_promoted_before_it_holds_an_entry_of_the_leaders_term() {
+        let mut state = state(&[1], &[1, 9], &[(9, 995)]);
+        assert_eq!(next(&state, &ids(&[1, 9])), Some(Change::SetVoters(ids(&[1, 9]))));
+        state.in_term.clear();
+        assert_eq!(next(&state, &ids(&[1, 9])), None);
     }
 
     #[test]
