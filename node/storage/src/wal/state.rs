@@ -33,9 +33,10 @@ pub type Done = Box<dyn FnOnce(Result<(), WalFailure>) + Send>;
 /// Told that there is room in the queue again.
 pub(crate) type RoomCallback = Box<dyn FnOnce() + Send>;
 
-/// So many bytes are synced though nobody asks. A segment is synced whole before the next one takes a record, and the writer
-/// waits for that: it is to have little left to do.
+/// Unsynced bytes that start an fsync although nobody asked. Every stream waits for the last fsync of a segment, so the
+/// threshold falls from the maximum to the minimum as the segment fills.
 const UNSYNCED_BYTES_MAX: u64 = 8 << 20;
+const UNSYNCED_BYTES_MIN: u64 = 128 << 10;
 
 /// A record that waits for the writer.
 pub(crate) struct Queued {
@@ -497,7 +498,8 @@ impl State {
         if self.written <= self.synced {
             return false;
         }
-        if self.active_end - self.active_synced >= UNSYNCED_BYTES_MAX {
+        let room = self.active().map_or(0, |active| active.capacity.saturating_sub(self.active_end));
+        if self.active_end - self.active_synced >= room.clamp(UNSYNCED_BYTES_MIN, UNSYNCED_BYTES_MAX) {
             return true;
         }
         let waits = self.on_synced.keys().next().is_some_and(|(lsn, _)| *lsn <= self.written);

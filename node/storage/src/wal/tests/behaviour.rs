@@ -474,3 +474,20 @@ fn a_segment_goes_only_once_the_purge_marker_is_synced() {
     let after = wal.stats().segment_count;
     assert!(after <= 2, "{after} of {before} segments are left");
 }
+
+#[test]
+fn little_is_left_to_sync_when_a_segment_is_full() {
+    const ENTRY_BYTES: usize = 16 << 10;
+    let options = WalOptions { segment_bytes: 6 << 20, ..WalOptions::default() };
+    let (wal, _) = Wal::open_inline(Arc::new(SimDisk::new()), &dir(), options).unwrap();
+    let (segment, syncs_before) = (wal.newest_segment(), wal.stats().syncs);
+    let (mut last, mut unsynced) = (0, 0);
+    while wal.newest_segment() == segment {
+        unsynced = last - wal.watermarks(group(1)).synced.map_or(0, LogIndex::get);
+        last += 1;
+        append(&wal, 1, vec![entry(1, last, 1, ENTRY_BYTES)], Need::Written);
+        wal.drive();
+    }
+    assert!(unsynced as usize * ENTRY_BYTES <= 128 << 10, "{unsynced} entries waited for the last fsync");
+    assert!(wal.stats().syncs - syncs_before <= 8, "{:?}", wal.stats());
+}
