@@ -10,6 +10,10 @@ use headwater_storage::blocks::PendingRead;
 use super::Driver;
 use crate::machine::{Effects, Machine};
 
+/// How many times smaller a slice is after the first. Most work fits in the first. While other work continues, a publish
+/// to another stream waits for about two slices at each of its hops.
+const LATER_SLICE_DIVISOR: u64 = 16;
+
 /// What comes between two slices: a read from disk if one is needed, and the other tasks of the thread.
 #[must_use]
 pub(super) struct Pause(Option<PendingRead>);
@@ -31,8 +35,8 @@ impl Driver {
         fx: &mut Effects,
     ) -> Option<Pause> {
         let frame: &[u8] = if let Committed::Command(frame) = entry { frame } else { &[] };
-        let (bytes, was_sliced, mut budget) =
-            (entry.size(), machine.unfinished().is_some(), self.env.host.slice_budget());
+        let (bytes, was_sliced) = (entry.size(), machine.unfinished().is_some());
+        let mut budget = self.slice_budget(was_sliced);
         machine.apply(at, entry, &mut budget, self.now(), fx);
         if machine.unfinished().is_some() {
             return Some(Pause::after_slice(machine));
@@ -46,6 +50,11 @@ impl Driver {
         self.poll_flush(machine, fx);
         machine.wake_consumers_with_work(fx);
         Some(Pause(None))
+    }
+
+    fn slice_budget(&self, is_later: bool) -> Budget {
+        let first = self.env.host.slice_budget();
+        if is_later { Budget::new(first.left() as u64 / LATER_SLICE_DIVISOR) } else { first }
     }
 
     fn record_applied(&self, machine: &Machine, at: LogPosition, frame: &[u8], bytes: usize) {
@@ -83,11 +92,14 @@ impl Driver {
         self: &Arc<Self>,
         mut slice: impl FnMut(&mut Machine, &mut Effects, &mut Budget) -> Option<T>,
     ) -> Option<T> {
+        let mut applied = None;
         loop {
             let attempt = self.turn(|machine, fx| {
                 let is_whole = !machine.state().is_applying();
                 is_whole.then(|| {
-                    slice(machine, fx, &mut self.env.host.slice_budget()).ok_or_else(|| Pause::after_slice(machine))
+                    // A search must be faster than the stream grows, so its slices shrink only while the stream is idle.
+                    let is_idle = applied.replace(machine.applied()) == Some(machine.applied());
+                    slice(machine, fx, &mut self.slice_budget(is_idle)).ok_or_else(|| Pause::after_slice(machine))
                 })
             });
             match attempt {
