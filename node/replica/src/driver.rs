@@ -25,7 +25,7 @@ mod tick;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use headwater_core::ids::Timestamp;
+use headwater_core::ids::{RaftNodeId, Timestamp};
 use headwater_core::rejoin::Standing;
 use headwater_core::replica::lifecycle::Failure;
 use headwater_storage::replica_file::ReplicaFile;
@@ -46,8 +46,8 @@ use crate::{AckWriter, ReplicaSpec};
 #[derive(Default)]
 pub(crate) struct Recovery {
     pub(crate) recorder: Mutex<Recorder>,
-    /// What the replica tells its peers while it is quarantined.
-    pub(crate) quarantine: Mutex<Option<Standing>>,
+    /// The member that is quarantined, and what it tells its peers.
+    pub(crate) quarantine: Mutex<Option<(RaftNodeId, Standing)>>,
 }
 
 pub(crate) struct Driver {

@@ -30,7 +30,14 @@ impl Replicas {
         let [stream] = decode_numbers(&body).ok_or_else(malformed)?.map(StreamId::new);
         let leader = || self.get(stream).filter(Replica::leads).ok_or(ServeError::NotLeader);
         match request {
-            PeerRequest::Standing => Ok(serde_json::to_vec(&self.standing(stream)).expect("plain data").into()),
+            PeerRequest::Standing => {
+                // A peer whose catalog is ahead must not take this member's log for its successor's. 0.1.0 names no member.
+                let asked = decode_numbers(&body).map(|[_, member]| RaftNodeId::new(member));
+                let standing = self.member_standing(stream).and_then(|(member, standing)| {
+                    (standing == Standing::Rejoining || asked.is_none_or(|asked| asked == member)).then_some(standing)
+                });
+                Ok(serde_json::to_vec(&standing).expect("plain data").into())
+            }
             PeerRequest::ReadIndex => read_index(&leader()?).ok_or(ServeError::NotLeader),
             PeerRequest::RemoveLearner => {
                 let [_, learner] = decode_numbers(&body).ok_or_else(malformed)?;
@@ -63,13 +70,21 @@ impl Replicas {
 
     /// What this node's replica tells its peers about itself. `None` while it is being opened.
     pub fn standing(&self, stream: StreamId) -> Option<Standing> {
+        self.member_standing(stream).map(|(_, standing)| standing)
+    }
+
+    fn member_standing(&self, stream: StreamId) -> Option<(RaftNodeId, Standing)> {
         let replica = self.get(stream).filter(|replica| !replica.is_stopped());
         let group = replica.as_ref().and_then(Replica::raft_state);
         let leads = group.as_ref().is_some_and(GroupState::leads_a_majority);
         // Once it leads, no peer may resume beside it with a shorter log.
-        if let Some(quarantine) = self.quarantine_of(stream).filter(|_| !leads) {
-            // Its log grows after it has resumed.
-            return Some(quarantine.with_log(replica.map(|replica| replica.0.log_end())));
+        if let Some((member, standing)) = self.quarantine_of(stream).filter(|_| !leads) {
+            return Some(match replica {
+                // It was reopened as a new member, which has none of that log.
+                Some(replica) if replica.spec().raft_id != member => (replica.spec().raft_id, Standing::Rejoining),
+                // Its log grows after it has resumed.
+                replica => (member, standing.with_log(replica.map(|replica| replica.0.log_end()))),
+            });
         }
         let replica = replica?;
         let own = replica.spec().raft_id;
@@ -78,9 +93,11 @@ impl Replicas {
         })?;
         // The catalog learns of a promotion after the group does. One that is unfinished still needs the former voters.
         if is_rejoining && !group.as_ref().is_some_and(|group| group.members.counts(own)) {
-            return Some(Standing::Rejoining);
+            // While it leads, its peers must neither resume nor count on it, so they wait.
+            return (!leads).then_some((own, Standing::Rejoining));
         }
-        group.map(|_| Standing::Sound { last: replica.0.log_end(), repairing: replica.corruption().is_some(), leads })
+        let repairing = replica.corruption().is_some();
+        group.map(|_| (own, Standing::Sound { last: replica.0.log_end(), repairing, leads }))
     }
 }
 

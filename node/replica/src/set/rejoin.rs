@@ -41,19 +41,18 @@ impl Quarantine<'_> {
         let votes_by_log = self.votes_by_log().await;
         let mut logged = None;
         while set.is_known(entry.id) && !env.stopping.is_cancelled() {
-            let current = env.entry(entry.id);
+            let (is_catalog_current, current) = (env.catalog.is_current(), env.entry(entry.id));
             let votes = votes_by_log || current.as_ref().is_none_or(|entry| entry.votes(own));
             // A learner has acknowledged nothing, and cannot be elected.
             let why = if votes || standing == Standing::Damaged { standing } else { Standing::Rejoining };
-            *self.recovery.quarantine.lock() = Some(if votes { why } else { Standing::Rejoining });
+            *self.recovery.quarantine.lock() = Some((own, if votes { why } else { Standing::Rejoining }));
             if let Some(current) = current.as_ref().filter(|entry| entry.members().all(|member| member.raft_id != own))
             {
                 // The files are kept if the new group starts from them.
                 if current.regrouped.is_none_or(|regrouped| regrouped.source != own) {
                     self.remove_member_file().await;
                 }
-                // Peers must not take the former member's log for the new one's.
-                *self.recovery.quarantine.lock() = Some(Standing::Rejoining);
+                *self.recovery.quarantine.lock() = Some((own, Standing::Rejoining));
                 return Release::NewMember;
             }
             // Members may have left or been replaced since the quarantine began, and those would never answer.
@@ -71,13 +70,14 @@ impl Quarantine<'_> {
                     Ok(()) => self.ask_for_new_id().await,
                     Err(error) => tracing::info!(stream, %error, "the leader has not removed this learner yet"),
                 },
-                Next::Resume { leader, last } => {
+                // An outdated catalog may list a member that was replaced, which would then be the only one eligible.
+                Next::Resume { leader, last } if is_catalog_current => {
                     latest.restart_others(&others, leader);
                     tracing::warn!(stream, longest = %leader, "most replicas may have lost acknowledged entries: resuming from the longest log");
                     // Peers still see it as quarantined, because its log proves nothing until there is a leader.
                     return Release::Resume { eligible: leader == own, longest: last };
                 }
-                Next::Wait { .. } | Next::Stuck => {}
+                Next::Resume { .. } | Next::Wait { .. } | Next::Stuck => {}
             }
             env.pause(POLL).await;
         }
@@ -140,8 +140,8 @@ impl Quarantine<'_> {
 
     fn restart_others(&self, others: &BTreeMap<RaftNodeId, Option<Standing>>, leader: RaftNodeId) {
         for member in self.entry.members() {
-            // A quarantined peer may have resumed already. One that is down restarts anyway.
-            if let Some(Some(Standing::Sound { .. } | Standing::MayHaveLost { .. })) = others.get(&member.raft_id) {
+            // A quarantined peer may have resumed already, and a half-promoted one may lead. One that is down restarts anyway.
+            if others.contains_key(&member.raft_id) {
                 let body = [&self.entry.id.get().to_le_bytes()[..], &[u8::from(member.raft_id == leader)]].concat();
                 self.set.env.peers.send(self.entry.incarnation_of(member), PeerMessage::StartOver, body.into());
             }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use headwater_core::ids::{GroupId, StreamId, Timestamp};
+use headwater_core::ids::{GroupId, RaftNodeId, StreamId, Timestamp};
 use headwater_core::rejoin::Standing;
 use tokio::time::Instant;
 
@@ -27,7 +27,7 @@ struct Slot {
 }
 
 impl Slot {
-    fn quarantine(&self) -> Option<Standing> {
+    fn quarantine(&self) -> Option<(RaftNodeId, Standing)> {
         *self.recovery.as_ref()?.quarantine.lock()
     }
 }
@@ -90,7 +90,7 @@ impl Replicas {
         self.slots.lock().by_stream.contains_key(&stream)
     }
 
-    pub(super) fn quarantine_of(&self, stream: StreamId) -> Option<Standing> {
+    pub(super) fn quarantine_of(&self, stream: StreamId) -> Option<(RaftNodeId, Standing)> {
         self.with_slot(stream, |slot| slot.quarantine())?
     }
 

@@ -2,6 +2,8 @@
 
 use anyhow::Context as _;
 use headwater_core::catalog::CatalogCommand;
+use headwater_core::rejoin::Standing;
+use headwater_replica::ports::PeerRequest;
 
 use super::*;
 use crate::faults::partition;
@@ -49,5 +51,36 @@ fn a_second_replica_crashes_during_the_promotion_of_the_first() {
         world.run_for(2000).await?;
         world.start(second)?;
         world.until_healthy(REJOINED_MS).await
+    });
+}
+
+#[test]
+fn all_nodes_crash_before_they_learn_of_a_new_id() {
+    each(3, pairs(0..3, 0..4), async |world, (host, _timing)| {
+        let stream = loaded(world, NO_WAIT, 3).await?;
+        stream.stop_load();
+        world.run_for(2000).await?;
+        world.crash_all(Crash::Kill);
+        let entry = stream.entry();
+        let from = entry.replica_on(name_of(host).as_str()).context("no replica")?.raft_id;
+        world.commit(CatalogCommand::RejoinReplica { id: entry.id, node: name_of(host), from, to: random_id() });
+        world.start_all()?;
+        world.until_healthy(REJOINED_MS).await
+    });
+}
+
+#[test]
+fn a_replica_does_not_answer_for_another_member() {
+    each(3, [()], async |world, ()| {
+        let stream = loaded(world, ALWAYS, 3).await?;
+        let (node, spec) = (world.node(0).context("down")?, stream.replica(0).context("closed")?.spec().clone());
+        let (id, own) = (spec.stream.get(), spec.raft_id.get());
+        for (numbers, answers) in [(vec![id], true), (vec![id, own], true), (vec![id, own + 1], false)] {
+            let body: Vec<u8> = numbers.iter().flat_map(|number| number.to_le_bytes()).collect();
+            let json = node.replicas().serve(PeerRequest::Standing, body.into()).await?;
+            let standing: Option<Standing> = serde_json::from_slice(&json)?;
+            anyhow::ensure!(standing.is_some() == answers, "asked for {numbers:?}: {standing:?}");
+        }
+        Ok(())
     });
 }
