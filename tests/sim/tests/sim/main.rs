@@ -24,6 +24,9 @@ use anyhow::{Result, anyhow};
 use self::journal::Report;
 use self::world::World;
 
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 /// Runs `test` on a new cluster, and then audits every stream.
 fn run(seed: u64, hosts: usize, test: impl AsyncFnOnce(&Arc<World>) -> Result<()>) -> Result<Report> {
     let _logs = std::env::var("HEADWATER_SIM_LOG").ok().map(|filter| {
