@@ -27,12 +27,13 @@ class Disturbance(NamedTuple):
     """What the publisher to the other stream saw."""
 
     longest_ms: float
+    longest_net_ms: float
     publishes: int
     failures: int
     elections: int
 
     def meets_goal(self) -> bool:
-        return self.publishes > 0 and self.longest_ms <= WAIT_GOAL_MS and not self.failures and not self.elections
+        return self.publishes > 0 and self.longest_net_ms <= WAIT_GOAL_MS and not self.failures and not self.elections
 
 
 class Step(NamedTuple):
@@ -96,8 +97,8 @@ def main() -> int:
     args = parser.parse_args()
     if not 0 < args.scale <= 100:
         parser.error("--scale must be above 0 and at most 100")
-    print("| Request | Size | Server | Took, s | Longest wait, ms | Failed publishes | Elections |")
-    print("|---|--:|---|--:|--:|--:|--:|")
+    print("| Request | Size | Server | Took, s | Longest wait, ms | Less steal time | Failed publishes | Elections |")
+    print("|---|--:|---|--:|--:|--:|--:|--:|")
     missed = []
     with tempfile.TemporaryDirectory(prefix="headwater-bench-") as directory:
         client = build_client(Path(directory))
@@ -109,12 +110,12 @@ def main() -> int:
                 with scenario_servers(args, client, args.replicas, server, binary) as (cluster, command):
                     try:
                         for name, size, seconds, seen in run_scenario(command, scenario, cluster):
-                            waits = f"{seen.longest_ms:.0f} | {seen.failures} | {seen.elections}"
+                            waits = f"{seen.longest_ms:.0f} | {seen.longest_net_ms:.0f} | {seen.failures} | {seen.elections}"
                             print(f"| {name} | {size:,} | {server} | {seconds:.2f} | {waits} |", flush=True)
                             if ours and not seen.meets_goal():
                                 missed.append(name)
                     except subprocess.CalledProcessError:
-                        print(f"| {scenario} | | {server} | failed | | | |", flush=True)
+                        print(f"| {scenario} | | {server} | failed | | | | |", flush=True)
                         print(*map(cluster.log_tail, range(args.replicas)), sep="\n", file=sys.stderr)
                         if ours:
                             missed.append(scenario)

@@ -4,6 +4,8 @@ import (
 	"context"
 	"encoding/json"
 	"os"
+	"strconv"
+	"strings"
 	"sync"
 	"time"
 
@@ -14,9 +16,20 @@ import (
 // disturbance is what the bystander saw between two lines on its standard input.
 type disturbance struct {
 	LongestMs float64 `json:"longest_ms"`
-	Publishes int     `json:"publishes"`
-	Failures  int     `json:"failures"`
-	Elections int     `json:"elections"`
+	// The longest wait without the time for which the hypervisor stopped the machine.
+	LongestNetMs float64 `json:"longest_net_ms"`
+	Publishes    int     `json:"publishes"`
+	Failures     int     `json:"failures"`
+	Elections    int     `json:"elections"`
+}
+
+// stolenMs is the steal time since boot, averaged over the CPUs.
+func stolenMs() float64 {
+	const stealColumn, msPerTick = 8, 10
+	stat := string(must(os.ReadFile("/proc/stat")))
+	total, _, _ := strings.Cut(stat, "\n")
+	ticks := must(strconv.ParseFloat(strings.Fields(total)[stealColumn], 64))
+	return ticks * msPerTick / float64(strings.Count(stat, "\ncpu"))
 }
 
 // bystander publishes to a stream of its own through each node in turn. It is a separate process, so that the garbage
@@ -39,10 +52,12 @@ func bystander(b *bench) {
 		for i := 0; ; i++ {
 			time.Sleep(2 * time.Millisecond)
 			lock.Lock()
-			started := time.Now()
+			stolen, started := stolenMs(), time.Now()
 			// The SDK's default timeout applies to a context without a deadline.
 			_, err := nodes[i%len(nodes)].Publish(context.Background(), "bystander.x", b.payload(messageSize))
-			seen.LongestMs = max(seen.LongestMs, time.Since(started).Seconds()*1000)
+			waited := time.Since(started).Seconds() * 1000
+			seen.LongestMs = max(seen.LongestMs, waited)
+			seen.LongestNetMs = max(seen.LongestNetMs, waited-(stolenMs()-stolen))
 			seen.Publishes++
 			if err != nil {
 				seen.Failures++
