@@ -7,7 +7,7 @@ use headwater_core::catalog::StreamEntry;
 use headwater_core::durability::SyncMode;
 use headwater_core::ids::{GroupId, StreamId};
 use headwater_core::loss::Losses;
-use headwater_storage::replica_file::ReplicaFile;
+use headwater_storage::replica_file::{REPLICAS_DIR, ReplicaFile};
 use headwater_storage::wal::Wal;
 use headwater_storage::{FileError, loss_file};
 
@@ -33,6 +33,9 @@ pub(crate) fn claim(env: &Env, spec: &ReplicaSpec, entry: &StreamEntry) -> Resul
         if !exists && !spec.is_replicated {
             return Err(OpenError::Gone { stream: spec.name.clone(), folder: dir.clone() });
         }
+        // The last process may have ended between renaming the file and syncing its name.
+        let files = store.join(REPLICAS_DIR);
+        disk.sync_dir(&files).map_err(|error| OpenError::Folder(files, error))?;
         return Ok(file);
     }
     if let Some(regrouped) = entry.regrouped.filter(|regrouped| regrouped.founder == spec.raft_id) {

@@ -66,6 +66,10 @@ pub(crate) fn settle(disk: &dyn Disk, dir: &Path) -> io::Result<bool> {
         put_back(disk, dir)?;
         return Ok(false);
     }
+    if before {
+        // The exchange must be durable before the replaced folder is removed.
+        sync_names(disk, dir)?;
+    }
     Ok(before)
 }
 

@@ -88,6 +88,8 @@ impl MetaReplica {
         let last = wal.group(super::GROUP).and_then(|group| group.last).unwrap_or_default();
         let phase = PhaseLatch::new(&RecoveryPlan::Replay { from: LogIndex::new(0) }, last.index);
         disk.create_dir_all(&dir)?;
+        // Purging the log relies on the checkpoint, whose name may not be durable yet.
+        disk.sync_dir(&dir)?;
         let found = MetaCheckpoint::load(&*disk, &dir).map_err(io::Error::other)?;
         let (catalog, head) = match &found {
             Some(c) => (read_catalog(c)?, Some(head_of(c)?)),

@@ -106,6 +106,10 @@ impl StreamStore {
             StoreLog::Wal => store.cut_to_checkpoint(listed, &beyond, tail, &mut changes, &mut scan)?,
             StoreLog::Own => store.find_replay(listed, &beyond, tail, applied, &mut changes, &mut scan)?,
         }
+        if checkpoint.is_some() {
+            // Removing blocks and purging the log rely on this checkpoint, whose name may not be durable yet.
+            store.disk.sync_dir(dir).map_err(|error| FileError::io("sync", dir, error))?;
+        }
         store.carry_out(&changes)?;
         let reached = scan.replay.last().map(|frame| frame.index).or(applied);
         store.accepted = reached;
@@ -391,10 +395,6 @@ impl StreamStore {
 
     fn carry_out(&self, changes: &Changes) -> Result<(), FileError> {
         let Changes { remove, cut } = changes;
-        if !remove.is_empty() || self.blocks.len() > 1 {
-            // Removing and compacting blocks relies on the checkpoint that was read, whose name may not be durable yet.
-            self.disk.sync_dir(&self.dir).map_err(|error| FileError::io("sync", &self.dir, error))?;
-        }
         for block in remove {
             let path = path(&self.blocks_dir, *block);
             self.disk.remove(&path).map_err(|error| FileError::io("remove", &path, error))?;

@@ -75,6 +75,8 @@ fn cluster(seed: u64) -> Result<Report> {
         world.heal();
         world.net.restore();
         world.synchronize_clocks();
+        // A node that was told to stop while it was paused begins only now.
+        world.run_for(10).await?;
         // Without a final crash, a replica that is stuck cannot hide behind a restart.
         let crashes_all = random::one_in(2);
         for host in world.hosts() {

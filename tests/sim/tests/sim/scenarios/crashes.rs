@@ -2,10 +2,10 @@
 
 use anyhow::ensure;
 use headwater_core::durability::{FlushMode, SyncMode};
-use headwater_storage::disk::Fault;
+use headwater_storage::disk::{Disk as _, Fault, read_file};
 
 use super::*;
-use crate::disk::{Effect, Op, Rule};
+use crate::disk::{Effect, Op, Rule, store_path};
 use crate::node::SYNC_INTERVAL_MS;
 use crate::stream::{ALWAYS, INTERVAL, NO_WAIT};
 
@@ -201,5 +201,27 @@ fn b12_a_quarantine_follows_changes_of_the_members() {
         world.run_for(2000).await?;
         world.wipe(wiped);
         world.start(wiped)
+    });
+}
+
+/// The node was killed between renaming a file and syncing its directory.
+#[test]
+fn a_file_that_a_restart_has_read_survives_a_power_cut() {
+    each(1, pairs([false, true], 0..6), async |world, (is_checkpoint, _luck)| {
+        let stream = loaded(world, ALWAYS, 1).await?;
+        stream.stop_load();
+        world.node(0).into_iter().for_each(|node| node.process.spawn(Arc::clone(&node).shut_down()));
+        world.until(RECOVERED_MS, "it stops with a checkpoint", || world.node(0).is_none()).await?;
+        let id = stream.id;
+        let name = if is_checkpoint { format!("streams/{id}/checkpoint") } else { format!("replicas/{id}.replica") };
+        let (disk, path, aside) = (world.host(0).disk.clone(), store_path(&name), store_path(&format!("{name}.tmp")));
+        disk.rename(&path, &aside)?;
+        disk.sync_dir(path.parent().expect("it is in the store"))?;
+        disk.rename(&aside, &path)?;
+        world.start(0)?;
+        world.until(RECOVERED_MS, "it opens", || stream.replica(0).is_some()).await?;
+        world.crash(0, Crash::Power);
+        ensure!(read_file(&disk, &path).is_ok(), "{name} is gone");
+        world.start(0)
     });
 }
