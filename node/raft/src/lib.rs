@@ -35,4 +35,4 @@ pub use log_store::EffectiveSync;
 pub use machine::{Committed, Replica, SnapshotHead};
 pub use network::{Directory, RaftNet};
 pub use receiver::Receiver;
-pub use types::{GroupState, LogPos, Members, Role, Standing};
+pub use types::{GroupState, LogPos, Members, QUORUM_SILENT_MS, Role, Standing};

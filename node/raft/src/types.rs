@@ -135,7 +135,7 @@ pub enum Role {
 
 /// A leader that no majority has answered for this long can change nothing, in milliseconds. Longer than an election
 /// takes.
-pub(super) const QUORUM_SILENT_MS: u64 = 3_000;
+pub const QUORUM_SILENT_MS: u64 = 3_000;
 
 /// The part of [`GroupState`] that every proposal looks at.
 #[derive(Clone, Copy, Debug)]

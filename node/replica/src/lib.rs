@@ -29,6 +29,7 @@ pub mod ports;
 pub mod recorder;
 pub mod report;
 mod set;
+mod shrinking;
 
 use headwater_core::ids::{GroupId, RaftNodeId, StreamId};
 

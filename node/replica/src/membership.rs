@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use headwater_core::ids::{LogIndex, RaftNodeId};
-use headwater_raft::{GroupState, RaftGroup};
+use headwater_raft::{GroupState, QUORUM_SILENT_MS, RaftGroup};
 
 /// One membership change.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -46,14 +46,14 @@ pub fn next_change(
         // Where there are to be fewer, those that stay must have everything: they are all there is then.
         let are_fewer = wanted.len() < voters.len();
         let caught_up = |id: &RaftNodeId| {
-            // One that was never heard has nothing, however short the log.
             let is_close = |(member, at): &(RaftNodeId, LogIndex)| {
-                member == id && at.get() > 0 && at.lag_behind(state.accepted) <= CAUGHT_UP_ENTRIES
+                member == id && at.lag_behind(state.accepted) <= CAUGHT_UP_ENTRIES
             };
+            let is_heard = |(member, ms): &(RaftNodeId, u64)| member == id && *ms < QUORUM_SILENT_MS;
             (voters.contains(id) && !are_fewer)
                 || state.leader == Some(*id)
                 // One that matches only earlier terms may hold entries that the voters have lost.
-                || (state.in_term.contains(id) && state.matched.iter().any(is_close))
+                || (state.in_term.contains(id) && state.matched.iter().any(is_close) && state.heard_ms.iter().any(is_heard))
         };
         if !wanted.iter().all(caught_up) {
             return None;
@@ -127,8 +127,8 @@ mod tests {
             applied: LogIndex::new(1000),
             members: Members { at: None, configs: vec![ids(voters)], nodes: ids(nodes) },
             matched: matched.iter().map(|&(id, at)| (RaftNodeId::new(id), LogIndex::new(at))).collect(),
-            in_term: matched.iter().map(|&(id, _)| RaftNodeId::new(id)).collect(),
-            heard_ms: Vec::new(),
+            in_term: matched.iter().filter(|(_, at)| *at > 0).map(|&(id, _)| RaftNodeId::new(id)).collect(),
+            heard_ms: matched.iter().map(|&(id, _)| (RaftNodeId::new(id), 1)).collect(),
             quorum_ack_ms: Some(1),
         }
     }
@@ -164,6 +164,14 @@ mod tests {
         assert_eq!(fewer, Some(Change::SetVoters(wanted)));
         let alone = next(&state(&[1, 2, 3], &[1, 2, 3], &[]), &ids(&[1]));
         assert_eq!(alone, Some(Change::SetVoters(ids(&[1]))), "the leader has everything");
+    }
+
+    #[test]
+    fn the_group_does_not_come_to_depend_on_a_silent_member() {
+        let mut idle = state(&[1, 2, 3], &[1, 2, 3], &[(2, 1000), (3, 1000)]);
+        idle.heard_ms[0].1 = QUORUM_SILENT_MS;
+        assert_eq!(next(&idle, &ids(&[1, 2])), None);
+        assert_eq!(next(&idle, &ids(&[1, 3])), Some(Change::SetVoters(ids(&[1, 3]))));
     }
 
     #[test]

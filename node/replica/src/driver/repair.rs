@@ -8,6 +8,7 @@ use headwater_core::replica::lifecycle::Failure;
 
 use super::Driver;
 use crate::Replica;
+use crate::shrinking::is_spare;
 
 const POLL: Duration = Duration::from_millis(500);
 
@@ -29,7 +30,11 @@ impl Driver {
             }
             let is_next =
                 !others.range(..own).any(|(_, other)| matches!(other, Some(Standing::Sound { repairing: true, .. })));
-            if is_next && decide(own, Standing::Damaged, true, &others) == Next::Rejoin {
+            let leaving = entry.leaving.iter().map(|member| member.raft_id).collect();
+            if is_next
+                && decide(own, Standing::Damaged, true, &others) == Next::Rejoin
+                && is_spare(own, &others, &leaving)
+            {
                 return self.fail(self.read(|machine| Failure::permanent(machine.corruption().unwrap_or_default())));
             }
         }

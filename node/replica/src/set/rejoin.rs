@@ -9,11 +9,13 @@ use headwater_core::ids::{LogPosition, RaftNodeId};
 use headwater_core::rejoin::{Next, Standing, decide};
 use headwater_raft::refound::last_members;
 use headwater_storage::replica_file::ReplicaFile;
+use tokio::time::Instant;
 
 use crate::Replicas;
 use crate::driver::Recovery;
 use crate::env::{PEER_TIMEOUT, encode_numbers};
 use crate::ports::{PeerMessage, PeerRequest, PortError};
+use crate::shrinking::{decide_if_needed, is_spare};
 
 const POLL: Duration = Duration::from_secs(1);
 
@@ -39,7 +41,7 @@ impl Quarantine<'_> {
         let Self { set, entry, own, .. } = self;
         let (env, stream) = (&set.env, &entry.key.name);
         let votes_by_log = self.votes_by_log().await;
-        let mut logged = None;
+        let (began, mut logged) = (Instant::now(), None);
         while set.is_known(entry.id) && !env.stopping.is_cancelled() {
             let (is_catalog_current, current) = (env.catalog.is_current(), env.entry(entry.id));
             let votes = votes_by_log || current.as_ref().is_none_or(|entry| entry.votes(own));
@@ -57,27 +59,34 @@ impl Quarantine<'_> {
             }
             // Members may have left or been replaced since the quarantine began, and those would never answer.
             let latest = Quarantine { set, recovery: self.recovery, entry: current.as_ref().unwrap_or(entry), own };
-            let others = env.ask_standings(latest.entry, own).await;
-            let next = decide(own, why, votes, &others);
+            let (absent, others) = (began.elapsed(), env.ask_standings(latest.entry, own).await);
+            let leaving = latest.entry.leaving.iter().map(|member| member.raft_id).collect();
+            let next = match decide(own, why, votes, &others) {
+                Next::Rejoin if votes && !is_spare(own, &others, &leaving) => {
+                    decide_if_needed(own, why, &others, &leaving, absent)
+                }
+                next => next,
+            };
             if logged.as_ref() != Some(&next) {
                 tracing::info!(stream, ?why, ?others, ?next, "this replica is quarantined");
                 latest.show(why, &next);
                 logged = Some(next.clone());
             }
             match next {
+                // An outdated catalog may list members that were replaced or have left.
+                _ if !is_catalog_current => {}
                 Next::Rejoin => self.ask_for_new_id().await,
                 Next::RejoinWithout(leader) => match latest.leave_group(leader).await {
                     Ok(()) => self.ask_for_new_id().await,
                     Err(error) => tracing::info!(stream, %error, "the leader has not removed this learner yet"),
                 },
-                // An outdated catalog may list a member that was replaced, which would then be the only one eligible.
-                Next::Resume { leader, last } if is_catalog_current => {
+                Next::Resume { leader, last } => {
                     latest.restart_others(&others, leader);
                     tracing::warn!(stream, longest = %leader, "most replicas may have lost acknowledged entries: resuming from the longest log");
                     // Peers still see it as quarantined, because its log proves nothing until there is a leader.
                     return Release::Resume { eligible: leader == own, longest: last };
                 }
-                Next::Resume { .. } | Next::Wait { .. } | Next::Stuck => {}
+                Next::Wait { .. } | Next::Stuck => {}
             }
             env.pause(POLL).await;
         }

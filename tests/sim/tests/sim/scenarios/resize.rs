@@ -7,6 +7,7 @@ use headwater_storage::disk::Fault;
 use super::*;
 use crate::disk::{Effect, Op, Rule};
 use crate::stream::{ALWAYS, INTERVAL, NO_WAIT};
+use crate::world::host_of;
 
 async fn resized(stream: &Stream, replicas: usize) -> Result<()> {
     stream.resize(replicas);
@@ -122,6 +123,25 @@ fn a_leader_whose_vote_the_catalog_has_missed_can_shrink_its_stream() {
         stream.resize(1);
         world.run_for(2000).await?;
         world.catalog.lock().is_lost = None;
+        world.until_healthy(REJOINED_MS).await
+    });
+}
+
+/// It must not give up its Raft id if the smaller group already depends on it.
+#[test]
+fn a_replica_that_stays_is_killed_while_another_leaves() {
+    each(3, pairs((0..2000).step_by(250), [500, 6000]), async |world, (after_ms, down_ms)| {
+        let stream = loaded(world, NO_WAIT, 3).await?;
+        stream.stop_load();
+        let leader = stream.leader()?;
+        stream.resize(2);
+        world.until(RESUMED_MS, "one is to leave", || stream.entry().replicas.len() == 2).await?;
+        let staying = stream.entry().replicas.iter().map(|replica| host_of(&replica.node)).find(|host| *host != leader);
+        let victim = staying.expect("two stay");
+        world.run_for(after_ms).await?;
+        world.crash(victim, Crash::Kill);
+        world.run_for(down_ms).await?;
+        world.start(victim)?;
         world.until_healthy(REJOINED_MS).await
     });
 }
