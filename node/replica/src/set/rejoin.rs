@@ -82,6 +82,8 @@ impl Quarantine<'_> {
                 },
                 Next::Resume { leader, last } => {
                     latest.restart_others(&others, leader);
+                    // A link keeps order, so once they answer, no former leader expects entries that were lost here.
+                    env.ask_standings(latest.entry, own).await;
                     tracing::warn!(stream, longest = %leader, "most replicas may have lost acknowledged entries: resuming from the longest log");
                     // Peers still see it as quarantined, because its log proves nothing until there is a leader.
                     return Release::Resume { eligible: leader == own, longest: last };
