@@ -145,7 +145,7 @@ impl StreamStore {
         }
         // Callers look at the neighbours of an unreadable message without asking first.
         debug_assert!(
-            self.announced.borrow().range(..=seq).next_back().is_some_and(|(_, end)| seq.get() < *end)
+            self.announced.borrow().range(..=seq).rev().any(|(_, end)| seq.get() < *end)
                 || self.reader.loads.lock().has_failed(),
             "message {seq} of stream {} is read from disk on the data thread without `is_ready`",
             self.stream,
@@ -205,7 +205,10 @@ impl Records for StreamStore {
         if cfg!(debug_assertions)
             && let Some(frame) = self.frame_of(seq)
         {
-            self.announced.borrow_mut().insert(frame.base_seq, frame.base_seq.get() + u64::from(frame.count));
+            // Compaction splits frames, so ranges overlap and must not shrink.
+            let mut announced = self.announced.borrow_mut();
+            let end = announced.entry(frame.base_seq).or_default();
+            *end = (frame.base_seq.get() + u64::from(frame.count)).max(*end);
         }
         let has_it =
             |frame: &Frame| seq.get().wrapping_sub(frame.header().base_seq.get()) < frame.header().count.into();
