@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
 use crate::disk::store_path;
-use crate::invariants::Audit;
+use crate::invariants::{Audit, CONSUMERS};
 use crate::node::SYNC_INTERVAL_MS;
 use crate::world::{World, host_of, name_of};
 
@@ -284,6 +284,11 @@ impl Stream {
                 "  n{host}: {:?} in term {}, {:?} {:?}, applied {} of {}, awaiting {unfinished:?}\n",
                 report.role, report.term, report.phase, report.phase_why, marks.applied, marks.accepted
             );
+            for info in CONSUMERS.iter().filter_map(|name| replica.consumer_info(name, None)) {
+                let info = serde_json::json!(info);
+                let figures = ["name", "delivered", "ack_floor", "num_ack_pending", "num_pending", "num_waiting"];
+                text += &format!("    {}\n", figures.map(|key| format!("{key} {}", info[key])).join(", "));
+            }
         }
         text
     }

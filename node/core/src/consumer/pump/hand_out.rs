@@ -134,8 +134,11 @@ impl ConsumerPump {
             self.returned.pop_first();
         }
         while let Some(&seq) = self.ready.front() {
-            if state.pending(seq).is_some_and(|entry| entry.due <= now) && self.is_free(seq) {
-                return Some((seq, Source::Redelivery));
+            match state.pending(seq).filter(|_| self.is_free(seq)) {
+                Some(entry) if entry.due <= now => return Some((seq, Source::Redelivery)),
+                // If the clock was set back, it has no other timer.
+                Some(entry) => self.timers.push(entry.due, seq),
+                None => {}
             }
             self.ready.pop_front();
         }

@@ -451,6 +451,21 @@ fn backoff_replaces_the_ack_wait() {
 }
 
 #[test]
+fn a_due_message_is_redelivered_after_the_clock_was_set_back() {
+    let mut world = world();
+    world.publish(1);
+    world.pull(request("a", 1));
+    world.settle();
+    world.wait(30 * SECOND);
+    world.settle();
+    world.now -= 10 * SECOND;
+    world.pull(request("b", 1));
+    assert_eq!(delivered(&world.settle()), []);
+    world.wait(10 * SECOND);
+    assert_eq!(delivered(&world.settle()), [(1, 2)]);
+}
+
+#[test]
 fn progress_starts_the_wait_again() {
     let mut world = world();
     world.publish(1);
