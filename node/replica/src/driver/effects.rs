@@ -22,6 +22,7 @@ impl Driver {
                 }
                 Effect::Status { to, headers } => self.send_status(&to, None, headers.as_bytes()),
                 Effect::Consumers(actions) => {
+                    let actions = machine.release_actions(actions, self.has_leader_lease(), fx);
                     self.perform_actions(machine, actions, fx);
                     // An unreadable message may have stopped the replica.
                     self.status.update(machine);

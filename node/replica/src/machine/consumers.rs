@@ -4,8 +4,8 @@ use std::any::Any;
 
 use bytes::Bytes;
 use headwater_core::consumer::{
-    Ack, AckPolicy, AckVerb, ConsumerId, ConsumerOp, ConsumerPump, ConsumerState, Delivery, Listeners, Token,
-    encode_ops,
+    Ack, AckPolicy, AckVerb, ConsumerId, ConsumerOp, ConsumerPump, ConsumerState, Delivery, Listeners, PumpAction,
+    Token, encode_ops,
 };
 use headwater_core::frame::FrameKind;
 use headwater_core::ids::{StreamSeq, Timestamp};
@@ -90,15 +90,36 @@ impl Machine {
         let mean = (state.bytes() / state.messages().max(1)).max(1);
         let turn_max = usize::try_from(TURN_BYTES / mean).unwrap_or(usize::MAX);
         let turn = leader.pumps.set.poll(state.consumers(), &log.view(state, store), listeners, turn_max, now);
+        let has_actions = !turn.actions.is_empty() || !leader.held_actions.is_empty();
         // A read error that a pump ran into must not be blamed on the next delivery.
         self.take_read_error(now);
         self.await_missed_read(fx);
-        if !turn.actions.is_empty() {
+        if has_actions {
             fx.push(Effect::Consumers(turn.actions));
         }
         if !turn.notices.is_empty() {
             fx.push(Effect::Notices(turn.notices));
         }
+    }
+
+    /// Returns the actions that may be performed now, in order. Without the lease they wait, because a paused leader may
+    /// apply a delivery long after its successor has repeated it and confirmed its ack.
+    pub(crate) fn release_actions(
+        &mut self,
+        mut actions: Vec<(ConsumerId, PumpAction)>,
+        has_lease: bool,
+        fx: &mut Effects,
+    ) -> Vec<(ConsumerId, PumpAction)> {
+        let Some(leader) = &mut self.leader else { return Vec::new() };
+        if has_lease && leader.held_actions.is_empty() {
+            return actions;
+        }
+        leader.held_actions.append(&mut actions);
+        if has_lease {
+            return std::mem::take(&mut leader.held_actions);
+        }
+        fx.push(Effect::WakeConsumers);
+        Vec::new()
     }
 
     /// Adds a pump's operations to `batch`, without the deliveries that reached nobody.

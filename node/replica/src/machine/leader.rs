@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use headwater_core::consumer::{ConsumerId, Token};
+use headwater_core::consumer::{ConsumerId, PumpAction, Token};
 use headwater_core::ids::{LogIndex, Ordinal, Term};
 use headwater_core::stream::{Admission, Applied, Rejection, StreamState};
 use tokio::sync::oneshot;
@@ -80,6 +80,8 @@ pub(crate) struct Leader {
     pub(crate) term: Term,
     pub(crate) admission: Admission,
     pub(crate) pumps: Pumps,
+    /// What the pumps decided, while it waits for the leader lease.
+    pub(super) held_actions: Vec<(ConsumerId, PumpAction)>,
     pub(crate) fast_batches: FastBatches,
     /// Sorted by ordinal.
     pub(super) in_flight: VecDeque<(Ordinal, Waiters)>,
@@ -97,6 +99,7 @@ impl Leader {
             term,
             admission: Admission::new(state, term),
             pumps,
+            held_actions: Vec::new(),
             fast_batches: FastBatches::default(),
             in_flight: VecDeque::new(),
             undecided: 0,

@@ -92,7 +92,8 @@ impl Replicas {
             Some(catalog.stream(stream)?.rejoined.get(&own).is_some_and(|member| !member.votes))
         })?;
         // The catalog learns of a promotion after the group does. One that is unfinished still needs the former voters.
-        if is_rejoining && !group.as_ref().is_some_and(|group| group.members.counts(own)) {
+        let former_voters = group.as_ref().and_then(|group| group.members.configs.first());
+        if is_rejoining && !former_voters.is_some_and(|voters| voters.contains(&own)) {
             // While it leads, its peers must neither resume nor count on it, so they wait.
             return (!leads).then_some((own, Standing::Rejoining));
         }

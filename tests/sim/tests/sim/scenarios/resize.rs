@@ -145,3 +145,29 @@ fn a_replica_that_stays_is_killed_while_another_leaves() {
         world.until_healthy(REJOINED_MS).await
     });
 }
+
+/// Its log must count when the replicas resume, although the catalog lists it without a vote.
+#[test]
+fn a_leader_whose_vote_the_catalog_has_missed_resumes_during_a_promotion() {
+    each(3, 0..3, async |world, _timing| {
+        let stream = loaded(world, NO_WAIT, 1).await?;
+        world.catalog.lock().is_lost = Some(|command| matches!(command, CatalogCommand::MemberVotes { .. }));
+        stream.resize(2);
+        world.until(REJOINED_MS, "it has two replicas", || stream.entry().replicas.len() == 2).await?;
+        let second = stream.entry().replicas.iter().map(|replica| host_of(&replica.node)).max().expect("it has two");
+        let state = || stream.replica(second).and_then(|replica| replica.raft_state());
+        let votes = || state().is_some_and(|state| state.members.voters().len() == 2 && !state.members.is_joint());
+        world.until(REJOINED_MS, "it votes", votes).await?;
+        world.run_for(500).await?;
+        stream.transfer_to(second).await;
+        stream.resize(3);
+        let learner_keeps_up = || state().is_some_and(|state| state.in_term.len() == 3);
+        world.until(REJOINED_MS, "the learner has caught up", learner_keeps_up).await?;
+        world.crash(0, Crash::Kill);
+        let is_joint = || state().is_some_and(|state| state.members.is_joint());
+        world.until(RESUMED_MS, "its promotion begins", is_joint).await?;
+        world.start(0)?;
+        world.catalog.lock().is_lost = None;
+        world.until_healthy(REJOINED_MS).await
+    });
+}
