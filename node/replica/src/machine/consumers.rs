@@ -5,7 +5,7 @@ use std::any::Any;
 use bytes::Bytes;
 use headwater_core::consumer::{
     Ack, AckPolicy, AckVerb, ConsumerId, ConsumerOp, ConsumerPump, ConsumerState, Delivery, Listeners, PumpAction,
-    Token, encode_ops,
+    Token, Tracking, encode_ops,
 };
 use headwater_core::frame::FrameKind;
 use headwater_core::ids::{StreamSeq, Timestamp};
@@ -115,11 +115,22 @@ impl Machine {
             return actions;
         }
         leader.held_actions.append(&mut actions);
-        if has_lease {
-            return std::mem::take(&mut leader.held_actions);
+        if !has_lease {
+            fx.push(Effect::WakeConsumers);
+            return Vec::new();
         }
-        fx.push(Effect::WakeConsumers);
-        Vec::new()
+        let mut held = std::mem::take(&mut leader.held_actions);
+        held.retain(|(id, action)| !matches!(action, PumpAction::Deliver(delivery) if self.is_settled(*id, delivery)));
+        held
+    }
+
+    /// Whether the message was acknowledged or removed after its delivery was logged.
+    fn is_settled(&self, id: ConsumerId, delivery: &Delivery) -> bool {
+        self.consumer(id).is_some_and(|(pump, consumer)| {
+            pump.tracking() == Tracking::LoggedFirst
+                && consumer.config().tracks_acks()
+                && consumer.pending(delivery.seq).is_none()
+        })
     }
 
     /// Adds a pump's operations to `batch`, without the deliveries that reached nobody.

@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use headwater_core::budget::Budget;
+use headwater_core::consumer::{ConsumerId, PumpAction};
 use headwater_core::durability::{Durability, DurabilityCommand, SyncMode};
 use headwater_core::ids::{Generation, GroupId, LogPosition, StreamId, Term, Timestamp};
 use headwater_core::loss::Losses;
@@ -172,4 +173,17 @@ fn a_fourth_job_waits_for_one_to_end() {
     running.pop();
     rig.commit();
     assert_eq!(rig.jobs.len(), 1);
+}
+
+#[test]
+fn consumer_actions_wait_for_the_lease_and_keep_their_order() {
+    let Rig { mut machine, mut fx, .. } = Rig::leader(StoreLog::Wal);
+    let mut release = |id: u64, has_lease| {
+        let action = (ConsumerId::new(id), PumpAction::AckReply { to: "inbox".into() });
+        machine.release_actions(vec![action], has_lease, &mut fx).iter().map(|(id, _)| id.get()).collect::<Vec<_>>()
+    };
+    assert_eq!(release(1, true), [1]);
+    assert!(release(2, false).is_empty() && release(3, false).is_empty());
+    assert_eq!(release(4, true), [2, 3, 4]);
+    assert_eq!(release(5, true), [5]);
 }

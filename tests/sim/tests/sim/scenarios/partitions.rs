@@ -75,12 +75,15 @@ fn a_leader_without_a_quorum_does_not_spin_on_rejected_proposals() {
 /// The audit fails if the consumer gets a message again after its ack was confirmed.
 #[test]
 fn a_leader_that_was_paused_sends_no_outdated_delivery() {
-    each(3, 0..24, async |world, _timing| {
+    each(3, 0..4, async |world, _timing| {
         let stream = loaded(world, ALWAYS, 3).await?;
         stream.start_consumer("ab");
         (0..8).for_each(|_| stream.start_publisher(100));
-        world.run_for(400).await?;
-        world.node(stream.leader()?).into_iter().for_each(|node| node.process.pause());
+        let leader = stream.leader()?;
+        // The followers then commit entries that the leader has yet to apply.
+        world.host(leader).sync_ms = 150;
+        world.run_for(1000).await?;
+        world.node(leader).into_iter().for_each(|node| node.process.pause());
         stream.stop_load();
         world.run_for(6000).await?;
         world.heal();

@@ -56,7 +56,7 @@ fn a_second_replica_crashes_during_the_promotion_of_the_first() {
 
 #[test]
 fn all_nodes_crash_before_they_learn_of_a_new_id() {
-    each(3, pairs(0..3, 0..4), async |world, (host, _timing)| {
+    each(7, 0..3, async |world, host| {
         let stream = loaded(world, NO_WAIT, 3).await?;
         stream.stop_load();
         world.run_for(2000).await?;
@@ -64,6 +64,10 @@ fn all_nodes_crash_before_they_learn_of_a_new_id() {
         let entry = stream.entry();
         let from = entry.replica_on(name_of(host).as_str()).context("no replica")?.raft_id;
         world.commit(CatalogCommand::RejoinReplica { id: entry.id, node: name_of(host), from, to: random_id() });
+        // These three cannot update their catalogs. The others start as soon as one of them has resumed.
+        (0..3).try_for_each(|host| world.start(host))?;
+        let has_resumed = || stream.replicas().any(|(_, replica)| replica.raft().is_some());
+        let _none_should = world.until(3000, "one resumes", has_resumed).await;
         world.start_all()?;
         world.until_healthy(REJOINED_MS).await
     });
