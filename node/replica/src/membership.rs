@@ -78,6 +78,16 @@ pub fn have_left(state: &GroupState, ids: &BTreeSet<RaftNodeId>) -> BTreeSet<Raf
     ids.difference(&state.members.nodes).copied().collect()
 }
 
+/// Whether a voter is neither `wanted` nor `leaving`, because it was replaced. Until it is removed, the catalog must
+/// keep its successor listed: quarantined replicas derive the size of a quorum from that list.
+pub(crate) fn has_replaced_voter(
+    state: &GroupState,
+    wanted: &BTreeSet<RaftNodeId>,
+    leaving: &BTreeSet<RaftNodeId>,
+) -> bool {
+    state.members.voters().iter().any(|id| !wanted.contains(id) && !leaving.contains(id))
+}
+
 /// Whether the membership that this member goes by is the group's for good.
 fn is_committed(state: &GroupState) -> bool {
     state.members.at.is_none_or(|at| at.index.get() <= state.committed.get())

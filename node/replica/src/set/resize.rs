@@ -57,7 +57,7 @@ impl Replicas {
         let state = group.state();
         report_promotions(env, spec.stream, &state).await;
         let left = membership::have_left(&state, &leaving);
-        if !left.is_empty() {
+        if !left.is_empty() && !membership::has_replaced_voter(&state, &wanted, &leaving) {
             let command = CatalogCommand::MembersLeft { id: spec.stream, raft_ids: left.into_iter().collect() };
             let _retried = env.catalog.propose(command).await;
         }

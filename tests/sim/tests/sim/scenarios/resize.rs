@@ -7,7 +7,7 @@ use headwater_storage::disk::Fault;
 use super::*;
 use crate::disk::{Effect, Op, Rule};
 use crate::stream::{ALWAYS, INTERVAL, NO_WAIT};
-use crate::world::host_of;
+use crate::world::{host_of, random_id};
 
 async fn resized(stream: &Stream, replicas: usize) -> Result<()> {
     stream.resize(replicas);
@@ -168,6 +168,33 @@ fn a_leader_whose_vote_the_catalog_has_missed_resumes_during_a_promotion() {
         world.until(RESUMED_MS, "its promotion begins", is_joint).await?;
         world.start(0)?;
         world.catalog.lock().is_lost = None;
+        world.until_healthy(REJOINED_MS).await
+    });
+}
+
+/// The group cannot shrink while a replica that stays is down, so the replaced member keeps its vote.
+#[test]
+fn a_rejoining_member_stays_listed_while_its_predecessor_votes() {
+    each(5, [()], async |world, ()| {
+        let stream = loaded(world, ALWAYS, 5).await?;
+        let (leader, entry) = (stream.leader()?, stream.entry());
+        let member = |offset: usize| {
+            let replica = entry.replicas.iter().find(|replica| host_of(&replica.node) == (leader + offset) % 5);
+            replica.expect("every host has one").clone()
+        };
+        let (staying, replaced, to) = (member(1), member(2), random_id());
+        [&staying, &replaced].iter().for_each(|member| world.crash(host_of(&member.node), Crash::Kill));
+        world.run_for(4000).await?;
+        world.commit(CatalogCommand::RejoinReplica { id: entry.id, node: replaced.node, from: replaced.raft_id, to });
+        stream.resize(2);
+        world.commit(CatalogCommand::ResizeStream {
+            id: entry.id,
+            from: entry.group,
+            replicas: vec![member(0), staying],
+        });
+        world.run_for(4000).await?;
+        ensure!(stream.entry().leaving.iter().any(|member| member.raft_id == to), "the catalog has dropped it");
+        world.start_all()?;
         world.until_healthy(REJOINED_MS).await
     });
 }
