@@ -13,6 +13,7 @@
 #![warn(clippy::iter_over_hash_type)]
 
 mod acks;
+mod changing_members;
 pub mod config;
 mod decode_any;
 mod driver;
@@ -29,7 +30,6 @@ pub mod ports;
 pub mod recorder;
 pub mod report;
 mod set;
-mod shrinking;
 
 use headwater_core::ids::{GroupId, RaftNodeId, StreamId};
 

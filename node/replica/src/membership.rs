@@ -33,9 +33,9 @@ pub fn next_change(
         return None;
     }
     if members.is_joint() {
-        // Finishes an interrupted change, once it is committed. A member that has no vote yet must catch up as a learner
-        // first, so the change then ends at its original goal.
-        let goal = if wanted.is_subset(&members.voters()) { wanted } else { members.configs.last()? };
+        // Finishes or reverts an interrupted change, once it is committed. Any other goal needs the checks below, so it
+        // is a change of its own.
+        let goal = if members.configs.contains(wanted) { wanted } else { members.configs.last()? };
         return is_committed(state).then(|| Change::SetVoters(goal.clone()));
     }
     let voters = members.voters();
@@ -216,6 +216,7 @@ mod tests {
         joint.members.configs.push(ids(&[1, 2]));
         assert_eq!(next(&joint, &ids(&[1, 2, 3])), Some(Change::SetVoters(ids(&[1, 2, 3]))));
         assert_eq!(next(&joint, &ids(&[1, 2, 4])), Some(Change::SetVoters(ids(&[1, 2]))), "4 is no member yet");
+        assert_eq!(next(&joint, &ids(&[2])), Some(Change::SetVoters(ids(&[1, 2]))), "2 may be behind");
     }
 
     #[test]

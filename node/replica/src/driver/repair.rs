@@ -8,7 +8,7 @@ use headwater_core::replica::lifecycle::Failure;
 
 use super::Driver;
 use crate::Replica;
-use crate::shrinking::is_spare;
+use crate::changing_members::members_change;
 
 const POLL: Duration = Duration::from_millis(500);
 
@@ -30,10 +30,7 @@ impl Driver {
             }
             let is_next =
                 !others.range(..own).any(|(_, other)| matches!(other, Some(Standing::Sound { repairing: true, .. })));
-            let leaving = entry.leaving.iter().map(|member| member.raft_id).collect();
-            if is_next
-                && decide(own, Standing::Damaged, true, &others) == Next::Rejoin
-                && is_spare(own, &others, &leaving)
+            if is_next && decide(own, Standing::Damaged, true, &others) == Next::Rejoin && !members_change(&entry, own)
             {
                 return self.fail(self.read(|machine| Failure::permanent(machine.corruption().unwrap_or_default())));
             }

@@ -12,10 +12,10 @@ use headwater_storage::replica_file::ReplicaFile;
 use tokio::time::Instant;
 
 use crate::Replicas;
+use crate::changing_members::{decide_by_leader, members_change};
 use crate::driver::Recovery;
 use crate::env::{PEER_TIMEOUT, encode_numbers};
 use crate::ports::{PeerMessage, PeerRequest, PortError};
-use crate::shrinking::{decide_if_needed, is_spare};
 
 const POLL: Duration = Duration::from_secs(1);
 
@@ -60,10 +60,9 @@ impl Quarantine<'_> {
             // Members may have left or been replaced since the quarantine began, and those would never answer.
             let latest = Quarantine { set, recovery: self.recovery, entry: current.as_ref().unwrap_or(entry), own };
             let (absent, others) = (began.elapsed(), env.ask_standings(latest.entry, own).await);
-            let leaving = latest.entry.leaving.iter().map(|member| member.raft_id).collect();
             let next = match decide(own, why, votes, &others) {
-                Next::Rejoin if votes && !is_spare(own, &others, &leaving) => {
-                    decide_if_needed(own, why, &others, &leaving, absent)
+                Next::Rejoin if votes && members_change(latest.entry, own) => {
+                    decide_by_leader(own, why, &others, absent)
                 }
                 next => next,
             };
