@@ -480,7 +480,7 @@ fn little_is_left_to_sync_when_a_segment_is_full() {
     const ENTRY_BYTES: usize = 16 << 10;
     let options = WalOptions { segment_bytes: 6 << 20, ..WalOptions::default() };
     let (wal, _) = Wal::open_inline(Arc::new(SimDisk::new()), &dir(), options).unwrap();
-    let (segment, syncs_before) = (wal.newest_segment(), wal.stats().syncs);
+    let (segment, syncs_before) = (wal.newest_segment(), wal.stats().sync_count);
     let (mut last, mut unsynced) = (0, 0);
     while wal.newest_segment() == segment {
         unsynced = last - wal.watermarks(group(1)).synced.map_or(0, LogIndex::get);
@@ -489,5 +489,5 @@ fn little_is_left_to_sync_when_a_segment_is_full() {
         wal.drive();
     }
     assert!(unsynced as usize * ENTRY_BYTES <= 128 << 10, "{unsynced} entries waited for the last fsync");
-    assert!(wal.stats().syncs - syncs_before <= 8, "{:?}", wal.stats());
+    assert!(wal.stats().sync_count - syncs_before <= 8, "{:?}", wal.stats());
 }
