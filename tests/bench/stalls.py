@@ -110,7 +110,8 @@ def main() -> int:
                 with scenario_servers(args, client, args.replicas, server, binary) as (cluster, command):
                     try:
                         for name, size, seconds, seen in run_scenario(command, scenario, cluster):
-                            waits = f"{seen.longest_ms:.0f} | {seen.longest_net_ms:.0f} | {seen.failures} | {seen.elections}"
+                            waits = f"{seen.longest_ms:.0f} | {seen.longest_net_ms:.0f}"
+                            waits += f" | {seen.failures} | {seen.elections}"
                             print(f"| {name} | {size:,} | {server} | {seconds:.2f} | {waits} |", flush=True)
                             if ours and not seen.meets_goal():
                                 missed.append(name)
