@@ -10,10 +10,17 @@
 //! however few the others are; but first the leader takes it out of the group, so that it does not get a vote meanwhile.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{LogPosition, RaftNodeId};
+
+/// A leader that no majority has answered for this long can change nothing, in milliseconds. Longer than an election
+/// takes.
+pub const QUORUM_SILENT_MS: u64 = 3_000;
+/// After this long, a leader that still has a quorum has it without the quarantined replica.
+const MISSED: Duration = Duration::from_millis(QUORUM_SILENT_MS + 1_000);
 
 /// What one replica says of itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -68,7 +75,8 @@ pub enum Next {
     },
     /// Ask again.
     Wait {
-        /// For whom: these have not answered, or still lead with what their followers had.
+        /// For whom: these have not answered, or still lead with what their followers had. Empty while it is too early
+        /// to tell whether a leader keeps its quorum without this replica.
         silent: Vec<RaftNodeId>,
     },
     /// Only a person can help: most replicas are unsound, and one that may reach further than all others is damaged.
@@ -99,17 +107,42 @@ pub fn decide(
         return Next::Wait { silent };
     }
     let all = others.iter().map(|(id, other)| (*id, *other)).chain([(own, Some(standing))]);
-    let mut furthest: Option<((LogPosition, RaftNodeId), RaftNodeId)> = None;
+    let mut furthest: Option<(LogPosition, RaftNodeId)> = None;
     for (id, other) in all {
         match other {
             Some(Standing::Damaged) => return Next::Stuck,
             Some(Standing::Sound { last, .. } | Standing::MayHaveLost { last }) => {
-                furthest = furthest.max(Some(((last, id), id)));
+                furthest = furthest.max(Some((last, id)));
             }
             Some(Standing::Rejoining) | None => {}
         }
     }
-    furthest.map_or(Next::Stuck, |((last, _), leader)| Next::Resume { leader, last })
+    furthest.map_or(Next::Stuck, |(last, leader)| Next::Resume { leader, last })
+}
+
+/// Replaces [`Next::Rejoin`] for a voter while the members of its group change. It had been out of its group for
+/// `absent` when it asked the `others`.
+///
+/// The catalog then does not tell whose votes a quorum needs. A replica that counted its peers and gave up its Raft id
+/// could leave the group without a quorum for good, so it waits for a leader to prove that it can be spared.
+pub fn decide_by_leader(
+    own: RaftNodeId,
+    standing: Standing,
+    others: &BTreeMap<RaftNodeId, Option<Standing>>,
+    absent: Duration,
+) -> Next {
+    if absent < MISSED {
+        return Next::Wait { silent: Vec::new() };
+    }
+    if others.values().any(|other| matches!(other, Some(Standing::Sound { leads: true, .. }))) {
+        return Next::Rejoin;
+    }
+    // Their logs still count, but not their votes.
+    let without_votes = others.iter().map(|(id, other)| match *other {
+        Some(Standing::Sound { last, .. }) => (*id, Some(Standing::MayHaveLost { last })),
+        other => (*id, other),
+    });
+    decide(own, standing, true, &without_votes.collect())
 }
 
 #[cfg(test)]
@@ -172,6 +205,20 @@ mod tests {
         assert_eq!(resume(&[(2, lost(at(3, 90))), (3, lost(at(3, 90)))]), 3);
         let damaged = others(&[(2, lost(at(3, 80))), (3, Some(Standing::Damaged))]);
         assert_eq!(decide(id(1), own, true, &damaged), Next::Stuck);
+    }
+
+    #[test]
+    fn while_members_change_only_a_lasting_leader_permits_a_rejoin() {
+        let own = Standing::MayHaveLost { last: at(3, 90) };
+        let leads = Some(Standing::Sound { last: at(3, 95), repairing: false, leads: true });
+        let led = others(&[(2, leads), (3, sound(at(3, 95)))]);
+        let too_early = Duration::from_millis(QUORUM_SILENT_MS);
+        assert_eq!(decide_by_leader(id(1), own, &led, too_early), Next::Wait { silent: vec![] });
+        assert_eq!(decide_by_leader(id(1), own, &led, MISSED), Next::Rejoin);
+        let leaderless = others(&[(2, sound(at(3, 95))), (3, sound(at(3, 80)))]);
+        let resume = Next::Resume { leader: id(2), last: at(3, 95) };
+        assert_eq!(decide_by_leader(id(1), own, &leaderless, MISSED), resume);
+        assert_eq!(decide_by_leader(id(1), Standing::Damaged, &leaderless, MISSED), Next::Stuck);
     }
 
     #[test]

@@ -5,6 +5,7 @@ use std::fmt;
 
 use bytes::Bytes;
 use headwater_core::ids::{LogIndex, RaftNodeId, Term};
+pub use headwater_core::rejoin::QUORUM_SILENT_MS;
 use openraft::impls::leader_id_std;
 use openraft::raft::responder::Responder;
 use serde::{Deserialize, Serialize};
@@ -132,10 +133,6 @@ pub enum Role {
     Learner,
     Stopped,
 }
-
-/// A leader that no majority has answered for this long can change nothing, in milliseconds. Longer than an election
-/// takes.
-pub const QUORUM_SILENT_MS: u64 = 3_000;
 
 /// The part of [`GroupState`] that every proposal looks at.
 #[derive(Clone, Copy, Debug)]

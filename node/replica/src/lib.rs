@@ -13,7 +13,6 @@
 #![warn(clippy::iter_over_hash_type)]
 
 mod acks;
-mod changing_members;
 pub mod config;
 mod decode_any;
 mod driver;

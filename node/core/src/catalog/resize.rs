@@ -19,6 +19,11 @@ impl StreamEntry {
         self.rejoined.get(&raft_id).is_none_or(|rejoined| rejoined.votes)
     }
 
+    /// Whether a member is leaving, or one other than `own` has no vote yet.
+    pub fn members_change(&self, own: RaftNodeId) -> bool {
+        !self.leaving.is_empty() || self.members().any(|member| member.raft_id != own && !self.votes(member.raft_id))
+    }
+
     /// Forgets what is known of members that are none any more.
     pub(super) fn forget_past_members(&mut self) {
         let members: BTreeSet<RaftNodeId> = self.members().map(|replica| replica.raft_id).collect();

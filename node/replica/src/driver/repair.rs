@@ -8,7 +8,6 @@ use headwater_core::replica::lifecycle::Failure;
 
 use super::Driver;
 use crate::Replica;
-use crate::changing_members::members_change;
 
 const POLL: Duration = Duration::from_millis(500);
 
@@ -30,8 +29,7 @@ impl Driver {
             }
             let is_next =
                 !others.range(..own).any(|(_, other)| matches!(other, Some(Standing::Sound { repairing: true, .. })));
-            if is_next && decide(own, Standing::Damaged, true, &others) == Next::Rejoin && !members_change(&entry, own)
-            {
+            if is_next && decide(own, Standing::Damaged, true, &others) == Next::Rejoin && !entry.members_change(own) {
                 return self.fail(self.read(|machine| Failure::permanent(machine.corruption().unwrap_or_default())));
             }
         }

@@ -6,13 +6,12 @@ use std::time::Duration;
 
 use headwater_core::catalog::{CatalogCommand, CatalogResponse, StreamEntry};
 use headwater_core::ids::{LogPosition, RaftNodeId};
-use headwater_core::rejoin::{Next, Standing, decide};
+use headwater_core::rejoin::{Next, Standing, decide, decide_by_leader};
 use headwater_raft::refound::last_members;
 use headwater_storage::replica_file::ReplicaFile;
 use tokio::time::Instant;
 
 use crate::Replicas;
-use crate::changing_members::{decide_by_leader, members_change};
 use crate::driver::Recovery;
 use crate::env::{PEER_TIMEOUT, encode_numbers};
 use crate::ports::{PeerMessage, PeerRequest, PortError};
@@ -61,15 +60,15 @@ impl Quarantine<'_> {
             let latest = Quarantine { set, recovery: self.recovery, entry: current.as_ref().unwrap_or(entry), own };
             let (absent, others) = (began.elapsed(), env.ask_standings(latest.entry, own).await);
             let next = match decide(own, why, votes, &others) {
-                Next::Rejoin if votes && members_change(latest.entry, own) => {
+                Next::Rejoin if votes && latest.entry.members_change(own) => {
                     decide_by_leader(own, why, &others, absent)
                 }
                 next => next,
             };
-            if logged.as_ref() != Some(&next) {
-                tracing::info!(stream, ?why, ?others, ?next, "this replica is quarantined");
-                latest.show(why, &next);
-                logged = Some(next.clone());
+            if logged != Some((next.clone(), is_catalog_current)) {
+                tracing::info!(stream, ?why, ?others, ?next, is_catalog_current, "this replica is quarantined");
+                latest.show(why, &next, is_catalog_current);
+                logged = Some((next.clone(), is_catalog_current));
             }
             match next {
                 // An outdated catalog may list members that were replaced or have left.
@@ -123,16 +122,18 @@ impl Quarantine<'_> {
     }
 
     /// Explains the wait in the replica's status. That of a corrupt replica already names the corruption.
-    fn show(&self, why: Standing, next: &Next) {
+    fn show(&self, why: Standing, next: &Next, is_catalog_current: bool) {
         let entry = self.entry;
         let Some(replica) = self.set.get(entry.id).filter(|_| why != Standing::Damaged) else { return };
         let waits = match next {
+            Next::Wait { silent } if silent.is_empty() => "waits for its leader to keep a quorum without it".to_owned(),
             Next::Wait { silent } => {
                 let of = |id: &RaftNodeId| entry.members().find(|replica| replica.raft_id == *id);
                 let names: Vec<&str> = silent.iter().filter_map(of).map(|replica| replica.node.as_str()).collect();
                 format!("waits to hear from {}", names.join(" and "))
             }
             Next::Stuck => "most replicas are unsound, and one that may reach further is damaged".to_owned(),
+            _ if !is_catalog_current => "waits for the catalog to catch up".to_owned(),
             Next::Rejoin | Next::RejoinWithout(_) => "rejoins as a new member".to_owned(),
             Next::Resume { .. } => "goes on with all others".to_owned(),
         };

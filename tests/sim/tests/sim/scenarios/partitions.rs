@@ -72,9 +72,8 @@ fn a_leader_without_a_quorum_does_not_spin_on_rejected_proposals() {
     });
 }
 
-/// The audit fails if the consumer gets a message again after its ack was confirmed.
 #[test]
-fn a_leader_that_was_paused_sends_no_outdated_delivery() {
+fn a_leader_paused_with_unapplied_entries_loses_no_message_or_ack() {
     each(3, 0..4, async |world, _timing| {
         let stream = loaded(world, ALWAYS, 3).await?;
         stream.start_consumer("ab");

@@ -64,10 +64,11 @@ fn all_nodes_crash_before_they_learn_of_a_new_id() {
         let entry = stream.entry();
         let from = entry.replica_on(name_of(host).as_str()).context("no replica")?.raft_id;
         world.commit(CatalogCommand::RejoinReplica { id: entry.id, node: name_of(host), from, to: random_id() });
-        // These three cannot update their catalogs. The others start as soon as one of them has resumed.
+        // These three cannot update their catalogs until the others start.
         (0..3).try_for_each(|host| world.start(host))?;
         let has_resumed = || stream.replicas().any(|(_, replica)| replica.raft().is_some());
-        let _none_should = world.until(3000, "one resumes", has_resumed).await;
+        let resumed = world.until(3000, "one resumes", has_resumed).await;
+        anyhow::ensure!(resumed.is_err(), "a replica resumed from an outdated catalog");
         world.start_all()?;
         world.until_healthy(REJOINED_MS).await
     });
