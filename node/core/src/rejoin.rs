@@ -21,6 +21,8 @@ use crate::ids::{LogPosition, RaftNodeId};
 pub const QUORUM_SILENT_MS: u64 = 3_000;
 /// After this long, a leader that still has a quorum has it without the quarantined replica.
 const MISSED: Duration = Duration::from_millis(QUORUM_SILENT_MS + 1_000);
+/// After this long without a leader, the others are not just holding an election.
+const LEADERLESS: Duration = MISSED.saturating_mul(2);
 
 /// What one replica says of itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -37,7 +39,7 @@ pub enum Standing {
         #[serde(default)]
         leads: bool,
     },
-    /// It is kept out of its group: it may have lost what it confirmed.
+    /// Its log counts, but not its vote: it may have lost what it acknowledged, or its promotion is unfinished.
     MayHaveLost {
         /// The end of its log.
         last: LogPosition,
@@ -131,11 +133,11 @@ pub fn decide_by_leader(
     others: &BTreeMap<RaftNodeId, Option<Standing>>,
     absent: Duration,
 ) -> Next {
-    if absent < MISSED {
-        return Next::Wait { silent: Vec::new() };
-    }
-    if others.values().any(|other| matches!(other, Some(Standing::Sound { leads: true, .. }))) {
+    if absent >= MISSED && others.values().any(|other| matches!(other, Some(Standing::Sound { leads: true, .. }))) {
         return Next::Rejoin;
+    }
+    if absent < LEADERLESS {
+        return Next::Wait { silent: Vec::new() };
     }
     // Their logs still count, but not their votes.
     let without_votes = others.iter().map(|(id, other)| match *other {
@@ -217,8 +219,9 @@ mod tests {
         assert_eq!(decide_by_leader(id(1), own, &led, MISSED), Next::Rejoin);
         let leaderless = others(&[(2, sound(at(3, 95))), (3, sound(at(3, 80)))]);
         let resume = Next::Resume { leader: id(2), last: at(3, 95) };
-        assert_eq!(decide_by_leader(id(1), own, &leaderless, MISSED), resume);
-        assert_eq!(decide_by_leader(id(1), Standing::Damaged, &leaderless, MISSED), Next::Stuck);
+        assert_eq!(decide_by_leader(id(1), own, &leaderless, MISSED), Next::Wait { silent: vec![] }, "an election");
+        assert_eq!(decide_by_leader(id(1), own, &leaderless, LEADERLESS), resume);
+        assert_eq!(decide_by_leader(id(1), Standing::Damaged, &leaderless, LEADERLESS), Next::Stuck);
     }
 
     #[test]

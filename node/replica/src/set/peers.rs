@@ -94,8 +94,12 @@ impl Replicas {
         // The catalog learns of a promotion after the group does. One that is unfinished still needs the former voters.
         let former_voters = group.as_ref().and_then(|group| group.members.configs.first());
         if is_rejoining && !former_voters.is_some_and(|voters| voters.contains(&own)) {
+            // Once its own log makes it a voter, it rejects candidates whose logs are shorter. So that log counts.
+            let has_vote = group.as_ref().is_some_and(|group| group.members.voters().contains(&own));
+            let standing =
+                if has_vote { Standing::MayHaveLost { last: replica.0.log_end() } } else { Standing::Rejoining };
             // While it leads, its peers must neither resume nor count on it, so they wait.
-            return (!leads).then_some((own, Standing::Rejoining));
+            return (!leads).then_some((own, standing));
         }
         let repairing = replica.corruption().is_some();
         group.map(|_| (own, Standing::Sound { last: replica.0.log_end(), repairing, leads }))

@@ -1,7 +1,6 @@
 //! Quarantine. A replica that is corrupt, or may have lost acknowledged entries, must not vote under its old Raft id.
 //! It polls its peers, and [`headwater_core::rejoin`] decides whether it rejoins as a new member or all resume together.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use headwater_core::catalog::{CatalogCommand, CatalogResponse, StreamEntry};
@@ -59,10 +58,11 @@ impl Quarantine<'_> {
             // Members may have left or been replaced since the quarantine began, and those would never answer.
             let latest = Quarantine { set, recovery: self.recovery, entry: current.as_ref().unwrap_or(entry), own };
             let (absent, others) = (began.elapsed(), env.ask_standings(latest.entry, own).await);
+            // A change may also have begun while the others were asked.
+            let members_change =
+                latest.entry.members_change(own) || env.entry(entry.id).is_some_and(|now| now.members_change(own));
             let next = match decide(own, why, votes, &others) {
-                Next::Rejoin if votes && latest.entry.members_change(own) => {
-                    decide_by_leader(own, why, &others, absent)
-                }
+                Next::Rejoin if votes && members_change => decide_by_leader(own, why, &others, absent),
                 next => next,
             };
             if logged != Some((next.clone(), is_catalog_current)) {
@@ -79,7 +79,7 @@ impl Quarantine<'_> {
                     Err(error) => tracing::info!(stream, %error, "the leader has not removed this learner yet"),
                 },
                 Next::Resume { leader, last } => {
-                    latest.restart_others(&others, leader);
+                    latest.restart_others(leader);
                     // A link keeps order, so once they answer, no former leader expects entries that were lost here.
                     env.ask_standings(latest.entry, own).await;
                     tracing::warn!(stream, longest = %leader, "most replicas may have lost acknowledged entries: resuming from the longest log");
@@ -149,10 +149,10 @@ impl Quarantine<'_> {
         }
     }
 
-    fn restart_others(&self, others: &BTreeMap<RaftNodeId, Option<Standing>>, leader: RaftNodeId) {
+    fn restart_others(&self, leader: RaftNodeId) {
         for member in self.entry.members() {
             // A quarantined peer may have resumed already, and a half-promoted one may lead. One that is down restarts anyway.
-            if others.contains_key(&member.raft_id) {
+            if member.raft_id != self.own {
                 let body = [&self.entry.id.get().to_le_bytes()[..], &[u8::from(member.raft_id == leader)]].concat();
                 self.set.env.peers.send(self.entry.incarnation_of(member), PeerMessage::StartOver, body.into());
             }

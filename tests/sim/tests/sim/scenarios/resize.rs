@@ -79,6 +79,25 @@ fn a_learner_that_holds_lost_entries_rejoins() {
     assert!(diverged.get() > 0, "no case lost an entry that a learner had applied");
 }
 
+/// The new members need not vote for it, because their logs are longer than what it has kept.
+#[test]
+fn the_only_voter_is_killed_during_a_promotion() {
+    each(3, pairs([2, 3], [0, 100, 250, 400]), async |world, (replicas, after_ms)| {
+        let stream = loaded(world, NO_WAIT, 1).await?;
+        world.host(0).sync_ms = 500;
+        stream.resize(replicas);
+        let state = || stream.replica(1).and_then(|replica| replica.raft_state());
+        world
+            .until(REJOINED_MS, "the promotion begins", || state().is_some_and(|state| state.members.is_joint()))
+            .await?;
+        world.run_for(after_ms).await?;
+        world.crash(0, Crash::Kill);
+        world.host(0).sync_ms = 0;
+        world.start(0)?;
+        world.until_healthy(REJOINED_MS).await
+    });
+}
+
 /// B17: the last replica has everything on disk once it is alone. One whose disk fails does not become the last.
 #[test]
 fn b17_the_last_replica_has_everything() {
