@@ -82,17 +82,21 @@ fn a_learner_that_holds_lost_entries_rejoins() {
 /// The new members need not vote for it, because their logs are longer than what it has kept.
 #[test]
 fn the_only_voter_is_killed_during_a_promotion() {
-    each(3, pairs([2, 3], [0, 100, 250, 400]), async |world, (replicas, after_ms)| {
+    each(3, pairs([2, 3], 12..15), async |world, (replicas, after_ms)| {
         let stream = loaded(world, NO_WAIT, 1).await?;
-        world.host(0).sync_ms = 500;
+        (0..8).for_each(|_| stream.start_publisher(20));
         stream.resize(replicas);
-        let state = || stream.replica(1).and_then(|replica| replica.raft_state());
-        world
-            .until(REJOINED_MS, "the promotion begins", || state().is_some_and(|state| state.members.is_joint()))
-            .await?;
-        world.run_for(after_ms).await?;
+        let state = || stream.replica(0).and_then(|replica| replica.raft_state());
+        // A promotion takes one round trip, which `until` would miss.
+        while state().is_none_or(|state| state.members.voters().len() == 1) {
+            ensure!(world.now_ms() < REJOINED_MS, "the promotion has not begun");
+            headwater_sim::sleep_ms(1).await;
+        }
+        (1..3).for_each(|host| world.net.cut(host, 0));
+        headwater_sim::sleep_ms(after_ms).await;
         world.crash(0, Crash::Kill);
-        world.host(0).sync_ms = 0;
+        stream.stop_load();
+        world.heal();
         world.start(0)?;
         world.until_healthy(REJOINED_MS).await
     });
