@@ -32,8 +32,10 @@ const WRITE_HERE_TIME_MAX: Duration = Duration::from_millis(1);
 const WRITE_HERE_AGAIN: Duration = Duration::from_secs(1);
 /// The capacity that the write buffer keeps after a large batch.
 const SCRATCH_BYTES_MAX: usize = 1 << 20;
+/// The usual block size of a file system.
+const PAGE_BYTES: u64 = 4096;
 /// Zeros to pad with.
-const PADDING: [u8; 8] = [0; 8];
+static PADDING: [u8; PAGE_BYTES as usize] = [0; PAGE_BYTES as usize];
 
 /// Everything the threads share.
 pub(crate) struct Shared {
@@ -244,6 +246,13 @@ impl Shared {
             let padded = queued.padded_len();
             scratch.extend_from_slice(&PADDING[..padded - HEADER_LEN - queued.payload.len()]);
             bytes += padded;
+        }
+        // A page is written whole when it is first used. In a recycled segment that has left the page cache, the kernel
+        // would otherwise read it first, and every stream would wait for that read.
+        let end = active.end + bytes as u64;
+        let page_end = end.next_multiple_of(PAGE_BYTES);
+        if active.end + PAGE_BYTES <= page_end {
+            scratch.extend_from_slice(&PADDING[..(page_end.min(active.capacity) - end) as usize]);
         }
         let mut slices = Vec::with_capacity(2 * cuts.len() + 1);
         let mut from = 0;

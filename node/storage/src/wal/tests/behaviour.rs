@@ -25,6 +25,23 @@ fn entries_can_be_read_before_they_are_written_and_after_reopening() {
 }
 
 #[test]
+fn a_page_is_written_whole_when_it_is_first_used() {
+    const PAGE: usize = 4096;
+    let disk = SimDisk::new();
+    let (wal, _) = open(&disk);
+    let segment = disk.open(&dir().join("0000000001.wal")).unwrap();
+    let mut pages = [0xff; 3 * PAGE];
+    segment.write_at(PAGE as u64, &pages).unwrap();
+    for (raw, len, pages_used) in [(1, 10, 1), (2, 10, 1), (3, PAGE, 2)] {
+        append(&wal, 7, vec![entry(7, raw, 1, len)], Need::Written);
+        assert!(wal.drive_write());
+        segment.read_at(PAGE as u64, &mut pages).unwrap();
+        assert_eq!(pages[pages_used * PAGE - 1..][..2], [0, 0xff], "after entry {raw}");
+    }
+    assert_eq!(read_all(&wal, 7).len(), 3);
+}
+
+#[test]
 fn each_need_completes_at_its_own_watermark() {
     let disk = SimDisk::new();
     let (wal, _) = open(&disk);
