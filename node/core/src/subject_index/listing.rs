@@ -21,8 +21,16 @@ enum Pass {
     Sample(Vec<Box<[u8]>>),
     /// Counts the subjects from the previous sample up to each one.
     Rank(Vec<(Box<[u8]>, usize)>),
-    /// Keeps the lowest subjects from `start` on. The first `skip` of them precede the page.
-    Collect { start: Box<[u8]>, skip: usize },
+    /// Keeps the lowest subjects from `start` on, up to the lowest that did not fit, `end`. The first `skip` of them
+    /// precede the page.
+    Collect { start: Box<[u8]>, skip: usize, end: Option<Box<[u8]>> },
+}
+
+/// The size of a subject and its count in JSON.
+fn listed_bytes(subject: &[u8], messages: u64) -> usize {
+    let escaped = subject.iter().filter(|byte| matches!(byte, ..b' ' | b'"' | b'\\')).count();
+    let digits = messages.checked_ilog10().unwrap_or(0) as usize + 1;
+    String::from_utf8_lossy(subject).len() + 5 * escaped + digits + r#""":,"#.len()
 }
 
 /// A resumable [`SubjectIndex::subjects_page`]. Subjects that come or go meanwhile may be counted or not.
@@ -31,25 +39,33 @@ pub struct SubjectListing {
     filter: [Box<[u8]>; 1],
     offset: usize,
     limit: usize,
+    bytes_max: usize,
     pass: Pass,
     walk: Walk,
     /// Matches of this pass so far.
     total: usize,
     lowest: Counts,
+    /// The [`listed_bytes`] of `lowest`.
+    bytes: usize,
 }
 
 impl SubjectListing {
-    /// Lists up to `limit` subjects, after the first `offset`.
-    pub fn new(filter: &[u8], offset: usize, limit: usize) -> Self {
-        let pass =
-            if offset == 0 { Pass::Collect { start: Box::default(), skip: 0 } } else { Pass::Sample(Vec::new()) };
-        Self { filter: [filter.into()], offset, limit, pass, walk: Walk::default(), total: 0, lowest: Counts::new() }
+    /// Lists up to `limit` subjects, after the first `offset`. The page ends early, but not before its first subject,
+    /// where it would exceed `bytes_max` as JSON.
+    pub fn new(filter: &[u8], offset: usize, limit: usize, bytes_max: usize) -> Self {
+        let pass = if offset == 0 {
+            Pass::Collect { start: Box::default(), skip: 0, end: None }
+        } else {
+            Pass::Sample(Vec::new())
+        };
+        let (walk, lowest) = (Walk::default(), Counts::new());
+        Self { filter: [filter.into()], offset, limit, bytes_max, pass, walk, total: 0, lowest, bytes: 0 }
     }
 
     /// Runs one slice and returns whether the page is complete.
     pub fn advance(&mut self, index: &SubjectIndex, budget: &mut Budget) -> bool {
         if self.walk.is_stale(index) {
-            *self = Self::new(&self.filter[0], self.offset, self.limit);
+            *self = Self::new(&self.filter[0], self.offset, self.limit, self.bytes_max);
         }
         while self.advance_pass(index, budget) {
             self.pass = match &mut self.pass {
@@ -65,7 +81,7 @@ impl SubjectListing {
                         let Some(left) = skip.checked_sub(below) else { break };
                         (start, skip) = (sample, left);
                     }
-                    Pass::Collect { start, skip }
+                    Pass::Collect { start, skip, end: None }
                 }
             };
             (self.walk, self.total) = (Walk::default(), 0);
@@ -78,6 +94,15 @@ impl SubjectListing {
         self.total
     }
 
+    /// How many subjects it holds at the moment.
+    pub fn held(&self) -> usize {
+        match &self.pass {
+            Pass::Sample(samples) => samples.len(),
+            Pass::Rank(samples) => samples.len(),
+            Pass::Collect { .. } => self.lowest.len(),
+        }
+    }
+
     /// The subjects of the page in order, with their message counts.
     pub fn into_page(self) -> impl Iterator<Item = (Box<[u8]>, u64)> {
         let skip = if let Pass::Collect { skip, .. } = self.pass { skip } else { 0 };
@@ -85,7 +110,7 @@ impl SubjectListing {
     }
 
     fn advance_pass(&mut self, index: &SubjectIndex, budget: &mut Budget) -> bool {
-        let Self { filter, limit, pass, walk, total, lowest, offset: _ } = self;
+        let Self { filter, limit, bytes_max, pass, walk, total, lowest, bytes, offset: _ } = self;
         let filter = filter.as_slice();
         walk.advance(index, filter, budget, |_, subject, seqs, budget| {
             if !covers_any(filter, subject) {
@@ -106,14 +131,19 @@ impl SubjectListing {
                         *below += 1;
                     }
                 }
-                Pass::Collect { start, skip } => {
-                    let most = limit.saturating_add(*skip);
-                    let displaces = || lowest.last_key_value().is_some_and(|(last, _)| *subject < **last);
-                    if **start <= *subject && (lowest.len() < most || displaces()) {
+                Pass::Collect { start, skip, end } => {
+                    if **start <= *subject && end.as_deref().is_none_or(|end| subject < end) {
                         budget.spend(INSERT_COST);
-                        lowest.insert(subject.into(), seqs.len());
-                        if lowest.len() > most {
-                            lowest.pop_last();
+                        *bytes += listed_bytes(subject, seqs.len());
+                        if let Some(former) = lowest.insert(subject.into(), seqs.len()) {
+                            *bytes -= listed_bytes(subject, former);
+                        }
+                        while (lowest.len() > limit.saturating_add(*skip)
+                            || (*bytes > *bytes_max && lowest.len() > *skip + 1))
+                            && let Some((last, messages)) = lowest.pop_last()
+                        {
+                            *bytes -= listed_bytes(&last, messages);
+                            *end = Some(last);
                         }
                     }
                 }

@@ -22,6 +22,7 @@ use headwater_protocol::rfc3339::ApiTime;
 use headwater_protocol::subject;
 use headwater_replica::{Replica, View};
 use headwater_transport::Transport;
+use tokio::sync::Semaphore;
 
 use super::api::{Answer, ok};
 use super::streams::leader_of;
@@ -41,6 +42,12 @@ const PROMISE_TIMEOUT: Duration = Duration::from_secs(4);
 const DELETED_DETAILS_MAX: u64 = 8_600_000;
 /// A listed sequence takes about 32 bytes while the response is built, and that may take a quarter of the memory limit.
 const LIMIT_BYTES_PER_DELETED: u64 = 128;
+/// A page of subjects must fit in those 64 MiB too.
+const SUBJECTS_BYTES_MAX: u64 = 60 << 20;
+/// A page is copied about five times on its way to the client.
+const LIMIT_BYTES_PER_SUBJECTS_BYTE: u64 = 32;
+/// Responses with more subjects or deleted sequences than this are built one at a time.
+const SMALL_DETAILS_MAX: usize = 100;
 const PEER_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a description waits for a stream that is starting or adopting a configuration.
 const STARTING_TIMEOUT: Duration = Duration::from_secs(1);
@@ -52,6 +59,7 @@ pub(crate) struct StreamInfos {
     nodes: Arc<Nodes>,
     shard: Arc<Shard>,
     budget: Arc<MemoryBudget>,
+    large_details: Semaphore,
 }
 
 impl StreamInfos {
@@ -68,6 +76,7 @@ impl StreamInfos {
             nodes: Arc::clone(nodes),
             shard: Arc::clone(shard),
             budget: Arc::clone(budget),
+            large_details: Semaphore::new(1),
         })
     }
 
@@ -161,8 +170,25 @@ impl StreamInfos {
     /// Lists subjects in slices, and builds the response on another thread.
     async fn info_with_details(&self, replica: &Replica, route: &ApiRoute<'_>, request: &StreamInfoRequest) -> Answer {
         let (filter, offset) = (request.subjects_filter.as_bytes(), request.offset);
-        let mut listing = (!filter.is_empty())
-            .then(|| SubjectListing::new(filter, usize::try_from(offset).unwrap_or(0), SUBJECTS_LIMIT));
+        let bytes_max = SUBJECTS_BYTES_MAX.min(self.budget.limit() / LIMIT_BYTES_PER_SUBJECTS_BYTE) as usize;
+        let new_listing = || {
+            (!filter.is_empty())
+                .then(|| SubjectListing::new(filter, usize::try_from(offset).unwrap_or(0), SUBJECTS_LIMIT, bytes_max))
+        };
+        let mut listing = new_listing();
+        let is_large = replica.read_in_slices(|view, budget| {
+            let is_listed = listing.as_mut().is_none_or(|listing| listing.advance(view.state.subjects(), budget));
+            let deleted = if request.deleted_details { view.state.counts().num_deleted as usize } else { 0 };
+            let is_large = deleted + listing.as_ref().map_or(0, SubjectListing::held) > SMALL_DETAILS_MAX;
+            (is_listed || is_large).then_some(is_large)
+        });
+        let _permit = if is_large.await.ok_or(error::CLUSTER_NOT_AVAILABLE)? {
+            // It holds nothing while it waits.
+            listing = new_listing();
+            self.large_details.acquire().await.ok()
+        } else {
+            None
+        };
         let found = replica.read_in_slices(|view, budget| {
             let is_listed = listing.as_mut().is_none_or(|listing| listing.advance(view.state.subjects(), budget));
             (is_listed && can_describe(view))
@@ -179,11 +205,15 @@ impl StreamInfos {
         info.cluster = self.nodes.cluster_of(replica);
         let response_type = route.response_type();
         let encoding = tokio::task::spawn_blocking(move || {
-            let page =
+            let mut page =
                 listing.as_ref().map_or(Page::new(0, 0, 0), |listing| Page::of_subjects(listing.total(), offset));
             let subjects = listing.into_iter().flat_map(SubjectListing::into_page);
             info.state.subjects =
                 subjects.map(|(subject, count)| (String::from_utf8_lossy(&subject).into_owned(), count)).collect();
+            // Some clients advance by the limit, others by the subjects they got.
+            if page.offset.saturating_add(info.state.subjects.len()) < page.total {
+                page.limit = info.state.subjects.len().max(1);
+            }
             info.state.deleted = deleted.into_iter().flatten().collect();
             envelope::success(response_type, &StreamInfoResponse { page, info: without_internals(info) })
         });

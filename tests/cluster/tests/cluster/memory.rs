@@ -104,6 +104,38 @@ fn a_follower_near_its_memory_limit_stops_growth_until_a_purge() {
 }
 
 #[test]
+fn long_subjects_are_listed_in_pages_that_fit_the_memory_limit() {
+    run(async |cluster| {
+        if !cluster.is_headwater() {
+            return Ok(());
+        }
+        cluster.kill_all()?;
+        cluster.set_env("HEADWATER_MEMORY_LIMIT", "256MiB");
+        cluster.start_all().await?;
+        cluster.create_stream(Cluster::stream_config("M", 3)).await?;
+        let far = cluster.client((cluster.leader_of("M").await? + 1) % 3).await?;
+        for hundred in 0..30 {
+            let answers = try_join_all((0..100).map(|n| publish(&far, key(100 * hundred + n), None))).await?;
+            answers.into_iter().try_for_each(|answer| expect(0, answer))?;
+        }
+        let mut listed = Vec::new();
+        for _ in 0..2 {
+            let request = json!({"subjects_filter": ">", "offset": listed.len()}).to_string();
+            let request = Request::new().timeout(Some(TIMEOUT)).payload(request.into());
+            let answer = far.send_request("$JS.API.STREAM.INFO.M", request).await?.payload;
+            ensure!(answer.len() < (8 << 20) + 4096, "a page of {} bytes", answer.len());
+            let answer: Value = serde_json::from_slice(&answer)?;
+            let subjects = answer["state"]["subjects"].as_object().context("no subjects")?;
+            let limit = if listed.is_empty() { subjects.len() } else { 100_000 };
+            ensure!(answer["total"] == 3000 && answer["limit"] == limit, "limit {}", answer["limit"]);
+            listed.extend(subjects.keys().cloned());
+        }
+        ensure!(listed.into_iter().eq((0..3000).map(key)), "the pages do not add up");
+        Ok(())
+    });
+}
+
+#[test]
 fn count_limits_reject_only_what_is_new() {
     run_on(one_node(), async |cluster| {
         if !cluster.is_headwater() {

@@ -238,13 +238,37 @@ fn admission_counts_a_partly_stored_frame_once() {
 }
 
 #[test]
+fn pages_that_are_limited_by_size_cover_every_subject_once() {
+    let mut world = World::new(settings(Retention::Limits));
+    for n in 0..300 {
+        world.seq(&format!("s.{}.{}", n * 7 % 300, ["x", "\"", "\u{1}"][n % 3].repeat(1 + n % 5 * 20)), &[]);
+    }
+    let index = world.leader.state.subjects();
+    for bytes_max in [1, 500, 5_000] {
+        let mut listed = Vec::new();
+        while listed.len() < 300 {
+            let mut listing = SubjectListing::new(b">", listed.len(), 1_000, bytes_max);
+            while !listing.advance(index, &mut Budget::new(100)) {}
+            let page: Vec<_> = listing.into_page().collect();
+            let as_json = |(subject, messages): &(Box<[u8]>, u64)| {
+                format!("{}:{messages},", serde_json::to_string(&String::from_utf8_lossy(subject)).unwrap()).len()
+            };
+            let bytes: usize = page.iter().map(as_json).sum();
+            assert!(page.len() == 1 || (1..=bytes_max).contains(&bytes), "{bytes} bytes in {} subjects", page.len());
+            listed.extend(page);
+        }
+        assert_eq!(listed, index.subjects_matching(b">"));
+    }
+}
+
+#[test]
 fn every_page_of_subjects_is_found_in_slices() {
     let mut world = World::new(settings(Retention::Limits));
     fill(&mut world, 9_000, 6_000);
     let index = world.leader.state.subjects();
     for filter in [">", "s.1.>", "s.*.7.*", "s.1.7.7", "t.*"].map(str::as_bytes) {
         for offset in [0, 1, 59, 2_950, 5_999, 6_000] {
-            let (mut listing, mut is_done) = (SubjectListing::new(filter, offset, 100), false);
+            let (mut listing, mut is_done) = (SubjectListing::new(filter, offset, 100, usize::MAX), false);
             while !is_done {
                 assert!(steps(|| is_done = listing.advance(index, &mut Budget::new(100))) < 400);
             }
