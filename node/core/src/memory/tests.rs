@@ -84,8 +84,8 @@ fn a_stream_can_be_read_and_reconfigured_at_any_pressure() {
 fn new_raft_groups_count_before_their_memory_is_resident() {
     let budget = MemoryBudget::new(100 << 20, Limits::default());
     let mut groups = budget.charge(Pool::Reserved);
-    for (minutes, expected) in [(0, High), (60, Normal)] {
+    for (minutes, expected) in [(0, Critical), (15, High), (60, Normal)] {
         groups.set(100 * raft_group_reserve(std::time::Duration::from_secs(minutes * 60)));
-        assert_eq!(budget.observe(25 << 20), expected);
+        assert_eq!(budget.observe(40 << 20), expected);
     }
 }
