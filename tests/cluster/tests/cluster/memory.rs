@@ -113,7 +113,8 @@ fn long_subjects_are_listed_in_pages_that_fit_the_memory_limit() {
         cluster.set_env("HEADWATER_MEMORY_LIMIT", "256MiB");
         cluster.start_all().await?;
         cluster.create_stream(Cluster::stream_config("M", 3)).await?;
-        let far = cluster.client((cluster.leader_of("M").await? + 1) % 3).await?;
+        let leader = cluster.leader_of("M").await?;
+        let far = cluster.client((leader + 1) % 3).await?;
         for hundred in 0..30 {
             let answers = try_join_all((0..100).map(|n| publish(&far, key(100 * hundred + n), None))).await?;
             answers.into_iter().try_for_each(|answer| expect(0, answer))?;
