@@ -86,23 +86,22 @@ impl Replicas {
                 replica => (member, standing.with_log(replica.map(|replica| replica.0.log_end()))),
             });
         }
-        let replica = replica?;
+        let (replica, group) = (replica?, group?);
         let own = replica.spec().raft_id;
         let is_rejoining = self.env.read_catalog(|catalog| {
             Some(catalog.stream(stream)?.rejoined.get(&own).is_some_and(|member| !member.votes))
         })?;
         // The catalog learns of a promotion after the group does. One that is unfinished still needs the former voters.
-        let former_voters = group.as_ref().and_then(|group| group.members.configs.first());
-        if is_rejoining && !former_voters.is_some_and(|voters| voters.contains(&own)) {
+        if is_rejoining && !group.members.configs.first().is_some_and(|voters| voters.contains(&own)) {
             // Once its own log makes it a voter, it rejects candidates whose logs are shorter. So that log counts.
-            let has_vote = group.as_ref().is_some_and(|group| group.members.voters().contains(&own));
+            let has_vote = group.members.voters().contains(&own);
             let standing =
                 if has_vote { Standing::MayHaveLost { last: replica.0.log_end() } } else { Standing::Rejoining };
             // While it leads, its peers must neither resume nor count on it, so they wait.
             return (!leads).then_some((own, standing));
         }
         let repairing = replica.corruption().is_some();
-        group.map(|_| (own, Standing::Sound { last: replica.0.log_end(), repairing, leads }))
+        Some((own, Standing::Sound { last: replica.0.log_end(), repairing, leads }))
     }
 }
 
