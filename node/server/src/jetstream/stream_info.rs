@@ -48,6 +48,8 @@ const SUBJECTS_BYTES_MAX: u64 = 60 << 20;
 const LIMIT_BYTES_PER_SUBJECTS_BYTE: u64 = 32;
 /// Responses with more subjects or deleted sequences than this are built one at a time.
 const SMALL_DETAILS_MAX: usize = 100;
+/// How long one waits for its turn. Without a bound, requests whose clients have given up would pile up.
+const LARGE_DETAILS_TIMEOUT: Duration = Duration::from_secs(30);
 const PEER_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a description waits for a stream that is starting or adopting a configuration.
 const STARTING_TIMEOUT: Duration = Duration::from_secs(1);
@@ -185,7 +187,8 @@ impl StreamInfos {
         let _permit = if is_large.await.ok_or(error::CLUSTER_NOT_AVAILABLE)? {
             // It holds nothing while it waits.
             listing = new_listing();
-            self.large_details.acquire().await.ok()
+            let permit = tokio::time::timeout(LARGE_DETAILS_TIMEOUT, self.large_details.acquire()).await;
+            Some(permit.map_err(|_| error::CLUSTER_NOT_AVAILABLE)?)
         } else {
             None
         };
@@ -201,6 +204,10 @@ impl StreamInfos {
             return Err(error::stream_general(format!(
                 "deleted_details lists at most {max} sequences on this node, and the stream has {count}"
             )));
+        }
+        // The caller waits for this too, but then without the permit and with the whole response in memory.
+        if !replica.settled().await {
+            return Err(error::CLUSTER_NOT_AVAILABLE);
         }
         info.cluster = self.nodes.cluster_of(replica);
         let response_type = route.response_type();

@@ -243,6 +243,7 @@ fn pages_that_are_limited_by_size_cover_every_subject_once() {
     for n in 0..300 {
         world.seq(&format!("s.{}.{}", n * 7 % 300, ["x", "\"", "\u{1}"][n % 3].repeat(1 + n % 5 * 20)), &[]);
     }
+    world.drain();
     let index = world.leader.state.subjects();
     for bytes_max in [1, 500, 5_000] {
         let mut listed = Vec::new();
