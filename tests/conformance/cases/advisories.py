@@ -13,9 +13,11 @@ def _(t: Transcript) -> None:
     created, paused, deleted = (listener(t, f"{ADVISORY}.{kind}.AL.C") for kind in ("CREATED", "PAUSE", "DELETED"))
     t.consumer("AL", "C")
     advisory(t, created)
-    for body in ({"pause_until": "2099-01-01T00:00:00Z"}, None):
-        t.must("CONSUMER.PAUSE.AL.C", body)
-        advisory(t, paused)
+    t.must("CONSUMER.PAUSE.AL.C", {"pause_until": "2099-01-01T00:00:00Z"})
+    advisory(t, paused)
+    t.must("CONSUMER.PAUSE.AL.C", None)
+    # nats-server checks for a pause after it has answered the create request, and may then announce this one twice.
+    advisory(t, paused, skip_once=b'"paused":true')
     t.must("CONSUMER.DELETE.AL.C")
     advisory(t, deleted)
     silent(t, deleted)
