@@ -61,10 +61,10 @@ def find_server(oracle: bool) -> Path:
 
 
 def run_all(executor: Executor, entries: list[plan.Entry], jobs: int) -> list[tuple[plan.Entry, Result]]:
-    """Runs the tests that mostly wait, then the CPU-bound ones, which would make the others miss their timeouts."""
+    """Runs the phases in turn, because a busy CPU makes tests miss their timeouts."""
     results: list[tuple[plan.Entry, Result]] = []
-    for cpu_bound, workers in ((False, jobs), (True, min(jobs, len(os.sched_getaffinity(0))))):
-        phase = [entry for entry in entries if entry.cpu_bound == cpu_bound]
+    for name, workers in (("waiting", jobs), ("cpu_bound", min(jobs, len(os.sched_getaffinity(0)))), ("alone", 1)):
+        phase = [entry for entry in entries if entry.phase == name]
         with ThreadPoolExecutor(workers) as pool:
             results += pool.map(lambda entry: (entry, executor.run(entry.test, entry.excluded_subtests)), phase)
     return results

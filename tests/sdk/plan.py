@@ -21,7 +21,7 @@ class Entry:
     test: GoTest
     expected: Outcome = "pass"
     output: str = ""
-    cpu_bound: bool = False
+    phase: str = "waiting"
     excluded_subtests: list[str] = field(default_factory=list)
 
     def mismatch(self, result: Result) -> str | None:
@@ -49,7 +49,7 @@ def load(directory: Path, tests: list[GoTest], server: str) -> list[Entry]:
 
 
 def _select(path: Path, tests: list[GoTest], server: str) -> dict[str, Entry]:
-    document = _read(path, {"slow", "cpu_bound", "excluded"})
+    document = _read(path, {"slow", "cpu_bound", "alone", "excluded"})
     groups = _groups(path, document, "excluded", {"tests", "files"}, server)
     entries = {test.name: Entry(test) for test in tests}
     for listed in (name for group in groups for name in group.get("tests", [])):
@@ -65,10 +65,11 @@ def _select(path: Path, tests: list[GoTest], server: str) -> dict[str, Entry]:
     if missing := files - {test.file for test in tests}:
         raise ListError(f"{path}: no such file: {', '.join(sorted(missing))}")
     entries = {name: entry for name, entry in entries.items() if entry.test.file not in files}
-    slow, cpu_bound = document.get("slow", []), document.get("cpu_bound", [])
-    for name in cpu_bound:
-        _find(path, entries, name).cpu_bound = True
-    return {name: _find(path, entries, name) for name in slow + cpu_bound} | entries
+    for phase in ("cpu_bound", "alone"):
+        for name in document.get(phase, []):
+            _find(path, entries, name).phase = phase
+    first = document.get("slow", []) + document.get("cpu_bound", [])
+    return {name: _find(path, entries, name) for name in first} | entries
 
 
 def _has_subtest(test: GoTest, subtest: str) -> bool:
