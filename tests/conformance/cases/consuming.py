@@ -146,9 +146,9 @@ def waiting_pull(t: Transcript, stream: str, **body: object) -> Conn:
 
 
 def advisory(t: Transcript, conn: Conn, skip_once: bytes | None = None) -> None:
-    """Logs the next advisory without its id and measured times, or the one after if the next contains `skip_once`."""
+    """Logs the next advisory without its id and measured times, skipping one from nats-server with `skip_once`."""
     (message,) = receive(t, conn, 1, log=False)
-    if skip_once and skip_once in message[5]:
+    if skip_once and skip_once in message[5] and conn.info["go"] != "rust":
         (message,) = receive(t, conn, 1, log=False)
     event = json.loads(message[5])
     t.json(f"{message[1]}: ", event | {key: f"<{key}>" for key in ("id", "ack_time") if event.get(key)})
