@@ -1,18 +1,44 @@
 #!/usr/bin/env python3
-"""Compares the server CPU per operation of two Headwater builds, which take turns on the scenarios of features.py."""
+"""Compares the server CPU per operation of two Headwater builds on the scenarios of features.py.
+
+A shared machine changes speed within seconds. Both builds therefore run at once and take turns step by step, and
+each step is compared with the same step of the other build.
+"""
 
 import argparse
+import math
 import statistics
 import sys
 import tempfile
+from collections.abc import Iterator
+from contextlib import ExitStack, closing
 from pathlib import Path
 
 import bench
-from features import SCENARIOS, build_client, run_scenario
+from features import SCENARIOS, build_client, measure_steps, scenario_servers
 
 
-def cell(samples: list[float]) -> str:
-    return f"{statistics.median(samples):.2f} ({min(samples):.2f} to {max(samples):.2f})"
+def take_turns(
+    args: argparse.Namespace, client: Path, scenario: str, first: str, second: str
+) -> Iterator[tuple[str, float, float]]:
+    """Yields each step with the CPU microseconds per operation of the first and the second build."""
+    nodes = args.replicas or SCENARIOS[scenario]
+    with ExitStack() as stack:
+        runs = []
+        for binary in (first, second):
+            cluster, command = stack.enter_context(scenario_servers(args, client, nodes, "headwater", binary))
+            runs.append(stack.enter_context(closing(measure_steps([*command, scenario], cluster.pids))))
+        for (step, one), (_, other) in zip(*runs, strict=True):
+            yield step, one.cpu_us, other.cpu_us
+
+
+def row(step: str, pairs: list[tuple[float, float]]) -> str:
+    before, after = (statistics.median(samples) for samples in zip(*pairs, strict=True))
+    logs = [math.log(new / old) for old, new in pairs]
+    change = f"{math.expm1(statistics.fmean(logs)):+.1%}"
+    if len(logs) > 1:
+        change += f" ± {statistics.stdev(logs) / math.sqrt(len(logs)):.1%}"
+    return f"| {step} | {len(pairs)} | {before:.2f} | {after:.2f} | {change} |"
 
 
 def main() -> int:
@@ -20,31 +46,25 @@ def main() -> int:
     parser.add_argument("before", help="a release build")
     parser.add_argument("after", help="another")
     parser.add_argument("--only", choices=SCENARIOS, nargs="+", default=["publish", "overwrite", "push", "workqueue"])
-    parser.add_argument("--rounds", type=int, default=3, help="runs of each scenario on each build")
+    parser.add_argument("--rounds", type=int, default=4, help="runs of each scenario on each build")
     parser.add_argument("--mode", choices=bench.MODES, default="interval", help="durability of the streams")
     parser.add_argument("--replicas", type=int, choices=(1, 3), help="instead of each scenario's own number")
     parser.set_defaults(scale=1.0)
     args = parser.parse_args()
     if args.rounds < 1:
         parser.error("--rounds must be at least 1")
-    before: dict[str, list[float]] = {}
-    after: dict[str, list[float]] = {}
-    builds = [(args.before, before), (args.after, after)]
+    pairs: dict[str, list[tuple[float, float]]] = {}
     with tempfile.TemporaryDirectory(prefix="headwater-bench-") as directory:
         client = build_client(Path(directory))
-        bench.touch_memory(min(8, bench.available_gigabytes() // 3))
         for scenario in args.only:
             for n in range(args.rounds):
-                for binary, cpu in builds[::-1] if n % 2 else builds:
-                    steps = run_scenario(args, client, scenario, "headwater", binary)
-                    if steps is None:
-                        sys.exit(f"{scenario} failed on {binary}")
-                    for step, samples in steps.items():
-                        cpu.setdefault(step, []).extend(sample.cpu_us for sample in samples)
-    print("| Step | Before, CPU µs/op: median (range) | After | Change |\n|---|--:|--:|--:|")
-    for step, samples_before in before.items():
-        change = statistics.median(after[step]) / statistics.median(samples_before) - 1
-        print(f"| {step} | {cell(samples_before)} | {cell(after[step])} | {change:+.1%} |")
+                bench.touch_memory(min(8, bench.available_gigabytes() // 3))
+                builds = (args.after, args.before) if n % 2 else (args.before, args.after)
+                for step, first, second in take_turns(args, client, scenario, *builds):
+                    pairs.setdefault(step, []).append((second, first) if n % 2 else (first, second))
+    print("| Step | Pairs | Before, median CPU µs/op | After | Geometric mean change ± standard error |")
+    print("|---|--:|--:|--:|--:|")
+    print(*(row(step, samples) for step, samples in pairs.items()), sep="\n")
     return 0
 
 

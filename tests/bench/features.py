@@ -13,7 +13,7 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Iterator
+from collections.abc import Generator, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -78,18 +78,29 @@ def build_client(directory: Path) -> Path:
     return directory / "load"
 
 
-def run_client(command: list[str], servers: list[int]) -> Steps | None:
-    """Returns the samples of each step, or None if the client failed."""
-    steps: Steps = {}
+def measure_steps(command: list[str], servers: list[int]) -> Generator[tuple[str, Sample], None, None]:
+    """Yields each step's sample while the client waits. Raises CalledProcessError if the client fails."""
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as client:
         assert client.stdin and client.stdout
         meter = None
         for line in map(json.loads, client.stdout):
             if meter:
-                steps.setdefault(line["step"], []).append(meter.sample(line["operations"], line["seconds"]))
+                yield line["step"], meter.sample(line["operations"], line["seconds"])
             meter = None if meter else Meter(servers, client.pid)
             print(file=client.stdin, flush=True)
-    return None if client.returncode else steps
+    if client.returncode:
+        raise subprocess.CalledProcessError(client.returncode, command)
+
+
+def run_client(command: list[str], servers: list[int]) -> Steps | None:
+    """Returns the samples of each step, or None if the client failed."""
+    steps: Steps = {}
+    try:
+        for step, sample in measure_steps(command, servers):
+            steps.setdefault(step, []).append(sample)
+    except subprocess.CalledProcessError:
+        return None
+    return steps
 
 
 @contextmanager
