@@ -22,6 +22,7 @@ mod test_support;
 pub mod timing;
 pub mod transfer;
 mod types;
+mod watch;
 mod window;
 
 /// What of openraft's own logging is shown: it warns of every heartbeat and vote that a dead peer does not get, and what is

@@ -1,4 +1,5 @@
-//! openraft's tokio runtime, with its tasks and random numbers routed through `headwater-runtime` for the simulator.
+//! openraft's tokio runtime, with a cheaper watch channel. Its tasks and random numbers are routed through
+//! `headwater-runtime` for the simulator.
 
 use std::time::Duration;
 
@@ -22,7 +23,7 @@ impl AsyncRuntime for Runtime {
     type Timeout<R, T: Future<Output = R> + OptionalSend> = <TokioRuntime as AsyncRuntime>::Timeout<R, T>;
     type ThreadLocalRng = <Seeded as AsyncRuntime>::ThreadLocalRng;
     type Mpsc = <TokioRuntime as AsyncRuntime>::Mpsc;
-    type Watch = <TokioRuntime as AsyncRuntime>::Watch;
+    type Watch = crate::watch::Watch;
     type Oneshot = <TokioRuntime as AsyncRuntime>::Oneshot;
     type Mutex<T: OptionalSend + 'static> = <TokioRuntime as AsyncRuntime>::Mutex<T>;
 

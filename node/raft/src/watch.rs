@@ -1,0 +1,182 @@
+//! The watch channel that openraft uses.
+//!
+//! openraft sends on several of them for each entry. tokio's spreads its waiters over eight lists and locks each list
+//! on every send, which helps only with many threads. This one has a single list.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicU64, AtomicUsize};
+
+use openraft::rt::watch::{self, RecvError, SendError};
+use openraft::rt::{OptionalSend, OptionalSync};
+use parking_lot::{RwLock, RwLockReadGuard};
+use tokio::sync::Notify;
+
+pub struct Watch;
+
+struct Shared<T> {
+    value: RwLock<T>,
+    /// Changes only while `value` is locked for writing.
+    version: AtomicU64,
+    senders: AtomicUsize,
+    receivers: AtomicUsize,
+    changed: Notify,
+}
+
+pub struct Sender<T>(Arc<Shared<T>>);
+
+pub struct Receiver<T> {
+    shared: Arc<Shared<T>>,
+    seen: u64,
+}
+
+impl watch::Watch for Watch {
+    type Sender<T: OptionalSend + OptionalSync> = Sender<T>;
+    type Receiver<T: OptionalSend + OptionalSync> = Receiver<T>;
+    type Ref<'a, T: OptionalSend + 'a> = RwLockReadGuard<'a, T>;
+
+    fn channel<T: OptionalSend + OptionalSync>(init: T) -> (Sender<T>, Receiver<T>) {
+        let shared = Arc::new(Shared {
+            value: RwLock::new(init),
+            version: AtomicU64::new(0),
+            senders: AtomicUsize::new(1),
+            receivers: AtomicUsize::new(0),
+            changed: Notify::new(),
+        });
+        let receiver = Receiver::new(&shared, 0);
+        (Sender(shared), receiver)
+    }
+}
+
+impl<T: OptionalSend + OptionalSync> watch::WatchSender<Watch, T> for Sender<T> {
+    fn send(&self, mut value: T) -> Result<(), SendError<T>> {
+        if self.0.receivers.load(SeqCst) == 0 {
+            return Err(SendError(value));
+        }
+        self.send_if_modified(|current| {
+            std::mem::swap(current, &mut value);
+            true
+        });
+        Ok(())
+    }
+
+    fn send_if_modified<F: FnOnce(&mut T) -> bool>(&self, modify: F) -> bool {
+        let mut value = self.0.value.write();
+        if !modify(&mut value) {
+            return false;
+        }
+        self.0.version.fetch_add(1, SeqCst);
+        drop(value);
+        self.0.changed.notify_waiters();
+        true
+    }
+
+    fn borrow_watched(&self) -> RwLockReadGuard<'_, T> {
+        self.0.value.read()
+    }
+
+    fn subscribe(&self) -> Receiver<T> {
+        Receiver::new(&self.0, self.0.version.load(SeqCst))
+    }
+}
+
+impl<T: OptionalSend + OptionalSync> watch::WatchReceiver<Watch, T> for Receiver<T> {
+    async fn changed(&mut self) -> Result<(), RecvError> {
+        tokio::task::coop::cooperative(async {
+            loop {
+                let woken = self.shared.changed.notified();
+                // Read first, so that the last sender's last value is not missed.
+                let is_closed = self.shared.senders.load(SeqCst) == 0;
+                let version = self.shared.version.load(SeqCst);
+                if std::mem::replace(&mut self.seen, version) != version {
+                    return Ok(());
+                }
+                if is_closed {
+                    return Err(RecvError(()));
+                }
+                woken.await;
+            }
+        })
+        .await
+    }
+
+    fn borrow_watched(&self) -> RwLockReadGuard<'_, T> {
+        self.shared.value.read()
+    }
+
+    fn borrow_and_update(&mut self) -> RwLockReadGuard<'_, T> {
+        let value = self.shared.value.read();
+        self.seen = self.shared.version.load(SeqCst);
+        value
+    }
+}
+
+impl<T> Clone for Sender<T> {
+    fn clone(&self) -> Self {
+        self.0.senders.fetch_add(1, SeqCst);
+        Self(Arc::clone(&self.0))
+    }
+}
+
+impl<T> Drop for Sender<T> {
+    fn drop(&mut self) {
+        if self.0.senders.fetch_sub(1, SeqCst) == 1 {
+            self.0.changed.notify_waiters();
+        }
+    }
+}
+
+impl<T> Receiver<T> {
+    fn new(shared: &Arc<Shared<T>>, seen: u64) -> Self {
+        shared.receivers.fetch_add(1, SeqCst);
+        Self { shared: Arc::clone(shared), seen }
+    }
+}
+
+impl<T> Clone for Receiver<T> {
+    fn clone(&self) -> Self {
+        Self::new(&self.shared, self.seen)
+    }
+}
+
+impl<T> Drop for Receiver<T> {
+    fn drop(&mut self) {
+        self.shared.receivers.fetch_sub(1, SeqCst);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt as _;
+    use openraft::rt::watch::{Watch as _, WatchReceiver as _, WatchSender as _};
+
+    use super::*;
+
+    #[test]
+    fn the_runtime_passes_the_test_suite_of_openraft() {
+        openraft::rt::testing::Suite::<crate::runtime::Runtime>::test_all();
+    }
+
+    #[tokio::test]
+    async fn the_channel_closes_with_its_last_sender_and_after_its_last_value() {
+        let (first, mut receiver) = Watch::channel(0);
+        let second = first.clone();
+        drop(first);
+        assert!(receiver.changed().now_or_never().is_none());
+        second.send(1).unwrap();
+        drop(second);
+        assert!(receiver.changed().await.is_ok());
+        assert!(receiver.changed().await.is_err());
+        assert_eq!(*receiver.borrow_watched(), 1);
+    }
+
+    #[tokio::test]
+    async fn dropping_the_last_sender_wakes_a_waiting_receiver() {
+        let (sender, mut receiver) = Watch::channel(0);
+        let waiting = tokio::spawn(async move { receiver.changed().await });
+        tokio::task::yield_now().await;
+        drop(sender);
+        let ended = tokio::time::timeout(std::time::Duration::from_secs(10), waiting).await;
+        assert!(ended.unwrap().unwrap().is_err());
+    }
+}
