@@ -49,11 +49,11 @@ impl<'a> AckSubject<'a> {
         let rest = std::str::from_utf8(subject.strip_prefix(PREFIX.as_bytes())?).ok()?;
         let mut tokens = [""; 10];
         let mut count = 0;
-        for token in rest.split('.') {
-            if let Some(slot) = tokens.get_mut(count) {
-                *slot = token;
-            }
-            count += 1;
+        let mut start = 0;
+        // `str::split` costs several times as much on tokens this short.
+        for token in rest.as_bytes().split(|byte| *byte == b'.').take(tokens.len()) {
+            tokens[count] = rest.get(start..start + token.len())?;
+            (count, start) = (count + 1, start + token.len() + 1);
         }
         let (domain, first) = match count {
             7 => (None, 0),
