@@ -5,6 +5,7 @@
 
 mod budget;
 mod creation;
+pub mod details;
 mod group;
 mod limits;
 mod peer;

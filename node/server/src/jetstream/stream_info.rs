@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use headwater_core::catalog::StreamEntry;
 use headwater_core::ids::{Account, Generation, StreamSeq};
-use headwater_core::memory::MemoryBudget;
+use headwater_core::memory::{MemoryBudget, details};
 use headwater_core::replica::is_stricter;
 use headwater_core::stream::Records;
 use headwater_core::subject_index::SubjectListing;
@@ -38,17 +38,7 @@ use crate::shard::routes::Owner;
 const READY_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long an update waits until a stricter promise holds: clients wait for 5 s.
 const PROMISE_TIMEOUT: Duration = Duration::from_secs(4);
-/// More deleted sequences than this cannot fit in the 64 MiB that may wait for a client.
-const DELETED_DETAILS_MAX: u64 = 8_600_000;
-/// A listed sequence takes about 32 bytes while the response is built, and that may take a quarter of the memory limit.
-const LIMIT_BYTES_PER_DELETED: u64 = 128;
-/// A page of subjects must fit in those 64 MiB too.
-const SUBJECTS_BYTES_MAX: u64 = 60 << 20;
-/// A page is copied about five times on its way to the client.
-const LIMIT_BYTES_PER_SUBJECTS_BYTE: u64 = 32;
-/// Responses with more subjects or deleted sequences than this are built one at a time.
-const SMALL_DETAILS_MAX: usize = 100;
-/// How long one waits for its turn. Without a bound, requests whose clients have given up would pile up.
+/// How long a large response waits for its turn. Without a bound, requests whose clients have given up would pile up.
 const LARGE_DETAILS_TIMEOUT: Duration = Duration::from_secs(30);
 const PEER_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a description waits for a stream that is starting or adopting a configuration.
@@ -172,7 +162,7 @@ impl StreamInfos {
     /// Lists subjects in slices, and builds the response on another thread.
     async fn info_with_details(&self, replica: &Replica, route: &ApiRoute<'_>, request: &StreamInfoRequest) -> Answer {
         let (filter, offset) = (request.subjects_filter.as_bytes(), request.offset);
-        let bytes_max = SUBJECTS_BYTES_MAX.min(self.budget.limit() / LIMIT_BYTES_PER_SUBJECTS_BYTE) as usize;
+        let bytes_max = details::subjects_bytes_max(self.budget.limit());
         let new_listing = || {
             (!filter.is_empty())
                 .then(|| SubjectListing::new(filter, usize::try_from(offset).unwrap_or(0), SUBJECTS_LIMIT, bytes_max))
@@ -181,7 +171,7 @@ impl StreamInfos {
         let is_large = replica.read_in_slices(|view, budget| {
             let is_listed = listing.as_mut().is_none_or(|listing| listing.advance(view.state.subjects(), budget));
             let deleted = if request.deleted_details { view.state.counts().num_deleted as usize } else { 0 };
-            let is_large = deleted + listing.as_ref().map_or(0, SubjectListing::held) > SMALL_DETAILS_MAX;
+            let is_large = details::is_large(deleted + listing.as_ref().map_or(0, SubjectListing::held));
             (is_listed || is_large).then_some(is_large)
         });
         let _permit = if is_large.await.ok_or(error::CLUSTER_NOT_AVAILABLE)? {
@@ -198,7 +188,7 @@ impl StreamInfos {
                 .then(|| Some((describe_view(view)?, request.deleted_details.then(|| view.state.deleted().clone()))))
         });
         let (mut info, deleted) = found.await.flatten().ok_or(error::CLUSTER_NOT_AVAILABLE)?;
-        let max = DELETED_DETAILS_MAX.min(self.budget.limit() / LIMIT_BYTES_PER_DELETED);
+        let max = details::deleted_max(self.budget.limit());
         if deleted.is_some() && info.state.num_deleted > max {
             let count = info.state.num_deleted;
             return Err(error::stream_general(format!(
