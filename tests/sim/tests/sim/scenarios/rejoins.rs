@@ -67,8 +67,9 @@ fn all_nodes_crash_before_they_learn_of_a_new_id() {
         // These three cannot update their catalogs until the others start.
         (0..3).try_for_each(|host| world.start(host))?;
         let has_resumed = || stream.replicas().any(|(_, replica)| replica.raft().is_some());
-        let resumed = world.until(3000, "one resumes", has_resumed).await;
-        anyhow::ensure!(resumed.is_err(), "a replica resumed from an outdated catalog");
+        let end_ms = world.now_ms() + 3000;
+        world.until(4000, "the wait ends", || has_resumed() || world.now_ms() >= end_ms).await?;
+        anyhow::ensure!(!has_resumed(), "a replica resumed from an outdated catalog");
         world.start_all()?;
         world.until_healthy(REJOINED_MS).await
     });
