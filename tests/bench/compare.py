@@ -2,37 +2,55 @@
 """Compares the server CPU per operation of two Headwater builds on the scenarios of features.py.
 
 A shared machine changes speed within seconds. Both builds therefore run at once and take turns step by step, and
-each step is compared with the same step of the other build.
+each step is compared with the same step of the other build. Work that trails a step is not counted.
 """
 
 import argparse
 import math
 import statistics
+import subprocess
 import sys
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Generator
 from contextlib import ExitStack, closing
 from pathlib import Path
+from typing import NamedTuple
 
 import bench
+from feature_report import Sample
 from features import SCENARIOS, build_client, measure_steps, scenario_servers
 
 
-def take_turns(
-    args: argparse.Namespace, client: Path, scenario: str, first: str, second: str
-) -> Iterator[tuple[str, float, float]]:
-    """Yields each step with the CPU microseconds per operation of the first and the second build."""
+class Pair(NamedTuple):
+    before: float
+    after: float
+
+
+def steps_of(
+    args: argparse.Namespace, client: Path, scenario: str, binary: str
+) -> Generator[tuple[str, Sample], None, None]:
     nodes = args.replicas or SCENARIOS[scenario]
+    with scenario_servers(args, client, nodes, "headwater", binary) as (cluster, command):
+        try:
+            yield from measure_steps([*command, scenario], cluster.pids)
+        except subprocess.CalledProcessError:
+            print(*map(cluster.log_tail, range(nodes)), sep="\n", file=sys.stderr)
+            sys.exit(f"{scenario} failed on {binary}")
+
+
+def run_round(args: argparse.Namespace, client: Path, scenario: str, is_reversed: bool) -> dict[str, Pair]:
+    """Returns each step's mean CPU microseconds per operation, before and after."""
+    order = -1 if is_reversed else 1
+    pairs: dict[str, list[list[float]]] = {}
     with ExitStack() as stack:
-        runs = []
-        for binary in (first, second):
-            cluster, command = stack.enter_context(scenario_servers(args, client, nodes, "headwater", binary))
-            runs.append(stack.enter_context(closing(measure_steps([*command, scenario], cluster.pids))))
+        builds = [args.before, args.after][::order]
+        runs = [stack.enter_context(closing(steps_of(args, client, scenario, binary))) for binary in builds]
         for (step, one), (_, other) in zip(*runs, strict=True):
-            yield step, one.cpu_us, other.cpu_us
+            pairs.setdefault(step, []).append([one.cpu_us, other.cpu_us][::order])
+    return {step: Pair(*map(statistics.fmean, zip(*repeats, strict=True))) for step, repeats in pairs.items()}
 
 
-def row(step: str, pairs: list[tuple[float, float]]) -> str:
+def row(step: str, pairs: list[Pair]) -> str:
     before, after = (statistics.median(samples) for samples in zip(*pairs, strict=True))
     logs = [math.log(new / old) for old, new in pairs]
     change = f"{math.expm1(statistics.fmean(logs)):+.1%}"
@@ -53,16 +71,15 @@ def main() -> int:
     args = parser.parse_args()
     if args.rounds < 1:
         parser.error("--rounds must be at least 1")
-    pairs: dict[str, list[tuple[float, float]]] = {}
+    pairs: dict[str, list[Pair]] = {}
     with tempfile.TemporaryDirectory(prefix="headwater-bench-") as directory:
         client = build_client(Path(directory))
         for scenario in args.only:
             for n in range(args.rounds):
                 bench.touch_memory(min(8, bench.available_gigabytes() // 3))
-                builds = (args.after, args.before) if n % 2 else (args.before, args.after)
-                for step, first, second in take_turns(args, client, scenario, *builds):
-                    pairs.setdefault(step, []).append((second, first) if n % 2 else (first, second))
-    print("| Step | Pairs | Before, median CPU µs/op | After | Geometric mean change ± standard error |")
+                for step, pair in run_round(args, client, scenario, n % 2 == 1).items():
+                    pairs.setdefault(step, []).append(pair)
+    print("| Step | Rounds | Before, median CPU µs/op | After | Geometric mean change ± standard error |")
     print("|---|--:|--:|--:|--:|")
     print(*(row(step, samples) for step, samples in pairs.items()), sep="\n")
     return 0

@@ -148,7 +148,7 @@ def waiting_pull(t: Transcript, stream: str, **body: object) -> Conn:
 def advisory(t: Transcript, conn: Conn, skip_once: bytes | None = None) -> None:
     """Logs the next advisory without its id and measured times, skipping one from nats-server with `skip_once`."""
     (message,) = receive(t, conn, 1, log=False)
-    if skip_once and skip_once in message[5] and conn.info["go"] != "rust":
+    if skip_once and skip_once in message[5] and (conn.info or {}).get("go") != "rust":
         (message,) = receive(t, conn, 1, log=False)
     event = json.loads(message[5])
     t.json(f"{message[1]}: ", event | {key: f"<{key}>" for key in ("id", "ack_time") if event.get(key)})
