@@ -197,7 +197,7 @@ impl<'a> Fanout<'a> {
         false
     }
 
-    fn serve(&mut self, subscription: &Arc<Subscription>) -> bool {
+    pub(crate) fn serve(&mut self, subscription: &Arc<Subscription>) -> bool {
         let (conn, msg) = (&subscription.conn, self.envelope.msg);
         if self.envelope.source == (Source::Client { muted: Some(conn.id) }) {
             return false;

@@ -1,6 +1,7 @@
 //! Everything that an account's interest lock guards.
 
 pub(crate) mod index;
+mod last_delivery;
 mod singled_out;
 pub(crate) mod watch;
 
@@ -10,6 +11,7 @@ use std::sync::Arc;
 use headwater_core::ids::StreamId;
 
 use self::index::{Index, Remote};
+use self::last_delivery::LastDelivery;
 use crate::backlog::Backlog;
 use crate::conn::Conn;
 use crate::peer_wire::InterestKey;
@@ -24,6 +26,7 @@ pub(crate) struct Interest {
     pub(crate) streams: BTreeMap<StreamId, Vec<Box<[u8]>>>,
     pub(crate) peers: Peers,
     pub(crate) backlog: Backlog,
+    pub(crate) last_delivery: LastDelivery,
     /// Closed connections that still have subscriptions in the index.
     pub(crate) closed: VecDeque<Arc<Conn>>,
     /// Outdated interest of peers that is still in the index.

@@ -114,7 +114,18 @@ impl Routes {
     fn walk(self: &Arc<Self>, envelope: Envelope<'_>) -> After {
         let interest = &mut *self.interest.lock();
         let mut after = After { generation: self.generation.load(Ordering::Acquire), ..After::default() };
+        let mut unlimited = usize::MAX;
+        let may_be_delivery = matches!(envelope.source, Source::Node | Source::Peer { plain: true });
+        if may_be_delivery && let Some(only) = interest.last_delivery.get(envelope.to, &interest.backlog) {
+            Fanout::new(&self.node, &interest.peers, envelope, u64::MAX, &mut unlimited, &mut after.outcome)
+                .serve(only);
+            self.remove_ended(interest, &mut after.outcome);
+            return After { has_subscribers: true, ..after };
+        }
         let mut hits = interest.index.filters.matches(envelope.to);
+        if may_be_delivery && let [all] = hits[..] {
+            interest.last_delivery.set(envelope.to, all);
+        }
         let (mut size, mut is_blocked) = (0, false);
         for all in &hits {
             all.streams.iter().for_each(|stream| after.streams.push(*stream));
@@ -125,7 +136,6 @@ impl Routes {
         if !after.has_subscribers {
             return after;
         }
-        let mut unlimited = usize::MAX;
         let budget = if size > SMALL_FANOUT {
             hits.sort_unstable_by_key(|all| all.id);
             &mut interest.backlog.credit
@@ -157,8 +167,7 @@ impl Routes {
     pub(crate) fn sole_subscriber<'a>(&self, conn: &Conn, to: &'a [u8]) -> Option<SoleSubscriber<'a>> {
         let interest = self.interest.lock();
         let [all] = interest.index.filters.matches(to)[..] else { return None };
-        let count = all.plain.clients.len() + all.plain.peers.len() + all.queues.len() + all.streams.len();
-        let subscription = all.plain.clients.get(0).filter(|only| count == 1 && only.key.conn == conn.id)?;
+        let subscription = all.sole_client().filter(|only| only.key.conn == conn.id)?;
         if interest.backlog.blocks(all.id) {
             return None;
         }

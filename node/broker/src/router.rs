@@ -150,6 +150,7 @@ impl Routes {
         let before = std::mem::replace(&mut interest.charged_bytes, interest.index.bytes);
         self.node.memory.interest_changed(before, interest.index.bytes);
         self.api_watchers.store(interest.index.api_watchers, Ordering::Relaxed);
+        interest.last_delivery.clear();
         self.generation.fetch_add(1, Ordering::Release);
     }
 }

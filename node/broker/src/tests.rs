@@ -241,6 +241,28 @@ async fn deliveries_go_to_the_inbox_and_show_the_subject_of_the_message() {
 }
 
 #[tokio::test]
+async fn a_run_of_deliveries_follows_each_change_of_interest() {
+    let server = server();
+    let (mut one, mut two) = (Client::new(&server).await, Client::new(&server).await);
+    let msg = Inbound { subject: b"s", reply: None, headers: b"", payload: b"" };
+    let deliver = |to: &[u8]| server.broker.global.deliver(to, &msg).any;
+    one.send("SUB inbox 1\r\nUNSUB 1 5\r\n").await;
+    one.expect_nothing().await;
+    assert!(deliver(b"inbox") && deliver(b"inbox") && !deliver(b"other"));
+    two.send("SUB * 2\r\n").await;
+    two.expect_nothing().await;
+    assert!(deliver(b"inbox"));
+    two.expect("MSG s 2 0\r\n\r\n").await;
+    two.send("UNSUB 2\r\n").await;
+    two.expect_nothing().await;
+    assert!(deliver(b"inbox") && deliver(b"inbox"));
+    assert!(!server.broker.global.has_interest(b"inbox") && !deliver(b"inbox"), "the fifth ends the subscription");
+    one.expect(&"MSG s 1 0\r\n\r\n".repeat(5)).await;
+    one.expect_nothing().await;
+    two.expect_nothing().await;
+}
+
+#[tokio::test]
 async fn direct_replies_are_exact_under_changing_interest() {
     let server = server();
     let mut client = Client::new(&server).await;

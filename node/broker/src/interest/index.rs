@@ -59,6 +59,12 @@ impl Subscribers {
         std::iter::once(&self.plain).chain(self.queues.values().map(Box::as_ref))
     }
 
+    /// The client subscription that is the filter's only subscriber of any kind.
+    pub(crate) fn sole_client(&self) -> Option<&Arc<Subscription>> {
+        let count = self.plain.clients.len() + self.plain.peers.len() + self.queues.len() + self.streams.len();
+        self.plain.clients.get(0).filter(|_| count == 1)
+    }
+
     pub(crate) fn has_only_streams(&self) -> bool {
         self.plain.is_empty() && self.queues.is_empty()
     }
