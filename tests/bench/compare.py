@@ -74,9 +74,9 @@ def main() -> int:
     pairs: dict[str, list[Pair]] = {}
     with tempfile.TemporaryDirectory(prefix="headwater-bench-") as directory:
         client = build_client(Path(directory))
+        bench.touch_memory(min(12, bench.available_gigabytes() * 2 // 3))
         for scenario in args.only:
             for n in range(args.rounds):
-                bench.touch_memory(min(8, bench.available_gigabytes() // 3))
                 for step, pair in run_round(args, client, scenario, n % 2 == 1).items():
                     pairs.setdefault(step, []).append(pair)
     print("| Step | Rounds | Before, median CPU µs/op | After | Geometric mean change ± standard error |")
