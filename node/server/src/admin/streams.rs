@@ -135,6 +135,7 @@ async fn put_here(
     let fence = FenceNumber::new(put.fence);
     // Where nothing is left to do the catalogue is not written, so the fence is asked for in any case.
     fences.verify(put.fence).await?;
+    require_lease(meta).await?;
     let owner = put.owner.as_ref().map(owner_record);
     let Some(current) = entry(meta, account, name) else {
         if put.generation != 0 {

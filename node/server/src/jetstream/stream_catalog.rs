@@ -134,7 +134,7 @@ impl StreamCatalog {
             replicas,
             owner,
         };
-        let is_new = match self.meta.write(fence, command).await? {
+        let is_new = match self.meta.write_as_leader(fence, command).await? {
             CatalogResponse::Created { .. } => true,
             CatalogResponse::Existing { .. } => false,
             CatalogResponse::Refused(why) => return Err(why.into()),
@@ -189,7 +189,7 @@ impl StreamCatalog {
             expected_generation: expected,
             owner,
         };
-        match self.meta.write(fence, command).await? {
+        match self.meta.write_as_leader(fence, command).await? {
             CatalogResponse::Updated { .. } | CatalogResponse::Done => {
                 self.advisories.stream_updated(account, &key.name)
             }

@@ -37,6 +37,13 @@ pub(crate) enum MetaError {
     Unknown(String),
 }
 
+/// Which node may propose a write.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Leader {
+    Here,
+    Any,
+}
+
 /// The catalogue as this node uses it.
 pub(crate) struct Meta {
     replica: Arc<MetaReplica>,
@@ -132,17 +139,38 @@ impl Meta {
         picked
     }
 
-    /// Writes one command at the leader and returns what applying it answered there.
+    /// Writes one command at the leader and returns what applying it answered there. This node's copy may not have it yet.
     pub(crate) async fn write(
         &self,
+        fence: Option<FenceNumber>,
+        command: CatalogCommand,
+    ) -> Result<CatalogResponse, MetaError> {
+        self.write_to(Leader::Any, fence, command).await
+    }
+
+    /// As [`write`](Self::write), but only while this node leads, so that its copy has the change afterwards.
+    pub(crate) async fn write_as_leader(
+        &self,
+        fence: Option<FenceNumber>,
+        command: CatalogCommand,
+    ) -> Result<CatalogResponse, MetaError> {
+        self.write_to(Leader::Here, fence, command).await
+    }
+
+    async fn write_to(
+        &self,
+        leader: Leader,
         fence: Option<FenceNumber>,
         command: CatalogCommand,
     ) -> Result<CatalogResponse, MetaError> {
         let deadline = tokio::time::Instant::now() + WRITE_TIMEOUT;
         let mut pause = Duration::from_millis(2);
         loop {
+            if leader == Leader::Here && !self.leads() {
+                return Err(MetaError::NoLeader);
+            }
             let entry = Bytes::from(CatalogEntry::new(headwater_host::clock::now(), fence, command.clone()).encode());
-            match self.write_once(entry).await {
+            match self.write_once(leader, entry).await {
                 Ok(body) => {
                     return serde_json::from_slice(&body).map_err(|e| MetaError::Unknown(e.to_string()));
                 }
@@ -155,9 +183,9 @@ impl Meta {
         }
     }
 
-    async fn write_once(&self, entry: Bytes) -> Result<Bytes, MetaError> {
+    async fn write_once(&self, leader: Leader, entry: Bytes) -> Result<Bytes, MetaError> {
         let raft = self.raft().ok_or(MetaError::NoLeader)?;
-        if self.leads() {
+        if leader == Leader::Here || self.leads() {
             return self.write_here(&raft, entry).await;
         }
         let leader = self.leader().ok_or(MetaError::NoLeader)?;

@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 
 use crate::{RECOVERED, one_node, run, run_on, sleep};
 
+mod catalog;
 mod held;
 
 /// An API request that must succeed.
