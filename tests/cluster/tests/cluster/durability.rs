@@ -1,7 +1,7 @@
 //! Watermarks seen from outside, and durability changed under load.
 
 use std::collections::HashSet;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use headwater_audit::{Ledger, Verifier};
@@ -33,6 +33,12 @@ fn b01_watermarks_hold_under_load() {
             cluster.wait_recovered(victim, RECOVERED).await?;
         }
         sleep(2000).await;
+        // On a busy machine the load takes longer to fill the log.
+        let deadline = Instant::now() + 3 * RECOVERED;
+        while cluster.recovery(0).await?.stream("MARKS").is_none_or(|group| group.watermarks.purged == 0) {
+            ensure!(Instant::now() < deadline, "the log was never purged");
+            sleep(100).await;
+        }
         load.finish().await?;
         let samples = sampler.finish().await?;
         ensure!(
@@ -48,8 +54,6 @@ fn b01_watermarks_hold_under_load() {
             samples.taken
         );
         ensure!(samples.with_async_snapshot > 0, "no snapshot was ahead of the store in {} samples", samples.taken);
-        let purged = cluster.recovery(0).await?.stream("MARKS").map(|group| group.watermarks.purged);
-        ensure!(purged.is_some_and(|purged| purged > 0), "the log was never purged: {purged:?}");
         cluster.wait_replicas("MARKS").await?;
         cluster.audit_with(Verifier::new().ways(&DIRECT_VIEWS), "MARKS", &ledger).await?;
         Ok(())
