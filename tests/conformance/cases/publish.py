@@ -34,7 +34,9 @@ def _(t):
 
 @case("publish/no-ack-stream")
 def _(t):
-    t.stream("NOACK", no_ack=True)
+    # Only a stream that acknowledges can show that it is listening, and nats-server drops what arrives before.
+    config = t.stream("NOACK")["config"]
+    t.must("STREAM.UPDATE.NOACK", {**config, "no_ack": True})
     t.c.sub(t.c.inbox + ".n")
     t.c.pub("NOACK.x", "x", reply=t.c.inbox + ".n")
     t.c.flush()
