@@ -17,8 +17,9 @@ const SAMPLE_MS_MAX: u64 = 250;
 /// The cgroup's statistics cost more to read than the process's.
 const OVERHEAD_INTERVAL: Duration = Duration::from_millis(100);
 const LIMIT_INTERVAL: Duration = Duration::from_secs(2);
-/// Released pages must be faulted in again, so a node with memory to spare releases them rarely.
-const RELEASE_INTERVAL: Duration = Duration::from_secs(5);
+/// mimalloc releases pages a second after they were freed, on whichever thread allocates next. Gigabytes would stall a
+/// data thread, so this thread must come first, even if it is a sample late.
+const RELEASE_INTERVAL: Duration = Duration::from_millis(950 - SAMPLE_MS_MAX);
 const RELEASE_INTERVAL_UNDER_PRESSURE: Duration = Duration::from_millis(250);
 
 /// Keeps a budget's use and limit current.
