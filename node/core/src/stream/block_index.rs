@@ -1,13 +1,14 @@
 //! What a block file that takes no more frames holds, without the messages' bodies: a start reads it in the block's
 //! stead. Derived from the block, so losing it loses time and nothing else.
 
-use hashbrown::HashMap;
+use hashbrown::HashTable;
 
 use super::schedule;
 use super::state::StreamState;
 use super::{Outline, headers};
 use crate::codec::{DecodeError, Reader, Writer};
 use crate::frame::{Frame, FrameKind, RecordFlags};
+use crate::hash;
 use crate::ids::{StreamId, StreamSeq, Timestamp};
 
 mod messages;
@@ -74,7 +75,8 @@ pub struct BlockIndex {
 #[derive(Debug)]
 pub struct BlockIndexBuilder {
     index: BlockIndex,
-    numbers: HashMap<Box<[u8]>, u32>,
+    /// Positions in `index.subjects`.
+    numbers: HashTable<u32>,
     /// The subject of the last record: publishers send runs of one subject.
     latest: u32,
     /// Sequences that go back cannot be said in an index.
@@ -95,7 +97,7 @@ impl BlockIndexBuilder {
             schedules: Vec::new(),
             newest_id: None,
         };
-        Self { index, numbers: HashMap::new(), latest: 0, ordered: true }
+        Self { index, numbers: HashTable::new(), latest: 0, ordered: true }
     }
 
     /// The next frame, which lies at `offset`.
@@ -132,15 +134,13 @@ impl BlockIndexBuilder {
         if self.index.subjects.get(self.latest as usize).is_some_and(|latest| **latest == *subject) {
             return self.latest;
         }
-        self.latest = match self.numbers.get(subject) {
-            Some(number) => *number,
-            None => {
-                let number = self.index.subjects.len() as u32;
-                self.index.subjects.push(subject.into());
-                self.numbers.insert(subject.into(), number);
-                number
-            }
-        };
+        let subjects = &mut self.index.subjects;
+        let at = |number: &u32| &*subjects[*number as usize];
+        let entry = self.numbers.entry(hash::seeded(subject), |known| at(known) == subject, |n| hash::seeded(at(n)));
+        self.latest = *entry.or_insert(subjects.len() as u32).get();
+        if self.latest as usize == subjects.len() {
+            subjects.push(subject.into());
+        }
         self.latest
     }
 
