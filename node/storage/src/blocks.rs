@@ -53,6 +53,7 @@ pub use scrub::{Pace, Scrubbed, check_block, scrub_block};
 
 use self::format::HEADER_PAGE;
 use self::job::{Extent, SyncMark};
+use self::reader::Loaded;
 use self::reclaim::Usage;
 pub use self::rewrite::{Replaced, Rewritten};
 use self::scans::Scans;
@@ -221,8 +222,8 @@ pub struct StreamStore {
     released_at: u64,
     failure: Option<FlushError>,
     reader: Arc<Reader>,
-    /// The frame used last, which a sequential reader finds without a search or a lock.
-    current: RefCell<Option<Frame>>,
+    /// The frame or single record used last, which is found again without a search or a lock.
+    current: RefCell<Option<Loaded>>,
     scans: RefCell<Scans>,
     /// How many pool reads had finished before the first miss that nobody waits for yet.
     missed_after: Cell<Option<u64>>,

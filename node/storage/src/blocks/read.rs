@@ -7,7 +7,9 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use headwater_core::frame::{Frame, OwnedRecord, StoredRecord};
+#[cfg(test)]
+use headwater_core::frame::Frame;
+use headwater_core::frame::{OwnedRecord, StoredRecord};
 use headwater_core::ids::StreamSeq;
 use headwater_core::stream::{Damaged, Outline, Records};
 
@@ -42,10 +44,28 @@ impl IndexedFrame {
 /// A verified message, and the last one that was verified with it.
 type Found = (StoredRecord, StreamSeq);
 
-fn find_in(frame: &Frame, seq: StreamSeq) -> Option<Found> {
-    let header = frame.header();
-    let nth = u32::try_from(seq.get().checked_sub(header.base_seq.get())?).ok()?;
-    Some((frame.stored_record(nth)?, StreamSeq::new(header.base_seq.get() + u64::from(header.count) - 1)))
+impl Loaded {
+    fn seqs(&self) -> Range<u64> {
+        match self {
+            Self::Record(record) => {
+                let seq = record.as_record().seq.get();
+                seq..seq + 1
+            }
+            Self::Frame(frame) => {
+                let first = frame.header().base_seq.get();
+                first..first + u64::from(frame.header().count)
+            }
+        }
+    }
+
+    fn find(&self, seq: StreamSeq) -> Option<Found> {
+        let seqs = Some(self.seqs()).filter(|seqs| seqs.contains(&seq.get()))?;
+        let record = match self {
+            Self::Record(record) => record.clone(),
+            Self::Frame(frame) => frame.stored_record((seq.get() - seqs.start) as u32)?,
+        };
+        Some((record, StreamSeq::new(seqs.end - 1)))
+    }
 }
 
 impl StreamStore {
@@ -81,29 +101,25 @@ impl StreamStore {
     }
 
     fn find(&self, seq: StreamSeq) -> Result<Option<Found>, Damaged> {
-        if let Some(found) = self.current.borrow().as_ref().and_then(|frame| find_in(frame, seq)) {
+        if let Some(found) = self.current.borrow().as_ref().and_then(|loaded| loaded.find(seq)) {
             return Ok(Some(found));
         }
         let Some(address) = self.address_of(seq) else { return Ok(None) };
         let loaded = self.in_memory(address).or_else(|| self.or_report(address.place, || self.read_now(address, seq)));
-        match loaded.ok_or(Damaged { seq })? {
-            Loaded::Record(record) => Ok(Some((record, seq))),
-            Loaded::Frame(frame) => {
-                let found = find_in(&frame, seq).ok_or(Damaged { seq })?;
-                self.set_current(frame);
-                Ok(Some(found))
-            }
-        }
+        let loaded = loaded.ok_or(Damaged { seq })?;
+        let found = loaded.find(seq).ok_or(Damaged { seq })?;
+        self.set_current(address, loaded);
+        Ok(Some(found))
     }
 
     fn is_cacheable(&self, frame_len: u32) -> bool {
         frame_len as usize + FrameCache::ENTRY_BYTES <= self.options.cache_bytes_max
     }
 
-    /// The node cannot evict this frame, so it is kept only while memory is plentiful.
-    fn set_current(&self, frame: Frame) {
-        let keeps = self.is_cacheable(frame.header().len) && !self.reader.resources.is_cache_crowded();
-        self.current.replace(keeps.then_some(frame));
+    /// The node cannot evict it, so it is kept only while memory is plentiful.
+    fn set_current(&self, address: Address, loaded: Loaded) {
+        let keeps = self.is_cacheable(self.frames[address.position].len) && !self.reader.resources.is_cache_crowded();
+        self.current.replace(keeps.then_some(loaded));
     }
 
     fn in_memory(&self, Address { place, nth, .. }: Address) -> Option<Loaded> {
@@ -181,7 +197,8 @@ impl StreamStore {
         drop(loads);
         if !is_running {
             let read = self.plan(address);
-            if self.reader.try_read(&read).is_some() {
+            if let Some(loaded) = self.reader.try_read(&read) {
+                self.set_current(address, loaded);
                 return true;
             }
             self.reader.start(read);
@@ -210,17 +227,12 @@ impl Records for StreamStore {
             let end = announced.entry(frame.base_seq).or_default();
             *end = (frame.base_seq.get() + u64::from(frame.count)).max(*end);
         }
-        let has_it =
-            |frame: &Frame| seq.get().wrapping_sub(frame.header().base_seq.get()) < frame.header().count.into();
-        if self.current.borrow().as_ref().is_some_and(has_it) {
+        if self.current.borrow().as_ref().is_some_and(|loaded| loaded.seqs().contains(&seq.get())) {
             return true;
         }
         let Some(address) = self.address_of(seq) else { return true };
-        match self.in_memory(address) {
-            Some(Loaded::Frame(frame)) => self.set_current(frame),
-            Some(Loaded::Record(_)) => {}
-            None => return self.prefetch(address),
-        }
+        let Some(loaded) = self.in_memory(address) else { return self.prefetch(address) };
+        self.set_current(address, loaded);
         true
     }
 
