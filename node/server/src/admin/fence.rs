@@ -5,11 +5,13 @@ use std::sync::Arc;
 
 use axum::Json;
 use axum::extract::State;
+use axum::response::{IntoResponse, Response};
 use headwater_admin::wire;
 use headwater_core::catalog::{CatalogCommand, CatalogRefusal, CatalogResponse, FenceNumber, FenceRefusal};
 
 use super::call::Call;
 use super::error::Refusal;
+use super::relay::AdminRelay;
 use crate::meta::nodes::Nodes;
 use crate::meta::{Meta, MetaError};
 
@@ -27,7 +29,11 @@ pub(crate) struct Fences {
 }
 
 /// `POST /v1/fence`.
-pub(super) async fn post(State(fences): State<Arc<Fences>>, call: Call) -> Result<Json<wire::Fence>, Refusal> {
+pub(super) async fn post(
+    State(fences): State<Arc<Fences>>,
+    State(admin_relay): State<Arc<AdminRelay>>,
+    call: Call,
+) -> Result<Response, Refusal> {
     let request: wire::FenceRequest = call.parse()?;
     let holder = request.holder.trim();
     if holder.is_empty() || holder.len() > HOLDER_BYTES_MAX {
@@ -39,12 +45,16 @@ pub(super) async fn post(State(fences): State<Arc<Fences>>, call: Call) -> Resul
     if request.ttl_ms > TTL_MS_MAX {
         return Err(Refusal::bad("bad_ttl", format!("ttl_ms must be at most {TTL_MS_MAX}")));
     }
+    // A follower's copy may not show yet that the caller holds the fence.
+    if !call.forwarded && fences.meta.leader().is_some_and(|leader| leader != fences.nodes.own_id()) {
+        return admin_relay.forward_to_meta_leader(&call).await;
+    }
     let number = if request.ttl_ms == 0 {
         fences.give_back(holder).await?
     } else {
         fences.obtain(holder, request.ttl_ms).await?
     };
-    Ok(Json(wire::Fence { number: number.get(), holder: holder.to_owned(), ttl_ms: request.ttl_ms }))
+    Ok(Json(wire::Fence { number: number.get(), holder: holder.to_owned(), ttl_ms: request.ttl_ms }).into_response())
 }
 
 impl Fences {

@@ -45,11 +45,15 @@ fn entry(meta: &Meta, account: &Account, name: &str) -> Option<StreamEntry> {
 async fn require_lease(meta: &Meta) -> Result<(), Refusal> {
     let leased = async {
         while !meta.has_leader_lease() {
+            if !meta.leads() {
+                return Err(Refusal::no_leader("the catalog's leadership is moving"));
+            }
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
+        Ok(())
     };
     let waited = tokio::time::timeout(Duration::from_millis(500), leased).await;
-    waited.map_err(|_| Refusal::no_leader("the catalog's leader cannot reach a quorum"))
+    waited.map_err(|_| Refusal::no_leader("the catalog's leader cannot reach a quorum"))?
 }
 
 fn owner_report(owner: &Owner) -> wire::Owner {

@@ -114,6 +114,7 @@ impl StreamCatalog {
         let count = || self.meta.read(|c| c.stream_count());
         let _one_at_a_time =
             if self.budget.is_near(Limit::Streams, count()) { Some(self.creating.lock().await) } else { None };
+        self.check_lease()?;
         if let Some(entry) = self.meta.read(|c| c.stream_by_name(&key).cloned()) {
             return if config.is_same_request(&config_of(&entry)) {
                 Ok(Created { entry, is_new: false })
@@ -162,6 +163,7 @@ impl StreamCatalog {
         let mut entry = find()?;
         if config.num_replicas > config_of(&entry).num_replicas {
             self.await_nodes(config.num_replicas).await;
+            self.check_lease()?;
             // It may have been changed meanwhile.
             entry = find()?;
         }
@@ -216,6 +218,11 @@ impl StreamCatalog {
                 Ok(())
             }
         }
+    }
+
+    /// After a wait, another node may lead and have a newer catalog.
+    fn check_lease(&self) -> Result<(), MetaError> {
+        if self.meta.has_leader_lease() { Ok(()) } else { Err(MetaError::NoLeader) }
     }
 
     fn rules(&self, pedantic: bool) -> Rules {

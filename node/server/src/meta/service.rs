@@ -37,13 +37,6 @@ pub(crate) enum MetaError {
     Unknown(String),
 }
 
-/// Which node may propose a write.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Leader {
-    Here,
-    Any,
-}
-
 /// The catalogue as this node uses it.
 pub(crate) struct Meta {
     replica: Arc<MetaReplica>,
@@ -145,35 +138,11 @@ impl Meta {
         fence: Option<FenceNumber>,
         command: CatalogCommand,
     ) -> Result<CatalogResponse, MetaError> {
-        self.write_to(Leader::Any, fence, command).await
-    }
-
-    /// As [`write`](Self::write), but only while this node leads, so that its copy has the change afterwards.
-    pub(crate) async fn write_as_leader(
-        &self,
-        fence: Option<FenceNumber>,
-        command: CatalogCommand,
-    ) -> Result<CatalogResponse, MetaError> {
-        self.write_to(Leader::Here, fence, command).await
-    }
-
-    async fn write_to(
-        &self,
-        leader: Leader,
-        fence: Option<FenceNumber>,
-        command: CatalogCommand,
-    ) -> Result<CatalogResponse, MetaError> {
         let deadline = tokio::time::Instant::now() + WRITE_TIMEOUT;
         let mut pause = Duration::from_millis(2);
         loop {
-            if leader == Leader::Here && !self.leads() {
-                return Err(MetaError::NoLeader);
-            }
-            let entry = Bytes::from(CatalogEntry::new(headwater_host::clock::now(), fence, command.clone()).encode());
-            match self.write_once(leader, entry).await {
-                Ok(body) => {
-                    return serde_json::from_slice(&body).map_err(|e| MetaError::Unknown(e.to_string()));
-                }
+            match self.write_once(encode(fence, command.clone())).await {
+                Ok(body) => return decode(&body),
                 Err(MetaError::NoLeader) if tokio::time::Instant::now() < deadline => {
                     tokio::time::sleep(pause).await;
                     pause = (pause * 2).min(RETRY);
@@ -183,9 +152,19 @@ impl Meta {
         }
     }
 
-    async fn write_once(&self, leader: Leader, entry: Bytes) -> Result<Bytes, MetaError> {
+    /// Writes one command if this node leads, so that its copy has the change afterwards.
+    pub(crate) async fn write_as_leader(
+        &self,
+        fence: Option<FenceNumber>,
+        command: CatalogCommand,
+    ) -> Result<CatalogResponse, MetaError> {
+        let raft = self.raft_if_leader().ok_or(MetaError::NoLeader)?;
+        decode(&self.write_here(&raft, encode(fence, command)).await?)
+    }
+
+    async fn write_once(&self, entry: Bytes) -> Result<Bytes, MetaError> {
         let raft = self.raft().ok_or(MetaError::NoLeader)?;
-        if leader == Leader::Here || self.leads() {
+        if self.leads() {
             return self.write_here(&raft, entry).await;
         }
         let leader = self.leader().ok_or(MetaError::NoLeader)?;
@@ -223,4 +202,12 @@ impl Meta {
                 .collect()
         })
     }
+}
+
+fn encode(fence: Option<FenceNumber>, command: CatalogCommand) -> Bytes {
+    CatalogEntry::new(headwater_host::clock::now(), fence, command).encode().into()
+}
+
+fn decode(response: &[u8]) -> Result<CatalogResponse, MetaError> {
+    serde_json::from_slice(response).map_err(|e| MetaError::Unknown(e.to_string()))
 }

@@ -1,4 +1,4 @@
-//! Changes to streams while the catalog's leadership moves.
+//! Answers that a node whose copy of the catalog is behind would get wrong.
 
 use std::cell::Cell;
 
@@ -34,6 +34,27 @@ fn a_change_during_a_catalog_leadership_transfer_is_answered_with_its_result() {
             anyhow::Ok(())
         };
         tokio::try_join!(transfers, try_join_all((0..4).map(changes)))?;
+        Ok(())
+    });
+}
+
+#[test]
+fn a_fence_can_be_renewed_and_released_at_once_on_any_node() {
+    run(async |cluster| {
+        cluster.wait_all_recovered(RECOVERED).await?;
+        let http = reqwest::Client::new();
+        for node in cluster.nodes().iter().cycle().take(30) {
+            let ask = async |ttl_ms: u64| -> anyhow::Result<Value> {
+                let request = http.post(format!("{}/v1/fence", node.http()));
+                Ok(request.json(&json!({ "holder": "test", "ttl_ms": ttl_ms })).send().await?.json().await?)
+            };
+            let (acquired, renewed, released) = (ask(10_000).await?, ask(10_000).await?, ask(0).await?);
+            let number = &acquired["number"];
+            ensure!(
+                number.is_u64() && renewed["number"] == *number && released["number"] == *number,
+                "{acquired}, then {renewed}, then {released}"
+            );
+        }
         Ok(())
     });
 }
