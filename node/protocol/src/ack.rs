@@ -50,7 +50,7 @@ impl<'a> AckSubject<'a> {
         let mut tokens = [""; 10];
         let mut count = 0;
         let mut start = 0;
-        // `str::split` costs several times as much on tokens this short.
+        // `str::split` sets up a searcher, which does not pay for tokens this short.
         for token in rest.as_bytes().split(|byte| *byte == b'.').take(tokens.len()) {
             tokens[count] = rest.get(start..start + token.len())?;
             (count, start) = (count + 1, start + token.len() + 1);

@@ -7,8 +7,6 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-#[cfg(test)]
-use headwater_core::frame::Frame;
 use headwater_core::frame::{OwnedRecord, StoredRecord};
 use headwater_core::ids::StreamSeq;
 use headwater_core::stream::{Damaged, Outline, Records};
@@ -209,7 +207,7 @@ impl StreamStore {
 
     /// A whole frame.
     #[cfg(test)]
-    pub(super) fn load(&self, frame: &IndexedFrame) -> Option<Frame> {
+    pub(super) fn load(&self, frame: &IndexedFrame) -> Option<headwater_core::frame::Frame> {
         let address = self.address_of(frame.base_seq)?;
         let read = Read { place: address.place, frame: *frame, scope: Scope::Frame };
         let whole = |loaded| if let Some(Loaded::Frame(frame)) = loaded { Some(frame) } else { None };
