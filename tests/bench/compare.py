@@ -67,10 +67,12 @@ def main() -> int:
     parser.add_argument("--rounds", type=int, default=4, help="runs of each scenario on each build")
     parser.add_argument("--mode", choices=bench.MODES, default="interval", help="durability of the streams")
     parser.add_argument("--replicas", type=int, choices=(1, 3), help="instead of each scenario's own number")
-    parser.set_defaults(scale=1.0)
+    parser.add_argument("--scale", type=float, default=1.0, help="factor for every count, such as 4")
     args = parser.parse_args()
     if args.rounds < 1:
         parser.error("--rounds must be at least 1")
+    if not 0 < args.scale <= 100:
+        parser.error("--scale must be above 0 and at most 100")
     pairs: dict[str, list[Pair]] = {}
     with tempfile.TemporaryDirectory(prefix="headwater-bench-") as directory:
         client = build_client(Path(directory))
