@@ -23,7 +23,7 @@ from dead_nodes import replace_two_pods
 from lost_stream import volume_lost_with_r1_stream
 from replica_files import interval_replica_is_kept
 from world import (CLUSTERS, IMAGE, LONGEST_GAP, NEXT_IMAGE, OPERATOR_SPACE, ROOT, SPACE, STREAMS, TIMEOUT, Failed, Ledgers, cluster_tool, condition,
-                   expect, forwarded, get, helm, kubectl, one_at_a_time, say, status_writes, told, wait_until)
+                   delete_pods, expect, forwarded, get, helm, kubectl, one_at_a_time, say, status_writes, told, wait_until)
 
 # Nobody has it, and that is known at once: no image is ever pulled.
 ABSENT = "headwater:absent"
@@ -406,15 +406,15 @@ def b12_who_lost_its_disk_waits_for_who_has_the_messages(world):
     try:
         world.ledger.publish()
         kubectl("cordon", where[behind])
-        kubectl("delete", "pod", behind, "-n", SPACE)
+        delete_pods(behind)
         wait_until(TIMEOUT, "status says why it does not run", lambda: "cordoned" in condition(world.cluster(), "Reconciling")[2])
         expect(condition(world.cluster(), "Ready")[1] == "Draining", f"the STATUS column: {condition(world.cluster(), 'Ready')}")
         time.sleep(2)
         expect(not any(run["refused"] for run in world.ledger.rest().values()), "publishes were refused with two of three nodes")
         kubectl("cordon", where[newest])
-        kubectl("delete", "pod", newest, "-n", SPACE)
+        delete_pods(newest)
         kubectl("delete", "pvc", f"data-{wiped}", "-n", SPACE, "--wait=false")
-        kubectl("delete", "pod", wiped, "-n", SPACE)
+        delete_pods(wiped)
         kubectl("uncordon", where[behind])
         for name in (wiped, behind):
             wait_until(60, f"{name} runs", lambda: (get("pod", name, SPACE) or {}).get("status", {}).get("phase") == "Running")
@@ -438,7 +438,7 @@ def b12_who_lost_its_disk_waits_for_who_has_the_messages(world):
 def b90_all_pods_go_at_once(world):
     """all pods are deleted at once: they start together, wait for nobody, and serve again"""
     before = uids(world)
-    kubectl("delete", "pods", "-n", SPACE, "-l", "headwater.dev/cluster=headwater")
+    delete_pods(*before)
     world.settled(120)
     all_new(world, before)
 

@@ -18,6 +18,7 @@ from world import (
     World,
     cluster_tool,
     condition,
+    delete_pods,
     expect,
     get,
     helm,
@@ -115,7 +116,7 @@ def _by_command(world: World, node: str, pod: str) -> None:
         _create_r1_stream_on(pod)
     with _replaced_while_dead(world, node, pod):
         if LONG:
-            kubectl("delete", "pod", pod, "-n", SPACE, "--force", "--grace-period=0")
+            delete_pods(pod, flags=("--force", "--grace-period=0"))
         flags = ["--accept-loss"] if LONG else []
         wait_until(60, f"{pod} is replaced", lambda: "is kept" in _replace(pod, *flags))
         _delete_r1_streams()

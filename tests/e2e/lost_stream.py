@@ -4,7 +4,7 @@ import contextlib
 import json
 from collections.abc import Iterator
 
-from world import SPACE, STREAMS, TIMEOUT, Failed, condition, get, kubectl, wait_until
+from world import SPACE, STREAMS, TIMEOUT, Failed, condition, delete_pods, get, kubectl, wait_until
 
 LABEL = "lost-stream-test"
 
@@ -35,7 +35,7 @@ def volume_lost_with_r1_stream(pod: str) -> Iterator[None]:
     try:
         name = _create_on(pod)
         kubectl("delete", "pvc", f"data-{pod}", "-n", SPACE, "--wait=false")
-        kubectl("delete", "pod", pod, "-n", SPACE)
+        delete_pods(pod)
         _wait_for(name, "DataLost", "VolumeLost")
         yield
         kubectl("headwater", "discard-lost", name, "-n", SPACE)

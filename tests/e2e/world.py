@@ -67,6 +67,16 @@ def cluster_tool(*args):
     return run.stdout
 
 
+def delete_pods(*names, flags=()):
+    """Returns when these pods are gone. kubectl's own wait can take a successor of the same name for the deleted pod."""
+    def uids():
+        return {pod["metadata"]["uid"] for name in names if (pod := get("pod", name, SPACE))}
+
+    before = uids()
+    kubectl("delete", "pod", *names, "-n", SPACE, "--wait=false", *flags)
+    wait_until(60, f"{', '.join(names)} deleted", lambda: not before & uids())
+
+
 @contextlib.contextmanager
 def forwarded(target, space, port=4222):
     """A loopback port that leads to a pod or service."""
