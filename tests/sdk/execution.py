@@ -34,6 +34,11 @@ def outcome_of(function: str, status: int, output: str) -> Outcome:
     return "pass" if status == 0 and f"--- PASS: {function} (" in output else "failure"
 
 
+def skip_pattern(function: str, subtest: str) -> str:
+    """Matches whole words of a name, because tests add their own to it, as in `push_context_timeout`."""
+    return "/".join([f"^{function}$", *(f"(^|_){re.escape(part)}(_|$)" for part in subtest.split("/"))])
+
+
 @dataclass(frozen=True)
 class Executor:
     node_type: type[Node]
@@ -46,8 +51,7 @@ class Executor:
         command = [str(package / BINARY), "-test.v", f"-test.timeout={TIMEOUT}s", f"-test.run=^{test.function}$"]
         command.append("-test.failfast")
         if excluded_subtests:
-            paths = ([test.function, *subtest.split("/")] for subtest in excluded_subtests)
-            command += ["-test.skip", "|".join("/".join(f"^{re.escape(part)}$" for part in path) for path in paths)]
+            command += ["-test.skip", "|".join(skip_pattern(test.function, subtest) for subtest in excluded_subtests)]
         log, server_log = self.logs / f"{test.name}.log", self.logs / f"{test.name}.servers"
         started = time.monotonic()
         with (

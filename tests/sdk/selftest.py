@@ -3,6 +3,7 @@
 import contextlib
 import io
 import itertools
+import re
 import tempfile
 import unittest
 from pathlib import Path
@@ -10,7 +11,7 @@ from typing import get_args
 
 import plan
 import suite
-from execution import Outcome, Result, outcome_of
+from execution import Outcome, Result, outcome_of, skip_pattern
 from main import report
 
 SOURCE = 'func TestA(t *testing.T) {\n\tt.Run("one two", f)\n}\nfunc TestB(t *testing.T) {\n}\n'
@@ -54,6 +55,12 @@ class Tier(unittest.TestCase):
     def test_excluding_a_subtest_keeps_its_parent(self) -> None:
         entries = load(group("excluded", "p.TestA/one_two", "p.TestB"))
         self.assertEqual([(entry.test.name, entry.excluded_subtests) for entry in entries], [("p.TestA", ["one_two"])])
+
+    def test_an_excluded_subtest_is_skipped_in_every_variant(self) -> None:
+        function, subtest = skip_pattern("TestA", "one_two").split("/")
+        self.assertEqual([name for name in ("TestA", "TestAB") if re.search(function, name)], ["TestA"])
+        skipped = ["one_two", "push_one_two", "one_two_-_direct:_true"]
+        self.assertEqual([name for name in [*skipped, "one", "none_two"] if re.search(subtest, name)], skipped)
 
     def test_stale_and_malformed_lists_are_rejected(self) -> None:
         for selection, failures, message in [
