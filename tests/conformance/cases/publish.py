@@ -34,8 +34,8 @@ def _(t):
 
 @case("publish/no-ack-stream")
 def _(t):
-    # Only a stream that acknowledges can show that it is listening, and nats-server drops what arrives before.
-    config = t.stream("NOACK")["config"]
+    # Only a stream that acknowledges can show that it is listening, and a nats-server cluster drops what arrives before.
+    config = t.stream("NOACK", no_ack=t.mode == "single")["config"]
     t.must("STREAM.UPDATE.NOACK", {**config, "no_ack": True})
     t.c.sub(t.c.inbox + ".n")
     t.c.pub("NOACK.x", "x", reply=t.c.inbox + ".n")
