@@ -5,6 +5,7 @@
 //! split is the fullest, and splits are spread evenly over the insertions.
 
 mod map;
+mod numbers;
 #[cfg(test)]
 mod tests;
 
@@ -13,6 +14,7 @@ use std::collections::VecDeque;
 use hashbrown::HashTable;
 
 pub use self::map::Map;
+pub(crate) use self::numbers::{KeyHash, Numbers};
 
 /// Average entries in a shard above which one is split. The fullest has 1.5 times as many, which fit 2048 buckets.
 const LOAD: usize = 1120;

@@ -1,17 +1,17 @@
 //! What a block file that takes no more frames holds, without the messages' bodies: a start reads it in the block's
 //! stead. Derived from the block, so losing it loses time and nothing else.
 
-use hashbrown::HashTable;
-
+use self::subjects::Subjects;
 use super::schedule;
 use super::state::StreamState;
 use super::{Outline, headers};
 use crate::codec::{DecodeError, Reader, Writer};
 use crate::frame::{Frame, FrameKind, RecordFlags};
-use crate::hash;
 use crate::ids::{StreamId, StreamSeq, Timestamp};
+use crate::table::{KeyHash, Numbers};
 
 mod messages;
+mod subjects;
 
 pub use messages::FrameMessages;
 
@@ -60,7 +60,7 @@ pub struct BlockIndex {
     /// Bytes of the file that it is about: all that count.
     valid_bytes: u64,
     frames: Vec<FrameEntry>,
-    subjects: Vec<Box<[u8]>>,
+    subjects: Subjects,
     /// Of all frames, in their order.
     records: Vec<RecordEntry>,
     /// Messages with a TTL: number of the record, and when it is due.
@@ -76,9 +76,9 @@ pub struct BlockIndex {
 pub struct BlockIndexBuilder {
     index: BlockIndex,
     /// Positions in `index.subjects`.
-    numbers: HashTable<u32>,
+    numbers: Numbers,
     /// The subject of the last record: publishers send runs of one subject.
-    latest: u32,
+    latest: Option<u32>,
     /// Sequences that go back cannot be said in an index.
     ordered: bool,
 }
@@ -91,13 +91,13 @@ impl BlockIndexBuilder {
             block,
             valid_bytes: 0,
             frames: Vec::new(),
-            subjects: Vec::new(),
+            subjects: Subjects::default(),
             records: Vec::new(),
             deadlines: Vec::new(),
             schedules: Vec::new(),
             newest_id: None,
         };
-        Self { index, numbers: HashTable::new(), latest: 0, ordered: true }
+        Self { index, numbers: Numbers::default(), latest: None, ordered: true }
     }
 
     /// The next frame, which lies at `offset`.
@@ -131,17 +131,17 @@ impl BlockIndexBuilder {
     }
 
     fn subject(&mut self, subject: &[u8]) -> u32 {
-        if self.index.subjects.get(self.latest as usize).is_some_and(|latest| **latest == *subject) {
-            return self.latest;
-        }
         let subjects = &mut self.index.subjects;
-        let at = |number: &u32| &*subjects[*number as usize];
-        let entry = self.numbers.entry(hash::seeded(subject), |known| at(known) == subject, |n| hash::seeded(at(n)));
-        self.latest = *entry.or_insert(subjects.len() as u32).get();
-        if self.latest as usize == subjects.len() {
-            subjects.push(subject.into());
+        if let Some(latest) = self.latest.filter(|&latest| subjects.get(latest) == subject) {
+            return latest;
         }
-        self.latest
+        let hash = KeyHash::of(subject);
+        let number = self.numbers.find(hash, |known| subjects.get(known) == subject).unwrap_or_else(|| {
+            let new = subjects.push(subject);
+            self.numbers.insert(hash, new);
+            new
+        });
+        *self.latest.insert(number)
     }
 
     /// The index of a block of `valid_bytes` bytes; `None` for one whose sequences go back, which is always read whole.
@@ -191,7 +191,7 @@ impl BlockIndex {
         let record = &self.records[number];
         let due = self.deadlines.binary_search_by_key(&number, |(of, _)| *of as usize).ok();
         Outline {
-            subject: self.subjects[record.subject as usize].clone(),
+            subject: self.subjects.get(record.subject).into(),
             headers_len: record.headers_len as usize,
             payload_len: record.payload_len as usize,
             crc: record.crc,
@@ -235,7 +235,7 @@ impl BlockIndex {
             (end, next) = (frame.offset + frame.len, frame.end());
         }
         out.varint(self.subjects.len() as u64);
-        for subject in &self.subjects {
+        for subject in self.subjects.iter() {
             out.bytes(subject);
         }
         for record in &self.records {
@@ -289,9 +289,9 @@ impl BlockIndex {
                 count: count as u32,
             });
         }
-        let mut subjects: Vec<Box<[u8]>> = Vec::with_capacity(read.count()?);
-        for _ in 0..subjects.capacity() {
-            subjects.push(read.bytes()?.into());
+        let mut subjects = Subjects::default();
+        for _ in 0..read.count()? {
+            subjects.push(read.bytes()?);
         }
         const RECORD: DecodeError = DecodeError::Unknown("block index: record");
         let small = |value: u64| u32::try_from(value).map_err(|_| RECORD);
@@ -372,7 +372,7 @@ impl Rebuild for StreamState {
             if !self.is_live(seq) {
                 continue;
             }
-            let subject = &index.subjects[record.subject as usize];
+            let subject = index.subjects.get(record.subject);
             counts.messages += 1;
             counts.bytes += super::stored_len(
                 self.settings.storage,

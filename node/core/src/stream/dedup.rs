@@ -4,9 +4,8 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use crate::budget::Budget;
-use crate::hash;
 use crate::ids::{StreamSeq, Timestamp};
-use crate::table::Table;
+use crate::table::{KeyHash, Numbers};
 
 /// Ids in a full chunk.
 const CHUNK: usize = 1024;
@@ -17,25 +16,15 @@ const CAPACITY_KEPT: usize = 64;
 #[derive(Clone, Debug, Default)]
 pub struct DedupWindow {
     ids: IdQueue,
-    table: Table<Key>,
-}
-
-#[derive(Clone, Copy, Debug)]
-struct Key {
-    /// Counts the ids ever stored, and wraps around.
-    number: u32,
-    hash: u32,
-}
-
-fn widen(hash: u32) -> u64 {
-    u64::from(hash).wrapping_mul(0x9e37_79b9_7f4a_7c15)
+    /// A number counts the ids ever stored, and wraps around.
+    table: Numbers,
 }
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Entry {
     pub(super) seq: StreamSeq,
     pub(super) ts: Timestamp,
-    hash: u32,
+    hash: KeyHash,
     /// Where the id ends in the text of its chunk.
     end: u32,
 }
@@ -53,7 +42,7 @@ pub(super) struct IdQueue {
     tail: Chunk,
     /// Entries that have left the first chunk.
     popped: usize,
-    /// The [`Key::number`] of the front.
+    /// The number of the front in the table.
     first: u32,
 }
 
@@ -69,8 +58,8 @@ impl IdQueue {
         (&chunk.text[start as usize..chunk.entries[at].end as usize], chunk.entries[at])
     }
 
-    fn by_key(&self, key: &Key) -> (&[u8], Entry) {
-        self.get(key.number.wrapping_sub(self.first) as usize)
+    fn by_number(&self, number: u32) -> (&[u8], Entry) {
+        self.get(number.wrapping_sub(self.first) as usize)
     }
 
     fn entry(&self, position: usize) -> Option<Entry> {
@@ -92,7 +81,7 @@ impl IdQueue {
         (0..self.partition_point(|entry| entry.seq < end)).map(|position| self.get(position))
     }
 
-    fn push_back(&mut self, id: &[u8], seq: StreamSeq, ts: Timestamp, hash: u32) {
+    fn push_back(&mut self, id: &[u8], seq: StreamSeq, ts: Timestamp, hash: KeyHash) {
         if self.tail.entries.len() == CHUNK {
             self.tail.text.shrink_to_fit();
             let next = Chunk { entries: Vec::with_capacity(CHUNK), text: Vec::with_capacity(self.tail.text.len()) };
@@ -131,28 +120,25 @@ impl IdQueue {
 impl DedupWindow {
     /// The message that an id stands for, if one was stored less than `window_ns` before `now`.
     pub fn lookup(&self, id: &[u8], now: Timestamp, window_ns: u64) -> Option<StreamSeq> {
-        let hash = hash::seeded(id) as u32;
-        let key = self.table.find(widen(hash), |key| key.hash == hash && self.ids.by_key(key).0 == id)?;
-        let (_, entry) = self.ids.by_key(key);
+        let number = self.table.find(KeyHash::of(id), |number| self.ids.by_number(number).0 == id)?;
+        let (_, entry) = self.ids.by_number(number);
         (now.since_ns(entry.ts) < window_ns).then_some(entry.seq)
     }
 
     /// Notes a stored message; it replaces an older one of the same id. Sequences and times must not
     /// go back.
     pub fn insert(&mut self, id: &[u8], seq: StreamSeq, ts: Timestamp) {
-        let hash = hash::seeded(id) as u32;
-        let new = Key { number: self.ids.first.wrapping_add(self.ids.len() as u32), hash };
+        let (hash, new) = (KeyHash::of(id), self.ids.first.wrapping_add(self.ids.len() as u32));
         self.ids.push_back(id, seq, ts, hash);
-        match self.table.find_mut(widen(hash), |key| key.hash == hash && self.ids.by_key(key).0 == id) {
+        match self.table.find_mut(hash, |number| self.ids.by_number(number).0 == id) {
             Some(newest) => *newest = new,
-            None => _ = self.table.insert_unique(widen(hash), new, |key| widen(key.hash)),
+            None => self.table.insert(hash, new),
         }
     }
 
     /// Removes an entry from the table, unless a newer message of the same id has taken its place.
     fn unlink(&mut self, position: usize, entry: Entry) {
-        let number = self.ids.first.wrapping_add(position as u32);
-        self.table.remove(widen(entry.hash), |key| key.number == number, |key| widen(key.hash));
+        self.table.remove(entry.hash, self.ids.first.wrapping_add(position as u32));
     }
 
     /// Forgets what is `window_ns` old or older.
@@ -203,7 +189,7 @@ impl DedupWindow {
 
     /// Whether none is.
     pub fn is_empty(&self) -> bool {
-        self.table.is_empty()
+        self.len() == 0
     }
 
     pub(super) fn entries(&self) -> impl DoubleEndedIterator<Item = Entry> {

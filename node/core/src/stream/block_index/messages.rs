@@ -41,7 +41,7 @@ impl<'a> FrameMessages<'a> {
             }
             Origin::Index(index, first) => {
                 let record = index.records[first + nth as usize];
-                let fixed = RECORD_HEADER_LEN + index.subjects[record.subject as usize].len() + 2;
+                let fixed = RECORD_HEADER_LEN + index.subjects.get(record.subject).len() + 2;
                 (fixed as u64 + u64::from(record.headers_len) + u64::from(record.payload_len), record.crc)
             }
         }
