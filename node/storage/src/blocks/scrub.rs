@@ -118,11 +118,11 @@ fn read_file(
     let BlockExtent { block, valid_bytes } = extent;
     let damaged =
         |offset, expected: String, found: String| Unread::Bad(FileError::damaged(path, offset, expected, found));
-    let mut read = |at: u64, len: u64| -> Result<Bytes, Unread> {
+    let mut read = |at: u64, len: u64, buffer: Bytes| -> Result<Bytes, Unread> {
         if !pace(len) {
             return Err(Unread::Stopped);
         }
-        let bytes = read_up_to(file, at, len).map_err(|error| FileError::io("read", path, error));
+        let bytes = read_up_to(file, at, len, buffer).map_err(|error| FileError::io("read", path, error));
         let bytes = bytes.map_err(Unread::Bad)?;
         let got = bytes.len() as u64;
         // A short page is named by its own check, with what it has.
@@ -130,15 +130,15 @@ fn read_file(
             .then_some(bytes)
             .ok_or_else(|| damaged(at + got, format!("{valid_bytes} bytes"), format!("{} bytes", at + got)))
     };
-    let page = read(0, HEADER_PAGE)?;
-    check_header(&page, stream, block).map_err(|(at, expected, found)| damaged(at, expected, found))?;
+    let mut bytes = read(0, HEADER_PAGE, Bytes::new())?;
+    check_header(&bytes, stream, block).map_err(|(at, expected, found)| damaged(at, expected, found))?;
     let mut at = HEADER_PAGE;
     while at < valid_bytes {
         let left = valid_bytes - at;
-        let mut bytes = read(at, left.min(READ_AHEAD_BYTES as u64))?;
+        bytes = read(at, left.min(READ_AHEAD_BYTES as u64), bytes)?;
         let first = if bytes.len() < HEADER_LEN { 0 } else { u64::from(u32_at(&bytes, 0)) };
         if first > bytes.len() as u64 && first <= left {
-            bytes = read(at, first)?;
+            bytes = read(at, first, bytes)?;
         }
         let mut done = 0;
         while done < bytes.len() {
@@ -159,10 +159,11 @@ fn read_file(
     Ok(())
 }
 
-/// Fewer bytes only at the end of the file.
-fn read_up_to(file: &dyn DiskFile, at: u64, len: u64) -> io::Result<Bytes> {
-    let mut bytes = vec![0; usize::try_from(len).map_err(io::Error::other)?];
+/// Returns fewer bytes only at the end of the file. Reuses the memory of `buffer` unless it is shared.
+fn read_up_to(file: &dyn DiskFile, at: u64, len: u64, buffer: Bytes) -> io::Result<Bytes> {
+    let mut bytes = buffer.try_into_mut().unwrap_or_default();
+    bytes.resize(usize::try_from(len).map_err(io::Error::other)?, 0);
     let got = file.read_at(at, &mut bytes)?;
     bytes.truncate(got);
-    Ok(Bytes::from(bytes))
+    Ok(bytes.freeze())
 }
