@@ -125,8 +125,9 @@ impl<T> Table<T> {
 
     fn distribute(&mut self, entries: HashTable<T>, hash_of: &impl Fn(&T) -> u64) {
         let count = self.shards.len();
-        for entry in entries {
-            let hash = hash_of(&entry);
+        // Hashing a key that is stored elsewhere misses the cache. In a loop of their own, the misses overlap.
+        let hashed: Vec<(u64, T)> = entries.into_iter().map(|entry| (hash_of(&entry), entry)).collect();
+        for (hash, entry) in hashed {
             self.shards[position(hash, count)].insert_unique(hash, entry, hash_of);
         }
     }
