@@ -2,12 +2,14 @@
 //! A step under an older number is refused (I-13).
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::Json;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use headwater_admin::wire;
 use headwater_core::catalog::{CatalogCommand, CatalogRefusal, CatalogResponse, FenceNumber, FenceRefusal};
+use tokio::time::{Instant, sleep};
 
 use super::call::Call;
 use super::error::Refusal;
@@ -17,6 +19,8 @@ use crate::meta::{Meta, MetaError};
 
 /// Longest time to live (ms): a holder that died must not stop everybody else for long.
 const TTL_MS_MAX: u64 = 300_000;
+/// How long a request waits for the catalog to have a leader.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(4);
 /// Longest name of a holder (bytes).
 const HOLDER_BYTES_MAX: usize = 253;
 /// Holders with this prefix are nodes themselves.
@@ -45,9 +49,16 @@ pub(super) async fn post(
     if request.ttl_ms > TTL_MS_MAX {
         return Err(Refusal::bad("bad_ttl", format!("ttl_ms must be at most {TTL_MS_MAX}")));
     }
-    // A follower's copy may not show yet that the caller holds the fence.
-    if !call.forwarded && fences.meta.leader().is_some_and(|leader| leader != fences.nodes.own_id()) {
-        return admin_relay.forward_to_meta_leader(&call).await;
+    // Only a leader with a lease can tell whether the caller holds the fence.
+    let deadline = Instant::now() + LEADER_TIMEOUT;
+    while !fences.meta.has_leader_lease() {
+        if fences.meta.leader().is_some_and(|leader| leader != fences.nodes.own_id()) {
+            return admin_relay.forward_to_meta_leader(&call).await;
+        }
+        if Instant::now() >= deadline {
+            return Err(MetaError::NoLeader.into());
+        }
+        sleep(Duration::from_millis(10)).await;
     }
     let number = if request.ttl_ms == 0 {
         fences.give_back(holder).await?
