@@ -149,6 +149,9 @@ impl StreamCatalog {
     }
 
     /// Changes a stream in the catalogue; only at the catalogue's leader. Returns the entry as it is then.
+    ///
+    /// The change is validated against the current configuration, so it fails with `WrongGeneration` if another one
+    /// comes first.
     pub(crate) async fn update_in_catalog(
         &self,
         account: &Account,
@@ -188,7 +191,7 @@ impl StreamCatalog {
             id: entry.id,
             subjects: stored.subjects.clone(),
             config: serde_json::to_value(&stored).expect("a configuration is plain data"),
-            expected_generation: expected,
+            expected_generation: expected.or(Some(entry.generation)),
             owner,
         };
         match self.meta.write_as_leader(fence, command).await? {

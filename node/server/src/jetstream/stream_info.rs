@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use headwater_core::catalog::StreamEntry;
+use headwater_core::catalog::{StreamEntry, StreamKey};
 use headwater_core::ids::{Account, Generation, StreamSeq};
 use headwater_core::memory::{MemoryBudget, details};
 use headwater_core::replica::is_stricter;
@@ -20,6 +20,7 @@ use headwater_protocol::api::stream_config::StreamConfig;
 use headwater_protocol::api::{envelope, error, parse_optional_body};
 use headwater_protocol::rfc3339::ApiTime;
 use headwater_protocol::subject;
+use headwater_replica::config::config_of;
 use headwater_replica::{Replica, View};
 use headwater_transport::Transport;
 use tokio::sync::Semaphore;
@@ -86,7 +87,8 @@ impl StreamInfos {
                 if Generation::new(generation_of(&info)) >= entry.generation
                     && (pending.is_none() || started.elapsed() >= PROMISE_TIMEOUT)
                 {
-                    return Ok(without_internals(info));
+                    // A later update may have been applied too, but the answer is about this one.
+                    return Ok(StreamInfo { config: config_of(entry).for_response(), ..info });
                 }
             }
             if Instant::now() >= deadline {
@@ -240,13 +242,16 @@ impl StreamInfos {
 
     /// The description of a stream from its leader, with its generation in it.
     async fn ask(&self, account: &Account, stream: &str) -> Option<StreamInfo> {
-        match self.await_leader(account, stream).await {
+        let created = self.meta.read(|c| Some(c.stream_by_name(&StreamKey::new(account.as_str(), stream))?.created))?;
+        let info = match self.await_leader(account, stream).await {
             Owner::Here(replica) => self.describe_settled(replica).await,
             Owner::Node(node) => {
                 peer::call(&self.transport, node, &InfoQuery(stream.to_owned()), PEER_TIMEOUT).await.ok()
             }
             Owner::Nobody => None,
-        }
+        };
+        // A node whose catalog is behind describes a deleted stream of the same name.
+        info.filter(|info| info.created >= ApiTime::from_ns(created.get()))
     }
 
     async fn describe_settled(&self, replica: Replica) -> Option<StreamInfo> {
