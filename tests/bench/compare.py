@@ -18,7 +18,7 @@ from typing import NamedTuple
 
 import bench
 from feature_report import Sample
-from features import SCENARIOS, build_client, measure_steps, scenario_servers
+from features import SCENARIOS, build_client, measure_steps, scale_factor, scenario_servers
 
 
 class Pair(NamedTuple):
@@ -32,7 +32,7 @@ def steps_of(
     nodes = args.replicas or SCENARIOS[scenario]
     with scenario_servers(args, client, nodes, "headwater", binary) as (cluster, command):
         try:
-            yield from measure_steps([*command, scenario], cluster.pids)
+            yield from measure_steps([*command, scenario], cluster)
         except subprocess.CalledProcessError:
             print(*map(cluster.log_tail, range(nodes)), sep="\n", file=sys.stderr)
             sys.exit(f"{scenario} failed on {binary}")
@@ -67,12 +67,10 @@ def main() -> int:
     parser.add_argument("--rounds", type=int, default=4, help="runs of each scenario on each build")
     parser.add_argument("--mode", choices=bench.MODES, default="interval", help="durability of the streams")
     parser.add_argument("--replicas", type=int, choices=(1, 3), help="instead of each scenario's own number")
-    parser.add_argument("--scale", type=float, default=1.0, help="factor for every count, such as 4")
+    parser.add_argument("--scale", type=scale_factor, default=1.0, help="factor for every count, such as 4")
     args = parser.parse_args()
     if args.rounds < 1:
         parser.error("--rounds must be at least 1")
-    if not 0 < args.scale <= 100:
-        parser.error("--scale must be above 0 and at most 100")
     pairs: dict[str, list[Pair]] = {}
     with tempfile.TemporaryDirectory(prefix="headwater-bench-") as directory:
         client = build_client(Path(directory))

@@ -15,6 +15,9 @@ class Sample(NamedTuple):
     read_bytes: float
     growth_bytes: float
     peak_mib: float
+    # Zero if the step does not measure latency.
+    p50_ms: float
+    p99_ms: float
 
 
 Steps = dict[str, list[Sample]]
@@ -56,8 +59,8 @@ def cell(medians: Medians, step: str, field: str, baseline: str = "") -> str:
     return " / ".join(map(show, medians))
 
 
-def speedup(medians: Medians, step: str) -> str:
-    times = [steps[step].wall_us for steps in medians if step in steps]
+def speedup(medians: Medians, step: str, field: str = "wall_us") -> str:
+    times = [getattr(steps[step], field) for steps in medians if step in steps]
     return f"{times[0] / times[1]:.2f}" if len(times) == 2 else "n/a"
 
 

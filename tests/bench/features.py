@@ -14,11 +14,12 @@ import sys
 import tempfile
 import time
 from collections.abc import Generator, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import bench
 from feature_report import Results, Sample, Steps, tables
+from tls_cluster import TlsCluster
 
 HERE = Path(__file__).resolve().parent
 # Each scenario's number of nodes, which is also its streams' number of replicas.
@@ -62,12 +63,12 @@ class Meter:
             sum(proc_field(pid, "status", "VmRSS") for pid in self.servers) * 1024 / len(self.servers),
         )
 
-    def sample(self, operations: int, seconds: float) -> Sample:
+    def sample(self, operations: int, seconds: float, p50_ms: float, p99_ms: float) -> Sample:
         used = [(now - start) / operations for now, start in zip(self.totals(), self.start, strict=True)]
         cpu, client_cpu, read, growth = used
         peak = max(proc_field(pid, "status", "VmHWM") for pid in self.servers) / 1024
-        wall = seconds / operations
-        return Sample(len(self.servers), operations, wall * 1e6, cpu * 1e6, client_cpu * 1e6, read, growth, peak)
+        times = (seconds / operations * 1e6, cpu * 1e6, client_cpu * 1e6)
+        return Sample(len(self.servers), operations, *times, read, growth, peak, p50_ms, p99_ms)
 
 
 def build_client(directory: Path) -> Path:
@@ -78,48 +79,62 @@ def build_client(directory: Path) -> Path:
     return directory / "load"
 
 
-def measure_steps(command: list[str], servers: list[int]) -> Generator[tuple[str, Sample], None, None]:
+def evict_from_page_cache(directory: Path) -> None:
+    for path in directory.rglob("*"):
+        with suppress(FileNotFoundError, IsADirectoryError), path.open("rb") as file:
+            os.fdatasync(file)
+            os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+
+
+def measure_steps(command: list[str], cluster: bench.Cluster) -> Generator[tuple[str, Sample], None, None]:
     """Yields each step's sample while the client waits. Raises CalledProcessError if the client fails."""
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as client:
         assert client.stdin and client.stdout
         meter = None
         for line in map(json.loads, client.stdout):
+            step = line.pop("step")
             if meter:
-                yield line["step"], meter.sample(line["operations"], line["seconds"])
-            meter = None if meter else Meter(servers, client.pid)
+                yield step, meter.sample(**line)
+            elif step.startswith("cold "):
+                evict_from_page_cache(cluster.directory)
+            meter = None if meter else Meter(cluster.pids, client.pid)
             print(file=client.stdin, flush=True)
     if client.returncode:
         raise subprocess.CalledProcessError(client.returncode, command)
 
 
-def run_client(command: list[str], servers: list[int]) -> Steps | None:
+def run_client(command: list[str], cluster: bench.Cluster) -> Steps | None:
     """Returns the samples of each step, or None if the client failed."""
     steps: Steps = {}
     try:
-        for step, sample in measure_steps(command, servers):
+        for step, sample in measure_steps(command, cluster):
             steps.setdefault(step, []).append(sample)
     except subprocess.CalledProcessError:
+        print(*map(cluster.log_tail, range(len(cluster.ports))), sep="\n", file=sys.stderr)
         return None
     return steps
 
 
 @contextmanager
 def scenario_servers(
-    args: argparse.Namespace, client: Path, nodes: int, server: str, binary: str
+    args: argparse.Namespace, client: Path, nodes: int, server: str, binary: str, uses_tls: bool = False
 ) -> Iterator[tuple[bench.Cluster, list[str]]]:
     """Starts fresh servers. Yields them and the client's command line, which lacks only the scenario."""
     # nats-server stores this metadata without acting on it.
     metadata = {"headwater.sync_mode": args.mode}
     if args.mode == "interval":
         metadata["headwater.sync_interval"] = "2m"
+    cluster_type = TlsCluster if uses_tls else bench.Cluster
     with (
         tempfile.TemporaryDirectory(dir=client.parent) as directory,
-        bench.Cluster(server, binary, nodes, directory, sync_always=args.mode == "always") as cluster,
+        cluster_type(server, binary, nodes, directory, sync_always=args.mode == "always") as cluster,
     ):
         cluster.wait_ready()
         if nodes > 1:
             time.sleep(2)  # nats-server redials its routes after a second, and drops requests until then.
         flags = ["-servers", cluster.urls, "-scale", str(args.scale), "-metadata", json.dumps(metadata)]
+        if isinstance(cluster, TlsCluster):
+            flags += ["-ca", str(cluster.certificate)]
         yield cluster, [str(client), *flags]
         cluster.check_alive()
 
@@ -127,33 +142,40 @@ def scenario_servers(
 def run_scenario(args: argparse.Namespace, client: Path, scenario: str, server: str, binary: str) -> Steps | None:
     nodes = args.replicas or SCENARIOS[scenario]
     with scenario_servers(args, client, nodes, server, binary) as (cluster, command):
-        steps = run_client([*command, scenario], cluster.pids)
-        if steps is None:
-            print(*map(cluster.log_tail, range(nodes)), sep="\n", file=sys.stderr)
-        return steps
+        return run_client([*command, scenario], cluster)
+
+
+def find_binaries(only: str | None) -> dict[str, str]:
+    servers = [only] if only else bench.FAMILIES
+    return {s: bench.find_headwater(("release",)) if s == "headwater" else bench.find_nats_server() for s in servers}
+
+
+def describe(binaries: dict[str, str]) -> list[str]:
+    """The date, the machine and the servers' versions, as a Markdown list."""
+    lines = bench.describe(binaries, bench.find_nats_cli(), False, 1)
+    return [f"- {line}" for line in lines if line.startswith(("date", "machine", *binaries))]
+
+
+def scale_factor(text: str) -> float:
+    if not 0 < float(text) <= 100:
+        raise argparse.ArgumentTypeError("must be above 0 and at most 100")
+    return float(text)
 
 
 def parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--only", choices=SCENARIOS, action="extend", nargs="+", help="only these scenarios")
     parser.add_argument("--server", choices=bench.FAMILIES, help="only this server")
-    parser.add_argument("--scale", type=float, default=1.0, help="factor for every count, such as 0.01")
+    parser.add_argument("--scale", type=scale_factor, default=1.0, help="factor for every count, such as 0.01")
     parser.add_argument("--mode", choices=bench.MODES, default="interval", help="durability of both servers")
     parser.add_argument("--replicas", type=int, choices=(1, 3), help="instead of each scenario's own number")
-    args = parser.parse_args()
-    if not 0 < args.scale <= 100:
-        parser.error("--scale must be above 0 and at most 100")
-    return args
+    return parser.parse_args()
 
 
 def main() -> int:
     args = parse_arguments()
-    servers = [args.server] if args.server else list(bench.FAMILIES)
-    binaries = {
-        s: bench.find_headwater(("release",)) if s == "headwater" else bench.find_nats_server() for s in servers
-    }
-    environment = bench.describe(binaries, bench.find_nats_cli(), False, 1)
-    environment = [line for line in environment if line.startswith(("date", "machine", *servers))]
+    binaries = find_binaries(args.server)
+    servers, environment = list(binaries), describe(binaries)
     results: Results = {server: {} for server in servers}
     failed = []
     with tempfile.TemporaryDirectory(prefix="headwater-bench-") as directory:
@@ -167,7 +189,7 @@ def main() -> int:
                 else:
                     failed.append(f"{scenario} on {server}")
                 print(f"{scenario} on {server}: {time.monotonic() - started:.0f} s", file=sys.stderr)
-    print(*(f"- {line}" for line in environment), f"- mode: {args.mode}, scale: {args.scale:g}", sep="\n")
+    print(*environment, f"- mode: {args.mode}, scale: {args.scale:g}", sep="\n")
     print(f"\n{tables(results)}")
     if failed:
         print(f"FAILED: {', '.join(failed)}", file=sys.stderr)

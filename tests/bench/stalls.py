@@ -6,18 +6,16 @@ Headwater is HEADWATER_BIN or the release build. docs/benchmarks.md describes th
 
 import argparse
 import json
-import os
 import subprocess
 import sys
 import tempfile
 import time
 from collections.abc import Iterator
-from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
 import bench
-from features import build_client, cpu_seconds, scenario_servers
+from features import build_client, cpu_seconds, evict_from_page_cache, scale_factor, scenario_servers
 
 SCENARIOS = ("purge", "cold", "history", "listing", "ids", "subscriptions", "interest")
 WAIT_GOAL_MS = 50
@@ -58,13 +56,6 @@ def wait_until_quiet(servers: list[int]) -> None:
             return
 
 
-def evict_from_page_cache(directory: Path) -> None:
-    for path in directory.rglob("*"):
-        with suppress(FileNotFoundError, IsADirectoryError), path.open("rb") as file:
-            os.fdatasync(file)
-            os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
-
-
 def run_scenario(command: list[str], scenario: str, cluster: bench.Cluster) -> Iterator[Step]:
     def start(name: str) -> subprocess.Popen[str]:
         return subprocess.Popen([*command, name], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
@@ -91,12 +82,10 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--only", choices=SCENARIOS, action="extend", nargs="+", help="only these scenarios")
     parser.add_argument("--server", choices=bench.FAMILIES, help="only this server")
-    parser.add_argument("--scale", type=float, default=1.0, help="factor for every count, such as 10")
+    parser.add_argument("--scale", type=scale_factor, default=1.0, help="factor for every count, such as 10")
     parser.add_argument("--mode", choices=bench.MODES, default="interval", help="durability of both servers")
     parser.add_argument("--replicas", type=int, choices=(1, 3), default=3, help="nodes, and replicas of each stream")
     args = parser.parse_args()
-    if not 0 < args.scale <= 100:
-        parser.error("--scale must be above 0 and at most 100")
     print("| Request | Size | Server | Took, s | Longest wait, ms | Less steal time | Failed publishes | Elections |")
     print("|---|--:|---|--:|--:|--:|--:|--:|")
     missed = []

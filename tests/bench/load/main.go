@@ -1,4 +1,5 @@
-// Command load runs one scenario of features.py or stalls.py against running servers. It fails if a result is wrong.
+// Command load runs one scenario of apps.py, features.py or stalls.py against running servers. It fails if a result is
+// wrong.
 //
 // Around each measured step it prints a line of JSON and waits for a line on standard input, so that the script can
 // sample the servers' resource use.
@@ -22,21 +23,39 @@ import (
 )
 
 const (
-	timeout     = 5 * time.Minute // of a whole scenario, at scale 1
-	window      = 2000            // publishes in flight
-	batch       = 500             // messages per fetch
+	timeout     = 15 * time.Minute // of a whole scenario, at scale 1
+	window      = 2000             // publishes in flight
+	batch       = 500              // messages per fetch
 	messageSize = 128
 	repeats     = 3
 )
 
 var scenarios = map[string]func(*bench){
+	"small":       randomBytes("128 B, 1,000 subjects", 128),
+	"json":        jsonWithIDs,
+	"medium":      randomBytes("1 KiB", 1<<10),
+	"large":       randomBytes("16 KiB", 16<<10),
+	"overwrites":  overwrites,
+	"single":      singlePublishes("18 clients, one 512 B publish at a time", 18, 1),
+	"spread":      singlePublishes("30 such clients, 100 streams", 30, 100),
+	"jobs":        workQueue,
+	"objects":     objects,
+	"core":        corePubSub,
+	"tls":         randomBytes("1 KiB over TLS", 1<<10),
+	"replay":      coldReplay,
+	"pull-rate":   ackingConsumer,
+	"filter-rate": filteredConsumers,
+	"push-rate":   pushConsumer,
+	"watch-rate":  watchKeys,
+	"sustained":   sustained,
+
 	"subjects":  subjects,
 	"idle":      idleConsumers,
 	"overwrite": overwriteKeys,
 	"keys":      listKeys,
 	"push":      pushDelivery,
 	"workqueue": drainWorkQueue,
-	"streams":   createStreams,
+	"streams":   manyStreams,
 	"object":    largeObject,
 	"publish":   publishes,
 
@@ -53,6 +72,7 @@ var scenarios = map[string]func(*bench){
 type bench struct {
 	ctx      context.Context
 	urls     []string // one replica on each
+	caFile   string   // empty without TLS
 	scale    float64
 	metadata map[string]string
 	random   *rand.ChaCha8
@@ -66,10 +86,11 @@ func main() {
 	servers := flag.String("servers", "", "comma-separated URLs of all nodes")
 	scale := flag.Float64("scale", 1, "factor for every count")
 	metadata := flag.String("metadata", "{}", "metadata of every stream, as JSON")
+	caFile := flag.String("ca", "", "certificate to trust; turns on TLS")
 	flag.Parse()
 	scenario, known := scenarios[flag.Arg(0)]
 	if !known || *servers == "" {
-		log.Fatal("usage: load -servers URLS [-scale FACTOR] [-metadata JSON] SCENARIO")
+		log.Fatal("usage: load -servers URLS [-scale FACTOR] [-metadata JSON] [-ca FILE] SCENARIO")
 	}
 	timeout := timeout * time.Duration(max(1, *scale))
 	// Without a deadline, the SDK would apply its own of five seconds.
@@ -79,6 +100,7 @@ func main() {
 	b := &bench{
 		ctx:    ctx,
 		urls:   strings.Split(*servers, ","),
+		caFile: *caFile,
 		scale:  *scale,
 		random: rand.NewChaCha8([32]byte{}),
 		script: bufio.NewReader(os.Stdin),
@@ -109,25 +131,53 @@ func (b *bench) scaled(count int) int {
 	return max(1, int(float64(count)*b.scale))
 }
 
-func (b *bench) measure(step string, operations int, run func()) {
-	report := func(seconds float64) {
-		line := map[string]any{"step": step, "operations": operations, "seconds": seconds}
+// outcome is the line that reports a step. Latencies are zero if they were not measured.
+type outcome struct {
+	Step       string  `json:"step"`
+	Operations int     `json:"operations"`
+	Seconds    float64 `json:"seconds"`
+	P50Ms      float64 `json:"p50_ms"`
+	P99Ms      float64 `json:"p99_ms"`
+}
+
+func (b *bench) measureOutcome(step string, run func() outcome) outcome {
+	report := func(line outcome) {
 		check(json.NewEncoder(os.Stdout).Encode(line))
 		must(b.script.ReadString('\n'))
 	}
-	report(0)
+	report(outcome{Step: step})
 	started := time.Now()
-	run()
-	report(time.Since(started).Seconds())
+	result := run()
+	result.Step, result.Seconds = step, time.Since(started).Seconds()
+	report(result)
+	return result
+}
+
+func (b *bench) measure(step string, operations int, run func()) {
+	b.measureOutcome(step, func() outcome {
+		run()
+		return outcome{Operations: operations}
+	})
+}
+
+// dial returns a connection whose every error ends the scenario.
+func (b *bench) dial(url string) *nats.Conn {
+	options := []nats.Option{
+		nats.NoReconnect(),
+		nats.DisconnectErrHandler(func(_ *nats.Conn, err error) { check(err) }),
+		nats.ErrorHandler(func(_ *nats.Conn, _ *nats.Subscription, err error) { check(err) }),
+	}
+	if b.caFile != "" {
+		options = append(options, nats.RootCAs(b.caFile))
+	}
+	return must(nats.Connect(url, options...))
 }
 
 func (b *bench) connect(url string) {
 	if b.nc != nil {
 		b.nc.Close()
 	}
-	b.nc = must(nats.Connect(url, nats.NoReconnect(),
-		nats.DisconnectErrHandler(func(_ *nats.Conn, err error) { check(err) }),
-		nats.ErrorHandler(func(_ *nats.Conn, _ *nats.Subscription, err error) { check(err) })))
+	b.nc = b.dial(url)
 	b.js = must(jetstream.New(b.nc))
 }
 
@@ -169,22 +219,31 @@ func (b *bench) publish(count, size int, subject func(int) string) {
 	pipeline(count, func(i int) jetstream.PubAckFuture { return must(b.js.PublishAsync(subject(i), b.payload(size))) })
 }
 
-// pipeline keeps a window of publishes in flight and checks every acknowledgement.
 func pipeline(count int, send func(int) jetstream.PubAckFuture) {
-	var inFlight [window]jetstream.PubAckFuture
-	for i := range count + window {
-		slot := &inFlight[i%window]
-		if i >= window {
-			select {
-			case <-(*slot).Ok():
-			case err := <-(*slot).Err():
-				check(err)
-			}
+	pipelineWhile(window, func(i int) bool { return i < count }, send)
+}
+
+// pipelineWhile keeps a window of publishes in flight, checks every acknowledgement and returns their number.
+func pipelineWhile(window int, more func(int) bool, send func(int) jetstream.PubAckFuture) (count int) {
+	await := func(publish jetstream.PubAckFuture) {
+		if publish == nil {
+			return
 		}
-		if i < count {
-			*slot = send(i)
+		select {
+		case <-publish.Ok():
+		case err := <-publish.Err():
+			check(err)
 		}
 	}
+	inFlight := make([]jetstream.PubAckFuture, window)
+	for ; more(count); count++ {
+		await(inFlight[count%window])
+		inFlight[count%window] = send(count)
+	}
+	for _, publish := range inFlight {
+		await(publish)
+	}
+	return count
 }
 
 func always(subject string) func(int) string {

@@ -64,8 +64,8 @@ func subjects(b *bench) {
 	}
 }
 
-// createStreams shows whether creating a stream costs more as streams accumulate.
-func createStreams(b *bench) {
+// manyStreams shows whether creating a stream costs more as streams accumulate.
+func manyStreams(b *bench) {
 	tenth, created := b.scaled(100), 0
 	create := func(count int) {
 		for range count {
