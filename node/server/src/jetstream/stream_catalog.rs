@@ -65,6 +65,8 @@ impl From<ChangeError> for ApiError {
             ChangeError::Refused(CatalogRefusal::BadReplica { .. } | CatalogRefusal::NoReplicas) => {
                 error::CLUSTER_NO_PEERS
             }
+            // Another update came first. The relay retries this error.
+            ChangeError::Refused(CatalogRefusal::WrongGeneration { .. }) => error::CLUSTER_NOT_AVAILABLE,
             ChangeError::Refused(why) => error::stream_invalid_config(why),
             ChangeError::Meta(_) => error::CLUSTER_NOT_AVAILABLE,
         }
@@ -128,10 +130,11 @@ impl StreamCatalog {
         let wanted = usize::try_from(config.num_replicas).unwrap_or(1);
         let tags = required_tags(&self.meta, &self.nodes, &config)?;
         let replicas = self.placer.new_stream(&key, wanted, &tags)?;
+        let config = serde_json::to_value(&stored).expect("a configuration is plain data");
         let command = CatalogCommand::CreateStream {
             key: key.clone(),
-            subjects: stored.subjects.clone(),
-            config: serde_json::to_value(&stored).expect("a configuration is plain data"),
+            subjects: stored.subjects,
+            config: config.clone(),
             replicas,
             owner,
         };
@@ -145,10 +148,11 @@ impl StreamCatalog {
             self.advisories.stream_created(account, &key.name);
         }
         let entry = self.meta.read(|c| c.stream_by_name(&key).cloned()).ok_or(CatalogRefusal::StreamNotFound)?;
-        Ok(Created { entry, is_new })
+        // It may have been updated already.
+        Ok(Created { entry: StreamEntry { config, ..entry }, is_new })
     }
 
-    /// Changes a stream in the catalogue; only at the catalogue's leader. Returns the entry as it is then.
+    /// Changes a stream in the catalogue; only at the catalogue's leader. Returns the entry with this change.
     ///
     /// The change is validated against the current configuration, so it fails with `WrongGeneration` if another one
     /// comes first.
@@ -187,21 +191,24 @@ impl StreamCatalog {
             // Its leader chooses them; whether there is a place for them is said now.
             self.placer.check_resize(&entry, usize::try_from(next.num_replicas).unwrap_or(1))?;
         }
+        entry.config = serde_json::to_value(&stored).expect("a configuration is plain data");
+        entry.subjects = stored.subjects;
+        entry.owner = owner.clone().or(entry.owner);
         let command = CatalogCommand::UpdateStream {
             id: entry.id,
-            subjects: stored.subjects.clone(),
-            config: serde_json::to_value(&stored).expect("a configuration is plain data"),
+            subjects: entry.subjects.clone(),
+            config: entry.config.clone(),
             expected_generation: expected.or(Some(entry.generation)),
             owner,
         };
         match self.meta.write_as_leader(fence, command).await? {
-            CatalogResponse::Updated { .. } | CatalogResponse::Done => {
-                self.advisories.stream_updated(account, &key.name)
+            CatalogResponse::Updated { generation } => {
+                self.advisories.stream_updated(account, &key.name);
+                Ok(StreamEntry { generation, ..entry })
             }
-            CatalogResponse::Refused(why) => return Err(why.into()),
-            other => return Err(MetaError::Unknown(format!("{other:?}")).into()),
+            CatalogResponse::Refused(why) => Err(why.into()),
+            other => Err(MetaError::Unknown(format!("{other:?}")).into()),
         }
-        self.meta.read(|c| c.stream_by_name(&key).cloned()).ok_or_else(|| CatalogRefusal::StreamNotFound.into())
     }
 
     /// Removes a stream from the catalogue; nodes remove the data when they see that record.

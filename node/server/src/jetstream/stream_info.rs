@@ -79,7 +79,8 @@ impl StreamInfos {
         let started = Instant::now();
         let mut deadline = started + READY_TIMEOUT;
         loop {
-            if let Some(info) = self.ask(account, &entry.key.name).await {
+            let info = self.ask(account, &entry.key.name).await;
+            if let Some(info) = info.filter(|info| info.created == ApiTime::from_ns(entry.created.get())) {
                 let pending = info.config.metadata.get(PENDING_KEY);
                 if pending.is_some_and(|what| what == APPLYING) {
                     deadline = Instant::now() + READY_TIMEOUT;

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use headwater_core::catalog::CatalogRefusal;
 use headwater_core::ids::{Account, StreamSeq};
 use headwater_core::memory::MemoryBudget;
 use headwater_core::stream::{Command, Purge, Rejection};
@@ -100,13 +99,8 @@ impl StreamApi {
     pub(crate) async fn update(&self, account: &Account, route: &ApiRoute<'_>, stream: &str, payload: &[u8]) -> Answer {
         let request = StreamConfigRequest::parse(payload)?;
         stream_rules::check_subject_name(stream, &request.config)?;
-        let entry = loop {
-            let config = request.config.clone();
-            match self.stream_catalog.update_in_catalog(account, config, request.pedantic, None, None, None).await {
-                Err(ChangeError::Refused(CatalogRefusal::WrongGeneration { .. })) => {}
-                result => break result?,
-            }
-        };
+        let entry =
+            self.stream_catalog.update_in_catalog(account, request.config, request.pedantic, None, None, None).await?;
         let info = self.stream_infos.ready_info(account, &entry).await?;
         ok(route, &StreamCreateResponse { info, did_create: false })
     }
