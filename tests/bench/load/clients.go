@@ -18,7 +18,7 @@ import (
 const (
 	stepDuration = 4 * time.Second // at scale 1
 	clientWindow = 500             // publishes that one client keeps in flight
-	streamBytes  = 256 << 20
+	streamBytes  = 256 << 20       // at scale 1
 )
 
 // client is one connection of an application. Only one goroutine may use its random numbers.
@@ -89,8 +89,20 @@ func (b *bench) orders() [][]byte {
 
 func (b *bench) limitedConfig(name string) jetstream.StreamConfig {
 	config := b.streamConfig(name)
-	config.MaxBytes = streamBytes
+	config.MaxBytes = int64(b.scaled(streamBytes))
 	return config
+}
+
+// whenKnown retries a lookup, because a node that has not heard of something new may deny it or stay silent.
+func whenKnown[T any](lookup func(context.Context) (T, error)) T {
+	for tries := 1; ; tries++ {
+		// The SDK's default timeout applies to a context without a deadline.
+		value, err := lookup(context.Background())
+		if err == nil || tries == 10 {
+			return must(value, err)
+		}
+		time.Sleep(100 * time.Millisecond)
+	}
 }
 
 // createStreams returns once every node accepts publishes for them.
@@ -139,6 +151,15 @@ func runFor(duration time.Duration, clients []*client, each loop) int {
 	}
 	running.Wait()
 	return int(operations.Load())
+}
+
+// fullStream publishes until the stream discards, or only the faster server would do that within a step.
+func (b *bench) fullStream(clients []*client, each loop) []jetstream.Stream {
+	streams := b.createStreams(b.limitedConfig("s"))
+	for b.state(streams[0]).FirstSeq <= 1 {
+		runFor(b.stepDuration()/4, clients, each)
+	}
+	return streams
 }
 
 // saturate measures how fast the clients publish, and checks that each acknowledged message was stored once.

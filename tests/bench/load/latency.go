@@ -2,6 +2,7 @@ package main
 
 import (
 	"bytes"
+	"context"
 	"encoding/binary"
 	"fmt"
 	"slices"
@@ -86,21 +87,15 @@ func (b *bench) measureSchedule(step string, d *deliveries, s schedule) {
 	})
 }
 
-// consumerOf waits until the client's node knows a consumer of the stream "s".
-func (b *bench) consumerOf(c *client, name string) (consumer jetstream.Consumer) {
-	waitUntil(func() bool {
-		var err error
-		consumer, err = c.js.Consumer(b.ctx, "s", name)
-		return err == nil
-	})
-	return consumer
+func consumerOf(c *client, name string) jetstream.Consumer {
+	return whenKnown(func(ctx context.Context) (jetstream.Consumer, error) { return c.js.Consumer(ctx, "s", name) })
 }
 
 // sharedConsumer has one worker on each node, so that the result does not depend on which node leads.
 func (b *bench) sharedConsumer(d *deliveries, clients []*client) {
 	must(b.js.CreateConsumer(b.ctx, "s", jetstream.ConsumerConfig{Durable: "c"}))
 	for _, c := range clients {
-		must(b.consumerOf(c, "c").Consume(d.recordAndAck))
+		must(consumerOf(c, "c").Consume(d.recordAndAck))
 	}
 }
 
@@ -143,7 +138,8 @@ func watchKeys(b *bench) {
 	must(b.js.CreateKeyValue(b.ctx, config))
 	d, clients := newDeliveries(), b.clients(12)
 	for _, c := range clients[3:] {
-		watcher := must(must(c.js.KeyValue(b.ctx, "bench")).WatchAll(b.ctx, jetstream.UpdatesOnly()))
+		bucket := whenKnown(func(ctx context.Context) (jetstream.KeyValue, error) { return c.js.KeyValue(ctx, "bench") })
+		watcher := must(bucket.WatchAll(b.ctx, jetstream.UpdatesOnly()))
 		go func() {
 			for entry := range watcher.Updates() {
 				d.record(c.id, entry.Value())
@@ -173,10 +169,12 @@ func coldReplay(b *bench) {
 		}
 		return share
 	}
+	// The warm-up outlasts the servers' own caches of the archive.
+	live := schedule{2000, numbered("s.%d", 1000), 1, clients[:3]}
+	d.publishWhile(live, func(elapsed time.Duration) bool { return elapsed < 3*b.stepDuration() })
 	b.measureOutcome("cold replay of 1 KiB beside 2,000 msg/s", func() outcome {
 		replayed := make(chan int, 1)
 		go func() { replayed <- runFor(timeout, readers, replay) }()
-		live := schedule{2000, numbered("s.%d", 1000), 1, clients[:3]}
 		result := d.publishWhile(live, func(elapsed time.Duration) bool { return elapsed == 0 || len(replayed) == 0 })
 		result.Operations = <-replayed
 		return result

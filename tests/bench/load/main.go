@@ -92,7 +92,7 @@ func main() {
 	if !known || *servers == "" {
 		log.Fatal("usage: load -servers URLS [-scale FACTOR] [-metadata JSON] [-ca FILE] SCENARIO")
 	}
-	timeout := timeout * time.Duration(max(1, *scale))
+	timeout := time.Duration(float64(timeout) * max(1, *scale))
 	// Without a deadline, the SDK would apply its own of five seconds.
 	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()

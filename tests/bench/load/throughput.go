@@ -2,6 +2,7 @@ package main
 
 import (
 	"bytes"
+	"context"
 	"fmt"
 	"strconv"
 	"sync/atomic"
@@ -21,7 +22,8 @@ func randomBytes(step string, size int) func(*bench) {
 		publish := pipelined(func(c *client) (jetstream.PubAckFuture, error) {
 			return c.js.PublishAsync(pick(c, subjects), c.payload(size))
 		})
-		b.saturate(step, b.stepDuration(), b.createStreams(b.limitedConfig("s")), b.clients(asyncClients), publish)
+		clients := b.clients(asyncClients)
+		b.saturate(step, b.stepDuration(), b.fullStream(clients, publish), clients, publish)
 	}
 }
 
@@ -34,8 +36,8 @@ func (b *bench) publishOrders() loop {
 }
 
 func jsonWithIDs(b *bench) {
-	const step = "1 KiB JSON with ids, 100,000 subjects"
-	b.saturate(step, b.stepDuration(), b.createStreams(b.limitedConfig("s")), b.clients(asyncClients), b.publishOrders())
+	clients, publish := b.clients(asyncClients), b.publishOrders()
+	b.saturate("1 KiB JSON with ids, 100,000 subjects", b.stepDuration(), b.fullStream(clients, publish), clients, publish)
 }
 
 func sustained(b *bench) {
@@ -84,7 +86,7 @@ func workQueue(b *bench) {
 	backlog := make(chan struct{}, 5000)
 	var done atomic.Int64
 	for _, c := range clients[3:] {
-		must(b.consumerOf(c, "c").Consume(func(job jetstream.Msg) {
+		must(consumerOf(c, "c").Consume(func(job jetstream.Msg) {
 			done.Add(1)
 			check(job.Ack())
 			<-backlog
@@ -110,7 +112,7 @@ func objects(b *bench) {
 	clients := b.clients(3)
 	stores, turns := make([]jetstream.ObjectStore, len(clients)), make([]int, len(clients))
 	for _, c := range clients {
-		stores[c.id] = must(c.js.ObjectStore(b.ctx, "bench"))
+		stores[c.id] = whenKnown(func(ctx context.Context) (jetstream.ObjectStore, error) { return c.js.ObjectStore(ctx, "bench") })
 	}
 	nextName := func(c *client) string {
 		turns[c.id]++
@@ -129,7 +131,6 @@ func objects(b *bench) {
 			return outcome{Operations: mebibytes * runFor(b.stepDuration(), clients, oneAtATime(operation))}
 		})
 	}
-	time.Sleep(time.Second)
 	for i := range perClient * len(clients) {
 		put(clients[i%len(clients)])
 	}
