@@ -3,6 +3,7 @@
 use std::cell::Cell;
 
 use anyhow::{Context as _, bail, ensure};
+use async_nats::Client;
 use futures::future::try_join_all;
 use serde_json::{Value, json};
 
@@ -96,22 +97,29 @@ fn a_deposed_leader_does_not_answer_for_the_fence() {
 fn a_recreated_stream_is_not_described_as_the_deleted_one() {
     run(async |cluster| {
         cluster.wait_all_recovered(RECOVERED).await?;
-        let client = cluster.client(0).await?;
-        let create = async |name: &str, description: &str| {
-            call(&client, &format!("STREAM.CREATE.{name}"), json!({ "name": name, "description": description })).await
+        let create = async |client: &Client, name: &str, description: &str| {
+            call(client, &format!("STREAM.CREATE.{name}"), json!({ "name": name, "description": description })).await
         };
         // With one on each node, a stream is recreated where it was.
         for name in ["A", "B", "C"] {
-            create(name, "old").await?;
+            create(&cluster.client(0).await?, name, "old").await?;
         }
         for name in ["A", "B", "C"] {
             let node = cluster.leader_of(name).await?;
-            // The other two are a quorum, so this node's catalog lags.
-            cluster.set_faults(node, "sync wal/ delay 300")?;
-            call(&client, &format!("STREAM.DELETE.{name}"), Value::Null).await?;
-            let answer = create(name, "new").await?;
-            ensure!(answer["config"]["description"] == "new", "{answer}");
-            cluster.no_faults(node)?;
+            let client = cluster.client((node + 1) % 3).await?;
+            let old = call(&client, &format!("STREAM.INFO.{name}"), Value::Null).await?;
+            // The other two are a quorum. This one is asked for a description before it has applied their changes.
+            cluster.pause(node)?;
+            let recreate = async {
+                call(&client, &format!("STREAM.DELETE.{name}"), Value::Null).await?;
+                create(&client, name, "new").await
+            };
+            let resume = async {
+                sleep(300).await;
+                cluster.cont(node)
+            };
+            let (new, ()) = tokio::try_join!(recreate, resume)?;
+            ensure!(new["config"]["description"] == "new" && new["created"] != old["created"], "{new}");
         }
         Ok(())
     });
