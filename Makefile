@@ -8,7 +8,7 @@ TARGET_DIR = $(abspath $(or $(CARGO_TARGET_DIR),target))
 TOOLS_PATH = $(shell tests/tools/install path)
 export CARGO_TERM_COLOR ?= auto
 
-.PHONY: help demo test check upgrade e2e sim mutants soak sweep powerloss burst floods fuzz bench bench-quick bench-features bench-stalls scale micro restart fix generate tools
+.PHONY: help demo test check upgrade e2e sim mutants soak sweep powerloss burst floods fuzz bench bench-quick bench-apps bench-features bench-stalls scale micro restart fix generate tools
 
 help: ## list the targets
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## (.*)/  make \1\t\2/' | expand -t 22
@@ -94,6 +94,11 @@ bench: ## side by side with nats-server on this machine, about 10 minutes after 
 	@tests/tools/install nats
 	@$(CARGO) build --release --locked -q -p headwater
 	@PATH="$(TOOLS_PATH):$$PATH" python3 tests/bench/bench.py --csv $${CARGO_TARGET_DIR:-target}/bench --headwater $${CARGO_TARGET_DIR:-target}/release/headwater
+
+bench-apps: ## workloads like those of applications beside nats-server, about an hour; needs Go and openssl
+	@tests/tools/install nats
+	@$(CARGO) build --release --locked -q -p headwater
+	@HEADWATER_BIN=$(TARGET_DIR)/release/headwater tests/bench/apps.py
 
 bench-features: ## filters, consumers, key-value and objects beside nats-server, about 5 minutes; needs Go
 	@tests/tools/install nats
