@@ -12,6 +12,9 @@ const NO_MEMORY_FOR_CONSUMER: ApiError =
 
 /// A stream with fewer consumers takes an ephemeral one at any pressure, so that it can always be read.
 const READERS_RESERVED: usize = 8;
+/// An election, a checkpoint and a snapshot transfer each handle all of a stream's consumers at once. Together they
+/// briefly take about this much for each.
+const CONSUMER_HEADROOM_BYTES: u64 = 1536;
 /// A smaller configuration can always be updated, for example to lower its limits.
 const SMALL_CONFIG_BYTES: usize = 4096;
 /// This close to a count limit, creations run one at a time, so that concurrent ones do not exceed it.
@@ -48,6 +51,15 @@ impl MemoryBudget {
         if is_growth(old_bytes, new_bytes) { self.admit_to_catalog() } else { Ok(()) }
     }
 
+    /// Whether `growth` would be admitted with `bytes` more in use. Counts a rejection if not.
+    fn admit_headroom(&self, growth: Growth, bytes: u64) -> bool {
+        let admitted = Pressure::Normal.next(self.used().saturating_add(bytes), self.limit()).admits(growth);
+        if !admitted {
+            self.count_rejection(growth);
+        }
+        admitted
+    }
+
     /// Every node holds the catalog.
     fn admit_to_catalog(&self) -> Result<(), ApiError> {
         if self.pressure().max(self.peer_pressure()) < Pressure::Critical {
@@ -66,7 +78,12 @@ impl GroupBudget {
         }
         let is_reserved = !is_durable && count < READERS_RESERVED && config_bytes <= SMALL_CONFIG_BYTES;
         let growth = if is_durable { Growth::Consumer } else { Growth::Reader };
-        if is_reserved || self.admit(growth) { Ok(()) } else { Err(NO_MEMORY_FOR_CONSUMER) }
+        let headroom = (count as u64).saturating_mul(CONSUMER_HEADROOM_BYTES);
+        if is_reserved || (self.admit(growth) && self.node().admit_headroom(growth, headroom)) {
+            Ok(())
+        } else {
+            Err(NO_MEMORY_FOR_CONSUMER)
+        }
     }
 
     /// Admits a change in the size of a consumer's configuration.

@@ -81,6 +81,15 @@ fn a_stream_can_be_read_and_reconfigured_at_any_pressure() {
 }
 
 #[test]
+fn many_consumers_leave_room_for_elections_and_checkpoints() {
+    let group = GroupBudget::new(MemoryBudget::new(256 << 20, Limits::default()));
+    group.node().observe(150 << 20);
+    let admits = |is_durable| [1_000, 30_000, 50_000].map(|count| group.admit_consumer(count, is_durable, 500).is_ok());
+    assert_eq!((admits(true), admits(false)), ([true, false, false], [true, true, false]));
+    assert_eq!([Growth::Consumer, Growth::Reader].map(|growth| group.node().rejections(growth)), [2, 1]);
+}
+
+#[test]
 fn new_raft_groups_count_before_their_memory_is_resident() {
     let budget = MemoryBudget::new(100 << 20, Limits::default());
     let mut groups = budget.charge(Pool::Reserved);
