@@ -5,6 +5,7 @@
 //! so that what lies behind is reached. `fuzz/run` runs targets under libFuzzer; `tests/seeds.rs` runs each over its
 //! seeds and a few thousand changes of them with every other test.
 
+mod access;
 mod blocks;
 mod catalogue;
 mod client;
@@ -123,5 +124,23 @@ pub const TARGETS: &[Target] = &[
         about: "forwarded publishes, acks, API calls, admin bodies; snapshot marks",
         seeds: peers::call_seeds,
         run: peers::calls,
+    },
+    Target {
+        name: "auth-file",
+        about: "auth files and their permissions",
+        seeds: access::auth_seeds,
+        run: access::auth,
+    },
+    Target {
+        name: "login",
+        about: "client certificates, nkeys and signatures",
+        seeds: access::login_seeds,
+        run: access::login,
+    },
+    Target {
+        name: "system",
+        about: "requests to the system account",
+        seeds: access::system_seeds,
+        run: headwater::decoders::system,
     },
 ];

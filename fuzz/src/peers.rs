@@ -25,6 +25,7 @@ pub(crate) fn calls(data: &[u8]) {
     match data.split_first() {
         Some((0..=2, _)) => decoders::stream(data),
         Some((3..=4, _)) => decoders::jetstream(&[&[data[0] - 3], &data[1..]].concat()),
+        Some((255, body)) => decoders::jetstream(&[&[2], body].concat()),
         Some((kind, body)) => admin(*kind, body),
         None => {}
     }
@@ -154,7 +155,7 @@ pub(crate) fn call_seeds() -> Vec<Vec<u8>> {
     let api = joined(&[&[3, 1, 6, 0, 12, 0, 0, 0], b"$JS.AP", b"NATS/1.0\r\n\r\n", b"{}"]);
     let service = joined(&[&[4, 6, 0, 4, 0, 12, 0, 0, 0], b"$JS.AC", b"_R.1", b"NATS/1.0\r\n\r\n", b"+ACK"]);
     let mut seeds = vec![joined(&[&[0], &batch]), joined(&[&[1], &acks]), joined(&[&[2], &mark]), api, service];
-    let bodies: [(u8, &[u8]); 9] = [
+    let bodies: [(u8, &[u8]); 10] = [
         (9, br#"{"holder":"operator","ttl_ms":5000}"#),
         (10, br#"{"ttl_ms":5000,"fence":3}"#),
         (11, br#"{"account":"$G","stream":"S","from":"n1","to":"n2","fence":3}"#),
@@ -163,6 +164,7 @@ pub(crate) fn call_seeds() -> Vec<Vec<u8>> {
         (14, br#"{"owner":null,"generation":1,"fence":1}"#),
         (15, br#"{"cluster_id":"c","node":"n1","node_id":"77","boot_id":"b","groups":[]}"#),
         (16, br#"{"account":"$G","name":"S","config":{},"owner":null,"generation":1,"created":"2026-01-02T03:04:05Z"}"#),
+        (255, br#"{"sizes":[{"stream":7,"account":"A","in_memory":false,"bytes":9}]}"#),
         (17, br#"{"safe":false,"blocked":[{"group":9,"stream":"S","account":"$G","why":"no"}]}"#),
     ];
     seeds.extend(bodies.iter().map(|(kind, body)| joined(&[&[*kind], body])));

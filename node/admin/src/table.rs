@@ -63,7 +63,8 @@ impl Table {
     }
 }
 
-fn escape(text: &str) -> String {
+/// Spells out control characters, so that a name cannot steer the terminal.
+pub fn escape(text: &str) -> String {
     text.chars().map(|c| if c.is_control() { c.escape_default().to_string() } else { c.to_string() }).collect()
 }
 

@@ -144,7 +144,7 @@ impl Routes {
             let envelope = Envelope { to, msg, source: queued.source, queues };
             let mut hits = interest.index.filters.matches(to);
             hits.sort_unstable_by_key(|all| all.id);
-            let fanout = Fanout::new(&self.node, &interest.peers, envelope, queued.serial_end, &mut budget, outcome);
+            let fanout = Fanout::new(self, &interest.peers, envelope, queued.serial_end, &mut budget, outcome);
             match fanout.run(&hits, &queued.cursor) {
                 Some(cursor) => {
                     queued.cursor = cursor;

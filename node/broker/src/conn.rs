@@ -1,5 +1,6 @@
 //! A client connection as the rest of the node sees it.
 
+mod access;
 mod activity;
 
 use std::any::Any;
@@ -19,7 +20,6 @@ use tokio_util::sync::CancellationToken;
 use super::outbox::{LINE_BYTES, OutState, Outbox, Pushed, Taken};
 use super::subscription::Subscription;
 use super::{Inbound, Router};
-use crate::client::credentials::Login;
 use crate::memory::Admission;
 
 const HEADERS: u8 = 1;
@@ -30,6 +30,7 @@ const ASYNC_INFO: u8 = 8;
 const GREETED: u8 = 16;
 
 pub(crate) const SLOW_PENDING: &str = "Slow Consumer (Pending Bytes)";
+pub(crate) const AUTHENTICATION_FAILURE: &str = "Authentication Failure";
 const SLOW_WRITE: &str = "Slow Consumer (Write Deadline)";
 
 /// Shared state of one client connection.
@@ -45,15 +46,15 @@ pub(super) struct Conn {
     pub(super) out: Outbox,
     flags: AtomicU8,
     pub(super) client: Mutex<ClientNames>,
-    /// What the client was let in with, where that is asked for.
-    pub(super) login: Mutex<Option<Login>>,
+    access: access::Access,
     pub(super) subscriptions: AtomicUsize,
     pub(super) admission: Admission,
     pub(super) in_messages: AtomicU64,
     pub(super) in_bytes: AtomicU64,
     /// Cancelled when the connection must end now.
     pub(super) stop: CancellationToken,
-    pub(super) router: Router,
+    /// See [`Conn::router`].
+    global: Router,
 }
 
 /// Subscriptions point back here, so only the id is printed.
@@ -77,7 +78,7 @@ impl Conn {
         remote: Option<SocketAddr>,
         admission: Admission,
         stop: CancellationToken,
-        router: Router,
+        global: Router,
     ) -> Conn {
         Conn {
             id,
@@ -86,16 +87,16 @@ impl Conn {
             started_ns: headwater_host::clock::now().get(),
             activity: Mutex::default(),
             total_subscriptions: AtomicU64::new(0),
-            out: Outbox::new(router.inner.node.limits.pending_bytes_max, &router.inner.node.memory),
+            out: Outbox::new(global.inner.node.limits.pending_bytes_max, &global.inner.node.memory),
             flags: AtomicU8::new(ECHO),
             client: Mutex::default(),
-            login: Mutex::default(),
+            access: access::Access::default(),
             subscriptions: AtomicUsize::new(0),
             admission,
             in_messages: AtomicU64::new(0),
             in_bytes: AtomicU64::new(0),
             stop,
-            router,
+            global,
         }
     }
 
@@ -120,6 +121,9 @@ impl Conn {
 
     pub(super) fn deliver_locked(&self, state: &mut OutState, to: &Subscription, msg: &Inbound<'_>) -> Option<usize> {
         let address = Address { subject: msg.subject, sid: &to.key.sid, reply: msg.reply };
+        if let Some(reply) = msg.reply {
+            self.grant_response(reply);
+        }
         let headers = self.has(HEADERS);
         let size = LINE_BYTES + to.key.sid.len() + msg.size();
         let pushed = self
@@ -136,7 +140,7 @@ impl Conn {
         match pushed {
             Pushed::Waiting(waiting) => Some(waiting),
             Pushed::NodeFull(waiting) => {
-                self.router.inner.node.schedule_eviction();
+                self.global.inner.node.schedule_eviction();
                 Some(waiting)
             }
             Pushed::Closed => None,
@@ -149,7 +153,7 @@ impl Conn {
 
     /// Ends a connection that does not take its messages fast enough.
     pub(super) fn slow(&self, why: &'static str) {
-        self.router.inner.node.slow_consumers.fetch_add(1, Ordering::Relaxed);
+        self.router().inner.retired.slow_consumers.fetch_add(1, Ordering::Relaxed);
         self.closing(why);
         tracing::info!(client = self.id, why, "slow consumer closed");
         self.stop.cancel();
@@ -168,11 +172,11 @@ impl ConnHandle {
 
     /// The account that the client belongs to.
     pub fn account(&self) -> &Account {
-        &self.0.router.inner.account
+        &self.0.router().inner.account
     }
 
     /// Where the client connected from.
-    pub(crate) fn remote(&self) -> Option<SocketAddr> {
+    pub fn remote(&self) -> Option<SocketAddr> {
         self.0.remote
     }
 
@@ -221,11 +225,6 @@ impl ConnHandle {
         self.0.flags.store(flags, Ordering::Relaxed);
         *self.0.client.lock() =
             ClientNames { name: options.name.clone(), lang: options.lang.clone(), version: options.version.clone() };
-    }
-
-    /// Notes what the client was let in with, so that it can be judged again.
-    pub(crate) fn logged_in(&self, login: Login) {
-        *self.0.login.lock() = Some(login);
     }
 
     /// Notes that the first PING is answered; true when it was this one and the client takes INFO now.
@@ -296,9 +295,10 @@ pub(crate) struct Batch<'a> {
 impl Batch<'_> {
     /// As [`ConnHandle::deliver_direct`].
     pub(crate) fn deliver(&mut self, to: &[u8], msg: &Inbound<'_>) -> bool {
-        let broker = &self.conn.router.inner;
-        let generation = broker.generation.load(Ordering::Acquire);
+        let broker = &self.conn.router().inner;
         let state = self.state.get_or_insert_with(|| self.conn.out.lock());
+        // Under the output lock, so that nothing is written after the PONG that confirms an UNSUB.
+        let generation = broker.generation.load(Ordering::Acquire);
         if let Some(subscription) = state.replies.get(to, generation).cloned() {
             return subscription.claim().is_some() && self.conn.deliver_locked(state, &subscription, msg).is_some();
         }
@@ -306,7 +306,10 @@ impl Batch<'_> {
         self.state = None;
         let Some(found) = broker.sole_subscriber(self.conn, to) else { return false };
         let state = self.state.get_or_insert_with(|| self.conn.out.lock());
-        if let Some(parent) = found.parent {
+        if broker.generation.load(Ordering::Acquire) != found.generation {
+            return false;
+        }
+        if let Some(parent) = found.parent.filter(|_| !state.is_finished()) {
             state.replies.put(parent, found.generation, Arc::clone(&found.subscription));
         }
         let Some(last) = found.subscription.claim() else { return false };

@@ -3,12 +3,14 @@
 use std::ops::{Bound, ControlFlow};
 use std::sync::Arc;
 
+use headwater_core::ids::Account;
 use headwater_transport::{Kind, NodeId};
 use smallvec::SmallVec;
 
 use crate::interest::index::{Group, Subscribers};
 use crate::peers::Peers;
 use crate::route::{Lagging, Reach};
+use crate::router::Routes;
 use crate::subscription::Subscription;
 use crate::{ConnHandle, Inbound, Inner, peer_wire};
 
@@ -71,6 +73,7 @@ struct PeerShare<'a> {
 /// One slice of a fan-out, under the interest lock.
 pub(crate) struct Fanout<'a> {
     node: &'a Inner,
+    account: &'a Account,
     peers: &'a Peers,
     envelope: Envelope<'a>,
     /// Subscriptions from this serial on began after the message was published.
@@ -83,14 +86,23 @@ pub(crate) struct Fanout<'a> {
 
 impl<'a> Fanout<'a> {
     pub(crate) fn new(
-        node: &'a Inner,
+        routes: &'a Routes,
         peers: &'a Peers,
         envelope: Envelope<'a>,
         serial_end: u64,
         budget: &'a mut usize,
         outcome: &'a mut Outcome,
     ) -> Self {
-        Self { node, peers, envelope, serial_end, budget, outcome, shares: SmallVec::new() }
+        Self {
+            node: &routes.node,
+            account: &routes.account,
+            peers,
+            envelope,
+            serial_end,
+            budget,
+            outcome,
+            shares: SmallVec::new(),
+        }
     }
 
     /// Delivers until the budget is spent, and returns where to continue. To resume, `hits` must be sorted by id.
@@ -199,7 +211,7 @@ impl<'a> Fanout<'a> {
 
     pub(crate) fn serve(&mut self, subscription: &Arc<Subscription>) -> bool {
         let (conn, msg) = (&subscription.conn, self.envelope.msg);
-        if self.envelope.source == (Source::Client { muted: Some(conn.id) }) {
+        if self.envelope.source == (Source::Client { muted: Some(conn.id) }) || !subscription.admits(self.envelope.to) {
             return false;
         }
         let Some(is_last) = subscription.claim() else { return false };
@@ -231,7 +243,7 @@ impl<'a> Fanout<'a> {
             for (plain, queues) in std::iter::once(first).chain(lists.map(|queues| (false, queues))) {
                 self.spend(QUEUE_UNITS + msg.size() / UNIT_BYTES);
                 let parts = [peer_wire::routed_head(to, plain, queues, msg), body.clone()];
-                if transport.send(node, Kind::Routed, &parts).is_ok() {
+                if transport.send_in(self.account, node, Kind::Routed, &parts).is_ok() {
                     let waiting = transport.queued_bytes(node);
                     self.reached(waiting, transport.is_crowded(waiting), || Lagging::Peer(node));
                 }

@@ -6,7 +6,7 @@ use headwater_transport::NodeId;
 
 use crate::{ConnHandle, Inbound};
 
-/// What the broker asks of JetStream. Called on the data thread, with no lock of the broker held.
+/// What the broker asks of JetStream. Called on any data thread, with no lock of the broker held.
 pub trait JetStream: Send + Sync + 'static {
     /// Handles a subject that starts with `$JS.`: an API request, an ack or flow control. False if nothing will.
     fn service(&self, turn: &mut Turn, account: &Account, from: Option<&ConnHandle>, msg: &Inbound<'_>) -> bool;
@@ -31,6 +31,8 @@ pub trait JetStream: Send + Sync + 'static {
 pub struct Turn {
     pub wrote_wal: bool,
     pub blocked_on: Vec<Bottleneck>,
+    /// The rest of what was read must wait too.
+    pub is_over: bool,
 }
 
 /// A full queue that a publisher has to wait for.
@@ -38,6 +40,8 @@ pub struct Turn {
 pub enum Bottleneck {
     Replica(StreamId),
     Link(NodeId),
+    /// The queue of the thread with this index.
+    Shard(usize),
     HeldPublishes(StreamId),
     HeldReads(StreamId),
     HeldConsumerInput(StreamId),

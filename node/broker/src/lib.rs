@@ -4,6 +4,7 @@
 //! for clients are appended to the connection's output buffer at once; a writer task per connection sends what
 //! gathered. Locks are taken in the order interest, then output, and never across an await.
 
+mod accounts;
 mod backlog;
 pub mod client;
 mod conn;
@@ -22,6 +23,7 @@ pub mod route;
 mod router;
 pub mod stats;
 mod subscription;
+mod system;
 #[cfg(test)]
 #[path = "../../transport/src/test_support.rs"]
 mod test_support;
@@ -29,8 +31,7 @@ mod test_support;
 mod tests;
 mod upkeep;
 
-use std::borrow::Cow;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -38,11 +39,11 @@ use std::time::Duration;
 
 use headwater_core::ids::Account;
 use headwater_core::memory::{Limit, MemoryBudget};
+use headwater_credentials::auth_file::SYSTEM_ACCOUNT;
 use headwater_protocol::decode::Limits;
 use headwater_protocol::encode;
 use headwater_protocol::info::Info;
-use headwater_protocol::wire_error::WireError;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 
 use conn::Conn;
 pub use conn::ConnHandle;
@@ -51,10 +52,10 @@ pub use jetstream::{Bottleneck, JetStream, Turn};
 use memory::{Admission, Memory};
 use outbox::Taken;
 pub use router::Router;
-use stats::Retired;
+pub use system::SystemRequests;
 
-use crate::client::credentials::{Credentials, Login};
-use crate::client::tls::{self, ClientTls};
+use crate::client::credentials::Credentials;
+use crate::client::tls::{self, ClientTls, Handshake};
 use headwater_host::watched_files::Watched;
 use headwater_transport::Transport;
 
@@ -94,6 +95,7 @@ pub struct ServerInfo {
     pub credentials: Option<Watched<Credentials>>,
     /// What clients are shown; without it they use no TLS.
     pub tls: Option<Watched<ClientTls>>,
+    pub handshake: Handshake,
     pub limits: ClientLimits,
     /// Bounds buffers and queues, and the number of connections and subscriptions.
     pub budget: Arc<MemoryBudget>,
@@ -115,6 +117,7 @@ impl ServerInfo {
             jetstream: true,
             credentials: None,
             tls: None,
+            handshake: Handshake::default(),
             limits: ClientLimits::default(),
             budget: MemoryBudget::unlimited(),
         }
@@ -160,9 +163,19 @@ impl Default for ClientLimits {
 #[derive(Clone)]
 pub struct Broker {
     inner: Arc<Inner>,
-    /// The peer protocol names no account, so only this one is routed between nodes.
     global: Router,
-    accounts: Arc<Mutex<HashMap<Account, Router>>>,
+    accounts: Arc<RwLock<accounts::Accounts>>,
+}
+
+/// Which INFO a client is sent.
+#[derive(Clone, Copy)]
+enum Greeting<'a> {
+    First {
+        nonce: &'a str,
+    },
+    /// After its first PING.
+    Connected,
+    Update,
 }
 
 struct Inner {
@@ -172,15 +185,19 @@ struct Inner {
     limits: ClientLimits,
     credentials: Option<Watched<Credentials>>,
     tls: Option<Watched<ClientTls>>,
+    handshake: Handshake,
     /// What every client is told; the connection's own fields are filled in for each.
     info: Mutex<Info>,
     jetstream: OnceLock<Arc<dyn JetStream>>,
+    system: OnceLock<Box<dyn SystemRequests>>,
     transport: OnceLock<Transport>,
+    /// The accounts that limit their connections and have gained or lost one, and who waits to hear of them.
+    limited_connections: (Mutex<BTreeSet<Account>>, tokio::sync::Notify),
     conns: Mutex<BTreeMap<u64, Arc<Conn>>>,
     last_conn: AtomicU64,
     random: AtomicU64,
-    slow_consumers: AtomicU64,
-    retired: Retired,
+    last_event: AtomicU64,
+    closed: stats::Closed,
     emitted: emit::Emitted,
 }
 
@@ -191,7 +208,7 @@ impl Inner {
 }
 
 impl Broker {
-    /// Must be called on the runtime that will serve the clients.
+    /// Must be called on the runtime that will run its background work.
     pub fn new(server: ServerInfo) -> Broker {
         let (mut host, mut port) = (server.host, server.port);
         if let Some((advertised_host, advertised_port)) =
@@ -211,7 +228,6 @@ impl Broker {
             jetstream: server.jetstream,
             cluster: server.cluster,
             domain: server.domain,
-            auth_required: server.credentials.is_some(),
             tls_required: server.tls.is_some(),
             tls_verify: server.tls.as_ref().is_some_and(|tls| tls.now().asks_for_certificates),
             ..Info::default()
@@ -221,20 +237,26 @@ impl Broker {
         if server.tls.is_some() {
             // It has to shake hands before.
             limits.login_deadline += tls::HANDSHAKE_DEADLINE;
+            if let Handshake::FirstWithin(delay) = server.handshake {
+                limits.login_deadline += delay;
+            }
         }
         let memory = Memory::new(server.budget);
         let inner = Inner {
             limits,
             credentials: server.credentials,
             tls: server.tls,
+            handshake: server.handshake,
             info: Mutex::new(info),
             jetstream: OnceLock::new(),
+            system: OnceLock::new(),
             transport: OnceLock::new(),
+            limited_connections: Default::default(),
             conns: Mutex::default(),
             last_conn: AtomicU64::new(0),
             random: AtomicU64::new(rand::random()),
-            slow_consumers: AtomicU64::new(0),
-            retired: Retired::default(),
+            last_event: AtomicU64::new(0),
+            closed: stats::Closed::default(),
             emitted: emit::Emitted::new(&memory),
             memory,
             runtime: tokio::runtime::Handle::current(),
@@ -242,15 +264,6 @@ impl Broker {
         };
         let inner = Arc::new(inner);
         Broker { global: Router::new(Account::GLOBAL, Arc::clone(&inner)), inner, accounts: Arc::default() }
-    }
-
-    /// The router of an account. The global account's costs no lock.
-    pub fn router(&self, account: &Account) -> Cow<'_, Router> {
-        if *account == Account::GLOBAL {
-            return Cow::Borrowed(&self.global);
-        }
-        let new = || Router::new(account.clone(), Arc::clone(&self.inner));
-        Cow::Owned(self.accounts.lock().entry(account.clone()).or_insert_with(new).clone())
     }
 
     /// Sets who stores messages; the first call counts.
@@ -281,32 +294,6 @@ impl Broker {
         self.inner.tls.as_ref()
     }
 
-    /// Closes clients that what is now in the file of credentials does not admit any more. Ends never.
-    pub async fn follow_credentials(&self, credentials: &Watched<Credentials>) {
-        let mut changes = credentials.subscribe();
-        while changes.changed().await.is_ok() {
-            let now = Arc::clone(&changes.borrow_and_update());
-            let conns = self.inner.all_conns();
-            // A wrong password is looked at once, however many clients have it: against a hash that takes a while.
-            let mut judged: HashMap<Login, bool> = HashMap::new();
-            for conn in conns {
-                tokio::task::consume_budget().await;
-                let Some(login) = conn.login.lock().clone() else { continue };
-                let admitted = match judged.get(&login) {
-                    Some(admitted) => *admitted,
-                    None => now.admit(&login).await,
-                };
-                judged.insert(login.clone(), admitted);
-                if !admitted {
-                    tracing::info!(client = conn.id, ?login, "client closed: its credentials are gone");
-                    let conn = ConnHandle(conn);
-                    conn.send_error(&WireError::AuthorizationViolation);
-                    conn.finish();
-                }
-            }
-        }
-    }
-
     pub(crate) fn jetstream(&self) -> Option<&Arc<dyn JetStream>> {
         self.inner.jetstream.get()
     }
@@ -329,25 +316,36 @@ impl Broker {
     pub(crate) fn disconnect(&self, conn: &ConnHandle) {
         conn.close();
         conn.finish();
-        conn.0.router.inner.unsubscribe_all(&conn.0);
+        conn.0.router().inner.unsubscribe_all(&conn.0);
         if self.inner.conns.lock().remove(&conn.0.id).is_some() {
-            self.inner.retired.add(&conn.0);
+            conn.0.router().inner.retired.add(&conn.0);
+            self.log_out(conn);
             if conn.0.admission == Admission::Reserve {
                 self.inner.memory.release_reserved_connection();
             }
         }
     }
 
-    /// INFO as `conn` should see it.
-    pub(crate) fn info(&self, conn: &ConnHandle, connect_info: bool) -> Info {
-        let mut info = self.inner.info.lock().clone();
+    /// Sends INFO as `conn` should see it. The lock is held meanwhile, so an older one cannot follow a newer one.
+    pub(crate) fn send_info(&self, conn: &ConnHandle, greeting: Greeting<'_>) {
+        let current = self.inner.info.lock();
+        let mut info = Info { auth_required: self.requires_credentials(), ..current.clone() };
         info.client_id = conn.id();
         info.client_ip = conn.0.remote.map(|remote| remote.ip().to_string()).unwrap_or_default();
-        if connect_info {
-            info.connect_info = true;
-            conn.account().as_str().clone_into(&mut info.remote_account);
+        match greeting {
+            Greeting::First { nonce } => nonce.clone_into(&mut info.nonce),
+            Greeting::Connected => {
+                info.connect_info = true;
+                conn.account().as_str().clone_into(&mut info.remote_account);
+                info.acc_is_sys = info.remote_account == SYSTEM_ACCOUNT;
+            }
+            Greeting::Update => {}
         }
-        info
+        conn.send_control(|bytes| encode::info(bytes, &info));
+    }
+
+    fn requires_credentials(&self) -> bool {
+        self.credentials().is_some_and(|credentials| credentials.now().are_required())
     }
 
     /// The other nodes clients may use; clients that understand it are told when the list changes.
@@ -370,8 +368,7 @@ impl Broker {
     fn push_info_to(&self, mut conns: Vec<Arc<Conn>>) {
         const SLICE: usize = 256;
         for conn in conns.drain(conns.len().saturating_sub(SLICE)..).filter(|conn| conn.takes_info()).map(ConnHandle) {
-            let info = self.info(&conn, false);
-            conn.send_control(|bytes| encode::info(bytes, &info));
+            self.send_info(&conn, Greeting::Update);
         }
         if !conns.is_empty() {
             let broker = self.clone();

@@ -47,6 +47,10 @@ pub(super) struct OutState {
 }
 
 impl OutState {
+    pub(super) fn is_finished(&self) -> bool {
+        self.finished
+    }
+
     fn set_allocated(&mut self, bytes: usize) {
         self.allocated = bytes;
         self.held.set(bytes.saturating_sub(KEPT_BYTES));

@@ -8,9 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use headwater_core::ids::Account;
 use headwater_transport::{Kind, NodeId};
 
-use crate::Broker;
 use crate::interest::Interest;
 use crate::interest::index::{Group, Remote, Subscriber};
 use crate::memory::Use;
@@ -18,6 +18,7 @@ use crate::peer_wire::{self, InterestKey};
 use crate::router::Routes;
 use crate::subscription::SubscriptionKey;
 use crate::upkeep::{self, SLICE_BYTES};
+use crate::{Broker, Router};
 
 /// The cost of the subscriptions in one frame of a sync, about 2,000 of them.
 const SYNC_SLICE_BYTES: usize = 4 * SLICE_BYTES;
@@ -98,7 +99,19 @@ impl Routes {
     }
 
     fn send(&self, to: NodeId, kind: Kind, parts: &[Bytes]) -> bool {
-        self.node.transport.get().is_some_and(|transport| transport.send(to, kind, parts).is_ok())
+        self.node.transport.get().is_some_and(|transport| transport.send_in(&self.account, to, kind, parts).is_ok())
+    }
+
+    pub(crate) fn peer_up(self: &Arc<Self>, node: NodeId) {
+        let interest = &mut *self.interest.lock();
+        let peer = interest.peers.by_node.entry(node).or_default();
+        peer.is_up = true;
+        let is_known = peer.epoch.is_some();
+        self.start_sync(interest, node);
+        if !is_known {
+            self.send(node, Kind::InterestRequest, &[]);
+        }
+        self.touch(interest);
     }
 
     fn start_sync(self: &Arc<Self>, interest: &mut Interest, node: NodeId) {
@@ -173,33 +186,36 @@ impl Routes {
 impl Broker {
     /// The link to `node` is up: starts sending it this node's interest.
     pub fn peer_up(&self, node: NodeId) {
-        let routes = &self.global.inner;
-        let interest = &mut *routes.interest.lock();
-        let peer = interest.peers.by_node.entry(node).or_default();
-        peer.is_up = true;
-        let is_known = peer.epoch.is_some();
-        routes.start_sync(interest, node);
-        if !is_known {
-            routes.send(node, Kind::InterestRequest, &[]);
-        }
-        routes.touch(interest);
+        let mut accounts = self.accounts.write();
+        accounts.peers_up.insert(node);
+        // The global router comes last, because it answers `is_peer_up` for all.
+        accounts.routers.values().chain([&self.global]).for_each(|router| router.inner.peer_up(node));
+    }
+
+    /// Whether `node` is being told of this node's interest. That begins a moment after its link has come up.
+    pub fn is_peer_up(&self, node: NodeId) -> bool {
+        self.global.inner.interest.lock().peers.by_node.get(&node).is_some_and(|peer| peer.is_up)
     }
 
     /// The link to `node` is down, so its interest no longer counts.
     pub fn peer_down(&self, node: NodeId) {
-        let routes = &self.global.inner;
-        let interest = &mut *routes.interest.lock();
-        routes.forget(interest, node);
-        interest.peers.by_node.remove(&node);
-        routes.touch(interest);
+        let mut accounts = self.accounts.write();
+        accounts.peers_up.remove(&node);
+        for Router { inner: routes } in std::iter::once(&self.global).chain(accounts.routers.values()) {
+            let interest = &mut *routes.interest.lock();
+            routes.forget(interest, node);
+            interest.peers.by_node.remove(&node);
+            routes.touch(interest);
+        }
     }
 
     /// Handles a message for which [`Kind::is_broker`] holds.
-    pub fn on_peer_message(&self, from: NodeId, kind: Kind, body: Bytes) {
-        let routes = &self.global.inner;
+    pub fn on_peer_message(&self, from: NodeId, account: &Account, kind: Kind, body: Bytes) {
+        let router = self.router(account);
+        let routes = &router.inner;
         match kind {
             Kind::Routed => match peer_wire::read_routed(&body) {
-                Some(routed) => self.global.route_from_peer(&routed),
+                Some(routed) => router.route_from_peer(&routed),
                 None => tracing::warn!(from = from.get(), "peer sent an unreadable message"),
             },
             Kind::InterestSync | Kind::InterestDelta => routes.learn(from, kind, &body),
@@ -214,9 +230,13 @@ impl Broker {
         memory.used(Use::Backlog) > memory.share(Use::Backlog) / 2
     }
 
-    /// Peers with a link, and how many filters each wants, by node id.
+    /// Peers with a link, and how many filters each wants in all accounts, by node id.
     pub fn peer_interest_counts(&self) -> Vec<(NodeId, usize)> {
-        let peers = &self.global.inner.interest.lock().peers;
-        peers.up().map(|node| (node, peers.by_node[&node].wants.len())).collect()
+        let mut counts = BTreeMap::new();
+        for router in self.routers() {
+            let peers = &router.inner.interest.lock().peers;
+            peers.up().for_each(|node| *counts.entry(node).or_default() += peers.by_node[&node].wants.len());
+        }
+        counts.into_iter().collect()
     }
 }

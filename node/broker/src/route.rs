@@ -26,6 +26,7 @@ const SMALL_FANOUT: usize = 8;
 /// Queue groups of one filter that a lookup examines.
 const GROUPS_SEARCHED_MAX: usize = 1024;
 const API_PREFIX: &[u8] = b"$JS.";
+const SYSTEM_PREFIX: &[u8] = b"$SYS.REQ.";
 
 /// What became of a message.
 #[derive(Debug, Default)]
@@ -38,20 +39,33 @@ pub struct Reach {
     pub crowded: bool,
 }
 
-/// The last subject a connection published to, if nobody but one stream wants it.
+/// The last subject a connection published to, if nobody but one stream wants it. It spares the lock of the index.
 #[derive(Debug, Default)]
 pub(crate) struct RouteCache {
     subject: Vec<u8>,
+    /// Whether every subject that differs only in its last token goes the same way.
+    has_siblings: bool,
+    was_run: bool,
     generation: u64,
     stream: Option<StreamId>,
 }
 
 impl RouteCache {
     fn get(&self, subject: &[u8], generation: u64) -> Option<StreamId> {
-        self.stream.filter(|_| self.generation == generation && self.subject == subject)
+        let is_sibling = || self.has_siblings && self.is_beside(subject) && subject::is_valid_literal(subject);
+        self.stream.filter(|_| self.generation == generation && (self.subject == subject || is_sibling()))
     }
 
-    fn put(&mut self, subject: &[u8], generation: u64, stream: StreamId) {
+    fn is_beside(&self, subject: &[u8]) -> bool {
+        parent(subject).is_some_and(|its| parent(&self.subject) == Some(its))
+    }
+
+    fn put(&mut self, routes: &Routes, subject: &[u8], generation: u64, stream: StreamId) {
+        // The index is asked once for a run of siblings, at the second of them.
+        let is_run = self.generation == generation && self.is_beside(subject);
+        let is_uniform = |parent| routes.interest.lock().index.is_uniform_below(parent);
+        self.has_siblings = is_run && !self.was_run && parent(subject).is_some_and(is_uniform);
+        self.was_run = is_run;
         self.subject.clear();
         self.subject.extend_from_slice(subject);
         self.generation = generation;
@@ -117,8 +131,7 @@ impl Routes {
         let mut unlimited = usize::MAX;
         let may_be_delivery = matches!(envelope.source, Source::Node | Source::Peer { plain: true });
         if may_be_delivery && let Some(only) = interest.last_delivery.get(envelope.to, &interest.backlog) {
-            Fanout::new(&self.node, &interest.peers, envelope, u64::MAX, &mut unlimited, &mut after.outcome)
-                .serve(only);
+            Fanout::new(self, &interest.peers, envelope, u64::MAX, &mut unlimited, &mut after.outcome).serve(only);
             self.remove_ended(interest, &mut after.outcome);
             return After { has_subscribers: true, ..after };
         }
@@ -145,7 +158,7 @@ impl Routes {
         let rest = if is_blocked {
             Some(Cursor::Start)
         } else {
-            Fanout::new(&self.node, &interest.peers, envelope, u64::MAX, budget, &mut after.outcome)
+            Fanout::new(self, &interest.peers, envelope, u64::MAX, budget, &mut after.outcome)
                 .run(&hits, &Cursor::Start)
         };
         drop(hits);
@@ -167,7 +180,8 @@ impl Routes {
     pub(crate) fn sole_subscriber<'a>(&self, conn: &Conn, to: &'a [u8]) -> Option<SoleSubscriber<'a>> {
         let interest = self.interest.lock();
         let [all] = interest.index.filters.matches(to)[..] else { return None };
-        let subscription = all.sole_client().filter(|only| only.key.conn == conn.id)?;
+        let subscription =
+            all.sole_client().filter(|only| only.key.conn == conn.id && !only.is_filtered.load(Ordering::Relaxed))?;
         if interest.backlog.blocks(all.id) {
             return None;
         }
@@ -177,8 +191,7 @@ impl Routes {
     }
 
     /// A subscription of `conn` that matches `subject`.
-    fn own_subscription(&self, conn: &Conn, subject: &[u8]) -> Option<Arc<Subscription>> {
-        let interest = self.interest.lock();
+    fn own_subscription(interest: &Interest, conn: &Conn, subject: &[u8]) -> Option<Arc<Subscription>> {
         let groups =
             interest.index.filters.matches(subject).into_iter().flat_map(|all| all.groups().take(GROUPS_SEARCHED_MAX));
         groups
@@ -190,8 +203,10 @@ impl Routes {
     /// Sends the interest in a request's reply ahead of the request, as a sync may not have reached it yet.
     #[cold]
     fn announce_reply(self: &Arc<Self>, conn: &Conn, msg: &Inbound<'_>) {
-        if let Some(own) = msg.reply.and_then(|reply| self.own_subscription(conn, reply)) {
-            self.announce(&mut self.interest.lock(), true, &own.filter, own.queue.as_deref());
+        let Some(reply) = msg.reply else { return };
+        let interest = &mut *self.interest.lock();
+        if let Some(own) = Self::own_subscription(interest, conn, reply) {
+            self.announce(interest, true, &own.filter, own.queue.as_deref());
         }
     }
 }
@@ -222,6 +237,8 @@ impl Router {
             if serviced && self.inner.api_watchers.load(Ordering::Relaxed) == 0 {
                 return;
             }
+        } else if msg.subject.starts_with(SYSTEM_PREFIX) {
+            serviced = self.inner.node.system.get().is_some_and(|system| system.serve(from, msg));
         } else if let Some(stream) = cache.get(msg.subject, self.inner.generation.load(Ordering::Acquire)) {
             if !jetstream.is_some_and(|js| js.publish(turn, account, Some(from), stream, msg)) {
                 self.tell_no_responders(from, msg);
@@ -242,7 +259,7 @@ impl Router {
             if !after.has_subscribers
                 && let [stream] = after.streams[..]
             {
-                cache.put(msg.subject, after.generation, stream);
+                cache.put(&self.inner, msg.subject, after.generation, stream);
             }
         }
         if !reached {
@@ -323,12 +340,14 @@ impl Router {
             return;
         }
         // Others listen to that inbox too, yet the news is for the requester alone.
-        if let Some(own) = self.inner.own_subscription(&from.0, reply)
+        let interest = &mut *self.inner.interest.lock();
+        if let Some(own) = Routes::own_subscription(interest, &from.0, reply)
             && let Some(last) = own.claim()
         {
             from.0.deliver(&own, &answer);
             if last {
-                self.inner.unsubscribe(&own);
+                self.inner.remove(interest, &own);
+                self.inner.touch(interest);
             }
         }
     }

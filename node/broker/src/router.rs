@@ -1,6 +1,7 @@
 //! The subject namespace of one account.
 
 use std::collections::btree_map::Entry;
+use std::ops::Bound::{Excluded, Included};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
@@ -11,6 +12,7 @@ use parking_lot::Mutex;
 use crate::interest::Interest;
 use crate::interest::index::{Subscriber, cost_bytes};
 use crate::memory::Admission;
+use crate::stats::Retired;
 use crate::subscription::{Subscription, SubscriptionKey};
 use crate::{ConnHandle, Inner};
 
@@ -32,6 +34,10 @@ pub(crate) struct Routes {
     /// The cost of the changes to interest since [`Routes::pace`] last ran.
     pub(crate) unpaced_bytes: AtomicUsize,
     pub(crate) pacing: tokio::sync::Mutex<()>,
+    /// Clients that are logged in, here and on other nodes.
+    pub(crate) connections: AtomicU64,
+    pub(crate) remote_connections: AtomicU64,
+    pub(crate) retired: Retired,
 }
 
 impl Router {
@@ -47,6 +53,9 @@ impl Router {
                 syncing: AtomicBool::new(false),
                 unpaced_bytes: AtomicUsize::new(0),
                 pacing: tokio::sync::Mutex::default(),
+                connections: AtomicU64::new(0),
+                remote_connections: AtomicU64::new(0),
+                retired: Retired::default(),
             }),
         }
     }
@@ -91,11 +100,18 @@ impl Router {
         }
         let (conn, key) = (&conn.0, SubscriptionKey::new(conn.id(), sid));
         let interest = &mut *self.inner.interest.lock();
+        // Under the lock, so that a review of the subscriptions finds every one that older permissions allowed.
+        let permissions = conn.permissions();
+        if permissions.as_ref().is_some_and(|permissions| !permissions.subscribe.allows(filter, queue)) {
+            return Err(WireError::SubscriptionPermission { subject: text(filter), queue: queue.map(text) });
+        }
         let Entry::Vacant(slot) = interest.clients.entry(key.clone()) else { return Ok(()) };
         let count = conn.subscriptions.load(Ordering::Relaxed);
         let admission = self.inner.node.memory.admit_subscription(count, cost_bytes(filter, queue));
         let reserved = admission.ok_or(WireError::SubscriptionsExceeded)? == Admission::Reserve;
         let subscription = Subscription::new(Arc::clone(conn), filter, queue, key, interest.index.inserted, reserved);
+        let is_filtered = permissions.is_some_and(|permissions| permissions.subscribe.must_filter(filter));
+        subscription.is_filtered.store(is_filtered, Ordering::Relaxed);
         let subscription = slot.insert(Arc::new(subscription));
         conn.subscriptions.fetch_add(1, Ordering::Relaxed);
         self.inner.unpaced_bytes.fetch_add(subscription.cost_bytes(), Ordering::Relaxed);
@@ -108,14 +124,46 @@ impl Router {
         Ok(())
     }
 
+    /// Applies a client's changed permissions to its subscriptions, a slice at a time.
+    pub(crate) async fn review_subscriptions(&self, conn: &ConnHandle) {
+        const SLICE: usize = 256;
+        let (mut start, end) =
+            (Included(SubscriptionKey::new(conn.id(), b"")), SubscriptionKey::new(conn.id() + 1, b""));
+        loop {
+            {
+                let interest = &mut *self.inner.interest.lock();
+                let slice = interest.clients.range((start.as_ref(), Excluded(&end))).take(SLICE);
+                let slice: Vec<_> = slice.map(|(_, subscription)| Arc::clone(subscription)).collect();
+                let Some(last) = slice.last() else { return };
+                start = Excluded(last.key.clone());
+                let permissions = conn.0.permissions().unwrap_or_default();
+                for subscription in &slice {
+                    let (filter, queue) = (&subscription.filter, subscription.queue.as_deref());
+                    subscription.is_filtered.store(permissions.subscribe.must_filter(filter), Ordering::Relaxed);
+                    if !permissions.subscribe.allows(filter, queue) {
+                        self.inner.remove(interest, subscription);
+                        let (subject, queue, sid) = (text(filter), queue.map(text), text(&subscription.key.sid));
+                        conn.send_error(&WireError::SubscriptionRevoked { subject, queue, sid });
+                    }
+                }
+                self.inner.touch(interest);
+            }
+            if self.inner.must_pace(0) { self.inner.pace().await } else { tokio::task::consume_budget().await }
+        }
+    }
+
     /// A client's UNSUB: at once, or after `max` deliveries counted from the start of the subscription.
     pub(crate) fn unsubscribe(&self, conn: &ConnHandle, sid: &[u8], max: Option<u64>) {
         let interest = &mut *self.inner.interest.lock();
         let Some(subscription) = interest.clients.get(&SubscriptionKey::new(conn.id(), sid)).cloned() else { return };
-        if !max.is_some_and(|max| subscription.limit(max)) {
+        // Direct replies claim their delivery under the output lock, by cached routes that know of no maximum.
+        let output = conn.0.out.lock();
+        self.inner.generation.fetch_add(1, Ordering::Release);
+        let stays = max.is_some_and(|max| subscription.limit(max));
+        drop(output);
+        if !stays {
             self.inner.remove(interest, &subscription);
         }
-        // Also for a new maximum, which cached routes do not know of.
         self.inner.touch(interest);
     }
 }
@@ -153,6 +201,10 @@ impl Routes {
         interest.last_delivery.clear();
         self.generation.fetch_add(1, Ordering::Release);
     }
+}
+
+fn text(bytes: &[u8]) -> String {
+    String::from_utf8_lossy(bytes).into_owned()
 }
 
 fn remove_stream(interest: &mut Interest, stream: StreamId) {

@@ -3,14 +3,17 @@
 mod connections;
 mod subscriptions;
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use headwater_core::ids::Account;
 use headwater_protocol::info::Info;
 use serde::Serialize;
 
-use super::Broker;
 use super::conn::Conn;
+use super::{Broker, Router};
+pub(crate) use connections::Closed;
 pub use connections::{ConnOrder, ConnSelection, ConnState, Subs};
 
 /// The part of a list that a monitoring page returns.
@@ -46,10 +49,11 @@ pub struct BrokerStats {
     pub slow_consumers: u64,
 }
 
-/// What connections that are gone had counted.
+/// What an account's connections that are gone had counted.
 #[derive(Debug, Default)]
 pub(super) struct Retired {
-    closed: connections::Closed,
+    pub(super) slow_consumers: AtomicU64,
+    connections: AtomicU64,
     subscriptions: AtomicU64,
     in_messages: AtomicU64,
     in_bytes: AtomicU64,
@@ -61,6 +65,7 @@ impl Retired {
     pub(super) fn add(&self, conn: &Conn) {
         let out = conn.out.lock();
         for (total, count) in [
+            (&self.connections, 1),
             (&self.subscriptions, conn.total_subscriptions.load(Ordering::Relaxed)),
             (&self.out_messages, out.messages),
             (&self.out_bytes, out.message_bytes),
@@ -73,36 +78,57 @@ impl Retired {
 }
 
 impl Broker {
+    /// The counts of all accounts together.
     pub fn stats(&self) -> BrokerStats {
-        let inner = &self.inner;
-        let retired = &inner.retired;
-        let mut stats = BrokerStats {
-            total_connections: inner.last_conn.load(Ordering::Relaxed),
-            subscriptions: self.global.inner.interest.lock().clients.len(),
-            total_subscriptions: retired.subscriptions.load(Ordering::Relaxed),
-            in_msgs: retired.in_messages.load(Ordering::Relaxed),
-            in_bytes: retired.in_bytes.load(Ordering::Relaxed),
-            out_msgs: retired.out_messages.load(Ordering::Relaxed),
-            out_bytes: retired.out_bytes.load(Ordering::Relaxed),
-            slow_consumers: inner.slow_consumers.load(Ordering::Relaxed),
-            ..BrokerStats::default()
+        let mut all =
+            BrokerStats { total_connections: self.inner.last_conn.load(Ordering::Relaxed), ..Default::default() };
+        for stats in self.stats_by_account().into_values() {
+            all.connections += stats.connections;
+            all.subscriptions += stats.subscriptions;
+            all.total_subscriptions += stats.total_subscriptions;
+            all.in_msgs += stats.in_msgs;
+            all.in_bytes += stats.in_bytes;
+            all.out_msgs += stats.out_msgs;
+            all.out_bytes += stats.out_bytes;
+            all.slow_consumers += stats.slow_consumers;
+        }
+        all
+    }
+
+    /// The counts of each account that has been used. A client is in the global account until it has logged in.
+    pub fn stats_by_account(&self) -> BTreeMap<Account, BrokerStats> {
+        let of_router = |router: Router| {
+            let (retired, subscriptions) = (&router.inner.retired, router.inner.interest.lock().clients.len());
+            let stats = BrokerStats {
+                connections: 0,
+                total_connections: retired.connections.load(Ordering::Relaxed),
+                subscriptions,
+                total_subscriptions: retired.subscriptions.load(Ordering::Relaxed),
+                in_msgs: retired.in_messages.load(Ordering::Relaxed),
+                in_bytes: retired.in_bytes.load(Ordering::Relaxed),
+                out_msgs: retired.out_messages.load(Ordering::Relaxed),
+                out_bytes: retired.out_bytes.load(Ordering::Relaxed),
+                slow_consumers: retired.slow_consumers.load(Ordering::Relaxed),
+            };
+            (router.inner.account.clone(), stats)
         };
-        let conns = inner.conns.lock();
-        stats.connections = conns.len();
-        for conn in conns.values() {
-            let out = conn.out.lock();
+        let mut all: BTreeMap<_, _> = self.routers().into_iter().map(of_router).collect();
+        for conn in self.inner.conns.lock().values() {
+            let (stats, out) = (all.entry(conn.router().inner.account.clone()).or_default(), conn.out.lock());
+            stats.connections += 1;
+            stats.total_connections += 1;
             stats.total_subscriptions += conn.total_subscriptions.load(Ordering::Relaxed);
             stats.out_msgs += out.messages;
             stats.out_bytes += out.message_bytes;
             stats.in_msgs += conn.in_messages.load(Ordering::Relaxed);
             stats.in_bytes += conn.in_bytes.load(Ordering::Relaxed);
         }
-        stats
+        all
     }
 
     /// INFO without the fields that describe a connection.
     pub fn server_info(&self) -> Info {
-        self.inner.info.lock().clone()
+        Info { auth_required: self.requires_credentials(), ..self.inner.info.lock().clone() }
     }
 }
 

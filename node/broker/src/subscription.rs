@@ -1,7 +1,7 @@
 //! One subscription of one client.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use serde::Serialize;
 use smallvec::SmallVec;
@@ -19,6 +19,8 @@ pub(super) struct Subscription {
     pub(super) serial: u64,
     /// It was admitted from the reserve.
     pub(super) reserved: bool,
+    /// It matches subjects that its user may not receive.
+    pub(super) is_filtered: AtomicBool,
     delivered: AtomicU64,
     /// Deliveries after which it ends; zero for none.
     max: AtomicU64,
@@ -94,6 +96,7 @@ impl Subscription {
             queue: queue.map(Into::into),
             serial,
             reserved,
+            is_filtered: AtomicBool::new(false),
             delivered: AtomicU64::new(0),
             max: AtomicU64::new(0),
         }
@@ -113,6 +116,12 @@ impl Subscription {
             max: Some(self.max.load(Ordering::Relaxed)).filter(|max| *max > 0),
             cid: self.conn.id,
         }
+    }
+
+    /// Whether its user may receive a message that is sent `to` a subject which it matches.
+    pub(super) fn admits(&self, to: &[u8]) -> bool {
+        !self.is_filtered.load(Ordering::Relaxed)
+            || self.conn.permissions().is_none_or(|permissions| permissions.subscribe.allows(to, self.queue.as_deref()))
     }
 
     /// Claims one delivery. `None` when its maximum is reached already, `Some(true)` when this is the last one.

@@ -37,7 +37,8 @@ impl PeerHandler for Glue {
         self.broker.peer_down(node_id);
     }
     fn on_message(&self, from: NodeId, kind: Kind, body: Bytes) {
-        self.broker.on_peer_message(from, kind, body);
+        let (account, kind, body) = headwater_transport::in_account::open(kind, body).unwrap();
+        self.broker.on_peer_message(from, &account, kind, body);
     }
     fn on_request(&self, _: NodeId, _: Kind, _: Bytes, respond: Respond) {
         respond.send(Err(Rejection::Dropped));
@@ -318,7 +319,7 @@ fn detached(broker: &Broker) -> Option<ConnHandle> {
 }
 
 fn subscribe(conn: &ConnHandle, filter: &str, queue: Option<&str>, sid: usize) -> bool {
-    conn.0.router.subscribe(conn, filter.as_bytes(), queue.map(str::as_bytes), sid.to_string().as_bytes()).is_ok()
+    conn.0.router().subscribe(conn, filter.as_bytes(), queue.map(str::as_bytes), sid.to_string().as_bytes()).is_ok()
 }
 
 fn message<'a>(subject: &'a str, payload: &'a [u8]) -> Inbound<'a> {

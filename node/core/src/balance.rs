@@ -3,6 +3,7 @@
 //! Every move lowers a measure of imbalance, so a cluster that is left alone reaches a state in which nothing moves.
 
 mod leaders;
+mod pace;
 mod replicas;
 #[cfg(test)]
 mod tests;
@@ -11,6 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+pub use self::pace::Pace;
 use crate::catalog::{Catalog, NodeName};
 use crate::ids::StreamId;
 

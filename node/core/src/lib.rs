@@ -6,6 +6,7 @@
 // A panic here takes a node down, and the order of a hash map differs between replicas.
 #![warn(clippy::unwrap_used, clippy::iter_over_hash_type)]
 
+pub mod account;
 pub mod balance;
 pub mod ban;
 pub mod budget;
@@ -14,6 +15,7 @@ pub mod clock;
 pub mod cluster;
 pub mod codec;
 pub mod consumer;
+pub mod crc;
 pub mod durability;
 pub mod fast_batch;
 pub mod flush_policy;

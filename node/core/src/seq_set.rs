@@ -3,22 +3,24 @@
 //! Most subjects hold one message (key-value), a contiguous run (a single-subject stream), or very
 //! many. Each of these has its own form; a set changes form as it grows and shrinks.
 
-use std::collections::VecDeque;
+mod queue;
+
 use std::ops::{Range, RangeInclusive};
 
 use roaring::RoaringTreemap;
 
+use self::queue::Queue;
 use crate::hash;
 use crate::ids::StreamSeq;
 use crate::stream::Live;
 
-/// Up to this many sequences that are not contiguous stay in a sorted queue: 64 × 8 bytes is about
-/// what one bitmap container costs.
+/// Up to this many sequences that are not contiguous stay in a queue, which is then smaller than a bitmap.
 const FEW_MAX: usize = 64;
-/// Sequences that are on average this far apart are smaller in a queue, because few would share a container.
-const SPARSE_GAP: u64 = 1 << 14;
+/// Sequences that are on average this far apart stay in a queue too. A bitmap would save at most two bytes for each, and
+/// miss the cache several times for every change.
+const SPARSE_GAP: u64 = 1 << 8;
 /// Up to this many of those stay in a queue, which bounds the cost of a removal from its middle.
-const SPARSE_MAX: usize = 4096;
+const SPARSE_MAX: usize = 8192;
 
 /// A set of sequences. Appending is the common case and costs a few nanoseconds.
 #[derive(Clone, Debug, Default)]
@@ -29,7 +31,7 @@ pub enum SeqSet {
     /// Every sequence from the first to the second, both included.
     Range(u64, u64),
     /// A few, sorted.
-    Few(Box<VecDeque<u64>>),
+    Few(Box<Queue>),
     /// Many.
     Many(Box<RoaringTreemap>),
 }
@@ -50,29 +52,26 @@ impl SeqSet {
                 }
             }
             Self::Few(few) => {
-                if few.back().is_some_and(|&last| seq <= last) {
+                if few.last().is_some_and(|last| seq <= last) {
                     return;
                 }
-                let is_sparse = || few.len() < SPARSE_MAX && seq - few[0] >= SPARSE_GAP * few.len() as u64;
-                if few.len() < FEW_MAX || is_sparse() {
-                    few.push_back(seq);
-                } else {
-                    let mut many: RoaringTreemap = few.iter().copied().collect();
+                let is_sparse = || few.len() < SPARSE_MAX && few.span_to(seq) >= SPARSE_GAP * few.len() as u64;
+                if !((few.len() < FEW_MAX || is_sparse()) && few.push_back(seq)) {
+                    let mut many: RoaringTreemap = few.iter().collect();
                     many.insert(seq);
                     *self = Self::Many(Box::new(many));
                 }
             }
             Self::Many(many) => {
-                many.insert(seq);
+                // Unlike an insertion it does not search, which would miss the cache at every step.
+                let _lower = many.try_push(seq);
             }
         }
     }
 
     fn scattered(first: u64, last: u64) -> Self {
         if last - first < FEW_MAX as u64 {
-            let mut few = VecDeque::with_capacity((last - first) as usize + 2);
-            few.extend(first..=last);
-            Self::Few(Box::new(few))
+            Self::Few(Box::new(Queue::of_run(first, last)))
         } else {
             let mut many = RoaringTreemap::new();
             many.insert_range(first..=last);
@@ -102,17 +101,11 @@ impl SeqSet {
                 true
             }
             Self::Few(few) => {
-                let Ok(at) = few.binary_search(&seq) else {
-                    return false;
-                };
-                few.remove(at);
-                match few.len() {
-                    0 => *self = Self::Empty,
-                    1 => *self = Self::Range(few[0], few[0]),
-                    len if len * 4 < few.capacity() => few.shrink_to(len * 2),
-                    _ => {}
+                let was = few.remove(seq);
+                if few.len() <= 1 {
+                    *self = few.last().map_or(Self::Empty, |only| Self::Range(only, only));
                 }
-                true
+                was
             }
             Self::Many(many) => {
                 let was = many.remove(seq);
@@ -134,7 +127,7 @@ impl SeqSet {
         match self {
             Self::Empty => None,
             Self::Range(first, _) => Some(*first),
-            Self::Few(few) => few.front().copied(),
+            Self::Few(few) => few.get(0),
             Self::Many(many) => many.min(),
         }
         .map(StreamSeq::new)
@@ -145,7 +138,7 @@ impl SeqSet {
         match self {
             Self::Empty => None,
             Self::Range(_, last) => Some(*last),
-            Self::Few(few) => few.back().copied(),
+            Self::Few(few) => few.last(),
             Self::Many(many) => many.max(),
         }
         .map(StreamSeq::new)
@@ -172,7 +165,7 @@ impl SeqSet {
         match self {
             Self::Empty => false,
             Self::Range(first, last) => (*first..=*last).contains(&seq),
-            Self::Few(few) => few.binary_search(&seq).is_ok(),
+            Self::Few(few) => few.get(few.count_below(seq)) == Some(seq),
             Self::Many(many) => many.contains(seq),
         }
     }
@@ -183,7 +176,7 @@ impl SeqSet {
         match self {
             Self::Empty => 0,
             Self::Range(first, last) => (seq.min(*last) + 1).saturating_sub(*first),
-            Self::Few(few) => few.partition_point(|&s| s <= seq) as u64,
+            Self::Few(few) => few.count_below(seq.saturating_add(1)) as u64,
             Self::Many(many) => many.rank(seq),
         }
     }
@@ -211,7 +204,7 @@ impl SeqSet {
         match self {
             Self::Empty => None,
             Self::Range(first, last) => (seq <= *last).then_some(seq.max(*first)),
-            Self::Few(few) => few.get(few.partition_point(|&s| s < seq)).copied(),
+            Self::Few(few) => few.get(few.count_below(seq)),
             Self::Many(many) => {
                 let mut rest = many.iter();
                 rest.advance_to(seq);
@@ -231,9 +224,7 @@ impl SeqSet {
         match self {
             Self::Empty => None,
             Self::Range(first, last) => (seq.get() >= *first).then_some(seq.get().min(*last)),
-            Self::Few(few) => {
-                few.partition_point(|&s| s <= seq.get()).checked_sub(1).and_then(|at| few.get(at).copied())
-            }
+            Self::Few(few) => few.count_below(seq.get().saturating_add(1)).checked_sub(1).and_then(|at| few.get(at)),
             Self::Many(many) => {
                 let mut rest = many.iter();
                 rest.advance_back_to(seq.get());
@@ -248,7 +239,7 @@ impl SeqSet {
         match self {
             Self::Empty => None,
             Self::Range(first, last) => first.checked_add(n).filter(|seq| seq <= last),
-            Self::Few(few) => usize::try_from(n).ok().and_then(|n| few.get(n).copied()),
+            Self::Few(few) => usize::try_from(n).ok().and_then(|n| few.get(n)),
             Self::Many(many) => many.select(n),
         }
         .map(StreamSeq::new)
@@ -259,7 +250,7 @@ impl SeqSet {
         match self {
             Self::Empty => Box::new(std::iter::empty()),
             Self::Range(first, last) => Box::new((*first..=*last).map(StreamSeq::new)),
-            Self::Few(few) => Box::new(few.iter().copied().map(StreamSeq::new)),
+            Self::Few(few) => Box::new(few.iter().map(StreamSeq::new)),
             Self::Many(many) => Box::new(many.iter().map(StreamSeq::new)),
         }
     }
@@ -268,7 +259,7 @@ impl SeqSet {
     pub(crate) fn heap_bytes(&self) -> usize {
         match self {
             Self::Empty | Self::Range(..) => 0,
-            Self::Few(few) => size_of::<VecDeque<u64>>() + few.capacity() * size_of::<u64>(),
+            Self::Few(few) => few.heap_bytes(),
             Self::Many(many) => many.bitmaps().map(|(_, part)| bitmap_bytes(part)).sum(),
         }
     }
@@ -369,6 +360,22 @@ mod tests {
             assert_eq!(matches!(set, SeqSet::Many(_)), is_bitmap);
             assert!((1..500).all(|n| set.remove(StreamSeq::new(n * gap))));
             assert_eq!((set.heap_bytes(), set.len(), set.first()), (0, 1, Some(StreamSeq::new(500 * gap))));
+        }
+    }
+
+    #[test]
+    fn a_queue_follows_sequences_past_every_multiple_of_four_billion() {
+        for (gap, is_bitmap) in [(1 << 27, false), (1 << 29, true), (1 << 33, true)] {
+            let (mut set, mut model) = (SeqSet::default(), BTreeSet::new());
+            for seq in (1..200).map(|n| n * gap) {
+                set.push_back(StreamSeq::new(seq));
+                model.insert(seq);
+                if model.len() > 10 {
+                    assert!(set.remove(StreamSeq::new(model.pop_first().unwrap())));
+                }
+                [0, seq - gap, seq - 1, seq].into_iter().for_each(|probe| check(&set, &model, probe));
+            }
+            assert!(is_bitmap || matches!(set, SeqSet::Few(_)));
         }
     }
 

@@ -1,22 +1,45 @@
 //! The syntax of `--auth-file`. The operator validates a Secret with the same code that a node loads it with.
 
-use std::collections::HashMap;
+mod accounts;
+mod errors;
+mod permissions;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, HashSet};
 
 use serde::Deserialize;
+use toml::Spanned;
+
+pub use self::accounts::{AccountLimits, GLOBAL_ACCOUNT, SYSTEM_ACCOUNT, is_account_name};
+pub use self::errors::InvalidAuthFile;
+use self::errors::Problem;
+pub use self::permissions::{Lists, Permissions, Responses};
+use crate::client_certificate::Name;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct File {
-    token: Option<String>,
+    token: Option<Spanned<String>>,
+    no_auth_user: Option<Spanned<String>>,
     #[serde(default)]
-    users: Vec<User>,
+    map_certificates: bool,
+    #[serde(default)]
+    users: Vec<Spanned<UserEntry>>,
+    #[serde(default)]
+    accounts: BTreeMap<Spanned<String>, accounts::Entry>,
 }
 
 #[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct User {
-    user: String,
-    password: String,
+#[serde(deny_unknown_fields, expecting = "a [[users]] table")]
+struct UserEntry {
+    user: Option<Spanned<String>>,
+    password: Option<Spanned<String>>,
+    #[serde(default)]
+    no_password: bool,
+    nkey: Option<Spanned<String>>,
+    account: Option<Spanned<String>>,
+    permissions: Option<permissions::Entry>,
 }
 
 /// A password or token. It has no `Debug`, to keep it out of logs.
@@ -27,79 +50,143 @@ pub enum Password {
     Bcrypt(String),
 }
 
-/// The credentials that clients may present.
-pub struct AuthFile {
-    /// The token, for clients without a user name.
-    pub token: Option<Password>,
-    /// Passwords by user name.
-    pub users: HashMap<String, Password>,
+/// How a client proves that it is a user.
+pub enum Proof {
+    /// With the user's name and this password.
+    Password(Password),
+    /// By signing a nonce with the seed of the nkey that is the user's name.
+    Nkey,
+    /// With a client certificate that has this name.
+    Certificate(Name),
+    /// Not at all: it is the `no_auth_user`.
+    None,
 }
 
-/// Reads `token = "…"`, `[[users]]` with `user` and `password`, or both.
+/// One entry of `[[users]]`.
+pub struct User {
+    /// A name, or a public nkey.
+    pub name: String,
+    /// What a client must present.
+    pub proof: Proof,
+    /// Its account.
+    pub account: String,
+    /// `None` allows everything.
+    pub permissions: Option<Permissions>,
+}
+
+/// The credentials that clients may present, and what each may do.
+pub struct AuthFile {
+    /// The token, for clients without a user name. They are in the global account, without restrictions.
+    pub token: Option<Password>,
+    /// Their names are distinct.
+    pub users: Vec<User>,
+    /// The name of the user that clients without credentials become.
+    pub no_auth_user: Option<String>,
+    /// Every account that has a user or a table, and the global one.
+    pub accounts: BTreeMap<String, AccountLimits>,
+}
+
+/// Reads and validates an auth file.
 ///
 /// # Errors
-/// What is wrong, and where. No secret is quoted.
+/// What is wrong, and in which line. No secret is quoted.
 pub fn parse(text: &str) -> Result<AuthFile, InvalidAuthFile> {
-    let file: File = toml::from_str(text).map_err(|error| {
-        let line = error.span().map(|span| 1 + text[..span.start.min(text.len())].matches('\n').count());
-        let at = line.map(|line| format!("line {line}: ")).unwrap_or_default();
-        // The parser's own message would quote the value.
-        let why = match error.message() {
-            why if why.starts_with("invalid type: string") => "users are tables, [[users]], and no text",
-            why if why.starts_with("invalid type") => why.split(" `").next().unwrap_or(why),
-            why => why,
-        };
-        InvalidAuthFile::Syntax(format!("{at}{why}"))
-    })?;
-    if file.token.is_none() && file.users.is_empty() {
-        return Err(InvalidAuthFile::Empty);
-    }
-    let token = file.token.map(|token| classify(token, "token")).transpose()?;
-    let mut users = HashMap::new();
-    for (number, User { user, password }) in (1..).zip(file.users) {
-        if user.is_empty() {
-            return Err(InvalidAuthFile::EmptyName(number));
-        }
-        let password = classify(password, &format!("users: {user}: password"))?;
-        if users.insert(user.clone(), password).is_some() {
-            return Err(InvalidAuthFile::DuplicateUser(user));
-        }
-    }
-    Ok(AuthFile { token, users })
+    toml::from_str(text).map_err(|error| Problem::of_syntax(&error)).and_then(validate).map_err(|p| p.locate(text))
 }
 
-fn classify(text: String, what: &str) -> Result<Password, InvalidAuthFile> {
+fn validate(file: File) -> Result<AuthFile, Problem> {
+    if file.token.is_none() && file.users.is_empty() {
+        return Err(Problem::anywhere("nobody could connect: give a token, or [[users]] with user and password"));
+    }
+    let token = file.token.map(|token| classify(token, "token")).transpose()?;
+    let mut accounts = BTreeMap::from([(GLOBAL_ACCOUNT.to_owned(), AccountLimits::default())]);
+    for (name, entry) in file.accounts {
+        let limits = entry.validate(&name)?;
+        accounts.insert(accounts::name(name)?, limits);
+    }
+    let anonymous = file.no_auth_user.as_ref().map(|name| name.get_ref().as_str());
+    let (mut users, mut names, mut certificates) = (Vec::new(), HashSet::new(), HashSet::new());
+    for (number, entry) in (1..).zip(file.users) {
+        let at = entry.span();
+        let user = validate_user(entry, number, anonymous, file.map_certificates)?;
+        let is_new_certificate = match &user.proof {
+            Proof::Certificate(name) => certificates.insert(name.clone()),
+            _ => true,
+        };
+        if !names.insert(user.name.clone()) || !is_new_certificate {
+            return Err(Problem::at(at, format!("users: {} stands twice", user.name.escape_debug())));
+        }
+        accounts.entry(user.account.clone()).or_insert_with(|| AccountLimits::of(&user.account));
+        users.push(user);
+    }
+    if let Some(name) = file.no_auth_user.as_ref().filter(|name| !names.contains(name.get_ref())) {
+        return Err(Problem::at(name.span(), "no_auth_user: no entry of [[users]] has this name"));
+    }
+    Ok(AuthFile { token, users, no_auth_user: file.no_auth_user.map(Spanned::into_inner), accounts })
+}
+
+fn validate_user(
+    entry: Spanned<UserEntry>,
+    number: usize,
+    anonymous: Option<&str>,
+    map_certificates: bool,
+) -> Result<User, Problem> {
+    let at = entry.span();
+    let UserEntry { user, password, no_password, nkey, account, permissions } = entry.into_inner();
+    if no_password && (password.is_some() || nkey.is_some()) {
+        return Err(Problem::at(at, "users: an entry with no_password takes no password or nkey"));
+    }
+    let (name, proof) = match (user, password, nkey) {
+        (None, None, Some(nkey)) => (public_nkey(nkey)?, Proof::Nkey),
+        (_, _, Some(nkey)) => {
+            return Err(Problem::at(nkey.span(), "users: an entry with nkey takes no user or password"));
+        }
+        (None, _, None) => return Err(Problem::at(at, format!("users: number {number} needs `user` or `nkey`"))),
+        (Some(user), _, None) if user.get_ref().is_empty() => {
+            return Err(Problem::at(user.span(), format!("users: the name of number {number} is empty")));
+        }
+        (Some(user), password, None) => {
+            let (name, what) = (user.get_ref(), format!("users: {}", user.get_ref().escape_debug()));
+            let proof = match password {
+                Some(password) => Proof::Password(classify(password, &format!("{what}: password"))?),
+                None if no_password || anonymous == Some(name) => Proof::None,
+                None if map_certificates => Proof::Certificate(Name::of_user(name)),
+                None => {
+                    let why = "missing field `password`; to let the name alone log in, set no_password = true";
+                    return Err(Problem::at(at, format!("{what}: {why}")));
+                }
+            };
+            (user.into_inner(), proof)
+        }
+    };
+    let account = account.map_or_else(|| Ok(GLOBAL_ACCOUNT.to_owned()), accounts::name)?;
+    Ok(User { name, proof, account, permissions: permissions.map(permissions::Entry::validate).transpose()? })
+}
+
+fn public_nkey(nkey: Spanned<String>) -> Result<String, Problem> {
+    let text = nkey.get_ref();
+    if text.starts_with('S') {
+        return Err(Problem::at(nkey.span(), "nkey: this is a secret seed; give its public key, which starts with U"));
+    }
+    if !crate::nkey::is_user_key(text) {
+        return Err(Problem::at(
+            nkey.span(),
+            "nkey: not a user's public key, which has 56 characters and starts with U",
+        ));
+    }
+    Ok(nkey.into_inner())
+}
+
+fn classify(secret: Spanned<String>, what: &str) -> Result<Password, Problem> {
+    let (at, text) = (secret.span(), secret.into_inner());
     if text.is_empty() {
-        return Err(InvalidAuthFile::EmptySecret(what.to_owned()));
+        return Err(Problem::at(at, format!("{what}: is empty")));
     }
     if !["$2a$", "$2b$", "$2x$", "$2y$"].iter().any(|start| text.starts_with(start)) {
         return Ok(Password::Plain(text));
     }
     match text.parse::<bcrypt::HashParts>() {
         Ok(_) => Ok(Password::Bcrypt(text)),
-        Err(_) => Err(InvalidAuthFile::BadHash(what.to_owned())),
+        Err(_) => Err(Problem::at(at, format!("{what}: starts like a bcrypt hash and is none"))),
     }
-}
-
-/// What is wrong with an auth file.
-#[derive(Debug, thiserror::Error)]
-pub enum InvalidAuthFile {
-    /// The line and the TOML parser's message.
-    #[error("{0}")]
-    Syntax(String),
-    /// It has no credentials.
-    #[error("nobody could connect: give a token, or [[users]] with user and password")]
-    Empty,
-    /// The user at this position has no name.
-    #[error("users: the name of number {0} is empty")]
-    EmptyName(usize),
-    /// Two users have this name.
-    #[error("users: {0} stands twice")]
-    DuplicateUser(String),
-    /// This field is empty.
-    #[error("{0}: is empty")]
-    EmptySecret(String),
-    /// This field holds a malformed hash.
-    #[error("{0}: starts like a bcrypt hash and is none")]
-    BadHash(String),
 }

@@ -1,6 +1,8 @@
 //! Parsers of a node's credential and TLS files. The operator uses them to check a Secret before a node loads it.
 
 pub mod auth_file;
+pub mod client_certificate;
 pub mod credential_file;
 pub mod loaded_config;
+pub mod nkey;
 pub mod tls_files;

@@ -1,38 +1,124 @@
-//! The files of `--tls-*-file`. The operator validates a Secret with the same code that a node loads it with.
+//! The files of `--tls-*-file` and `--cluster-tls-*-file`. The operator validates a Secret with the same code that a node loads it with.
 
 use std::sync::Arc;
+use std::time::Duration;
 
+use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::{self, PemObject as _};
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use rustls::server::WebPkiClientVerifier;
-use rustls::{RootCertStore, ServerConfig};
+use rustls::server::danger::ClientCertVerifier;
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::{CipherSuite, ClientConfig, RootCertStore, ServerConfig};
+use x509_parser::parse_x509_certificate;
+use x509_parser::x509::X509Version;
+
+/// The index of the text that cannot be used, and why.
+type Blame = (usize, String);
+
+const CHAIN: usize = 0;
+const KEY: usize = 1;
+const AUTHORITIES: usize = 2;
+
+fn blame<E: ToString>(file: usize) -> impl Fn(E) -> Blame {
+    move |why| (file, why.to_string())
+}
+
+fn text(texts: &[String], file: usize) -> &str {
+    texts.get(file).map_or("", String::as_str)
+}
+
+fn certified_key(texts: &[String], provider: &CryptoProvider) -> Result<Arc<CertifiedKey>, Blame> {
+    let chain = certificates(text(texts, CHAIN)).map_err(blame(CHAIN))?;
+    if parse_x509_certificate(&chain[0]).is_ok_and(|(_, own)| own.version() != X509Version::V3) {
+        let why = "is an X.509 version 1 certificate: issue it again with a subjectAltName, which makes it version 3";
+        return Err((CHAIN, why.to_owned()));
+    }
+    let key = PrivateKeyDer::from_pem_slice(text(texts, KEY).as_bytes())
+        .map_err(|error| (KEY, format!("holds no private key that can be read: {}", pem_problem(&error))))?;
+    let unsupported = "holds an unsupported key: use RSA of 2048 to 4096 bits, ECDSA P-256 or P-384, or Ed25519";
+    let key = provider.key_provider.load_private_key(key).map_err(|_| (KEY, unsupported.to_owned()))?;
+    let certified = CertifiedKey::new(chain, key);
+    certified.keys_match().map_err(|error| (KEY, format!("does not go with the certificate: {error}")))?;
+    Ok(Arc::new(certified))
+}
+
+fn trust(
+    texts: &[String],
+    provider: &Arc<CryptoProvider>,
+) -> Result<(Arc<RootCertStore>, Arc<dyn ClientCertVerifier>), Blame> {
+    let mut roots = RootCertStore::empty();
+    for certificate in certificates(text(texts, AUTHORITIES)).map_err(blame(AUTHORITIES))? {
+        roots.add(certificate).map_err(blame(AUTHORITIES))?;
+    }
+    let roots = Arc::new(roots);
+    let verifier = WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(provider)).build();
+    Ok((roots, verifier.map_err(blame(AUTHORITIES))?))
+}
 
 /// Builds a server's configuration from a certificate chain, its private key and, for mutual TLS, a CA bundle.
 ///
 /// # Errors
 /// The index of the text that cannot be used, and why.
-pub fn server_config(texts: &[String]) -> Result<ServerConfig, (usize, String)> {
-    let text = |file: usize| texts.get(file).map_or("", String::as_str);
-    let bad = |file: usize| move |why: String| (file, why);
-    let chain = certificates(text(0)).map_err(|error| bad(0)(error.to_string()))?;
-    let key = PrivateKeyDer::from_pem_slice(text(1).as_bytes())
-        .map_err(|error| bad(1)(format!("holds no private key that can be read: {}", pem_problem(&error))))?;
+pub fn server_config(texts: &[String]) -> Result<ServerConfig, Blame> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let builder = ServerConfig::builder_with_provider(Arc::clone(&provider))
-        .with_safe_default_protocol_versions()
-        .map_err(|error| bad(0)(error.to_string()))?;
-    let builder = match texts.get(2) {
+    let own = Arc::new(SingleCertAndKey::from(certified_key(texts, &provider)?));
+    let builder = ServerConfig::builder_with_provider(Arc::clone(&provider));
+    let builder = builder.with_safe_default_protocol_versions().map_err(blame(CHAIN))?;
+    let builder = match texts.get(AUTHORITIES) {
         None => builder.with_no_client_auth(),
-        Some(authorities) => {
-            let mut roots = RootCertStore::empty();
-            for certificate in certificates(authorities).map_err(|error| bad(2)(error.to_string()))? {
-                roots.add(certificate).map_err(|error| bad(2)(error.to_string()))?;
-            }
-            let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider).build();
-            builder.with_client_cert_verifier(verifier.map_err(|error| bad(2)(error.to_string()))?)
-        }
+        Some(_) => builder.with_client_cert_verifier(trust(texts, &provider)?.1),
     };
-    builder.with_single_cert(chain, key).map_err(|error| bad(1)(format!("does not go with the certificate: {error}")))
+    Ok(builder.with_cert_resolver(own))
+}
+
+/// Builds both sides of mutual TLS 1.3 between nodes from the same three texts. Also returns the node's certificate.
+///
+/// # Errors
+/// As [`server_config`], and if peers with this CA bundle would reject the certificate for another reason than its dates.
+pub fn peer_configs(texts: &[String]) -> Result<(ServerConfig, ClientConfig, CertificateDer<'static>), Blame> {
+    let mut provider = rustls::crypto::ring::default_provider();
+    // Every replicated byte is encrypted, and this is the cheapest cipher on processors with AES instructions.
+    provider.cipher_suites.sort_by_key(|suite| suite.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);
+    let provider = Arc::new(provider);
+    let (key, (roots, verifier)) = (certified_key(texts, &provider)?, trust(texts, &provider)?);
+    check_usable(&key.cert, &roots, &*verifier, &provider)?;
+    let (certificate, own) = (key.cert[0].clone(), Arc::new(SingleCertAndKey::from(key)));
+    let versions = [&rustls::version::TLS13];
+    let server = ServerConfig::builder_with_provider(Arc::clone(&provider)).with_protocol_versions(&versions);
+    let mut server = server.map_err(blame(CHAIN))?.with_client_cert_verifier(verifier).with_cert_resolver(Arc::<
+        SingleCertAndKey,
+    >::clone(
+        &own
+    ));
+    // A resumed session would skip the check of a certificate that has expired since.
+    server.send_tls13_tickets = 0;
+    let client =
+        ClientConfig::builder_with_provider(provider).with_protocol_versions(&versions).map_err(blame(CHAIN))?;
+    Ok((server, client.with_root_certificates(roots).with_client_cert_resolver(own), certificate))
+}
+
+/// Dates are left to each handshake, so that a node whose clock is wrong, or whose renewal is late, still starts.
+fn check_usable(
+    chain: &[CertificateDer<'static>],
+    roots: &RootCertStore,
+    as_client: &dyn ClientCertVerifier,
+    provider: &CryptoProvider,
+) -> Result<(), Blame> {
+    let starts =
+        chain.iter().filter_map(|der| Some(parse_x509_certificate(der).ok()?.1.validity().not_before.timestamp()));
+    let start = UnixTime::since_unix_epoch(Duration::from_secs(starts.max().unwrap_or(0).max(0).unsigned_abs()));
+    let own = rustls::server::ParsedCertificate::try_from(&chain[0]).map_err(blame(CHAIN))?;
+    let algorithms = provider.signature_verification_algorithms.all;
+    rustls::client::verify_server_cert_signed_by_trust_anchor(&own, roots, &chain[1..], start, algorithms)
+        .and_then(|()| as_client.verify_client_cert(&chain[0], &chain[1..], start).map(drop))
+        .map_err(|why| (CHAIN, format!("must be signed by a CA of the bundle, for both server and client use: {why}")))
+}
+
+/// When each certificate in a PEM file expires, in seconds since 1970.
+pub fn expiries(text: &str) -> Vec<u64> {
+    let expiry = |der: &CertificateDer<'_>| Some(parse_x509_certificate(der).ok()?.1.validity().not_after.timestamp());
+    certificates(text).iter().flatten().filter_map(expiry).map(|seconds| seconds.max(0).unsigned_abs()).collect()
 }
 
 /// The certificates in a PEM file.

@@ -1,4 +1,4 @@
-//! Runs the node's single-threaded runtime so that a hung WAL write does not stop it.
+//! Runs a shard's single-threaded runtime so that a hung WAL write does not stop it.
 //!
 //! The data thread leaves the runtime for each small WAL write. If it is not back soon, a standby thread runs the runtime's
 //! tasks until it is. Only one of the two runs them at any time.
@@ -17,6 +17,8 @@ use parking_lot::Mutex;
 use tokio::runtime::Runtime;
 use tokio::sync::Notify;
 
+use crate::shard_threads;
+
 /// The standby takes over when two polls in a row see the same write, so after at most twice this time.
 const POLL: Duration = Duration::from_millis(20);
 
@@ -25,10 +27,15 @@ const POLL: Duration = Duration::from_millis(20);
 /// # Errors
 /// If the standby thread cannot be started.
 pub fn block_on<T>(runtime: &Runtime, main: impl Future<Output = T>) -> std::io::Result<T> {
-    let relay = Relay::default();
+    let (relay, shard) = (Relay::default(), shard_threads::current().unwrap_or(0));
+    shard_threads::set_current(shard);
+    let stand_by = || {
+        shard_threads::set_current(shard);
+        relay.stand_by(runtime);
+    };
     thread::scope(|scope| {
         let thread = thread::Builder::new().name("data-standby".into()).stack_size(8 << 20);
-        let thread = thread.spawn_scoped(scope, || relay.stand_by(runtime))?.thread().clone();
+        let thread = thread.spawn_scoped(scope, stand_by)?.thread().clone();
         let standby = Standby { relay: &relay, thread };
         let (writer, mut main) = (DirectWriter::default(), pin!(main));
         let mut next = poll_fn(|context| match writer.poll(context) {

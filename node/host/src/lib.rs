@@ -4,4 +4,5 @@ pub mod clock;
 pub mod data_thread;
 pub mod descriptors;
 pub mod memory;
+pub mod shard_threads;
 pub mod watched_files;

@@ -62,14 +62,18 @@ impl From<String> for Unusable {
 }
 
 type Texts = Result<Vec<String>, FileError>;
-type Parse<T> = fn(&[String]) -> Result<T, Unusable>;
+
+/// Turns the texts of the files into what they say.
+pub trait Parse<T>: Fn(&[String]) -> Result<T, Unusable> + Send + Sync + 'static {}
+
+impl<T, F: Fn(&[String]) -> Result<T, Unusable> + Send + Sync + 'static> Parse<T> for F {}
 
 /// What some files say together, now. Clones share it.
 pub struct Watched<T>(Arc<Inner<T>>);
 
 struct Inner<T> {
     files: Vec<WatchedFile>,
-    parse: Parse<T>,
+    parse: Arc<dyn Parse<T>>,
     /// The texts that `now` was parsed from.
     loaded: Mutex<Vec<String>>,
     now: watch::Sender<Arc<T>>,
@@ -94,9 +98,9 @@ impl<T: Send + Sync + 'static> Watched<T> {
     ///
     /// # Errors
     /// The flag and the path of the file that cannot be used, and why.
-    pub fn open(files: Vec<WatchedFile>, parse: Parse<T>) -> Result<Watched<T>, FileError> {
+    pub fn open(files: Vec<WatchedFile>, parse: impl Parse<T>) -> Result<Watched<T>, FileError> {
         let first = read(&files)?;
-        Self::from_texts(files, parse, first)
+        Self::from_texts(files, Arc::new(parse), first)
     }
 
     /// Like [`Self::open`], but falls back to the backup if the files cannot be used.
@@ -105,10 +109,11 @@ impl<T: Send + Sync + 'static> Watched<T> {
     /// What is wrong with the files, if the backup does not have them.
     pub fn open_or_restore(
         files: Vec<WatchedFile>,
-        parse: Parse<T>,
+        parse: impl Parse<T>,
         backup: &Contents,
     ) -> Result<Watched<T>, FileError> {
-        Self::open(files.clone(), parse).or_else(|why| {
+        let parse: Arc<dyn Parse<T>> = Arc::new(parse);
+        read(&files).and_then(|first| Self::from_texts(files.clone(), Arc::clone(&parse), first)).or_else(|why| {
             let texts: Option<Vec<String>> = files.iter().map(|file| backup.get(file.flag).cloned()).collect();
             let Some(Ok(restored)) = texts.map(|texts| Self::from_texts(files, parse, texts)) else { return Err(why) };
             restored.0.report.lock().reload_error = Some(why.to_string());
@@ -116,7 +121,11 @@ impl<T: Send + Sync + 'static> Watched<T> {
         })
     }
 
-    fn from_texts(files: Vec<WatchedFile>, parse: Parse<T>, first: Vec<String>) -> Result<Watched<T>, FileError> {
+    fn from_texts(
+        files: Vec<WatchedFile>,
+        parse: Arc<dyn Parse<T>>,
+        first: Vec<String>,
+    ) -> Result<Watched<T>, FileError> {
         let now = parse(&first).map_err(|unusable| files[unusable.file].blame(unusable.why))?;
         let flags = files.iter().map(|file| file.flag.to_owned()).collect();
         let report = Mutex::new(LoadedFiles { flags, loaded_unix_ms: unix_ms(), ..LoadedFiles::default() });

@@ -34,6 +34,7 @@ pub mod mapping;
 pub mod pub_ack;
 pub mod pull;
 pub mod rfc3339;
+pub mod size;
 pub mod status;
 pub mod subject;
 pub mod wire_error;

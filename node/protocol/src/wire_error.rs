@@ -48,6 +48,15 @@ pub enum WireError {
         /// The queue group, if one was named.
         queue: Option<String>,
     },
+    /// A subscription was ended because the user's permissions changed.
+    SubscriptionRevoked {
+        /// Its subject.
+        subject: String,
+        /// Its queue group, if it had one.
+        queue: Option<String>,
+        /// The client's name for it.
+        sid: String,
+    },
     /// Not allowed to publish with this reply subject.
     ReplyPermission(String),
 }
@@ -73,15 +82,15 @@ impl WireError {
             Self::InvalidClientProtocol => "invalid client protocol".into(),
             Self::InvalidSubject => "Invalid Subject".into(),
             Self::InvalidPublishSubject => "Invalid Publish Subject".into(),
-            Self::PublishPermission(subject) => format!("Permissions Violation for Publish to \"{subject}\"").into(),
-            Self::SubscriptionPermission { subject, queue: None } => {
-                format!("Permissions Violation for Subscription to \"{subject}\"").into()
+            Self::PublishPermission(subject) => {
+                format!("Permissions Violation for Publish to {}", quoted(subject)).into()
             }
-            Self::SubscriptionPermission { subject, queue: Some(queue) } => {
-                format!("Permissions Violation for Subscription to \"{subject}\" using queue \"{queue}\"").into()
+            Self::SubscriptionPermission { subject, queue } => subscription_violation(subject, queue.as_deref()).into(),
+            Self::SubscriptionRevoked { subject, queue, sid } => {
+                format!("{} (sid {})", subscription_violation(subject, queue.as_deref()), quoted(sid)).into()
             }
             Self::ReplyPermission(subject) => {
-                format!("Permissions Violation for Publish with Reply of \"{subject}\"").into()
+                format!("Permissions Violation for Publish with Reply of {}", quoted(subject)).into()
             }
         })
     }
@@ -108,9 +117,26 @@ impl WireError {
             | Self::InvalidPublishSubject
             | Self::PublishPermission(_)
             | Self::SubscriptionPermission { .. }
+            | Self::SubscriptionRevoked { .. }
             | Self::ReplyPermission(_) => false,
         }
     }
+}
+
+fn subscription_violation(subject: &str, queue: Option<&str>) -> String {
+    let queue = queue.map(|queue| format!(" using queue {}", quoted(queue))).unwrap_or_default();
+    format!("Permissions Violation for Subscription to {}{queue}", quoted(subject))
+}
+
+/// In double quotes, with Go's escapes for quotes, backslashes and control characters.
+fn quoted(text: &str) -> String {
+    let escape = |c: char| match c {
+        '"' | '\\' => format!("\\{c}"),
+        _ if c.is_ascii_control() => format!("\\x{:02x}", u32::from(c)),
+        _ if c.is_control() => format!("\\u{:04x}", u32::from(c)),
+        _ => c.to_string(),
+    };
+    format!("\"{}\"", text.chars().map(escape).collect::<String>())
 }
 
 impl std::fmt::Display for WireError {

@@ -5,11 +5,12 @@ use bytes::{Bytes, BytesMut};
 use headwater_core::codec::SharedReader;
 
 use super::codec;
+use super::sleep::wire::Keepalive;
 use super::types::Members;
 use super::{heartbeats, transfer};
 
 /// The first byte says what the rest is read as: an append request or its result, a vote request or its answer, the
-/// heartbeats of a frame or their answers, the header of a snapshot, an entry of the log.
+/// heartbeats of a frame or a keepalive, their answers, the header of a snapshot, an entry of the log.
 ///
 /// # Panics
 /// If a decoder contradicts itself.
@@ -38,6 +39,9 @@ pub fn decode_any(bytes: &[u8]) {
             }
         }
         4 => {
+            if let Ok(keepalive) = Keepalive::decode(body.clone()) {
+                assert_eq!(Keepalive::decode(keepalive.encode()).ok(), Some(keepalive));
+            }
             for request in heartbeats::read_requests(body).unwrap_or_default() {
                 let mut r = SharedReader::new(request);
                 if r.u64().is_ok() && r.u64().is_ok() {

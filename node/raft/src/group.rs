@@ -22,6 +22,7 @@ use super::log_store::{EffectiveSync, LogStore};
 use super::machine::{Machine, Replica, SnapshotBody};
 use super::network::{Factory, RaftNet};
 use super::receiver::{Incoming, Member, Receiver, Told};
+use super::sleep::Contact;
 use super::timing::Timing;
 use super::types::*;
 
@@ -75,6 +76,8 @@ fn config(kind: GroupKind, group: GroupId) -> openraft::Config {
         notification_channel_size: Some(1024),
         // A full channel blocks the group and its heartbeats, and commits queue here while a large entry is applied.
         state_machine_channel_size: Some(1 << 14),
+        // Six buffers of this size are allocated for statistics that are turned off.
+        log_stage_capacity: Some(1),
         ..openraft::Config::default()
     }
 }
@@ -224,18 +227,26 @@ impl RaftGroup {
     pub async fn start(params: GroupParams) -> Result<Self, StartError> {
         let GroupParams { kind, group, raft_id, wal, sync, replica, net, receiver, staging, own_files } = params;
         let log_entries_to_keep = net.log_entries_to_keep;
-        let net = Factory { net, group };
+        let told = Arc::<Told>::default();
+        let factory = Factory { net: net.clone(), group, kind, told: Arc::clone(&told) };
         let closed = Arc::<AtomicBool>::default();
         let member = Arc::clone(&replica);
         let storage = Storage { kind, group, raft_id, wal, sync, replica, closed: Arc::clone(&closed) };
-        let raft = open_raft(storage, net).await?;
-        let told = Arc::<Told>::default();
+        let raft = open_raft(storage, factory).await?;
         let opened_at = raft.metrics().borrow_watched().last_log_index.unwrap_or(0);
         let replica = Arc::downgrade(&member);
         let incoming = Incoming::new(staging, own_files);
         receiver.add(
             group,
-            Member { id: raft_id, kind, raft: raft.clone(), replica: member, told: Arc::clone(&told), incoming },
+            Member {
+                id: raft_id,
+                kind,
+                raft: raft.clone(),
+                replica: member,
+                told: Arc::clone(&told),
+                incoming,
+                net: Arc::new(net),
+            },
         );
         Ok(Self {
             raft,
@@ -274,6 +285,23 @@ impl RaftGroup {
         self.told.heard_for()
     }
 
+    /// Makes this leader tell its followers of commits at once, for as long as they may serve reads.
+    pub fn expect_follower_reads(&self, time: Duration) {
+        *self.told.followers_read_until.lock() = Some(tokio::time::Instant::now() + time);
+    }
+
+    /// Whether keepalives stand in for the group's heartbeats, because it is idle.
+    pub fn is_asleep(&self) -> bool {
+        self.told.sleep.is_asleep()
+    }
+
+    /// Must precede whatever a leader asks of openraft.
+    async fn rouse(&self) {
+        if let Some(member) = self.receiver.member(self.group, self.raft_id) {
+            Box::pin(self.receiver.sleepers.rouse(self.group, &member)).await;
+        }
+    }
+
     /// Whether this member may ask for votes. It grants them, and follows, in any case.
     pub fn stand_for_election(&self, may: bool) {
         self.raft.runtime_config().elect(may);
@@ -308,6 +336,10 @@ impl RaftGroup {
 
     /// Proposes a frame for exactly this term; `done` is called once, on the data thread.
     pub async fn propose(&self, term: Term, frame: Bytes, done: impl FnOnce(Proposed) + Send + 'static) {
+        // If the group falls asleep right now, the entry wakes its followers, and they the leader.
+        if !self.told.sleep.is_awake() {
+            self.rouse().await;
+        }
         if self.was_rejected.load(Ordering::Relaxed) {
             tokio::time::sleep(REJECTION_BACKOFF).await;
             self.was_rejected.store(false, Ordering::Relaxed);
@@ -328,6 +360,7 @@ impl RaftGroup {
 
     /// Writes one command and waits until it is applied here.
     pub async fn write(&self, command: Bytes) -> Result<Bytes, WriteError> {
+        self.rouse().await;
         let (tx, rx) = oneshot::channel();
         let responder = CallbackResponder::new(move |result| {
             // The waiter may have timed out.
@@ -347,6 +380,12 @@ impl RaftGroup {
         self.standing_in(&self.raft.metrics().borrow_watched())
     }
 
+    /// What keepalives have shown in the term in which this member leads.
+    fn keepalives(&self, m: &openraft::RaftMetrics<TypeConfig>) -> Contact {
+        let contact = (m.state == ServerState::Leader).then(|| self.told.sleep.contact());
+        contact.filter(|contact| contact.term.get() == m.current_term).unwrap_or_default()
+    }
+
     fn standing_in(&self, m: &openraft::RaftMetrics<TypeConfig>) -> Standing {
         Standing {
             role: match m.state {
@@ -362,7 +401,7 @@ impl RaftGroup {
                 .filter(|id| *id == self.raft_id.get() || self.told.is_recent(Duration::from_millis(QUORUM_SILENT_MS)))
                 .map(RaftNodeId::new),
             term: Term::new(m.current_term),
-            quorum_ack_ms: m.last_quorum_acked.map(|at| elapsed_ms(&*at)),
+            quorum_ack_ms: age_ms(m.last_quorum_acked.as_deref(), self.keepalives(m).quorum_acked),
         }
     }
 
@@ -370,7 +409,8 @@ impl RaftGroup {
         let m = self.raft.metrics().borrow_watched().clone();
         let Standing { role, leader, term, quorum_ack_ms } = self.standing_in(&m);
         let index = |id: &Option<LogId>| id.as_ref().map_or(0, openraft::LogId::index);
-        let committed = index(&m.local_committed).max(index(&m.cluster_committed)).max(self.told.commit());
+        let (told, keepalives) = (self.told.commit(), self.keepalives(&m));
+        let committed = index(&m.local_committed).max(index(&m.cluster_committed)).max(told);
         let of_term = m.cluster_committed.as_ref().is_some_and(|id| id.committed_leader_id().term == term.get());
         GroupState {
             role,
@@ -381,7 +421,7 @@ impl RaftGroup {
             commit_known: match role {
                 // A leader that restarted within its term goes on leading with the commit index it had saved.
                 Role::Leader => of_term && committed >= self.opened_at,
-                _ => m.current_leader.is_some() && self.told.commit() > 0,
+                _ => m.current_leader.is_some() && told > 0,
             },
             applied: LogIndex::new(index(&m.last_applied)),
             members: from_stored(&m.membership_config),
@@ -402,7 +442,11 @@ impl RaftGroup {
                 .heartbeat
                 .iter()
                 .flatten()
-                .filter_map(|(id, at)| Some((RaftNodeId::new(*id), elapsed_ms(&**at.as_ref()?))))
+                .filter_map(|(id, at)| {
+                    let id = RaftNodeId::new(*id);
+                    let kept = keepalives.followers_acked.iter().find(|(follower, _)| *follower == id);
+                    Some((id, age_ms(at.as_deref(), kept.map(|(_, at)| *at))?))
+                })
                 .collect(),
             quorum_ack_ms,
         }
@@ -445,11 +489,13 @@ impl RaftGroup {
     }
 
     pub async fn add_learner(&self, id: RaftNodeId) -> Result<(), GroupError> {
+        self.rouse().await;
         self.raft.add_learner(id.get(), openraft::EmptyNode::new(), false).await.map(|_| ()).map_err(GroupError::from)
     }
 
     /// Makes exactly `voters` the voters; members that are not among them leave.
     pub async fn set_voters(&self, voters: BTreeSet<RaftNodeId>) -> Result<(), GroupError> {
+        self.rouse().await;
         self.raft
             .change_membership(ChangeMembers::ReplaceAllVoters(to_raw(&voters)), false)
             .await
@@ -459,6 +505,7 @@ impl RaftGroup {
 
     /// Removes learners that no longer belong.
     pub async fn remove_learners(&self, ids: BTreeSet<RaftNodeId>) -> Result<(), GroupError> {
+        self.rouse().await;
         self.raft
             .change_membership(ChangeMembers::RemoveNodes(to_raw(&ids)), false)
             .await
@@ -468,11 +515,15 @@ impl RaftGroup {
 
     /// Asks `to` to take over; returns whether this member has stopped leading within `wait`.
     pub async fn transfer_leader(&self, to: RaftNodeId, wait: Duration) -> Result<bool, GroupError> {
+        let deadline = tokio::time::Instant::now() + wait;
+        if tokio::time::timeout(wait, self.rouse()).await.is_err() {
+            return Ok(false);
+        }
         self.raft.trigger().transfer_leader(to.get()).await.map_err(|e| GroupError::Stopped(e.into()))?;
         let id = self.raft_id.get();
         let moved = self
             .raft
-            .wait(Some(wait))
+            .wait(Some(deadline.saturating_duration_since(tokio::time::Instant::now())))
             .metrics(move |m| m.current_leader.is_some_and(|l| l != id), "leader moved")
             .await;
         Ok(moved.is_ok())
@@ -497,8 +548,10 @@ impl RaftGroup {
     }
 }
 
-fn elapsed_ms(at: &impl openraft::Instant) -> u64 {
-    u64::try_from(at.elapsed().as_millis()).unwrap_or(u64::MAX)
+/// The age of whichever was acknowledged last.
+fn age_ms(heartbeat: Option<&impl openraft::Instant>, keepalive: Option<tokio::time::Instant>) -> Option<u64> {
+    let age = heartbeat.map(openraft::Instant::elapsed).into_iter().chain(keepalive.map(|at| at.elapsed())).min()?;
+    Some(u64::try_from(age.as_millis()).unwrap_or(u64::MAX))
 }
 
 /// See [`RaftGroup::watch`].

@@ -58,7 +58,7 @@ impl Heartbeats {
             tokio::spawn(async move {
                 tokio::time::sleep(GATHER).await;
                 let beats = this.0.lock().remove(&node).unwrap_or_default();
-                let answers = carry(encode_requests(&beats)).await;
+                let answers = carry(encode_requests(beats.iter().map(|beat| &beat.request))).await;
                 let mut answers = answers.and_then(|body| read_answers(body).map_err(Rejection::failed));
                 for beat in beats.into_iter().rev() {
                     let answer = match &mut answers {
@@ -78,12 +78,12 @@ fn count(n: usize) -> u32 {
     u32::try_from(n).expect("fewer than 4 G groups, each request below 4 GiB")
 }
 
-fn encode_requests(beats: &[Beat]) -> Bytes {
-    let mut out = BytesMut::with_capacity(4 + beats.len() * 96);
-    out.put_u32_le(count(beats.len()));
-    for beat in beats {
-        out.put_u32_le(count(beat.request.len()));
-        out.extend_from_slice(&beat.request);
+pub(super) fn encode_requests<'a>(requests: impl ExactSizeIterator<Item = &'a Bytes>) -> Bytes {
+    let mut out = BytesMut::with_capacity(4 + requests.len() * 96);
+    out.put_u32_le(count(requests.len()));
+    for request in requests {
+        out.put_u32_le(count(request.len()));
+        out.extend_from_slice(request);
     }
     out.freeze()
 }

@@ -1,6 +1,6 @@
 //! Replication: openraft behind this one module. Its types appear nowhere else.
 //!
-//! A [`RaftGroup`] is one member of one group, running on the data thread. It stores its log in the node's shared WAL
+//! A [`RaftGroup`] is one member of one group, running on its stream's thread. It stores its log in the node's shared WAL
 //! and drives a [`Replica`], which owns the state and the files.
 
 mod codec;
@@ -9,11 +9,14 @@ mod group;
 mod heartbeats;
 mod log_store;
 mod machine;
+mod mpsc;
 mod network;
+mod notices;
 pub mod pace;
 mod receiver;
 pub mod refound;
 mod runtime;
+mod sleep;
 #[cfg(test)]
 mod suite;
 #[cfg(test)]

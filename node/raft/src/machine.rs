@@ -82,6 +82,8 @@ pub trait Replica: Send + Sync + 'static {
     /// The leader has other entries where this replica has committed ones: the voters lost those while it was a learner.
     /// That can only happen in a weak sync mode.
     fn diverged(&self) {}
+    /// Called about ten times a second while the group does not sleep.
+    fn note_awake(&self) {}
     /// Resolves when there is room for what the next entries bring; `None` if there is.
     fn room(&self) -> Option<BoxFuture<'_, ()>>;
 }

@@ -27,8 +27,11 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, Sleep, sleep};
 
 use super::codec;
+use super::group::GroupKind;
 use super::heartbeats::Heartbeats;
 use super::machine::SnapshotBody;
+use super::notices::Notices;
+use super::receiver::Told;
 use super::transfer;
 use super::types::*;
 use super::window::{InFlight, Windows};
@@ -40,9 +43,6 @@ const STREAM_IDLE: Duration = Duration::from_secs(10);
 const STREAM_WINDOW: usize = 128;
 /// Bytes that a stream reads from the log and sends before other tasks run.
 const TURN_BYTES: usize = 1 << 20;
-/// An append without entries says only how far the group has committed. So long it waits for the next one, which says that
-/// too: a publisher that sends one message after the other would otherwise cost every follower two requests for each.
-const NEWS_WAITS: Duration = Duration::from_millis(1);
 
 /// Where a group's Raft ids live now; from the catalogue.
 pub trait Directory: Send + Sync + 'static {
@@ -106,11 +106,20 @@ fn unreachable(why: impl std::fmt::Display) -> Unreachable<TypeConfig> {
 pub(super) struct Factory {
     pub(super) net: RaftNet,
     pub(super) group: GroupId,
+    pub(super) kind: GroupKind,
+    pub(super) told: Arc<Told>,
 }
 
 impl Factory {
     fn client(&self, target: u64, heartbeat: bool) -> Client {
-        Client { net: self.net.clone(), group: self.group, target: RaftNodeId::new(target), heartbeat }
+        Client {
+            net: self.net.clone(),
+            group: self.group,
+            kind: self.kind,
+            told: Arc::clone(&self.told),
+            target: RaftNodeId::new(target),
+            heartbeat,
+        }
     }
 }
 
@@ -131,6 +140,8 @@ pub(super) struct Client {
     net: RaftNet,
     group: GroupId,
     target: RaftNodeId,
+    kind: GroupKind,
+    told: Arc<Told>,
     heartbeat: bool,
 }
 
@@ -150,7 +161,7 @@ impl Client {
         out
     }
 
-    /// Sends an entry-less append with those of other groups to the same peer.
+    /// Sends an entry-less append with those of other groups to the same peer, unless somebody waits for it.
     async fn beat(
         &self,
         rpc: &AppendEntriesRequest<TypeConfig>,
@@ -158,6 +169,10 @@ impl Client {
     ) -> Result<codec::AppendResult, RPCError<TypeConfig>> {
         let (node, transport) = (self.node()?, self.net.transport.clone());
         let request: BytesMut = codec::append_request(self.head(), rpc).iter().flatten().copied().collect();
+        if self.told.sleep.is_urgent() {
+            let answer = transport.request(node, Kind::AppendUnary, &[request.freeze()], patience).await;
+            return codec::read_append_result(&mut SharedReader::new(answer.map_err(unreachable)?)).map_err(bad);
+        }
         let carry = move |body: Bytes| async move {
             transport.request(node, Kind::Heartbeats, &[body], patience).await.map_err(Rejection::failed)
         };
@@ -224,7 +239,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
                     return Err(nowhere.into());
                 }
             };
-            Ok(Box::pin(Pipeline::new(self.net.clone(), node, self.group, self.target, input)) as BoxStream<'s, _>)
+            Ok(Box::pin(Pipeline::new(self, node, input)) as BoxStream<'s, _>)
         })
     }
 
@@ -317,9 +332,7 @@ struct Pipeline<S> {
     stream: u64,
     input: Fuse<S>,
     is_first: bool,
-    /// News of a commit alone: it goes with what comes next, if that is soon.
-    news: Option<AppendEntriesRequest<TypeConfig>>,
-    news_waits: Pin<Box<Sleep>>,
+    notices: Notices,
     /// Requests without an answer and their bytes, oldest first.
     asked: VecDeque<(Asked, usize)>,
     in_flight: InFlight,
@@ -340,7 +353,8 @@ impl<S> Pipeline<S>
 where
     S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
 {
-    fn new(net: RaftNet, node: NodeId, group: GroupId, target: RaftNodeId, input: S) -> Self {
+    fn new(client: &Client, node: NodeId, input: S) -> Self {
+        let (net, group, target) = (client.net.clone(), client.group, client.target);
         let stream = net.next_stream.fetch_add(1, Ordering::Relaxed);
         Self {
             in_flight: InFlight::new(&net.windows, node),
@@ -351,8 +365,7 @@ where
             stream,
             input: input.fuse(),
             is_first: true,
-            news: None,
-            news_waits: Box::pin(sleep(NEWS_WAITS)),
+            notices: Notices::new(client.kind, Arc::clone(&client.told)),
             asked: VecDeque::new(),
             yielding: None,
             not_sent: None,
@@ -398,14 +411,9 @@ where
         let mut sent_bytes = 0;
         while self.not_sent.is_none() && self.asked.len() < STREAM_WINDOW && self.may_send(cx) {
             match self.input.poll_next_unpin(cx) {
-                // The answer to the last request answers all.
-                Poll::Ready(Some(rpc)) if rpc.entries.is_empty() && !self.is_first => {
-                    if self.news.replace(rpc).is_none() {
-                        self.news_waits.as_mut().reset(Instant::now() + NEWS_WAITS);
-                    }
-                }
-                Poll::Ready(Some(rpc)) => {
-                    self.news = None;
+                Poll::Ready(Some(rpc)) if rpc.entries.is_empty() && !self.is_first => self.notices.hold(rpc),
+                Poll::Ready(Some(mut rpc)) => {
+                    self.notices.prepare(&mut rpc);
                     self.send(&rpc);
                     sent_bytes += self.asked.back().map_or(0, |(_, bytes)| *bytes);
                     if sent_bytes >= TURN_BYTES {
@@ -416,11 +424,9 @@ where
             }
         }
         if self.not_sent.is_none()
-            && self.news.is_some()
-            && (self.input.is_done() || self.news_waits.as_mut().poll(cx).is_ready())
-            && let Some(rpc) = self.news.take()
+            && let Some(notice) = self.notices.poll_due(cx, self.input.is_done())
         {
-            self.send(&rpc);
+            self.send(&notice);
         }
     }
 

@@ -5,12 +5,14 @@
 use std::time::Duration;
 
 use futures::FutureExt as _;
+use headwater_core::ids::GroupId;
 use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use tokio_util::sync::CancellationToken;
 
 use super::group::GroupKind;
 use super::receiver::{Member, Receiver};
+use super::sleep::Sleepers;
 use super::timing::Timing;
 
 /// Groups take turns, so that a thousand of them do not all want the data thread at once.
@@ -29,19 +31,30 @@ pub async fn keep(receiver: Receiver, stopping: CancellationToken) {
             _ = turns.tick() => {}
             () = stopping.cancelled() => return,
         }
-        for (group, member) in receiver.members() {
+        for (group, member) in receiver.waking_members() {
             let every = Timing::of(member.kind).heartbeat_every / TURN_MS;
-            pace(&member, group.get() % every == turn % every);
+            pace(&receiver.sleepers, group, &member, (turn + every - group.get() % every) % every);
         }
+        receiver.sleepers.tick();
     }
 }
 
-fn pace(member: &Member, is_due: bool) {
-    let leads = member.raft.server_metrics().borrow_watched().state == ServerState::Leader;
-    if member.kind == GroupKind::Stream {
-        member.raft.runtime_config().tick(!leads && !member.told.is_recent(ALONE_AFTER));
+/// A group falls asleep one turn after a heartbeat, so that its lease lasts until the first keepalive is answered.
+fn pace(sleepers: &Sleepers, group: GroupId, member: &Member, turns_since_due: u64) {
+    member.replica.note_awake();
+    let sleep = &member.told.sleep;
+    if !sleep.is_awake() {
+        Sleepers::settle(member);
     }
-    if leads && is_due {
+    let leads = member.raft.server_metrics().borrow_watched().state == ServerState::Leader;
+    let is_stream = member.kind == GroupKind::Stream;
+    if is_stream {
+        member.raft.runtime_config().tick(!leads && sleep.is_awake() && !member.told.is_recent(ALONE_AFTER));
+    }
+    if leads && turns_since_due == 1 && is_stream && sleep.is_awake() {
+        sleepers.try_sleep(group, member);
+    }
+    if leads && turns_since_due == 0 {
         // Never waits: a group whose queue is full has other messages on their way to its followers.
         let _stopped = at_once(member.raft.trigger().heartbeat());
     }
@@ -49,7 +62,7 @@ fn pace(member: &Member, is_due: bool) {
 
 /// What `future` comes to if it need not wait. tokio lets a task do some hundred things at a time, and has all others wait:
 /// for somebody who does not, they would not happen.
-fn at_once<F: Future>(future: F) -> Option<F::Output> {
+pub(super) fn at_once<F: Future>(future: F) -> Option<F::Output> {
     tokio::task::unconstrained(future).now_or_never()
 }
 

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
@@ -16,11 +16,11 @@ use headwater_storage::blocks::passes;
 use headwater_storage::disk::{Disk, RealDisk};
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::errors::RaftError;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, StreamAppendError, TransferLeaderRequest};
+use openraft::raft::{
+    AppendEntriesRequest, AppendEntriesResponse, StreamAppendError, TransferLeaderRequest, VoteRequest,
+};
+use openraft::rt::mpsc::{Mpsc as _, MpscReceiver as _, SendError};
 use parking_lot::Mutex;
-use tokio::io::AsyncWriteExt;
-use tokio::net::TcpStream;
-use tokio::sync::mpsc;
 use tokio::task::unconstrained;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -29,19 +29,23 @@ use super::codec::{self, AppendResult};
 use super::group::{GroupError, GroupKind};
 use super::heartbeats;
 use super::machine::Replica;
+use super::mpsc::{self, Mpsc};
+use super::network::RaftNet;
+use super::sleep::{Sleep, Sleepers};
+use super::timing::Timing;
 use super::transfer;
 use super::types::*;
-use headwater_transport::{Kind, NodeId, Rejection, Respond};
+use headwater_transport::{Kind, NodeId, Rejection, Respond, Socket};
 
 /// Requests of one replication stream that wait for openraft; its sender has half as many in flight.
 const STREAM_WINDOW: usize = 256;
 
 /// How long one group may take over a heartbeat that came in a frame with others.
-const HEARTBEAT_ANSWER_MAX: Duration = Duration::from_millis(100);
+pub(super) const HEARTBEAT_ANSWER_MAX: Duration = Duration::from_millis(100);
 
 /// Why a Raft request was not served.
 #[derive(Debug, thiserror::Error)]
-enum NotServed {
+pub(super) enum NotServed {
     #[error(transparent)]
     Malformed(#[from] codec::BadMessage),
     #[error(transparent)]
@@ -58,6 +62,10 @@ enum NotServed {
     StreamFull,
     #[error("the group is slow to answer")]
     Slow,
+    #[error("the keepalive's session has ended here")]
+    SessionEnded,
+    #[error("this member leads, and holds its lease")]
+    Leased,
     #[error("unknown raft request {}", *.0 as u8)]
     NotARequest(Kind),
 }
@@ -71,9 +79,19 @@ pub(super) struct Member {
     pub(super) replica: Arc<dyn Replica>,
     pub(super) told: Arc<Told>,
     pub(super) incoming: Arc<Incoming>,
+    pub(super) net: Arc<RaftNet>,
 }
 
 impl Member {
+    /// Rejects a candidate while keepalives give this leader a lease that openraft knows nothing of.
+    fn check_lease(&self, request: &VoteRequest<TypeConfig>) -> Result<(), NotServed> {
+        let (contact, promised) =
+            (self.told.sleep.contact(), Duration::from_millis(Timing::of(self.kind).election_max));
+        let is_leased = contact.quorum_acked.is_some_and(|at| at.elapsed() < promised)
+            && self.raft.metrics().borrow_watched().current_term == contact.term.get();
+        if is_leased && !request.leadership_transfer { Err(NotServed::Leased) } else { Ok(()) }
+    }
+
     /// Fails, and tells the replica, if a current leader has one of `ids` where this member has committed another entry.
     /// openraft would panic on it.
     fn check_history(&self, vote: &Vote, ids: impl IntoIterator<Item = LogId>) -> Result<(), NotServed> {
@@ -96,6 +114,10 @@ impl Member {
 pub(super) struct Told {
     commit: AtomicU64,
     heard: Mutex<Option<Instant>>,
+    pub(super) sleep: Sleep,
+    /// At a leader: until when its followers may be serving reads.
+    pub(super) followers_read_until: Mutex<Option<Instant>>,
+    is_removed: AtomicBool,
 }
 
 impl Told {
@@ -112,7 +134,12 @@ impl Told {
 
     /// How long ago a leader was last heard.
     pub(super) fn heard_for(&self) -> Option<Duration> {
-        self.heard.lock().map(|at| at.elapsed())
+        let heard = *self.heard.lock();
+        heard.max(self.sleep.contact().leader_heard).map(|at| at.elapsed())
+    }
+
+    pub(super) fn is_removed(&self) -> bool {
+        self.is_removed.load(Ordering::Acquire)
     }
 
     /// Whether a leader was heard within this time.
@@ -164,7 +191,7 @@ async fn has_up_to(member: &Member, vote: Vote, at: LogPos) -> io::Result<bool> 
 }
 
 /// An append that openraft was given.
-struct Append {
+pub(super) struct Append {
     /// As [`told_commit`] has it.
     commit: u64,
     prev: Option<LogId>,
@@ -174,10 +201,15 @@ struct Append {
 
 impl Append {
     /// Hands the request to openraft before it returns, so that requests stay in order.
-    fn new(member: &Member, request: AppendEntriesRequest<TypeConfig>) -> Result<Self, NotServed> {
+    pub(super) fn new(member: &Member, request: AppendEntriesRequest<TypeConfig>) -> Result<Self, NotServed> {
+        let ids = request.prev_log_id.into_iter().chain(request.entries.iter().map(|entry| entry.log_id));
+        member.check_history(&request.vote, ids)?;
+        Ok(Self::submit(member, request))
+    }
+
+    /// As [`new`](Self::new), for a request that was checked before.
+    pub(super) fn submit(member: &Member, request: AppendEntriesRequest<TypeConfig>) -> Self {
         let (commit, prev) = (told_commit(&request), request.prev_log_id);
-        member
-            .check_history(&request.vote, prev.into_iter().chain(request.entries.iter().map(|entry| entry.log_id)))?;
         let last = request.entries.last().map(|entry| entry.log_id).or(prev);
         let raft = member.raft.clone();
         // Tokio's budget could have the first poll do nothing, and a later request be first.
@@ -186,10 +218,11 @@ impl Append {
             Poll::Ready(response) => std::future::ready(response).boxed(),
             Poll::Pending => response as BoxFuture<'static, _>,
         };
-        Ok(Self { commit, prev, last, response })
+        Self { commit, prev, last, response }
     }
 
-    async fn result(self, told: &Told) -> Result<AppendResult, NotServed> {
+    /// `told` learns of it if it was accepted.
+    pub(super) async fn result(self, told: Option<&Told>) -> Result<AppendResult, NotServed> {
         let result = match self.response.await.map_err(GroupError::from)? {
             AppendEntriesResponse::Success => Ok(self.last),
             AppendEntriesResponse::PartialSuccess(matched) => Ok(matched),
@@ -199,7 +232,7 @@ impl Append {
             },
             AppendEntriesResponse::HigherVote(vote) => Err(StreamAppendError::HigherVote(vote)),
         };
-        if result.is_ok() {
+        if let Some(told) = told.filter(|_| result.is_ok()) {
             told.hear(self.commit);
         }
         Ok(result)
@@ -225,6 +258,7 @@ pub struct Receiver {
     disk: Arc<dyn Disk>,
     members: Arc<Mutex<HashMap<GroupId, Member>>>,
     streams: Arc<Mutex<Streams>>,
+    pub(super) sleepers: Sleepers,
 }
 
 impl Default for Receiver {
@@ -236,7 +270,7 @@ impl Default for Receiver {
 impl Receiver {
     /// A receiver that stages incoming snapshots on `disk`.
     pub fn staging_on(disk: Arc<dyn Disk>) -> Self {
-        Self { disk, members: Arc::default(), streams: Arc::default() }
+        Self { disk, members: Arc::default(), streams: Arc::default(), sleepers: Sleepers::default() }
     }
 
     pub(super) fn add(&self, group: GroupId, member: Member) {
@@ -244,14 +278,22 @@ impl Receiver {
     }
 
     pub(super) fn remove(&self, group: GroupId) {
-        if let Some(member) = self.members.lock().remove(&group) {
+        let removed = self.members.lock().remove(&group);
+        if let Some(member) = removed {
             member.incoming.newest.lock().cancel();
+            member.told.is_removed.store(true, Ordering::Release);
+            self.sleepers.remove(group, &member);
         }
     }
 
-    /// Every member here, by its group.
-    pub(super) fn members(&self) -> Vec<(GroupId, Member)> {
-        self.members.lock().iter().map(|(group, member)| (*group, member.clone())).collect()
+    /// Every member here that does not sleep, by its group.
+    pub(super) fn waking_members(&self) -> Vec<(GroupId, Member)> {
+        let members = self.members.lock();
+        members
+            .iter()
+            .filter(|(_, member)| !member.told.sleep.is_asleep())
+            .map(|(group, member)| (*group, member.clone()))
+            .collect()
     }
 
     /// Removes what snapshots on their way to the group's member here have left, once none is on its way.
@@ -264,12 +306,13 @@ impl Receiver {
     }
 
     /// The member a message is for. A message for another incarnation of this node finds nobody: ids are never reused.
-    fn member(&self, group: GroupId, target: RaftNodeId) -> Option<Member> {
+    pub(super) fn member(&self, group: GroupId, target: RaftNodeId) -> Option<Member> {
         self.members.lock().get(&group).filter(|m| m.id == target).cloned()
     }
 
     pub fn on_down(&self, node: NodeId) {
         self.streams.lock().retain(|(from, _), _| *from != node);
+        self.sleepers.on_down(node);
     }
 
     /// An APPEND_CLOSE frame: the sender has ended a stream.
@@ -303,7 +346,7 @@ impl Receiver {
             let Some(member) = self.member(group, target) else {
                 return Err((respond, NotServed::NoMember { group, target }));
             };
-            let (queue, requests) = mpsc::channel(STREAM_WINDOW);
+            let (queue, requests) = Mpsc::channel(STREAM_WINDOW);
             streams.insert((from, group), Feed { member: member.clone(), stream, queue });
             let this = self.clone();
             spawn(async move {
@@ -313,13 +356,16 @@ impl Receiver {
         }
         let feed = streams.get(&(from, group)).filter(|feed| (feed.member.id, feed.stream) == (target, stream));
         let Some(feed) = feed else { return Err((respond, NotServed::StreamEnded)) };
-        let place = feed.queue.try_reserve().map_err(|_| NotServed::StreamFull);
-        let why = match place.and_then(|place| Ok((place, Append::new(&feed.member, request)?))) {
-            Ok((place, append)) => {
-                place.send((append, respond));
-                return Ok(());
-            }
-            Err(why) => why,
+        self.sleepers.wake(group, &feed.member);
+        // The lock of `streams` keeps other senders out.
+        let append =
+            if feed.queue.has_room() { Append::new(&feed.member, request) } else { Err(NotServed::StreamFull) };
+        let (respond, why) = match append {
+            Ok(append) => match feed.queue.push((append, respond)) {
+                Ok(()) => return Ok(()),
+                Err(SendError((_, respond))) => (respond, NotServed::StreamEnded),
+            },
+            Err(why) => (respond, why),
         };
         // What follows must not be taken without this one.
         streams.remove(&(from, group));
@@ -337,7 +383,9 @@ impl Receiver {
         let this = self.clone();
         spawn(async move {
             let answer = match kind {
+                Kind::Keepalive => this.sleepers.answer(&this, from, body).await,
                 Kind::Heartbeats => this.answer_heartbeats(body).await,
+                Kind::AppendUnary => this.answer_append(SharedReader::new(body)).await,
                 _ => this.answer(kind, SharedReader::new(body)).await,
             };
             respond.send(answer.map(|b| vec![b]).map_err(Rejection::failed));
@@ -348,30 +396,41 @@ impl Receiver {
     async fn answer_heartbeats(&self, body: Bytes) -> Result<Bytes, NotServed> {
         let requests = heartbeats::read_requests(body)?;
         let answers = join_all(requests.into_iter().map(|request| async {
-            let answer = self.answer(Kind::AppendUnary, SharedReader::new(request));
+            let answer = self.answer_append(SharedReader::new(request));
             let answer = tokio::time::timeout(HEARTBEAT_ANSWER_MAX, answer).await;
             answer.unwrap_or(Err(NotServed::Slow)).map_err(Rejection::failed)
         }));
         Ok(heartbeats::encode_answers(&answers.await))
     }
 
-    async fn answer(&self, kind: Kind, mut r: SharedReader) -> Result<Bytes, NotServed> {
-        let (group, target) = codec::read_address(&mut r)?;
+    fn wake_recipient(&self, r: &mut SharedReader) -> Result<Member, NotServed> {
+        let (group, target) = codec::read_address(r)?;
         let member = self.member(group, target).ok_or(NotServed::NoMember { group, target })?;
-        let Member { raft, told, .. } = &member;
+        self.sleepers.wake(group, &member);
+        Ok(member)
+    }
+
+    /// Apart from [`answer`](Self::answer), whose future is too large to keep one for each heartbeat of a frame.
+    async fn answer_append(&self, mut r: SharedReader) -> Result<Bytes, NotServed> {
+        let member = self.wake_recipient(&mut r)?;
+        let result = Append::new(&member, codec::read_append_request(&mut r)?)?.result(Some(&member.told)).await?;
         let mut out = BytesMut::with_capacity(64);
+        codec::put_append_result(&mut out, &result);
+        Ok(out.freeze())
+    }
+
+    async fn answer(&self, kind: Kind, mut r: SharedReader) -> Result<Bytes, NotServed> {
+        let member = self.wake_recipient(&mut r)?;
+        let (raft, mut out) = (&member.raft, BytesMut::with_capacity(64));
         match kind {
-            Kind::AppendUnary => {
-                let request = codec::read_append_request(&mut r)?;
-                let result = Append::new(&member, request)?.result(told).await?;
-                codec::put_append_result(&mut out, &result);
-            }
             Kind::Vote => {
                 let request = codec::read_vote_request(&mut r)?;
+                member.check_lease(&request)?;
                 codec::put_vote_response(&mut out, &raft.vote(request).await.map_err(GroupError::from)?);
             }
             Kind::PreVote => {
                 let request = codec::read_vote_request(&mut r)?;
+                member.check_lease(&request)?;
                 codec::put_vote_response(&mut out, &raft.pre_vote(request).await.map_err(GroupError::from)?);
             }
             Kind::TransferLeader => {
@@ -387,11 +446,12 @@ impl Receiver {
     }
 
     /// A bulk connection that brings a snapshot.
-    pub async fn on_bulk(&self, header: Bytes, mut socket: TcpStream) -> io::Result<()> {
+    pub async fn on_bulk(&self, header: Bytes, mut socket: Socket) -> io::Result<()> {
         let header = transfer::read_header(&header)?;
         let member = self.member(header.group, header.target).ok_or_else(|| {
             io::Error::other(format!("member {} of group {} is not here", header.target, header.group))
         })?;
+        self.sleepers.wake(header.group, &member);
         let newest = CancellationToken::new();
         std::mem::replace(&mut *member.incoming.newest.lock(), newest.clone()).cancel();
         let (term, node, committed) = header.vote;
@@ -406,7 +466,7 @@ impl Receiver {
         let _turn = turn.lock().await;
         if has_up_to(&member, vote, head.at).await? {
             transfer::want_nothing(&mut socket).await?;
-            return socket.write_all(&answer(&vote)).await;
+            return socket.write_last(&answer(&vote)).await;
         }
         let staging = transfer::Staging { disk: Arc::clone(&self.disk), dir: staging.clone() };
         let received = transfer::receive(&mut socket, &header.files, staging.clone(), own_files.clone(), &newest);
@@ -422,21 +482,21 @@ impl Receiver {
         tracing::info!(group = %header.group, received, reused, "snapshot came, in bytes");
         // Appends that were on their way longer may have come meanwhile.
         if has_up_to(&member, vote, head.at).await? {
-            return socket.write_all(&answer(&vote)).await;
+            return socket.write_last(&answer(&vote)).await;
         }
         let snapshot = openraft::storage::Snapshot {
             meta: SnapshotMeta { last_log_id: Some(to_log_id(head.at)), last_membership: to_stored(&head.members) },
             snapshot: super::machine::SnapshotBody::Staged(staged),
         };
         let installed = member.raft.install_full_snapshot(vote, snapshot).await.map_err(io::Error::other)?;
-        socket.write_all(&answer(&installed.vote)).await
+        socket.write_last(&answer(&installed.vote)).await
     }
 }
 
 /// Answers the requests of one replication stream in order, up to the first that openraft does not take.
 async fn serve_stream(told: &Told, mut requests: mpsc::Receiver<Request>) {
     while let Some((append, respond)) = requests.recv().await {
-        let result = match append.result(told).await {
+        let result = match append.result(Some(told)).await {
             Ok(result) => result,
             Err(why) => return respond.send(Err(Rejection::failed(why))),
         };

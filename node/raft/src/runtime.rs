@@ -1,4 +1,4 @@
-//! openraft's tokio runtime, with a cheaper watch channel. Its tasks and random numbers are routed through
+//! openraft's tokio runtime, with cheaper channels. Its tasks and random numbers are routed through
 //! `headwater-runtime` for the simulator.
 
 use std::time::Duration;
@@ -22,7 +22,7 @@ impl AsyncRuntime for Runtime {
     type TimeoutError = <TokioRuntime as AsyncRuntime>::TimeoutError;
     type Timeout<R, T: Future<Output = R> + OptionalSend> = <TokioRuntime as AsyncRuntime>::Timeout<R, T>;
     type ThreadLocalRng = <Seeded as AsyncRuntime>::ThreadLocalRng;
-    type Mpsc = <TokioRuntime as AsyncRuntime>::Mpsc;
+    type Mpsc = crate::mpsc::Mpsc;
     type Watch = crate::watch::Watch;
     type Oneshot = <TokioRuntime as AsyncRuntime>::Oneshot;
     type Mutex<T: OptionalSend + 'static> = <TokioRuntime as AsyncRuntime>::Mutex<T>;

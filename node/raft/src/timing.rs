@@ -27,6 +27,8 @@ pub struct Timing {
     pub(super) election_min: u64,
     /// Also how long a follower rejects candidates after it heard its leader.
     pub(super) election_max: u64,
+    /// Sleeping followers wake when they have heard no keepalive for this long.
+    pub(super) keepalive_silence_max: u64,
     /// No other leader is elected within this time of a request that a quorum answered, whatever the others' setting.
     pub lease: u64,
 }
@@ -48,6 +50,7 @@ impl Timing {
             heartbeat_timeout: 400 + extra,
             election_min,
             election_max: max + 3 * extra,
+            keepalive_silence_max: 600 + extra,
             lease: u64::min(election_min, max) - margin,
         }
     }

@@ -19,9 +19,9 @@ use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use headwater_core::ids::{GroupId, RaftNodeId, Term};
+use headwater_transport::Duplex;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 use tokio_util::sync::CancellationToken;
 
 pub(super) use self::staging::Staging;
@@ -82,7 +82,7 @@ struct Wanted {
     files: Vec<usize>,
 }
 
-pub(super) async fn send(socket: &mut TcpStream, body: Arc<Box<dyn Outgoing>>) -> io::Result<()> {
+pub(super) async fn send(socket: &mut impl Duplex, body: Arc<Box<dyn Outgoing>>) -> io::Result<()> {
     let files = body.files();
     let len = in_time(CHUNK_PATIENCE, socket.read_u32_le()).await? as usize;
     // Each is a number and a comma.
@@ -168,11 +168,11 @@ async fn unless<T>(superseded: &CancellationToken, work: impl Future<Output = io
 }
 
 /// Tells the sender that nothing is missing.
-pub(super) async fn want_nothing(socket: &mut TcpStream) -> io::Result<()> {
+pub(super) async fn want_nothing(socket: &mut impl Duplex) -> io::Result<()> {
     want(socket, &Wanted::default()).await
 }
 
-async fn want(socket: &mut TcpStream, wanted: &Wanted) -> io::Result<()> {
+async fn want(socket: &mut impl Duplex, wanted: &Wanted) -> io::Result<()> {
     let answer = serde_json::to_vec(wanted)?;
     in_time(CHUNK_PATIENCE, socket.write_u32_le(u32::try_from(answer.len()).map_err(io::Error::other)?)).await?;
     in_time(CHUNK_PATIENCE, socket.write_all(&answer)).await
@@ -190,7 +190,7 @@ pub(super) struct Moved {
 /// Receives what is missing of `files` into `staging`, which then holds them and nothing else, all synced. `own` is the folder
 /// of the replica that they will replace. Ends early once it is superseded.
 pub(super) async fn receive(
-    socket: &mut TcpStream,
+    socket: &mut impl Duplex,
     files: &[FileEntry],
     staging: Staging,
     own: Option<PathBuf>,
@@ -247,6 +247,8 @@ mod tests {
     use headwater_core::stream::{BlockIndex, BlockIndexBuilder};
     use headwater_storage::disk::{Disk as _, RealDisk};
     use tokio::net::TcpListener;
+
+    use tokio::net::TcpStream;
 
     use super::*;
 

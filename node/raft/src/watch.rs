@@ -1,16 +1,19 @@
 //! The watch channel that openraft uses.
 //!
 //! openraft sends on several of them for each entry. tokio's spreads its waiters over eight lists and locks each list
-//! on every send, which helps only with many threads. This one has a single list.
+//! on every send, which helps only with many threads. This one has a single list, in which a receiver stays while its
+//! task polls other things.
 
+use std::future::poll_fn;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
+use std::task::{Poll, Waker};
 
 use openraft::rt::watch::{self, RecvError, SendError};
 use openraft::rt::{OptionalSend, OptionalSync};
-use parking_lot::{RwLock, RwLockReadGuard};
-use tokio::sync::Notify;
+use parking_lot::{Mutex, RwLock, RwLockReadGuard};
+use smallvec::SmallVec;
 
 pub struct Watch;
 
@@ -20,13 +23,23 @@ struct Shared<T> {
     version: AtomicU64,
     senders: AtomicUsize,
     receivers: AtomicUsize,
-    changed: Notify,
+    next_receiver: AtomicU64,
+    /// By receiver.
+    waiting: Mutex<SmallVec<[(u64, Waker); 2]>>,
+}
+
+impl<T> Shared<T> {
+    fn wake_all(&self) {
+        let waiting = std::mem::take(&mut *self.waiting.lock());
+        waiting.into_iter().for_each(|(_, waker)| waker.wake());
+    }
 }
 
 pub struct Sender<T>(Arc<Shared<T>>);
 
 pub struct Receiver<T> {
     shared: Arc<Shared<T>>,
+    id: u64,
     seen: u64,
 }
 
@@ -41,7 +54,8 @@ impl watch::Watch for Watch {
             version: AtomicU64::new(0),
             senders: AtomicUsize::new(1),
             receivers: AtomicUsize::new(0),
-            changed: Notify::new(),
+            next_receiver: AtomicU64::new(0),
+            waiting: Mutex::default(),
         });
         let receiver = Receiver::new(&shared, 0);
         (Sender(shared), receiver)
@@ -67,7 +81,7 @@ impl<T: OptionalSend + OptionalSync> watch::WatchSender<Watch, T> for Sender<T> 
         }
         self.0.version.fetch_add(1, SeqCst);
         drop(value);
-        self.0.changed.notify_waiters();
+        self.0.wake_all();
         true
     }
 
@@ -81,23 +95,24 @@ impl<T: OptionalSend + OptionalSync> watch::WatchSender<Watch, T> for Sender<T> 
 }
 
 impl<T: OptionalSend + OptionalSync> watch::WatchReceiver<Watch, T> for Receiver<T> {
-    async fn changed(&mut self) -> Result<(), RecvError> {
-        tokio::task::coop::cooperative(async {
-            loop {
-                let woken = self.shared.changed.notified();
-                // Read first, so that the last sender's last value is not missed.
-                let is_closed = self.shared.senders.load(SeqCst) == 0;
-                let version = self.shared.version.load(SeqCst);
-                if std::mem::replace(&mut self.seen, version) != version {
-                    return Ok(());
-                }
-                if is_closed {
-                    return Err(RecvError(()));
-                }
-                woken.await;
+    fn changed(&mut self) -> impl Future<Output = Result<(), RecvError>> {
+        tokio::task::coop::cooperative(poll_fn(|cx| {
+            let mut waiting = self.shared.waiting.lock();
+            // Read first, so that the last sender's last value is not missed.
+            let is_closed = self.shared.senders.load(SeqCst) == 0;
+            let version = self.shared.version.load(SeqCst);
+            if std::mem::replace(&mut self.seen, version) != version {
+                return Poll::Ready(Ok(()));
             }
-        })
-        .await
+            if is_closed {
+                return Poll::Ready(Err(RecvError(())));
+            }
+            match waiting.iter_mut().find(|(id, _)| *id == self.id) {
+                Some((_, waker)) => waker.clone_from(cx.waker()),
+                None => waiting.push((self.id, cx.waker().clone())),
+            }
+            Poll::Pending
+        }))
     }
 
     fn borrow_watched(&self) -> RwLockReadGuard<'_, T> {
@@ -121,7 +136,7 @@ impl<T> Clone for Sender<T> {
 impl<T> Drop for Sender<T> {
     fn drop(&mut self) {
         if self.0.senders.fetch_sub(1, SeqCst) == 1 {
-            self.0.changed.notify_waiters();
+            self.0.wake_all();
         }
     }
 }
@@ -129,7 +144,7 @@ impl<T> Drop for Sender<T> {
 impl<T> Receiver<T> {
     fn new(shared: &Arc<Shared<T>>, seen: u64) -> Self {
         shared.receivers.fetch_add(1, SeqCst);
-        Self { shared: Arc::clone(shared), seen }
+        Self { shared: Arc::clone(shared), id: shared.next_receiver.fetch_add(1, SeqCst), seen }
     }
 }
 
@@ -142,6 +157,7 @@ impl<T> Clone for Receiver<T> {
 impl<T> Drop for Receiver<T> {
     fn drop(&mut self) {
         self.shared.receivers.fetch_sub(1, SeqCst);
+        self.shared.waiting.lock().retain(|(id, _)| *id != self.id);
     }
 }
 
@@ -168,6 +184,16 @@ mod tests {
         assert!(receiver.changed().await.is_ok());
         assert!(receiver.changed().await.is_err());
         assert_eq!(*receiver.borrow_watched(), 1);
+    }
+
+    #[test]
+    fn abandoned_waits_do_not_pile_up() {
+        let (sender, mut receiver) = Watch::channel(0);
+        for _ in 0..10 {
+            assert!(receiver.changed().now_or_never().is_none());
+            assert!(receiver.clone().changed().now_or_never().is_none());
+        }
+        assert_eq!(sender.0.waiting.lock().len(), 1);
     }
 
     #[tokio::test]

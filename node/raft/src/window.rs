@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
-use std::sync::atomic::AtomicUsize;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::Ordering::{Relaxed, SeqCst};
+use std::sync::atomic::{AtomicUsize, fence};
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
 
@@ -67,6 +67,8 @@ impl InFlight {
                 Some(Poll::Pending) => return false,
                 _ => self.waiting = Some(Box::pin(Arc::clone(&self.window.freed).notified_owned())),
             }
+            // With the one in `answered`: either this stream sees the space, or the other sees that it waits.
+            fence(SeqCst);
         }
     }
 
@@ -84,6 +86,7 @@ impl InFlight {
     pub(crate) fn answered(&mut self, bytes: usize) -> bool {
         self.bytes -= bytes;
         self.window.bytes.fetch_sub(bytes, Relaxed);
+        fence(SeqCst);
         // Every waiting stream holds a reference.
         let has_waiters = Arc::strong_count(&self.window.freed) > 1;
         if has_waiters {

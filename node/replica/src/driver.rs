@@ -24,6 +24,7 @@ mod tick;
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use headwater_core::ids::{RaftNodeId, Timestamp};
 use headwater_core::rejoin::Standing;
@@ -40,6 +41,7 @@ use crate::machine::{Effects, Machine};
 use crate::no_sync_mutex::NoSyncMutex;
 use crate::ports::{Clients, Env};
 use crate::recorder::Recorder;
+use crate::ticks::Ticks;
 use crate::{AckWriter, ReplicaSpec};
 
 /// What is kept when a replica is reopened.
@@ -63,7 +65,13 @@ pub(crate) struct Driver {
     clients: Arc<dyn Clients>,
     side_files: SideFiles,
     log_task: Notify,
+    log_task_soon: Notify,
     waiters: Notify,
+    ticks: Arc<Ticks>,
+    /// It has not requested the next tick, because its group sleeps and nothing is due.
+    is_idle: AtomicBool,
+    /// Held by the publisher that is next when the replica stops being full.
+    pub(crate) next_publisher: tokio::sync::Mutex<()>,
     /// Held while a configuration is being proposed.
     adopting: Arc<tokio::sync::Mutex<()>>,
 }
@@ -75,6 +83,7 @@ impl Driver {
         machine: Machine,
         file: ReplicaFile,
         recovery: Arc<Recovery>,
+        ticks: Arc<Ticks>,
     ) -> Arc<Self> {
         let clients = Arc::clone(&env.clients).of_account(&spec.account);
         let driver = Arc::new(Self {
@@ -88,7 +97,11 @@ impl Driver {
             clients,
             side_files: SideFiles::new(file),
             log_task: Notify::new(),
+            log_task_soon: Notify::new(),
             waiters: Notify::new(),
+            ticks,
+            is_idle: AtomicBool::new(false),
+            next_publisher: tokio::sync::Mutex::default(),
             adopting: Arc::default(),
             spec,
             env,
@@ -100,6 +113,7 @@ impl Driver {
     /// The only way to change the machine.
     pub(crate) fn turn<T>(self: &Arc<Self>, handler: impl FnOnce(&mut Machine, &mut Effects) -> T) -> T {
         let (machine, fx) = &mut *self.machine.lock();
+        self.resume_ticks();
         let result = handler(machine, fx);
         self.perform(machine, fx);
         result
@@ -118,6 +132,11 @@ impl Driver {
             }
             woken.await;
         }
+    }
+
+    /// Runs a task on the replica's thread.
+    pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        self.env.spawn(self.spec.stream, task);
     }
 
     pub(crate) fn now(&self) -> Timestamp {

@@ -47,8 +47,8 @@ impl Env {
         RaftNodeId::new((self.host.random() >> 12) | 1)
     }
 
-    pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        self.host.spawn(Box::pin(task));
+    pub(crate) fn spawn(&self, stream: StreamId, task: impl Future<Output = ()> + Send + 'static) {
+        self.host.spawn(stream, Box::pin(task));
     }
 
     /// Runs work that waits for the disk on another thread.

@@ -36,11 +36,16 @@ const COUNT_AT: usize = 16;
 
 impl BatchBuilder {
     pub fn new(stream: StreamId, batch: u64) -> Self {
-        let mut out = BytesMut::with_capacity(4096);
+        let mut out = BytesMut::with_capacity(1024);
         out.put_u64_le(stream.get());
         out.put_u64_le(batch);
         out.put_u32_le(0);
         Self { out, count: 0 }
+    }
+
+    /// Makes room for `bytes` more, which spares the copies of growing step by step.
+    pub fn reserve(&mut self, bytes: usize) {
+        self.out.reserve(bytes);
     }
 
     /// Adds a message. Its publisher waits for an ack if there is a reply subject, which stays here but for that of a

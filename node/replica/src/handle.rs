@@ -74,6 +74,11 @@ impl Replica {
         self.0.status.has_had_leader() && !self.is_stopped()
     }
 
+    /// Whether its group is idle and exchanges no heartbeats.
+    pub fn is_asleep(&self) -> bool {
+        self.0.log.is_asleep()
+    }
+
     /// `None` for an R1 stream, and before the group runs.
     pub fn raft(&self) -> Option<RaftGroup> {
         self.0.log.group()
@@ -90,7 +95,7 @@ impl Replica {
 
 /// Health and lifecycle.
 impl Replica {
-    /// Must be called about ten times a second.
+    /// Must be called whenever [`begin_tick`](crate::Replicas::begin_tick) returns this replica.
     pub fn tick(&self) {
         self.0.tick();
     }

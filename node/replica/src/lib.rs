@@ -1,4 +1,4 @@
-//! The stream replicas of one shard.
+//! The stream replicas of one node.
 //!
 //! | module | job |
 //! |---|---|
@@ -29,6 +29,7 @@ pub mod ports;
 pub mod recorder;
 pub mod report;
 mod set;
+mod ticks;
 
 use headwater_core::ids::{GroupId, RaftNodeId, StreamId};
 

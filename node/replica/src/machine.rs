@@ -23,6 +23,7 @@ mod tests;
 mod tick;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use headwater_core::ids::{LogIndex, RaftNodeId, StreamSeq};
 use headwater_core::memory::{Charge, GroupBudget, Pool, raft_group_reserve};
@@ -62,8 +63,9 @@ pub(crate) struct Machine {
     gate: AckGate<Answers>,
     flush: FlushState,
     budget: GroupBudget,
-    /// What the Raft group is still going to take, and when it was opened.
-    reserve: Option<(Charge, Instant)>,
+    /// What the Raft group is still going to take, and how long it has been awake.
+    reserve: Option<(Charge, Duration)>,
+    reserve_updated: Instant,
     cold_reads: ColdReads,
     weak_modes: WeakModes,
     health: Health,
@@ -120,7 +122,8 @@ impl Machine {
     ) -> Self {
         let Loaded { state, store, head, is_installed, .. } = loaded;
         let mut machine = Self {
-            reserve: spec.is_replicated.then(|| (unflushed.budget().charge(Pool::Reserved), now)),
+            reserve: spec.is_replicated.then(|| (unflushed.budget().charge(Pool::Reserved), Duration::ZERO)),
+            reserve_updated: now,
             log: Log::new(&spec, head.clone(), mark),
             spec,
             lifecycle: Lifecycle::Running,
@@ -138,13 +141,16 @@ impl Machine {
             slices: Slices::default(),
             reads: FollowerReads::default(),
         };
-        machine.update_reserve(now);
+        machine.update_reserve(now, false);
         machine
     }
 
-    fn update_reserve(&mut self, now: Instant) {
-        if let Some((charge, opened)) = &mut self.reserve {
-            charge.set(raft_group_reserve(now - *opened));
+    /// A sleeping group keeps its reserve, because it grows again whenever it is awake.
+    pub(crate) fn update_reserve(&mut self, now: Instant, is_asleep: bool) {
+        let elapsed = now - std::mem::replace(&mut self.reserve_updated, now);
+        if let Some((charge, awake)) = &mut self.reserve {
+            *awake += if is_asleep { Duration::ZERO } else { elapsed };
+            charge.set(raft_group_reserve(*awake));
         }
     }
 

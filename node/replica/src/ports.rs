@@ -37,7 +37,7 @@ pub type PortError = Box<dyn std::error::Error + Send + Sync>;
 /// A client connection. Replicas only hand it back to [`Clients::reply`].
 pub type Connection = Arc<dyn Any + Send + Sync>;
 
-/// What the replicas of one shard run on.
+/// What the replicas of one node run on.
 pub struct Env {
     pub node: Node,
     pub disk: Arc<dyn Disk>,
@@ -76,14 +76,19 @@ pub trait Host: Send + Sync {
     /// The wall clock.
     fn now(&self) -> Timestamp;
     fn random(&self) -> u64;
-    /// Runs a task on the shard's thread.
-    fn spawn(&self, task: BoxFuture<'static, ()>);
+    /// Runs a task on the thread that serves `stream`.
+    fn spawn(&self, stream: StreamId, task: BoxFuture<'static, ()>);
     /// Runs work that waits for the disk. It must start after this call has returned, or on another thread.
     fn spawn_blocking(&self, work: Box<dyn FnOnce() + Send>);
     /// Runs a flush job. `done` must be called after this call has returned, or on another thread.
     fn flush(&self, job: FlushJob, done: FlushCallback);
     /// Whether a node, which may be this one, is short of disk space.
     fn is_low_on_space(&self, node: NodeId) -> bool;
+    /// The bytes that a stream's account leaves for all of its replicas together. `None` if there is no limit. May be
+    /// called during a turn.
+    fn account_room(&self, _replica: &ReplicaSpec, _storage: headwater_core::stream::StorageKind) -> Option<u64> {
+        None
+    }
     /// How close another node is to its memory limit.
     fn memory_pressure(&self, _node: NodeId) -> Pressure {
         Pressure::Normal
@@ -231,4 +236,7 @@ pub trait Routing: Send + Sync {
     fn remote_leader(&self, stream: StreamId) -> Option<NodeId>;
     /// Transfers leadership to a voter on one of these nodes.
     fn transfer_leadership(&self, replica: Replica, to: Vec<NodeId>) -> BoxFuture<'_, Result<(), PortError>>;
+    /// [Closes the intake](Replica::close_intake) of a replica that is about to reopen. Publishes in flight are answered
+    /// first, and later ones wait for its successor.
+    fn close_for_reopening(&self, replica: Replica) -> BoxFuture<'_, ()>;
 }

@@ -1,4 +1,4 @@
-//! The replicas of one shard, kept in line with the catalog.
+//! The replicas of one node, kept in line with the catalog.
 
 mod open;
 mod peers;
@@ -23,21 +23,26 @@ use self::supervisor::Supervisor;
 use crate::files::claim::{self, RemoveError};
 use crate::machine::Machine;
 use crate::ports::Env;
+use crate::ticks::Ticks;
 
 /// Replicas that load their files at a time. Each holds a checkpoint image and read buffers meanwhile.
 const OPENING_MAX: usize = 8;
 
-/// The replicas of one shard. Clones refer to the same set.
+/// The replicas of one node. Clones refer to the same set.
+///
+/// The methods that change a stream's replica must be called on the thread that serves the stream.
 #[derive(Clone)]
 pub struct Replicas {
     env: Arc<Env>,
     slots: Arc<Mutex<Slots>>,
     opening: Arc<Semaphore>,
+    ticks: Arc<Ticks>,
 }
 
 impl Replicas {
     pub fn new(env: Env) -> Self {
-        Self { env: Arc::new(env), slots: Arc::default(), opening: Arc::new(Semaphore::new(OPENING_MAX)) }
+        let opening = Arc::new(Semaphore::new(OPENING_MAX));
+        Self { env: Arc::new(env), slots: Arc::default(), opening, ticks: Arc::default() }
     }
 
     /// Opens, reconfigures or retires this node's replica of a stream. Call it for every new or changed record.
@@ -64,7 +69,7 @@ impl Replicas {
             if is_on_former_store(env, entry) || (is_here && was_reassigned(env, entry, is_new)) {
                 recovery.recorder.lock().begin(RecoveryCause::Repair, env.node.started);
             }
-            env.spawn(Supervisor::new(self.clone(), entry.id, recovery).run());
+            env.spawn(entry.id, Supervisor::new(self.clone(), entry.id, recovery).run());
         }
     }
 
@@ -98,9 +103,9 @@ impl Replicas {
         }
     }
 
-    /// Ticks every replica, without yielding.
+    /// Ticks the replicas that are due, without yielding.
     pub fn tick(&self) {
-        for replica in self.all() {
+        for replica in self.begin_tick() {
             replica.tick();
         }
     }
@@ -123,7 +128,7 @@ fn groups_of(entry: &StreamEntry) -> BTreeSet<GroupId> {
 async fn remove_files(env: &Arc<Env>, id: StreamId, groups: BTreeSet<GroupId>) -> Result<(), RemoveError> {
     env.blocking(move |env| claim::remove(env, id, groups)).await?;
     let (catalog, node) = (Arc::clone(&env.catalog), env.node.name.clone());
-    env.spawn(async move {
+    env.spawn(id, async move {
         // The next start or catalog change repeats it.
         let _retried = catalog.propose(CatalogCommand::ConfirmRemoval { id, node }).await;
     });

@@ -8,7 +8,7 @@
 //! | `config` | Flags, file and validation |
 //! | `peer` | Typed messages between nodes |
 //! | `store` | The data directory: opening, free space, self-repair |
-//! | `meta` | The catalog, the node directory, the format level |
+//! | `meta` | The catalog, the node directory, accounts, the format level |
 //! | `shard` | One data thread's replicas, routes and queues |
 //! | `cluster` | Joining, membership, admission, balancing, forced recovery |
 //! | `jetstream` | Publishes, pulls and the JetStream API |
@@ -27,3 +27,4 @@ mod shard;
 mod store;
 
 pub use self::admin::planner::now;
+pub use self::admin::system::decode_any as decode_system_request;

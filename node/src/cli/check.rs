@@ -8,7 +8,7 @@ use anyhow::{Context as _, bail, ensure};
 use async_nats::{Client, ConnectOptions};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use futures::{StreamExt as _, TryStreamExt as _};
-use serde::Deserialize;
+use headwater_credentials::auth_file::{self, Password, Proof};
 use serde_json::{Value, json};
 
 /// How long a connection, and any answer, may take.
@@ -27,6 +27,7 @@ pub(crate) struct CheckArgs {
     #[arg(
         long,
         env = "HEADWATER_SERVER",
+        hide_env_values = true,
         value_name = "URLS",
         default_value = "nats://127.0.0.1:4222",
         value_delimiter = ','
@@ -38,16 +39,20 @@ pub(crate) struct CheckArgs {
     /// Number of messages to publish
     #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     msgs: u32,
-    /// Credentials in the format of the node's --auth-file; uses its token or first user whose secret is not hashed
+    /// Credentials in the format of the node's --auth-file; uses its token or first user that has a plain password
+    /// and no permissions
     #[arg(long, value_name = "FILE")]
     auth_file: Option<PathBuf>,
     /// Connect with TLS, using ca.crt from this directory, and tls.crt and tls.key for mutual TLS
     #[arg(long, value_name = "DIR")]
     tls_dir: Option<PathBuf>,
+    /// Begin with the TLS handshake, for nodes with --tls-handshake-first
+    #[arg(long)]
+    tls_first: bool,
 }
 
 pub(crate) async fn run(args: CheckArgs) -> anyhow::Result<ExitCode> {
-    let urls = args.server.join(", ");
+    let urls = args.server.iter().map(|url| without_login(url)).collect::<Vec<_>>().join(", ");
     let client = options(&args)?.connect(&args.server).await.with_context(|| format!("cannot connect to {urls}"))?;
     let server = client.server_info();
     println!("connected to {} ({})", server.server_name, server.version);
@@ -105,8 +110,9 @@ fn options(args: &CheckArgs) -> anyhow::Result<ConnectOptions> {
         let login =
             read(path).and_then(|text| login(&text)).with_context(|| format!("--auth-file {}", path.display()))?;
         options = match login {
-            Login::Token(token) => options.token(token),
-            Login::User(user, password) => options.user_and_password(user, password),
+            Some(Login::Token(token)) => options.token(token),
+            Some(Login::User(user, password)) => options.user_and_password(user, password),
+            None => options,
         };
     }
     if let Some(dir) = &args.tls_dir {
@@ -118,7 +124,7 @@ fn options(args: &CheckArgs) -> anyhow::Result<ConnectOptions> {
             options = options.add_client_certificate(cert, key);
         }
     }
-    Ok(options)
+    Ok(if args.tls_first { options.tls_first() } else { options })
 }
 
 fn read(path: &Path) -> anyhow::Result<String> {
@@ -132,52 +138,64 @@ enum Login {
     User(String, String),
 }
 
-/// The part of the nodes' file that a client can use.
-#[derive(Deserialize)]
-struct AuthFile {
-    token: Option<String>,
-    #[serde(default)]
-    users: Vec<User>,
-}
-
-#[derive(Deserialize)]
-struct User {
-    user: String,
-    password: String,
-}
-
-fn login(text: &str) -> anyhow::Result<Login> {
-    // The parser's own message would quote the line, and with it a secret.
-    let Ok(AuthFile { token, users }) = toml::from_str(text) else { bail!("not a file that nodes take") };
-    let is_plain = |secret: &String| !secret.starts_with("$2");
-    if let Some(token) = token.filter(is_plain) {
-        return Ok(Login::Token(token));
+/// The first login of the file that may create a stream. `None` if the file admits a client without a password.
+fn login(text: &str) -> anyhow::Result<Option<Login>> {
+    let file = auth_file::parse(text)?;
+    if let Some(Password::Plain(token)) = file.token {
+        return Ok(Some(Login::Token(token)));
     }
-    let user = users.into_iter().find(|user| is_plain(&user.password));
-    let user = user.context("holds hashes only; put a login into --server nats://USER:PASSWORD@HOST:4222 instead")?;
-    Ok(Login::User(user.user, user.password))
+    let mut users = file.users;
+    users.retain(|user| user.permissions.is_none() && !file.accounts[&user.account].lacks_jetstream);
+    let usable = users.into_iter().find_map(|user| match user.proof {
+        Proof::Password(Password::Plain(password)) => Some(Some(Login::User(user.name, password))),
+        Proof::None | Proof::Certificate(_) => Some(None),
+        Proof::Password(Password::Bcrypt(_)) | Proof::Nkey => None,
+    });
+    usable.context(
+        "has only hashes, nkeys and restricted users; put a login into --server nats://USER:PASSWORD@HOST:4222 instead",
+    )
+}
+
+/// A URL without its user and password.
+fn without_login(url: &str) -> String {
+    let Some((before, host)) = url.rsplit_once('@') else { return url.to_owned() };
+    before.split_once("://").map_or_else(|| host.to_owned(), |(scheme, _)| format!("{scheme}://{host}"))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const HASH: &str = "$2b$04$abcdefghijklmnopqrstuu";
+    const HASH: &str = "$2b$04$EGdrhbKUv8Oc9vGiXX0HQOxSg445d458Muh7DAHskb6QbtCvdxcie";
 
     #[test]
     fn the_first_secret_that_is_no_hash_is_used() {
         let users =
             format!("[[users]]\nuser = \"ann\"\npassword = \"{HASH}\"\n[[users]]\nuser = \"bob\"\npassword = \"b\"\n");
-        let bob = Login::User("bob".into(), "b".into());
-        assert_eq!(login(&format!("token = \"t\"\n{users}")).unwrap(), Login::Token("t".into()));
+        let bob = Some(Login::User("bob".into(), "b".into()));
+        assert_eq!(login(&format!("token = \"t\"\n{users}")).unwrap(), Some(Login::Token("t".into())));
         assert_eq!(login(&format!("token = \"{HASH}\"\n{users}")).unwrap(), bob);
         assert_eq!(login(&users).unwrap(), bob);
     }
 
     #[test]
+    fn users_that_cannot_create_a_stream_are_passed_over() {
+        let user = |name: &str, more: &str| format!("[[users]]\nuser = \"{name}\"\npassword = \"p\"\n{more}\n");
+        let others = user("sys", "account = \"$SYS\"") + &user("app", "permissions.publish.allow = [\"a\"]");
+        assert_eq!(login(&(others.clone() + &user("ops", ""))).unwrap(), Some(Login::User("ops".into(), "p".into())));
+        assert_eq!(login(&format!("no_auth_user = \"guest\"\n{others}[[users]]\nuser = \"guest\"")).unwrap(), None);
+    }
+
+    #[test]
+    fn urls_are_shown_without_their_login() {
+        let shown = ["nats://ann:p@ss@host:1", "token@host:1", "tls://host:1"].map(without_login);
+        assert_eq!(shown, ["nats://host:1", "host:1", "tls://host:1"]);
+    }
+
+    #[test]
     fn a_file_without_a_usable_secret_says_so_and_quotes_none() {
         let hashed = login(&format!("token = \"{HASH}\"")).unwrap_err().to_string();
-        assert!(hashed.contains("hashes only") && !hashed.contains(HASH), "{hashed}");
+        assert!(hashed.contains("only hashes") && !hashed.contains(HASH), "{hashed}");
         let broken = login("token = \"secret").unwrap_err().to_string();
         assert!(!broken.contains("secret"), "{broken}");
     }

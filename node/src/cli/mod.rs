@@ -47,12 +47,7 @@ pub(crate) fn run(command: impl Future<Output = anyhow::Result<ExitCode>>) -> Ex
 }
 
 fn run_with(command: impl FnOnce(&tokio::runtime::Runtime) -> anyhow::Result<ExitCode>) -> ExitCode {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        // A turn serves many ready sockets before it looks for new ones: larger batches under load.
-        .event_interval(61)
-        .build();
-    let outcome = match runtime {
+    let outcome = match headwater_host::shard_threads::runtime() {
         Ok(runtime) => command(&runtime),
         Err(e) => Err(e.into()),
     };

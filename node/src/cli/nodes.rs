@@ -177,7 +177,8 @@ fn render(report: &NodesReport, memory: &MemoryReport) -> String {
             text += &format!("{warning}\n");
         }
         for wait in &node.waits {
-            text += &format!("{}: {}: {}\n", node.name, wait.stream, wait.why);
+            let stream = headwater_admin::table::escape(&headwater_admin::qualified_name(&wait.account, &wait.stream));
+            text += &format!("{}: {stream}: {}\n", node.name, wait.why);
         }
         let unnamed = node.replicas.saturating_sub(node.waits.len() as u64);
         if !node.waits.is_empty() && unnamed > 0 {

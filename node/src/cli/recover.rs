@@ -4,6 +4,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
+use headwater_admin::table::escape;
 use headwater_plan::wire::{GroupRecover, GroupRecovered};
 
 use super::recovery::{base_url, look, members};
@@ -23,7 +24,7 @@ removed permanently and can rejoin only with an empty data directory.\n\n\
 Exit code: 0 if recovery succeeded or was not needed; 1 otherwise.")]
 #[command(group(clap::ArgGroup::new("what").required(true).multiple(false)))]
 pub(crate) struct RecoverArgs {
-    /// Stream to recover
+    /// Stream to recover, as ACCOUNT/NAME outside $G
     #[arg(value_name = "STREAM", group = "what")]
     stream: Option<String>,
     /// Recover the catalog, which must have a quorum before any stream can be recovered
@@ -82,7 +83,7 @@ async fn groups(client: &AdminClient, url: &str, stream: Option<&str>) -> Vec<u6
     let seen = look(client, &members(client, &[url.to_owned()]).await).await;
     let reports = seen.iter().filter_map(|node| node.report.as_ref().ok());
     let wanted = reports.flat_map(|report| &report.groups).filter(|group| match stream {
-        Some(name) => group.stream == name,
+        Some(name) => group.qualified_name() == name,
         None => group.group != CATALOGUE,
     });
     let mut groups: Vec<u64> = wanted.map(|group| group.group).collect();
@@ -141,13 +142,13 @@ async fn has_leader(client: &AdminClient, url: &str, group: u64, source: &str) -
 }
 
 fn text(name: &str, answer: &GroupRecovered) -> String {
-    let of = if answer.stream.is_empty() { name.to_owned() } else { format!("{} ({name})", answer.stream) };
+    let of = if answer.stream.is_empty() { name.to_owned() } else { format!("{} ({name})", escape(&answer.stream)) };
     let verb = if answer.done { "goes" } else { "would go" };
     let as_group = match answer.goes_on_as {
         Some(group) if group != answer.group => format!(" as group {group}"),
         _ => String::new(),
     };
-    let lost_streams = match answer.lost_streams.join(", ") {
+    let lost_streams = match escape(&answer.lost_streams.join(", ")) {
         names if names.is_empty() => String::new(),
         names => format!("  lost with their only replicas there: {names}\n"),
     };

@@ -6,13 +6,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use headwater_admin::table::Table;
+use headwater_admin::table::{Table, escape};
 use headwater_crds::status::LastRecovery;
 use headwater_crds::{ReplicaPhase, ReplicaRole};
 use headwater_plan::wire::{DetailedReport, Durability, GroupReport, RecoveryReport, Snapshot};
 use serde_json::json;
 
 use crate::cli::planner::{AdminClient, Member};
+use crate::cli::recover::read_token;
 
 /// Pause between two looks with `--watch`.
 const PACE: Duration = Duration::from_secs(1);
@@ -25,10 +26,13 @@ pub(crate) struct RecoveryArgs {
     /// Admin URL of a node. Given once, the other nodes are discovered through it; repeated, only these are queried
     #[arg(long, value_name = "URL", default_value = "http://127.0.0.1:8222")]
     url: Vec<String>,
+    /// File containing the admin token, for nodes with --admin-token-for-reads
+    #[arg(long, value_name = "FILE")]
+    admin_token_file: Option<String>,
     /// Refresh every second
     #[arg(long)]
     watch: bool,
-    /// Show only this stream; fails if no reachable node has it
+    /// Show only this stream, as ACCOUNT/NAME outside $G; fails if no reachable node has it
     #[arg(long, value_name = "NAME")]
     stream: Option<String>,
     /// Print JSON: one line per poll, with one object per node
@@ -54,13 +58,13 @@ impl Seen<DetailedReport> {
 }
 
 pub(crate) async fn run(args: RecoveryArgs) -> anyhow::Result<ExitCode> {
-    let client = AdminClient::new(None)?;
+    let client = AdminClient::new(args.admin_token_file.as_deref().map(read_token).transpose()?)?;
     loop {
         let mut detailed = look_in_detail(&client, &members(&client, &args.url).await).await;
         let mut seen: Vec<Seen> = detailed.iter().map(Seen::without_details).collect();
         let missing = args.stream.as_deref().filter(|name| keep_only(&mut seen, name) == 0);
         for node in detailed.iter_mut().filter_map(|node| node.report.as_mut().ok()) {
-            node.report.groups.retain(|group| args.stream.as_ref().is_none_or(|name| group.stream == *name));
+            node.report.groups.retain(|group| args.stream.as_ref().is_none_or(|name| group.qualified_name() == *name));
         }
         let text =
             if args.json { render_json(&detailed) } else { render(&seen, None) + render_records(&detailed).as_str() };
@@ -96,7 +100,7 @@ fn keep_only(seen: &mut [Seen], stream: &str) -> usize {
     let reports = seen.iter_mut().filter_map(|node| node.report.as_mut().ok());
     reports
         .map(|report| {
-            report.groups.retain(|group| group.stream == stream);
+            report.groups.retain(|group| group.qualified_name() == stream);
             report.groups.len()
         })
         .sum()
@@ -185,13 +189,13 @@ pub(crate) fn render(seen: &[Seen], only: Option<&str>) -> String {
         ("SYNC", false),
         ("PROMISE", false),
     ]);
-    let wanted = |group: &&GroupReport| only.is_none_or(|name| group.stream == name);
+    let wanted = |group: &&GroupReport| only.is_none_or(|name| group.qualified_name() == name);
     let mut rows: Vec<(&str, &GroupReport)> = seen
         .iter()
         .filter_map(|node| Some((node.name.as_str(), node.report.as_ref().ok()?)))
         .flat_map(|(name, report)| report.groups.iter().filter(wanted).map(move |group| (name, group)))
         .collect();
-    rows.sort_by(|(a, x), (b, y)| (&x.stream, a).cmp(&(&y.stream, b)));
+    rows.sort_by_cached_key(|(node, group)| (group.qualified_name(), *node));
     for (node, group) in &rows {
         let committed = rows.iter().filter(|(_, g)| g.group == group.group).map(|(_, g)| g.watermarks.committed).max();
         table.row(cells(node, group, committed.unwrap_or(0)));
@@ -212,7 +216,7 @@ pub(crate) fn render(seen: &[Seen], only: Option<&str>) -> String {
     }
     for (node, group) in &rows {
         if let Some(why) = &group.phase_why {
-            text += &format!("{node}: {}: {why}\n", stream_name(group));
+            text += &format!("{node}: {}: {}\n", stream_name(group), escape(why));
         }
         for loss in &group.losses {
             text += &format!("{node}: {}: LOST: {loss}\n", stream_name(group));
@@ -221,15 +225,15 @@ pub(crate) fn render(seen: &[Seen], only: Option<&str>) -> String {
     text
 }
 
-fn stream_name(group: &GroupReport) -> &str {
-    if group.stream.is_empty() { CATALOGUE } else { &group.stream }
+fn stream_name(group: &GroupReport) -> String {
+    if group.stream.is_empty() { CATALOGUE.to_owned() } else { escape(&group.qualified_name()) }
 }
 
 fn cells(node: &str, group: &GroupReport, committed: u64) -> Vec<String> {
     let marks = &group.watermarks;
     vec![
         node.to_owned(),
-        stream_name(group).to_owned(),
+        stream_name(group),
         role(group.role).to_owned(),
         group.phase.as_str().to_owned(),
         marks.applied.to_string(),

@@ -19,14 +19,16 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use bytes::Bytes;
 use headwater_core::frame::{Frame, FrameKind};
 use headwater_core::ids::{LogIndex, StreamId, StreamSeq};
+use headwater_core::memory::Pool;
 use headwater_core::stream::{BlockIndex, FrameEntry, FrameMessages, Live};
 
 mod cache;
 pub(crate) mod format;
+mod front;
 pub(crate) mod index;
+mod indexer;
 mod job;
 mod loads;
 mod open;
@@ -52,6 +54,8 @@ pub use remove::remove_stream;
 pub use scrub::{Pace, Scrubbed, check_block, scrub_block};
 
 use self::format::HEADER_PAGE;
+use self::front::Front;
+use self::indexer::Indexer;
 use self::job::{Extent, SyncMark};
 use self::reader::Loaded;
 use self::reclaim::Usage;
@@ -59,13 +63,16 @@ pub use self::rewrite::{Replaced, Rewritten};
 use self::scans::Scans;
 use self::summary::Summary;
 use crate::checkpoint::{BlockExtent, BlockNumber, Checkpoint, CheckpointImage};
-use crate::disk::{Disk, allow_blocking};
+use crate::disk::{Disk, UNCACHED_BYTES_MIN, allow_blocking};
 use crate::envelope::FileError;
 use crate::resources::{FilePermit, IDLE_TICKS, Resources};
 use crate::wal::LastStop;
 
 /// Bytes read at once from a block.
 const READ_AHEAD_BYTES: usize = 256 << 10;
+/// Each byte that is read keeps so many written ones in the page cache, up to a limit.
+const CACHED_PER_READ_BYTE: u64 = 16;
+const CACHED_BYTES_MAX: u64 = 256 << 20;
 /// An idle store leaves less than this unwritten.
 const IDLE_DIRTY_BYTES_MAX: u64 = 16 << 10;
 
@@ -145,6 +152,9 @@ struct Block {
     dead: bool,
     /// A checkpoint lists a newer block, and has written its index if it needs one.
     indexed: bool,
+    /// That checkpoint has ended.
+    may_have_index: bool,
+    indexer: Option<Indexer>,
     /// It could not be written anew, and is not tried again.
     stays: bool,
     /// It takes no more frames, however few it has.
@@ -163,6 +173,8 @@ impl Block {
             compaction_due: false,
             dead: false,
             indexed: false,
+            may_have_index: false,
+            indexer: None,
             stays: false,
             ended: false,
         }
@@ -225,6 +237,9 @@ pub struct StreamStore {
     /// The frame or single record used last, which is found again without a search or a lock.
     current: RefCell<Option<Loaded>>,
     scans: RefCell<Scans>,
+    front: Front,
+    /// Bytes that are still written through the page cache, because messages have been read.
+    cached_bytes: Cell<u64>,
     /// How many pool reads had finished before the first miss that nobody waits for yet.
     missed_after: Cell<Option<u64>>,
     /// Debug builds only: the start and end of the frames that `is_ready` was asked about.
@@ -273,6 +288,8 @@ impl StreamStore {
             reader,
             current: RefCell::default(),
             scans: RefCell::default(),
+            front: Front::default(),
+            cached_bytes: Cell::new(0),
             missed_after: Cell::new(None),
             announced: RefCell::default(),
             has_large_messages: false,
@@ -298,7 +315,12 @@ impl StreamStore {
         }
         self.current.take();
         self.reader.loads.lock().expire(now);
-        if !self.is_idle() {
+        self.front.tick(self.reader.resources.budget.is_full(Pool::ReadCache));
+        let is_idle = self.is_idle();
+        for block in self.blocks.iter_mut().rev().take_while(|block| !block.indexed) {
+            block.indexer.take_if(|indexer| is_idle || indexer.is_overdue());
+        }
+        if !is_idle {
             return;
         }
         self.pending.shrink_to(2 * self.pending.len());
@@ -373,6 +395,9 @@ impl StreamStore {
             self.add_block(self.next_block, HEADER_PAGE, 0);
         }
         let block = self.blocks.back_mut().expect("a block was added if there was none that fits");
+        if block.len == HEADER_PAGE {
+            block.indexer = Some(Indexer::new(self.stream, block.number.get(), &self.reader.resources));
+        }
         let place = FramePlace { block: block.number, offset: block.len as u32 };
         block.len += len;
         place
@@ -516,15 +541,16 @@ impl StreamStore {
             state,
             blocks: self.blocks.iter().filter(|block| !block.dead).map(Block::extent).collect(),
         });
-        let mut closed = Vec::new();
+        let (extents, mut closed) = (self.extents(), Vec::new());
         if let Some(Checkpoint { blocks, .. }) = &checkpoint {
             let newest = blocks.last().map(|extent| extent.block);
             for block in self.blocks.iter_mut().filter(|block| !block.dead && !block.indexed) {
                 if newest.is_some_and(|newest| block.number < newest) {
                     block.indexed = true;
+                    let indexer = block.indexer.take();
                     // Compaction writes its own index.
                     if !block.compaction_due {
-                        closed.push(block.extent());
+                        closed.push((block.extent(), indexer));
                     }
                 }
             }
@@ -539,11 +565,13 @@ impl StreamStore {
         self.checkpointing |= checkpoint.is_some();
         self.taken = self.pending.len();
         self.taken_end = self.blocks.back().map(|block| (block.number, block.len));
+        let was_read = self.cached_bytes.replace(self.cached_bytes.get().saturating_sub(self.dirty_bytes)) > 0;
         Some(FlushJob {
+            is_uncached: !own && want != FlushWant::Sync && !was_read && self.dirty_bytes >= UNCACHED_BYTES_MIN as u64,
             stream: self.stream,
             blocks_dir: self.blocks_dir.clone(),
             stream_dir: self.dir.clone(),
-            extents: self.extents(),
+            extents,
             capture: None,
             newest,
             file: self.write_file.clone(),
@@ -563,19 +591,25 @@ impl StreamStore {
     fn extents(&self) -> Vec<Extent> {
         let mut extents: Vec<Extent> = Vec::new();
         for Pending { place, frame } in &self.pending {
-            let bytes: Bytes = frame.bytes().clone();
             match extents.last_mut().filter(|extent| extent.block == place.block) {
-                Some(extent) => extent.parts.push(bytes),
+                Some(extent) => extent.frames.push(frame.clone()),
                 None => extents.push(Extent {
                     block: place.block,
                     offset: u64::from(place.offset),
                     create: self.block(place.block).is_some_and(|block| block.written == 0),
-                    parts: vec![bytes],
+                    frames: vec![frame.clone()],
+                    indexer: self.block(place.block).and_then(|block| block.indexer.clone()),
                 }),
             }
         }
         if let Some(empty) = self.blocks.back().filter(|block| block.written == 0 && block.len == HEADER_PAGE) {
-            extents.push(Extent { block: empty.number, offset: HEADER_PAGE, create: true, parts: Vec::new() });
+            extents.push(Extent {
+                block: empty.number,
+                offset: HEADER_PAGE,
+                create: true,
+                frames: Vec::new(),
+                indexer: None,
+            });
         }
         extents
     }
@@ -588,6 +622,7 @@ impl StreamStore {
                 self.checkpointing = false;
                 self.persisted = Some(persisted);
                 self.reclaimed(&removed, rewritten);
+                self.blocks.iter_mut().for_each(|block| block.may_have_index = block.indexed);
             }
             FlushStage::Failed(error) => {
                 self.storing = false;

@@ -19,15 +19,19 @@ use std::sync::Arc;
 #[cfg(debug_assertions)]
 mod faulty;
 mod guard;
+mod journal;
 mod real;
 #[cfg(any(test, feature = "sim"))]
 mod sim;
+mod uncached;
 
 pub use guard::NonBlocking;
 pub(crate) use guard::{allow_blocking, may_block};
+pub use journal::Journal;
 pub use real::{NoSyncs, RealDisk};
 #[cfg(any(test, feature = "sim"))]
 pub use sim::{Fault, SimDisk};
+pub(crate) use uncached::UNCACHED_BYTES_MIN;
 
 /// One directory entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -96,6 +100,12 @@ pub trait DiskFile: Send + Sync {
 
     /// Writes all slices, one behind the other, from `offset` on.
     fn write_vectored_at(&self, offset: u64, slices: &[IoSlice<'_>]) -> io::Result<()>;
+
+    /// As [`write_vectored_at`](Self::write_vectored_at), for bytes that nobody is expected to read soon. A large write may
+    /// bypass the page cache and wait for the device. It is no more durable for that. Returns whether it did.
+    fn write_uncached_at(&self, offset: u64, slices: &[IoSlice<'_>]) -> io::Result<bool> {
+        self.write_vectored_at(offset, slices).map(|()| false)
+    }
 
     /// Fills `buf` from `offset`; returns fewer bytes only at the end of the file.
     fn read_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<usize>;

@@ -171,7 +171,10 @@ struct Page {
 
 impl Page {
     fn line(&mut self, text: &str) {
-        self.text.push_str(text);
+        // Names and subjects must not steer the terminal.
+        for c in text.chars() {
+            if c.is_control() { self.text.extend(c.escape_default()) } else { self.text.push(c) }
+        }
         self.text.push('\n');
     }
 

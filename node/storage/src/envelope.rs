@@ -14,6 +14,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use headwater_core::codec::{SharedReader, u32_at, u64_at};
+use headwater_core::crc::{crc32c, crc32c_append};
 
 const CRC_AT: usize = 12;
 const BODY_AT: usize = 24;
@@ -90,13 +91,13 @@ pub(crate) fn seal(magic: &[u8; 8], version: u32, body: &[u8]) -> Vec<u8> {
 pub(crate) fn header(magic: &[u8; 8], version: u32, parts: &[&[u8]]) -> Vec<u8> {
     let len: u64 = parts.iter().map(|part| part.len() as u64).sum();
     let mut header = [&magic[..], &version.to_le_bytes(), &[0; 4], &len.to_le_bytes()].concat();
-    let crc = parts.iter().fold(crc(&header), |crc, part| crc32c::crc32c_append(crc, part));
+    let crc = parts.iter().fold(crc(&header), |crc, part| crc32c_append(crc, part));
     header[CRC_AT..CRC_AT + 4].copy_from_slice(&crc.to_le_bytes());
     header
 }
 
 fn crc(bytes: &[u8]) -> u32 {
-    crc32c::crc32c_append(crc32c::crc32c(&bytes[..CRC_AT]), &bytes[CRC_AT + 4..])
+    crc32c_append(crc32c(&bytes[..CRC_AT]), &bytes[CRC_AT + 4..])
 }
 
 /// Unwraps a body after checking everything.

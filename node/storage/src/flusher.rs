@@ -1,8 +1,9 @@
 //! The flusher: carries out flush jobs, away from the data thread.
 //!
-//! Two lanes. The *commit* lane takes what somebody waits for: it gathers all queued jobs of all streams,
+//! Three lanes. The *commit* lane takes what somebody waits for: it gathers all queued jobs of all streams,
 //! writes them, syncs each file once, and reports. The *checkpoint* lane takes what nobody waits for:
-//! large extents of replicated streams, and checkpoints, which first wait for the log.
+//! large extents of replicated streams, and checkpoints, which first wait for the log. The *bulk* lane writes
+//! extents that bypass the page cache, which neither of the others may wait for.
 
 #[cfg(feature = "sim")]
 mod manual;
@@ -30,13 +31,14 @@ pub type FlushCallback = Box<dyn FnMut(FlushDone) + Send>;
 /// A job, and who is told of it.
 type Work = (Box<FlushJob>, FlushCallback);
 
-/// The two lanes. Dropping it finishes what was submitted and ends the threads.
+/// The lanes. Dropping it finishes what was submitted and ends the threads.
 ///
 /// The queues need no bound of their own: whoever submits has at most `JOBS_MAX` jobs of a replica on their way
 /// (`node/replica/src/machine/flush.rs`).
 pub struct Flusher {
     commit: Option<Sender<Work>>,
     checkpoint: Option<Sender<Work>>,
+    bulk: Option<Sender<Work>>,
     handles: Vec<JoinHandle<()>>,
 }
 
@@ -48,22 +50,28 @@ impl Flusher {
     pub fn start(disk: Arc<dyn Disk>, wal: Wal) -> io::Result<Self> {
         let (commit, commit_queue) = channel();
         let (checkpoint, checkpoint_queue) = channel();
-        let forward = checkpoint.clone();
-        let commit_disk = Arc::clone(&disk);
+        let (bulk, bulk_queue) = channel();
+        let start_lane = |name: &str, queue: Receiver<Work>| {
+            let (disk, forward) = (Arc::clone(&disk), checkpoint.clone());
+            thread::Builder::new().name(name.into()).spawn(move || run_commit(disk.as_ref(), &queue, &forward))
+        };
         let handles = vec![
-            thread::Builder::new()
-                .name("flush-commit".into())
-                .spawn(move || run_commit(commit_disk.as_ref(), &commit_queue, &forward))?,
+            start_lane("flush-commit", commit_queue)?,
+            start_lane("flush-bulk", bulk_queue)?,
             thread::Builder::new()
                 .name("flush-checkpt".into())
                 .spawn(move || run_checkpoint(disk.as_ref(), &wal, &checkpoint_queue))?,
         ];
-        Ok(Self { commit: Some(commit), checkpoint: Some(checkpoint), handles })
+        Ok(Self { commit: Some(commit), checkpoint: Some(checkpoint), bulk: Some(bulk), handles })
     }
 
     /// Carries out a job. Never waits.
     pub fn submit(&self, job: FlushJob, done: FlushCallback) {
-        let lane = if job.background { &self.checkpoint } else { &self.commit };
+        let lane = match job {
+            FlushJob { background: true, .. } => &self.checkpoint,
+            FlushJob { is_uncached: true, .. } => &self.bulk,
+            _ => &self.commit,
+        };
         send(lane, (Box::new(job), done));
     }
 }
@@ -86,6 +94,7 @@ impl Drop for Flusher {
     fn drop(&mut self) {
         self.commit = None;
         self.checkpoint = None;
+        self.bulk = None;
         for handle in self.handles.drain(..) {
             if handle.thread().id() != thread::current().id() {
                 // A panicked lane has been reported by the panic hook; there is nothing to add.

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use headwater_core::crc::crc32c;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -10,7 +11,7 @@ use crate::envelope::FileError;
 /// `prefix` is the first line up to the checksum, with the blank before it.
 pub(crate) fn encode(prefix: &str, value: &impl Serialize) -> Vec<u8> {
     let json = serde_json::to_vec_pretty(value).expect("plain fields always have a JSON form");
-    let mut bytes = format!("{prefix}{:08x}\n", crc32c::crc32c(&json)).into_bytes();
+    let mut bytes = format!("{prefix}{:08x}\n", crc32c(&json)).into_bytes();
     bytes.extend_from_slice(&json);
     bytes
 }
@@ -25,7 +26,7 @@ pub(crate) fn decode<T: DeserializeOwned>(prefix: &str, what: &str, path: &Path,
     let Some(stored) = crc.and_then(|crc| crc.strip_suffix('\n')) else {
         return Err(FileError::damaged(path, 0, prefix, String::from_utf8_lossy(head)));
     };
-    let found = format!("{:08x}", crc32c::crc32c(json));
+    let found = format!("{:08x}", crc32c(json));
     if stored != found {
         return Err(FileError::damaged(path, prefix.len() as u64, format!("crc {stored}"), format!("crc {found}")));
     }

@@ -1,13 +1,13 @@
 //! Connections that peers open to this node.
 
 use std::io;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::io::AsyncReadExt as _;
+use tokio::io::{AsyncRead, AsyncReadExt as _};
 use tokio::net::TcpStream;
-use tokio::net::tcp::OwnedReadHalf;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
@@ -15,6 +15,7 @@ use super::frame::{FrameBuffer, Role};
 use super::hello::{self, HandshakeError, PeerHello, Purpose};
 use super::keepalive::Pulse;
 use super::outqueue::OutQueue;
+use super::tls::{self, Socket};
 use super::{BulkStream, Inner, Kind, NodeId, QUEUE_BYTES_MAX, Rejection, Response};
 
 /// Longest header in front of a bulk stream.
@@ -78,15 +79,15 @@ pub(super) async fn run(inner: Arc<Inner>, listener: tokio::net::TcpListener) {
     }
 }
 
-async fn serve(inner: Arc<Inner>, mut stream: TcpStream) {
-    let stop = inner.stop.child_token();
-    let handshake = timeout(inner.timing.handshake_max, shake(&inner, &mut stream));
+async fn serve(inner: Arc<Inner>, stream: TcpStream) {
+    let (stop, addr) = (inner.stop.child_token(), stream.peer_addr().ok());
+    let handshake = timeout(inner.timing.handshake_max, shake(&inner, stream));
     let shaken = tokio::select! {
         () = stop.cancelled() => return,
         shaken = handshake => shaken.unwrap_or(Err(HandshakeError::TooSlow)),
     };
-    let from = stream.peer_addr().map(|addr| addr.to_string()).unwrap_or_default();
-    let (purpose, peer) = match shaken {
+    let from = addr.map(|addr| addr.to_string()).unwrap_or_default();
+    let (stream, purpose, peer) = match shaken {
         Ok(shaken) => shaken,
         Err(HandshakeError::NotNeeded) => return,
         Err(error @ (HandshakeError::RefusedHere(_) | HandshakeError::RefusedByPeer(_))) => {
@@ -100,12 +101,14 @@ async fn serve(inner: Arc<Inner>, mut stream: TcpStream) {
     };
     match purpose {
         Purpose::Bulk => serve_bulk(&inner, stream, peer.node_id).await,
-        Purpose::Link => serve_link(&inner, stream, &peer, stop).await,
+        Purpose::Link => serve_link(&inner, stream, addr, &peer, stop).await,
     }
 }
 
-async fn shake(inner: &Inner, stream: &mut TcpStream) -> Result<(Purpose, PeerHello), HandshakeError> {
+async fn shake(inner: &Inner, stream: TcpStream) -> Result<(Socket, Purpose, PeerHello), HandshakeError> {
     stream.set_nodelay(true)?;
+    let mut socket = tls::accept(inner.handler.tls(), stream).await?;
+    let stream = &mut socket;
     let local = inner.handler.local_hello();
     let (purpose, peer) = hello::hear(stream, local.node_id, inner.handler.secret().as_deref()).await?;
     // The cluster id may have been learnt while the peer spoke.
@@ -118,10 +121,10 @@ async fn shake(inner: &Inner, stream: &mut TcpStream) -> Result<(Purpose, PeerHe
         return Err(HandshakeError::RefusedHere(refusal));
     }
     hello::answer(stream, &local).await?;
-    Ok((purpose, peer))
+    Ok((socket, purpose, peer))
 }
 
-async fn serve_bulk(inner: &Inner, mut stream: TcpStream, from: NodeId) {
+async fn serve_bulk(inner: &Inner, mut stream: Socket, from: NodeId) {
     let header = timeout(inner.timing.handshake_max, read_bulk_header(&mut stream)).await;
     match header {
         Ok(Ok(header)) => inner.handler.on_bulk(from, BulkStream { header, stream }),
@@ -130,7 +133,7 @@ async fn serve_bulk(inner: &Inner, mut stream: TcpStream, from: NodeId) {
     }
 }
 
-async fn read_bulk_header(stream: &mut TcpStream) -> io::Result<Bytes> {
+async fn read_bulk_header(stream: &mut Socket) -> io::Result<Bytes> {
     let len = stream.read_u32_le().await? as usize;
     if len > BULK_HEADER_BYTES_MAX {
         return Err(io::Error::new(io::ErrorKind::InvalidData, "bulk header is too long"));
@@ -140,9 +143,15 @@ async fn read_bulk_header(stream: &mut TcpStream) -> io::Result<Bytes> {
     Ok(Bytes::from(header))
 }
 
-async fn serve_link(inner: &Inner, stream: TcpStream, peer: &PeerHello, stop: CancellationToken) {
+async fn serve_link(
+    inner: &Inner,
+    stream: Socket,
+    addr: Option<SocketAddr>,
+    peer: &PeerHello,
+    stop: CancellationToken,
+) {
     // A peer that dials again has given its old link up: what is still unread there is older than what follows here.
-    let replaced = inner.incoming.lock().insert(peer.node_id, (peer.clone(), stop.clone(), stream.peer_addr().ok()));
+    let replaced = inner.incoming.lock().insert(peer.node_id, (peer.clone(), stop.clone(), addr));
     if let Some((_, old, _)) = replaced {
         old.cancel();
     }
@@ -154,7 +163,7 @@ async fn serve_link(inner: &Inner, stream: TcpStream, peer: &PeerHello, stop: Ca
     }
     // A peer that is back is dialed now: what it is told of its own accord does not wait for a pause to end.
     inner.links_changed.notify_waiters();
-    let (mut read, mut write) = stream.into_split();
+    let (mut read, mut write) = tokio::io::split(stream);
     let out = Arc::new(OutQueue::new(QUEUE_BYTES_MAX, &inner.queues));
     let pulse = Pulse::default();
     let ended = tokio::select! {
@@ -190,7 +199,7 @@ async fn end_turn(inner: &Inner, from: NodeId) {
 
 async fn receive(
     inner: &Inner,
-    read: &mut OwnedReadHalf,
+    read: &mut (impl AsyncRead + Unpin),
     from: NodeId,
     out: &Arc<OutQueue>,
     pulse: &Pulse,

@@ -42,4 +42,5 @@ pub fn decode_any(bytes: &[u8]) {
     assert!(wire.starts_with(&written), "frames have one encoding");
     assert!(ended.is_none() || wire.len() >= written.len() + HEADER_BYTES, "judged by a whole header");
     hello::decode_any(wire);
+    super::in_account::decode_any(wire);
 }

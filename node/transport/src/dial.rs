@@ -7,9 +7,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::io::AsyncWriteExt as _;
+use tokio::io::{AsyncRead, AsyncWriteExt as _};
 use tokio::net::TcpStream;
-use tokio::net::tcp::OwnedReadHalf;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
@@ -19,6 +18,7 @@ use super::hello::{self, HandshakeError, PeerHello, Purpose};
 use super::keepalive::{Pulse, Timing};
 use super::outqueue::OutQueue;
 use super::pending::PendingRequests;
+use super::tls::{self, Socket};
 use super::{Inner, NodeId, QUEUE_BYTES_MAX, Rejection, RequestError, Target};
 
 /// Resolved addresses of one target tried per dial.
@@ -177,8 +177,8 @@ impl Dialer {
         inner: &'a Inner,
         target: &Target,
         is_dial_back: bool,
-    ) -> Result<(Arc<Link>, Claim<'a>, TcpStream), NoLink> {
-        let mut stream = connect_tcp(&target.addr, &inner.timing).await?;
+    ) -> Result<(Arc<Link>, Claim<'a>, Socket), NoLink> {
+        let mut stream = open(inner, &target.addr).await?;
         let shake = self.shake(inner, target, is_dial_back, &mut stream);
         let (link, claim) = timeout(inner.timing.handshake_max, shake).await.map_err(|_| HandshakeError::TooSlow)??;
         Ok((link, claim, stream))
@@ -189,7 +189,7 @@ impl Dialer {
         inner: &'a Inner,
         target: &Target,
         is_dial_back: bool,
-        stream: &mut TcpStream,
+        stream: &mut Socket,
     ) -> Result<(Arc<Link>, Claim<'a>), NoLink> {
         let local = inner.handler.local_hello();
         let peer = hello::introduce(stream, Purpose::Link, &local, inner.handler.secret().as_deref()).await?;
@@ -219,13 +219,13 @@ impl Dialer {
         Ok((Arc::new(link), claim))
     }
 
-    async fn serve(&self, inner: &Inner, link: Arc<Link>, stream: TcpStream) {
+    async fn serve(&self, inner: &Inner, link: Arc<Link>, stream: Socket) {
         let node_id = link.peer.node_id;
         inner.links.lock().insert(node_id, Arc::clone(&link));
         self.linked.store(true, Ordering::Relaxed);
         tracing::info!(peer = %link.peer.node_name, node_id = node_id.get(), addr = %link.addr, "peer link up");
         inner.handler.on_up(&link.peer);
-        let (mut read, mut write) = stream.into_split();
+        let (mut read, mut write) = tokio::io::split(stream);
         let ended = tokio::select! {
             biased;
             () = self.stop.cancelled() => Ok(()),
@@ -275,6 +275,10 @@ fn chain(error: &dyn std::error::Error) -> String {
     text
 }
 
+async fn open(inner: &Inner, addr: &str) -> Result<Socket, HandshakeError> {
+    tls::dial(inner.handler.tls(), inner.timing.handshake_max, || connect_tcp(addr, &inner.timing)).await
+}
+
 /// Resolves `addr` anew and connects to the first address that answers.
 async fn connect_tcp(addr: &str, timing: &Timing) -> io::Result<TcpStream> {
     let resolving = timeout(timing.handshake_max, tokio::net::lookup_host(addr));
@@ -294,7 +298,7 @@ async fn connect_tcp(addr: &str, timing: &Timing) -> io::Result<TcpStream> {
     Err(last)
 }
 
-async fn receive(inner: &Inner, read: &mut OwnedReadHalf, link: &Link) -> io::Result<()> {
+async fn receive(inner: &Inner, read: &mut (impl AsyncRead + Unpin), link: &Link) -> io::Result<()> {
     let mut buffer = FrameBuffer::default();
     loop {
         let filled = buffer.fill(read).await?;
@@ -325,12 +329,16 @@ async fn receive(inner: &Inner, read: &mut OwnedReadHalf, link: &Link) -> io::Re
 }
 
 /// Opens a bulk connection to `node` at `addr` and sends `header`.
-pub(super) async fn open_bulk(inner: &Inner, node: NodeId, addr: &str, header: &[u8]) -> io::Result<TcpStream> {
+pub(super) async fn open_bulk(inner: &Inner, node: NodeId, addr: &str, header: &[u8]) -> io::Result<Socket> {
     let len = u32::try_from(header.len()).ok().filter(|_| header.len() <= BULK_HEADER_BYTES_MAX);
     let Some(len) = len else {
         return Err(io::Error::new(io::ErrorKind::InvalidInput, "bulk header is too long"));
     };
-    let mut stream = connect_tcp(addr, &inner.timing).await?;
+    let as_io = |error| match error {
+        HandshakeError::Io(error) => error,
+        error => io::Error::other(error),
+    };
+    let mut stream = open(inner, addr).await.map_err(as_io)?;
     let shake = async {
         let (local, secret) = (inner.handler.local_hello(), inner.handler.secret());
         let peer = hello::introduce(&mut stream, Purpose::Bulk, &local, secret.as_deref()).await?;
@@ -345,8 +353,7 @@ pub(super) async fn open_bulk(inner: &Inner, node: NodeId, addr: &str, header: &
     };
     match timeout(inner.timing.handshake_max, shake).await {
         Ok(Ok(())) => Ok(stream),
-        Ok(Err(HandshakeError::Io(error))) => Err(error),
-        Ok(Err(error)) => Err(io::Error::other(error)),
+        Ok(Err(error)) => Err(as_io(error)),
         Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "handshake took too long")),
     }
 }

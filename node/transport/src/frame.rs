@@ -21,7 +21,7 @@ pub(super) const FRAME_BYTES_MAX: usize = 64 << 20;
 /// Reads start with this much free space and grow with what the socket delivers.
 const READ_BYTES_MIN: usize = 64 << 10;
 /// Free space one read may offer at most.
-const READ_BYTES_MAX: usize = 1 << 20;
+const READ_BYTES_MAX: usize = 256 << 10;
 
 /// What a frame is to its receiver.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -132,7 +132,8 @@ pub(super) async fn write_part(to: &mut (impl AsyncWrite + Unpin), code: u8, bod
     bytes.extend_from_slice(&[code, 0, 0, 0]);
     bytes.extend_from_slice(&u32::try_from(body.len()).unwrap_or(0).to_le_bytes());
     bytes.extend_from_slice(body);
-    to.write_all(&bytes).await
+    to.write_all(&bytes).await?;
+    to.flush().await
 }
 
 pub(super) async fn read_part(from: &mut (impl AsyncRead + Unpin)) -> Result<(u8, Vec<u8>), HandshakeError> {

@@ -36,6 +36,8 @@ kinds! {
     TransferLeader = 0x06,
     /// Raft: the heartbeats of many groups.
     Heartbeats = 0x07,
+    /// Raft: stands for the heartbeats of all sleeping groups. A build that does not know it keeps its groups awake.
+    Keepalive = 0x08,
     /// Replaces what is known of the sender's interest. Further entries follow as deltas.
     InterestSync = 0x10,
     /// Changes to the sender's interest.
@@ -96,6 +98,12 @@ kinds! {
     TransferStep = 0x48,
     /// Unfinished batches for a new leader, laid out as a [`Kind::PublishBatch`]. Format level 3.
     OpenBatches = 0x49,
+    /// Wraps a message or request of [another account](crate::in_account) than the global one.
+    InAccount = 0x50,
+    /// As [`Kind::InAccount`] around a [`Kind::Routed`], which a full queue drops first.
+    RoutedInAccount = 0x51,
+    /// The connections and stream sizes of accounts that have limits, as JSON.
+    AccountUsage = 0x52,
 }
 
 impl Kind {

@@ -9,6 +9,7 @@ mod decode_any;
 mod dial;
 mod frame;
 mod hello;
+pub mod in_account;
 mod keepalive;
 mod kind;
 mod one_shot;
@@ -20,6 +21,7 @@ mod secret;
 mod test_support;
 #[cfg(test)]
 mod tests;
+mod tls;
 
 #[cfg(test)]
 extern crate self as headwater_transport;
@@ -38,7 +40,6 @@ use bytes::Bytes;
 use headwater_core::ban::Ban;
 use headwater_core::memory::{MemoryBudget, Pool};
 use parking_lot::Mutex;
-use tokio::net::TcpStream;
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -56,7 +57,9 @@ pub use one_shot::ask_once;
 use outqueue::{NotQueued, QueuePool};
 use pending::Waiting;
 pub use rejection::{Rejection, Response};
+pub use rustls::pki_types::ServerName;
 pub use secret::{ClusterSecret, InvalidSecret};
+pub use tls::{Duplex, PeerCertificates, PeerTls, Socket};
 
 /// Node incarnation: random, unique for one life of a node's data. It is also the node's member id in the meta group.
 pub type NodeId = headwater_core::ids::RaftNodeId;
@@ -74,6 +77,10 @@ pub trait PeerHandler: Send + Sync + 'static {
     fn local_hello(&self) -> LocalHello;
     /// What peers must know to be talked to; asked at each handshake. Without it anybody is.
     fn secret(&self) -> Option<Arc<ClusterSecret>> {
+        None
+    }
+    /// How connections are encrypted; asked for each. Without it they are not.
+    fn tls(&self) -> Option<PeerTls> {
         None
     }
     /// The budget that bounds the send queues; asked once.
@@ -105,10 +112,9 @@ pub trait PeerHandler: Send + Sync + 'static {
 }
 
 /// An accepted bulk connection: what it is for, and the raw stream behind that.
-#[derive(Debug)]
 pub struct BulkStream {
     pub header: Bytes,
-    pub stream: TcpStream,
+    pub stream: Socket,
 }
 
 /// A node to dial. `addr` is `host:port` and resolved at every dial.
@@ -404,7 +410,7 @@ impl Transport {
     }
 
     /// Opens a connection of its own to a linked node; `header` (at most 1 MiB) says what it is for.
-    pub async fn open_bulk(&self, to: NodeId, header: Bytes) -> io::Result<TcpStream> {
+    pub async fn open_bulk(&self, to: NodeId, header: Bytes) -> io::Result<Socket> {
         let link = self.inner.link(to).map_err(|why| io::Error::new(io::ErrorKind::NotConnected, why))?;
         dial::open_bulk(&self.inner, to, &link.addr, &header).await
     }

@@ -7,7 +7,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
 use super::hello::{self, Purpose};
-use super::{ClusterSecret, LocalHello};
+use super::{ClusterSecret, LocalHello, PeerTls, Timing, tls};
 
 const ANSWER_BYTES_MAX: u64 = 1 << 20;
 
@@ -16,10 +16,11 @@ pub async fn ask_once(
     addr: &str,
     local: &LocalHello,
     secret: Option<&ClusterSecret>,
+    tls: Option<PeerTls>,
     level: FormatLevel,
     header: &[u8],
 ) -> anyhow::Result<Vec<u8>> {
-    let mut stream = TcpStream::connect(addr).await?;
+    let mut stream = tls::dial(tls, Timing::default().handshake_max, || TcpStream::connect(addr)).await?;
     let peer = hello::introduce(&mut stream, Purpose::Bulk, local, secret).await?;
     if peer.format_level < level {
         hello::decline(&mut stream).await?;

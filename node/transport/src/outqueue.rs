@@ -43,7 +43,8 @@ impl QueuePool {
     /// off the others.
     fn admits(self: &Arc<Self>, kind: u8, queued: usize) -> bool {
         let capacity = self.budget.capacity(Pool::Peers);
-        let limit = if kind == Kind::Routed as u8 { capacity } else { capacity.saturating_mul(2) };
+        let is_routed = kind == Kind::Routed as u8 || kind == Kind::RoutedInAccount as u8;
+        let limit = if is_routed { capacity } else { capacity.saturating_mul(2) };
         // Every queue holds one reference.
         self.budget.charged(Pool::Peers) < limit || queued < limit / Arc::strong_count(self)
     }
@@ -174,9 +175,8 @@ impl OutQueue {
                 count += 1;
             }
             slices[0] = IoSlice::new(&first[skip..]);
-            let mut written = tokio::time::timeout(WRITE_STALL, to.write_vectored(&slices[..count]))
-                .await
-                .map_err(|_| io::Error::new(io::ErrorKind::TimedOut, "peer takes no bytes"))??;
+            let mut written =
+                tokio::time::timeout(WRITE_STALL, to.write_vectored(&slices[..count])).await.map_err(stalled)??;
             if written == 0 {
                 return Err(io::ErrorKind::WriteZero.into());
             }
@@ -192,8 +192,12 @@ impl OutQueue {
                 skip = 0;
             }
         }
-        Ok(())
+        tokio::time::timeout(WRITE_STALL, to.flush()).await.map_err(stalled)?
     }
+}
+
+fn stalled(_: tokio::time::error::Elapsed) -> io::Error {
+    io::Error::new(io::ErrorKind::TimedOut, "peer takes no bytes")
 }
 
 #[cfg(test)]

@@ -9,7 +9,7 @@
 //! ```
 //!
 //! each as a part of the [handshake](super::hello), which then goes on as between nodes without a secret. What is sent
-//! after it is neither signed nor encrypted.
+//! after it is protected only by [TLS](super::tls).
 
 use std::fmt;
 

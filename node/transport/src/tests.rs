@@ -4,6 +4,7 @@ use headwater_core::ban::Ban;
 use headwater_core::format_level::FormatLevel;
 use rand::RngCore as _;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 
 use super::test_support::*;
@@ -112,7 +113,7 @@ impl PeerHandler for Recorder {
     fn on_bulk(&self, from: NodeId, bulk: BulkStream) {
         self.events.lock().push(Event::Bulk(from, bulk.header));
         tokio::spawn(async move {
-            let (mut read, mut write) = bulk.stream.into_split();
+            let (mut read, mut write) = tokio::io::split(bulk.stream);
             tokio::io::copy(&mut read, &mut write).await
         });
     }
@@ -286,7 +287,7 @@ async fn bulk_connections_carry_a_header_and_raw_bytes() {
     assert_eq!(back, b"raw bytes");
     assert_eq!(two.handler.count(&Event::Bulk(NodeId::new(1), Bytes::from_static(b"blocks 7"))), 1);
     let missing = one.transport.open_bulk(NodeId::new(5), Bytes::new()).await;
-    assert_eq!(missing.unwrap_err().kind(), io::ErrorKind::NotConnected);
+    assert_eq!(missing.err().unwrap().kind(), io::ErrorKind::NotConnected);
 }
 
 #[tokio::test]

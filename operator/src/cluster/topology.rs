@@ -145,9 +145,10 @@ fn judge(
     let mut replicas: Vec<_> =
         answers.iter().filter_map(|answer| answer.report.as_ref().ok()).flat_map(|report| &report.groups).collect();
     replicas.sort_by_key(|group| group.watermarks.applied);
+    let names: Vec<String> = replicas.iter().map(|group| group.qualified_name()).collect();
     let mut groups: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
-    for group in replicas.into_iter().filter(|group| !group.voters.is_empty()) {
-        groups.insert(group.stream.as_str(), group.voters.iter().map(|voter| voter.node.as_str()).collect());
+    for (name, group) in names.iter().zip(replicas).filter(|(_, group)| !group.voters.is_empty()) {
+        groups.insert(name, group.voters.iter().map(|voter| voter.node.as_str()).collect());
     }
     let unknown = |message: String| (ConditionStatus::Unknown, ClusterReason::TopologyUnknown, message);
     if groups.is_empty() {

@@ -74,7 +74,9 @@ impl Observer {
             listing.consumers.clear();
             let listed = observation.nodes.consumers(url).await;
             self.metrics.node_called(NodeCall::ListConsumers, listed.is_ok());
-            for report in listed.unwrap_or_default() {
+            for report in
+                listed.unwrap_or_default().into_iter().filter(|report| report.account == headwater_plan::ACCOUNT)
+            {
                 listing.consumers.insert((report.stream.clone(), report.name.clone()), report);
             }
             listing.at = Some(Instant::now());

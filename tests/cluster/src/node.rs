@@ -50,6 +50,7 @@ pub struct Node {
     /// Environment variables of its next processes.
     pub(crate) env: Vec<(&'static str, String)>,
     child: Option<Child>,
+    starts: usize,
     paused: bool,
 }
 
@@ -77,6 +78,7 @@ impl Node {
             build: Build::default(),
             env: Vec::new(),
             child: None,
+            starts: 0,
             paused: false,
         }
     }
@@ -153,12 +155,21 @@ impl Node {
         command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).env_remove("RUST_BACKTRACE");
         // Tests aim faults at a leader that they have looked up, so it must stay put unless they ask for balancing.
         command.env("HEADWATER_BALANCE", "none");
+        command.env("HEADWATER_THREADS", self.threads());
+        self.starts += 1;
         command.env("HEADWATER_DISK_FAULTS", self.faults()).envs(self.env.iter().cloned());
         if let Some(level) = self.build.format_level {
             command.env("HEADWATER_FORMAT_LEVEL", level.to_string());
         }
         self.child = Some(command.spawn().with_context(|| format!("starting {}", self.name))?);
         Ok(())
+    }
+
+    /// Four threads and one in turn, so that peers differ and a restart changes the number. The variable of this process
+    /// gives every node the same.
+    fn threads(&self) -> String {
+        let in_turn = if (self.index + self.starts).is_multiple_of(2) { "4" } else { "1" };
+        std::env::var("HEADWATER_THREADS").unwrap_or_else(|_| in_turn.to_owned())
     }
 
     /// The founders, as `--peers` takes them.

@@ -95,7 +95,7 @@ fn forbidden_edges_are_absent() {
 /// The crates of the server, and which of the workspace's crates each may depend on directly.
 const ALLOWED: [(&str, &str); 12] = [
     ("protocol", ""),
-    ("credentials", ""),
+    ("credentials", "protocol"),
     ("runtime", ""),
     ("core", "protocol"),
     ("admin", "protocol"),

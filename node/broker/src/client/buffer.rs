@@ -16,7 +16,7 @@ use crate::memory::{Held, Memory, Use};
 /// What a buffer starts with, and what the pool keeps.
 const BUFFER_BYTES_MIN: usize = 64 << 10;
 /// A buffer that reads fill again and again grows up to this.
-const BUFFER_BYTES_MAX: usize = 1 << 20;
+const BUFFER_BYTES_MAX: usize = 256 << 10;
 /// Free space below which a read would bring too little.
 const FREE_BYTES_MIN: usize = 4 << 10;
 /// Buffers kept for later.

@@ -1,42 +1,71 @@
 //! Who may connect as a client: the file of `--auth-file`, and the check of a CONNECT against it.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap};
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
-use headwater_credentials::auth_file::{self, Password};
+use headwater_core::account::permissions::{Access, Permissions, Rules};
+use headwater_core::account::responses::ResponseLimit;
+use headwater_core::ids::Account;
+use headwater_credentials::auth_file::{self, AccountLimits, Lists, Password, Proof};
+use headwater_credentials::client_certificate::{self, Name};
+use headwater_credentials::nkey;
 use headwater_host::watched_files::Unusable;
 use headwater_protocol::connect::ConnectOptions;
 use parking_lot::Mutex;
 use ring::hmac;
 use tokio::sync::Semaphore;
 
-/// What a client gave to be let in. It is kept to be judged again when the file changes.
+/// What a client gave to be let in. It has no `Debug`, because even its user name may be a misplaced secret.
 #[derive(Clone, Default, PartialEq, Eq, Hash)]
-pub struct Login {
+pub(crate) struct Login {
     user: String,
     password: String,
     token: String,
+    nkey: String,
+    /// The client has proved that it owns `nkey`.
+    is_signed: bool,
+    /// The names in its verified certificate.
+    certificate: Vec<Name>,
 }
 
 impl Login {
-    pub fn user(&self) -> &str {
-        &self.user
+    pub(crate) fn new(options: ConnectOptions, nonce: &str, certificate: Option<&[u8]>) -> Login {
+        Login {
+            is_signed: !nonce.is_empty() && nkey::has_signed(&options.nkey, nonce, &options.sig),
+            certificate: certificate.map(client_certificate::names).unwrap_or_default(),
+            user: options.user,
+            password: options.pass,
+            token: options.auth_token,
+            nkey: options.nkey,
+        }
     }
 }
 
-impl From<ConnectOptions> for Login {
-    fn from(options: ConnectOptions) -> Login {
-        Login { user: options.user, password: options.pass, token: options.auth_token }
-    }
+/// Who a client is.
+#[derive(Debug)]
+pub struct Identity {
+    /// A name or a public nkey. Empty for the token.
+    pub user: String,
+    pub account: Account,
+    /// The permissions as the file lists them.
+    pub listed: Option<auth_file::Permissions>,
+    pub(crate) permissions: Option<Arc<Permissions>>,
+    pub(crate) limits: AccountLimits,
 }
 
-/// Secrets stay out of logs.
-impl fmt::Debug for Login {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Login").field("user", &self.user).finish_non_exhaustive()
-    }
+fn compile(listed: &auth_file::Permissions) -> Arc<Permissions> {
+    let access =
+        |Lists { allow, deny }: &Lists| Access { allow: allow.as_deref().map(Rules::new), deny: Rules::new(deny) };
+    let responses = listed.responses.map(|limit| ResponseLimit {
+        messages: limit.max,
+        expires_ms: u64::try_from(limit.expires.as_millis()).unwrap_or(u64::MAX),
+    });
+    Arc::new(Permissions { publish: access(&listed.publish), subscribe: access(&listed.subscribe), responses })
 }
+
+/// Random, and never told.
+static KEY: LazyLock<hmac::Key> = LazyLock::new(|| hmac::Key::new(hmac::HMAC_SHA256, &rand::random::<[u8; 32]>()));
 
 /// A password or token as the file has it.
 enum Secret {
@@ -46,14 +75,16 @@ enum Secret {
     Hashed(String),
 }
 
-/// What a client must give.
+/// What a client must give, and what it then may do.
 pub struct Credentials {
-    /// Random, and never told.
-    key: hmac::Key,
-    token: Option<Secret>,
-    users: HashMap<String, Secret>,
-    /// What has been checked against a bcrypt hash and is right, signed. At most one for each hash.
-    known: Mutex<HashSet<Vec<u8>>>,
+    token: Option<(Secret, Arc<Identity>)>,
+    passwords: HashMap<String, (Secret, Arc<Identity>)>,
+    nkeys: HashMap<String, Arc<Identity>>,
+    certificates: HashMap<Name, Arc<Identity>>,
+    anonymous: Option<Arc<Identity>>,
+    accounts: BTreeMap<String, AccountLimits>,
+    /// The signature of the password that each bcrypt hash was found to have.
+    known: Mutex<HashMap<String, hmac::Tag>>,
     /// A check takes a core for a tenth of a second or more: one at a time.
     checking: Semaphore,
 }
@@ -66,40 +97,105 @@ impl fmt::Debug for Credentials {
 }
 
 impl Credentials {
-    /// Reads `token = "…"`, `[[users]]` with `user` and `password`, or both. A secret may be a bcrypt hash.
+    /// Reads an [auth file](auth_file).
     ///
     /// # Errors
     /// What is wrong, and where. No secret is quoted.
     pub fn parse(text: &str) -> Result<Credentials, Unusable> {
         let file = auth_file::parse(text).map_err(|why| why.to_string())?;
-        let key = hmac::Key::new(hmac::HMAC_SHA256, &rand::random::<[u8; 32]>());
         let secret = |password: Password| match password {
-            Password::Plain(text) => Secret::Plain(hmac::sign(&key, text.as_bytes())),
+            Password::Plain(text) => Secret::Plain(hmac::sign(&KEY, text.as_bytes())),
             Password::Bcrypt(hash) => Secret::Hashed(hash),
         };
-        let token = file.token.map(secret);
-        let users = file.users.into_iter().map(|(user, password)| (user, secret(password))).collect();
-        let (known, checking) = (Mutex::default(), Semaphore::new(1));
-        Ok(Credentials { key, token, users, known, checking })
+        let identity = |user: &str, account: &str, listed: Option<auth_file::Permissions>| {
+            let (permissions, limits) = (listed.as_ref().map(compile), file.accounts[account]);
+            Arc::new(Identity { user: user.to_owned(), account: Account::new(account), listed, permissions, limits })
+        };
+        let token = file.token.map(|token| (secret(token), identity("", auth_file::GLOBAL_ACCOUNT, None)));
+        let (mut passwords, mut nkeys, mut certificates, mut anonymous) =
+            (HashMap::new(), HashMap::new(), HashMap::new(), None);
+        for user in file.users {
+            let identity = identity(&user.name, &user.account, user.permissions);
+            if file.no_auth_user.as_ref() == Some(&user.name) {
+                anonymous = Some(Arc::clone(&identity));
+            }
+            match user.proof {
+                Proof::Password(password) => drop(passwords.insert(user.name, (secret(password), identity))),
+                Proof::None => drop(passwords.insert(user.name, (secret(Password::Plain(String::new())), identity))),
+                Proof::Nkey => drop(nkeys.insert(user.name, identity)),
+                Proof::Certificate(name) => drop(certificates.insert(name, identity)),
+            }
+        }
+        let (accounts, known, checking) = (file.accounts, Mutex::default(), Semaphore::new(1));
+        Ok(Credentials { token, passwords, nkeys, certificates, anonymous, accounts, known, checking })
     }
 
-    /// Whether a client may connect.
-    pub(crate) async fn admit(self: &Arc<Self>, login: &Login) -> bool {
-        let (wanted, given) = if login.user.is_empty() {
-            (self.token.as_ref(), &login.token)
-        } else {
-            (self.users.get(&login.user), &login.password)
-        };
-        match wanted {
-            None => false,
-            Some(Secret::Plain(tag)) => hmac::verify(&self.key, given.as_bytes(), tag.as_ref()).is_ok(),
-            Some(Secret::Hashed(hash)) => self.admit_hashed(hash, given).await,
+    /// Every account that the file names, and the global one.
+    pub fn accounts(&self) -> &BTreeMap<String, AccountLimits> {
+        &self.accounts
+    }
+
+    /// Whether a client without credentials is rejected.
+    pub fn are_required(&self) -> bool {
+        self.anonymous.is_none()
+    }
+
+    /// Whether a user logs in with a client certificate.
+    pub fn maps_certificates(&self) -> bool {
+        !self.certificates.is_empty()
+    }
+
+    /// Keeps what is known of the hashes that both files have, so that a reload does not check every client again.
+    pub(crate) fn inherit_checks(&self, before: &Self) {
+        let known = before.known.lock().clone();
+        for (secret, _) in self.passwords.values().chain(&self.token) {
+            if let Secret::Hashed(hash) = secret
+                && let Some(tag) = known.get(hash)
+            {
+                self.known.lock().insert(hash.clone(), *tag);
+            }
         }
     }
 
+    pub(crate) fn has_nkeys(&self) -> bool {
+        !self.nkeys.is_empty()
+    }
+
+    /// The name that a login claims, if the file has it. Any other may be a secret in the wrong field.
+    pub(crate) fn known_name<'a>(&self, login: &'a Login) -> Option<&'a str> {
+        [&login.nkey, &login.user]
+            .into_iter()
+            .find(|name| self.passwords.contains_key(*name) || self.nkeys.contains_key(*name))
+            .map(String::as_str)
+    }
+
+    /// Who a client is. `None` if it may not connect.
+    pub(crate) async fn admit(self: &Arc<Self>, login: &Login) -> Option<Arc<Identity>> {
+        if self.has_nkeys() && !login.nkey.is_empty() {
+            return self.nkeys.get(&login.nkey).filter(|_| login.is_signed).cloned();
+        }
+        if let Some(identity) = login.certificate.iter().find_map(|name| self.certificates.get(name)) {
+            return Some(Arc::clone(identity));
+        }
+        if [&login.user, &login.password, &login.token, &login.nkey].iter().all(|given| given.is_empty()) {
+            return self.anonymous.clone();
+        }
+        let ((wanted, identity), given) = if login.user.is_empty() {
+            (self.token.as_ref()?, &login.token)
+        } else {
+            (self.passwords.get(&login.user)?, &login.password)
+        };
+        let is_right = match wanted {
+            Secret::Plain(tag) => hmac::verify(&KEY, given.as_bytes(), tag.as_ref()).is_ok(),
+            Secret::Hashed(hash) => self.admit_hashed(hash, given).await,
+        };
+        is_right.then(|| Arc::clone(identity))
+    }
+
     async fn admit_hashed(self: &Arc<Self>, hash: &str, given: &str) -> bool {
-        let seen = hmac::sign(&self.key, format!("{hash}\0{given}").as_bytes()).as_ref().to_vec();
-        let known = || self.known.lock().contains(&seen);
+        let known = || {
+            self.known.lock().get(hash).is_some_and(|tag| hmac::verify(&KEY, given.as_bytes(), tag.as_ref()).is_ok())
+        };
         if known() {
             return true;
         }
@@ -108,11 +204,11 @@ impl Credentials {
         if known() {
             return true;
         }
-        let (hash, given) = (hash.to_owned(), given.to_owned());
-        let right = tokio::task::spawn_blocking(move || bcrypt::verify(given, &hash)).await;
+        let owned = (given.to_owned(), hash.to_owned());
+        let right = tokio::task::spawn_blocking(move || bcrypt::verify(owned.0, &owned.1)).await;
         let right = matches!(right, Ok(Ok(true)));
         if right {
-            self.known.lock().insert(seen);
+            self.known.lock().insert(hash.to_owned(), hmac::sign(&KEY, given.as_bytes()));
         }
         right
     }
@@ -129,7 +225,7 @@ mod tests {
     use headwater_host::watched_files::{Watched, WatchedFile};
 
     fn login(user: &str, password: &str, token: &str) -> Login {
-        Login { user: user.to_owned(), password: password.to_owned(), token: token.to_owned() }
+        Login { user: user.to_owned(), password: password.to_owned(), token: token.to_owned(), ..Login::default() }
     }
 
     #[tokio::test]
@@ -153,40 +249,19 @@ mod tests {
             ("ann", "hashed pass", "", false),
             ("eve", "plain pass", "", false),
         ] {
-            let got = credentials.admit(&login(user, password, token)).await;
+            let got = credentials.admit(&login(user, password, token)).await.is_some();
             assert_eq!(got, admitted, "{user:?} {password:?} {token:?}");
         }
-        assert_eq!(credentials.known.lock().len(), 1);
+        let reloaded = Credentials::parse(&text).unwrap();
+        reloaded.inherit_checks(&credentials);
+        assert_eq!(reloaded.known.lock().keys().collect::<Vec<_>>(), [&hash]);
         let users_only = Arc::new(Credentials::parse("[[users]]\nuser = \"a\"\npassword = \"b\"").unwrap());
-        assert!(!users_only.admit(&Login::default()).await);
+        assert!(users_only.admit(&Login::default()).await.is_none());
         let hashed = Arc::new(Credentials::parse(&format!("token = \"{hash}\"")).unwrap());
-        assert!(hashed.admit(&login("", "", "hashed pass")).await);
-        assert!(!hashed.admit(&login("", "", &hash)).await);
+        assert!(hashed.admit(&login("", "", "hashed pass")).await.is_some());
+        assert!(hashed.admit(&login("", "", &hash)).await.is_none());
     }
 
-    #[test]
-    fn what_is_wrong_is_named_and_no_secret_told() {
-        let user = |user: &str, password: &str| format!("[[users]]\nuser = \"{user}\"\npassword = \"{password}\"\n");
-        for (text, why) in [
-            (String::new(), "nobody could connect: give a token"),
-            ("users = []".to_owned(), "nobody could connect"),
-            ("token = \"\"".to_owned(), "token: is empty"),
-            ("\ntokens = \"hunter2\"".to_owned(), "line 2: unknown field `tokens`"),
-            ("token = \"hunter2".to_owned(), "line 1: "),
-            ("users = \"hunter2\"".to_owned(), "line 1: users are tables"),
-            ("users = [\"hunter2\"]".to_owned(), "line 1: users are tables"),
-            ("token = 7".to_owned(), "line 1: invalid type: integer"),
-            ("[[users]]\nuser = \"a\"\n".to_owned(), "missing field `password`"),
-            (user("a", "hunter2") + "admin = true", "line 4: unknown field `admin`"),
-            (user("a", ""), "users: a: password: is empty"),
-            (user("", "hunter2"), "users: the name of number 1 is empty"),
-            (user("a", "hunter2") + &user("a", "hunter2"), "users: a stands twice"),
-            (user("a", "$2a$hunter2"), "users: a: password: starts like a bcrypt hash and is none"),
-        ] {
-            let told = Credentials::parse(&text).unwrap_err().why;
-            assert!(told.contains(why) && !told.contains("hunter2"), "{told:?} for {text:?}");
-        }
-    }
     const REFUSED: &str = "-ERR 'Authorization Violation'\r\n";
 
     #[expect(clippy::disallowed_methods, reason = "a setting, not a store")]

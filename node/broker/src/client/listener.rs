@@ -3,6 +3,7 @@
 use std::io;
 use std::time::Duration;
 
+use headwater_host::shard_threads::ShardThreads;
 use headwater_protocol::encode;
 use headwater_protocol::wire_error::WireError;
 use tokio::io::AsyncWriteExt as _;
@@ -12,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::buffer::BufferPool;
 use super::session;
-use super::tls::TlsThread;
+use super::tls::{PeerCertificate, TlsThread};
 use crate::Broker;
 
 /// After a failed accept (too many open files, say).
@@ -26,8 +27,16 @@ const LINGERING_MAX: usize = 16;
 #[cfg(target_os = "linux")]
 const UNSENT_BYTES_MAX: u32 = 64 << 10;
 
+/// Where a session runs.
+struct Shard {
+    runtime: tokio::runtime::Handle,
+    tls: Option<TlsThread>,
+    pool: BufferPool,
+}
+
 /// Serves clients on `listener` until `shutdown`, then lets every connection write what waits, and returns.
-pub async fn run(listener: std::net::TcpListener, broker: Broker, shutdown: CancellationToken) {
+/// Connections go to the threads in turn.
+pub async fn run(listener: std::net::TcpListener, broker: Broker, threads: ShardThreads, shutdown: CancellationToken) {
     let listener = match listener.set_nonblocking(true).and_then(|()| TcpListener::from_std(listener)) {
         Ok(listener) => listener,
         Err(error) => {
@@ -35,17 +44,21 @@ pub async fn run(listener: std::net::TcpListener, broker: Broker, shutdown: Canc
             return;
         }
     };
+    let pool = BufferPool::new(&broker.inner.memory);
     // Where TLS is asked for, nobody is served without it.
-    let tls = match broker.tls().map(|_| TlsThread::start()).transpose() {
-        Ok(tls) => tls,
+    let shard = |index| {
+        let tls = broker.tls().map(|_| TlsThread::start()).transpose()?;
+        Ok(Shard { runtime: threads.runtime(index).clone(), tls, pool: pool.clone() })
+    };
+    let shards = match (0..threads.count()).map(shard).collect::<io::Result<Vec<_>>>() {
+        Ok(shards) => shards,
         Err(error) => {
             tracing::error!(%error, "no thread for TLS: clients cannot be served");
             return;
         }
     };
-    let mut sessions = JoinSet::new();
+    let (mut sessions, mut next) = (JoinSet::new(), 0);
     let cut_off = CancellationToken::new();
-    let pool = BufferPool::new(&broker.inner.memory);
     loop {
         let accepted = tokio::select! {
             () = shutdown.cancelled() => break,
@@ -55,7 +68,8 @@ pub async fn run(listener: std::net::TcpListener, broker: Broker, shutdown: Canc
         };
         match accepted {
             Ok((stream, _)) => {
-                accept(stream, &broker, tls.as_ref(), &mut sessions, &pool, &shutdown, &cut_off);
+                accept(stream, &broker, &shards[next], &mut sessions, &shutdown, &cut_off);
+                next = (next + 1) % shards.len();
             }
             Err(error) => {
                 tracing::warn!(%error, "client not accepted");
@@ -74,9 +88,8 @@ pub async fn run(listener: std::net::TcpListener, broker: Broker, shutdown: Canc
 fn accept(
     stream: TcpStream,
     broker: &Broker,
-    tls: Option<&TlsThread>,
+    Shard { runtime, tls, pool }: &Shard,
     sessions: &mut JoinSet<()>,
-    pool: &BufferPool,
     shutdown: &CancellationToken,
     cut_off: &CancellationToken,
 ) {
@@ -90,18 +103,33 @@ fn accept(
     }
     let conn = broker.connect(stream.peer_addr().ok(), cut_off.child_token());
     let (broker, pool, shutdown) = (broker.clone(), pool.clone(), shutdown.clone());
-    match (conn, tls.zip(broker.tls())) {
+    match (conn, tls.as_ref().zip(broker.tls())) {
         (Some(conn), None) => {
-            let (read, write) = stream.into_split();
-            sessions.spawn(session::run(read, write, conn, broker, pool, shutdown));
+            let moved = stream.into_std().and_then(|stream| {
+                let _watched_there = runtime.enter();
+                TcpStream::from_std(stream)
+            });
+            match moved.map(TcpStream::into_split) {
+                Ok((read, write)) => {
+                    sessions.spawn_on(
+                        session::run(read, write, conn, PeerCertificate::default(), broker, pool, shutdown),
+                        runtime,
+                    );
+                }
+                Err(error) => {
+                    tracing::warn!(%error, "client not served");
+                    broker.disconnect(&conn);
+                }
+            }
         }
-        (Some(conn), Some((thread, tls))) => match thread.carry(stream, &tls.now()) {
+        (Some(conn), Some((thread, tls))) => match thread.carry(stream, &tls.now(), broker.inner.handshake) {
             Ok((plain, tunnel)) => {
                 let (read, write) = tokio::io::split(plain);
-                sessions.spawn(async move {
-                    session::run(read, write, conn, broker, pool, shutdown).await;
+                let session = async move {
+                    session::run(read, write, conn, tunnel.certificate(), broker, pool, shutdown).await;
                     tunnel.close().await;
-                });
+                };
+                sessions.spawn_on(session, runtime);
             }
             Err(error) => {
                 tracing::debug!(%error, "client gone before it was served");

@@ -3,6 +3,8 @@
 mod buffer;
 pub mod credentials;
 pub mod listener;
+mod login;
+mod reload;
 mod session;
 #[cfg(test)]
 pub mod tests;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use headwater_core::account::permissions::Permissions;
 use headwater_protocol::connect::ConnectOptions;
 use headwater_protocol::decode::{self, ClientOp, Limits, Step};
 use headwater_protocol::wire_error::WireError;
@@ -14,11 +15,11 @@ use tokio::time::{Instant, MissedTickBehavior, interval_at, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::buffer::{BufferPool, ReadBuffer};
-use super::credentials::{Credentials, Login};
+use super::login::Challenge;
+use super::tls::PeerCertificate;
 use super::writer;
 use crate::route::Publisher;
-use crate::{Broker, ConnHandle, Inbound};
-use headwater_host::watched_files::Watched;
+use crate::{Broker, ConnHandle, Greeting, Inbound};
 
 /// A publisher pauses at most this long per read for a subscriber that lags.
 const CROWD_PAUSE_MAX: Duration = Duration::from_millis(10);
@@ -39,6 +40,10 @@ struct Session {
     pedantic: bool,
     /// The client said that it knows headers.
     headers: bool,
+    /// As of the start of the turn. `None` allows everything.
+    permissions: Option<Arc<Permissions>>,
+    /// Operations that the permissions have rejected.
+    violations: u64,
     publisher: Publisher,
     /// Units of work since the session last yielded.
     work: usize,
@@ -60,41 +65,20 @@ async fn drain(from: &mut (impl AsyncRead + Unpin), pool: &BufferPool) {
     }
 }
 
-/// Reads until there is a whole CONNECT, which stays in the buffer; `None` if the client goes before.
-async fn hear_login(
-    from: &mut (impl AsyncRead + Unpin),
-    buffer: &mut ReadBuffer,
-    wire: &Limits,
-) -> Result<Option<Login>, WireError> {
-    loop {
-        if !matches!(buffer.fill(from).await, Ok(1..)) {
-            return Ok(None);
-        }
-        // Before anything is kept for a stranger.
-        if !matches!(buffer.unparsed(), [b'C' | b'c', ..]) {
-            return Err(WireError::AuthorizationViolation);
-        }
-        match decode::next(buffer.unparsed(), wire)? {
-            Step::Op { op: ClientOp::Connect(json), .. } => return Ok(Some(ConnectOptions::parse(json)?.into())),
-            Step::Op { .. } => return Err(WireError::AuthorizationViolation),
-            Step::Need { total } => buffer.want(total),
-        }
-    }
-}
-
 /// Serves one client.
 pub(super) async fn run(
     mut read: impl AsyncRead + Unpin,
     write: impl AsyncWrite + Send + Unpin + 'static,
     conn: ConnHandle,
+    certificate: PeerCertificate,
     broker: Broker,
     pool: BufferPool,
     shutdown: CancellationToken,
 ) {
     let limits = *broker.limits();
     let writer = tokio::spawn(writer::run(conn.clone(), write, limits));
-    let info = broker.info(&conn, false);
-    conn.send_control(|bytes| encode::info(bytes, &info));
+    let challenge = broker.credentials().map(|credentials| Challenge::new(credentials, certificate));
+    broker.send_info(&conn, Greeting::First { nonce: challenge.as_ref().map_or("", |challenge| &challenge.nonce) });
     let defaults = ConnectOptions::default();
     let mut session = Session {
         wire: Limits {
@@ -104,6 +88,8 @@ pub(super) async fn run(
         verbose: defaults.verbose,
         pedantic: defaults.pedantic,
         headers: defaults.headers,
+        permissions: None,
+        violations: 0,
         publisher: Publisher::default(),
         work: 0,
         must_pace: false,
@@ -118,7 +104,7 @@ pub(super) async fn run(
     let stopped = conn.stopped().clone();
     tokio::select! {
             // Any other reason for ending has been recorded by now.
-    () = session.serve(&mut read, &pool) => conn.closing("Client Closed"),
+    () = session.serve(challenge, &mut read, &pool) => conn.closing("Client Closed"),
             () = stopped.cancelled() => {}
             () = shutdown.cancelled() => {}
         }
@@ -130,17 +116,18 @@ pub(super) async fn run(
         // A socket closed over unread bytes resets the connection, and the client may never see why.
         let _ = timeout(LINGER, drain(&mut read, &pool)).await;
     }
+    broker.announce_disconnect(&conn);
     broker.record_closed(&conn);
     broker.disconnect(&conn);
 }
 
 impl Session {
-    async fn serve(&mut self, from: &mut (impl AsyncRead + Unpin), pool: &BufferPool) {
+    async fn serve(&mut self, challenge: Option<Challenge>, from: &mut (impl AsyncRead + Unpin), pool: &BufferPool) {
         let limits = *self.broker.limits();
         let mut buffer = ReadBuffer::new(pool.clone());
-        if let Some(credentials) = self.broker.credentials().cloned()
+        if let Some(challenge) = challenge
             // Boxed, for it is over when the connection's work begins.
-            && Box::pin(self.log_in(&credentials, from, &mut buffer)).await.is_break()
+            && Box::pin(self.log_in(challenge, from, &mut buffer)).await.is_break()
         {
             return;
         }
@@ -181,33 +168,22 @@ impl Session {
         }
     }
 
-    /// Takes nothing but a CONNECT that is admitted, and handles what came with it.
+    /// Logs the client in, and handles what came with its CONNECT.
     async fn log_in(
         &mut self,
-        credentials: &Watched<Credentials>,
+        challenge: Challenge,
         from: &mut (impl AsyncRead + Unpin),
         buffer: &mut ReadBuffer,
     ) -> ControlFlow<()> {
-        let deadline = self.broker.limits().login_deadline;
-        let login = match timeout(deadline, hear_login(from, buffer, &self.wire)).await {
-            Ok(Ok(Some(login))) => login,
-            Ok(Ok(None)) => return ControlFlow::Break(()),
-            Ok(Err(error)) => return self.refuse(&error),
-            Err(_) => return self.refuse(&WireError::AuthenticationTimeout),
-        };
-        // Checking a password hash is not part of the round trip.
-        self.conn.note_connect();
-        loop {
-            let now = credentials.now();
-            if !now.admit(&login).await {
-                tracing::info!(client = self.conn.id(), remote = ?self.conn.remote(), ?login, "client refused: wrong credentials");
-                return self.refuse(&WireError::AuthorizationViolation);
+        match challenge.log_in((&self.broker, &self.conn), from, buffer, &self.wire).await {
+            Ok(true) => {
+                // The event has the names that CONNECT gave.
+                let flow = self.turn(buffer);
+                self.broker.announce_connect(&self.conn);
+                flow
             }
-            self.conn.logged_in(login.clone());
-            // If the file changed meanwhile, whoever looks through the clients may have missed this one.
-            if Arc::ptr_eq(&now, &credentials.now()) {
-                return self.turn(buffer);
-            }
+            Ok(false) => ControlFlow::Break(()),
+            Err(error) => self.refuse(&error),
         }
     }
 
@@ -229,7 +205,7 @@ impl Session {
             let _delivered = deferred.await;
         }
         if std::mem::take(&mut self.must_pace) {
-            Box::pin(self.conn.0.router.inner.pace()).await;
+            Box::pin(self.conn.0.router().inner.pace()).await;
         }
         if let Some(lagging) = self.publisher.lagging.take() {
             lagging.wait(&self.broker.inner, CROWD_PAUSE_MAX).await;
@@ -256,6 +232,10 @@ impl Session {
 
     /// Handles the whole operations that were received, as many as fit in one turn.
     fn turn(&mut self, buffer: &mut ReadBuffer) -> ControlFlow<()> {
+        if self.conn.0.is_revoked() {
+            return ControlFlow::Break(());
+        }
+        self.permissions = self.conn.0.permissions();
         let flow = self.parse(buffer);
         if std::mem::take(&mut self.subscriptions_changed) || self.in_messages > 0 {
             self.conn.note_activity();
@@ -268,10 +248,11 @@ impl Session {
     }
 
     fn parse(&mut self, buffer: &mut ReadBuffer) -> ControlFlow<()> {
-        let unpaced_bytes = self.conn.0.router.inner.unpaced_bytes.load(Ordering::Relaxed);
+        let unpaced_bytes = self.conn.0.router().inner.unpaced_bytes.load(Ordering::Relaxed);
         while buffer.is_worth_parsing()
             && self.work < TURN_UNITS
             && !self.must_pace
+            && !self.publisher.turn.is_over
             && self.publisher.deferred.is_none()
         {
             let step = match decode::next(buffer.unparsed(), &self.wire) {
@@ -287,7 +268,7 @@ impl Session {
                     buffer.consume(consumed);
                     buffer.want(0);
                     self.work += 1 + consumed / UNIT_BYTES;
-                    self.must_pace = self.subscriptions_changed && self.conn.0.router.inner.must_pace(unpaced_bytes);
+                    self.must_pace = self.subscriptions_changed && self.conn.0.router().inner.must_pace(unpaced_bytes);
                 }
                 Err(error) => return self.refuse(&error),
             }
@@ -313,19 +294,18 @@ impl Session {
             }
             ClientOp::Sub { subject, queue, sid } => {
                 self.subscriptions_changed = true;
-                if let Err(error) = self.conn.0.router.subscribe(&self.conn, subject, queue, sid) {
+                if let Err(error) = self.conn.0.router().subscribe(&self.conn, subject, queue, sid) {
                     return self.tell(error);
                 }
             }
             ClientOp::Unsub { sid, max } => {
                 self.subscriptions_changed = true;
-                self.conn.0.router.unsubscribe(&self.conn, sid, max);
+                self.conn.0.router().unsubscribe(&self.conn, sid, max);
             }
             ClientOp::Ping => {
                 self.conn.send_control(encode::pong);
                 if self.conn.greet() {
-                    let info = self.broker.info(&self.conn, true);
-                    self.conn.send_control(|bytes| encode::info(bytes, &info));
+                    self.broker.send_info(&self.conn, Greeting::Connected);
                 }
                 return Ok(());
             }
@@ -355,11 +335,17 @@ impl Session {
             self.conn.send_error(&WireError::InvalidPublishSubject);
             return;
         }
+        let is_response = || self.conn.0.take_response(msg.subject);
+        if let Some(violation) =
+            self.permissions.as_ref().and_then(|own| own.check_publish(msg.subject, msg.reply, is_response))
+        {
+            return self.report(&violation);
+        }
         self.confirm();
         if msg.subject.starts_with(b"$JS.API.") {
             self.work += API_UNITS;
         }
-        self.conn.0.router.publish_from(&mut self.publisher, &self.conn, msg);
+        self.conn.0.router().publish_from(&mut self.publisher, &self.conn, msg);
     }
 
     fn confirm(&self) {
@@ -368,11 +354,22 @@ impl Session {
         }
     }
 
-    fn tell(&self, error: WireError) -> Result<(), WireError> {
-        if error.closes() {
-            return Err(error);
+    /// Tells the client of a violation. Ever fewer are logged, so that a client cannot flood the log.
+    fn report(&mut self, violation: &WireError) {
+        self.violations += 1;
+        if self.violations.is_power_of_two() {
+            let (client, account, user) = (self.conn.id(), self.conn.account(), self.conn.user());
+            tracing::info!(client, %account, user, count = self.violations, "{violation}");
         }
-        self.conn.send_error(&error);
+        self.conn.send_error(violation);
+    }
+
+    fn tell(&mut self, error: WireError) -> Result<(), WireError> {
+        match error {
+            _ if error.closes() => return Err(error),
+            WireError::SubscriptionPermission { .. } => self.report(&error),
+            _ => self.conn.send_error(&error),
+        }
         Ok(())
     }
 }

@@ -38,7 +38,12 @@ pub(crate) fn serve(info: ServerInfo) -> Server {
     let (listener, addr) = bind();
     let broker = Broker::new(ServerInfo { port: addr.port(), ..info });
     let stop = CancellationToken::new();
-    let task = tokio::spawn(listener::run(listener, broker.clone(), stop.clone()));
+    let task = tokio::spawn(listener::run(
+        listener,
+        broker.clone(),
+        headwater_host::shard_threads::ShardThreads::single(),
+        stop.clone(),
+    ));
     Server { broker, addr, stop, task }
 }
 
@@ -509,6 +514,22 @@ impl JetStream for Recorder {
     fn backpressure(&self, _: Turn) -> Option<BoxFuture<'static, ()>> {
         let full = self.full.swap(false, Ordering::Relaxed);
         full.then(|| Box::pin(sleep(Duration::from_millis(200))) as BoxFuture<'static, ()>)
+    }
+}
+
+#[tokio::test]
+async fn a_route_cached_for_sibling_subjects_spares_no_subscriber_and_stores_no_wildcard() {
+    let (server, js) = (server(), Arc::new(Recorder::default()));
+    server.broker.set_jetstream(Arc::clone(&js) as Arc<dyn JetStream>);
+    server.broker.global.add_stream(StreamId::new(7), &["orders.*".to_owned()]);
+    let mut client = Client::new(&server).await;
+    let siblings = "PUB orders.a 0\r\n\r\nPUB orders.b 0\r\n\r\nPUB orders.c 0\r\n\r\n";
+    client.send(&format!("{siblings}PUB orders.* 0\r\n\r\nPUB orders.a.b 0\r\n\r\nPUB orders. 0\r\n\r\n")).await;
+    client.expect_nothing().await;
+    assert_eq!(js.stored.lock().len(), 3);
+    for filter in ["orders.d", "*.d"] {
+        client.send(&format!("SUB {filter} 1\r\n{siblings}PUB orders.d 0\r\n\r\nUNSUB 1\r\n")).await;
+        client.expect("MSG orders.d 1 0\r\n\r\n").await;
     }
 }
 

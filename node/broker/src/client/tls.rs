@@ -8,7 +8,7 @@
 
 use std::fmt;
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use headwater_credentials::tls_files;
@@ -35,6 +35,21 @@ const PIPE_BYTES: usize = 16 << 10;
 /// First byte of a TLS handshake; no operation of NATS starts with it.
 const TLS_HANDSHAKE: u8 = 0x16;
 
+/// Whether INFO or the TLS handshake comes first.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Handshake {
+    /// INFO is sent in the clear, and tells the client to begin.
+    #[default]
+    AfterInfo,
+    /// Nothing is sent in the clear.
+    First,
+    /// As `First` for clients that begin within this time, and as `AfterInfo` for the others.
+    FirstWithin(Duration),
+}
+
+/// A client's verified certificate in DER, set before its session gets a byte.
+pub(super) type PeerCertificate = Arc<OnceLock<Vec<u8>>>;
+
 /// What clients are shown, and what they must show.
 pub struct ClientTls {
     config: Arc<ServerConfig>,
@@ -58,6 +73,11 @@ impl ClientTls {
         let config = tls_files::server_config(texts).map_err(|(file, why)| Unusable { file, why })?;
         Ok(ClientTls { config: Arc::new(config), asks_for_certificates: texts.len() > 2 })
     }
+
+    /// Shakes hands with one connection.
+    pub fn acceptor(&self) -> TlsAcceptor {
+        TlsAcceptor::from(Arc::clone(&self.config))
+    }
 }
 
 /// The thread that does the TLS of all clients. It ends when this is dropped.
@@ -71,6 +91,7 @@ pub(super) struct TlsThread {
 #[derive(Debug)]
 pub(super) struct Tunnel {
     carrying: JoinHandle<()>,
+    certificate: PeerCertificate,
 }
 
 impl Drop for Tunnel {
@@ -80,6 +101,10 @@ impl Drop for Tunnel {
 }
 
 impl Tunnel {
+    pub(super) fn certificate(&self) -> PeerCertificate {
+        Arc::clone(&self.certificate)
+    }
+
     /// Waits until what the session has written is with the client, for as long as the client may take.
     pub(super) async fn close(mut self) {
         // The task only fails by a panic, which its runtime has reported.
@@ -100,14 +125,21 @@ impl TlsThread {
     }
 
     /// Takes over a client's socket; the session gets the other end of a pipe.
-    pub(super) fn carry(&self, stream: TcpStream, tls: &ClientTls) -> io::Result<(DuplexStream, Tunnel)> {
+    pub(super) fn carry(
+        &self,
+        stream: TcpStream,
+        tls: &ClientTls,
+        handshake: Handshake,
+    ) -> io::Result<(DuplexStream, Tunnel)> {
         let (near, far) = tokio::io::duplex(PIPE_BYTES);
         let remote = stream.peer_addr()?;
         // Its readiness is from now on watched by the other thread.
         let stream = stream.into_std()?;
-        let acceptor = TlsAcceptor::from(Arc::clone(&tls.config));
+        let acceptor = tls.acceptor();
+        let certificate = PeerCertificate::default();
+        let seen = Arc::clone(&certificate);
         let carrying = self.runtime.spawn(async move {
-            if let Err(error) = carry(stream, far, acceptor).await {
+            if let Err(error) = carry(stream, far, acceptor, handshake, seen).await {
                 match error.kind() {
                     // What a client does that goes, or that only looks whether the port is open.
                     io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe => {
@@ -117,20 +149,32 @@ impl TlsThread {
                 }
             }
         });
-        Ok((near, Tunnel { carrying }))
+        Ok((near, Tunnel { carrying, certificate }))
     }
 }
 
-async fn carry(stream: std::net::TcpStream, mut plain: DuplexStream, acceptor: TlsAcceptor) -> io::Result<()> {
+async fn carry(
+    stream: std::net::TcpStream,
+    mut plain: DuplexStream,
+    acceptor: TlsAcceptor,
+    handshake: Handshake,
+    certificate: PeerCertificate,
+) -> io::Result<()> {
     let mut stream = TcpStream::from_std(stream)?;
-    // INFO goes out in the clear: it tells the client to begin.
-    let mut info = Vec::new();
-    while !info.ends_with(b"\n") {
-        if plain.read_buf(&mut info).await? == 0 {
-            return Ok(());
+    let is_first = match handshake {
+        Handshake::AfterInfo => false,
+        Handshake::First => true,
+        Handshake::FirstWithin(delay) => timeout(delay, stream.peek(&mut [0])).await.is_ok(),
+    };
+    if !is_first {
+        let mut info = Vec::new();
+        while !info.ends_with(b"\n") {
+            if plain.read_buf(&mut info).await? == 0 {
+                return Ok(());
+            }
         }
+        stream.write_all(&info).await?;
     }
-    stream.write_all(&info).await?;
     let slow = |_| io::Error::new(io::ErrorKind::TimedOut, "the handshake took too long");
     let mut first = [0];
     match timeout(HANDSHAKE_DEADLINE, stream.peek(&mut first)).await.map_err(slow)?? {
@@ -139,6 +183,9 @@ async fn carry(stream: std::net::TcpStream, mut plain: DuplexStream, acceptor: T
         _ => {}
     }
     let mut tls = timeout(HANDSHAKE_DEADLINE, acceptor.accept(stream)).await.map_err(slow)??;
+    if let Some([leaf, ..]) = tls.get_ref().1.peer_certificates() {
+        certificate.get_or_init(|| leaf.to_vec());
+    }
     copy_bidirectional_with_sizes(&mut tls, &mut plain, PIPE_BYTES, PIPE_BYTES).await?;
     Ok(())
 }

@@ -84,12 +84,14 @@ impl ConnHandle {
             "start": ApiTime::from_ns(self.0.started_ns),
             "host": self.remote().map(|remote| remote.ip().to_string()).unwrap_or_default(),
             "id": self.id(),
-            "acc": headwater_core::ids::GLOBAL_ACCOUNT,
+            "acc": self.account().as_str(),
             "kind": "Client",
             "client_type": "nats",
         });
         let client = self.0.client.lock().clone();
-        for (key, value) in [("name", client.name), ("lang", client.lang), ("ver", client.version)] {
+        for (key, value) in
+            [("user", self.user()), ("name", client.name), ("lang", client.lang), ("ver", client.version)]
+        {
             if !value.is_empty() {
                 info[key] = value.into();
             }
@@ -104,7 +106,8 @@ impl ConnHandle {
 /// nats-server's name for closing a connection with this error.
 pub(super) fn close_reason(error: &WireError) -> &'static str {
     match error {
-        WireError::AuthorizationViolation => "Authentication Failure",
+        WireError::AuthorizationViolation => super::AUTHENTICATION_FAILURE,
+        WireError::AccountConnectionsExceeded => "Maximum Account Connections Exceeded",
         WireError::AuthenticationTimeout => "Authentication Timeout",
         WireError::StaleConnection => "Stale Connection",
         WireError::PayloadTooLarge => "Maximum Message Payload Exceeded",

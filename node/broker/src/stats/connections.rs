@@ -1,12 +1,13 @@
 //! Open and recently closed connections, as `/connz` lists them.
 
 use std::cmp::Ordering;
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
+use headwater_core::ids::Account;
 use headwater_protocol::duration;
 use headwater_protocol::rfc3339::ApiTime;
 use parking_lot::Mutex;
@@ -71,8 +72,7 @@ pub struct ConnSelection {
     pub state: ConnState,
     pub cid: Option<u64>,
     pub user: Option<String>,
-    /// A filter names an account that does not exist.
-    pub other_account: bool,
+    pub account: Option<Account>,
     /// A filter asks for an MQTT client, which no connection is.
     pub mqtt_only: bool,
     pub order: Option<ConnOrder>,
@@ -83,7 +83,7 @@ pub struct ConnSelection {
 
 /// The most recently closed connections, oldest first.
 #[derive(Debug, Default)]
-pub(super) struct Closed(Mutex<VecDeque<Arc<Snapshot>>>);
+pub(crate) struct Closed(Mutex<VecDeque<Arc<Snapshot>>>);
 
 /// A connection at one instant: now, or when it closed.
 #[derive(Debug)]
@@ -91,6 +91,8 @@ struct Snapshot {
     cid: u64,
     remote: Option<SocketAddr>,
     client: ClientNames,
+    /// `None` while it has not logged in.
+    account: Option<Account>,
     user: String,
     started_ns: u64,
     started: Instant,
@@ -113,7 +115,7 @@ impl Snapshot {
         // One lock at a time: this runs beside the data thread.
         let activity = *conn.activity.lock();
         let client = conn.client.lock().clone();
-        let user = conn.login.lock().as_ref().map(|login| login.user().to_owned()).unwrap_or_default();
+        let user = conn.user();
         let subscriptions = conn.subscriptions.load(Relaxed);
         let pending_bytes = conn.out.pending_bytes();
         let out = conn.out.lock();
@@ -121,6 +123,7 @@ impl Snapshot {
             cid: conn.id,
             remote: conn.remote,
             client,
+            account: conn.account().cloned(),
             user,
             started_ns: conn.started_ns,
             started: conn.started,
@@ -173,7 +176,11 @@ impl Snapshot {
             out["reason"] = reason.into();
         }
         if selection.show_user {
-            out["name_tag"] = headwater_core::ids::GLOBAL_ACCOUNT.into();
+            let account = self.account.as_ref().unwrap_or(&Account::GLOBAL);
+            out["name_tag"] = account.as_str().into();
+            if *account != Account::GLOBAL {
+                out["account"] = account.as_str().into();
+            }
             if !self.user.is_empty() {
                 out["authorized_user"] = self.user.as_str().into();
             }
@@ -203,8 +210,8 @@ impl Broker {
             bytes <= CLOSED_SUBSCRIPTION_BYTES_MAX
         };
         snapshot.last_subscriptions =
-            conn.router.inner.interest.lock().subscriptions_of(conn).map(|s| s.detail()).take_while(fits).collect();
-        let mut closed = self.inner.retired.closed.0.lock();
+            conn.router().inner.interest.lock().subscriptions_of(conn).map(|s| s.detail()).take_while(fits).collect();
+        let mut closed = self.inner.closed.0.lock();
         if closed.len() == CLOSED_MAX {
             closed.pop_front();
         }
@@ -213,12 +220,18 @@ impl Broker {
 
     /// One page of connections. As in nats-server, `total` counts them before the `cid` and `user` filters.
     pub fn list_connections(&self, selection: &ConnSelection) -> Value {
-        let excludes = |state| selection.other_account || selection.state == state;
-        let mut open = if excludes(ConnState::Closed) { [].into() } else { self.inner.conns.lock().clone() };
-        let closed = if excludes(ConnState::Open) { [].into() } else { self.inner.retired.closed.0.lock().clone() };
+        let excludes = |state| selection.state == state;
+        let mut open: BTreeMap<_, _> =
+            if excludes(ConnState::Closed) { [].into() } else { self.inner.conns.lock().clone() };
+        let mut closed: VecDeque<_> =
+            if excludes(ConnState::Open) { [].into() } else { self.inner.closed.0.lock().clone() };
         // One that closed between the two reads is in both.
         for snapshot in &closed {
             open.remove(&snapshot.cid);
+        }
+        if let Some(account) = &selection.account {
+            open.retain(|_, conn| conn.account() == Some(account));
+            closed.retain(|snapshot| snapshot.account.as_ref() == Some(account));
         }
         let total = open.len() + closed.len();
         let now = Instant::now();

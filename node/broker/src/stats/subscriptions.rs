@@ -5,6 +5,7 @@
 use std::ops::Bound::{self, Excluded, Included, Unbounded};
 use std::sync::Arc;
 
+use headwater_core::ids::Account;
 use headwater_protocol::subject;
 use headwater_transport::NodeId;
 use parking_lot::MutexGuard;
@@ -36,36 +37,46 @@ impl PageSpace {
 
 impl Broker {
     /// How many client subscriptions match the subject `test` (all, without one), and one page of them.
-    pub fn list_subscriptions(&self, test: Option<&str>, paging: Paging) -> (usize, Vec<SubscriptionDetail>) {
-        let (mut total, mut space) = (0, PageSpace::new(self));
-        let mut matching = subscriptions(&self.global, Unbounded)
+    pub fn list_subscriptions(
+        &self,
+        account: Option<&Account>,
+        test: Option<&str>,
+        paging: Paging,
+    ) -> (usize, Vec<(Account, SubscriptionDetail)>) {
+        let (mut total, mut space, mut routers) = (0, PageSpace::new(self), self.routers());
+        routers.retain(|router| account.is_none_or(|account| router.inner.account == *account));
+        let mut matching = (routers.iter().flat_map(|router| subscriptions(router, Unbounded)))
             .filter(|subscription| test.is_none_or(|test| subject::matches(&subscription.filter, test.as_bytes())))
             .inspect(|_| total += 1);
-        let page = details(matching.by_ref().skip(paging.offset).take(paging.limit), &mut space);
+        let page = (matching.by_ref().skip(paging.offset).take(paging.limit))
+            .map(|subscription| (subscription.conn.router().inner.account.clone(), subscription.detail()))
+            .take_while(|(_, detail)| space.take(detail.memory_bytes()))
+            .collect();
         if test.is_none() {
-            return (self.global.inner.interest.lock().clients.len(), page);
+            return (routers.iter().map(|router| router.inner.interest.lock().clients.len()).sum(), page);
         }
         matching.for_each(drop);
         (total, page)
     }
 
-    /// The subjects and queue groups that a peer's clients subscribe to, sorted.
-    pub fn peer_subscriptions(&self, node: NodeId) -> Vec<(String, Option<String>)> {
+    /// The accounts, subjects and queue groups that a peer's clients subscribe to, sorted.
+    pub fn peer_subscriptions(&self, node: NodeId) -> Vec<(Account, String, Option<String>)> {
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-        let mut space = PageSpace::new(self);
-        let keys = in_slices(&self.global, |interest, last: Option<&InterestKey>| {
+        let (mut space, routers) = (PageSpace::new(self), self.routers());
+        let after = |interest: &Interest, last: Option<&InterestKey>| {
             let rest =
                 interest.peers.wants(node).map(|wants| wants.range((last.map_or(Unbounded, Excluded), Unbounded)));
             rest.into_iter().flatten().take(SLICE).cloned().collect()
-        });
-        keys.take_while(|key| space.take(key.filter.len() + key.queue.as_deref().map_or(0, <[u8]>::len)))
-            .map(|key| (text(&key.filter), key.queue.as_deref().map(text)))
+        };
+        (routers.iter().flat_map(|router| in_slices(router, after).map(move |key| (router, key))))
+            .take_while(|(_, key)| space.take(key.filter.len() + key.queue.as_deref().map_or(0, <[u8]>::len)))
+            .map(|(router, key)| (router.inner.account.clone(), text(&key.filter), key.queue.as_deref().map(text)))
             .collect()
     }
 }
 
 pub(super) fn subscriptions_of(conn: &Conn, space: &mut PageSpace) -> Vec<SubscriptionDetail> {
-    let all = subscriptions(&conn.router, Included(SubscriptionKey::new(conn.id, b"")));
+    let all = subscriptions(conn.router(), Included(SubscriptionKey::new(conn.id, b"")));
     // Half of the space is left for the connections that follow.
     let mut own = PageSpace(space.0 / 2);
     space.0 -= own.0;

@@ -87,13 +87,13 @@ async fn remote_interest_counts_against_the_share_for_subscriptions() {
     let (server, _) = limited(4);
     let (broker, peer, mut body) = (&server.broker, NodeId::new(9), Vec::new());
     (0..3000).for_each(|n| peer_wire::put_interest(&mut body, true, n.to_string().as_bytes(), None));
-    broker.on_peer_message(peer, Kind::InterestSync, body.into());
+    broker.on_peer_message(peer, &Account::GLOBAL, Kind::InterestSync, body.into());
     let conn = detached(broker).unwrap();
     let admitted = || (0..3000).filter(|n| subscribe(&conn, "a", None, *n)).count();
     assert_eq!(admitted(), RESERVED_SUBSCRIPTIONS);
     broker.peer_down(peer);
     until("a quarter of 4 MiB is free", || admitted() == (1 << 20) / interest::index::cost_bytes(b"a", None)).await;
-    let (total, page) = broker.list_subscriptions(None, stats::Paging::default());
+    let (total, page) = broker.list_subscriptions(None, None, stats::Paging::default());
     assert!(total > 2000 && (100..500).contains(&page.len()), "a page is bounded too");
 }
 

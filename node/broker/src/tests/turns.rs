@@ -69,9 +69,9 @@ async fn a_peer_learns_and_forgets_interest_in_slices_while_it_changes() {
         [true, false, false]
     );
     assert_eq!(far.peer_subscriptions(nodes[0].id).len(), MANY - 2);
-    let (total, page) = near.list_subscriptions(None, Paging { offset: 1000, limit: 700 });
-    assert_eq!((total, page.len(), page[699].subject.as_str()), (MANY - 2, 700, "a.01699"));
-    assert_eq!(near.list_subscriptions(Some("a.15000"), Paging::default()).0, 1);
+    let (total, page) = near.list_subscriptions(None, None, Paging { offset: 1000, limit: 700 });
+    assert_eq!((total, page.len(), page[699].1.subject.as_str()), (MANY - 2, 700, "a.01699"));
+    assert_eq!(near.list_subscriptions(None, Some("a.15000"), Paging::default()).0, 1);
 
     let bytes = || far.global.inner.interest.lock().index.bytes;
     let before = bytes();
@@ -103,7 +103,7 @@ async fn a_huge_fanout_is_sliced_keeps_its_order_and_delays_no_other_subject() {
     // A client's next operation waits for its fan-out.
     client.send("PUB big.a 0\r\n\r\nPING\r\n").await;
     client.expect("MSG big.a 1 0\r\n\r\nPONG\r\n").await;
-    for detail in broker.list_subscriptions(None, Paging { offset: 2, limit: usize::MAX }).1 {
+    for (_, detail) in broker.list_subscriptions(None, None, Paging { offset: 2, limit: usize::MAX }).1 {
         let detail = serde_json::json!(detail);
         assert_eq!(detail["msgs"], if detail["sid"] == "20000" { 1 } else { 11 }, "{detail}");
     }

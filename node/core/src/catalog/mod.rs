@@ -151,6 +151,13 @@ impl Catalog {
             .filter_map(|(_, id)| self.streams.get(id))
     }
 
+    /// The accounts that have streams, by name.
+    pub fn accounts(&self) -> impl Iterator<Item = &str> {
+        let after = |key: &&StreamKey| self.names.range(StreamKey::new(format!("{}\0", key.account), "")..).next();
+        std::iter::successors(self.names.keys().next(), move |key| after(key).map(|(key, _)| key))
+            .map(|key| key.account.as_str())
+    }
+
     /// The stream of an account whose subjects include this one.
     pub fn stream_for_subject(&self, account: &str, subject: &[u8]) -> Option<&StreamEntry> {
         self.streams_of(account).find(|stream| {

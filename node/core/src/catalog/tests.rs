@@ -140,6 +140,7 @@ fn overlapping_subjects_are_refused_within_an_account_only() {
         owner: None,
     };
     assert!(matches!(log.run(other_account), CatalogResponse::Created { .. }));
+    assert_eq!(log.catalog.accounts().count(), 2);
     assert_eq!(log.catalog.streams_of("$G").count(), 2);
     let found = log.catalog.stream_for_subject("$G", b"a.x.y").unwrap();
     assert_eq!(found.key.name, "T");

@@ -3,6 +3,7 @@
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::{FRAME_LEN_MAX, FrameCrc, FrameKind, HEADER_LEN, LZ4, RECORD_HEADER_LEN, RecordFlags, VERSION, u32_at};
+use crate::crc::crc32c;
 use crate::ids::{Ordinal, StreamId, StreamSeq, Term, Timestamp};
 
 /// Why a record does not go into this frame. The first two pass with a fresh frame.
@@ -38,7 +39,7 @@ impl FrameBuilder {
         base_seq: StreamSeq,
         base_ts: Timestamp,
     ) -> Self {
-        let mut buf = BytesMut::with_capacity(1024);
+        let mut buf = BytesMut::with_capacity(HEADER_LEN);
         buf.put_u64_le(0); // len and crc, filled in by finish
         buf.put_slice(&[VERSION, 0, kind as u8, 0]);
         buf.put_u32_le(0); // key id
@@ -92,7 +93,7 @@ impl FrameBuilder {
         self.buf.put_slice(headers);
         self.buf.put_slice(payload);
         self.buf.put_slice(b"\r\n");
-        let crc = crc32c::crc32c(&self.buf[start + 4..]);
+        let crc = crc32c(&self.buf[start + 4..]);
         self.buf[start..start + 4].copy_from_slice(&crc.to_le_bytes());
         self.offsets.push(start as u32);
         Ok(StreamSeq::new(self.base_seq.get() + u64::from(seq_delta)))

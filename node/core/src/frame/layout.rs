@@ -8,6 +8,7 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use super::{FrameCrc, FrameError, FrameHeader, HEADER_LEN, RECORD_HEADER_LEN, Record, StoredRecord, parse, u32_at};
+use crate::crc::{crc32c, crc32c_append};
 use crate::ids::StreamSeq;
 
 /// What the CRCs of a frame's records contribute to the frame's CRC.
@@ -25,7 +26,7 @@ impl RecordsCrc {
 
     /// Continues `crc` as if over the `len` bytes that this was computed from.
     fn append_to(self, crc: u32, len: usize) -> u32 {
-        crc32c::crc32c_append(crc, &vec![0; len]) ^ self.0
+        crc32c_append(crc, &vec![0; len]) ^ self.0
     }
 }
 
@@ -51,8 +52,8 @@ impl FrameLayout {
         if table.len() != Self::table_len(header.count) {
             return Err(FrameError::Table);
         }
-        let before_table = records.append_to(crc32c::crc32c(&head[8..HEADER_LEN]), table.len());
-        let (stored, found) = (u32_at(head, 4), crc32c::crc32c_append(before_table, &table));
+        let before_table = records.append_to(crc32c(&head[8..HEADER_LEN]), table.len());
+        let (stored, found) = (u32_at(head, 4), crc32c_append(before_table, &table));
         if stored == found { Ok(Self { header, table }) } else { Err(FrameError::Crc { stored, found }) }
     }
 

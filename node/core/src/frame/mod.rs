@@ -54,6 +54,7 @@ pub use record::{OwnedRecord, Record, RecordFlags, StoredRecord};
 pub use scan::{FrameScan, scan};
 
 use crate::codec::{u32_at, u64_at};
+use crate::crc::{crc32c, crc32c_append};
 use crate::ids::{Ordinal, StreamId, StreamSeq, Term, Timestamp};
 
 /// Bytes of the frame header.
@@ -145,12 +146,12 @@ struct FrameCrc {
 
 impl FrameCrc {
     fn new(header_tail: &[u8]) -> Self {
-        Self { crc: crc32c::crc32c(header_tail), pending: [0; 256], used: 0 }
+        Self { crc: crc32c(header_tail), pending: [0; 256], used: 0 }
     }
 
     fn record(&mut self, crc_bytes: [u8; 4]) {
         if self.used == self.pending.len() {
-            self.crc = crc32c::crc32c_append(self.crc, &self.pending);
+            self.crc = crc32c_append(self.crc, &self.pending);
             self.used = 0;
         }
         self.pending[self.used..self.used + 4].copy_from_slice(&crc_bytes);
@@ -158,8 +159,8 @@ impl FrameCrc {
     }
 
     fn finish(self, table: &[u8]) -> u32 {
-        let crc = crc32c::crc32c_append(self.crc, &self.pending[..self.used]);
-        crc32c::crc32c_append(crc, table)
+        let crc = crc32c_append(self.crc, &self.pending[..self.used]);
+        crc32c_append(crc, table)
     }
 }
 

@@ -4,6 +4,7 @@ use bytes::Bytes;
 
 use super::parse::FrameError;
 use super::{RECORD_HEADER_LEN, compress, u32_at};
+use crate::crc::crc32c;
 use crate::ids::{StreamSeq, Timestamp};
 
 /// What a record's message asks of `apply`, noted once by the leader.
@@ -100,7 +101,7 @@ impl<'a> Record<'a> {
 
     /// Compares the stored CRC with the bytes.
     pub fn check_crc(&self) -> Result<(), FrameError> {
-        let found = crc32c::crc32c(&self.bytes[4..]);
+        let found = crc32c(&self.bytes[4..]);
         if found == self.crc { Ok(()) } else { Err(FrameError::RecordCrc { seq: self.seq, stored: self.crc, found }) }
     }
 

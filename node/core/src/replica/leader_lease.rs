@@ -1,7 +1,7 @@
 //! How long a leader can be sure that no other has been elected.
 
 /// Proposals wait this long for a silent quorum. By then publishers have timed out.
-const PROPOSAL_WAIT_MS: u64 = 5_000;
+pub const PROPOSAL_WAIT_MS: u64 = 5_000;
 
 /// What Raft knows about a member's contact with its quorum.
 #[derive(Clone, Copy, Debug)]

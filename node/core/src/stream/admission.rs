@@ -28,7 +28,7 @@ use super::refusal::{FeatureError, PubRefusal};
 use super::republish::Republished;
 use super::schedule::PURGE;
 use super::state::StreamState;
-use crate::frame::{Compressor, FrameBuilder, FrameFull, FrameKind, HEADER_LEN, RECORD_HEADER_LEN, RecordFlags};
+use crate::frame::{Compressor, FrameBuilder, FrameFull, FrameKind, RECORD_HEADER_LEN, RecordFlags};
 use crate::hash::mix64;
 use crate::ids::{Ordinal, StreamId, StreamSeq, Term, Timestamp};
 use crate::memory::GroupBudget;
@@ -118,6 +118,8 @@ pub struct Admission {
     last_seq: StreamSeq,
     last_ts: Timestamp,
     open: Option<Open>,
+    /// The lengths of the last two frames with messages. Growing a frame copies it, so after two large ones it starts full size.
+    recent_lens: [usize; 2],
     sealed: VecDeque<(Ordinal, Bytes)>,
     in_flight: InFlight,
     batches: batch::OpenBatches,
@@ -130,6 +132,8 @@ pub struct Admission {
     /// The counter value that the newest message stored.
     last_total: Option<IBig>,
     budget: Option<GroupBudget>,
+    /// The bytes that the account leaves for each replica.
+    account_room: Option<u64>,
 }
 
 /// Where the sequencer stood before an atomic batch.
@@ -173,10 +177,12 @@ impl Admission {
             before_batch: None,
             halted: false,
             compressor: None,
+            recent_lens: [0; 2],
             timers: timers::Timers::default(),
             republished: VecDeque::new(),
             last_total: None,
             budget: None,
+            account_room: None,
         };
         admission.begin(state);
         admission
@@ -293,6 +299,7 @@ impl Admission {
 
     fn seal_open(&mut self) {
         if let Some(Open { builder, ordinal, net }) = self.open.take() {
+            self.recent_lens = [self.recent_lens[1], builder.len()];
             self.push_sealed(ordinal, FrameKind::Messages, builder.finish(), net);
         }
     }
@@ -390,6 +397,7 @@ impl Admission {
             | PubRefusal::StreamNotFound => true,
             PubRefusal::NotReady
             | PubRefusal::NoRoom
+            | PubRefusal::AccountFull
             | PubRefusal::MessageTooLarge
             | PubRefusal::HeadersTooLarge
             | PubRefusal::WrongStream
@@ -540,7 +548,8 @@ impl Admission {
                 self.last_seq.next(),
                 ts,
             );
-            builder.reserve(HEADER_LEN + record_len);
+            let expected = self.recent_lens[0].min(self.recent_lens[1]);
+            builder.reserve(record_len.max(if expected > FRAME_BYTES_TARGET / 2 { FRAME_BYTES_TARGET } else { 0 }));
             let Publish { subject, headers, payload, .. } = *publish;
             let seq = builder.push_message(ts, subject, headers, payload, flags)?;
             let ordinal = self.take_ordinal();

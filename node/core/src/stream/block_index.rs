@@ -6,6 +6,7 @@ use super::schedule;
 use super::state::StreamState;
 use super::{Outline, headers};
 use crate::codec::{DecodeError, Reader, Writer};
+use crate::crc::crc32c;
 use crate::frame::{Frame, FrameKind, RecordFlags};
 use crate::ids::{StreamId, StreamSeq, Timestamp};
 use crate::table::{KeyHash, Numbers};
@@ -71,7 +72,7 @@ pub struct BlockIndex {
     newest_id: Option<Timestamp>,
 }
 
-/// Gathers a block's index while its frames are read.
+/// Gathers a block's index while its frames are written or read.
 #[derive(Debug)]
 pub struct BlockIndexBuilder {
     index: BlockIndex,
@@ -130,6 +131,12 @@ impl BlockIndexBuilder {
         }
     }
 
+    /// The memory that it takes.
+    pub fn heap_bytes(&self) -> usize {
+        // A table entry is a number and a part of its hash, and half of the entries may be free.
+        self.index.heap_bytes() + 16 * self.index.subjects.len()
+    }
+
     fn subject(&mut self, subject: &[u8]) -> u32 {
         let subjects = &mut self.index.subjects;
         if let Some(latest) = self.latest.filter(|&latest| subjects.get(latest) == subject) {
@@ -173,6 +180,15 @@ impl BlockIndex {
         self.records.len()
     }
 
+    /// The memory that it takes.
+    pub fn heap_bytes(&self) -> usize {
+        let times = self.deadlines.capacity() + self.schedules.capacity();
+        self.frames.capacity() * size_of::<FrameEntry>()
+            + self.records.capacity() * size_of::<RecordEntry>()
+            + times * size_of::<(u32, Timestamp)>()
+            + self.subjects.heap_bytes()
+    }
+
     /// How many subjects these have.
     pub fn subject_count(&self) -> usize {
         self.subjects.len()
@@ -187,7 +203,8 @@ impl BlockIndex {
         (number < self.records.len()).then(|| self.outline_at(number))
     }
 
-    fn outline_at(&self, number: usize) -> Outline {
+    /// What it knows of its nth message. Panics unless that is below [`message_count`](Self::message_count).
+    pub fn outline_at(&self, number: usize) -> Outline {
         let record = &self.records[number];
         let due = self.deadlines.binary_search_by_key(&number, |(of, _)| *of as usize).ok();
         Outline {
@@ -248,7 +265,7 @@ impl BlockIndex {
         if !self.schedules.is_empty() {
             write_times(&self.schedules, &mut out);
         }
-        let crc = crc32c::crc32c(out.written());
+        let crc = crc32c(out.written());
         out.raw(&crc.to_le_bytes());
         out.finish()
     }
@@ -260,7 +277,7 @@ impl BlockIndex {
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         const CRC: DecodeError = DecodeError::Unknown("block index: crc");
         let (body, crc) = bytes.split_last_chunk::<4>().ok_or(CRC)?;
-        if crc32c::crc32c(body) != u32::from_le_bytes(*crc) {
+        if crc32c(body) != u32::from_le_bytes(*crc) {
             return Err(CRC);
         }
         let mut read = Reader::new(body);

@@ -29,6 +29,7 @@ use super::limits::Settings;
 use super::schedule::Schedules;
 use super::state::StreamState;
 use crate::codec::{DecodeError, Reader, Writer};
+use crate::crc::crc32c;
 use crate::durability::DurabilityState;
 use crate::frame::{Frame, FrameKind, RecordFlags};
 use crate::ids::{Generation, LogPosition, Ordinal, StreamId, StreamSeq, Term, Timestamp};
@@ -180,7 +181,7 @@ impl ImageCapture {
                 out.varint(due.get());
             }
         }
-        let crc = crc32c::crc32c(out.written());
+        let crc = crc32c(out.written());
         out.raw(&crc.to_le_bytes());
         out.finish()
     }
@@ -232,7 +233,7 @@ impl StreamState {
     /// ([`StreamState::rebuild`], oldest first) and then [`StreamState::finish_rebuild`].
     pub fn from_image(image: &[u8]) -> Result<Self, DecodeError> {
         let (content, crc) = image.split_last_chunk::<4>().ok_or(DecodeError::Truncated(image.len()))?;
-        if crc32c::crc32c(content) != u32::from_le_bytes(*crc) {
+        if crc32c(content) != u32::from_le_bytes(*crc) {
             return Err(DecodeError::Unknown("state image: crc mismatch"));
         }
         let mut read = Reader::new(content);

@@ -104,6 +104,12 @@ pub trait Records {
         None
     }
 
+    /// As [`resident_outline`](Self::resident_outline), for the stream's first message, which is about to be removed.
+    /// A store may prepare for the removal of those that follow.
+    fn first_outline(&self, seq: StreamSeq) -> Option<Outline> {
+        self.resident_outline(seq)
+    }
+
     /// Bytes that a message counts for; 0 if nothing is known of it.
     fn stored_len(&self, storage: StorageKind, seq: StreamSeq) -> u64 {
         if let Some(outline) = self.resident_outline(seq) {

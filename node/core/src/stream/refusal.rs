@@ -11,6 +11,9 @@ pub enum PubRefusal {
     /// The disks have too little room.
     #[error("insufficient resources")]
     NoRoom,
+    /// The stream's account has reached its limit on bytes.
+    #[error("resource limits exceeded for account")]
+    AccountFull,
     /// The stream is removed or about to be.
     #[error("stream not found")]
     StreamNotFound,
@@ -160,6 +163,7 @@ impl PubRefusal {
         match self {
             Self::NotReady => 10_008,
             Self::NoRoom => 10_023,
+            Self::AccountFull => 10_002,
             Self::StreamNotFound => 10_059,
             Self::Sealed => 10_109,
             Self::MessageTooLarge => 10_054,

@@ -79,7 +79,9 @@ impl StreamState {
             (removals.told, removals.is_unlisted) = (Default::default(), true);
         }
         let subjects = self.subjects.subject_count();
-        let mut outline = source.records.resident_outline(seq);
+        let records = source.records;
+        let mut outline =
+            if seq == self.first_seq { records.first_outline(seq) } else { records.resident_outline(seq) };
         if outline.is_none() {
             let read = source.with(seq, |record| {
                 let len = self.len_of(record);

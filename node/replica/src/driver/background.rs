@@ -65,7 +65,7 @@ impl Driver {
             if this.member_file().weakest >= mode || this.update_member_file(weaken) {
                 // The mode changes on the shard's thread, between two appends.
                 let driver = Arc::clone(this);
-                this.env.spawn(async move { driver.turn(|machine, fx| machine.weak_mode_recorded(mode, fx)) });
+                this.spawn(async move { driver.turn(|machine, fx| machine.weak_mode_recorded(mode, fx)) });
             } else {
                 tracing::error!(stream = this.spec.name, "a weaker sync mode cannot be recorded; this node stops");
                 this.env.host.abort();

@@ -17,6 +17,7 @@ impl Driver {
             is_low_on_space: self.is_low_on_space(),
             may_compress: self.env.catalog.format_level() >= FormatLevel::COMPRESSED_PAYLOADS,
             has_lease: &|| self.has_leader_lease(),
+            account_room: &|storage| self.env.host.account_room(&self.spec, storage),
         };
         self.turn(|machine, fx| handler(machine, facts, fx))
     }

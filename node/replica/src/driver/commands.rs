@@ -43,7 +43,7 @@ impl Driver {
         }
         let Ok(adopting) = Arc::clone(&self.adopting).try_lock_owned() else { return };
         let (this, config, generation) = (Arc::clone(self), config::config_of(entry), entry.generation);
-        self.env.spawn(async move {
+        self.spawn(async move {
             let adopted = this.propose_config(&config, generation).await;
             drop(adopting);
             this.env.routing.progressed(this.spec.stream);
@@ -91,7 +91,7 @@ impl Driver {
     /// Logs that `replica` has drained past the barrier of a durability change.
     pub(crate) fn complete_change(self: &Arc<Self>, generation: Generation, replica: RaftNodeId) {
         let (this, complete) = (Arc::clone(self), DurabilityCommand::Complete { generation, replica });
-        self.env.spawn(async move {
+        self.spawn(async move {
             let _reported_again = this.command(Command::Durability(complete), None).await;
         });
     }

@@ -64,6 +64,7 @@ impl Driver {
         let ack: Value = serde_json::from_slice(&ack).unwrap_or_default();
         let Some(error) = ack.get("error") else { return true };
         let is_temporary = error["err_code"] == PubRefusal::NotReady.err_code()
+            || error["err_code"] == PubRefusal::AccountFull.err_code()
             || error["description"] == *PubRefusal::NoRoom.description();
         if !is_temporary {
             tracing::warn!(subject = %String::from_utf8_lossy(msg.subject), %error, "a stream rejected an advisory");

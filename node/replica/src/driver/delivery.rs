@@ -139,7 +139,7 @@ impl Driver {
             Notice::DeadLetter { seq, delivered_at, event } => {
                 let letter =
                     DeadLetter { term: leader.term, consumer, name: name.to_owned(), seq, delivered_at, event };
-                self.env.spawn(Arc::clone(self).store_dead_letter(letter));
+                self.spawn(Arc::clone(self).store_dead_letter(letter));
             }
         }
     }

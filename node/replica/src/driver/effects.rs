@@ -12,6 +12,7 @@ impl Driver {
         while let Some(effect) = fx.pop() {
             match effect {
                 Effect::WakeLog => self.log_task.notify_one(),
+                Effect::WakeLogSoon => self.log_task_soon.notify_one(),
                 Effect::WakeConsumers => self.consumers.wake(),
                 Effect::WakeWaiters => self.waiters.notify_waiters(),
                 Effect::Ack(ack) => self.acks.send([ack]),
@@ -38,11 +39,11 @@ impl Driver {
                 Effect::WriteMark => self.write_mark(machine),
                 Effect::SetLogMode(mode) => self.set_log_mode(mode),
                 Effect::RecordWeakMode(mode) => self.record_weak_mode(mode, machine.flush().use_files()),
-                Effect::ResumeAfter(read) => self.env.spawn(Arc::clone(self).resume_after(read)),
+                Effect::ResumeAfter(read) => self.spawn(Arc::clone(self).resume_after(read)),
                 Effect::Discard(garbage) => self.discard(garbage),
                 Effect::RunTimers => machine.tick_leader(&**self, self.is_low_on_space(), self.now(), fx),
                 Effect::SaveLosses => self.save_losses_later(machine.flush().use_files()),
-                Effect::Repair => self.env.spawn(Arc::clone(self).stop_when_spare()),
+                Effect::Repair => self.spawn(Arc::clone(self).stop_when_spare()),
             }
         }
     }

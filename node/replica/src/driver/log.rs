@@ -48,6 +48,10 @@ impl LogDriver {
         member.group.lock().clone()
     }
 
+    pub(crate) fn is_asleep(&self) -> bool {
+        matches!(self, Self::Raft(member) if member.group.lock().as_ref().is_some_and(RaftGroup::is_asleep))
+    }
+
     pub(crate) fn state(&self) -> Option<GroupState> {
         self.group().map(|group| group.state())
     }
@@ -69,7 +73,7 @@ fn lease_ms() -> u64 {
 impl Driver {
     /// Runs the replica until it ends or the node stops.
     pub(crate) async fn run(self: &Arc<Self>, entry: &StreamEntry) {
-        self.env.spawn(Arc::clone(self).run_consumers());
+        self.spawn(Arc::clone(self).run_consumers());
         match &self.log {
             LogDriver::Raft(member) => self.run_raft(member, entry).await,
             LogDriver::Local => self.run_local().await,

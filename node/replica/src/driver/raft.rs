@@ -22,6 +22,8 @@ const RESTART_DELAY: Duration = Duration::from_millis(200);
 const RESTART_DELAY_MAX: Duration = Duration::from_secs(10);
 /// A Raft task that ran this long resets the delay.
 const STABLE: Duration = Duration::from_secs(60);
+/// How long an entry that nobody waits for may wait to share a Raft round with the next.
+const LINGER: Duration = Duration::from_millis(2);
 const QUORUM_POLL: Duration = Duration::from_millis(10);
 const READMISSION_POLL: Duration = Duration::from_millis(100);
 /// How long the other replicas leave bootstrapping to the placement's first.
@@ -91,7 +93,7 @@ impl Driver {
         group.stand_for_election(!self.candidacy().elections_disabled());
         *member.group.lock() = Some(group.clone());
         let this = Arc::clone(self);
-        env.spawn(
+        self.spawn(
             group.clone().stand_early(move || !this.candidacy().elections_disabled() && !this.status.has_ended()),
         );
         if !entry.replaced {
@@ -105,7 +107,7 @@ impl Driver {
         let spec = Arc::clone(&self.spec);
         let voters: BTreeSet<_> = entry.replicas.iter().map(|replica| replica.raft_id).collect();
         let is_first = entry.replicas.first().is_some_and(|replica| replica.raft_id == spec.raft_id);
-        self.env.spawn(async move {
+        self.spawn(async move {
             if !is_first {
                 sleep(BOOTSTRAP_DELAY).await;
             }
@@ -132,6 +134,7 @@ impl Driver {
         loop {
             tokio::select! {
                 () = self.log_task.notified() => {}
+                () = async { self.log_task_soon.notified().await; sleep(LINGER).await } => {}
                 () = async { sleep(QUORUM_POLL).await }, if delayed_since.is_some() => {}
                 () = async { sleep(READMISSION_POLL).await }, if awaits_readmission => {}
                 is_alive = watch.changed() => if !is_alive {

@@ -23,7 +23,7 @@ impl Driver {
             let applied = ReadIndex { index: machine.applied(), seq: machine.state().last_seq() };
             let reads = &mut machine.reads;
             if reads.lease.needs_renewal(now) && !std::mem::replace(&mut reads.is_renewing, true) {
-                self.env.spawn(Arc::clone(self).renew_read_lease());
+                self.spawn(Arc::clone(self).renew_read_lease());
             }
             reads.lease.read_from(now, applied)
         })

@@ -46,6 +46,10 @@ impl headwater_raft::Replica for StateMachine {
         Bytes::new()
     }
 
+    fn note_awake(&self) {
+        self.0.resume_ticks();
+    }
+
     fn finish_apply(&self) -> Option<BoxFuture<'_, ()>> {
         let pause = self.1.lock().take()?;
         Some(Box::pin(self.0.resume(pause)))

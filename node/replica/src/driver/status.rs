@@ -8,6 +8,7 @@ use crate::ports::NodeId;
 const LEADS: u8 = 1;
 const ENDED: u8 = 2;
 const CONFIGURED: u8 = 4;
+const FULL: u8 = 8;
 
 /// Values of [`Status::leader`] that are not node ids.
 const NO_LEADER: u64 = 0;
@@ -29,8 +30,12 @@ impl Status {
         let flag = |flag, is_set| if is_set { flag } else { 0 };
         let flags = flag(LEADS, machine.leader().is_some())
             | flag(ENDED, machine.lifecycle().has_ended())
-            | flag(CONFIGURED, machine.state().generation().get() > 0);
-        self.flags.store(flags, Ordering::Release);
+            | flag(CONFIGURED, machine.state().generation().get() > 0)
+            | flag(FULL, machine.is_full());
+        // Other shards read the flags for every batch, and a store would take the cache line from them.
+        if self.flags.load(Ordering::Relaxed) != flags {
+            self.flags.store(flags, Ordering::Release);
+        }
     }
 
     fn has(&self, flag: u8) -> bool {
@@ -43,6 +48,10 @@ impl Status {
 
     pub(crate) fn has_ended(&self) -> bool {
         self.has(ENDED)
+    }
+
+    pub(crate) fn is_full(&self) -> bool {
+        self.has(FULL)
     }
 
     pub(crate) fn is_configured(&self) -> bool {

@@ -1,9 +1,12 @@
-//! The turn that every replica takes ten times a second.
+//! The turn that a replica takes ten times a second, or every two seconds while its group sleeps.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use headwater_admin::RecoveryCause;
+use headwater_core::format_level::FormatLevel;
 use headwater_core::ids::Timestamp;
+use headwater_core::read_lease;
 use headwater_core::recovery::Phase;
 use tokio::time::Instant;
 
@@ -11,8 +14,19 @@ use super::Driver;
 use crate::machine::{FlushFacts, Machine};
 use crate::recorder::Start;
 
+/// Ticks are skipped only if nothing is due within this time, which exceeds the pause between an idle replica's ticks.
+const IDLE_NS: u64 = 3_000_000_000;
+
 impl Driver {
+    pub(super) fn resume_ticks(&self) {
+        if self.is_idle.load(Relaxed) && self.is_idle.swap(false, Relaxed) {
+            self.ticks.request(self.spec.stream);
+        }
+    }
+
     pub(crate) fn tick(self: &Arc<Self>) {
+        self.is_idle.store(false, Relaxed);
+        let is_asleep = self.log.is_asleep();
         let (env, group, now) = (&self.env, self.log.state(), self.now());
         // Raft signals a new leader, but not that a known one has fallen silent or is back.
         if group.as_ref().is_some_and(|group| group.leader.map(|id| env.peers.node_of(id)) != self.status.leader()) {
@@ -25,11 +39,24 @@ impl Driver {
             if machine.leader().is_some() {
                 machine.set_capacity(self.capacity(group.as_ref()));
                 machine.tick_leader(&**self, self.is_low_on_space(), now, fx);
+                // At a low format level, followers serve reads without asking their leader.
+                if machine.allows_direct()
+                    && env.catalog.format_level() < FormatLevel::STREAM_FEATURES
+                    && let Some(group) = self.log.group()
+                {
+                    group.expect_follower_reads(read_lease::LEASE);
+                }
             }
             machine.tick_upkeep(now, fx);
             let drained = machine.poll_drained(|| self.wal_synced());
             let facts = FlushFacts { now: Instant::now(), is_stopping: &|| env.stopping.is_cancelled() };
+            machine.update_reserve(facts.now, is_asleep);
             machine.tick_flush(facts, env.host.free_bytes(), fx);
+            if is_asleep && drained.is_none() && machine.is_idle_until(now.plus_ns(IDLE_NS)) {
+                self.is_idle.store(true, Relaxed);
+            } else {
+                self.ticks.request(self.spec.stream);
+            }
             (has_recovered, drained)
         });
         if has_recovered && let Some(group) = self.log.group() {

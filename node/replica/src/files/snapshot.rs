@@ -9,6 +9,7 @@ use std::io;
 use std::path::Path;
 
 use headwater_core::codec::{u32_at, u64_at};
+use headwater_core::crc::crc32c;
 use headwater_core::ids::{LogIndex, LogPosition, Term};
 use headwater_storage::disk::{Disk, read_file};
 
@@ -49,7 +50,7 @@ impl SnapshotMark {
         {
             out[at..at + 8].copy_from_slice(&n.to_le_bytes());
         }
-        let crc = crc32c::crc32c(&out[..40]);
+        let crc = crc32c(&out[..40]);
         out[40..].copy_from_slice(&crc.to_le_bytes());
         out
     }
@@ -58,7 +59,7 @@ impl SnapshotMark {
         if bytes.len() != LEN || bytes[0..4] != *MAGIC || bytes[4..8] != VERSION.to_le_bytes() {
             return None;
         }
-        if u32_at(bytes, 40) != crc32c::crc32c(&bytes[..40]) {
+        if u32_at(bytes, 40) != crc32c(&bytes[..40]) {
             return None;
         }
         let mark = Self {
@@ -74,7 +75,7 @@ impl SnapshotMark {
         let mut sealed = [0; LEN];
         let kept = bytes.len().min(40);
         sealed[..kept].copy_from_slice(&bytes[..kept]);
-        let crc = crc32c::crc32c(&sealed[..40]);
+        let crc = crc32c(&sealed[..40]);
         sealed[40..].copy_from_slice(&crc.to_le_bytes());
         for bytes in [bytes, &sealed] {
             if let Some(mark) = Self::decode(bytes) {

@@ -14,6 +14,7 @@ use headwater_protocol::api::error::ApiError;
 use headwater_protocol::api::stream::ClusterInfo;
 use headwater_protocol::rfc3339::ApiTime;
 
+use crate::machine::Effect;
 use crate::{CommandError, Replica};
 
 /// A request waits at most this long for the acks that came before it.
@@ -110,6 +111,7 @@ impl Replica {
         let Some((id, Some(token))) = self.with_pump(name, |pump, _, _| (pump.id(), pump.newest_in_flight())) else {
             return;
         };
+        self.0.turn(|_, fx| fx.push(Effect::WakeLog));
         let applied = self.0.until(|machine| machine.consumer(id).is_none_or(|(pump, _)| !pump.is_in_flight(token)));
         // Without a quorum the state stays as it is, and that is the answer.
         let _stalled = tokio::time::timeout(ACKS_TIMEOUT, applied).await;

@@ -5,7 +5,7 @@ use headwater_core::ids::{Generation, RaftNodeId};
 use headwater_core::stream::{Applied, Command, Publish};
 
 use crate::acks::Recipient;
-use crate::machine::{Machine, Publisher};
+use crate::machine::Publisher;
 use crate::{AckTo, CommandError, Replica};
 
 impl Replica {
@@ -35,10 +35,12 @@ impl Replica {
 
     /// Whether publishers must wait.
     pub fn is_full(&self) -> bool {
-        self.0.read(Machine::is_full)
+        self.0.status.is_full()
     }
 
+    /// Callers continue in the order in which they came, so a fast publisher cannot starve the others.
     pub async fn until_not_full(&self) {
+        let _next = self.0.next_publisher.lock().await;
         self.0.until(|machine| !machine.is_full()).await;
     }
 

@@ -9,7 +9,7 @@ use headwater_core::consumer::{
 };
 use headwater_core::frame::FrameKind;
 use headwater_core::ids::{StreamSeq, Timestamp};
-use headwater_core::stream::{Command, StreamView};
+use headwater_core::stream::{Command, Retention, StreamView};
 
 use super::{Answers, Effect, Effects, Log, Machine};
 use crate::ports::Reach;
@@ -28,6 +28,8 @@ const ENTRY_BYTES: usize = 64 << 10;
 pub(crate) struct OpsBatch {
     body: Vec<u8>,
     tokens: Vec<(ConsumerId, Token)>,
+    /// How many of those nobody waits for.
+    lingering: usize,
 }
 
 impl OpsBatch {
@@ -139,6 +141,7 @@ impl Machine {
             && let Some(pump) = leader.pumps.set.get_mut(id)
         {
             pump.retract_undelivered(consumer, &mut ops);
+            batch.lingering += usize::from(pump.may_linger(token));
         }
         encode_ops(&ops, &mut batch.body);
         batch.tokens.push((id, token));
@@ -148,8 +151,12 @@ impl Machine {
         let Some(leader) = &mut self.leader else { return };
         match leader.admission.propose(&self.state, Command::Consumers(batch.body.into()), now) {
             Ok(proposed) => {
+                // With another retention, an ack frees space that a publisher may be waiting for.
+                let may_linger = batch.lingering >= batch.tokens.len().max(1)
+                    && matches!(self.log, Log::Raft(_))
+                    && self.state.settings().retention == Retention::Limits;
                 leader.waiters(proposed.ordinal).tokens.extend(batch.tokens);
-                fx.push(Effect::WakeLog);
+                fx.push(if may_linger { Effect::WakeLogSoon } else { Effect::WakeLog });
             }
             Err(_) => leader.pumps.refuse(batch.tokens),
         }

@@ -17,6 +17,8 @@ use crate::fast_batches::BatchMessage;
 pub(crate) enum Effect {
     /// Wake the log task, which proposes sealed frames, follows leadership and reports checkpoints.
     WakeLog,
+    /// As `WakeLog`, for an entry that nobody waits for. It leaves with the next one, if that comes soon.
+    WakeLogSoon,
     /// Wake the task that polls consumers.
     WakeConsumers,
     /// Wake callers that wait for capacity, a flush or an applied entry.

@@ -202,7 +202,6 @@ impl Machine {
 
     /// As [`poll_flush`](Self::poll_flush), with the work that only a tick starts.
     pub(crate) fn tick_flush(&mut self, facts: FlushFacts<'_>, free_bytes: Option<u64>, fx: &mut Effects) {
-        self.update_reserve(facts.now);
         if free_bytes.is_none_or(|free| free >= COMPACTION_FREE_BYTES) {
             self.survey_if_idle(facts.now);
         }
@@ -299,6 +298,8 @@ impl Machine {
             FlushWant::Sync => (blocks::FlushWant::Sync, None),
             FlushWant::Checkpoint => (blocks::FlushWant::Checkpoint, Some(self.head())),
         };
+        let has_consumers = self.leader.is_some() && !self.state.consumers().is_empty();
+        let is_cached = has_consumers || self.acting_mode().flush == FlushMode::Sync;
         let Self { flush, state, store, spec, .. } = self;
         let image = head.as_ref().map(|head| CheckpointImage {
             group: spec.group,
@@ -321,6 +322,7 @@ impl Machine {
             flush.last_sync = now;
         }
         let job = if is_urgent { job.at_once() } else { job };
+        let job = if is_cached { job.cached() } else { job };
         fx.push(Effect::Flush(Box::new(Job { job, head, in_use: flush.use_files() })));
     }
 

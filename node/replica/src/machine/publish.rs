@@ -5,7 +5,7 @@ use headwater_core::frame::FrameKind;
 use headwater_core::ids::Timestamp;
 use headwater_core::memory::Pressure;
 use headwater_core::replica::overload::{self, Load};
-use headwater_core::stream::{BatchPart, Publish};
+use headwater_core::stream::{BatchPart, Publish, StorageKind};
 use headwater_protocol::api::error;
 use headwater_protocol::fast_ingest::FastReply;
 use headwater_protocol::headers::HeaderBlock;
@@ -17,7 +17,7 @@ use crate::acks::{PendingAck, Recipient};
 use crate::{AckTo, PublishOutcome};
 
 /// Load outside the replica, sampled on each tick.
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Capacity {
     pub(crate) is_wal_stalled: bool,
     pub(crate) quorum_lacks_space: bool,
@@ -32,6 +32,8 @@ pub(crate) struct PublishFacts<'a> {
     pub(crate) may_compress: bool,
     /// Costs a clock read, so it is asked only for answers that bypass the log.
     pub(crate) has_lease: &'a dyn Fn() -> bool,
+    /// See [`Host::account_room`](crate::ports::Host::account_room).
+    pub(crate) account_room: &'a dyn Fn(StorageKind) -> Option<u64>,
 }
 
 impl Leader {
@@ -62,6 +64,8 @@ impl Machine {
         facts: PublishFacts<'_>,
         fx: &mut Effects,
     ) -> bool {
+        let room = (facts.account_room)(self.state.settings().storage);
+        let room = room.map(|all| all / self.members.voters().len().max(1) as u64);
         let Self { state, store, leader: Some(leader), .. } = self else { return false };
         // A batch counts its messages even if nobody is answered.
         let to = to.filter(|to| !state.settings().no_ack || matches!(to, Recipient::Batch(_)));
@@ -72,6 +76,7 @@ impl Machine {
             return true;
         }
         leader.admission.set_compressing(facts.may_compress);
+        leader.admission.set_account_room(room);
         let headers = message.headers;
         let admitted = match leader.admission.admit(state, store, message) {
             Ok(admitted) => admitted,

@@ -7,7 +7,7 @@ use headwater_core::replica::lifecycle::Integrity;
 use headwater_core::stream::TimerRound;
 use headwater_raft::GroupState;
 
-use super::{Advisory, Effect, Effects, Log, Machine};
+use super::{Advisory, Capacity, Effect, Effects, Log, Machine};
 
 impl Machine {
     /// Advances the recovery phase. True if it changed.
@@ -55,6 +55,17 @@ impl Machine {
         leader.pumps.set.sweep(listeners, now);
         self.await_missed_read(fx);
         self.wake_consumers_with_work(fx);
+    }
+
+    /// Whether nothing that a tick does is due before `until`, or needs to be on time.
+    pub(crate) fn is_idle_until(&self, until: Timestamp) -> bool {
+        self.health.phase.is_recovered()
+            && self.health.integrity.corruption().is_none()
+            && !self.health.has_unsaved_losses
+            && !self.flush.are_files_in_use()
+            && self.leader.as_ref().is_none_or(|leader| {
+                leader.capacity == Capacity::default() && leader.admission.is_idle_until(&self.state, until)
+            })
     }
 
     /// Acts on corruption and losses found since the last tick, and frees spare capacity.

@@ -21,6 +21,7 @@ use crate::files::{OpenError, claim, load, log_check};
 use crate::machine::{Health, Machine};
 use crate::ports::Env;
 use crate::recorder::Found;
+use crate::ticks::Ticks;
 use crate::{Replica, ReplicaSpec};
 
 pub(super) struct Opened {
@@ -36,6 +37,7 @@ pub(super) fn open(
     spec: ReplicaSpec,
     entry: &StreamEntry,
     recovery: Arc<Recovery>,
+    ticks: Arc<Ticks>,
 ) -> Result<Opened, OpenError> {
     let (disk, dir, spec) = (&*env.disk, env.dir_of(spec.stream), Arc::new(spec));
     let mut file = claim::claim(env, &spec, entry)?;
@@ -76,7 +78,7 @@ pub(super) fn open(
     let (health, unflushed) = (Health::new(phase, losses), env.budget.charge(Pool::Unflushed));
     let mut machine = Machine::new(Arc::clone(&spec), loaded, mark, health, unflushed, Instant::now());
     machine.record_load(lost, verdict.may_be_short, env.host.now());
-    let driver = Driver::new(Arc::clone(env), spec, machine, file, recovery);
+    let driver = Driver::new(Arc::clone(env), spec, machine, file, recovery, ticks);
     // Losses are saved before a checkpoint can hide them. After a failure the next start judges the files again.
     if driver.save_losses().is_ok() && verdict.settles_doubt {
         driver.update_member_file(|file| file.judged = env.node.boot_epoch);

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use headwater_core::ids::{Generation, RaftNodeId, StreamId};
+use headwater_core::read_lease;
 use headwater_core::rejoin::Standing;
 use headwater_raft::{GroupError, GroupState};
 
@@ -108,6 +109,9 @@ impl Replicas {
 fn read_index(replica: &Replica) -> Option<Bytes> {
     if !replica.has_leader_lease() {
         return None;
+    }
+    if let Some(group) = replica.raft() {
+        group.expect_follower_reads(read_lease::LEASE);
     }
     // Messages in flight count, because the follower does not see the acks of fast-ingest batches.
     replica

@@ -22,7 +22,7 @@ const APPLY_POLL: Duration = Duration::from_millis(5);
 const MOVES_MAX: usize = 16;
 
 impl Replicas {
-    /// Takes a stream that is led here one step towards its placement. Call it once a second, which also retries.
+    /// Takes a stream that is led here one step towards its placement. Call it periodically, which also retries.
     pub async fn keep_members(&self, replica: &Replica) {
         let (env, spec) = (&self.env, replica.spec());
         let ids =
@@ -62,7 +62,8 @@ impl Replicas {
             let _retried = env.catalog.propose(command).await;
         }
         if wanted.len() == 1 && leaving.is_empty() && state.members.nodes == wanted && !state.members.is_joint() {
-            env.spawn(leave_group(replica.clone(), group));
+            env.routing.close_for_reopening(replica.clone()).await;
+            env.spawn(spec.stream, leave_group(replica.clone(), group));
         }
     }
 }
@@ -123,7 +124,6 @@ async fn report_promotions(env: &Env, id: StreamId, state: &GroupState) {
 
 /// A group's last member persists everything, records that it leaves, and stops. [`ask_to_leave`] follows.
 async fn leave_group(replica: Replica, group: RaftGroup) {
-    replica.close_intake();
     while replica.0.read(Machine::applied) < group.state().accepted && !replica.is_stopped() {
         tokio::time::sleep(APPLY_POLL).await;
     }
@@ -157,8 +157,8 @@ pub(super) async fn ask_to_leave(env: &Arc<Env>, entry: &StreamEntry, file: Repl
 pub(super) fn retire(replica: &Replica, why: String) {
     if replica.0.turn(|machine, fx| machine.retire(&why, fx)) {
         let retiring = replica.clone();
-        replica.0.env.spawn(async move {
-            retiring.close_intake();
+        replica.0.spawn(async move {
+            retiring.0.env.routing.close_for_reopening(retiring.clone()).await;
             retiring.persist_all().await;
             retiring.0.turn(|machine, fx| machine.stop_to_reopen(&why, fx));
         });

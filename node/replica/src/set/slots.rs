@@ -56,6 +56,19 @@ impl Replicas {
         self.slots.lock().by_stream.values().filter_map(|slot| slot.replica.clone()).collect()
     }
 
+    /// The replicas to [tick](Replica::tick) now. Must be called about ten times a second.
+    pub fn begin_tick(&self) -> Vec<Replica> {
+        self.busy_or(self.ticks.begin())
+    }
+
+    /// The open replicas that `is_due` selects, and all that are not idle. An idle one sleeps, has nothing due, and has
+    /// not changed since its last tick.
+    pub fn busy_or(&self, is_due: impl Fn(StreamId) -> bool) -> Vec<Replica> {
+        let (busy, slots) = (self.ticks.busy(), self.slots.lock());
+        let chosen = slots.by_stream.iter().filter(|(id, _)| is_due(**id) || busy.binary_search(id).is_ok());
+        chosen.filter_map(|(_, slot)| slot.replica.clone()).collect()
+    }
+
     /// Every stream that was reconciled and not closed, wherever it is placed.
     pub fn known(&self) -> Vec<StreamId> {
         self.slots.lock().by_stream.keys().copied().collect()
@@ -105,8 +118,13 @@ impl Replicas {
     }
 
     pub(super) fn forget(&self, stream: StreamId) -> Option<Replica> {
-        let replica = self.replace(stream, None);
-        self.slots.lock().by_stream.remove(&stream);
+        let mut slots = self.slots.lock();
+        let replica = slots.by_stream.remove(&stream)?.replica;
+        if let Some(replica) = &replica {
+            slots.by_group.remove(&replica.spec().group);
+        }
+        drop(slots);
+        self.env.routing.replica_changed(stream, None);
         replica
     }
 
@@ -126,6 +144,7 @@ impl Replicas {
     pub(super) fn opened(&self, replica: &Replica) -> bool {
         let stream = replica.spec().stream;
         self.replace(stream, Some(replica.clone()));
+        self.ticks.request(stream);
         self.with_slot(stream, |slot| (slot.open_error, slot.lost_since, slot.since) = (None, None, Instant::now()))
             .is_some()
     }

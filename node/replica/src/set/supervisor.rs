@@ -150,7 +150,8 @@ impl Supervisor {
             return Err(OpenError::Cancelled);
         }
         let (entry, recovery) = (entry.clone(), Arc::clone(&self.recovery));
-        env.blocking(move |env| contain(|| open(env, spec, &entry, recovery))?).await
+        let ticks = Arc::clone(&self.set.ticks);
+        env.blocking(move |env| contain(|| open(env, spec, &entry, recovery, ticks))?).await
     }
 
     async fn open_failed(&mut self, entry: &StreamEntry, own: RaftNodeId, error: OpenError) -> Next {

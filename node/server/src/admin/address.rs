@@ -3,8 +3,8 @@
 use headwater_core::catalog::NodeEntry;
 
 /// Where others reach a node's admin API.
-pub(crate) fn admin_url(node: &NodeEntry) -> String {
-    format!("http://{}", reachable(node, &node.addresses.http))
+pub(crate) fn admin_url(scheme: &str, node: &NodeEntry) -> String {
+    format!("{scheme}://{}", reachable(node, &node.addresses.http))
 }
 
 /// One of a node's addresses. If it listens on every interface, the host is the one that its peers dial.
@@ -37,17 +37,20 @@ mod tests {
     #[test]
     fn a_node_that_listens_everywhere_is_reached_where_its_peers_reach_it() {
         let at = |http: &str, cluster: &str| {
-            admin_url(&NodeEntry {
-                name: NodeName::new("n1"),
-                incarnation: RaftNodeId::new(1),
-                past: BTreeSet::new(),
-                addresses: Addresses { client: String::new(), cluster: cluster.into(), http: http.into() },
-                boot_epoch: 1,
-                tags: BTreeSet::new(),
-                zone: None,
-                state: NodeState::Active,
-                joined: Timestamp::new(0),
-            })
+            admin_url(
+                "http",
+                &NodeEntry {
+                    name: NodeName::new("n1"),
+                    incarnation: RaftNodeId::new(1),
+                    past: BTreeSet::new(),
+                    addresses: Addresses { client: String::new(), cluster: cluster.into(), http: http.into() },
+                    boot_epoch: 1,
+                    tags: BTreeSet::new(),
+                    zone: None,
+                    state: NodeState::Active,
+                    joined: Timestamp::new(0),
+                },
+            )
         };
         assert_eq!(at("10.0.0.1:8222", "n1.svc:6222"), "http://10.0.0.1:8222");
         assert_eq!(at("0.0.0.0:8222", "n1.svc:6222"), "http://n1.svc:8222");

@@ -4,8 +4,10 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use axum::body::{Body, Bytes};
-use axum::extract::{ConnectInfo, FromRef, FromRequest, Request};
+use axum::extract::{ConnectInfo, FromRef, FromRequest, Request, State};
 use axum::http::{HeaderMap, Method, Uri, header};
+use axum::middleware::Next;
+use axum::response::Response;
 use headwater_host::watched_files::Watched;
 use headwater_protocol::json;
 use serde::de::DeserializeOwned;
@@ -48,6 +50,13 @@ where
                 not_from_a_web_page(request.headers(), request.uri())?;
             }
             authorize(tokens.as_deref(), request.headers(), caller)?;
+            // The operator renews its fence all the time, which changes nothing.
+            if request.uri().path() != "/v1/fence" {
+                let (method, path, agent) =
+                    (request.method(), request.uri().path(), request.headers().get(header::USER_AGENT));
+                let (remote, agent) = (caller.map(tracing::field::display), agent.map(tracing::field::debug));
+                tracing::info!(target: "audit", remote, agent, %method, path, "change requested through the admin API");
+            }
         }
         let (parts, body) = request.into_parts();
         let body = axum::body::to_bytes(body, BODY_BYTES_MAX).await.map_err(|_| {
@@ -55,6 +64,18 @@ where
         })?;
         Ok(Self { method: parts.method, path: parts.uri.path().to_owned(), forwarded, body })
     }
+}
+
+/// Under `--admin-token-for-reads`, rejects every request without a token, except the probes that Kubernetes sends.
+pub(super) async fn require_token(
+    State(tokens): State<Watched<AdminTokens>>,
+    request: Request,
+    next: Next,
+) -> Result<Response, Refusal> {
+    if !["/livez", "/readyz"].contains(&request.uri().path()) {
+        authorize(Some(&tokens.now()), request.headers(), None)?;
+    }
+    Ok(next.run(request).await)
 }
 
 /// With a token configured, the call must carry it; without one it must come from this machine.

@@ -8,7 +8,8 @@ use axum::extract::{Query, State};
 use axum::response::Response;
 use headwater_broker::Broker;
 use headwater_broker::stats::{BrokerStats, ConnOrder, ConnSelection, ConnState, Paging};
-use headwater_core::ids::GLOBAL_ACCOUNT;
+use headwater_core::ids::Account;
+use headwater_credentials::auth_file::SYSTEM_ACCOUNT;
 use headwater_protocol::subject;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -16,6 +17,7 @@ use serde_json::{Value, json};
 use super::error::Refusal;
 use super::monitor::{now, respond, server_id};
 use super::query;
+use crate::meta::accounts::Accounts;
 use crate::meta::nodes::Nodes;
 
 const SORT_ORDERS: &str = "cid, start, subs, pending, msgs_to, msgs_from, bytes_to, bytes_from, last, idle, uptime \
@@ -54,7 +56,7 @@ pub(super) async fn connz(State(broker): State<Broker>, Query(q): Query<ConnzQue
         state,
         cid,
         user: query::text(&q.user).map(str::to_owned),
-        other_account: query::is_other_account(&q.acc),
+        account: query::account(&q.acc),
         mqtt_only: !q.mqtt_client.is_empty(),
         order: query::text(&q.sort).map(order).transpose()?,
         paging: if cid.is_some() { Paging { limit: 1, ..paging } } else { paging },
@@ -85,15 +87,17 @@ pub(super) async fn subsz(
     Query(q): Query<SubszQuery>,
 ) -> Result<Response, Refusal> {
     let paging = query::paging(&q.offset, &q.limit)?;
-    let other_account = query::is_other_account(&q.acc);
-    let listed = query::flag("subs", &q.subs)? && !other_account;
+    let (account, listed) = (query::account(&q.acc), query::flag("subs", &q.subs)?);
     if !q.test.is_empty() && !subject::is_valid_literal(q.test.as_bytes()) {
         return Err(query::invalid("test", &q.test, "a subject without wildcards"));
     }
-    let stats = if other_account { BrokerStats::default() } else { broker.stats() };
+    let stats = account.as_ref().map_or_else(|| broker.stats(), |account| stats_of(&broker, account));
     let page = respond(move || {
-        let (total, list) =
-            if listed { broker.list_subscriptions(query::text(&q.test), paging) } else { (0, Vec::new()) };
+        let (total, list) = if listed {
+            broker.list_subscriptions(account.as_ref(), query::text(&q.test), paging)
+        } else {
+            (0, Vec::new())
+        };
         let mut out = json!({
             "server_id": server_id(&nodes),
             "now": now(),
@@ -105,10 +109,10 @@ pub(super) async fn subsz(
             "limit": paging.limit,
         });
         if !list.is_empty() {
-            let with_account = list.iter().map(|detail| {
+            let with_account = list.iter().map(|(account, detail)| {
                 let mut detail = json!(detail);
-                detail["account"] = GLOBAL_ACCOUNT.into();
-                detail["account_tag"] = GLOBAL_ACCOUNT.into();
+                detail["account"] = account.as_str().into();
+                detail["account_tag"] = account.as_str().into();
                 detail
             });
             out["subscriptions_list"] = with_account.collect();
@@ -127,51 +131,70 @@ pub(super) struct AccountzQuery {
 pub(super) async fn accountz(
     State(broker): State<Broker>,
     State(nodes): State<Arc<Nodes>>,
+    State(accounts): State<Arc<Accounts>>,
     Query(q): Query<AccountzQuery>,
 ) -> Result<Json<Value>, Refusal> {
-    let mut out = json!({"server_id": server_id(&nodes), "now": now()});
+    let (mut out, names) = (json!({"server_id": server_id(&nodes), "now": now()}), accounts.names());
+    if names.contains(SYSTEM_ACCOUNT) {
+        out["system_account"] = SYSTEM_ACCOUNT.into();
+    }
     match q.acc.as_str() {
-        "" => out["accounts"] = json!([GLOBAL_ACCOUNT]),
-        GLOBAL_ACCOUNT => {
-            let stats = broker.stats();
+        "" => out["accounts"] = json!(names),
+        name if names.contains(name) => {
+            let stats = stats_of(&broker, &Account::new(name));
             out["account_detail"] = json!({
-                "account_name": GLOBAL_ACCOUNT,
-                "name_tag": GLOBAL_ACCOUNT,
+                "account_name": name,
+                "name_tag": name,
                 "expired": false,
                 "complete": true,
-                "jetstream_enabled": true,
+                "jetstream_enabled": accounts.limits(name).is_none_or(|limits| !limits.lacks_jetstream),
                 "client_connections": stats.connections,
                 "subscriptions": stats.subscriptions,
             });
+            if name == SYSTEM_ACCOUNT {
+                out["account_detail"]["is_system"] = true.into();
+            }
         }
-        other => return Err(query::invalid("acc", other, GLOBAL_ACCOUNT)),
+        other => return Err(query::invalid("acc", other, "an account that /accountz lists")),
     }
     Ok(Json(out))
+}
+
+fn stats_of(broker: &Broker, account: &Account) -> BrokerStats {
+    broker.stats_by_account().remove(account).unwrap_or_default()
 }
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub(super) struct AccstatzQuery {
+    /// Names, separated by commas.
+    acc: String,
     unused: String,
 }
 
 pub(super) async fn accstatz(
     State(broker): State<Broker>,
     State(nodes): State<Arc<Nodes>>,
+    State(accounts): State<Arc<Accounts>>,
     Query(q): Query<AccstatzQuery>,
 ) -> Result<Json<Value>, Refusal> {
-    let stats = broker.stats();
-    let account = (query::flag("unused", &q.unused)? || stats.connections > 0).then(|| {
-        json!({
-            "acc": GLOBAL_ACCOUNT,
-            "name": GLOBAL_ACCOUNT,
-            "conns": stats.connections,
-            "total_conns": stats.connections,
-            "num_subscriptions": stats.subscriptions,
-            "sent": {"msgs": stats.out_msgs, "bytes": stats.out_bytes},
-            "received": {"msgs": stats.in_msgs, "bytes": stats.in_bytes},
-            "slow_consumers": stats.slow_consumers,
+    let (all, with_unused) = (broker.stats_by_account(), query::flag("unused", &q.unused)?);
+    let describe = |name: String| {
+        let stats = all.get(&Account::new(&name)).copied().unwrap_or_default();
+        let is_asked = q.acc.is_empty() || q.acc.split(',').any(|asked| asked == name);
+        (is_asked && (with_unused || stats.connections > 0)).then(|| {
+            json!({
+                "acc": name,
+                "name": name,
+                "conns": stats.connections,
+                "total_conns": stats.connections,
+                "num_subscriptions": stats.subscriptions,
+                "sent": {"msgs": stats.out_msgs, "bytes": stats.out_bytes},
+                "received": {"msgs": stats.in_msgs, "bytes": stats.in_bytes},
+                "slow_consumers": stats.slow_consumers,
+            })
         })
-    });
-    Ok(Json(json!({"server_id": server_id(&nodes), "now": now(), "account_statz": account.as_slice()})))
+    };
+    let listed: Vec<Value> = accounts.names().into_iter().filter_map(describe).collect();
+    Ok(Json(json!({"server_id": server_id(&nodes), "now": now(), "account_statz": listed})))
 }

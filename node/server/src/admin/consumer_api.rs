@@ -24,12 +24,13 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::call::Call;
+use super::consumers;
 use super::error::Refusal;
 use super::fence::Fences;
 use super::relay::{AdminRelay, FromPeer};
 use super::streams::check_account;
+use crate::jetstream::consumers::ConsumerApi;
 use crate::jetstream::consumers::create::{Author, META_OWNER};
-use crate::jetstream::consumers::{ConsumerApi, describe};
 use crate::jetstream::stream_catalog::ChangeError;
 use crate::meta::Meta;
 use crate::meta::nodes::Nodes;
@@ -68,21 +69,23 @@ pub(super) async fn list(
     let after = cursor.after.as_deref().unwrap_or(".").split_once('.');
     let after = after.ok_or_else(|| Refusal::bad("bad_query", "after must be STREAM.CONSUMER"))?;
     let mut replicas = shard.replicas().all();
-    replicas.retain(|replica| replica.spec().name.as_str() >= after.0 && replica.leads() && replica.has_leader_lease());
-    replicas.sort_by(|a, b| a.spec().name.cmp(&b.spec().name));
+    replicas.retain(|replica| *cursor_of(replica) >= *after.0 && replica.leads() && replica.has_leader_lease());
+    replicas.sort_by_cached_key(cursor_of);
     let (mut page, mut bytes, mut slice) = (ConsumerPage::default(), 0, TimeSlice::start());
     for replica in replicas {
         let limits = limits(&replica);
         for name in names_after(&replica, after) {
             slice.yield_if_spent().await;
-            let Some(info) = describe(&nodes, &replica, &name).await.filter(|info| info.config.is_durable()) else {
+            let Some(info) =
+                consumers::one(&nodes, &shard, &replica, &name).await.filter(|info| info.config.is_durable())
+            else {
                 continue;
             };
             let found = report(&replica.spec().account, info, limits.clone());
             bytes += found.config.to_string().len();
             page.consumers.push(found);
             if bytes >= PAGE_CONFIG_BYTES {
-                page.next = Some(format!("{}.{name}", replica.spec().name));
+                page.next = Some(format!("{}.{name}", cursor_of(&replica)));
                 return Ok(Json(page));
             }
         }
@@ -91,10 +94,14 @@ pub(super) async fn list(
     Ok(Json(page))
 }
 
+fn cursor_of(replica: &Replica) -> String {
+    headwater_admin::qualified_name(&replica.spec().account, &replica.spec().name)
+}
+
 fn names_after(replica: &Replica, after: (&str, &str)) -> Vec<String> {
+    let stream = cursor_of(replica);
     replica.read(|view| {
-        let later =
-            view.state.consumers().iter_by_name().filter(|(name, _)| (replica.spec().name.as_str(), *name) > after);
+        let later = view.state.consumers().iter_by_name().filter(|(name, _)| (stream.as_str(), *name) > after);
         later.map(|(name, _)| name.to_owned()).collect()
     })
 }
@@ -166,7 +173,7 @@ impl AdminConsumers {
 
     async fn current(&self, replica: &Replica, name: &str) -> Result<ConsumerReport, Refusal> {
         let stream = &replica.spec().name;
-        match describe(&self.nodes, replica, name).await {
+        match consumers::one(&self.nodes, &self.shard, replica, name).await {
             Some(info) => Ok(report(&replica.spec().account, info, limits(replica))),
             None if replica.leads() && replica.read(|view| view.state.consumers().id_of(name)).is_none() => {
                 Err(Refusal::not_found(format!("stream {stream} has no consumer {name}")))
@@ -197,8 +204,12 @@ impl AdminConsumers {
         config.metadata.remove(META_OWNER);
         config.metadata.extend(owner.map(|owner| (META_OWNER.to_owned(), json!(owner).to_string())));
         let request = CreateConsumerRequest { stream_name: stream.clone(), config, action, pedantic: false };
-        let route = ApiRoute::ConsumerDurableCreate { stream: &stream, consumer: &name };
-        match self.consumer_api.apply(account, &route, &stream, request, Author::Admin).await {
+        let (consumer_api, account) = (Arc::clone(&self.consumer_api), account.clone());
+        let applied = self.shard.at_home(&replica, |_| async move {
+            let route = ApiRoute::ConsumerDurableCreate { stream: &stream, consumer: &name };
+            consumer_api.apply(&account, &route, &stream, request, Author::Admin).await
+        });
+        match applied.await {
             Ok(info) => Ok(Json(report(&replica.spec().account, info, limits(&replica))).into_response()),
             Err(e) if e == error::CONSUMER_ALREADY_EXISTS || e == error::CONSUMER_DOES_NOT_EXIST => {
                 Err(stale(put.generation))

@@ -1,5 +1,7 @@
 //! Reads the consumers of a local replica for `/jsz` and `/metrics`.
 
+use std::sync::Arc;
+
 use headwater_core::consumer::{ConsumerPump, ConsumerState, SequencePair, StreamTraits, Tracking};
 use headwater_core::ids::Timestamp;
 use headwater_core::stream::{Retention, StreamView};
@@ -11,9 +13,25 @@ use headwater_replica::Replica;
 use crate::jetstream::consumers::describe;
 use crate::meta::nodes::Nodes;
 use crate::runtime::TimeSlice;
+use crate::shard::Shard;
 
 /// Every consumer whose state this replica has, by name.
-pub(super) async fn list(nodes: &Nodes, replica: &Replica, slice: &mut TimeSlice) -> Vec<ConsumerInfo> {
+pub(super) async fn list(nodes: &Arc<Nodes>, shard: &Shard, replica: &Replica) -> Vec<ConsumerInfo> {
+    if replica.read(|view| view.state.consumers().is_empty()) {
+        return Vec::new();
+    }
+    let nodes = Arc::clone(nodes);
+    shard.at_home(replica, |replica| async move { list_here(&nodes, &replica).await }).await
+}
+
+/// One consumer of a replica that leads.
+pub(super) async fn one(nodes: &Arc<Nodes>, shard: &Shard, replica: &Replica, name: &str) -> Option<ConsumerInfo> {
+    let (nodes, name) = (Arc::clone(nodes), name.to_owned());
+    shard.at_home(replica, |replica| async move { describe(&nodes, &replica, &name).await }).await
+}
+
+async fn list_here(nodes: &Nodes, replica: &Replica) -> Vec<ConsumerInfo> {
+    let mut slice = TimeSlice::start();
     let names: Vec<String> =
         replica.read(|view| view.state.consumers().iter_by_name().map(|(name, _)| name.to_owned()).collect());
     let mut found = Vec::with_capacity(names.len());

@@ -10,7 +10,8 @@ use axum::Json;
 use axum::extract::{Query, State};
 use axum::http::StatusCode;
 use headwater_admin::ReplicaPhase;
-use headwater_core::ids::{Account, GLOBAL_ACCOUNT};
+use headwater_admin::qualified_name;
+use headwater_core::ids::Account;
 use headwater_transport::Transport;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -19,6 +20,7 @@ use super::error::Refusal;
 use super::query;
 use super::recovery::Reporter;
 use crate::meta::Meta;
+use crate::meta::accounts::Accounts;
 use crate::meta::nodes::Nodes;
 use crate::runtime::TimeSlice;
 use crate::shard::Shard;
@@ -67,6 +69,7 @@ pub(super) struct HealthzQuery {
 /// still recovering works.
 pub(super) async fn healthz(
     State(space): State<Arc<Space>>,
+    State(accounts): State<Arc<Accounts>>,
     State(probes): State<Arc<Probes>>,
     Query(q): Query<HealthzQuery>,
 ) -> Result<Health, Refusal> {
@@ -86,17 +89,20 @@ pub(super) async fn healthz(
         return Ok(health);
     }
     let mut failed = probes.failures().await;
-    failed.retain(|(stream, _)| stream.is_empty() || (!meta_only && (q.stream.is_empty() || *stream == q.stream)));
-    failed.extend(space.why().filter(|_| !meta_only).map(|why| (String::new(), why)));
+    let is_asked = |given: &str, own: &str| given.is_empty() || given == own;
+    failed.retain(|(account, stream, _)| {
+        stream.is_empty() || (!meta_only && is_asked(&q.account, account) && is_asked(&q.stream, stream))
+    });
+    failed.extend(space.why().filter(|_| !meta_only).map(|why| (String::new(), String::new(), why)));
     if failed.is_empty() {
         let not_found = |error| (StatusCode::NOT_FOUND, Json(json!({"status": "unavailable", "error": error})));
-        return Ok(probes.missing(&q).map_or_else(ok, not_found));
+        return Ok(probes.missing(&accounts, &q).map_or_else(ok, not_found));
     }
-    let (status, mut body) = unavailable(&failed.iter().map(|(_, why)| why.as_str()).collect::<Vec<_>>().join("; "));
+    let (status, mut body) = unavailable(&failed.iter().map(|(_, _, why)| why.as_str()).collect::<Vec<_>>().join("; "));
     if details {
-        let errors = failed.iter().map(|(stream, why)| match stream.as_str() {
+        let errors = failed.iter().map(|(account, stream, why)| match stream.as_str() {
             "" => json!({"type": "JETSTREAM", "error": why}),
-            _ => json!({"type": "STREAM", "account": GLOBAL_ACCOUNT, "stream": stream, "error": why}),
+            _ => json!({"type": "STREAM", "account": account, "stream": stream, "error": why}),
         });
         body.0["errors"] = errors.collect();
     }
@@ -127,8 +133,8 @@ impl Probes {
     }
 
     /// What the query names but this node does not have.
-    fn missing(&self, q: &HealthzQuery) -> Option<String> {
-        if query::is_other_account(&q.account) {
+    fn missing(&self, accounts: &Accounts, q: &HealthzQuery) -> Option<String> {
+        if !q.account.is_empty() && !accounts.names().contains(&q.account) {
             return Some(format!("there is no account {:?}", q.account));
         }
         let account = &Account::new(&q.account);
@@ -141,30 +147,32 @@ impl Probes {
         id.is_none().then(|| format!("stream {stream:?} has no consumer {consumer:?}"))
     }
 
-    /// The stream (empty for the catalog) and description of every problem with a local replica.
-    async fn failures(&self) -> Vec<(String, String)> {
+    /// The account, stream (empty for the catalog) and description of every problem with a local replica.
+    async fn failures(&self) -> Vec<(String, String, String)> {
         const LEADERLESS: &str = "no leader that a majority answers";
         let mut failed = Vec::new();
-        let mut add = |stream: &str, why: &str| {
-            failed.push((stream.to_owned(), format!("{}: {why}", query::text(stream).unwrap_or("the catalogue"))));
+        let mut add = |account: &str, stream: &str, why: &str| {
+            let name = qualified_name(account, stream);
+            let why = format!("{}: {why}", query::text(&name).unwrap_or("the catalogue"));
+            failed.push((account.to_owned(), stream.to_owned(), why));
         };
         for group in self.reporter.report().await.groups {
             if matches!(group.phase, ReplicaPhase::Failed | ReplicaPhase::Quarantined) {
                 let why = group.phase_why.as_deref().unwrap_or("see the log");
-                add(&group.stream, &format!("{} ({why})", group.phase.as_str()));
+                add(&group.account, &group.stream, &format!("{} ({why})", group.phase.as_str()));
             }
         }
         if self.meta.state().is_none_or(|state| !state.has_leader()) {
-            add("", LEADERLESS);
+            add("", "", LEADERLESS);
         }
         let mut slice = TimeSlice::start();
         for replica in self.shard.replicas().all() {
             slice.yield_if_spent().await;
             if !replica.is_stopped() && replica.raft_state().is_some_and(|state| !state.has_leader()) {
-                add(&replica.spec().name, LEADERLESS);
+                add(&replica.spec().account, &replica.spec().name, LEADERLESS);
             }
             if let Some(why) = replica.corruption() {
-                add(&replica.spec().name, &why);
+                add(&replica.spec().account, &replica.spec().name, &why);
             }
         }
         failed

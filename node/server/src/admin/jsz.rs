@@ -1,12 +1,13 @@
 //! `/jsz`: the streams and consumers that have a replica on this node.
 
+use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::sync::Arc;
 
 use axum::Json;
 use axum::extract::{Query, State};
 use axum::response::{IntoResponse, Response};
-use headwater_core::ids::GLOBAL_ACCOUNT;
+use headwater_core::ids::Account;
 use headwater_core::memory::Pressure;
 use headwater_core::stream::StorageKind;
 use headwater_protocol::api::consumer::ConsumerInfo;
@@ -24,6 +25,7 @@ use super::{consumers, query};
 use crate::config::NodeConfig;
 use crate::jetstream::client_api::ApiStats;
 use crate::meta::Meta;
+use crate::meta::accounts::Accounts;
 use crate::meta::nodes::{CLUSTER_NAME, Nodes};
 use crate::runtime::TimeSlice;
 use crate::shard::Shard;
@@ -35,6 +37,7 @@ pub(crate) struct Jsz {
     space: Arc<Space>,
     meta: Arc<Meta>,
     nodes: Arc<Nodes>,
+    accounts: Arc<Accounts>,
     shard: Arc<Shard>,
     api_stats: Arc<ApiStats>,
 }
@@ -58,7 +61,7 @@ pub(super) struct JszQuery {
 /// What a request asks for, with what that implies.
 #[derive(Clone, Copy)]
 struct Options {
-    account: bool,
+    accounts: bool,
     streams: bool,
     consumers: bool,
     config: bool,
@@ -78,11 +81,9 @@ impl Options {
         query::flag("direct-consumers", &q.direct_consumers)?;
         let streams = is_set(&q.streams) || consumers;
         let accounts = is_set(&q.accounts) || streams;
-        let on_page = query::paging(&q.offset, &q.limit)?.offset == 0;
-        let account = query::text(&q.acc).map_or(accounts && on_page, |name| name == GLOBAL_ACCOUNT);
         Ok(Self {
-            account,
-            streams: streams && account,
+            accounts,
+            streams,
             consumers,
             config: is_set(&q.config),
             raft: query::flag("raft", &q.raft)?,
@@ -105,6 +106,8 @@ pub(super) struct Usage {
     streams_led: usize,
     consumers_led: usize,
     messages: u64,
+    /// Bytes in memory and in files, by account.
+    accounts: BTreeMap<String, (u64, u64)>,
 }
 
 pub(super) async fn get(
@@ -114,28 +117,34 @@ pub(super) async fn get(
     State(jsz): State<Arc<Jsz>>,
     Query(q): Query<JszQuery>,
 ) -> Result<Response, Refusal> {
-    let options = Options::parse(&q)?;
+    let (options, paging) = (Options::parse(&q)?, query::paging(&q.offset, &q.limit)?);
     if options.leader_only && !meta.leads() {
         return Ok(Json(json!({"server_id": server_id(&nodes), "now": now()})).into_response());
     }
-    let mut out = jsz.summary(options).await;
-    let mut streams = Vec::new();
+    let all = jsz.account_names().into_iter();
+    let listed: Vec<String> = match query::text(&q.acc) {
+        Some(name) => all.filter(|account| account == name).collect(),
+        None if options.accounts => all.skip(paging.offset).take(paging.limit).collect(),
+        None => Vec::new(),
+    };
+    let mut out = jsz.summary(&listed, options).await;
+    let mut streams = vec![Vec::new(); listed.len()];
     if options.streams {
         let mut slice = TimeSlice::start();
         for replica in shard.replicas().all() {
+            let Ok(account) = listed.binary_search(&replica.spec().account) else { continue };
             if options.stream_leader_only && !consumers::is_leader(&replica) {
                 continue;
             }
-            let found =
-                if options.consumers { consumers::list(&nodes, &replica, &mut slice).await } else { Vec::new() };
-            streams.push((jsz.stream_detail(&replica, options), found));
+            let found = if options.consumers { consumers::list(&nodes, &shard, &replica).await } else { Vec::new() };
+            streams[account].push((jsz.stream_detail(&replica, options), found));
             slice.yield_if_spent().await;
         }
     }
     let page = respond(move || {
-        if options.streams {
+        for (account, streams) in streams.into_iter().enumerate().filter(|_| options.streams) {
             let details = streams.into_iter().map(|(stream, found)| with_consumers(&nodes, stream, found, options));
-            out["account_details"][0]["stream_detail"] = details.collect();
+            out["account_details"][account]["stream_detail"] = details.collect();
         }
         out
     });
@@ -148,6 +157,7 @@ impl Jsz {
         space: &Arc<Space>,
         meta: &Arc<Meta>,
         nodes: &Arc<Nodes>,
+        accounts: &Arc<Accounts>,
         shard: &Arc<Shard>,
         api_stats: &Arc<ApiStats>,
     ) -> Arc<Self> {
@@ -156,9 +166,16 @@ impl Jsz {
             space: Arc::clone(space),
             meta: Arc::clone(meta),
             nodes: Arc::clone(nodes),
+            accounts: Arc::clone(accounts),
             shard: Arc::clone(shard),
             api_stats: Arc::clone(api_stats),
         })
+    }
+
+    /// The accounts that have JetStream, sorted.
+    fn account_names(&self) -> Vec<String> {
+        let has_jetstream = |name: &String| self.accounts.limits(name).is_none_or(|limits| !limits.lacks_jetstream);
+        self.accounts.names().into_iter().filter(has_jetstream).collect()
     }
 
     pub(super) fn meta_cluster(&self) -> Value {
@@ -187,6 +204,8 @@ impl Jsz {
                     StorageKind::Memory => (&mut usage.memory, &mut usage.reserved_memory),
                 };
                 *used += counts.bytes;
+                let (memory, storage) = usage.accounts.entry(replica.spec().account.clone()).or_default();
+                *if settings.storage == StorageKind::Memory { memory } else { storage } += counts.bytes;
                 *reserved = reserved.saturating_add(settings.limits.max_bytes.unwrap_or(0));
                 usage.messages += counts.messages;
                 usage.streams += 1;
@@ -205,7 +224,7 @@ impl Jsz {
             "storage": usage.storage,
             "reserved_memory": usage.reserved_memory,
             "reserved_storage": usage.reserved_storage,
-            "accounts": 1,
+            "accounts": self.account_names().len(),
             "ha_assets": usage.replicated,
             "api": {"level": API_LEVEL, "total": requests, "errors": errors},
         })
@@ -222,20 +241,27 @@ impl Jsz {
         })
     }
 
-    async fn summary(&self, options: Options) -> Value {
+    fn account_detail(&self, name: &str, usage: &Usage) -> Value {
+        let ((memory, storage), limits) =
+            (usage.accounts.get(name).copied().unwrap_or_default(), self.accounts.limits(name).unwrap_or_default());
+        let (requests, errors) = self.api_stats.counts_of(&Account::new(name));
+        json!({
+            "name": name,
+            "id": name,
+            "memory": memory,
+            "storage": storage,
+            // For an account these two are its limits, and the highest value means none.
+            "reserved_memory": limits.max_memory.unwrap_or(u64::MAX),
+            "reserved_storage": limits.max_storage.unwrap_or(u64::MAX),
+            "api": {"level": API_LEVEL, "total": requests, "errors": errors},
+        })
+    }
+
+    async fn summary(&self, accounts: &[String], options: Options) -> Value {
         let usage = self.usage().await;
         let mut out = self.stats(&usage);
-        if options.account {
-            out["account_details"] = json!([{
-                "name": GLOBAL_ACCOUNT,
-                "id": GLOBAL_ACCOUNT,
-                "memory": usage.memory,
-                "storage": usage.storage,
-                // For an account these two are its limits, and this value means none.
-                "reserved_memory": u64::MAX,
-                "reserved_storage": u64::MAX,
-                "api": out["api"],
-            }]);
+        if !accounts.is_empty() {
+            out["account_details"] = accounts.iter().map(|name| self.account_detail(name, &usage)).collect();
         }
         out["server_id"] = server_id(&self.nodes).into();
         out["now"] = now();

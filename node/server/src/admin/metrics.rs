@@ -6,6 +6,7 @@ mod lag;
 mod last_recovery;
 mod memory;
 pub(crate) mod node;
+mod shards;
 pub(crate) mod store;
 
 use std::fmt::Debug;
@@ -73,6 +74,7 @@ pub(super) async fn get(
     let mut registry = Registry::with_prefix("headwater");
     node_metrics.node(&mut registry);
     memory::register(node_metrics.budget(), &mut registry);
+    shards::register(&shard, &mut registry);
     store_metrics.space(&mut registry);
     clients(&broker, &api_stats, &mut registry);
     store_metrics.wal(&mut registry);
@@ -99,6 +101,11 @@ fn label(name: &str) -> String {
         if c.is_control() { out.extend(c.escape_unicode()) } else { out.push(c) }
     }
     out
+}
+
+/// Two accounts can have streams of one name.
+fn stream_label(group: &GroupReport) -> String {
+    label(&group.qualified_name())
 }
 
 fn whole(n: impl TryInto<i64>) -> i64 {
@@ -175,14 +182,14 @@ fn replicas(groups: &[GroupReport], registry: &mut Registry) {
     for (name, help, read) in PER_REPLICA {
         let family = Family::<Replica, Gauge>::default();
         for group in groups {
-            family.get_or_create(&Replica { stream: label(&group.stream) }).set(whole(read(group)));
+            family.get_or_create(&Replica { stream: stream_label(group) }).set(whole(read(group)));
         }
         registry.register(name, help, family);
     }
     let phases = Family::<ReplicaPhaseLabels, Gauge>::default();
     for group in groups {
         for phase in PHASES {
-            let labels = ReplicaPhaseLabels { stream: label(&group.stream), phase: phase.as_str() };
+            let labels = ReplicaPhaseLabels { stream: stream_label(group), phase: phase.as_str() };
             phases.get_or_create(&labels).set(i64::from(group.phase == phase));
         }
     }

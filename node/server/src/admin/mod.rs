@@ -1,6 +1,6 @@
 //! The admin and monitoring API: HTTP and JSON, on the data thread.
 //!
-//! Reading is open to all; changing needs the admin token (or, without one, a caller on this machine) and the live
+//! Reading is open by default; changing needs the admin token (or, without one, a caller on this machine) and the live
 //! fence. A call that another node must serve is passed on to it over the peer link, once.
 
 mod address;
@@ -34,6 +34,7 @@ pub(crate) mod router;
 pub(crate) mod server;
 pub(crate) mod steps;
 mod streams;
+pub(crate) mod system;
 mod topology;
 
 use std::fmt::Debug;

@@ -9,7 +9,6 @@ use axum::response::{IntoResponse, Response};
 use headwater_broker::Broker;
 use headwater_broker::stats::Subs;
 use headwater_core::catalog::NodeState;
-use headwater_core::ids::GLOBAL_ACCOUNT;
 use headwater_core::memory::Limit;
 use headwater_protocol::rfc3339::ApiTime;
 use headwater_transport::{PeerHello, Transport};
@@ -103,7 +102,7 @@ impl Varz {
             "port": config.listen.port(),
             "http_host": config.http.ip().to_string(),
             "http_port": config.http.port(),
-            "auth_required": config.credentials.is_some(),
+            "auth_required": self.broker.server_info().auth_required,
             "tls_required": config.tls.is_some(),
             "tls_verify": config.tls.as_ref().is_some_and(|tls| tls.now().asks_for_certificates),
             "max_payload": config.max_payload,
@@ -174,7 +173,7 @@ impl Varz {
         self.meta.read(|c| {
             c.nodes()
                 .filter(|n| n.state != NodeState::Removed)
-                .map(|n| json!({"name": n.name.as_str(), "url": admin_url(n), "client": n.addresses.client}))
+                .map(|n| json!({"name": n.name.as_str(), "url": admin_url(self.config.admin_port.scheme(), n), "client": n.addresses.client}))
                 .collect()
         })
     }
@@ -240,13 +239,13 @@ fn route(
     }
     let list = broker.peer_subscriptions(peer.node_id).into_iter();
     if subs == Subs::Detail {
-        let details = list.map(|(subject, queue)| match queue {
-            Some(queue) => json!({"account": GLOBAL_ACCOUNT, "subject": subject, "qgroup": queue}),
-            None => json!({"account": GLOBAL_ACCOUNT, "subject": subject}),
+        let details = list.map(|(account, subject, queue)| match queue {
+            Some(queue) => json!({"account": account.as_str(), "subject": subject, "qgroup": queue}),
+            None => json!({"account": account.as_str(), "subject": subject}),
         });
         out["subscriptions_list_detail"] = details.collect();
     } else {
-        out["subscriptions_list"] = list.map(|(subject, _)| subject).collect();
+        out["subscriptions_list"] = list.map(|(_, subject, _)| subject).collect();
     }
     out
 }

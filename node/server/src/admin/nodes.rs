@@ -40,6 +40,7 @@ pub(crate) struct NodeAdmin {
     nodes: Arc<Nodes>,
     formats: Arc<Formats>,
     admission: Arc<Admission>,
+    scheme: &'static str,
 }
 
 /// `GET /v1/nodes`.
@@ -116,6 +117,7 @@ impl NodeAdmin {
         nodes: &Arc<Nodes>,
         formats: &Arc<Formats>,
         admission: &Arc<Admission>,
+        scheme: &'static str,
     ) -> Arc<Self> {
         Arc::new(Self {
             transport: transport.clone(),
@@ -123,6 +125,7 @@ impl NodeAdmin {
             nodes: Arc::clone(nodes),
             formats: Arc::clone(formats),
             admission: Arc::clone(admission),
+            scheme,
         })
     }
 
@@ -187,7 +190,7 @@ impl NodeAdmin {
             state: wire_state(node.state),
             client: node.addresses.client.clone(),
             cluster: node.addresses.cluster.clone(),
-            admin: admin_url(node),
+            admin: admin_url(self.scheme, node),
             up: is_up(id),
             replicas: held().count() as u64,
             catalogue,

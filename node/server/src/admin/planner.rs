@@ -13,13 +13,12 @@ use futures::future::join_all;
 use headwater_admin::request::rollout_request;
 use headwater_admin::{NodeAnswer, Now, Request, ServerStream, Step, StreamView, WaitingOn, assemble, render, rollout};
 use headwater_core::catalog::{NodeState, StreamEntry};
-use headwater_core::ids::{Account, Generation, StreamId};
+use headwater_core::ids::{Account, Generation, LogIndex, StreamId};
 use headwater_replica::config::config_of;
 use headwater_replica::{Replica, View};
 use headwater_transport::NodeId;
 
 use super::Taken;
-use super::address::admin_url;
 use super::error::Refusal;
 use super::fence::Fences;
 use super::recovery::Reporter;
@@ -103,17 +102,23 @@ impl Planner {
         })
     }
 
-    /// One look at every stream; at most one step for each. True if anything is on its way.
+    /// One look at every stream that may have changed; at most one step for each. True if anything is on its way.
     async fn turn(&self, memory: &mut Memory) -> bool {
         if !self.is_due() {
             memory.told.clear();
+            memory.all_settled_at = None;
             return false;
         }
-        let streams: Vec<StreamId> = self.meta.read(|c| {
-            memory.settled.retain(|id, _| c.stream(*id).is_some());
-            memory.told.retain(|id, _| c.stream(*id).is_some());
-            c.streams().map(|stream| stream.id).collect()
-        });
+        let applied = self.meta.state().map(|state| state.applied);
+        let streams: Vec<StreamId> = if memory.all_settled_at.take().is_some_and(|at| Some(at) == applied) {
+            self.shard.replicas().busy_or(|_| false).iter().map(|replica| replica.spec().stream).collect()
+        } else {
+            self.meta.read(|c| {
+                memory.settled.retain(|id, _| c.stream(*id).is_some());
+                memory.told.retain(|id, _| c.stream(*id).is_some());
+                c.streams().map(|stream| stream.id).collect()
+            })
+        };
         let (mut unsettled, mut slice) = (Vec::new(), TimeSlice::start());
         for id in streams {
             slice.yield_if_spent().await;
@@ -127,6 +132,7 @@ impl Planner {
             }
         }
         if unsettled.is_empty() {
+            memory.all_settled_at = applied;
             return false;
         }
         let answers = self.look().await;
@@ -143,17 +149,17 @@ impl Planner {
 
     /// Every node's report; this one's without a detour.
     async fn look(&self) -> Vec<NodeAnswer> {
-        let nodes: Vec<(String, String, NodeId)> = self.meta.read(|c| {
+        let nodes: Vec<(String, NodeId)> = self.meta.read(|c| {
             let current = c.nodes().filter(|n| n.state != NodeState::Removed);
-            current.map(|n| (n.name.as_str().to_owned(), admin_url(n), n.incarnation)).collect()
+            current.map(|n| (n.name.as_str().to_owned(), n.incarnation)).collect()
         });
-        join_all(nodes.into_iter().map(|(name, url, node)| async move {
+        join_all(nodes.into_iter().map(|(name, node)| async move {
             let report = if node == self.nodes.own_id() {
                 Ok(self.reporter.report().await)
             } else {
                 self.admin_relay.get(node, "/v1/recovery", LOOK_DEADLINE).await.map_err(|e| e.to_string())
             };
-            NodeAnswer { name, url, pod: None, at: now(), report }
+            NodeAnswer { name, url: String::new(), pod: None, at: now(), report }
         }))
         .await
     }
@@ -232,6 +238,8 @@ enum StepError {
 struct Memory {
     /// Streams without a replica here that were seen in sync, at which generation of their configuration.
     settled: HashMap<StreamId, Generation>,
+    /// The catalog's index, if the last turn found nothing to do. While it stays the same, idle streams stay in sync.
+    all_settled_at: Option<LogIndex>,
     /// What was last said about each stream, so that a wait is told once.
     told: HashMap<StreamId, String>,
 }

@@ -3,7 +3,7 @@
 use std::str::FromStr;
 
 use headwater_broker::stats::{Paging, Subs};
-use headwater_core::ids::GLOBAL_ACCOUNT;
+use headwater_core::ids::Account;
 
 use super::error::Refusal;
 
@@ -45,7 +45,6 @@ pub(super) fn subs(value: &str) -> Result<Subs, Refusal> {
     }
 }
 
-/// Whether an account filter excludes the only account.
-pub(super) fn is_other_account(value: &str) -> bool {
-    text(value).is_some_and(|account| account != GLOBAL_ACCOUNT)
+pub(super) fn account(value: &str) -> Option<Account> {
+    text(value).map(Account::new)
 }

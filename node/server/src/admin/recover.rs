@@ -52,7 +52,7 @@ async fn stream(
     order: &Order,
 ) -> Result<GroupRecovered, Refusal> {
     let (entry, plan) = regrouper.plan_stream(group, order).await?;
-    let mut answer = answer(group, &entry.key.name, &plan);
+    let mut answer = answer(group, &headwater_admin::qualified_name(&entry.key.account, &entry.key.name), &plan);
     if body.accept_loss {
         answer.goes_on_as = Some(regrouper.regroup_stream(&entry, &plan).await?.get());
         answer.done = true;
@@ -76,7 +76,10 @@ async fn catalogue(
     let mut answer = answer(meta::GROUP, "", &plan);
     answer.lost_streams = meta.read(|c| {
         let is_lost = |stream: &&StreamEntry| stream.members().all(|replica| plan.given_up.contains(&replica.node));
-        c.streams().filter(is_lost).map(|stream| stream.key.name.clone()).collect()
+        c.streams()
+            .filter(is_lost)
+            .map(|stream| headwater_admin::qualified_name(&stream.key.account, &stream.key.name))
+            .collect()
     });
     if body.accept_loss {
         regrouper.regroup_catalogue(&plan, order).await?;

@@ -91,8 +91,9 @@ impl Reporter {
 
     /// The report of this node.
     pub(crate) async fn report(&self) -> RecoveryReport {
-        // Both lists are taken in one turn, so a replica that opens meanwhile is in exactly one of them.
-        let (open, unopened) = (self.shard.replicas().all(), self.shard.replicas().unopened());
+        // In this order a replica that opens meanwhile is in both lists, not in neither.
+        let (mut unopened, open) = (self.shard.replicas().unopened(), self.shard.replicas().all());
+        unopened.retain(|(id, _)| open.binary_search_by_key(id, |replica| replica.spec().stream).is_err());
         let (mut groups, mut slice) = (Vec::new(), TimeSlice::start());
         for replica in open {
             groups.push(replica.report());

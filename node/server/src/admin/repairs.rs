@@ -13,7 +13,6 @@ use headwater_core::ids::StreamId;
 use headwater_storage::set_aside;
 use headwater_transport::{BulkStream, NodeId};
 use parking_lot::Mutex;
-use tokio::io::AsyncWriteExt as _;
 use tokio::time::timeout;
 
 use super::recovery::Reporter;
@@ -86,7 +85,7 @@ impl Repairs {
             Err(error) => Answer::Denied(format!("its request is malformed: {error}")),
         };
         let answer = serde_json::to_vec(&answer).expect("plain data");
-        let _asks_again = timeout(ANSWER_TIMEOUT, bulk.stream.write_all(&answer)).await;
+        let _asks_again = timeout(ANSWER_TIMEOUT, bulk.stream.write_last(&answer)).await;
     }
 
     /// Whether this process found its store corrupt and started empty.
@@ -123,7 +122,7 @@ impl Repairs {
     async fn is_redundant(&self) -> bool {
         let Ok(check) = self.replace_checker.check(self.nodes.own_name()).await else { return false };
         let local = self.reporter.report().await.groups.into_iter().filter(|group| group.phase.serves());
-        let healthy: BTreeSet<String> = local.map(|group| group.stream).collect();
+        let healthy: BTreeSet<String> = local.map(|group| group.qualified_name()).collect();
         check.at_risk.iter().all(|risk| !risk.held || healthy.contains(&risk.stream))
     }
 

@@ -97,7 +97,7 @@ impl ReplaceChecker {
         let mut groups = vec![PlacedGroup { group: meta::GROUP.get(), stream: String::new(), nodes, held: true }];
         let placed = |stream: &StreamEntry| PlacedGroup {
             group: stream.group.get(),
-            stream: stream.key.name.clone(),
+            stream: headwater_admin::qualified_name(&stream.key.account, &stream.key.name),
             nodes: stream.replicas.iter().map(|replica| replica.node.as_str().to_owned()).collect(),
             held: is_held(stream, name, incarnation),
         };

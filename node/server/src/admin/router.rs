@@ -34,6 +34,7 @@ use crate::config::NodeConfig;
 use crate::jetstream::client_api::ApiStats;
 use crate::jetstream::stream_catalog::StreamCatalog;
 use crate::meta::Meta;
+use crate::meta::accounts::Accounts;
 use crate::meta::formats::Formats;
 use crate::meta::nodes::Nodes;
 use crate::shard::Shard;
@@ -67,6 +68,7 @@ extractable! {
     broker: Broker,
     meta: Arc<Meta>,
     nodes: Arc<Nodes>,
+    accounts: Arc<Accounts>,
     holds: Arc<Holds>,
     formats: Arc<Formats>,
     shard: Arc<Shard>,

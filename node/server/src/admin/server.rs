@@ -7,19 +7,29 @@ use std::time::Duration;
 use axum::extract::ConnectInfo;
 use axum::{Extension, Router};
 use headwater_host::descriptors::DescriptorBudget;
+use headwater_transport::Socket;
 use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
-use tokio::net::TcpListener;
+use tokio::io::AsyncWriteExt as _;
+use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
+use tokio_rustls::TlsAcceptor;
+
+use crate::config::NodeConfig;
 
 /// A connection that has not sent a whole request head for this long is closed.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(30);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
+const USE_HTTPS: &[u8] = b"HTTP/1.0 400 Bad Request\r\n\r\nThis port serves HTTPS. Use an https:// URL.\n";
 /// After a failed accept (too many open files, say).
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 /// Serves until the task is dropped. A failure to listen ends the API, not the node.
-pub(crate) async fn serve(listener: std::net::TcpListener, router: Router) {
+pub(crate) async fn serve(listener: std::net::TcpListener, config: Arc<NodeConfig>, mut router: Router) {
+    if let Some(tokens) = config.admin_tokens.clone().filter(|_| config.admin_port.reads_need_token) {
+        router = router.layer(axum::middleware::from_fn_with_state(tokens, super::call::require_token));
+    }
     let listener = match listener.set_nonblocking(true).and_then(|()| TcpListener::from_std(listener)) {
         Ok(listener) => listener,
         Err(error) => return tracing::error!(%error, "the admin API cannot listen"),
@@ -36,8 +46,14 @@ pub(crate) async fn serve(listener: std::net::TcpListener, router: Router) {
             }
         };
         let routes = router.clone().layer(Extension(ConnectInfo::<SocketAddr>(from)));
+        let tls = config.admin_port.tls.as_ref().map(|tls| tls.now().acceptor());
         tokio::spawn(async move {
             let _permit = permit;
+            let stream = match tokio::time::timeout(HANDSHAKE_TIMEOUT, secure(stream, tls)).await {
+                Ok(Ok(stream)) => stream,
+                Ok(Err(error)) => return tracing::debug!(%from, %error, "admin connection without TLS"),
+                Err(_slow) => return,
+            };
             let served = http1::Builder::new()
                 .timer(TokioTimer::new())
                 .header_read_timeout(HEAD_TIMEOUT)
@@ -48,4 +64,19 @@ pub(crate) async fn serve(listener: std::net::TcpListener, router: Router) {
             }
         });
     }
+}
+
+async fn secure(mut stream: TcpStream, tls: Option<TlsAcceptor>) -> std::io::Result<Socket> {
+    let Some(tls) = tls else { return Ok(Box::new(stream)) };
+    let mut first = [0];
+    stream.peek(&mut first).await?;
+    if first[0].is_ascii_uppercase() {
+        stream.write_all(USE_HTTPS).await?;
+        stream.shutdown().await?;
+        // Closing with the request unread would reset the connection and could discard the answer.
+        tokio::io::copy(&mut stream, &mut tokio::io::sink()).await?;
+        return Err(std::io::Error::other("a plain HTTP request"));
+    }
+    stream.set_nodelay(true)?;
+    Ok(Box::new(tls.accept(stream).await?))
 }

@@ -10,7 +10,8 @@ use axum::{Extension, Json};
 use headwater_admin::wire;
 use headwater_admin::wire::{StreamDelete, StreamPut, StreamReport};
 use headwater_core::catalog::{FenceNumber, Owner, StreamEntry, StreamKey};
-use headwater_core::ids::{Account, GLOBAL_ACCOUNT};
+use headwater_core::ids::Account;
+use headwater_credentials::auth_file::is_account_name;
 use headwater_protocol::api::stream_config::StreamConfig;
 use headwater_protocol::rfc3339::ApiTime;
 use headwater_replica::config::config_of;
@@ -22,6 +23,7 @@ use super::fence::Fences;
 use super::relay::{AdminRelay, FromPeer};
 use crate::jetstream::stream_catalog::StreamCatalog;
 use crate::meta::Meta;
+use crate::meta::accounts::Accounts;
 
 /// Stands before the UID of an owner that took over a stream which was there before it.
 const ADOPTED: &str = "adopted:";
@@ -29,12 +31,10 @@ const ADOPTED: &str = "adopted:";
 type Name = Path<(String, String)>;
 
 pub(super) fn check_account(account: &str, name: &str) -> Result<Account, Refusal> {
-    if account == GLOBAL_ACCOUNT {
-        return Ok(Account::GLOBAL);
+    if is_account_name(account) {
+        return Ok(Account::new(account));
     }
-    Err(Refusal::not_found(format!(
-        "there is no stream {name} in account {account}: the only account is {GLOBAL_ACCOUNT}"
-    )))
+    Err(Refusal::not_found(format!("there is no stream {name}: {account:?} is not an account's name")))
 }
 
 fn entry(meta: &Meta, account: &Account, name: &str) -> Option<StreamEntry> {
@@ -108,6 +108,7 @@ pub(super) async fn get(
 
 pub(super) async fn put(
     State(meta): State<Arc<Meta>>,
+    State(accounts): State<Arc<Accounts>>,
     State(stream_catalog): State<Arc<StreamCatalog>>,
     State(fences): State<Arc<Fences>>,
     State(admin_relay): State<Arc<AdminRelay>>,
@@ -116,6 +117,9 @@ pub(super) async fn put(
 ) -> Result<Response, Refusal> {
     let account = &check_account(&account, &name)?;
     let put: StreamPut = call.parse()?;
+    if put.generation == 0 && accounts.limits(account.as_str()).is_none() {
+        return Err(Refusal::not_found(format!("there is no account {account}: add it to the auth file")));
+    }
     if !meta.leads() {
         return admin_relay.forward_to_meta_leader(&call).await;
     }

@@ -35,7 +35,11 @@ pub(super) async fn get(
     let voters_of = |stream: &StreamEntry| -> Vec<NodeName> {
         stream.members().filter(|replica| stream.votes(replica.raft_id)).map(|replica| replica.node.clone()).collect()
     };
-    let mut voters = meta.scan_streams(|_, stream| Some((stream.key.name.clone(), voters_of(stream)))).await;
+    let mut voters = meta
+        .scan_streams(|_, stream| {
+            Some((headwater_admin::qualified_name(&stream.key.account, &stream.key.name), voters_of(stream)))
+        })
+        .await;
     let spreads = meta.read(|c| {
         let mut nodes = Vec::new();
         for node in c.nodes().filter(|node| node.state != NodeState::Removed) {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use anyhow::Context as _;
 use headwater_broker::Broker;
 use headwater_host::descriptors::DescriptorBudget;
+use headwater_host::shard_threads::ShardThreads;
 use headwater_transport::NodeId;
 
 use crate::admin::health::Probes;
@@ -47,6 +48,7 @@ pub(super) fn start_broker(config: &NodeConfig, node_id: NodeId) -> Broker {
     info.limits.connections_max = DescriptorBudget::of_process().clients.min(info.limits.connections_max);
     info.credentials.clone_from(&config.credentials);
     info.tls.clone_from(&config.tls);
+    info.handshake = config.handshake;
     let broker = Broker::new(info);
     if let Some(credentials) = config.credentials.clone() {
         let broker = broker.clone();
@@ -62,9 +64,10 @@ pub(super) async fn serve_clients(
     broker: Broker,
     catch_up: Arc<CatchUp>,
     probes: Arc<Probes>,
+    threads: ShardThreads,
     shutdown: Shutdown,
 ) {
     shutdown.clients_rejected.run_until_cancelled(catch_up.after_start()).await;
     probes.mark_serving();
-    headwater_broker::client::listener::run(listener, broker, shutdown.clients_rejected).await;
+    headwater_broker::client::listener::run(listener, broker, threads, shutdown.clients_rejected).await;
 }

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use headwater_host::descriptors::DescriptorBudget;
+use headwater_host::shard_threads::ShardThreads;
 use headwater_storage::disk::NonBlocking;
 use headwater_storage::resources::{ReadPool, Resources};
 
@@ -31,6 +32,7 @@ const FULL_DISK_RETRY: Duration = Duration::from_secs(1);
 /// Runs a node until SIGTERM or Ctrl-C.
 pub async fn run(config: NodeConfig) -> anyhow::Result<ExitCode> {
     process::die_with_parent();
+    process::make_files_private(&config.store_dir);
     headwater_raft::timing::set_max_round_trip(config.max_round_trip_ms);
     let (config, shutdown) = (Arc::new(config), Shutdown::new(stop_signal()?));
     let pressure = start_memory_monitor(&config)?;
@@ -46,6 +48,9 @@ pub async fn run(config: NodeConfig) -> anyhow::Result<ExitCode> {
     let meta_replica = MetaReplica::open(&store).context("the catalogue cannot be opened")?;
     meta_replica.begin_recovery(store.last_run(), process_start());
 
+    let threads = ShardThreads::start(config.threads)
+        .with_context(|| format!("--threads {}: cannot start them", config.threads))?;
+
     // From here on this thread serves, and must not wait for the disk.
     NonBlocking::for_this_thread();
     let node = wiring::assemble(
@@ -56,6 +61,7 @@ pub async fn run(config: NodeConfig) -> anyhow::Result<ExitCode> {
         origin,
         meta_replica,
         pressure,
+        &threads,
     );
     let http = tokio::spawn(node.http);
     let clients = tokio::spawn(node.clients);
@@ -64,8 +70,8 @@ pub async fn run(config: NodeConfig) -> anyhow::Result<ExitCode> {
             for task in node.member_tasks {
                 tokio::spawn(task);
             }
-            crate::runtime::watchdog::start(shutdown.stopped.clone()).context("no thread for the watchdog")?;
-            tracing::info!(clients = %config.listen, http = %config.http, "serving");
+            crate::runtime::watchdog::start(&threads, &shutdown.stopped).await.context("no thread for the watchdog")?;
+            tracing::info!(clients = %config.listen, http = %config.http, threads = config.threads, "serving");
             shutdown.requested.cancelled().await;
         }
         // Told to stop before it had joined a cluster.
@@ -132,7 +138,11 @@ fn follow_files(config: &NodeConfig) {
     if let Some(credentials) = config.credentials.clone() {
         tokio::spawn(credentials.follow());
     }
-    if let Some(tls) = config.tls.clone() {
-        tokio::spawn(tls.follow());
+    for tls in config.tls.iter().chain(&config.admin_port.tls) {
+        tokio::spawn(tls.clone().follow());
     }
+    if let Some(tls) = &config.peer_tls {
+        tokio::spawn(tls.files.clone().follow());
+    }
+    tokio::spawn(crate::config::warnings::log(config.clone()));
 }

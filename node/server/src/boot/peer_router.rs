@@ -1,20 +1,23 @@
 //! Hands each frame and link event to the component that it is for.
 
 use std::sync::{Arc, OnceLock};
+use std::time::Instant;
 
 use bytes::Bytes;
 use headwater_broker::Broker;
 use headwater_core::ban::Ban;
 use headwater_core::catalog::{Catalog, CatalogRefusal};
-use headwater_core::ids::Account;
+use headwater_core::ids::StreamId;
 use headwater_core::memory::MemoryBudget;
 use headwater_raft::Receiver;
 use headwater_replica::ports::PeerRequest;
 use headwater_transport::{
-    BulkStream, ClusterSecret, Kind, LocalHello, NodeId, PeerHandler, PeerHello, Refusal, Rejection, Respond,
+    BulkStream, ClusterSecret, Kind, LocalHello, NodeId, PeerHandler, PeerHello, PeerTls, Refusal, Rejection, Respond,
+    in_account,
 };
 
 use crate::admin::repairs::Repairs;
+use crate::cluster::account_watch::AccountWatch;
 use crate::cluster::admission::Admission;
 use crate::cluster::balance::Balancer;
 use crate::cluster::join::Joiner;
@@ -28,13 +31,10 @@ use crate::jetstream::ingress::Ingress;
 use crate::jetstream::stream_info::StreamInfos;
 use crate::meta::Meta;
 use crate::meta::nodes::Nodes;
-use crate::peer::messages::{Claim, Leads, Leaving};
+use crate::peer::messages::{Claim, Leads, Leaving, TransferStep};
 use crate::peer::requests::{ApiCall, AppliedQuery, InfoQuery, StandingQuery, UsageQuery};
 use crate::peer::{receive, serve};
 use crate::shard::Shard;
-
-/// The frames that name a stream by its name carry no account.
-static PEER_ACCOUNT: Account = Account::GLOBAL;
 
 /// The transport's handler. The components need the transport, so they are connected once it exists.
 pub(super) struct PeerRouter {
@@ -56,12 +56,30 @@ pub(super) struct Recipients {
     pub(super) quarantine: Arc<Quarantine>,
     pub(super) regrouper: Arc<Regrouper>,
     pub(super) space_watch: Arc<SpaceWatch>,
+    pub(super) account_watch: Arc<AccountWatch>,
     pub(super) account_api: Arc<AccountApi>,
     pub(super) api_relay: Arc<ApiRelay>,
     pub(super) ingress: Arc<Ingress>,
     pub(super) stream_infos: Arc<StreamInfos>,
     pub(super) repairs: Arc<Repairs>,
     pub(super) admin_routes: axum::Router,
+}
+
+impl Recipients {
+    fn on_shard(self: &Arc<Self>, shard: usize, body: Bytes, handle: impl FnOnce(&Self, Bytes) + Send + 'static) {
+        let this = Arc::clone(self);
+        self.shard.threads().post(shard, body.len(), move || handle(&this, body));
+    }
+
+    /// Handles a frame that begins with a stream's id on that stream's thread.
+    fn at_home(self: &Arc<Self>, body: Bytes, handle: impl FnOnce(&Self, Bytes) + Send + 'static) {
+        self.on_shard(self.shard.home_for_peer(StreamId::new(first_number(&body))), body, handle);
+    }
+}
+
+/// A frame that is too short is reported by its handler.
+fn first_number(body: &[u8]) -> u64 {
+    body.first_chunk().copied().map_or(0, u64::from_le_bytes)
 }
 
 impl PeerRouter {
@@ -85,6 +103,10 @@ impl PeerHandler for PeerRouter {
 
     fn secret(&self) -> Option<Arc<ClusterSecret>> {
         self.admission.secret()
+    }
+
+    fn tls(&self) -> Option<PeerTls> {
+        self.admission.tls()
     }
 
     fn budget(&self) -> Arc<MemoryBudget> {
@@ -114,6 +136,7 @@ impl PeerHandler for PeerRouter {
         let (node, shard) = (peer.node_id, Arc::clone(&to.shard));
         to.joiner.on_peer_up(peer);
         to.broker.peer_up(node);
+        to.account_watch.on_peer_up();
         to.nodes.clear_leaving(node);
         tokio::spawn(
             async move { shard.for_each_replica(|replica| shard.leadership().announce_to(node, replica)).await },
@@ -124,29 +147,45 @@ impl PeerHandler for PeerRouter {
     fn on_down(&self, node: NodeId) {
         let Some(to) = self.recipients.get() else { return };
         to.receiver.on_down(node);
-        to.shard.forwards().on_down(node);
+        let (threads, at) = (to.shard.threads(), Instant::now());
+        for index in 0..threads.count() {
+            let shard = Arc::clone(&to.shard);
+            threads.post(index, 0, move || shard.forwards().on_down(node, at));
+        }
+        threads.wake();
         to.broker.peer_down(node);
         to.space_watch.on_peer_down(node);
+        to.account_watch.on_peer_down(node);
         to.nodes.clear_leaving(node);
     }
 
     fn on_message(&self, from: NodeId, kind: Kind, body: Bytes) {
         let Some(to) = self.unless_lost(from) else { return };
+        let Some((account, kind, body)) = in_account::open(kind, body) else {
+            return tracing::warn!(from = from.get(), "an account's message from a peer does not parse");
+        };
         match kind {
             Kind::AppendClose => to.receiver.on_close(from, body),
-            _ if kind.is_broker() => to.broker.on_peer_message(from, kind, body),
-            Kind::PublishBatch => to.ingress.on_publish_batch(from, body),
-            Kind::PublishAcks => to.shard.forwards().on_acks(from, body),
-            Kind::Service => to.ingress.on_forwarded_call(&PEER_ACCOUNT, &body),
-            Kind::TransferStep => receive(from, body, |step| to.shard.pauses().on_step(from, step)),
+            _ if kind.is_broker() => to.broker.on_peer_message(from, &account, kind, body),
+            Kind::PublishBatch => to.at_home(body, move |to, body| to.ingress.on_publish_batch(from, body)),
+            Kind::PublishAcks => {
+                let shard = to.shard.forwards().shard_of(first_number(&body));
+                to.on_shard(shard, body, move |to, body| to.shard.forwards().on_acks(from, body));
+            }
+            Kind::Service => to.ingress.on_forwarded_call(account, body),
+            Kind::TransferStep => receive(from, body, |step: TransferStep| {
+                let home = to.shard.home_for_peer(step.stream);
+                to.on_shard(home, Bytes::new(), move |to, _| to.shard.pauses().on_step(from, step));
+            }),
             Kind::Leads => receive(from, body, |Leads { stream, term }| {
                 to.shard.routes().record_claim(stream, Claim { term, node: from })
             }),
             Kind::Leaving => receive(from, body, |Leaving| to.nodes.mark_leaving(from)),
             Kind::Synced => receive(from, body, |synced| self.admission.on_wal_synced(from, synced)),
             Kind::LowSpace => receive(from, body, |report| to.space_watch.on_report(from, report)),
-            Kind::StartOver => to.shard.replicas().on_start_over(body),
-            Kind::Drained => to.shard.replicas().on_drained(body),
+            Kind::AccountUsage => receive(from, body, |usage| to.account_watch.on_report(from, usage)),
+            Kind::StartOver => to.at_home(body, |to, body| to.shard.replicas().on_start_over(body)),
+            Kind::Drained => to.at_home(body, |to, body| to.shard.replicas().on_drained(body)),
             _ => tracing::warn!(from = from.get(), ?kind, "unknown message from a peer"),
         }
     }
@@ -156,18 +195,18 @@ impl PeerHandler for PeerRouter {
             None => respond.send(Err(Rejection::Starting)),
             Some(_) if self.admission.is_lost(from) => respond.send(Err(Rejection::failed(CatalogRefusal::NodeLost))),
             Some(to) if kind.is_raft() => to.receiver.on_request(from, kind, body, respond),
-            Some(to) => route_request(Arc::clone(to), kind, body, respond),
+            Some(to) => route_request(Arc::clone(to), from, kind, body, respond),
         }
     }
 
     fn on_turn_end(&self, _from: NodeId) {
         if let Some(to) = self.recipients.get() {
-            to.shard.forwards().turn_end();
+            to.ingress.turn_end();
         }
     }
 
     fn is_behind(&self) -> bool {
-        self.recipients.get().is_some_and(|to| to.broker.is_behind())
+        self.recipients.get().is_some_and(|to| to.broker.is_behind() || to.shard.threads().is_behind())
     }
 
     fn on_bulk(&self, from: NodeId, bulk: BulkStream) {
@@ -182,12 +221,15 @@ impl PeerHandler for PeerRouter {
     }
 }
 
-fn route_request(to: Arc<Recipients>, kind: Kind, body: Bytes, respond: Respond) {
+fn route_request(to: Arc<Recipients>, from: NodeId, kind: Kind, body: Bytes, respond: Respond) {
+    let Some((account, kind, body)) = in_account::open(kind, body) else {
+        return respond.send(Err(Rejection::UnknownRequest(kind as u8)));
+    };
     match kind {
-        Kind::Standing => ask_replicas(&to.shard, PeerRequest::Standing, body, respond),
-        Kind::RemoveLearner => ask_replicas(&to.shard, PeerRequest::RemoveLearner, body, respond),
-        Kind::ReadIndex => ask_replicas(&to.shard, PeerRequest::ReadIndex, body, respond),
-        Kind::OpenBatches => ask_replicas(&to.shard, PeerRequest::OpenBatches, body, respond),
+        Kind::Standing => ask_replicas(&to, from, PeerRequest::Standing, body, respond),
+        Kind::RemoveLearner => ask_replicas(&to, from, PeerRequest::RemoveLearner, body, respond),
+        Kind::ReadIndex => ask_replicas(&to, from, PeerRequest::ReadIndex, body, respond),
+        Kind::OpenBatches => ask_replicas(&to, from, PeerRequest::OpenBatches, body, respond),
         Kind::CatalogWrite => serve(body, respond, |r| async move { to.meta.serve_write(r).await }),
         Kind::CatalogApplied => serve(body, respond, |AppliedQuery| async move { Ok(to.meta.read(Catalog::applied)) }),
         Kind::Join => serve(body, respond, |r| async move { or_reject(to.joiner.serve_join(r).await) }),
@@ -199,13 +241,11 @@ fn route_request(to: Arc<Recipients>, kind: Kind, body: Bytes, respond: Respond)
         Kind::DeclareLost => serve(body, respond, |r| async move { or_reject(to.regrouper.record_lost(r).await) }),
         Kind::Balance => serve(body, respond, |r| async move { or_reject(to.balancer.answer(r).await) }),
         Kind::ApiCall => serve(body, respond, |call: ApiCall| async move {
-            Ok(to.api_relay.call(&PEER_ACCOUNT, call.hops, &call.subject, &call.headers, &call.payload).await)
+            Ok(to.api_relay.call(&account, call.hops, &call.subject, &call.headers, &call.payload).await)
         }),
-        Kind::Usage => {
-            serve(body, respond, |UsageQuery| async move { Ok(to.account_api.led_here(&PEER_ACCOUNT).await) })
-        }
+        Kind::Usage => serve(body, respond, |UsageQuery| async move { Ok(to.account_api.led_here(&account).await) }),
         Kind::StreamInfo => serve(body, respond, |InfoQuery(name)| async move {
-            to.stream_infos.serve_info(&PEER_ACCOUNT, &name).await.ok_or(Rejection::NotLeader)
+            to.stream_infos.serve_info(&account, &name).await.ok_or(Rejection::NotLeader)
         }),
         Kind::AdminCall => {
             serve(
@@ -219,13 +259,21 @@ fn route_request(to: Arc<Recipients>, kind: Kind, body: Bytes, respond: Respond)
 }
 
 /// Answers at once where possible, so that the request keeps its place among the publishes on the link.
-fn ask_replicas(shard: &Shard, request: PeerRequest, body: Bytes, respond: Respond) {
-    let replicas = shard.replicas().clone();
-    let mut answer =
-        Box::pin(async move { respond.send(or_reject(replicas.serve(request, body).await).map(|body| vec![body])) });
-    if futures::FutureExt::now_or_never(&mut answer).is_none() {
-        tokio::spawn(answer);
-    }
+fn ask_replicas(to: &Arc<Recipients>, from: NodeId, request: PeerRequest, body: Bytes, respond: Respond) {
+    to.at_home(body, move |to, body| {
+        let (replicas, stream) = (to.shard.replicas().clone(), StreamId::new(first_number(&body)));
+        let mut answer =
+            Box::pin(
+                async move { respond.send(or_reject(replicas.serve(request, body).await).map(|body| vec![body])) },
+            );
+        let start = move || {
+            if futures::FutureExt::now_or_never(&mut answer).is_none() {
+                tokio::spawn(answer);
+            }
+        };
+        // A read index must cover what the follower has forwarded.
+        if request == PeerRequest::ReadIndex { to.ingress.after_batches(from, stream, start) } else { start() }
+    });
 }
 
 fn or_reject<T>(result: Result<T, impl std::error::Error>) -> Result<T, Rejection> {

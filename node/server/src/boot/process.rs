@@ -39,6 +39,17 @@ pub(super) fn die_with_parent() {
     }
 }
 
+/// Keeps new files from other users. The group may read them only in a setgid directory, which is how Kubernetes shares
+/// a volume with its `fsGroup`.
+pub(super) fn make_files_private(store_dir: &std::path::Path) {
+    use rustix::fs::Mode;
+    let nearest = store_dir.ancestors().find_map(|dir| rustix::fs::stat(dir).ok());
+    let is_shared = nearest.is_some_and(|dir| Mode::from_raw_mode(dir.st_mode).contains(Mode::SGID));
+    let wanted = Mode::from_raw_mode(if is_shared { 0o027 } else { 0o077 });
+    let inherited = rustix::process::umask(wanted);
+    rustix::process::umask(inherited | wanted);
+}
+
 /// The time of the first call, from which recoveries are measured.
 pub fn process_start() -> Start {
     static START: OnceLock<Start> = OnceLock::new();

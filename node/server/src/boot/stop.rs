@@ -59,14 +59,13 @@ impl Stopper {
         tokio::time::sleep(LEAVING_DELAY).await;
         // A group that was not transferred elects a new leader, as after a crash.
         let _late = timeout(TRANSFER_TIMEOUT, self.transfer_leadership()).await;
-        for replica in self.shard.replicas().all() {
-            replica.close_intake();
-        }
+        self.shard.on_each(self.shard.replicas().all(), Replica::close_intake).await;
         // A long purge must not use up the time in which the other streams are persisted.
         for replica in self.shard.replicas().all() {
             replica.between_entries().await;
         }
         let flushed = timeout(FLUSH_TIMEOUT, self.persist()).await == Ok(true);
+        self.shard.threads().finish_posted().await;
         // Every answer that may go out is in its connection's buffer now.
         self.broker.close_clients();
         self.shutdown.stopped.cancel();

@@ -68,7 +68,8 @@ impl Ticker {
             if let Some(state) = self.meta.state() {
                 self.meta.replica().observe_phase(identity.node_id(), &state);
             }
-            if self.shutdown.stopped.run_until_cancelled(self.shard.for_each_replica(Replica::tick)).await.is_none() {
+            let ticks = self.shard.on_each(self.shard.replicas().begin_tick(), Replica::tick);
+            if self.shutdown.stopped.run_until_cancelled(ticks).await.is_none() {
                 return;
             }
             self.shard.pauses().expire(Instant::now());

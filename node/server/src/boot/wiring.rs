@@ -6,6 +6,7 @@ use futures::future::BoxFuture;
 use headwater_core::catalog::NodeName;
 use headwater_core::ids::Account;
 use headwater_core::memory::Pressure;
+use headwater_host::shard_threads::ShardThreads;
 use headwater_raft::{RaftNet, Receiver};
 use headwater_replica::Replicas;
 use headwater_replica::ports::{Env, Node};
@@ -32,6 +33,8 @@ use crate::admin::relay::AdminRelay;
 use crate::admin::repairs::Repairs;
 use crate::admin::replace_check::ReplaceChecker;
 use crate::admin::steps::Steps;
+use crate::admin::system::SystemApi;
+use crate::cluster::account_watch::AccountWatch;
 use crate::cluster::admission::Admission;
 use crate::cluster::balance::Balancer;
 use crate::cluster::balance::holds::Holds;
@@ -53,11 +56,13 @@ use crate::jetstream::client_api::{ApiStats, ClientApi};
 use crate::jetstream::consumers::ConsumerApi;
 use crate::jetstream::endpoints::Endpoints;
 use crate::jetstream::ingress::Ingress;
+use crate::jetstream::removals::Removals;
 use crate::jetstream::service::Service;
 use crate::jetstream::stream_catalog::StreamCatalog;
 use crate::jetstream::stream_info::StreamInfos;
 use crate::jetstream::streams::StreamApi;
 use crate::meta::Meta;
+use crate::meta::accounts::Accounts;
 use crate::meta::formats::Formats;
 use crate::meta::nodes::Nodes;
 use crate::meta::placer::Placer;
@@ -78,6 +83,7 @@ use crate::shard::ports::routing::RoutingPort;
 use crate::shard::quorum_watch::watch_quorums;
 use crate::shard::routes::Routes;
 use crate::shard::scrub::Scrubber;
+use crate::shard::threads::Threads;
 use crate::store::Store;
 use crate::store::memory::Memory;
 use crate::store::repair::StoreOrigin;
@@ -94,6 +100,7 @@ pub(super) struct Assembled {
 }
 
 /// It never yields, so no peer is served before every component exists.
+#[expect(clippy::too_many_arguments, reason = "all that exists before the components do")]
 pub(super) fn assemble(
     config: Arc<NodeConfig>,
     shutdown: Shutdown,
@@ -102,6 +109,7 @@ pub(super) fn assemble(
     origin: StoreOrigin,
     meta_replica: Arc<MetaReplica>,
     pressure: tokio::sync::watch::Receiver<Pressure>,
+    shard_threads: &ShardThreads,
 ) -> Assembled {
     let (node_id, wal) = (store.identity().node_id(), store.wal().clone());
     let space = Arc::new(Space::new(node_id, config.min_free_space, config.max_store_size));
@@ -115,18 +123,20 @@ pub(super) fn assemble(
     let meta = Arc::new(Meta::new(meta_replica, transport.clone()));
     let nodes = Nodes::new(&config, store.identity(), &meta, &transport, &shutdown);
     let formats = Formats::new(&config, &store, &transport, &meta);
+    let accounts = Accounts::new(&config, &meta);
     let placer = Placer::new(&space, &memory, &meta, &nodes);
 
     // shard
     let net = RaftNet::new(transport.clone(), Arc::<Nodes>::clone(&nodes));
     let receiver = Receiver::default();
+    let threads = Threads::new(shard_threads, &config.budget);
     let routes = Routes::new(node_id);
     let held = Arc::new(Held::new(&config.budget));
     let advisories = Advisories::new(&broker, &nodes);
     let peers_port = PeersPort::new(&transport, &nodes);
-    let forwards = Forwards::new(&transport, &broker, &meta, &routes, &peers_port, &config.budget);
+    let forwards = Forwards::new(&transport, &broker, &meta, &routes, &peers_port, &threads, &config.budget);
     let pauses = Pauses::new(&transport, &nodes, &routes, &held, &forwards);
-    let leadership = Leadership::new(&transport, &nodes, &routes, &formats, &pauses, &shutdown);
+    let leadership = Leadership::new(&transport, &nodes, &routes, &formats, &pauses, &threads, &shutdown);
     let replicas = Replicas::new(Env {
         node: this_boot(&config, &store),
         disk: Arc::clone(store.disk()),
@@ -134,7 +144,7 @@ pub(super) fn assemble(
         budget: Arc::clone(&config.budget),
         net: net.clone(),
         receiver: receiver.clone(),
-        host: HostPort::new(&store, &space, &memory),
+        host: HostPort::new(&store, &space, &memory, &accounts, &threads),
         clients: ClientsPort::new(&broker, &Account::GLOBAL),
         peers: peers_port,
         catalog: CatalogPort::new(&meta, &formats, &placer),
@@ -142,7 +152,7 @@ pub(super) fn assemble(
         told_to_stop: shutdown.requested.clone(),
         stopping: shutdown.stopped.clone(),
     });
-    let shard = Shard::new(&nodes, &replicas, &routes, &held, &forwards, &leadership, &pauses);
+    let shard = Shard::new(&nodes, &replicas, &routes, &held, &forwards, &leadership, &pauses, &threads);
     let catch_up = CatchUp::new(&transport, &meta, &nodes, &formats, &shard);
     let scrubber = Scrubber::new(&config, &store, &shard, &shutdown);
 
@@ -154,6 +164,7 @@ pub(super) fn assemble(
     let member_keeper = MemberKeeper::new(&store, &meta, &nodes, &shard, &joiner, &level_raiser);
     let regrouper = Regrouper::new(&store, &transport, &meta, &nodes, &shard, &meta_member, &shutdown);
     let space_watch = SpaceWatch::new(&store, &space, &memory, &transport, &meta, &advisories, &shard);
+    let account_watch = AccountWatch::new(&transport, &broker, &meta, &accounts, &shard);
     let holds = Arc::new(Holds::default());
     let mover = Mover::new(&config, &space, &meta, &nodes, &holds, &shard, &member_keeper);
     let balancer = Balancer::new(&transport, &meta, &nodes, &holds, &formats, &leadership, &mover);
@@ -161,21 +172,24 @@ pub(super) fn assemble(
     // jetstream
     let api_stats = ApiStats::new();
     let ingress = Ingress::new(&transport, &broker, &meta, &shard, &shutdown);
-    let stream_catalog = StreamCatalog::new(&meta, &nodes, &formats, &placer, &advisories, &config.budget);
+    let stream_catalog = StreamCatalog::new(&meta, &nodes, &accounts, &formats, &placer, &advisories, &config.budget);
     let stream_infos = StreamInfos::new(&transport, &meta, &nodes, &shard, &config.budget);
     let stream_api = StreamApi::new(&meta, &nodes, &shard, &balancer, &stream_catalog, &stream_infos, &config.budget);
-    let consumer_api = ConsumerApi::new(&broker, &meta, &nodes, &formats, &shard);
+    let consumer_api = ConsumerApi::new(&broker, &meta, &nodes, &accounts, &formats, &shard);
     let account_api = AccountApi::new(
         &transport,
         &meta,
         &nodes,
+        &accounts,
         &formats,
         &shard,
         &api_stats,
         &stream_infos,
         *config.budget.limits(),
     );
-    let endpoints = Endpoints::new(&meta, &shard, &account_api, &consumer_api, &stream_infos, &stream_api);
+    let removals = Removals::new(&meta, &nodes, &placer, &shard, &mover);
+    let endpoints =
+        Endpoints::new(&meta, &accounts, &shard, &account_api, &consumer_api, &stream_infos, &stream_api, &removals);
     let api_relay = ApiRelay::new(&transport, &meta, &nodes, &shard, &endpoints);
     let client_api = ClientApi::new(&broker, &advisories, &catch_up, &shard, &api_relay, &api_stats, &config.budget);
 
@@ -187,7 +201,7 @@ pub(super) fn assemble(
     let repairs = Repairs::new(&store, origin, &space, &meta, &nodes, &reporter, &replace_checker);
     let maintenance = MaintenanceMode::new(&meta, &nodes, &holds, &shard, &shutdown);
     let probes = Probes::new(&transport, &meta, &nodes, &shard, &reporter);
-    let jsz = Jsz::new(&config, &space, &meta, &nodes, &shard, &api_stats);
+    let jsz = Jsz::new(&config, &space, &meta, &nodes, &accounts, &shard, &api_stats);
     let steps = Steps::new(&nodes, &holds, &shard, &balancer, &fences);
     let admin_routes = admin::router::build(admin::router::Handlers {
         config: Arc::clone(&config),
@@ -197,6 +211,7 @@ pub(super) fn assemble(
         broker: broker.clone(),
         meta: Arc::clone(&meta),
         nodes: Arc::clone(&nodes),
+        accounts,
         holds,
         formats: Arc::clone(&formats),
         shard: Arc::clone(&shard),
@@ -211,7 +226,7 @@ pub(super) fn assemble(
         node_metrics: NodeMetrics::new(&config, &transport, &meta, &nodes, &formats, &maintenance, &repairs),
         store_metrics: StoreMetrics::new(&store, &space, &nodes, &scrubber, &repairs),
         varz: Varz::new(&config, &transport, &broker, &meta, &nodes, &jsz, &maintenance),
-        node_admin: NodeAdmin::new(&transport, &meta, &nodes, &formats, &admission),
+        node_admin: NodeAdmin::new(&transport, &meta, &nodes, &formats, &admission, config.admin_port.scheme()),
         reporter: Arc::clone(&reporter),
         admin_relay: Arc::clone(&admin_relay),
         replace_checker,
@@ -231,18 +246,27 @@ pub(super) fn assemble(
         Box::pin(watch_quorums(Arc::clone(&shard), advisories, shutdown.clone())),
         Box::pin(Arc::clone(&repairs).delete_when_due(shutdown.clone())),
         Box::pin(Arc::clone(&space_watch).run(shutdown.clone())),
+        Box::pin(Arc::clone(&account_watch).run(shutdown.clone())),
         Box::pin(scrubber.run()),
         Box::pin(watch_memory(pressure, Arc::clone(&config.budget), Arc::clone(&space_watch), shutdown.clone())),
     ];
     let assembled = Assembled {
-        http: Box::pin(admin::server::serve(listeners.http, admin_routes.clone())),
-        clients: Box::pin(serve_clients(listeners.clients, broker.clone(), catch_up, probes, shutdown.clone())),
+        http: Box::pin(admin::server::serve(listeners.http, Arc::clone(&config), admin_routes.clone())),
+        clients: Box::pin(serve_clients(
+            listeners.clients,
+            broker.clone(),
+            catch_up,
+            probes,
+            shard_threads.clone(),
+            shutdown.clone(),
+        )),
         joiner: Arc::clone(&joiner),
         member_tasks,
         stopper: Stopper::new(&store, &transport, &broker, &meta, &shard, &shutdown),
     };
 
     broker.set_jetstream(Service::new(&wal, &shard, &client_api, &ingress));
+    broker.set_system(SystemApi::new(&transport, &broker, &meta, &nodes, &admin_routes));
     tokio::spawn(broker.clone().store_emitted());
     broker.set_transport(transport.clone());
     let targets = dial_targets(&config, &meta, &transport);
@@ -258,6 +282,7 @@ pub(super) fn assemble(
         quarantine,
         regrouper,
         space_watch,
+        account_watch,
         account_api,
         api_relay,
         ingress,

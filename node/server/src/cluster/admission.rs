@@ -55,6 +55,10 @@ impl Admission {
         self.config.cluster_secret.as_ref().map(Watched::now)
     }
 
+    pub(crate) fn tls(&self) -> Option<headwater_transport::PeerTls> {
+        self.config.peer_tls.as_ref().map(|tls| tls.now())
+    }
+
     pub(crate) fn check(&self, peer: &PeerHello) -> Result<(), Refusal> {
         let applicant = Applicant {
             name: &peer.node_name,

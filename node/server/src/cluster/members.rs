@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use headwater_core::catalog::CatalogCommand;
 use headwater_core::cluster::membership::{MetaMembers, MetaStep, next_meta_step, replicas_on_new_stores};
+use headwater_core::ids::LogIndex;
 use headwater_replica::membership::{Change, carry_out, next_change};
 
 use super::join::Joiner;
@@ -14,6 +15,16 @@ use crate::runtime::TimeSlice;
 use crate::shard::Shard;
 use crate::store::Store;
 
+/// An idle group is visited in one of this many passes, and whenever the catalog has changed.
+const IDLE_PASSES: u64 = 10;
+
+#[derive(Default)]
+struct Passes {
+    turn: u64,
+    /// Of the catalog, before the last pass.
+    applied: Option<LogIndex>,
+}
+
 /// Makes one pass at a time.
 pub(crate) struct MemberKeeper {
     store: Arc<Store>,
@@ -22,7 +33,7 @@ pub(crate) struct MemberKeeper {
     shard: Arc<Shard>,
     joiner: Arc<Joiner>,
     level_raiser: Arc<LevelRaiser>,
-    pass: tokio::sync::Mutex<()>,
+    pass: tokio::sync::Mutex<Passes>,
 }
 
 impl MemberKeeper {
@@ -47,7 +58,7 @@ impl MemberKeeper {
 
     /// Called once a second, so a step that fails is simply retried. Does nothing while the last pass still runs.
     pub(crate) async fn run_pass(self: Arc<Self>) {
-        let Ok(_exclusive) = self.pass.try_lock() else { return };
+        let Ok(mut passes) = self.pass.try_lock() else { return };
         self.joiner.repeat_invitations().await;
         self.keep_meta_members().await;
         self.level_raiser.raise_when_ready().await;
@@ -58,8 +69,11 @@ impl MemberKeeper {
         if self.meta.leads() {
             self.adopt_new_stores().await;
         }
-        let mut slice = TimeSlice::start();
-        for replica in self.shard.replicas().all() {
+        let applied = self.meta.state().map(|state| state.applied);
+        let has_changed = std::mem::replace(&mut passes.applied, applied) != applied;
+        passes.turn = (passes.turn + 1) % IDLE_PASSES;
+        let (turn, mut slice) = (passes.turn, TimeSlice::start());
+        for replica in self.shard.replicas().busy_or(|id| has_changed || id.get() % IDLE_PASSES == turn) {
             if replica.leads() {
                 self.shard.replicas().keep_members(&replica).await;
             }

@@ -1,5 +1,6 @@
 //! This node as a member of its cluster. The decisions are in [`headwater_core::cluster`].
 
+pub(crate) mod account_watch;
 pub(crate) mod admission;
 pub(crate) mod balance;
 pub(crate) mod follow;

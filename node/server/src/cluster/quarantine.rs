@@ -45,10 +45,11 @@ impl Quarantine {
     /// Lasts until the process ends. It does not yield between replicas, because none may vote in the meantime.
     pub(crate) async fn enter(&self, why: &str) {
         self.shutdown.clients_rejected.cancel();
+        // First, so that a replica which another thread opens meanwhile finds out by itself.
+        self.meta.replica().quarantine(why);
         for replica in self.shard.replicas().all() {
             replica.quarantine(why);
         }
-        self.meta.replica().quarantine(why);
         if let Some(raft) = self.meta.raft() {
             raft.shutdown().await;
         }

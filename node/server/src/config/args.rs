@@ -41,11 +41,36 @@ pub struct NodeArgs {
     /// web page
     #[arg(long, env = "HEADWATER_ADMIN_TOKEN_FILE", value_name = "FILE")]
     pub(crate) admin_token_file: Option<String>,
+    /// Whether reads need the admin token too, except /livez and /readyz [default: false]
+    #[arg(long, env = "HEADWATER_ADMIN_TOKEN_FOR_READS", value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
+    pub(crate) admin_token_for_reads: Option<String>,
+    /// PEM certificate chain that makes --http serve HTTPS only. Reloaded on change
+    #[arg(long, env = "HEADWATER_HTTP_TLS_CERT_FILE", value_name = "FILE")]
+    pub(crate) http_tls_cert_file: Option<String>,
+    /// PEM private key for --http-tls-cert-file. Reloaded on change
+    #[arg(long, env = "HEADWATER_HTTP_TLS_KEY_FILE", value_name = "FILE")]
+    pub(crate) http_tls_key_file: Option<String>,
     /// File of shared secrets that authenticate nodes to each other, one per line; blank lines and # comments are
     /// skipped. Two nodes connect only if they have a secret in common. Reloaded on change
     #[arg(long, env = "HEADWATER_CLUSTER_SECRET_FILE", value_name = "FILE")]
     pub(crate) cluster_secret_file: Option<String>,
-    /// TOML file of client credentials: a `token`, or `users` with `user` and `password` (plain text or bcrypt).
+    /// PEM certificate chain for mutual TLS between nodes, valid for server and client use. Reloaded on change
+    #[arg(long, env = "HEADWATER_CLUSTER_TLS_CERT_FILE", value_name = "FILE")]
+    pub(crate) cluster_tls_cert_file: Option<String>,
+    /// PEM private key for --cluster-tls-cert-file. Reloaded on change
+    #[arg(long, env = "HEADWATER_CLUSTER_TLS_KEY_FILE", value_name = "FILE")]
+    pub(crate) cluster_tls_key_file: Option<String>,
+    /// PEM bundle of the CAs that sign the nodes' certificates. Reloaded on change
+    #[arg(long, env = "HEADWATER_CLUSTER_TLS_CA_FILE", value_name = "FILE")]
+    pub(crate) cluster_tls_ca_file: Option<String>,
+    /// DNS name that every node's certificate must have; it need not resolve [default: peer.headwater.internal]
+    #[arg(long, env = "HEADWATER_CLUSTER_TLS_NAME", value_name = "NAME")]
+    pub(crate) cluster_tls_name: Option<String>,
+    /// required, or optional to talk to nodes without TLS too, while a running cluster turns it on or off
+    /// [default: required]
+    #[arg(long, env = "HEADWATER_CLUSTER_TLS_MODE", value_name = "MODE")]
+    pub(crate) cluster_tls_mode: Option<String>,
+    /// TOML file of client credentials: a `token`, `users` with their permissions, and `accounts` with their limits.
     /// Reloaded on change. Without it, clients are not authenticated
     #[arg(long, env = "HEADWATER_AUTH_FILE", value_name = "FILE")]
     pub(crate) auth_file: Option<String>,
@@ -58,6 +83,10 @@ pub struct NodeArgs {
     /// PEM CA bundle; clients must present a certificate signed by one of these CAs. Reloaded on change
     #[arg(long, env = "HEADWATER_TLS_CA_FILE", value_name = "FILE")]
     pub(crate) tls_ca_file: Option<String>,
+    /// Whether the TLS handshake comes before INFO: true, false, or a time such as 50ms (`auto`) after which a client
+    /// that has not begun gets INFO in the clear [default: false]
+    #[arg(long, env = "HEADWATER_TLS_HANDSHAKE_FIRST", value_name = "MODE", num_args = 0..=1, default_missing_value = "true")]
+    pub(crate) tls_handshake_first: Option<String>,
     /// File in which the node keeps the last valid content of its TLS, auth and admin token files, encrypted with the
     /// cluster secret. The node starts with that content if one of them is missing or invalid
     #[arg(long, env = "HEADWATER_SECRETS_BACKUP_FILE", value_name = "FILE")]
@@ -78,6 +107,10 @@ pub struct NodeArgs {
     /// 0 disables the limit [default: the cgroup's limit, or the machine's memory]
     #[arg(long, env = "HEADWATER_MEMORY_LIMIT", value_name = "SIZE", allow_negative_numbers = true)]
     pub(crate) memory_limit: Option<String>,
+    /// Number of threads that serve clients and streams, from 1 to 64; it may differ between nodes and between starts
+    /// [default: one less than the CPUs that the process may use, at least 1 and at most 8]
+    #[arg(long, env = "HEADWATER_THREADS", value_name = "COUNT", allow_negative_numbers = true)]
+    pub(crate) threads: Option<String>,
     /// Maximum number of streams in the cluster [default: 100000]
     #[arg(long, env = "HEADWATER_MAX_STREAMS", value_name = "COUNT", allow_negative_numbers = true)]
     pub(crate) max_streams: Option<String>,
@@ -126,7 +159,7 @@ pub struct NodeArgs {
 
 impl NodeArgs {
     /// Every setting that a file may hold, by its key.
-    pub(super) fn fields(&mut self) -> [(&'static str, &mut Option<String>); 32] {
+    pub(super) fn fields(&mut self) -> [(&'static str, &mut Option<String>); 42] {
         let Self {
             config: _,
             name,
@@ -138,16 +171,26 @@ impl NodeArgs {
             client_advertise,
             cluster_advertise,
             admin_token_file,
+            admin_token_for_reads,
+            http_tls_cert_file,
+            http_tls_key_file,
             cluster_secret_file,
+            cluster_tls_cert_file,
+            cluster_tls_key_file,
+            cluster_tls_ca_file,
+            cluster_tls_name,
+            cluster_tls_mode,
             auth_file,
             tls_cert_file,
             tls_key_file,
             tls_ca_file,
+            tls_handshake_first,
             secrets_backup_file,
             max_payload,
             min_free_space,
             max_store_size,
             memory_limit,
+            threads,
             max_streams,
             max_consumers,
             max_subscriptions,
@@ -172,16 +215,26 @@ impl NodeArgs {
             ("client-advertise", client_advertise),
             ("cluster-advertise", cluster_advertise),
             ("admin-token-file", admin_token_file),
+            ("admin-token-for-reads", admin_token_for_reads),
+            ("http-tls-cert-file", http_tls_cert_file),
+            ("http-tls-key-file", http_tls_key_file),
             ("cluster-secret-file", cluster_secret_file),
+            ("cluster-tls-cert-file", cluster_tls_cert_file),
+            ("cluster-tls-key-file", cluster_tls_key_file),
+            ("cluster-tls-ca-file", cluster_tls_ca_file),
+            ("cluster-tls-name", cluster_tls_name),
+            ("cluster-tls-mode", cluster_tls_mode),
             ("auth-file", auth_file),
             ("tls-cert-file", tls_cert_file),
             ("tls-key-file", tls_key_file),
             ("tls-ca-file", tls_ca_file),
+            ("tls-handshake-first", tls_handshake_first),
             ("secrets-backup-file", secrets_backup_file),
             ("max-payload", max_payload),
             ("min-free-space", min_free_space),
             ("max-store-size", max_store_size),
             ("memory-limit", memory_limit),
+            ("threads", threads),
             ("max-streams", max_streams),
             ("max-consumers", max_consumers),
             ("max-subscriptions", max_subscriptions),
@@ -199,8 +252,12 @@ impl NodeArgs {
     }
 }
 
+/// Keys that may hold `true` or `false` without quotes.
+pub(super) const SWITCHES: [&str; 2] = ["admin-token-for-reads", "tls-handshake-first"];
+
 /// Keys that hold a number.
-pub(super) const NUMBERS: [&str; 11] = [
+pub(super) const NUMBERS: [&str; 12] = [
+    "threads",
     "memory-limit",
     "max-streams",
     "max-consumers",

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use super::args::NUMBERS;
+use super::args::{NUMBERS, SWITCHES};
 use super::validate::validate;
 use super::{NodeArgs, NodeConfig};
 
@@ -45,7 +45,7 @@ struct Bad {
 fn from_file(path: &Path) -> File {
     let mut file = File::default();
     let text = read_file(path).map_err(|e| e.to_string());
-    let table = text.and_then(|text| text.parse::<toml::Table>().map_err(|e| e.to_string().trim_end().to_owned()));
+    let table = text.and_then(|text| text.parse::<toml::Table>().map_err(|e| locate(&e, &text)));
     let shown = path.display();
     let table = match table {
         Ok(table) => table,
@@ -66,6 +66,7 @@ fn from_file(path: &Path) -> File {
             toml::Value::String(text) => **field = Some(text),
             // What is wrong with the number is told with all the rest.
             toml::Value::Integer(number) if NUMBERS.contains(name) => **field = Some(number.to_string()),
+            toml::Value::Boolean(is_on) if SWITCHES.contains(name) => **field = Some(is_on.to_string()),
             other => {
                 let kind = if NUMBERS.contains(name) { "a number" } else { "text in quotes" };
                 file.problems.push(format!("--config {shown}: {key}: must be {kind}, not {}", other.type_str()));
@@ -74,6 +75,12 @@ fn from_file(path: &Path) -> File {
         }
     }
     file
+}
+
+/// The parser's own rendering would quote the line, which may hold a secret.
+fn locate(error: &toml::de::Error, text: &str) -> String {
+    let line = |span: std::ops::Range<usize>| 1 + text.bytes().take(span.start).filter(|byte| *byte == b'\n').count();
+    format!("{}{}", error.span().map(|span| format!("line {}: ", line(span))).unwrap_or_default(), error.message())
 }
 
 #[expect(clippy::disallowed_methods, reason = "settings are read once at start, not through the store's disk")]

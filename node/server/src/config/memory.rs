@@ -1,6 +1,7 @@
 //! The node's memory limit and count limits.
 
 use headwater_core::memory::{Limit, Limits};
+use headwater_protocol::size;
 
 use super::NodeArgs;
 
@@ -10,7 +11,7 @@ const MEMORY_LIMIT_MIN: u64 = 64 << 20;
 /// `--memory-limit` in bytes, with `u64::MAX` for no limit. `None` leaves it to the cgroup.
 pub(super) fn memory_limit(args: &NodeArgs, problems: &mut Vec<String>) -> Option<u64> {
     let text = args.memory_limit.as_deref()?;
-    match parse_size(text) {
+    match size::parse(text) {
         Some(0) => Some(u64::MAX),
         Some(bytes) if bytes >= MEMORY_LIMIT_MIN => Some(bytes),
         _ => {
@@ -21,13 +22,6 @@ pub(super) fn memory_limit(args: &NodeArgs, problems: &mut Vec<String>) -> Optio
             None
         }
     }
-}
-
-fn parse_size(text: &str) -> Option<u64> {
-    let (number, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len()));
-    let power =
-        ["", "Ki", "Mi", "Gi", "Ti"].iter().position(|known| *known == unit.strip_suffix('B').unwrap_or(unit))?;
-    number.parse::<u64>().ok()?.checked_mul(1 << (10 * power))
 }
 
 pub(super) fn count_limits(args: &NodeArgs, problems: &mut Vec<String>) -> Limits {

@@ -3,12 +3,15 @@
 mod admin_tokens;
 mod args;
 mod file;
+mod http;
 mod memory;
+mod peer_tls;
 pub(crate) mod secrets_backup;
 mod spread;
 #[cfg(test)]
 mod tests;
 mod validate;
+pub(crate) mod warnings;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -16,7 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use headwater_broker::client::credentials::Credentials;
-use headwater_broker::client::tls::ClientTls;
+use headwater_broker::client::tls::{ClientTls, Handshake};
 use headwater_core::format_level::FormatLevel;
 use headwater_core::memory::MemoryBudget;
 use headwater_host::watched_files::Watched;
@@ -25,6 +28,8 @@ use headwater_transport::ClusterSecret;
 pub(crate) use self::admin_tokens::AdminTokens;
 pub use self::args::NodeArgs;
 pub use self::file::load;
+pub(crate) use self::http::HttpSettings;
+pub(crate) use self::peer_tls::PeerTlsSettings;
 use self::spread::SpreadSettings;
 
 /// One seed: a name and where to dial it.
@@ -54,6 +59,9 @@ pub struct NodeConfig {
     pub(crate) credentials: Option<Watched<Credentials>>,
     /// What clients are shown; without it they use no TLS.
     pub(crate) tls: Option<Watched<ClientTls>>,
+    pub(crate) handshake: Handshake,
+    pub(crate) admin_port: HttpSettings,
+    pub(crate) peer_tls: Option<PeerTlsSettings>,
     pub(crate) secrets_backup: Option<PathBuf>,
     pub(crate) max_payload: usize,
     /// Bytes; `None` is what [`headwater_core::space`] has.
@@ -64,6 +72,7 @@ pub struct NodeConfig {
     pub(crate) scrub_rate: u64,
     pub(crate) scrub_every: Duration,
     pub(crate) max_round_trip_ms: u64,
+    pub(crate) threads: usize,
     pub(crate) format_level: FormatLevel,
     pub(crate) spread: SpreadSettings,
     /// Bytes; `None` follows the cgroup.

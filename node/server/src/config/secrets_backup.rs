@@ -36,6 +36,8 @@ pub(crate) async fn keep(config: NodeConfig) {
             config.admin_tokens.as_ref().map(Watched::contents),
             config.credentials.as_ref().map(Watched::contents),
             config.tls.as_ref().map(Watched::contents),
+            config.admin_port.tls.as_ref().map(Watched::contents),
+            config.peer_tls.as_ref().map(|tls| tls.files.contents()),
         ];
         let current: (Contents, String) = (loaded.into_iter().flatten().flatten().collect(), text_of(secret));
         if saved.as_ref() != Some(&current) {

@@ -15,6 +15,7 @@ fn every_problem_is_told_at_once_and_names_its_flag() {
         scrub_rate: Some("-1".into()),
         scrub_every: Some("0s".into()),
         format_level: Some("0".into()),
+        threads: Some("0".into()),
         ..NodeArgs::default()
     };
     let problems = load(args).unwrap_err();
@@ -29,6 +30,7 @@ fn every_problem_is_told_at_once_and_names_its_flag() {
         "--scrub-rate",
         "--scrub-every",
         "--format-level",
+        "--threads",
     ] {
         assert!(problems.iter().any(|p| p.starts_with(flag)), "{flag} in {problems:?}");
     }

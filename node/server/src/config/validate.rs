@@ -5,14 +5,16 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use headwater_broker::client::credentials::Credentials;
-use headwater_broker::client::tls::ClientTls;
+use headwater_broker::client::tls::{ClientTls, Handshake};
 use headwater_core::format_level::FormatLevel;
 use headwater_core::memory::MemoryBudget;
 use headwater_host::watched_files::{Watched, WatchedFile};
 use headwater_raft::timing::ROUND_TRIP_MS;
 use headwater_transport::ClusterSecret;
 
-use super::{AdminTokens, NodeArgs, NodeConfig, Peer, SpreadSettings, memory, secrets_backup};
+use super::{
+    AdminTokens, HttpSettings, NodeArgs, NodeConfig, Peer, PeerTlsSettings, SpreadSettings, memory, secrets_backup,
+};
 
 const SCRUB_RATE: u64 = 8 << 20;
 
@@ -21,7 +23,10 @@ const SCRUB_EVERY: Duration = Duration::from_secs(24 * 3600);
 /// Largest payload that can be configured: a frame holds at least one message, and the wire frame is at most 64 MiB.
 const MAX_PAYLOAD_LIMIT: u64 = 32 << 20;
 
+const THREADS_MAX: usize = 64;
+
 pub(super) fn validate(args: NodeArgs) -> Result<NodeConfig, Vec<String>> {
+    let given = args.clone();
     let mut problems = Vec::new();
     let spread = SpreadSettings::parse(&args, &mut problems);
     let memory_limit = memory::memory_limit(&args, &mut problems);
@@ -113,6 +118,8 @@ pub(super) fn validate(args: NodeArgs) -> Result<NodeConfig, Vec<String>> {
         (Some(path), Some(Ok(secret))) => secrets_backup::load(path, secret),
         _ => headwater_host::watched_files::Contents::new(),
     };
+    let admin_port = HttpSettings::parse(&given, &backup, &mut problems);
+    let peer_tls = PeerTlsSettings::parse(&given, &backup, &mut problems);
     let admin_tokens = args.admin_token_file.map(|path| {
         let file = WatchedFile { flag: "--admin-token-file", path: path.into() };
         Watched::open_or_restore(vec![file], |texts| AdminTokens::parse(&texts[0]), &backup)
@@ -121,6 +128,18 @@ pub(super) fn validate(args: NodeArgs) -> Result<NodeConfig, Vec<String>> {
         let file = WatchedFile { flag: "--auth-file", path: path.into() };
         Watched::open_or_restore(vec![file], |texts| Credentials::parse(&texts[0]), &backup)
     });
+    let handshake = args.tls_handshake_first.map_or(Handshake::AfterInfo, |text| {
+        parse_handshake(&text).unwrap_or_else(|| {
+            problems.push(format!("--tls-handshake-first {text:?}: use true, false, auto, or a time from 1ms to 10s"));
+            Handshake::AfterInfo
+        })
+    });
+    if handshake != Handshake::AfterInfo && args.tls_cert_file.is_none() && args.tls_key_file.is_none() {
+        problems.push("--tls-cert-file: missing; --tls-handshake-first needs it".to_owned());
+    }
+    if args.tls_ca_file.is_none() && matches!(&credentials, Some(Ok(file)) if file.now().maps_certificates()) {
+        problems.push("--tls-ca-file: missing; map_certificates in --auth-file needs it".to_owned());
+    }
     let tls = match (args.tls_cert_file, args.tls_key_file, args.tls_ca_file) {
         (Some(cert), Some(key), ca) => {
             let files = [("--tls-cert-file", Some(cert)), ("--tls-key-file", Some(key)), ("--tls-ca-file", ca)];
@@ -179,6 +198,12 @@ pub(super) fn validate(args: NodeArgs) -> Result<NodeConfig, Vec<String>> {
             0
         })
     });
+    let threads = args.threads.map_or_else(headwater_host::shard_threads::default_count, |text| {
+        text.parse().ok().filter(|count| (1..=THREADS_MAX).contains(count)).unwrap_or_else(|| {
+            problems.push(format!("--threads {text:?}: use a number from 1 to {THREADS_MAX}"));
+            1
+        })
+    });
     let format_level = args.format_level.map_or(FormatLevel::NEWEST, |text| {
         let level = text.parse().ok().map(FormatLevel::new);
         level.filter(|level| (FormatLevel::ONE..=FormatLevel::NEWEST).contains(level)).unwrap_or_else(|| {
@@ -201,6 +226,9 @@ pub(super) fn validate(args: NodeArgs) -> Result<NodeConfig, Vec<String>> {
             cluster_secret,
             credentials,
             tls,
+            handshake,
+            peer_tls,
+            admin_port,
             secrets_backup,
             max_payload: usize::try_from(max_payload).expect("at most 32 MiB"),
             max_round_trip_ms,
@@ -208,6 +236,7 @@ pub(super) fn validate(args: NodeArgs) -> Result<NodeConfig, Vec<String>> {
             max_store_size,
             scrub_rate,
             scrub_every,
+            threads,
             format_level,
             spread,
             memory_limit,
@@ -215,6 +244,16 @@ pub(super) fn validate(args: NodeArgs) -> Result<NodeConfig, Vec<String>> {
         })
     } else {
         Err(problems)
+    }
+}
+
+fn parse_handshake(text: &str) -> Option<Handshake> {
+    let delays = Duration::from_millis(1)..=Duration::from_secs(10);
+    match text {
+        "false" => Some(Handshake::AfterInfo),
+        "true" => Some(Handshake::First),
+        "auto" => Some(Handshake::FirstWithin(Duration::from_millis(50))),
+        _ => humantime::parse_duration(text).ok().filter(|delay| delays.contains(delay)).map(Handshake::FirstWithin),
     }
 }
 

@@ -20,6 +20,7 @@ use super::api::{Answer, ok};
 use super::client_api::ApiStats;
 use super::stream_info::StreamInfos;
 use crate::meta::Meta;
+use crate::meta::accounts::Accounts;
 use crate::meta::formats::Formats;
 use crate::meta::nodes::Nodes;
 use crate::peer;
@@ -35,6 +36,7 @@ pub(crate) struct AccountApi {
     transport: Transport,
     meta: Arc<Meta>,
     nodes: Arc<Nodes>,
+    accounts: Arc<Accounts>,
     formats: Arc<Formats>,
     shard: Arc<Shard>,
     api_stats: Arc<ApiStats>,
@@ -56,6 +58,7 @@ impl AccountApi {
         transport: &Transport,
         meta: &Arc<Meta>,
         nodes: &Arc<Nodes>,
+        accounts: &Arc<Accounts>,
         formats: &Arc<Formats>,
         shard: &Arc<Shard>,
         api_stats: &Arc<ApiStats>,
@@ -66,6 +69,7 @@ impl AccountApi {
             transport: transport.clone(),
             meta: Arc::clone(meta),
             nodes: Arc::clone(nodes),
+            accounts: Arc::clone(accounts),
             formats: Arc::clone(formats),
             shard: Arc::clone(shard),
             api_stats: Arc::clone(api_stats),
@@ -87,10 +91,10 @@ impl AccountApi {
         for replica in self.shard.replicas().all() {
             slice.yield_if_spent().await;
             if replica.spec().account == account.as_str() && replica.leads() && replica.has_leader_lease() {
-                replica.read(|View { state, .. }| {
+                replica.read(|view @ View { state, .. }| {
                     usage.add(
                         state.settings().storage == StorageKind::Memory,
-                        state.bytes(),
+                        state.bytes() * view.voters().len() as u64,
                         state.consumers().len() as u64,
                     )
                 });
@@ -106,8 +110,15 @@ impl AccountApi {
             max if max == Limits::default().max(limit) => -1,
             max => max as i64,
         };
-        let (max_streams, max_consumers) = (configured(Limit::Streams), configured(Limit::Consumers));
-        let limits = AccountLimits { max_streams, max_consumers, ..AccountLimits::default() };
+        let own = self.accounts.limits(account.as_str()).unwrap_or_default();
+        let or = |limit: Option<u64>, default| limit.map_or(default, u64::cast_signed);
+        let limits = AccountLimits {
+            max_streams: or(own.max_streams, configured(Limit::Streams)),
+            max_consumers: or(own.max_consumers, configured(Limit::Consumers)),
+            max_storage: or(own.max_storage, -1),
+            max_memory: or(own.max_memory, -1),
+            ..AccountLimits::default()
+        };
         let mut info = AccountInfo { streams, limits, ..AccountInfo::default() };
         let parts = if self.formats.allows(FormatLevel::STREAM_FEATURES) {
             self.by_node(account).await
@@ -119,7 +130,7 @@ impl AccountApi {
             info.memory += part.memory;
             info.consumers += part.consumers;
         }
-        let (total, errors) = self.api_stats.counts();
+        let (total, errors) = self.api_stats.counts_of(account);
         info.api = ApiCounts { total, errors, ..ApiCounts::default() };
         ok(route, &info)
     }
@@ -138,7 +149,7 @@ impl AccountApi {
     /// The usage of all streams, with one request per node.
     async fn by_node(&self, account: &Account) -> Vec<StreamUsage> {
         let asked = self.transport.peers().into_iter().map(|peer| async move {
-            peer::call(&self.transport, peer.node_id, &UsageQuery, USAGE_TIMEOUT).await.ok()
+            peer::call_in(&self.transport, account, peer.node_id, &UsageQuery, USAGE_TIMEOUT).await.ok()
         });
         let (here, peers) = tokio::join!(self.led_here(account), futures::future::join_all(asked));
         peers.into_iter().flatten().chain([here]).collect()
@@ -149,7 +160,11 @@ impl AccountApi {
         let (_, names) = self.stream_infos.page_of_names(account, &StreamListRequest::default(), usize::MAX).await;
         let mut usage = StreamUsage::default();
         for stream in self.stream_infos.gather(account, names).await.0 {
-            usage.add(stream.config.storage == Storage::Memory, stream.state.bytes, stream.state.consumer_count);
+            usage.add(
+                stream.config.storage == Storage::Memory,
+                stream.state.bytes * stream.config.num_replicas.max(1).unsigned_abs(),
+                stream.state.consumer_count,
+            );
         }
         usage
     }

@@ -18,6 +18,7 @@ use crate::peer::CallError;
 use crate::peer::requests::ApiCall;
 use crate::shard::Shard;
 use crate::shard::routes::Owner;
+use crate::shard::threads::CONTROL;
 
 /// A request is passed on at most so often: leadership may move while it travels.
 const HOPS_MAX: u8 = 3;
@@ -77,6 +78,9 @@ impl ApiRelay {
         if let Err(e) = level::check(headers) {
             return fail(&e);
         }
+        if let Err(e) = self.endpoints.authorize(account, &route) {
+            return fail(&e);
+        }
         // Nobody can tell when such a node joins, and a request that is carried out long after its sender gave up helps nobody.
         if self.nodes.is_clustered() && self.nodes.cluster_id().is_none() {
             return fail(&error::CLUSTER_NOT_AVAILABLE);
@@ -85,7 +89,7 @@ impl ApiRelay {
         let mut pause = Duration::from_millis(2);
         loop {
             match self.place(account, &route) {
-                Place::Here => match self.endpoints.execute(account, &route, payload).await {
+                Place::Here => match self.execute(account, &route, subject, payload).await {
                     // Leadership moved while it was handled, and nothing was done: look again.
                     Err(e) if e == error::CLUSTER_NOT_AVAILABLE && tokio::time::Instant::now() < deadline => {}
                     Ok(body) => return Bytes::from(body),
@@ -94,7 +98,7 @@ impl ApiRelay {
                 Place::Node(node) if hops < HOPS_MAX => {
                     let [subject, headers, payload] = [subject, headers, payload].map(Bytes::copy_from_slice);
                     let request = ApiCall { hops: hops + 1, subject, headers, payload };
-                    match peer::call(&self.transport, node, &request, CALL_TIMEOUT).await {
+                    match peer::call_in(&self.transport, account, node, &request, CALL_TIMEOUT).await {
                         Ok(body) if !body.is_empty() => return body,
                         Ok(_) => {}
                         Err(CallError::Link(RequestError::LinkLost | RequestError::Timeout))
@@ -117,6 +121,25 @@ impl ApiRelay {
             tokio::time::sleep(pause).await;
             pause = (pause * 2).min(RETRY);
         }
+    }
+
+    /// The shard that handles a request: the home of its stream, unless it is for the catalog.
+    pub(crate) fn shard_for(&self, account: &Account, subject: &[u8]) -> usize {
+        let id = || self.shard.routes().id_of(account, stream_of(&ApiRoute::parse(subject)?)?);
+        id().map_or(CONTROL, |id| self.shard.threads().home(id))
+    }
+
+    async fn execute(&self, account: &Account, route: &ApiRoute<'_>, subject: &[u8], payload: &[u8]) -> Answer {
+        let (threads, shard) = (self.shard.threads(), self.shard_for(account, subject));
+        if shard == threads.current() {
+            return self.endpoints.execute(account, route, payload).await;
+        }
+        let (endpoints, account) = (Arc::clone(&self.endpoints), account.clone());
+        let [subject, payload] = [subject, payload].map(Bytes::copy_from_slice);
+        let there = async move {
+            endpoints.execute(&account, &ApiRoute::parse(&subject).expect("parsed by the caller"), &payload).await
+        };
+        threads.run(shard, Box::pin(there)).await
     }
 
     fn meta_leader(&self) -> Place {
@@ -163,6 +186,7 @@ fn is_repeatable(route: &ApiRoute<'_>) -> bool {
         R::StreamDelete { .. }
             | R::StreamPurge { .. }
             | R::StreamMsgDelete { .. }
+            | R::StreamPeerRemove { .. }
             | R::ConsumerDelete { .. }
             | R::ConsumerReset { .. }
             | R::ConsumerUnpin { .. }
@@ -184,6 +208,7 @@ pub(super) fn stream_of<'r>(route: &'r ApiRoute<'_>) -> Option<&'r str> {
         | R::StreamMsgGet { stream }
         | R::StreamMsgDelete { stream }
         | R::StreamLeaderStepdown { stream }
+        | R::StreamPeerRemove { stream }
         | R::ConsumerCreate { stream, .. }
         | R::ConsumerDurableCreate { stream, .. }
         | R::ConsumerNames { stream }

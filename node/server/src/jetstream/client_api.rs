@@ -1,12 +1,13 @@
 //! API requests from this node's clients: counted, answered and audited.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use headwater_broker::{Broker, ConnHandle, Inbound};
 use headwater_core::ids::Account;
 use headwater_core::memory::{MemoryBudget, RequestBytes};
 use headwater_protocol::api::route::ApiRoute;
+use parking_lot::Mutex;
 
 use super::api::ApiRelay;
 use crate::shard::Shard;
@@ -14,20 +15,27 @@ use crate::shard::advisories::Advisories;
 use crate::shard::catch_up::CatchUp;
 use crate::shard::held::OwnedMessage;
 
-/// Requests since the node started.
-pub(crate) struct ApiStats {
-    total: AtomicU64,
-    errors: AtomicU64,
-}
+/// Requests since the node started, by account.
+pub(crate) struct ApiStats(Mutex<BTreeMap<Account, (u64, u64)>>);
 
 impl ApiStats {
     pub(crate) fn new() -> Arc<Self> {
-        Arc::new(Self { total: AtomicU64::default(), errors: AtomicU64::default() })
+        Arc::new(Self(Mutex::default()))
     }
 
     /// All requests, and those that failed.
     pub(crate) fn counts(&self) -> (u64, u64) {
-        (self.total.load(Ordering::Relaxed), self.errors.load(Ordering::Relaxed))
+        self.0.lock().values().fold((0, 0), |all, own| (all.0 + own.0, all.1 + own.1))
+    }
+
+    pub(crate) fn counts_of(&self, account: &Account) -> (u64, u64) {
+        self.0.lock().get(account).copied().unwrap_or_default()
+    }
+
+    fn count(&self, account: &Account, has_failed: bool) {
+        let mut all = self.0.lock();
+        let own = all.entry(account.clone()).or_default();
+        *own = (own.0 + 1, own.1 + u64::from(has_failed));
     }
 }
 
@@ -70,8 +78,7 @@ impl ClientApi {
     /// `from` is `None` if the node itself published the request.
     pub(super) fn serve(self: &Arc<Self>, account: &Account, from: Option<&ConnHandle>, msg: &Inbound<'_>) {
         if !self.in_progress.admit(usize::MAX) {
-            self.api_stats.total.fetch_add(1, Ordering::Relaxed);
-            self.api_stats.errors.fetch_add(1, Ordering::Relaxed);
+            self.api_stats.count(account, true);
             if let Some(reply) = msg.reply {
                 self.broker.router(account).publish(&Inbound {
                     subject: reply,
@@ -82,10 +89,11 @@ impl ClientApi {
             }
             return;
         }
+        let shard = self.api_relay.shard_for(account, msg.subject);
         let (this, account, from, msg) = (Arc::clone(self), account.clone(), from.cloned(), OwnedMessage::new(msg));
         let bytes = TASK_BYTES + msg.bytes();
         self.in_progress.add(bytes);
-        tokio::spawn(async move {
+        self.shard.threads().spawn_in_order(shard, async move {
             this.answer(&account, from.as_ref(), &msg.get()).await;
             this.in_progress.remove(bytes);
         });
@@ -93,12 +101,11 @@ impl ClientApi {
 
     async fn answer(&self, account: &Account, from: Option<&ConnHandle>, msg: &Inbound<'_>) {
         let Some(route) = ApiRoute::parse(msg.subject) else { return };
-        self.api_stats.total.fetch_add(1, Ordering::Relaxed);
         let body = self.api_relay.call(account, 0, msg.subject, msg.headers, msg.payload).await;
-        let failed = body.len() < 1024 && body.windows(9).any(|w| w == b"\"error\":{");
-        if failed {
-            self.api_stats.errors.fetch_add(1, Ordering::Relaxed);
-        } else {
+        let failed = body[..body.len().min(1024)].windows(9).any(|w| w == b"\"error\":{");
+        self.api_stats.count(account, failed);
+        if !failed {
+            super::audit::log(account, from, &route, msg);
             self.make_visible(account, &route).await;
         }
         if let Some(reply) = msg.reply {

@@ -83,7 +83,7 @@ fn take_pull(router: &Router, replica: &Replica, consumer: &str, msg: &Inbound<'
 /// The body of a pull, or of an ack that also pulls.
 fn pull_body<'a>(msg: &Inbound<'a>) -> Option<&'a [u8]> {
     if is_response(msg.subject) {
-        return msg.payload.strip_prefix(b"+NEXT");
+        return msg.payload.strip_prefix(b"+NXT");
     }
     matches!(ApiRoute::parse(msg.subject), Some(ApiRoute::ConsumerMsgNext { .. })).then_some(msg.payload)
 }
@@ -105,7 +105,7 @@ pub(super) fn shorten_expiry(msg: &Inbound<'_>, waited: Duration) -> Option<Vec<
     if let Some(heartbeat) = fields.get_mut("idle_heartbeat") {
         *heartbeat = heartbeat.as_i64().unwrap_or(0).min(left / 2).into();
     }
-    let mut payload = if is_response(msg.subject) { b"+NEXT ".to_vec() } else { Vec::new() };
+    let mut payload = if is_response(msg.subject) { b"+NXT ".to_vec() } else { Vec::new() };
     serde_json::to_writer(&mut payload, &fields).ok()?;
     Some(payload)
 }

@@ -20,6 +20,7 @@ use headwater_replica::Replica;
 use super::api::{Answer, ok};
 use super::streams::{command_error, leader_of};
 use crate::meta::Meta;
+use crate::meta::accounts::Accounts;
 use crate::meta::formats::Formats;
 use crate::meta::nodes::Nodes;
 use crate::runtime::TimeSlice;
@@ -30,6 +31,7 @@ pub(crate) struct ConsumerApi {
     broker: Broker,
     meta: Arc<Meta>,
     nodes: Arc<Nodes>,
+    accounts: Arc<Accounts>,
     formats: Arc<Formats>,
     shard: Arc<Shard>,
 }
@@ -39,6 +41,7 @@ impl ConsumerApi {
         broker: &Broker,
         meta: &Arc<Meta>,
         nodes: &Arc<Nodes>,
+        accounts: &Arc<Accounts>,
         formats: &Arc<Formats>,
         shard: &Arc<Shard>,
     ) -> Arc<Self> {
@@ -46,6 +49,7 @@ impl ConsumerApi {
             broker: broker.clone(),
             meta: Arc::clone(meta),
             nodes: Arc::clone(nodes),
+            accounts: Arc::clone(accounts),
             formats: Arc::clone(formats),
             shard: Arc::clone(shard),
         })

@@ -3,36 +3,46 @@
 use std::sync::Arc;
 
 use headwater_core::ids::Account;
-use headwater_protocol::api::error;
+use headwater_credentials::auth_file::SYSTEM_ACCOUNT;
+use headwater_protocol::api::error::{self, ApiError};
 use headwater_protocol::api::route::ApiRoute;
 
 use super::account::AccountApi;
 use super::api::Answer;
 use super::consumers::ConsumerApi;
 use super::messages;
+use super::removals::Removals;
 use super::stream_info::StreamInfos;
 use super::streams::StreamApi;
 use crate::meta::Meta;
+use crate::meta::accounts::Accounts;
 use crate::shard::Shard;
+
+const NEEDS_SYSTEM_ACCOUNT: ApiError = ApiError::new(403, 10_003, "this request needs a user of the system account");
 
 /// Maps each route to its handler.
 pub(crate) struct Endpoints {
     meta: Arc<Meta>,
+    accounts: Arc<Accounts>,
     shard: Arc<Shard>,
     account_api: Arc<AccountApi>,
     consumer_api: Arc<ConsumerApi>,
     stream_infos: Arc<StreamInfos>,
     stream_api: Arc<StreamApi>,
+    removals: Arc<Removals>,
 }
 
 impl Endpoints {
+    #[expect(clippy::too_many_arguments, reason = "one for each component")]
     pub(crate) fn new(
         meta: &Arc<Meta>,
+        accounts: &Arc<Accounts>,
         shard: &Arc<Shard>,
         account_api: &Arc<AccountApi>,
         consumer_api: &Arc<ConsumerApi>,
         stream_infos: &Arc<StreamInfos>,
         stream_api: &Arc<StreamApi>,
+        removals: &Arc<Removals>,
     ) -> Arc<Self> {
         Arc::new(Self {
             meta: Arc::clone(meta),
@@ -41,7 +51,24 @@ impl Endpoints {
             consumer_api: Arc::clone(consumer_api),
             stream_infos: Arc::clone(stream_infos),
             stream_api: Arc::clone(stream_api),
+            removals: Arc::clone(removals),
+            accounts: Arc::clone(accounts),
         })
+    }
+
+    /// Whether an account may make a request at all.
+    pub(super) fn authorize(&self, account: &Account, route: &ApiRoute<'_>) -> Result<(), ApiError> {
+        let is_system = account.as_str() == SYSTEM_ACCOUNT;
+        match route {
+            ApiRoute::MetaLeaderStepdown | ApiRoute::ServerRemove if is_system => Ok(()),
+            // Release 0.1.0 has no system account, and lets its clients do this.
+            ApiRoute::MetaLeaderStepdown if *account == Account::GLOBAL => Ok(()),
+            ApiRoute::MetaLeaderStepdown | ApiRoute::ServerRemove => Err(NEEDS_SYSTEM_ACCOUNT),
+            _ if self.accounts.limits(account.as_str()).is_some_and(|limits| limits.lacks_jetstream) => {
+                Err(error::NOT_ENABLED_FOR_ACCOUNT)
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Carries a request out; what the answer tells of can no longer be lost.
@@ -81,6 +108,8 @@ impl Endpoints {
             }
             R::ConsumerLeaderStepdown { stream, .. } => self.stream_api.stepdown(account, route, stream, payload).await,
             R::MetaLeaderStepdown => self.account_api.meta_stepdown(route).await,
+            R::StreamPeerRemove { stream } => self.removals.peer(account, route, stream, payload).await,
+            R::ServerRemove => self.removals.server(route, payload).await,
             R::Unknown => Err(error::BAD_REQUEST),
             _ => self.consumer_api.serve(account, route, payload).await,
         }

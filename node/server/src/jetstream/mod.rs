@@ -1,7 +1,9 @@
 //! The JetStream API: finds who answers a request, and answers the ones that are ours.
 
 pub(crate) mod account;
+mod account_limits;
 pub(crate) mod api;
+mod audit;
 pub(crate) mod client_api;
 mod consumer_input;
 pub(crate) mod consumers;
@@ -12,6 +14,7 @@ pub(crate) mod ingress;
 mod messages;
 mod pick;
 mod placement;
+pub(crate) mod removals;
 pub(crate) mod service;
 pub(crate) mod stream_catalog;
 pub(crate) mod stream_info;
@@ -20,9 +23,10 @@ pub(crate) mod streams;
 use bytes::Bytes;
 
 use crate::peer::Payload as _;
+use crate::peer::messages::AccountUsage;
 use crate::peer::requests::ApiCall;
 
-/// Any bytes as what nodes ask of each other for clients: the first byte says whether the rest is an API call or a
+/// Any bytes as what nodes ask of each other for clients: the first byte says whether the rest is an API call, an account's usage or a
 /// message for a stream's leader. See `headwater::decoders`.
 ///
 /// # Panics
@@ -34,6 +38,7 @@ pub fn decode_any(bytes: &[u8]) {
                 assert_eq!(call.encode(), body);
             }
         }
+        Some((2, body)) => drop(AccountUsage::decode(Bytes::copy_from_slice(body))),
         Some((_, body)) => ingress::call::decode_any(body),
         None => {}
     }

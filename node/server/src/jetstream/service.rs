@@ -12,7 +12,6 @@ use headwater_storage::wal::Wal;
 use super::client_api::ClientApi;
 use super::consumer_input;
 use super::ingress::Ingress;
-use super::ingress::call::Origin;
 use crate::shard::Shard;
 use crate::shard::held::Lane;
 
@@ -46,27 +45,28 @@ impl JetStream for Service {
                 None => return false,
                 Some(ApiRoute::ConsumerMsgNext { .. } | ApiRoute::DirectGet { .. }) => {}
                 Some(_) => {
+                    self.ingress.post_handoffs();
                     self.client_api.serve(account, from, msg);
                     return true;
                 }
             }
         }
-        self.ingress.call(turn, account, Origin::Client(from.cloned()), msg)
+        self.ingress.call(turn, account, from, msg)
     }
 
     fn publish(
         &self,
         turn: &mut Turn,
-        _account: &Account,
+        account: &Account,
         from: Option<&ConnHandle>,
         stream: StreamId,
         msg: &Inbound<'_>,
     ) -> bool {
-        self.ingress.publish(turn, from, stream, msg)
+        self.ingress.publish(turn, account, from, stream, msg)
     }
 
     fn turn_end(&self) {
-        self.shard.forwards().turn_end();
+        self.ingress.turn_end();
     }
 
     fn backpressure(&self, turn: Turn) -> Option<BoxFuture<'static, ()>> {
@@ -101,6 +101,7 @@ async fn until_relieved(shard: &Shard, bottleneck: Bottleneck) {
             }
         }
         Bottleneck::Link(node) => shard.forwards().until_not_full(node).await,
+        Bottleneck::Shard(index) => shard.threads().until_not_full(index).await,
         Bottleneck::HeldPublishes(stream) => shard.held().until_drained((stream, Lane::Publish)).await,
         Bottleneck::HeldReads(stream) => shard.held().until_drained((stream, Lane::Read)).await,
         Bottleneck::HeldConsumerInput(stream) => shard.held().until_drained((stream, Lane::Consumer)).await,

@@ -16,7 +16,9 @@ use headwater_protocol::api::stream_rules::Context as Rules;
 use headwater_protocol::api::{error, level, stream_rules};
 use headwater_replica::config::config_of;
 
+use super::account_limits;
 use super::placement::{check_update, required_tags};
+use crate::meta::accounts::Accounts;
 use crate::meta::formats::Formats;
 use crate::meta::nodes::Nodes;
 use crate::meta::placer::Placer;
@@ -30,11 +32,12 @@ const FOUNDERS_TIMEOUT: Duration = Duration::from_secs(3);
 pub(crate) struct StreamCatalog {
     meta: Arc<Meta>,
     nodes: Arc<Nodes>,
+    accounts: Arc<Accounts>,
     formats: Arc<Formats>,
     placer: Arc<Placer>,
     advisories: Arc<Advisories>,
     budget: Arc<MemoryBudget>,
-    /// Held by a creation near the limit on streams.
+    /// Held by a creation near the limit on streams, and by changes in an account with limits.
     creating: tokio::sync::Mutex<()>,
 }
 
@@ -83,6 +86,7 @@ impl StreamCatalog {
     pub(crate) fn new(
         meta: &Arc<Meta>,
         nodes: &Arc<Nodes>,
+        accounts: &Arc<Accounts>,
         formats: &Arc<Formats>,
         placer: &Arc<Placer>,
         advisories: &Arc<Advisories>,
@@ -91,6 +95,7 @@ impl StreamCatalog {
         Arc::new(Self {
             meta: Arc::clone(meta),
             nodes: Arc::clone(nodes),
+            accounts: Arc::clone(accounts),
             formats: Arc::clone(formats),
             placer: Arc::clone(placer),
             advisories: Arc::clone(advisories),
@@ -114,8 +119,16 @@ impl StreamCatalog {
         self.require_format_level(&config).await?;
         let key = StreamKey::new(account.as_str(), config.name.clone());
         let count = || self.meta.read(|c| c.stream_count());
-        let _one_at_a_time =
-            if self.budget.is_near(Limit::Streams, count()) { Some(self.creating.lock().await) } else { None };
+        if *account != Account::GLOBAL {
+            self.formats
+                .require(FormatLevel::STREAM_FEATURES, "account")
+                .await
+                .map_err(error::stream_invalid_config)?;
+        }
+        let limits = self.accounts.limits(account.as_str()).filter(|limits| !limits.lacks_jetstream);
+        let limits = limits.ok_or(error::NOT_ENABLED_FOR_ACCOUNT)?;
+        let depends_on_others = self.budget.is_near(Limit::Streams, count()) || account_limits::are_shared(&limits);
+        let _one_at_a_time = if depends_on_others { Some(self.creating.lock().await) } else { None };
         self.check_lease()?;
         if let Some(entry) = self.meta.read(|c| c.stream_by_name(&key).cloned()) {
             return if config.is_same_request(&config_of(&entry)) {
@@ -125,6 +138,7 @@ impl StreamCatalog {
             };
         }
         self.budget.admit_stream(count())?;
+        self.meta.read(|c| account_limits::check(c, &key, &limits, None, &config))?;
         let mut stored = config.clone();
         level::stamp_stored(&mut stored.metadata, config.required_level());
         let wanted = usize::try_from(config.num_replicas).unwrap_or(1);
@@ -184,6 +198,9 @@ impl StreamCatalog {
         }
         let size = |config| serde_json::to_vec(config).map_or(0, |json| json.len());
         self.budget.admit_stream_update(size(&current), size(&next))?;
+        let limits = self.accounts.limits(account.as_str()).unwrap_or_default();
+        let _one_at_a_time = if account_limits::are_shared(&limits) { Some(self.creating.lock().await) } else { None };
+        self.meta.read(|c| account_limits::check(c, &key, &limits, Some(&current), &next))?;
         let mut stored = next.clone();
         level::stamp_stored(&mut stored.metadata, next.required_level());
         check_update(&self.meta, &self.nodes, &entry, &current, &next, fence.is_some())?;

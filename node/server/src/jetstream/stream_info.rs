@@ -247,7 +247,7 @@ impl StreamInfos {
         let info = match self.await_leader(account, stream).await {
             Owner::Here(replica) => self.describe_settled(replica).await,
             Owner::Node(node) => {
-                peer::call(&self.transport, node, &InfoQuery(stream.to_owned()), PEER_TIMEOUT).await.ok()
+                peer::call_in(&self.transport, account, node, &InfoQuery(stream.to_owned()), PEER_TIMEOUT).await.ok()
             }
             Owner::Nobody => None,
         };

@@ -1,5 +1,6 @@
 //! The catalog of nodes and streams, replicated by the meta group, and what follows from it directly.
 
+pub(crate) mod accounts;
 pub(crate) mod formats;
 pub(crate) mod nodes;
 

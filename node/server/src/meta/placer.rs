@@ -50,6 +50,14 @@ impl Placer {
         self.choose(replicas, |catalog, avoid| resized(catalog, stream, replicas, avoid, None)).map(drop)
     }
 
+    /// The node that would get a further replica of a stream.
+    pub(crate) fn spare_node(&self, stream: &StreamEntry) -> Option<NodeName> {
+        let count = stream.replicas.len() + 1;
+        let chosen = self.choose(count, |catalog, avoid| resized(catalog, stream, count, avoid, None)).ok()?;
+        let unreachable = self.nodes.unreachable();
+        chosen.into_iter().find(|node| stream.replicas.iter().all(|r| r.node != *node) && !unreachable.contains(node))
+    }
+
     /// The next replicas of a stream that this node leads. `None` if they are as wanted, or a move is in progress.
     pub(crate) fn next_replicas(&self, stream: &StreamEntry) -> Result<Option<Vec<Replica>>, ApiError> {
         let leader = NodeName::new(self.nodes.own_name());

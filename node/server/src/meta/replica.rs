@@ -278,6 +278,9 @@ impl MetaReplica {
                     };
                     let synced = synced.map_err(io::Error::other);
                     this.published(head, synced.and_then(|()| this.publish(&checkpoint)));
+                    drop(checkpoint);
+                    // New streams would put their mostly unused Raft buffers on these pages, and keep them resident.
+                    headwater_host::memory::release_free_pages();
                 });
             }),
         );

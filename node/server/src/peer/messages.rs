@@ -89,6 +89,22 @@ impl Payload for LowSpace {
     }
 }
 
+/// What accounts with limits use on the sender.
+#[derive(Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum AccountUsage {
+    /// Its clients in some accounts.
+    Connections(std::collections::BTreeMap<String, u64>),
+    /// Some of the streams that it leads.
+    Sizes(Vec<headwater_core::account::storage::StreamSize>),
+}
+
+impl Message for AccountUsage {
+    const KIND: Kind = Kind::AccountUsage;
+}
+
+impl super::JsonPayload for AccountUsage {}
+
 /// A node's announcement that it leads a stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Claim {

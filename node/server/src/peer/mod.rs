@@ -9,6 +9,7 @@ use std::fmt::Debug;
 use std::time::Duration;
 
 use bytes::Bytes;
+use headwater_core::ids::Account;
 use headwater_transport::{Kind, NodeId, RequestError, Respond, Transport};
 use serde::Serialize;
 
@@ -70,7 +71,18 @@ pub(crate) async fn call<R: Request>(
     request: &R,
     timeout: Duration,
 ) -> Result<R::Reply, CallError> {
-    let reply = transport.request(to, R::KIND, &parts(request), timeout).await?;
+    call_in(transport, &Account::GLOBAL, to, request, timeout).await
+}
+
+/// As [`call`], for a request that is about one account.
+pub(crate) async fn call_in<R: Request>(
+    transport: &Transport,
+    account: &Account,
+    to: NodeId,
+    request: &R,
+    timeout: Duration,
+) -> Result<R::Reply, CallError> {
+    let reply = transport.ask_in(account, to, R::KIND, &parts(request))?.answer(timeout).await?;
     Ok(R::Reply::decode(reply)?)
 }
 

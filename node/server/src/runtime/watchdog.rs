@@ -1,4 +1,4 @@
-//! Notices when the data thread stands still, and logs where: a node that answers nobody should at least say why.
+//! Notices when a data thread stands still, and logs where: a node that answers nobody should at least say why.
 
 use std::fmt::Debug;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -6,6 +6,7 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 use std::{fs, io, thread};
 
+use headwater_host::shard_threads::ShardThreads;
 use tokio_util::sync::CancellationToken;
 
 /// How often the data thread shows that it goes on, and how often that is looked at.
@@ -14,11 +15,19 @@ const LOOK: Duration = Duration::from_secs(1);
 /// chance to give one.
 const LOOKS_MAX: u32 = 3;
 
-/// Watches the calling thread, the one that runs everything, until `stopping`.
-pub(crate) fn start(stopping: CancellationToken) -> io::Result<()> {
+/// Watches every data thread until `stopping`.
+pub(crate) async fn start(threads: &ShardThreads, stopping: &CancellationToken) -> io::Result<()> {
+    for shard in 0..threads.count() {
+        let stopping = stopping.clone();
+        threads.runtime(shard).spawn(async move { watch_this_thread(shard, stopping) }).await??;
+    }
+    Ok(())
+}
+
+fn watch_this_thread(shard: usize, stopping: CancellationToken) -> io::Result<()> {
     let signs = Arc::new(AtomicU64::new(0));
     let (seen, thread) = (Arc::downgrade(&signs), rustix::thread::gettid().as_raw_nonzero().get());
-    thread::Builder::new().name("watchdog".into()).spawn(move || watch(&seen, thread))?;
+    thread::Builder::new().name("watchdog".into()).spawn(move || watch(&seen, shard, thread))?;
     tokio::spawn(stopping.run_until_cancelled_owned(async move {
         loop {
             signs.fetch_add(1, Ordering::Relaxed);
@@ -28,18 +37,18 @@ pub(crate) fn start(stopping: CancellationToken) -> io::Result<()> {
     Ok(())
 }
 
-fn watch(signs: &Weak<AtomicU64>, thread: i32) {
+fn watch(signs: &Weak<AtomicU64>, shard: usize, thread: i32) {
     let mut still = Still::default();
     let mut last = Instant::now();
     while let Some(now) = signs.upgrade().map(|signs| signs.load(Ordering::Relaxed)) {
         match still.look(now) {
             Some(Told::Stands) => {
                 let (state, waits_in) = place(thread);
-                tracing::warn!(state, waits_in, "this node stands still, and answers nobody");
+                tracing::warn!(state, waits_in, shard, "this node stands still, and answers nobody");
             }
             Some(Told::GoesOn) => {
                 let seconds = last.elapsed().as_secs();
-                tracing::warn!(seconds, "this node goes on after it had stood still");
+                tracing::warn!(seconds, shard, "this node goes on after it had stood still");
             }
             None => {}
         }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use headwater_broker::{Broker, ConnHandle, Inbound};
 use headwater_core::catalog::StreamEntry;
 use headwater_core::ids::{Account, StreamId};
+use headwater_credentials::auth_file::SYSTEM_ACCOUNT;
 use headwater_protocol::rfc3339::ApiTime;
 use headwater_raft::{GroupState, RaftGroup, Role};
 use headwater_replica::Replica;
@@ -58,7 +59,7 @@ impl Advisories {
     /// This node has started to lead the catalog.
     pub(crate) fn catalog_leader_elected(&self, raft: &RaftGroup) {
         if self.nodes.is_clustered() {
-            self.publish(&Account::GLOBAL, "DOMAIN.LEADER_ELECTED", "domain_leader_elected", || {
+            self.publish_for_cluster("DOMAIN.LEADER_ELECTED", "domain_leader_elected", || {
                 let replicas = self.members(&raft.state());
                 json!({ "leader": self.nodes.own_name(), "replicas": replicas, "cluster": CLUSTER_NAME })
             });
@@ -67,7 +68,7 @@ impl Advisories {
 
     /// This node's free space has fallen below its minimum.
     pub(crate) fn out_of_storage(&self) {
-        self.publish(&Account::GLOBAL, "SERVER.OUT_OF_STORAGE", "server_out_of_space", || {
+        self.publish_for_cluster("SERVER.OUT_OF_STORAGE", "server_out_of_space", || {
             let cluster = if self.nodes.is_clustered() { CLUSTER_NAME.to_owned() } else { String::new() };
             let id = format!("HW{:X}", self.nodes.own_id());
             json!({ "server": self.nodes.own_name(), "server_id": id, "cluster": cluster })
@@ -116,6 +117,14 @@ impl Advisories {
 
     fn members(&self, state: &GroupState) -> Value {
         json!(self.nodes.peers(state, &state.members.nodes))
+    }
+
+    fn publish_for_cluster(&self, subject: &str, kind: &str, fields: impl Fn() -> Value) {
+        self.publish(&Account::GLOBAL, subject, kind, &fields);
+        let system = Account::new(SYSTEM_ACCOUNT);
+        if self.broker.existing_router(&system).is_some() {
+            self.publish(&system, subject, kind, &fields);
+        }
     }
 
     /// Publishes at most once. `fields` runs only if a subscriber or a stream wants the advisory.

@@ -19,9 +19,10 @@ use super::no_responders::reject_publish;
 use super::ports::clients::ClientsPort;
 use super::ports::peers::PeersPort;
 use super::routes::Routes;
+use super::threads::Threads;
 use crate::meta::Meta;
 
-/// A batch is sent when it has this many bytes, or at the end of the turn.
+/// A batch is sent when it has about this many bytes, or at the end of the turn.
 const BATCH_BYTES: usize = 256 << 10;
 /// Bytes under way to all leaders before publishers wait (I-14).
 const IN_FLIGHT_BYTES_MAX: usize = 16 << 20;
@@ -39,7 +40,10 @@ pub(crate) struct Forwards {
     meta: Arc<Meta>,
     routes: Arc<Routes>,
     peers_port: Arc<PeersPort>,
-    inner: Mutex<Inner>,
+    threads: Arc<Threads>,
+    /// For each shard. A batch belongs to the shard that is its number modulo their count.
+    shards: Vec<Mutex<Inner>>,
+    in_flight_bytes: RequestBytes,
     relieved: Notify,
 }
 
@@ -64,22 +68,18 @@ struct Sent {
     left: usize,
 }
 
+#[repr(align(128))]
 struct Inner {
     open: HashMap<(NodeId, StreamId), Open>,
     sent: HashMap<u64, Sent>,
     /// Starts anywhere: acks of a batch that an earlier boot of this node sent must not match one of this boot.
     next: u64,
-    in_flight_bytes: RequestBytes,
 }
 
 impl Inner {
-    fn new(budget: &Arc<MemoryBudget>) -> Self {
-        Self {
-            open: HashMap::new(),
-            sent: HashMap::new(),
-            next: rand::random(),
-            in_flight_bytes: RequestBytes::new(budget),
-        }
+    fn new(shard: usize, shards: usize) -> Self {
+        let next = (rand::random::<u64>() >> 8) * shards as u64 + shard as u64;
+        Self { open: HashMap::new(), sent: HashMap::new(), next }
     }
 }
 
@@ -90,6 +90,7 @@ impl Forwards {
         meta: &Arc<Meta>,
         routes: &Arc<Routes>,
         peers_port: &Arc<PeersPort>,
+        threads: &Arc<Threads>,
         budget: &Arc<MemoryBudget>,
     ) -> Arc<Self> {
         Arc::new(Self {
@@ -98,30 +99,47 @@ impl Forwards {
             meta: Arc::clone(meta),
             routes: Arc::clone(routes),
             peers_port: Arc::clone(peers_port),
-            inner: Mutex::new(Inner::new(budget)),
+            threads: Arc::clone(threads),
+            shards: (0..threads.count()).map(|shard| Mutex::new(Inner::new(shard, threads.count()))).collect(),
+            in_flight_bytes: RequestBytes::new(budget),
             relieved: Notify::default(),
         })
     }
 
+    /// The calling shard's batches.
+    fn own(&self) -> &Mutex<Inner> {
+        &self.shards[self.threads.current()]
+    }
+
+    /// The shard that must handle the acks of a batch.
+    pub(crate) fn shard_of(&self, batch: u64) -> usize {
+        (batch % self.shards.len() as u64) as usize
+    }
+
     /// Takes a message for `node`; false if there is no room for it.
     pub(crate) fn push(&self, node: NodeId, stream: StreamId, from: Option<&ConnHandle>, msg: &Inbound<'_>) -> bool {
-        let mut inner = self.inner.lock();
+        let mut inner = self.own().lock();
         // Publishers that were asked to wait and could not any longer.
-        if !inner.in_flight_bytes.admit(2 * IN_FLIGHT_BYTES_MAX) {
+        if !self.in_flight_bytes.admit(2 * IN_FLIGHT_BYTES_MAX) {
             return false;
         }
         if !inner.open.contains_key(&(node, stream)) {
-            inner.next = inner.next.wrapping_add(1);
+            inner.next = inner.next.wrapping_add(self.shards.len() as u64);
             let number = inner.next;
             let builder = BatchBuilder::new(stream, number);
             inner.open.insert((node, stream), Open { stream, number, builder, waiting: Vec::new() });
         }
         let open = inner.open.get_mut(&(node, stream)).expect("inserted above");
+        // The second of a run of large messages.
+        if open.waiting.len() == 1 && msg.payload.len() >= BATCH_BYTES / 64 {
+            open.builder.reserve(BATCH_BYTES.saturating_sub(open.builder.len()));
+        }
         open.builder.push(msg.reply, msg.subject, msg.headers, msg.payload);
         // Whoever publishes a fast-ingest batch is answered by the leader.
         let waits = msg.reply.filter(|reply| !fast_ingest::is_fast(reply));
         open.waiting.push(waits.map(|reply| Waiting { conn: from.cloned(), reply: Bytes::copy_from_slice(reply) }));
-        if open.builder.len() >= BATCH_BYTES
+        // Another message like this one would not fit.
+        if open.builder.len() + msg.payload.len() >= BATCH_BYTES
             && let Some(open) = inner.open.remove(&(node, stream))
         {
             self.send(&mut inner, node, open);
@@ -131,7 +149,7 @@ impl Forwards {
 
     /// The turn is over: everything gathered leaves.
     pub(crate) fn turn_end(&self) {
-        let mut inner = self.inner.lock();
+        let mut inner = self.own().lock();
         if inner.open.is_empty() {
             return;
         }
@@ -144,7 +162,7 @@ impl Forwards {
     /// Whether publishers to leaders on `node` must wait. Batches that want no acks are only in the link's queue.
     pub(crate) fn is_full(&self, node: NodeId) -> bool {
         let queued = self.transport.queued_bytes(node);
-        self.inner.lock().in_flight_bytes.needs_backpressure(IN_FLIGHT_BYTES_MAX)
+        self.in_flight_bytes.needs_backpressure(IN_FLIGHT_BYTES_MAX)
             || queued >= IN_FLIGHT_BYTES_MAX
             || self.transport.is_crowded(queued)
     }
@@ -161,7 +179,7 @@ impl Forwards {
 
     /// Whether a batch of the stream that left by `at` still lacks acks.
     pub(super) fn awaits_acks(&self, stream: StreamId, at: Instant) -> bool {
-        self.inner.lock().sent.values().any(|sent| sent.stream == stream && sent.at <= at)
+        self.own().lock().sent.values().any(|sent| sent.stream == stream && sent.at <= at)
     }
 
     /// Acks came back from a leader.
@@ -170,7 +188,7 @@ impl Forwards {
             tracing::warn!("publish acks from a peer do not parse");
             return;
         };
-        let mut inner = self.inner.lock();
+        let mut inner = self.own().lock();
         let Some(sent) = inner.sent.get_mut(&number).filter(|sent| sent.node == from) else { return };
         let stream = sent.stream;
         let mut answers = Vec::with_capacity(acks.len());
@@ -184,7 +202,7 @@ impl Forwards {
         if sent.left == 0 {
             let bytes = sent.bytes;
             inner.sent.remove(&number);
-            inner.in_flight_bytes.remove(bytes);
+            self.in_flight_bytes.remove(bytes);
         }
         drop(inner);
         // The other node may not know the stream's configuration.
@@ -205,22 +223,25 @@ impl Forwards {
         self.relieved.notify_waiters();
     }
 
-    /// The link to `node` is gone: nobody will hear about what was sent there.
-    pub(crate) fn on_down(&self, node: NodeId) {
-        let mut inner = self.inner.lock();
-        inner.open.retain(|(to, _), _| *to != node);
-        forget(&mut inner, |sent| sent.node == node);
-        drop(inner);
-        self.relieved.notify_waiters();
+    /// The link to `node` was lost at `at`: nobody will hear about what the calling shard had sent there.
+    pub(crate) fn on_down(&self, node: NodeId, at: Instant) {
+        self.forget(self.own(), |sent| sent.node == node && sent.at <= at);
     }
 
     pub(crate) fn tick(&self) {
-        forget(&mut self.inner.lock(), |sent| sent.at.elapsed() > BATCH_TIMEOUT);
+        for shard in &self.shards {
+            self.forget(shard, |sent| sent.at.elapsed() > BATCH_TIMEOUT);
+        }
+    }
+
+    fn forget(&self, shard: &Mutex<Inner>, is_gone: impl Fn(&Sent) -> bool) {
+        let freed = shard.lock().sent.extract_if(|_, sent| is_gone(sent)).map(|(_, sent)| sent.bytes).sum();
+        self.in_flight_bytes.remove(freed);
         self.relieved.notify_waiters();
     }
 
     fn send(&self, inner: &mut Inner, node: NodeId, open: Open) {
-        let bytes = open.builder.finish();
+        let (bytes, at) = (open.builder.finish(), Instant::now());
         let left = open.waiting.iter().flatten().count();
         let len = bytes.len() + left * WAITING_BYTES;
         if self.transport.send(node, Kind::PublishBatch, std::slice::from_ref(&bytes)).is_err() {
@@ -229,15 +250,15 @@ impl Forwards {
                 let reply = waiting.as_ref().map(|w| &w.reply[..]).or(m.fast_reply.as_deref());
                 let from = waiting.as_ref().and_then(|w| w.conn.as_ref());
                 let msg = Inbound { subject: &m.subject, reply, headers: &[], payload: &[] };
-                reject_publish(&self.meta, &self.broker, &self.routes.account_of(open.stream), open.stream, from, &msg);
+                reject_publish(&self.meta, &self.broker, &self.routes, open.stream, from, &msg);
             }
             return;
         }
         if left == 0 {
             return;
         }
-        inner.in_flight_bytes.add(len);
-        let sent = Sent { node, stream: open.stream, bytes: len, at: Instant::now(), waiting: open.waiting, left };
+        self.in_flight_bytes.add(len);
+        let sent = Sent { node, stream: open.stream, bytes: len, at, waiting: open.waiting, left };
         inner.sent.insert(open.number, sent);
     }
 
@@ -247,16 +268,4 @@ impl Forwards {
         let clients = ClientsPort::new(&self.broker, &Account::new(&key.account));
         Some(AckWriter::new(clients, Arc::<PeersPort>::clone(&self.peers_port), &key.name))
     }
-}
-
-fn forget(inner: &mut Inner, gone: impl Fn(&Sent) -> bool) {
-    let mut freed = 0;
-    inner.sent.retain(|_, sent| {
-        let drop = gone(sent);
-        if drop {
-            freed += sent.bytes;
-        }
-        !drop
-    });
-    inner.in_flight_bytes.remove(freed);
 }

@@ -27,6 +27,9 @@ const TURN_BYTES: usize = 256 << 10;
 /// What a request takes in memory besides its message.
 const OVERHEAD_BYTES: usize = 256;
 
+/// How often publishes that wait for a full replica are checked for expiry.
+const FULL_RECHECK: Duration = Duration::from_millis(500);
+
 /// Requests of one lane and stream keep their order.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub(crate) enum Lane {
@@ -143,6 +146,9 @@ impl Held {
 
     /// Whether those who add to this queue must wait.
     pub(crate) fn is_full(&self, key: Key) -> bool {
+        if self.bytes.get() == 0 {
+            return false;
+        }
         let node_is_full = self.bytes.needs_backpressure(NODE_BYTES_HIGH);
         self.queues.lock().get(&key).is_some_and(|queue| node_is_full || queue.bytes >= QUEUE_BYTES_HIGH)
     }
@@ -198,6 +204,14 @@ impl Shard {
         queue.entries.push_back(Entry { since, deadline, bytes, request: Box::new(request) });
     }
 
+    async fn until_worth_retrying(&self, (stream, lane): Key) {
+        let is_publish = matches!(lane, Lane::Publish | Lane::Forwarded(_));
+        match self.routes.replica(stream).filter(|replica| is_publish && replica.is_full()) {
+            Some(replica) => drop(tokio::time::timeout(FULL_RECHECK, replica.until_not_full()).await),
+            None => self.routes.progress(Some(stream)).await,
+        }
+    }
+
     async fn drain(self: Arc<Self>, key: Key) {
         let (held, stream) = (&self.held, key.0);
         let finish = |entry: Entry, taken: bool| {
@@ -227,7 +241,7 @@ impl Shard {
                     finish(entry, false);
                 }
                 end_turn();
-                self.routes().progress(Some(stream)).await;
+                self.until_worth_retrying(key).await;
                 continue;
             }
             turn_bytes += entry.bytes;

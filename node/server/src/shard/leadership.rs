@@ -11,12 +11,13 @@ use futures::StreamExt as _;
 use headwater_core::catalog::NodeName;
 use headwater_core::format_level::FormatLevel;
 use headwater_core::ids::{RaftNodeId, StreamId, Term};
-use headwater_raft::RaftGroup;
+use headwater_raft::{RaftGroup, Role};
 use headwater_replica::Replica;
 use headwater_transport::{Kind, NodeId, Transport};
 
-use super::pauses::Pauses;
+use super::pauses::{Pause, Pauses};
 use super::routes::Routes;
+use super::threads::Threads;
 use crate::meta::formats::Formats;
 use crate::meta::nodes::Nodes;
 use crate::peer;
@@ -36,12 +37,14 @@ const QUIESCE_TIMEOUT: Duration = Duration::from_millis(2_500);
 const POLL_MAX: Duration = Duration::from_millis(20);
 
 /// Announces and transfers the leadership of groups.
+#[derive(Clone)]
 pub(crate) struct Leadership {
     transport: Transport,
     nodes: Arc<Nodes>,
     routes: Arc<Routes>,
     formats: Arc<Formats>,
     pauses: Arc<Pauses>,
+    threads: Arc<Threads>,
     shutdown: Shutdown,
 }
 
@@ -71,6 +74,7 @@ impl Leadership {
         routes: &Arc<Routes>,
         formats: &Arc<Formats>,
         pauses: &Arc<Pauses>,
+        threads: &Arc<Threads>,
         shutdown: &Shutdown,
     ) -> Arc<Self> {
         Arc::new(Self {
@@ -79,6 +83,7 @@ impl Leadership {
             routes: Arc::clone(routes),
             formats: Arc::clone(formats),
             pauses: Arc::clone(pauses),
+            threads: Arc::clone(threads),
             shutdown: shutdown.clone(),
         })
     }
@@ -91,8 +96,9 @@ impl Leadership {
 
     /// Repeats the announcement for a peer whose link has come up, if the replica leads.
     pub(crate) fn announce_to(&self, to: NodeId, replica: &Replica) {
-        if replica.leads() {
-            let term = replica.raft().map_or(Term::new(1), |raft| raft.standing().term);
+        let standing = replica.raft().map(|raft| raft.standing());
+        if replica.leads() && standing.as_ref().is_none_or(|standing| standing.role == Role::Leader) {
+            let term = standing.map_or(Term::new(1), |standing| standing.term);
             peer::send(&self.transport, to, &Leads { stream: replica.spec().stream, term });
         }
     }
@@ -112,10 +118,26 @@ impl Leadership {
         let raft = replica.raft().ok_or(TransferError::NotReplicated)?;
         let to = self.choose(&raft, wanted)?;
         if self.formats.allows(FormatLevel::STREAM_FEATURES) {
-            Box::pin(self.move_with_publishes_held(replica, &raft, to)).await
+            // On any other thread, the pause could begin between a publish's check for one and its admission.
+            let (this, replica, home) = (self.clone(), replica.clone(), self.threads.home(replica.spec().stream));
+            self.threads
+                .run(home, Box::pin(async move { this.move_with_publishes_held(&replica, &raft, to).await }))
+                .await
         } else {
             self.move_to(&raft, to).await
         }
+    }
+
+    /// Ends the leadership of a replica that reopens with or without a Raft group. For a while after the pause, requests
+    /// wait for a leader instead of being rejected.
+    pub(super) async fn close_for_reopening(&self, replica: Replica) {
+        let (this, home) = (self.clone(), self.threads.home(replica.spec().stream));
+        let close = async move {
+            let pauses = replica.leads() && this.formats.allows(FormatLevel::STREAM_FEATURES);
+            let _pause = if pauses { Some((replica.park_consumers(), this.quiesce(&replica).await)) } else { None };
+            replica.close_intake();
+        };
+        self.threads.run(home, Box::pin(close)).await;
     }
 
     /// As [`Leadership::transfer_where`], for the meta group, which has no publishers.
@@ -200,13 +222,7 @@ impl Leadership {
         }
         let term = raft.standing().term;
         let _parked = replica.park_consumers();
-        let pause = self.pauses.begin(stream);
-        let deadline = tokio::time::Instant::now() + QUIESCE_TIMEOUT;
-        let confirmed = until(|| pause.is_confirmed()).await;
-        let answered = tokio::time::timeout_at(deadline, replica.answer_in_flight()).await.unwrap_or(false);
-        if !confirmed || !answered {
-            tracing::warn!(stream = name, confirmed, answered, "leadership moves with publishes in flight");
-        }
+        let pause = self.quiesce(replica).await;
         let batches = replica.export_batches();
         self.move_to(raft, to).await?;
         let elected = || self.routes.claim(stream).filter(|claim| claim.term > term);
@@ -228,6 +244,23 @@ impl Leadership {
             }
         }
         Ok(())
+    }
+
+    /// Has every node hold the stream's requests, and answers those in flight. Must run at the stream's home.
+    async fn quiesce(&self, replica: &Replica) -> Pause<'_> {
+        let pause = self.pauses.begin(replica.spec().stream);
+        let deadline = tokio::time::Instant::now() + QUIESCE_TIMEOUT;
+        let confirmed = until(|| pause.is_confirmed()).await;
+        let answered = tokio::time::timeout_at(deadline, replica.answer_in_flight()).await.unwrap_or(false);
+        if !confirmed || !answered {
+            tracing::warn!(
+                stream = replica.spec().name,
+                confirmed,
+                answered,
+                "leadership ends with publishes in flight"
+            );
+        }
+        pause
     }
 }
 

@@ -1,9 +1,12 @@
-//! What one data thread owns: its replicas, its routes, and the requests that it holds or has forwarded.
+//! The data threads and what they serve: replicas, routes, and the requests that are held or were forwarded.
+//!
+//! The tables are shared, but all work for a stream runs on one thread, its home. Other threads may only read a replica.
 
 pub(crate) mod advisories;
 pub(crate) mod catch_up;
 pub(crate) mod forwards;
 pub(crate) mod held;
+mod homes;
 pub(crate) mod leadership;
 pub(crate) mod no_responders;
 pub(crate) mod pauses;
@@ -12,6 +15,7 @@ pub(crate) mod quorum_watch;
 pub(crate) mod reconcile;
 pub(crate) mod routes;
 pub(crate) mod scrub;
+pub(crate) mod threads;
 
 use std::sync::Arc;
 
@@ -22,13 +26,15 @@ use headwater_replica::{Replica, Replicas};
 
 use self::forwards::Forwards;
 use self::held::Held;
+use self::homes::Duty;
 use self::leadership::{Leadership, TransferError};
 use self::pauses::Pauses;
 use self::routes::{Owner, Routes};
+use self::threads::Threads;
 use crate::meta::nodes::Nodes;
 use crate::runtime::TimeSlice;
 
-/// The state of one data thread. A node has one shard.
+/// The streams of this node.
 pub(crate) struct Shard {
     nodes: Arc<Nodes>,
     replicas: Replicas,
@@ -37,9 +43,11 @@ pub(crate) struct Shard {
     forwards: Arc<Forwards>,
     leadership: Arc<Leadership>,
     pauses: Arc<Pauses>,
+    threads: Arc<Threads>,
 }
 
 impl Shard {
+    #[expect(clippy::too_many_arguments, reason = "one for each component")]
     pub(crate) fn new(
         nodes: &Arc<Nodes>,
         replicas: &Replicas,
@@ -48,6 +56,7 @@ impl Shard {
         forwards: &Arc<Forwards>,
         leadership: &Arc<Leadership>,
         pauses: &Arc<Pauses>,
+        threads: &Arc<Threads>,
     ) -> Arc<Self> {
         Arc::new(Self {
             nodes: Arc::clone(nodes),
@@ -57,11 +66,25 @@ impl Shard {
             forwards: Arc::clone(forwards),
             leadership: Arc::clone(leadership),
             pauses: Arc::clone(pauses),
+            threads: Arc::clone(threads),
         })
     }
 
     pub(crate) fn replicas(&self) -> &Replicas {
         &self.replicas
+    }
+
+    pub(crate) fn threads(&self) -> &Threads {
+        &self.threads
+    }
+
+    /// The home of a stream that a peer names. The peer's catalog may be ahead of this node's.
+    pub(crate) fn home_for_peer(&self, stream: StreamId) -> usize {
+        if self.threads.count() == 1 || self.routes.has_reconciled(stream) {
+            self.threads.home(stream)
+        } else {
+            self.threads.assign(stream, Duty::Lead)
+        }
     }
 
     pub(crate) fn routes(&self) -> &Routes {
@@ -112,13 +135,28 @@ impl Shard {
         all
     }
 
-    /// Visits every replica, and lets other tasks run in between.
-    pub(crate) async fn for_each_replica(&self, mut visit: impl FnMut(&Replica)) {
-        let mut slice = TimeSlice::start();
-        for replica in self.replicas.all() {
-            visit(&replica);
-            slice.yield_if_spent().await;
+    /// Runs a future on the thread that serves a replica.
+    pub(crate) async fn at_home<F>(&self, replica: &Replica, work: impl FnOnce(Replica) -> F) -> F::Output
+    where
+        F: Future<Output: Send> + Send + 'static,
+    {
+        self.threads.run(self.threads.home(replica.spec().stream), work(replica.clone())).await
+    }
+
+    /// Acts on each of these replicas on its home thread, and lets other tasks run in between.
+    pub(crate) async fn on_each(&self, replicas: Vec<Replica>, act: impl Fn(&Replica) + Clone + Send + 'static) {
+        let mut by_home = vec![Vec::new(); self.threads.count()];
+        for replica in replicas {
+            by_home[self.threads.home(replica.spec().stream)].push(replica);
         }
+        let passes = by_home.into_iter().enumerate().filter(|(_, replicas)| !replicas.is_empty());
+        let passes = passes.map(|(home, replicas)| self.threads.run(home, in_slices(replicas, act.clone())));
+        futures::future::join_all(passes.collect::<Vec<_>>()).await;
+    }
+
+    /// Reads every replica from the calling thread, and lets other tasks run in between.
+    pub(crate) async fn for_each_replica(&self, visit: impl FnMut(&Replica)) {
+        in_slices(self.replicas.all(), visit).await;
     }
 
     /// A client of this node may learn of a change to the stream. Its next read must reflect that.
@@ -144,5 +182,13 @@ impl Shard {
     /// Transfers every replicated stream that is led here. Returns those that still are, with the reason.
     pub(crate) async fn transfer_all(&self, preferred: Option<&NodeName>) -> Vec<(Replica, TransferError)> {
         self.leadership.transfer_each(self.leaders(), preferred).await
+    }
+}
+
+async fn in_slices(replicas: Vec<Replica>, mut visit: impl FnMut(&Replica)) {
+    let mut slice = TimeSlice::start();
+    for replica in replicas {
+        visit(&replica);
+        slice.yield_if_spent().await;
     }
 }

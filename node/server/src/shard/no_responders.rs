@@ -3,6 +3,7 @@
 use headwater_broker::{Broker, ConnHandle, Inbound};
 use headwater_core::ids::{Account, StreamId};
 
+use super::routes::Routes;
 use crate::meta::Meta;
 
 /// `from` is `None` for a client of another node.
@@ -17,12 +18,14 @@ pub(crate) fn tell_no_responders(broker: &Broker, account: &Account, from: Optio
 pub(crate) fn reject_publish(
     meta: &Meta,
     broker: &Broker,
-    account: &Account,
+    routes: &Routes,
     stream: StreamId,
     from: Option<&ConnHandle>,
     msg: &Inbound<'_>,
 ) {
-    if msg.reply.is_some() && !meta.is_no_ack(stream) && !broker.router(account).has_interest(msg.subject) {
-        tell_no_responders(broker, account, from, msg);
+    // For a deleted stream, only the publisher's own node knows the account.
+    let Some(account) = from.map(|conn| conn.account().clone()).or_else(|| routes.account_of(stream)) else { return };
+    if msg.reply.is_some() && !meta.is_no_ack(stream) && !broker.router(&account).has_interest(msg.subject) {
+        tell_no_responders(broker, &account, from, msg);
     }
 }

@@ -1,10 +1,13 @@
-//! Makes a shard's routes and replicas match the catalog.
+//! Makes the routes and replicas match the catalog.
+
+use std::sync::Arc;
 
 use headwater_broker::Broker;
 use headwater_core::catalog::StreamEntry;
 use headwater_core::ids::Account;
 
 use super::Shard;
+use super::homes::Duty;
 use crate::meta::Meta;
 use crate::runtime::TimeSlice;
 
@@ -23,27 +26,47 @@ impl Shard {
                 && let Some(account) = self.routes.remove(id)
             {
                 broker.router(&account).remove_stream(id);
-                self.replicas.close(id).await;
+                let replicas = self.replicas.clone();
+                self.threads.run(self.threads.home(id), async move { replicas.close(id).await }).await;
             }
             slice.yield_if_spent().await;
         }
         for id in changed {
             if let Some(entry) = meta.read(|c| c.stream(id).cloned()) {
-                self.reconcile_stream(meta, broker, &entry);
+                self.reconcile_stream(meta, broker, entry);
+            } else if !self.routes.contains(id) {
+                self.threads.release(id);
             }
             slice.yield_if_spent().await;
         }
+        self.threads.finish_posted().await;
         self.routes.set_reconciled(index);
         self.replicas.remove_deleted().await;
     }
 
-    fn reconcile_stream(&self, meta: &Meta, broker: &Broker, entry: &StreamEntry) {
-        self.nodes.learn_members(entry);
+    fn reconcile_stream(&self, meta: &Meta, broker: &Broker, entry: StreamEntry) {
+        self.nodes.learn_members(&entry);
+        // The first replica of a placement is the first leader.
+        let home = self.threads.assign(
+            entry.id,
+            match entry.replica_on(self.nodes.own_name()) {
+                own @ Some(_) if own == entry.replicas.first() => Duty::Lead,
+                Some(_) => Duty::Follow,
+                None => Duty::Forward,
+            },
+        );
         // A node whose store was replaced no longer has its R1 streams.
-        let r1 = entry.replicas.first().filter(|only| !entry.is_replicated() && meta.read(|c| c.hosts(entry, only)));
+        let r1 = entry.replicas.first().filter(|only| !entry.is_replicated() && meta.read(|c| c.hosts(&entry, only)));
         let account = Account::new(&entry.key.account);
-        self.routes.upsert(entry.id, &account, &entry.key.name, r1.map(|only| entry.incarnation_of(only)));
-        broker.router(&account).add_stream(entry.id, &entry.subjects);
-        self.replicas.reconcile(entry);
+        let r1 = r1.map(|only| entry.incarnation_of(only));
+        let (routes, router, replicas) =
+            (Arc::clone(&self.routes), broker.router(&account).into_owned(), self.replicas.clone());
+        // In one step at its home, where no request may see the route without the replica's slot.
+        self.threads.post(home, 0, move || {
+            routes.upsert(entry.id, &account, &entry.key.name, r1);
+            router.add_stream(entry.id, &entry.subjects);
+            replicas.reconcile(&entry);
+        });
+        self.threads.wake();
     }
 }

@@ -1,4 +1,4 @@
-//! Where a shard sends the requests for each stream of the cluster.
+//! Where a node sends the requests for each stream of the cluster.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -19,13 +19,13 @@ const RECHECK: Duration = Duration::from_millis(20);
 
 /// Who answers for a stream.
 pub(crate) enum Owner {
-    /// Its leader is on this shard.
+    /// Its leader is on this node.
     Here(Replica),
     Node(NodeId),
     Nobody,
 }
 
-/// One shard's routing table. A publish makes one hash lookup under a read lock that no other shard shares.
+/// The routing table. A lookup is one hash probe under a read lock.
 pub(crate) struct Routes {
     own: NodeId,
     table: RwLock<Table>,
@@ -73,13 +73,17 @@ impl Routes {
         self.table.read().by_name.get(account)?.get(name).copied()
     }
 
-    /// Peers name a stream by id alone. One that is unknown here counts as the global account's.
-    pub(crate) fn account_of(&self, stream: StreamId) -> Account {
-        self.table.read().by_id.get(&stream).map_or(Account::GLOBAL, |route| route.account.clone())
+    /// Peers name a stream by id alone.
+    pub(crate) fn account_of(&self, stream: StreamId) -> Option<Account> {
+        self.table.read().by_id.get(&stream).map(|route| route.account.clone())
     }
 
     pub(crate) fn replica(&self, stream: StreamId) -> Option<Replica> {
         self.table.read().by_id.get(&stream)?.replica.clone()
+    }
+
+    pub(super) fn contains(&self, stream: StreamId) -> bool {
+        self.table.read().by_id.contains_key(&stream)
     }
 
     pub(crate) fn known(&self) -> Vec<StreamId> {

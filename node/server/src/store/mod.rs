@@ -24,7 +24,8 @@ pub(crate) struct Store {
     disk: Arc<dyn Disk>,
     identity: Arc<Identity>,
     wal: Wal,
-    flusher: Flusher,
+    /// One for each shard.
+    flushers: Vec<Flusher>,
     last_run: LastRunFacts,
     /// Where the WAL's records ended at this start.
     log_end: Option<LogEnd>,
@@ -48,8 +49,8 @@ impl Store {
         &self.wal
     }
 
-    pub(crate) fn flusher(&self) -> &Flusher {
-        &self.flusher
+    pub(crate) fn flusher(&self, shard: usize) -> &Flusher {
+        &self.flushers[shard]
     }
 
     pub(crate) fn last_run(&self) -> LastRunFacts {

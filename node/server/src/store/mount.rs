@@ -10,6 +10,7 @@ use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
+use headwater_storage::disk::Journal;
 use headwater_storage::hard_state::DATA_FOLDERS;
 use rustix::fs::{AtFlags, CWD, StatxFlags, major, minor, statx};
 
@@ -18,6 +19,9 @@ const MNT_ID_UNIQUE: StatxFlags = StatxFlags::from_bits_retain(0x4000);
 
 /// The identity of the file systems that hold a store, or `None` if the kernel offers none for one of them.
 pub(crate) fn identity(store: &Path) -> Option<String> {
+    if fs::File::open(store).and_then(|dir| Journal::of(&dir)).is_ok_and(|journal| journal == Journal::Missing) {
+        tracing::warn!(dir = %store.display(), "ext4 has no journal here: a power loss can destroy fsynced files");
+    }
     // A data directory may be a volume of its own.
     let dirs = DATA_FOLDERS.iter().map(|name| store.join(name)).filter(|dir| dir.exists()).chain([store.to_owned()]);
     let all: BTreeSet<String> = dirs.map(|dir| identity_of(&dir)).collect::<Option<_>>()?;

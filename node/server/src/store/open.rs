@@ -201,9 +201,10 @@ pub(crate) fn open_store(config: &NodeConfig, last: &mut Option<LastRunFacts>) -
     if log_failure.is_some() {
         note.clear().with_context(|| format!("--store-dir {shown}: the note on the log cannot be cleared"))?;
     }
-    let flusher = Flusher::start(Arc::clone(&disk), wal.clone()).context("the flusher does not start")?;
+    let flushers = (0..config.threads).map(|_| Flusher::start(Arc::clone(&disk), wal.clone()));
+    let flushers = flushers.collect::<Result<_, _>>().context("the flusher does not start")?;
     let identity = Arc::new(Identity::new(Arc::clone(&disk), store.clone(), state, lock));
-    Ok(Store { dir: store, identity, disk, wal, flusher, last_run, log_end: scan.end_of_records() })
+    Ok(Store { dir: store, identity, disk, wal, flushers, last_run, log_end: scan.end_of_records() })
 }
 
 /// Tells the next start that what was written may be gone. A disk that does not even take that is one that has to be

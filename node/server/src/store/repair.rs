@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::config::NodeConfig;
+use crate::config::{NodeConfig, PeerTlsSettings};
 
 /// Begins the header of the bulk connection. A JSON array of the stream ids in the store follows.
 pub(crate) const REQUEST: &[u8] = b"headwater-repair 1 ";
@@ -120,7 +120,14 @@ async fn ask(config: &NodeConfig, state: &HardState, addr: &str, header: &[u8]) 
         json!({"node_name": config.name, "node_id": state.node_incarnation, "format_level": config.format_level});
     let hello: LocalHello = serde_json::from_value(hello)?;
     let secret = config.cluster_secret.as_ref().map(Watched::now);
-    let asked = ask_once(addr, &hello, secret.as_deref(), FormatLevel::STREAM_FEATURES, header);
+    let asked = ask_once(
+        addr,
+        &hello,
+        secret.as_deref(),
+        config.peer_tls.as_ref().map(PeerTlsSettings::now),
+        FormatLevel::STREAM_FEATURES,
+        header,
+    );
     let answer = timeout(ANSWER_TIMEOUT, asked).await.context("no answer")??;
     serde_json::from_slice(&answer).context("no usable answer")
 }

@@ -20,6 +20,7 @@
 
 use std::path::{Path, PathBuf};
 
+use headwater_core::crc::{crc32c, crc32c_append};
 use headwater_core::ids::StreamId;
 
 use crate::checkpoint::BlockNumber;
@@ -63,7 +64,7 @@ pub(crate) fn header(stream: StreamId, block: BlockNumber) -> Vec<u8> {
     page[8..12].copy_from_slice(&VERSION.to_le_bytes());
     page[24..32].copy_from_slice(&stream.get().to_le_bytes());
     page[32..40].copy_from_slice(&block.get().to_le_bytes());
-    let crc = crc32c::crc32c(&page[..CRC_AT]);
+    let crc = crc32c(&page[..CRC_AT]);
     page[CRC_AT..CRC_AT + 4].copy_from_slice(&crc.to_le_bytes());
     page
 }
@@ -96,7 +97,7 @@ pub(crate) fn mark(block: BlockNumber, synced_bytes: u64, ticket: u64) -> (u64, 
     let mut bytes = [0; MARK_LEN];
     bytes[0..8].copy_from_slice(&synced_bytes.to_le_bytes());
     bytes[8..16].copy_from_slice(&ticket.to_le_bytes());
-    let crc = crc32c::crc32c_append(crc32c::crc32c(&bytes[..16]), &block.get().to_le_bytes());
+    let crc = crc32c_append(crc32c(&bytes[..16]), &block.get().to_le_bytes());
     bytes[16..20].copy_from_slice(&crc.to_le_bytes());
     (MARKS_AT[(ticket % 2) as usize], bytes)
 }
@@ -108,7 +109,7 @@ pub(crate) fn marked(page: &[u8], block: BlockNumber) -> (u64, u64) {
         let Some(bytes) = page.get(at as usize..at as usize + MARK_LEN) else {
             continue;
         };
-        let crc = crc32c::crc32c_append(crc32c::crc32c(&bytes[..16]), &block.get().to_le_bytes());
+        let crc = crc32c_append(crc32c(&bytes[..16]), &block.get().to_le_bytes());
         let (synced, ticket) = (u64_at(bytes, 0), u64_at(bytes, 8));
         // No counting leads to a ticket beyond, and there must be a next one.
         if u32_at(bytes, 16) == crc && ticket > best.1 && ticket <= u64::MAX / 2 {
@@ -127,7 +128,7 @@ mod tests {
         let page = header(StreamId::new(7), BlockNumber::new(3));
         assert_eq!(page.len(), 4096);
         assert_eq!(&page[..40], b"HWSBLOCK\x01\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\x07\0\0\0\0\0\0\0\x03\0\0\0\0\0\0\0");
-        assert_eq!(u32_at(&page, 40), crc32c::crc32c(&page[..40]));
+        assert_eq!(u32_at(&page, 40), crc32c(&page[..40]));
         assert!(page[44..].iter().all(|byte| *byte == 0));
         let (at, mark) = mark(BlockNumber::new(3), 0x1234, 5);
         assert_eq!(at, 1024);

@@ -12,11 +12,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use bytes::Bytes;
+use headwater_core::frame::Frame;
 use headwater_core::ids::{GroupId, LogIndex, StreamId};
 use headwater_core::stream::ImageCapture;
 
 use super::format::{header, index_path, mark, path};
+use super::indexer::Indexer;
 use super::rewrite::{Rewrite, Rewritten};
 use crate::checkpoint::{BlockExtent, BlockNumber, Checkpoint};
 use crate::disk::{Disk, DiskFile};
@@ -144,7 +145,8 @@ pub(crate) struct Extent {
     pub(crate) offset: u64,
     /// The block's file is not there yet.
     pub(crate) create: bool,
-    pub(crate) parts: Vec<Bytes>,
+    pub(crate) frames: Vec<Frame>,
+    pub(crate) indexer: Option<Indexer>,
 }
 
 /// Work for the flusher; see the module.
@@ -166,7 +168,7 @@ pub struct FlushJob {
     /// The checkpoint's image if it is not encoded yet, and where its size is reported.
     pub(crate) capture: Option<(Box<ImageCapture>, Arc<AtomicU64>)>,
     /// Blocks that the checkpoint covers, take no more frames, and have no index yet.
-    pub(crate) closed: Vec<BlockExtent>,
+    pub(crate) closed: Vec<(BlockExtent, Option<Indexer>)>,
     /// Blocks to compact or merge.
     pub(super) rewrite: Option<Rewrite>,
     pub(crate) dead: Vec<BlockNumber>,
@@ -174,6 +176,8 @@ pub struct FlushJob {
     pub(crate) log: Option<GroupId>,
     /// Nobody waits for stage 1.
     pub(crate) background: bool,
+    /// Nobody waits for the extents or is expected to read them soon.
+    pub(crate) is_uncached: bool,
 }
 
 /// A sync mark to write.
@@ -201,6 +205,13 @@ impl FlushJob {
         self
     }
 
+    /// Somebody waits for the extents, or is about to read them: they go through the page cache.
+    #[must_use]
+    pub fn cached(mut self) -> Self {
+        self.is_uncached = false;
+        self
+    }
+
     /// Makes the job encode the image of its checkpoint, and store the size in `image_bytes`.
     #[must_use]
     pub fn with_image(mut self, capture: ImageCapture, image_bytes: Arc<AtomicU64>) -> Self {
@@ -211,7 +222,7 @@ impl FlushJob {
     /// Bytes of the extents.
     #[must_use]
     pub fn bytes(&self) -> u64 {
-        self.extents.iter().flat_map(|extent| &extent.parts).map(|part| part.len() as u64).sum()
+        self.extents.iter().flat_map(|extent| &extent.frames).map(|frame| frame.bytes().len() as u64).sum()
     }
 
     /// Runs the whole job where it is called, reporting each stage.
@@ -236,14 +247,21 @@ impl FlushJob {
             if extent.create {
                 self.create(disk, extent.block, &path)?;
             }
-            if extent.parts.is_empty() {
+            if extent.frames.is_empty() {
                 continue;
             }
             let file = self.open(disk, extent.block, &path)?;
-            let slices: Vec<IoSlice<'_>> = extent.parts.iter().map(|part| IoSlice::new(part)).collect();
-            file.write_vectored_at(extent.offset, &slices).map_err(|error| FlushError::io("write", &path, &error))?;
-            let len = extent.parts.iter().map(|part| part.len() as u64).sum();
-            if !self.sync && len >= WRITEBACK_BYTES {
+            let slices: Vec<IoSlice<'_>> = extent.frames.iter().map(|frame| IoSlice::new(frame.bytes())).collect();
+            // A block that has to be read back for its index is better off in the cache.
+            let is_indexed = extent.indexer.is_some_and(|indexer| indexer.add(extent.offset, &extent.frames));
+            let written = if self.is_uncached && is_indexed {
+                file.write_uncached_at(extent.offset, &slices)
+            } else {
+                file.write_vectored_at(extent.offset, &slices).map(|()| false)
+            };
+            let is_on_device = written.map_err(|error| FlushError::io("write", &path, &error))?;
+            let len = slices.iter().map(|slice| slice.len() as u64).sum();
+            if !self.sync && !is_on_device && len >= WRITEBACK_BYTES {
                 file.begin_writeback(extent.offset, len);
             }
         }
@@ -348,9 +366,12 @@ impl FlushJob {
                 super::index::remove(disk, &path).map_err(|error| FlushError::io("remove", &path, &error))?;
             }
         }
-        for extent in &self.closed {
-            // The next start reads the block instead.
-            let _derived = super::index::build(disk, &self.blocks_dir, self.stream, *extent);
+        for (extent, indexer) in &self.closed {
+            // After an error the next start reads the block instead.
+            let _derived = match indexer.as_ref().and_then(|indexer| indexer.finish(*extent)) {
+                Some(index) => super::index::write(disk, &self.blocks_dir, *extent, &index),
+                None => super::index::build(disk, &self.blocks_dir, self.stream, *extent),
+            };
         }
         Ok(rewritten)
     }

@@ -153,7 +153,7 @@ impl StreamStore {
             }
         }
         if let Some(block) = self.block_mut(extent.block) {
-            block.indexed = true;
+            (block.indexed, block.may_have_index) = (true, true);
         }
         Ok(())
     }

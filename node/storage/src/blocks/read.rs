@@ -13,7 +13,9 @@ use headwater_core::stream::{Damaged, Outline, Records};
 
 use super::cache::FrameCache;
 use super::reader::{Loaded, Read, Scope};
-use super::{FramePlace, IndexedFrame, PendingRead, READ_AHEAD_BYTES, StreamStore, index};
+use super::{
+    CACHED_BYTES_MAX, CACHED_PER_READ_BYTE, FramePlace, IndexedFrame, PendingRead, READ_AHEAD_BYTES, StreamStore, index,
+};
 use crate::checkpoint::BlockNumber;
 use crate::disk::{allow_blocking, may_block};
 use crate::envelope::FileError;
@@ -240,7 +242,10 @@ impl Records for StreamStore {
     }
 
     fn stored_record(&self, seq: StreamSeq) -> Result<Option<StoredRecord>, Damaged> {
-        Ok(self.find(seq)?.map(|(record, _)| record))
+        let record = self.find(seq)?.map(|(record, _)| record);
+        let len = record.as_ref().map_or(0, |record| record.as_record().bytes().len() as u64);
+        self.cached_bytes.set((self.cached_bytes.get() + CACHED_PER_READ_BYTE * len).min(CACHED_BYTES_MAX));
+        Ok(record)
     }
 
     fn readable_up_to(&self, seq: StreamSeq) -> Result<StreamSeq, Damaged> {
@@ -256,6 +261,10 @@ impl Records for StreamStore {
             return None;
         }
         self.block_at(self.frame_of(seq)?.block)?.summary.outline(seq)
+    }
+
+    fn first_outline(&self, seq: StreamSeq) -> Option<Outline> {
+        self.resident_outline(seq).or_else(|| self.front_outline(seq))
     }
 
     fn outline(&self, seq: StreamSeq) -> Option<Outline> {

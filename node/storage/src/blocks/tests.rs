@@ -25,6 +25,7 @@ mod rewrite;
 mod scrub;
 mod shared;
 mod threads;
+mod write_only;
 
 const STREAM: StreamId = StreamId::new(7);
 

@@ -228,6 +228,11 @@ impl DiskFile for FaultyFile {
         self.file.write_vectored_at(offset, slices)
     }
 
+    fn write_uncached_at(&self, offset: u64, slices: &[IoSlice<'_>]) -> io::Result<bool> {
+        self.faults.before(Op::Write, &self.path)?;
+        self.file.write_uncached_at(offset, slices)
+    }
+
     fn read_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<usize> {
         self.faults.before(Op::Read, &self.path)?;
         self.file.read_at(offset, buf)

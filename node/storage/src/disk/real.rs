@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use rustix::fs::{Advice, FallocateFlags, FlockOperation, fadvise, fallocate, fdatasync, flock, fsync, statvfs};
 use rustix::io::{Errno, ReadWriteFlags, preadv2};
 
-use super::{Disk, DiskEntry, DiskFile, LockGuard, guard};
+use super::{Disk, DiskEntry, DiskFile, LockGuard, guard, uncached};
 
 /// Slices per `pwritev` call: the kernel's `IOV_MAX`.
 const SLICES_MAX: usize = 1024;
@@ -205,6 +205,15 @@ impl DiskFile for RealFile {
             offset += total as u64;
         }
         Ok(())
+    }
+
+    fn write_uncached_at(&self, offset: u64, slices: &[IoSlice<'_>]) -> io::Result<bool> {
+        guard::check("write_uncached_at");
+        if uncached::write(self.file(), offset, slices)? {
+            Ok(true)
+        } else {
+            self.write_vectored_at(offset, slices).map(|()| false)
+        }
     }
 
     fn read_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<usize> {

@@ -4,6 +4,7 @@ use std::fmt::Write as _;
 use std::path::Path;
 
 use bytes::Bytes;
+use headwater_core::crc::crc32c;
 use headwater_core::frame::{Frame, FrameKind};
 use headwater_core::ids::StreamId;
 use headwater_core::loss::Loss;
@@ -106,7 +107,7 @@ pub(super) fn mark(bytes: &[u8], page: &mut Page) {
     let is_whole = bytes.len() == 44
         && bytes.starts_with(b"HWSM")
         && u32_at(bytes, 4) == 1
-        && u32_at(bytes, 40) == crc32c::crc32c(&bytes[..40]);
+        && u32_at(bytes, 40) == crc32c(&bytes[..40]);
     if !is_whole {
         // It is written without a sync, so this is what a crash may leave.
         return page.line("  not whole: proves nothing, and costs nothing");

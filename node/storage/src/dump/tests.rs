@@ -4,6 +4,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use headwater_core::catalog::{Addresses, Catalog, CatalogCommand, CatalogEntry, NodeName, Owner, Replica, StreamKey};
 use headwater_core::consumer::{AckPolicy, ConsumerConfig, ConsumerOp, CreateConsumer, StartAt, encode_ops};
+use headwater_core::crc::crc32c;
 use headwater_core::durability::{Durability, SyncMode};
 use headwater_core::frame::Frame;
 use headwater_core::ids::{Generation, GroupId, LogIndex, LogPosition, RaftNodeId, StreamId, Term, Timestamp};
@@ -134,7 +135,7 @@ fn mark(term: u64, index: u64, persisted: u64, digest: u64) -> Vec<u8> {
     for number in [term, index, persisted, digest] {
         bytes.extend_from_slice(&number.to_le_bytes());
     }
-    let crc = crc32c::crc32c(&bytes);
+    let crc = crc32c(&bytes);
     bytes.extend_from_slice(&crc.to_le_bytes());
     bytes
 }

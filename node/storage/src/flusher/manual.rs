@@ -23,7 +23,15 @@ impl Flusher {
         let (commit, commit_queue) = channel();
         let (checkpoint, checkpoint_queue) = channel();
         let lanes = ManualLanes { disk, wal, commit_queue, checkpoint_queue, forward: checkpoint.clone() };
-        (Self { commit: Some(commit), checkpoint: Some(checkpoint), handles: Vec::new() }, lanes)
+        (
+            Self {
+                bulk: Some(commit.clone()),
+                commit: Some(commit),
+                checkpoint: Some(checkpoint),
+                handles: Vec::new(),
+            },
+            lanes,
+        )
     }
 }
 

@@ -22,6 +22,7 @@
 //! highest `synced` that any valid record states, a bad record is corruption.
 
 pub(crate) use headwater_core::codec::{u32_at, u64_at};
+use headwater_core::crc::{crc32c, crc32c_append};
 use headwater_core::ids::{GroupId, LogIndex, Term};
 
 /// Bytes before the payload.
@@ -112,8 +113,8 @@ impl Head {
 }
 
 fn crc(salt: u64, header: &[u8], payload: &[u8]) -> u32 {
-    let crc = crc32c::crc32c(&salt.to_le_bytes());
-    crc32c::crc32c_append(crc32c::crc32c_append(crc, header), payload)
+    let crc = crc32c(&salt.to_le_bytes());
+    crc32c_append(crc32c_append(crc, header), payload)
 }
 
 /// A record length with its padding.

@@ -18,6 +18,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use headwater_core::crc::crc32c;
 use headwater_core::ids::GroupId;
 
 use super::record::{ALIGN, HEADER_LEN, u32_at, u64_at};
@@ -121,7 +122,7 @@ impl SegmentHeader {
         page[20..24].copy_from_slice(&self.len.to_le_bytes());
         page[24..32].copy_from_slice(&self.seq.get().to_le_bytes());
         page[32..40].copy_from_slice(&self.salt.to_le_bytes());
-        let crc = crc32c::crc32c(&page[..CRC_AT]);
+        let crc = crc32c(&page[..CRC_AT]);
         page[CRC_AT..CRC_AT + 4].copy_from_slice(&crc.to_le_bytes());
         page
     }
@@ -138,7 +139,7 @@ impl SegmentHeader {
             return Err(BadHeader::Magic(page[0..8].to_vec()));
         }
         let stored = u32_at(page, CRC_AT);
-        let found = crc32c::crc32c(&page[..CRC_AT]);
+        let found = crc32c(&page[..CRC_AT]);
         if stored != found {
             return Err(BadHeader::Checksum { stored, found });
         }
@@ -244,7 +245,7 @@ mod tests {
             &page[..40],
             b"HWWALSEG\x01\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\x07\0\0\0\0\0\0\0\x08\x07\x06\x05\x04\x03\x02\x01"
         );
-        assert_eq!(u32_at(&page, 40), crc32c::crc32c(&page[..40]));
+        assert_eq!(u32_at(&page, 40), crc32c(&page[..40]));
         assert!(page[44..].iter().all(|byte| *byte == 0));
     }
 

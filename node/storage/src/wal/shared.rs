@@ -25,11 +25,12 @@ use crate::disk::{Disk, DiskFile, may_block};
 const COPY_BYTES_MAX: usize = 2048;
 /// At most so many queued bytes are written by whoever queued them, instead of the writer: two wake-ups cost more than
 /// such a write.
-const WRITE_HERE_BYTES_MAX: usize = 8 << 10;
-/// A write that took longer than this had to wait for the disk. The next ones are the writer's.
+const WRITE_HERE_BYTES_MAX: usize = 32 << 10;
+/// A write that took longer than this waited for the disk or for a CPU. The next ones are the writer's.
 const WRITE_HERE_TIME_MAX: Duration = Duration::from_millis(1);
-/// For so long.
-const WRITE_HERE_AGAIN: Duration = Duration::from_secs(1);
+/// For so many times its duration, up to a limit. A busy machine preempts some writes, and those are short.
+const WRITE_HERE_BACKOFF: u32 = 10;
+const WRITE_HERE_BACKOFF_MAX: Duration = Duration::from_secs(1);
 /// The capacity that the write buffer keeps after a large batch.
 const SCRATCH_BYTES_MAX: usize = 1 << 20;
 /// The usual block size of a file system.
@@ -146,8 +147,10 @@ impl Shared {
         if let Some(mut scratch) = self.writer.try_lock() {
             let begun = Instant::now();
             if let Some(ready) = self.write_queued(&mut scratch, |state| self.is_quick(state)) {
-                if begun.elapsed() > WRITE_HERE_TIME_MAX {
-                    self.state.lock().write_here_from = Some(Instant::now() + WRITE_HERE_AGAIN);
+                let took = begun.elapsed();
+                if took > WRITE_HERE_TIME_MAX {
+                    let backoff = WRITE_HERE_BACKOFF_MAX.min(took * WRITE_HERE_BACKOFF);
+                    self.state.lock().write_here_from = Some(Instant::now() + backoff);
                 }
                 return Written(Some((scratch, ready)));
             }
@@ -266,7 +269,7 @@ impl Shared {
         }
         active
             .file
-            .write_vectored_at(active.end, &slices)
+            .write_uncached_at(active.end, &slices)
             .map_err(|error| WalFailure::io("write", &self.path(active.seq), &error))?;
 
         let mut state = self.state.lock();

@@ -57,9 +57,8 @@ async fn fresh(nodes: usize) -> anyhow::Result<Cluster> {
     Ok(cluster)
 }
 
-/// Many streams with three replicas: at rest, then each with some messages a second.
-async fn streams() -> anyhow::Result<()> {
-    let count = number("STREAMS", 1000)?;
+/// Creates streams with three replicas, and reports what they cost at rest.
+async fn idle(count: u64) -> anyhow::Result<Cluster> {
     let cluster = fresh(3).await?;
     let (started, empty) = (Instant::now(), Usage::of(&cluster)?);
     let context = cluster.jetstream().await?;
@@ -67,9 +66,9 @@ async fn streams() -> anyhow::Result<()> {
         let context = &context;
         async move { context.create_stream(config(&format!("S{i}"), 3, "always")).await.map(drop) }
     };
-    stream::iter((0..count).map(create)).buffer_unordered(8).try_collect::<()>().await?;
+    stream::iter((0..count).map(create)).buffer_unordered(32).try_collect::<()>().await?;
     let took = started.elapsed();
-    tokio::time::sleep(REST).await;
+    tokio::time::sleep(2 * REST).await;
     let before = Usage::of(&cluster)?;
     tokio::time::sleep(REST).await;
     let after = Usage::of(&cluster)?;
@@ -80,6 +79,13 @@ async fn streams() -> anyhow::Result<()> {
         empty.largest_mib(),
         took.as_secs_f64(),
     ))?;
+    Ok(cluster)
+}
+
+/// Many streams, each with some messages a second.
+async fn streams() -> anyhow::Result<()> {
+    let count = number("STREAMS", 1000)?;
+    let cluster = idle(count).await?;
     let address = cluster.nodes()[0].url().trim_start_matches("nats://").to_owned();
     for each in [2, 5, 10] {
         let rate = count * each;
@@ -258,6 +264,9 @@ async fn main() -> anyhow::Result<()> {
     let is_wanted = |part: &str| only.is_empty() || only.split(',').any(|name| name == part);
     if is_wanted("streams") {
         streams().await?;
+    }
+    if is_wanted("idle") {
+        idle(number("STREAMS", 10_000)?).await?;
     }
     if is_wanted("tail") {
         tail().await?;

@@ -146,6 +146,35 @@ fn a_node_without_a_quorum_gives_no_definite_answer() {
 }
 
 #[test]
+fn a_sleeping_stream_announces_each_loss_of_its_quorum() {
+    run(async |cluster| {
+        if !cluster.is_headwater() {
+            return Ok(());
+        }
+        cluster.create_stream(Cluster::stream_config("S", 3)).await?;
+        let alone = cluster.leader_of("S").await?;
+        let (client, others) = (cluster.client(alone).await?, [(alone + 1) % 3, (alone + 2) % 3]);
+        let sleeps = async |cluster: &mut Cluster| {
+            let metrics = reqwest::get(format!("{}/metrics", cluster.nodes()[alone].http())).await?.text().await?;
+            ensure!(metrics.contains("\nheadwater_sleeping_replicas 1\n"), "it is awake");
+            Ok(())
+        };
+        for outage in 1..=2 {
+            cluster.until(RECOVERED, "the stream sleeps", &sleeps).await?;
+            // Periodic work then passes over it.
+            sleep(1500).await;
+            let mut lost = client.subscribe("$JS.EVENT.ADVISORY.STREAM.QUORUM_LOST.S").await?;
+            client.flush().await?;
+            others.into_iter().try_for_each(|node| cluster.pause(node))?;
+            let advisory = json_of(&next(&mut lost).await.with_context(|| format!("outage {outage}"))?);
+            ensure!(advisory["stream"] == "S", "{advisory}");
+            others.into_iter().try_for_each(|node| cluster.cont(node))?;
+        }
+        Ok(())
+    });
+}
+
+#[test]
 fn replicas_shown_as_current_continue_without_the_first() {
     run(async |cluster| {
         cluster.create_stream(Cluster::stream_config("S", 1)).await?;

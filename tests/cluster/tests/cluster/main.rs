@@ -40,6 +40,7 @@ mod rolling;
 mod scale;
 mod self_repair;
 mod sequences;
+mod shards;
 mod soak;
 mod storage_resources;
 mod stream_events;

@@ -66,14 +66,14 @@ fn a_follower_near_its_memory_limit_stops_growth_until_a_purge() {
         let (client, follower) = (cluster.client(leader).await?, (leader + 1) % 3);
         expect(0, create_durable(&client, "old").await?)?;
         let mut stored = 0;
-        while stored < 8000 {
+        while stored < 11_000 {
             let answers = try_join_all((stored..stored + 100).map(|n| publish(&client, key(n), None))).await?;
             answers.into_iter().try_for_each(|answer| expect(0, answer))?;
             stored += 100;
         }
         cluster.wait_replicas("M").await?;
 
-        // An empty node takes 30 MiB and the subjects 23 MiB, so the store is above the threshold when it opens.
+        // An empty node takes 20 MiB and the subjects 32 MiB, so the store is above the threshold when it opens.
         restart_with(cluster, follower, &[("HEADWATER_MEMORY_LIMIT", "64MiB")]).await?;
         let is_known = async |cluster: &mut Cluster| {
             let report: Value = serde_json::from_str(&page(cluster, leader, "/v1/memory").await?)?;

@@ -5,8 +5,9 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use async_nats::jetstream::stream::Config;
 use headwater_audit::{Ledger, Verifier};
-use headwater_cluster_tests::{Cluster, DIRECT_VIEWS, Load, LoadOptions};
+use headwater_cluster_tests::{Cluster, DIRECT_VIEWS, Load, LoadOptions, Node};
 
+use crate::transfers::Publishers;
 use crate::{RECOVERED, run, run_on, sleep};
 
 const STREAM: &str = "SIZE";
@@ -57,6 +58,44 @@ async fn settled(cluster: &mut Cluster, replicas: usize) -> anyhow::Result<()> {
             Ok(())
         })
         .await
+}
+
+#[test]
+fn publishers_do_not_notice_a_change_to_or_from_one_replica() {
+    run(async |cluster| {
+        if !cluster.is_headwater() {
+            return Ok(());
+        }
+        let config = |replicas| Cluster::stream_config("S", replicas);
+        cluster.create_stream(config(3)).await?;
+        let (context, publishers) = (cluster.jetstream().await?, Publishers::start(cluster, &[0, 1, 2]).await?);
+        let reopened = |cluster: &Cluster| -> usize {
+            cluster.nodes().iter().map(|node| node.log_text().matches("reopening the replica").count()).sum()
+        };
+        context.update_stream(config(1)).await?;
+        let has_no_group = async |cluster: &mut Cluster| {
+            let logs = cluster.nodes().iter().map(Node::log_text);
+            ensure!(logs.into_iter().any(|log| log.contains("needs no group")), "it is in its group");
+            Ok(())
+        };
+        cluster.until(RESIZED, "the last replica leaves its group", has_no_group).await?;
+        sleep(500).await;
+        let before = reopened(cluster);
+        context.update_stream(config(3)).await?;
+        let has_group = async |cluster: &mut Cluster| {
+            ensure!(reopened(cluster) > before, "it has not reopened");
+            Ok(())
+        };
+        cluster.until(RESIZED, "the replica founds a group", has_group).await?;
+        sleep(500).await;
+        let sent = publishers.finish().await?;
+        let stored = async |cluster: &mut Cluster| {
+            let stored = cluster.stream_info("S").await?.state.messages;
+            ensure!(stored == sent, "{stored} of {sent} messages");
+            Ok(())
+        };
+        cluster.until(RECOVERED, "every message is stored once", stored).await
+    });
 }
 
 /// B11, B17, B94: 1, 3, 5 and 3 replicas under load, with a node killed in the middle of each change: the leader, or

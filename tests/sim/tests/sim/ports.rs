@@ -53,7 +53,7 @@ impl Host for Node {
         random::next()
     }
 
-    fn spawn(&self, task: BoxFuture<'static, ()>) {
+    fn spawn(&self, _stream: StreamId, task: BoxFuture<'static, ()>) {
         self.process.spawn(task);
     }
 
@@ -272,6 +272,10 @@ impl Routing for Node {
 
     fn transfer_leadership(&self, replica: Replica, to: Vec<NodeId>) -> BoxFuture<'_, Result<(), PortError>> {
         Box::pin(async move { Ok(self.transfer(&replica, &to).await?) })
+    }
+
+    fn close_for_reopening(&self, replica: Replica) -> BoxFuture<'_, ()> {
+        Box::pin(async move { replica.close_intake() })
     }
 }
 

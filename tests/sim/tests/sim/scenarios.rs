@@ -6,9 +6,11 @@ mod crashes;
 mod damage;
 mod durability;
 mod partitions;
+mod reads;
 mod rejoins;
 mod removals;
 mod resize;
+mod sleep;
 
 use std::fmt::Debug;
 use std::sync::Arc;

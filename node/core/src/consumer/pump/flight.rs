@@ -2,7 +2,7 @@
 
 use super::super::op::{ConsumerOp, DeliveredRun};
 use super::super::state::ConsumerState;
-use super::turn::Decided;
+use super::turn::{Decided, IN_FLIGHT_MAX};
 use super::{Assigned, ConsumerPump, Delivery, InFlight, PumpAction, Token, Tracking};
 use crate::ids::{ConsumerSeq, StreamSeq, Timestamp};
 
@@ -18,6 +18,21 @@ impl ConsumerPump {
     /// Whether a proposal is neither applied nor refused.
     pub fn is_in_flight(&self, token: Token) -> bool {
         self.in_flight.iter().any(|flight| flight.token == token)
+    }
+
+    /// Whether a proposal holds only acks that ask for no reply and hold up no delivery.
+    pub fn may_linger(&self, token: Token) -> bool {
+        let is_quiet = |flight: &InFlight| {
+            // An ack of all messages so far counts against `max_ack_pending` until it is applied.
+            !flight.settling.is_empty()
+                && flight.replies.is_empty()
+                && flight.timed.is_empty()
+                && flight.events.is_empty()
+                && !flight.deletes
+        };
+        !self.resync
+            && self.in_flight.len() < IN_FLIGHT_MAX / 2
+            && self.in_flight.back().is_some_and(|flight| flight.token == token && is_quiet(flight))
     }
 
     /// A delivery reached nobody: its request is closed, and it does not count as an attempt.

@@ -17,7 +17,7 @@ use crate::ids::{StreamSeq, Timestamp};
 /// that much looking.
 const SKIP_AFTER: u64 = 65_536;
 /// Proposals of one consumer in flight at most; further work waits and goes with the next one.
-const IN_FLIGHT_MAX: usize = 32;
+pub(super) const IN_FLIGHT_MAX: usize = 32;
 
 /// How long to leave the log alone after it refused something: it is full or about to change leaders.
 const REFUSED_PAUSE_NS: u64 = 2_000_000;

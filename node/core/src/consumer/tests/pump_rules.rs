@@ -26,6 +26,26 @@ fn a_message_is_sent_only_after_its_entry_is_applied() {
     assert_eq!((first.cseq.get(), first.pending, &first.to[..]), (1, 1, &b"a"[..]));
 }
 
+#[test]
+fn only_acks_that_nothing_waits_for_may_linger() {
+    let lingers_with = |ack_policy, input: &dyn Fn(&mut World)| {
+        let mut world = World::new(ConsumerConfig { ack_policy, ..explicit() }, Tracking::LoggedFirst);
+        world.publish(2);
+        world.pull(request("a", 1));
+        world.settle();
+        input(&mut world);
+        world.poll();
+        world.pump.may_linger(world.log.back().expect("a proposal").0)
+    };
+    assert!(!lingers_with(AckPolicy::All, &|world| world.ack(1, AckVerb::Ack)));
+    let lingers = |input: &dyn Fn(&mut World)| lingers_with(AckPolicy::Explicit, input);
+    assert!(lingers(&|world| world.ack(1, AckVerb::Ack)));
+    assert!(!lingers(&|world| world.ack_with_reply(1, AckVerb::Ack, Some("r"))));
+    assert!(!lingers(&|world| world.ack(1, AckVerb::Next(request("a", 1)))));
+    assert!(!lingers(&|world| world.ack(1, AckVerb::Nak { delay_ns: None })));
+    assert!(!lingers(&|world| world.ack(1, AckVerb::Term { reason: None })));
+}
+
 /// What this replica cannot read its peers can: it is not passed over, not even where nobody acknowledges.
 #[test]
 fn what_cannot_be_read_here_waits_for_another_leader() {

@@ -91,6 +91,10 @@ pub(super) struct OpenBatches {
 }
 
 impl OpenBatches {
+    pub(super) fn is_empty(&self) -> bool {
+        self.open.is_empty()
+    }
+
     fn take(&mut self, id: &[u8]) -> Option<Kept> {
         let kept = self.open.remove(id)?;
         self.bytes -= kept.bytes.len();

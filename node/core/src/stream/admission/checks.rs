@@ -81,6 +81,7 @@ impl Admission {
         let stored = plan.rewritten(publish);
         check_size(self.settings(state), &stored)?;
         let net = self.check_limits(state, records, &stored, found.rollup.is_some())?;
+        self.check_account(state, &stored, plan.flags, net)?;
         self.check_growth(state, &stored, plan.flags)?;
         Ok(Decision::Store(Plan { net, ..plan }))
     }

@@ -6,6 +6,7 @@ use super::{Admission, Publish};
 use crate::frame::RecordFlags;
 use crate::ids::Timestamp;
 use crate::memory::{GroupBudget, Growth, Limit, Pressure};
+use crate::stream::in_flight::Net;
 use crate::stream::{FeatureError, PubRefusal, StreamState, stored_len};
 
 /// An idle stream keeps fewer expired ids than this, which saves a log entry.
@@ -17,6 +18,28 @@ impl Admission {
     /// Makes admission obey `budget`. Without one, it rejects nothing for memory.
     pub fn set_budget(&mut self, budget: GroupBudget) {
         self.budget = Some(budget);
+    }
+
+    /// Sets the bytes that the stream's account leaves for each of its replicas. `None` is no limit.
+    pub fn set_account_room(&mut self, bytes: Option<u64>) {
+        self.account_room = bytes;
+    }
+
+    /// Rejects an otherwise valid message that would take its account over the limit. Deleting a key frees space.
+    pub(super) fn check_account(
+        &self,
+        state: &StreamState,
+        publish: &Publish<'_>,
+        flags: RecordFlags,
+        net: Net,
+    ) -> Result<(), PubRefusal> {
+        const MARKER_BYTES_MAX: usize = 256;
+        let Some(room) = self.account_room else { return Ok(()) };
+        let after = state.totals_for_admission().1.saturating_add_signed(self.in_flight.net.bytes + net.bytes);
+        let is_marker =
+            publish.headers.len() + publish.payload.len() <= MARKER_BYTES_MAX && self.deletes(state, publish, flags);
+        let fits = after.min(self.settings(state).limits.max_bytes.unwrap_or(u64::MAX)) <= room;
+        if fits || is_marker { Ok(()) } else { Err(PubRefusal::AccountFull) }
     }
 
     pub(super) fn pressure(&self) -> Pressure {

@@ -87,6 +87,16 @@ impl Admission {
         has_acted
     }
 
+    /// Whether it is known that no timer and no open batch needs a round before `until`.
+    pub fn is_idle_until(&self, state: &StreamState, until: Timestamp) -> bool {
+        self.in_flight_bytes() == 0
+            && self.batches.is_empty()
+            && (state.messages() == 0 || self.age_cutoff(state, until).is_none())
+            && state.ttls.first().is_none_or(|(deadline, _)| until < *deadline)
+            && state.schedules.due_at(until).next().is_none()
+            && !self.has_stale_ids(state, until)
+    }
+
     /// An expiry that only advances the log's time, for a round in which no message is due.
     fn expire_ids(&self, state: &StreamState, now: Timestamp) -> Option<Command> {
         self.has_stale_ids(state, now).then(|| {

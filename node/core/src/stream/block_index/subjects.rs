@@ -13,6 +13,10 @@ impl Subjects {
         self.ends.len()
     }
 
+    pub(super) fn heap_bytes(&self) -> usize {
+        self.text.capacity() + self.ends.capacity() * size_of::<usize>()
+    }
+
     /// Panics unless `number` is below [`len`](Self::len).
     pub(super) fn get(&self, number: u32) -> &[u8] {
         let start = number.checked_sub(1).map_or(0, |before| self.ends[before as usize]);

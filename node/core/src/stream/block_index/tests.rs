@@ -1,4 +1,5 @@
 use super::*;
+use crate::crc::crc32c;
 use crate::frame::FrameBuilder;
 use crate::ids::{Ordinal, Term};
 
@@ -53,7 +54,7 @@ fn nonsense_under_a_right_crc_does_no_harm() {
         for value in [0, 0x7f, 0x80, 0xff] {
             let mut wrong = bytes[..body].to_vec();
             wrong[at] = value;
-            let crc = crc32c::crc32c(&wrong);
+            let crc = crc32c(&wrong);
             wrong.extend_from_slice(&crc.to_le_bytes());
             if let Ok(index) = BlockIndex::decode(&wrong) {
                 assert!(index.message_count() <= wrong.len() && index.frames().len() <= wrong.len());

@@ -336,3 +336,20 @@ fn in_flight_is_counted_in_bytes() {
     world.admission.admit(&world.leader.state, &world.leader.store, publish).unwrap();
     assert!(world.admission.in_flight_bytes() > 64);
 }
+
+#[test]
+fn a_full_account_takes_only_duplicates_and_deletions() {
+    let limits = Limits { max_msgs_per_subject: Some(1), ..Limits::default() };
+    let mut world = World::new(Settings { limits, duplicate_window_ns: u64::MAX / 2, ..Settings::default() });
+    world.admission.set_account_room(Some(1000));
+    let id = [("Nats-Msg-Id", "1")];
+    assert!(world.publish("a", &id, &[0; 850]).is_ok());
+    assert_eq!(world.publish("b", &[], &[0; 100]), Err(PubRefusal::AccountFull), "messages in flight count");
+    world.drain();
+    assert!(world.publish("a", &id, &[0; 850]).is_ok_and(|admitted| admitted.duplicate_of.is_some()));
+    world.admission.set_account_room(Some(10));
+    let delete = [("KV-Operation", "DEL")];
+    assert_eq!(world.publish("b", &delete, b""), Err(PubRefusal::AccountFull));
+    assert_eq!(world.publish("a", &delete, &[0; 850]), Err(PubRefusal::AccountFull));
+    assert!(world.publish("a", &delete, b"").is_ok());
+}

@@ -1,5 +1,7 @@
 //! Consumer lag. Only a stream's leader reports it, so a sum over the nodes counts each consumer once.
 
+use std::sync::Arc;
+
 use std::fmt::Debug;
 use std::hash::Hash;
 
@@ -49,14 +51,15 @@ pub(super) struct StreamLag {
     omitted: u64,
 }
 
-pub(super) async fn collect(nodes: &Nodes, shard: &Shard) -> Vec<StreamLag> {
+pub(super) async fn collect(nodes: &Arc<Nodes>, shard: &Shard) -> Vec<StreamLag> {
     let mut slice = TimeSlice::start();
     let mut streams = Vec::new();
     for replica in shard.replicas().all() {
         if consumers::is_leader(&replica)
             && tokio::time::timeout(ENTRY_TIMEOUT, replica.between_entries()).await.is_ok()
         {
-            streams.push(summarize(&replica.spec().name, &consumers::list(nodes, &replica, &mut slice).await));
+            let stream = headwater_admin::qualified_name(&replica.spec().account, &replica.spec().name);
+            streams.push(summarize(&stream, &consumers::list(nodes, shard, &replica).await));
         }
         slice.yield_if_spent().await;
     }

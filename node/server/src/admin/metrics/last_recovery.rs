@@ -10,7 +10,7 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
-use super::{Replica, label};
+use super::{Replica, stream_label};
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct Cause {
@@ -36,7 +36,7 @@ const FIELDS: [Field; 8] = [
 pub(super) fn register(groups: &[GroupReport], details: &NodeDetails, registry: &mut Registry) {
     let records: Vec<(String, RecoveryRecord)> = groups
         .iter()
-        .filter_map(|group| Some((label(&group.stream), details.get(&group.group)?.last_recovery?)))
+        .filter_map(|group| Some((stream_label(group), details.get(&group.group)?.last_recovery?)))
         .collect();
     let causes = Family::<Cause, Gauge>::default();
     for (stream, record) in &records {

@@ -56,6 +56,16 @@ impl NodeMetrics {
     pub(super) fn node(&self, registry: &mut Registry) {
         let help = "Credential and certificate files whose changed content was rejected";
         gauge(registry, "config_reload_errors", help, crate::admin::config::reload_errors(&self.config));
+        let expiries = Family::<CertificateFile, Gauge>::default();
+        for (flag, at_s) in crate::config::warnings::expiries(&self.config) {
+            let file = flag.trim_start_matches('-').to_owned();
+            expiries.get_or_create(&CertificateFile { file }).set(super::whole(at_s));
+        }
+        registry.register(
+            "certificate_expiry_time_seconds",
+            "Unix time at which a certificate file in use expires",
+            expiries,
+        );
         let build = Family::<Build, Gauge>::default();
         build.get_or_create(&Build { version: env!("CARGO_PKG_VERSION") }).set(1);
         registry.register("build_info", "Always 1; the label holds the version", build);
@@ -74,6 +84,11 @@ impl NodeMetrics {
         let maintenance = self.maintenance.remaining().map_or(0, |left| left.as_secs().max(1));
         gauge(registry, "maintenance_seconds", "Seconds of maintenance mode (no leadership) remaining", maintenance);
     }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
+struct CertificateFile {
+    file: String,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::{join_all, try_join_all};
-use headwater_core::balance::{Balancer as Policy, NodeLoad, Reports};
+use headwater_core::balance::{Balancer as Policy, NodeLoad, Pace, Reports};
 use headwater_core::catalog::{CatalogRefusal, NodeName};
 use headwater_core::format_level::FormatLevel;
 use headwater_replica::Replica;
@@ -68,15 +68,34 @@ impl Balancer {
 
     /// Runs until the node is told to stop.
     pub(crate) async fn run(self: Arc<Self>, shutdown: Shutdown) {
-        let mut policy = Policy::default();
+        let (mut policy, mut pace) = (Policy::default(), Pace::default());
         while shutdown.requested.run_until_cancelled(tokio::time::sleep(POLL_INTERVAL)).await.is_some() {
             let is_enabled = self.mover.is_enabled() && self.formats.allows(FormatLevel::STREAM_FEATURES);
             if !is_enabled || !self.meta.leads() {
-                policy = Policy::default();
-            } else if let Err(error) = self.round(&mut policy).await {
-                tracing::debug!(%error, "balancing skipped: a node did not report");
+                (policy, pace) = Default::default();
+                continue;
+            }
+            let (applied, streams) = self.meta.read(|c| (c.applied(), c.stream_count()));
+            if !pace.take_poll((applied, self.nodes_up()), streams, self.now_ms()) {
+                continue;
+            }
+            match self.round(&mut policy).await {
+                Ok(0) => {}
+                Ok(_) => pace.moved(self.now_ms()),
+                Err(error) => tracing::debug!(%error, "balancing skipped: a node did not report"),
             }
         }
+    }
+
+    fn now_ms(&self) -> u64 {
+        u64::try_from(self.nodes.uptime().as_millis()).unwrap_or(u64::MAX)
+    }
+
+    fn nodes_up(&self) -> BTreeMap<NodeName, NodeId> {
+        let mut nodes: BTreeMap<NodeName, NodeId> =
+            self.meta.read(|c| c.nodes().map(|node| (node.name.clone(), node.incarnation)).collect());
+        nodes.retain(|_, id| self.nodes.is_up(*id));
+        nodes
     }
 
     pub(crate) async fn answer(&self, request: BalanceRequest) -> Result<Bytes, BalanceError> {
@@ -107,18 +126,16 @@ impl Balancer {
         Ok(())
     }
 
-    async fn round(&self, policy: &mut Policy) -> Result<(), BalanceError> {
-        let mut nodes: BTreeMap<NodeName, NodeId> =
-            self.meta.read(|c| c.nodes().map(|node| (node.name.clone(), node.incarnation)).collect());
-        nodes.retain(|_, id| self.nodes.is_up(*id));
+    /// Returns how many moves were planned.
+    async fn round(&self, policy: &mut Policy) -> Result<usize, BalanceError> {
+        let nodes = self.nodes_up();
         if nodes.len() < 2 {
-            return Ok(());
+            return Ok(0);
         }
         let loads = try_join_all(nodes.values().map(|id| self.poll(*id))).await?;
         let reports: Reports = nodes.keys().cloned().zip(loads).collect();
-        let now_ms = || u64::try_from(self.nodes.uptime().as_millis()).unwrap_or(u64::MAX);
         // Planning ranks every replica of every stream. The copy of the catalog shares its entries.
-        let (mut planning, catalog, now) = (std::mem::take(policy), self.meta.read(Clone::clone), now_ms());
+        let (mut planning, catalog, now) = (std::mem::take(policy), self.meta.read(Clone::clone), self.now_ms());
         let (moves, planning) = blocking(move || (planning.plan(&catalog, &reports, now), planning)).await;
         *policy = planning;
         for batch in moves.chunks(CONCURRENCY) {
@@ -129,14 +146,14 @@ impl Balancer {
                 if let Err(error) = result {
                     tracing::info!(stream = %planned.stream, to = %planned.to, %error, "a balancing move failed");
                 }
-                policy.record(planned, result.is_ok(), now_ms());
+                policy.record(planned, result.is_ok(), self.now_ms());
             }
             if results.iter().any(Result::is_err) {
                 // The rest of the plan may be stale too.
                 break;
             }
         }
-        Ok(())
+        Ok(moves.len())
     }
 
     async fn poll(&self, node: NodeId) -> Result<NodeLoad, BalanceError> {

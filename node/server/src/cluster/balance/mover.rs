@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use headwater_core::balance::{Leadership, Mode, Move, NodeLoad};
 use headwater_core::catalog::{CatalogCommand, CatalogResponse, NodeName};
-use headwater_core::ids::RaftNodeId;
+use headwater_core::ids::{RaftNodeId, StreamId};
 use headwater_core::memory::{MemoryBudget, Pressure};
 use headwater_replica::Replica;
 
@@ -89,7 +89,7 @@ impl Mover {
             return Err(BalanceError::Paused);
         }
         if let Some(from) = &planned.replica_from {
-            return self.member_keeper.between_passes(self.move_replica(planned, from)).await;
+            return self.replace(planned.stream, from, &planned.to).await;
         }
         if led.is_pinned || !led.followers.contains(&planned.to) {
             return Err(BalanceError::PinnedOrBehind);
@@ -140,13 +140,17 @@ impl Mover {
         })
     }
 
-    /// Records the new set of replicas. The old replica keeps its vote until the new one has caught up.
-    async fn move_replica(&self, planned: &Move, from: &NodeName) -> Result<(), BalanceError> {
-        let entry = self.meta.read(|c| c.stream(planned.stream).cloned()).ok_or(BalanceError::Deleted)?;
+    /// Moves a replica of a stream that is led here. The old replica keeps its vote until the new one has caught up.
+    pub(crate) async fn replace(&self, stream: StreamId, from: &NodeName, to: &NodeName) -> Result<(), BalanceError> {
+        self.member_keeper.between_passes(self.record_move(stream, from, to)).await
+    }
+
+    async fn record_move(&self, stream: StreamId, from: &NodeName, to: &NodeName) -> Result<(), BalanceError> {
+        let entry = self.meta.read(|c| c.stream(stream).cloned()).ok_or(BalanceError::Deleted)?;
         // Only a cancellation returns to a replica that is leaving.
         let new = match &entry.leaving[..] {
-            [] => headwater_core::catalog::Replica { node: planned.to.clone(), raft_id: random_id() },
-            [old] if old.node == planned.to => old.clone(),
+            [] => headwater_core::catalog::Replica { node: to.clone(), raft_id: random_id() },
+            [old] if old.node == *to => old.clone(),
             _ => return Err(BalanceError::MoveInProgress),
         };
         let mut replicas = entry.replicas;
@@ -155,7 +159,7 @@ impl Mover {
         if let CatalogResponse::Refused(why) = self.meta.write(None, command).await? {
             return Err(why.into());
         }
-        tracing::info!(stream = entry.key.name, %from, to = %planned.to, "balancing: moving a replica");
+        tracing::info!(stream = entry.key.name, %from, %to, "moving a replica");
         Ok(())
     }
 }

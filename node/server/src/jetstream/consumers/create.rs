@@ -53,9 +53,15 @@ impl ConsumerApi {
         let generated = format!("{:08x}", rand::random::<u32>());
         let named = named_config(route, request, &generated)?;
         let replica = leader_of(&self.meta, &self.shard, account, stream)?;
-        let stream: StreamConfig = replica
+        let mut stream: StreamConfig = replica
             .read(|view| serde_json::from_str(view.state.config_json()))
             .map_err(|_| error::CLUSTER_NOT_AVAILABLE)?;
+        // The account's limit applies to each of its streams.
+        if let Some(max) = self.accounts.limits(account.as_str()).and_then(|limits| limits.max_consumers)
+            && !(1..max.cast_signed()).contains(&stream.max_consumers)
+        {
+            stream.max_consumers = max.cast_signed();
+        }
         let config = validate_consumer_config(named, &stream, self.nodes.is_clustered())?;
         if let Some(field) = config.level_3_field() {
             self.formats.require(FormatLevel::STREAM_FEATURES, field).await.map_err(error::consumer_create)?;

@@ -9,8 +9,9 @@ use headwater_core::ids::StreamId;
 use headwater_replica::forward::{AckBuilder, Forwarded, read_batch};
 use headwater_replica::{AckTo, PublishOutcome};
 use headwater_transport::{Kind, NodeId};
+use parking_lot::Mutex;
 
-use super::Ingress;
+use super::{BACKPRESSURE_TIMEOUT, Ingress};
 use crate::shard::held::{Attempt, Lane, Request};
 use crate::shard::routes::Owner;
 
@@ -43,6 +44,15 @@ impl Batch {
         self.messages.iter().any(|m| m.wants_ack)
     }
 
+    /// A sender that awaits acks stops at its window. Nothing stops any other, so little is held for it.
+    fn may_wait(&self, stream: StreamId, waited: Duration) -> bool {
+        let shard = &self.ingress.shard;
+        waited < BACKPRESSURE_TIMEOUT
+            && (self.wants_acks()
+                || shard.pauses().is_recent(stream)
+                || !shard.held().is_full((stream, Lane::Forwarded(self.from))))
+    }
+
     /// Links are one-way, and after a restart the one for the acks may come up second.
     fn waits_for_return_link(&self, stream: StreamId, waited: Duration) -> bool {
         !self.ingress.transport.is_up(self.from)
@@ -71,8 +81,7 @@ impl Request for Batch {
         let shard = &self.ingress.shard;
         let replica = match shard.leader(stream) {
             Owner::Here(_) if self.waits_for_return_link(stream, waited) => return Attempt::Later,
-            // After a transfer, all nodes release their held publishes at once.
-            Owner::Here(replica) if shard.pauses().is_recent(stream) && replica.is_full() => return Attempt::Later,
+            Owner::Here(replica) if replica.is_full() && self.may_wait(stream, waited) => return Attempt::Later,
             Owner::Here(replica) => replica,
             Owner::Node(_) => return Attempt::Rejected,
             Owner::Nobody if !shard.routes().has_reconciled(stream) => return Attempt::Later,
@@ -103,7 +112,32 @@ impl Request for Batch {
     }
 }
 
+/// Something that a peer sent behind batches which are held.
+struct Behind<F>(Mutex<Option<F>>);
+
+impl<F: FnOnce() + Send + 'static> Request for Behind<F> {
+    fn bytes(&self) -> usize {
+        0
+    }
+
+    fn attempt(&self, _stream: StreamId, _waited: Duration) -> Attempt {
+        self.0.lock().take().into_iter().for_each(|handle| handle());
+        Attempt::Taken
+    }
+
+    fn reject(&self, _stream: StreamId, _waited: Duration) {}
+}
+
 impl Ingress {
+    /// Calls `handle` once the batches that the peer has sent so far are admitted, or drops it if that takes too long.
+    pub(crate) fn after_batches(&self, from: NodeId, stream: StreamId, handle: impl FnOnce() + Send + 'static) {
+        if self.shard.held().has_queue((stream, Lane::Forwarded(from))) {
+            self.shard.hold(stream, Lane::Forwarded(from), Behind(Mutex::new(Some(handle))));
+        } else {
+            handle();
+        }
+    }
+
     /// A batch of publishes from another node.
     pub(crate) fn on_publish_batch(self: &Arc<Self>, from: NodeId, body: Bytes) {
         let bytes = body.len();

@@ -4,21 +4,21 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{BufMut as _, Bytes, BytesMut};
-use headwater_broker::{Bottleneck, ConnHandle, Inbound, Turn};
+use headwater_broker::{ConnHandle, Inbound, Turn};
 use headwater_core::codec::Reader;
 use headwater_core::ids::{Account, StreamId};
 use headwater_core::read_lease::ReadFrom;
 use headwater_protocol::api::route::ApiRoute;
 use headwater_transport::{Kind, NodeId};
 
-use super::{Ingress, block_on, taken_if};
+use super::{Ingress, taken_if};
 use crate::jetstream::{consumer_input, direct};
-use crate::shard::held::{Attempt, Lane, OwnedMessage, Request};
+use crate::shard::held::{Attempt, Key, Lane, OwnedMessage, Request};
 use crate::shard::no_responders::tell_no_responders;
 use crate::shard::routes::Owner;
 
 /// Where a pull, an ack or a direct get came from.
-pub(crate) enum Origin {
+pub(super) enum Origin {
     Client(Option<ConnHandle>),
     /// It is not forwarded a second time.
     Peer,
@@ -30,13 +30,33 @@ impl Ingress {
         self: &Arc<Self>,
         turn: &mut Turn,
         account: &Account,
+        from: Option<&ConnHandle>,
+        msg: &Inbound<'_>,
+    ) -> bool {
+        let Some(key) = self.key_of(account, msg) else { return self.ignores_unknown(msg) };
+        self.hand_off(turn, (account, from), key, msg)
+            || self.call_here(turn, account, key, Origin::Client(from.cloned()), msg)
+    }
+
+    fn key_of(&self, account: &Account, msg: &Inbound<'_>) -> Option<Key> {
+        let (name, lane) = stream_of(msg.subject)?;
+        Some((self.shard.routes().id_of(account, name)?, lane))
+    }
+
+    /// Whether a message for an unknown stream goes unanswered: an ack does while the catalog may be behind.
+    fn ignores_unknown(&self, msg: &Inbound<'_>) -> bool {
+        consumer_input::stream_of_response(msg.subject).is_some() && !self.meta.replica().is_current()
+    }
+
+    /// As [`call`](Self::call), at the stream's home.
+    pub(super) fn call_here(
+        self: &Arc<Self>,
+        turn: &mut Turn,
+        account: &Account,
+        (stream, lane): Key,
         origin: Origin,
         msg: &Inbound<'_>,
     ) -> bool {
-        let Some((name, lane)) = stream_of(msg.subject) else { return false };
-        let Some(stream) = self.shard.routes().id_of(account, name) else {
-            return consumer_input::is_response(msg.subject) && !self.meta.replica().is_current();
-        };
         if lane == Lane::Read && matches!(origin, Origin::Peer) {
             // The peer expects a leader's answer, and leadership may have moved.
             self.shard.note_change(stream);
@@ -48,25 +68,28 @@ impl Ingress {
                 lane,
                 Call { ingress: Arc::clone(self), account: account.clone(), lane, origin, msg: OwnedMessage::new(msg) },
             );
-            if self.shard.held().is_full((stream, lane)) {
-                let bottleneck = if lane == Lane::Read { Bottleneck::HeldReads } else { Bottleneck::HeldConsumerInput };
-                block_on(turn, bottleneck(stream));
-            }
+            self.note_held(turn, (stream, lane));
         }
         attempt != Attempt::Rejected
     }
 
     /// A SERVICE frame from another node.
-    pub(crate) fn on_forwarded_call(self: &Arc<Self>, account: &Account, body: &[u8]) {
-        match decode(body) {
-            // Not forwarded again: leadership that moved meanwhile is the client's to retry.
-            Some(msg) => {
-                if !self.call(&mut Turn::default(), account, Origin::Peer, &msg) {
-                    tell_no_responders(&self.broker, account, None, &msg);
-                }
+    pub(crate) fn on_forwarded_call(self: &Arc<Self>, account: Account, body: Bytes) {
+        let Some(msg) = decode(&body) else { return tracing::warn!("service message from a peer does not parse") };
+        let Some(key) = self.key_of(&account, &msg) else {
+            if !self.ignores_unknown(&msg) {
+                tell_no_responders(&self.broker, &account, None, &msg);
             }
-            None => tracing::warn!("service message from a peer does not parse"),
-        }
+            return;
+        };
+        let (this, threads) = (Arc::clone(self), self.shard.threads());
+        threads.post(threads.home(key.0), body.len(), move || {
+            let msg = decode(&body).expect("decoded above");
+            // Not forwarded again: leadership that moved meanwhile is the client's to retry.
+            if !this.call_here(&mut Turn::default(), &account, key, Origin::Peer, &msg) {
+                tell_no_responders(&this.broker, &account, None, &msg);
+            }
+        });
     }
 
     /// One attempt of a [`Call`].
@@ -82,7 +105,7 @@ impl Ingress {
             // The consumer does not exist.
             Owner::Here(replica) if replica.has_leader_lease() => return Attempt::Rejected,
             Owner::Here(_) => Attempt::Rejected,
-            Owner::Node(node) => taken_if(self.forward(node, origin, msg)),
+            Owner::Node(node) => taken_if(self.forward(account, node, origin, msg)),
             Owner::Nobody => self.without_leader(stream),
         };
         // Some clients take any reply to an ack as success, even "no responders". An ack that found no leader gets none,
@@ -105,14 +128,18 @@ impl Ingress {
                 taken_if(direct::serve(&self.broker.router(account), &replica, msg))
             }
             Owner::Here(_) => Attempt::Later,
-            Owner::Node(node) if self.forward(node, origin, msg) => Attempt::Taken,
+            Owner::Node(node) if self.forward(account, node, origin, msg) => Attempt::Taken,
             _ if follower.is_some() => Attempt::Later,
             Owner::Node(_) | Owner::Nobody => self.without_leader(stream),
         }
     }
 
-    fn forward(&self, to: NodeId, origin: &Origin, msg: &Inbound<'_>) -> bool {
-        matches!(origin, Origin::Client(_)) && self.transport.send(to, Kind::Service, &[encode(msg)]).is_ok()
+    fn forward(&self, account: &Account, to: NodeId, origin: &Origin, msg: &Inbound<'_>) -> bool {
+        // The reply would be lost at a node that does not know the inbox yet.
+        let can_reply = msg.reply.is_none() || self.broker.is_peer_up(to);
+        matches!(origin, Origin::Client(_))
+            && can_reply
+            && self.transport.send_in(account, to, Kind::Service, &[encode(msg)]).is_ok()
     }
 }
 

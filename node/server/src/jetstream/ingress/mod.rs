@@ -2,27 +2,35 @@
 
 mod batch;
 pub(super) mod call;
+mod handoff;
 mod publish;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use headwater_broker::{Bottleneck, Broker, ConnHandle, Inbound, Turn};
 use headwater_core::ids::StreamId;
 use headwater_transport::Transport;
 
+use self::handoff::Handoffs;
 use crate::meta::Meta;
 use crate::runtime::Shutdown;
 use crate::shard::Shard;
-use crate::shard::held::Attempt;
+use crate::shard::held::{Attempt, Key, Lane};
 use crate::shard::no_responders::reject_publish;
 
-/// The way into one shard's streams, for clients and peers.
+/// A held publish stops waiting for backpressure before it would expire. The hard limits still apply.
+const BACKPRESSURE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The way into the streams, for clients and peers.
 pub(crate) struct Ingress {
     transport: Transport,
     broker: Broker,
     meta: Arc<Meta>,
     shard: Arc<Shard>,
     shutdown: Shutdown,
+    /// For each shard.
+    handoffs: Vec<Handoffs>,
 }
 
 impl Ingress {
@@ -33,7 +41,9 @@ impl Ingress {
         shard: &Arc<Shard>,
         shutdown: &Shutdown,
     ) -> Arc<Self> {
+        let shards = shard.threads().count();
         Arc::new(Self {
+            handoffs: (0..shards).map(|_| Handoffs::new(shards)).collect(),
             transport: transport.clone(),
             broker: broker.clone(),
             meta: Arc::clone(meta),
@@ -47,8 +57,20 @@ impl Ingress {
         if is_expected { Attempt::Later } else { Attempt::Rejected }
     }
 
+    /// Makes the sender wait if too many requests of this kind are held.
+    fn note_held(&self, turn: &mut Turn, key @ (stream, lane): Key) {
+        if self.shard.held().is_full(key) {
+            let bottleneck = match lane {
+                Lane::Publish | Lane::Forwarded(_) => Bottleneck::HeldPublishes,
+                Lane::Read => Bottleneck::HeldReads,
+                Lane::Consumer => Bottleneck::HeldConsumerInput,
+            };
+            block_on(turn, bottleneck(stream));
+        }
+    }
+
     fn reject(&self, stream: StreamId, from: Option<&ConnHandle>, msg: &Inbound<'_>) {
-        reject_publish(&self.meta, &self.broker, &self.shard.routes().account_of(stream), stream, from, msg);
+        reject_publish(&self.meta, &self.broker, self.shard.routes(), stream, from, msg);
     }
 }
 

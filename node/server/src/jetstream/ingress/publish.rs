@@ -5,43 +5,68 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use headwater_broker::{Bottleneck, ConnHandle, Inbound, Turn};
-use headwater_core::ids::StreamId;
+use headwater_core::ids::{Account, StreamId};
 use headwater_protocol::fast_ingest;
 use headwater_replica::AckTo;
 
-use super::{Ingress, block_on, taken_if};
+use super::{BACKPRESSURE_TIMEOUT, Ingress, block_on, taken_if};
 use crate::shard::held::{Attempt, Lane, OwnedMessage, Request};
 use crate::shard::routes::Owner;
 
-/// A held publish stops waiting for backpressure before it would expire. The hard limits still apply.
-const BACKPRESSURE_TIMEOUT: Duration = Duration::from_secs(3);
+/// What happens to a publish that meets backpressure.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum WhenFull {
+    /// Its session waits before it reads more.
+    Admit,
+    /// Its session is on another shard, and may have read more already.
+    Hold,
+}
 
 impl Ingress {
     /// False if there is no responder.
     pub(crate) fn publish(
         self: &Arc<Self>,
         turn: &mut Turn,
+        account: &Account,
         from: Option<&ConnHandle>,
         stream: StreamId,
         msg: &Inbound<'_>,
     ) -> bool {
+        self.hand_off(turn, (account, from), (stream, Lane::Publish), msg)
+            || self.publish_here(turn, from, stream, msg, WhenFull::Admit)
+    }
+
+    /// As [`publish`](Self::publish), at the stream's home.
+    pub(super) fn publish_here(
+        self: &Arc<Self>,
+        turn: &mut Turn,
+        from: Option<&ConnHandle>,
+        stream: StreamId,
+        msg: &Inbound<'_>,
+        when_full: WhenFull,
+    ) -> bool {
         let attempt = self.shard.held().in_order(stream, Lane::Publish, || {
             let leader = self.shard.leader(stream);
-            let attempt = self.try_publish(&leader, from, stream, msg);
-            turn.wrote_wal |= matches!(leader, Owner::Here(_));
-            if let Some(bottleneck) = self.bottleneck(&leader, stream) {
-                block_on(turn, bottleneck);
+            if when_full == WhenFull::Hold && self.bottleneck(&leader, stream).is_some() {
+                return Attempt::Later;
             }
+            let attempt = self.try_publish(&leader, from, stream, msg);
+            self.note_leader_load(turn, &leader, stream);
             attempt
         });
         if attempt == Attempt::Later {
             let held = HeldPublish { ingress: Arc::clone(self), from: from.cloned(), msg: OwnedMessage::new(msg) };
             self.shard.hold(stream, Lane::Publish, held);
-            if self.shard.held().is_full((stream, Lane::Publish)) {
-                block_on(turn, Bottleneck::HeldPublishes(stream));
-            }
+            self.note_held(turn, (stream, Lane::Publish));
         }
         attempt != Attempt::Rejected
+    }
+
+    pub(super) fn note_leader_load(&self, turn: &mut Turn, leader: &Owner, stream: StreamId) {
+        turn.wrote_wal |= matches!(leader, Owner::Here(_));
+        if let Some(bottleneck) = self.bottleneck(leader, stream) {
+            block_on(turn, bottleneck);
+        }
     }
 
     fn bottleneck(&self, leader: &Owner, stream: StreamId) -> Option<Bottleneck> {

@@ -3,15 +3,19 @@
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use headwater_core::ids::Timestamp;
+use headwater_core::ids::{StreamId, Timestamp};
 use headwater_core::memory::Pressure;
 use headwater_core::recovery::Doubts;
+use headwater_core::stream::StorageKind;
+use headwater_replica::ReplicaSpec;
 use headwater_replica::ports::Host;
 use headwater_storage::blocks::FlushJob;
 use headwater_storage::flusher::FlushCallback;
 use headwater_transport::NodeId;
 use tokio::sync::Semaphore;
 
+use crate::meta::accounts::Accounts;
+use crate::shard::threads::Threads;
 use crate::store::Store;
 use crate::store::memory::Memory;
 use crate::store::space::Space;
@@ -21,22 +25,29 @@ const EX_IOERR: i32 = 74;
 /// Blocking jobs at a time. Each takes a thread and a descriptor or two.
 const BLOCKING_MAX: usize = 16;
 
-/// Spawns on the runtime that created it.
 pub(crate) struct HostPort {
     store: Arc<Store>,
     space: Arc<Space>,
     memory: Arc<Memory>,
-    runtime: tokio::runtime::Handle,
+    accounts: Arc<Accounts>,
+    threads: Arc<Threads>,
     blocking: Arc<Semaphore>,
 }
 
 impl HostPort {
-    pub(crate) fn new(store: &Arc<Store>, space: &Arc<Space>, memory: &Arc<Memory>) -> Arc<Self> {
+    pub(crate) fn new(
+        store: &Arc<Store>,
+        space: &Arc<Space>,
+        memory: &Arc<Memory>,
+        accounts: &Arc<Accounts>,
+        threads: &Arc<Threads>,
+    ) -> Arc<Self> {
         Arc::new(Self {
             store: Arc::clone(store),
             space: Arc::clone(space),
             memory: Arc::clone(memory),
-            runtime: tokio::runtime::Handle::current(),
+            accounts: Arc::clone(accounts),
+            threads: Arc::clone(threads),
             blocking: Arc::new(Semaphore::new(BLOCKING_MAX)),
         })
     }
@@ -51,20 +62,24 @@ impl Host for HostPort {
         rand::random()
     }
 
-    fn spawn(&self, task: BoxFuture<'static, ()>) {
-        self.runtime.spawn(task);
+    fn spawn(&self, stream: StreamId, task: BoxFuture<'static, ()>) {
+        self.threads.spawn(self.threads.home(stream), task);
     }
 
     fn spawn_blocking(&self, work: Box<dyn FnOnce() + Send>) {
         let permits = Arc::clone(&self.blocking);
-        self.runtime.spawn(async move {
+        self.threads.spawn(self.threads.current(), async move {
             let _permit = permits.acquire().await;
             crate::runtime::blocking(work).await;
         });
     }
 
     fn flush(&self, job: FlushJob, done: FlushCallback) {
-        self.store.flusher().submit(job, done);
+        self.store.flusher(self.threads.home(job.stream())).submit(job, done);
+    }
+
+    fn account_room(&self, replica: &ReplicaSpec, storage: StorageKind) -> Option<u64> {
+        self.accounts.room(&replica.account, storage == StorageKind::Memory, replica.stream)
     }
 
     fn memory_pressure(&self, node: NodeId) -> Pressure {

@@ -53,4 +53,8 @@ impl Routing for RoutingPort {
     fn transfer_leadership(&self, replica: Replica, to: Vec<NodeId>) -> BoxFuture<'_, Result<(), PortError>> {
         Box::pin(async move { Ok(self.leadership.transfer_where(&replica, |node| to.contains(&node)).await?) })
     }
+
+    fn close_for_reopening(&self, replica: Replica) -> BoxFuture<'_, ()> {
+        Box::pin(self.leadership.close_for_reopening(replica))
+    }
 }

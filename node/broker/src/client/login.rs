@@ -1,0 +1,84 @@
+//! The start of a connection to a node that has an auth file.
+
+use std::sync::Arc;
+
+use headwater_host::watched_files::Watched;
+use headwater_protocol::connect::ConnectOptions;
+use headwater_protocol::decode::{self, ClientOp, Limits, Step};
+use headwater_protocol::wire_error::WireError;
+use tokio::io::AsyncRead;
+use tokio::time::timeout;
+
+use super::buffer::ReadBuffer;
+use super::credentials::{Credentials, Login};
+use super::tls::PeerCertificate;
+use crate::{Broker, ConnHandle};
+
+/// What a client's CONNECT is checked against.
+pub(super) struct Challenge {
+    pub(super) credentials: Watched<Credentials>,
+    /// Sent in INFO. Empty unless a user has an nkey.
+    pub(super) nonce: String,
+    pub(super) certificate: PeerCertificate,
+}
+
+impl Challenge {
+    pub(super) fn new(credentials: &Watched<Credentials>, certificate: PeerCertificate) -> Self {
+        let nonce = credentials.now().has_nkeys().then(|| headwater_credentials::nkey::nonce(rand::random()));
+        Self { credentials: credentials.clone(), nonce: nonce.unwrap_or_default(), certificate }
+    }
+
+    /// Logs the client in by its first operation, which stays in the buffer. False if it leaves before that.
+    pub(super) async fn log_in(
+        &self,
+        (broker, conn): (&Broker, &ConnHandle),
+        from: &mut (impl AsyncRead + Unpin),
+        buffer: &mut ReadBuffer,
+        wire: &Limits,
+    ) -> Result<bool, WireError> {
+        let heard = timeout(broker.limits().login_deadline, read_connect(from, buffer, wire)).await;
+        let Some(options) = heard.map_err(|_| WireError::AuthenticationTimeout)?? else { return Ok(false) };
+        // Checking a password hash is not part of the round trip.
+        conn.note_connect();
+        let login = Login::new(options, &self.nonce, self.certificate.get().map(Vec::as_slice));
+        let mut judged_by = self.credentials.now();
+        let Some(identity) = judged_by.admit(&login).await else {
+            let user = judged_by.known_name(&login);
+            tracing::info!(client = conn.id(), remote = ?conn.remote(), ?user, "client refused: wrong credentials");
+            return Err(WireError::AuthorizationViolation);
+        };
+        broker.log_in(conn, login.clone(), identity)?;
+        // If the file changed meanwhile, whoever looks through the clients may have missed this one.
+        loop {
+            let now = self.credentials.now();
+            if Arc::ptr_eq(&now, &judged_by) {
+                return Ok(true);
+            }
+            let identity = now.admit(&login).await.filter(|identity| identity.account == *conn.account());
+            conn.0.set_identity(identity.ok_or(WireError::AuthorizationViolation)?);
+            judged_by = now;
+        }
+    }
+}
+
+/// The client's CONNECT, or empty options if it begins with another operation. `None` if it leaves before that.
+async fn read_connect(
+    from: &mut (impl AsyncRead + Unpin),
+    buffer: &mut ReadBuffer,
+    wire: &Limits,
+) -> Result<Option<ConnectOptions>, WireError> {
+    loop {
+        if !matches!(buffer.fill(from).await, Ok(1..)) {
+            return Ok(None);
+        }
+        // Before anything is kept for a stranger.
+        if !matches!(buffer.unparsed(), [b'C' | b'c', ..]) {
+            return Ok(Some(ConnectOptions::default()));
+        }
+        match decode::next(buffer.unparsed(), wire)? {
+            Step::Op { op: ClientOp::Connect(json), .. } => return ConnectOptions::parse(json).map(Some),
+            Step::Op { .. } => return Err(WireError::AuthorizationViolation),
+            Step::Need { total } => buffer.want(total),
+        }
+    }
+}

@@ -1,0 +1,119 @@
+//! Who a client is, and what it may publish and receive.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+
+use headwater_core::account::permissions::Permissions;
+use headwater_core::account::responses::Responses;
+use headwater_core::ids::Account;
+use parking_lot::Mutex;
+
+use super::{Conn, ConnHandle};
+use crate::Router;
+use crate::client::credentials::{Identity, Login};
+
+/// Empty until the client has logged in, and on a node without an auth file.
+#[derive(Default)]
+pub(crate) struct Access {
+    /// The account's router, and the login, which is judged again when the auth file changes.
+    joined: OnceLock<Box<(Router, Login)>>,
+    /// No other lock is taken while this one is held.
+    rights: Mutex<Rights>,
+    /// The user has `allow_responses`.
+    is_responder: AtomicBool,
+    /// Nothing more is read from the client, however long it takes to read its last output.
+    is_revoked: AtomicBool,
+}
+
+#[derive(Default)]
+struct Rights {
+    identity: Option<Arc<Identity>>,
+    responses: Option<Box<Responses>>,
+}
+
+impl Conn {
+    /// The router of the client's account.
+    pub(crate) fn router(&self) -> &Router {
+        self.access.joined.get().map_or(&self.global, |joined| &joined.0)
+    }
+
+    /// `None` while a client that must log in has not.
+    pub(crate) fn account(&self) -> Option<&Account> {
+        (self.is_logged_in() || self.global.inner.node.credentials.is_none()).then(|| &self.router().inner.account)
+    }
+
+    pub(crate) fn is_logged_in(&self) -> bool {
+        self.access.joined.get().is_some()
+    }
+
+    pub(crate) fn revoke(&self) {
+        self.access.is_revoked.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_revoked(&self) -> bool {
+        self.access.is_revoked.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn login(&self) -> Option<Login> {
+        self.access.joined.get().map(|joined| joined.1.clone())
+    }
+
+    pub(crate) fn join(&self, router: Router, login: Login, identity: Arc<Identity>) {
+        self.set_identity(identity);
+        assert!(self.access.joined.set(Box::new((router, login))).is_ok(), "a client logs in once");
+    }
+
+    pub(crate) fn set_identity(&self, identity: Arc<Identity>) {
+        let is_responder = identity.permissions.as_ref().is_some_and(|permissions| permissions.responses.is_some());
+        let mut rights = self.access.rights.lock();
+        rights.responses = rights.responses.take().filter(|_| is_responder);
+        rights.identity = Some(identity);
+        self.access.is_responder.store(is_responder, Ordering::Relaxed);
+    }
+
+    /// `None` if the client may do everything.
+    pub(crate) fn permissions(&self) -> Option<Arc<Permissions>> {
+        self.access.joined.get()?;
+        self.access.rights.lock().identity.as_ref()?.permissions.clone()
+    }
+
+    /// Lets a responder answer a request that is being delivered to it.
+    pub(super) fn grant_response(&self, reply: &[u8]) {
+        if !self.access.is_responder.load(Ordering::Relaxed) {
+            return;
+        }
+        let Rights { identity, responses } = &mut *self.access.rights.lock();
+        if let Some(permissions) = identity.as_ref().and_then(|identity| identity.permissions.as_ref())
+            && let Some(limit) = permissions.grant_for(reply)
+        {
+            responses.get_or_insert_default().grant(reply, limit, self.age_ms());
+        }
+    }
+
+    /// Whether a publish answers a request that was delivered to this client. That uses up one response.
+    pub(crate) fn take_response(&self, subject: &[u8]) -> bool {
+        self.access.rights.lock().responses.as_mut().is_some_and(|granted| granted.take(subject, self.age_ms()))
+    }
+
+    fn age_ms(&self) -> u64 {
+        u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX)
+    }
+}
+
+impl ConnHandle {
+    /// `None` on a node without an auth file.
+    pub fn identity(&self) -> Option<Arc<Identity>> {
+        self.0.access.rights.lock().identity.clone()
+    }
+
+    /// The user's name or public nkey. Empty for a token, and on a node without an auth file.
+    pub fn user(&self) -> String {
+        self.0.user()
+    }
+}
+
+impl Conn {
+    pub(crate) fn user(&self) -> String {
+        self.access.rights.lock().identity.as_ref().map(|identity| identity.user.clone()).unwrap_or_default()
+    }
+}

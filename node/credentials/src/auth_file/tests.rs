@@ -1,0 +1,95 @@
+use std::time::Duration;
+
+use super::*;
+
+const ANN: &str = "[[users]]\nuser = \"ann\"\npassword = \"hunter2\"\n";
+
+#[test]
+fn users_get_their_accounts_permissions_and_limits() {
+    let key = nkeys::KeyPair::new_user().public_key();
+    let text = format!(
+        r#"no_auth_user = "guest"
+map_certificates = true
+[accounts.SHOP]
+max_storage = "1GiB"
+max_memory = 0
+max_streams = 3
+{ANN}account = "SHOP"
+permissions.publish.deny = ["a.>"]
+permissions.subscribe.allow = ["jobs  workers", "b"]
+permissions.allow_responses = {{ max = -1, expires = "1m30s" }}
+[[users]]
+user = "guest"
+[[users]]
+nkey = "{key}"
+account = "$SYS"
+[[users]]
+user = "app.example.com"
+"#
+    );
+    let file = parse(&text).unwrap();
+    let limits =
+        AccountLimits { max_storage: Some(1 << 30), max_memory: Some(0), max_streams: Some(3), ..Default::default() };
+    assert_eq!(file.accounts.keys().collect::<Vec<_>>(), ["$G", "$SYS", "SHOP"]);
+    assert!(file.accounts["SHOP"] == limits && file.accounts["$SYS"].lacks_jetstream);
+    let permissions = Permissions {
+        publish: Lists { allow: Some(vec![]), deny: vec!["a.>".into()] },
+        subscribe: Lists { allow: Some(vec!["jobs workers".into(), "b".into()]), deny: vec![] },
+        responses: Some(Responses { max: u64::MAX, expires: Duration::from_secs(90) }),
+    };
+    assert_eq!(file.users[0].permissions, Some(permissions));
+    let proofs: Vec<_> = file.users.iter().map(|user| &user.proof).collect();
+    assert!(matches!(proofs[..], [Proof::Password(_), Proof::None, Proof::Nkey, Proof::Certificate(_)]));
+}
+
+#[test]
+fn an_error_names_its_line_and_quotes_no_secret() {
+    let seed = nkeys::KeyPair::new_user().seed().unwrap();
+    let ann = |more: &str| format!("{ANN}{more}");
+    for (text, why) in [
+        (String::new(), "nobody could connect: give a token"),
+        ("users = []".to_owned(), "nobody could connect"),
+        ("token = \"\"".to_owned(), "line 1: token: is empty"),
+        ("\ntokens = \"hunter2\"".to_owned(), "line 2: unknown field `tokens`"),
+        ("token = \"hunter2".to_owned(), "line 1: "),
+        ("token = hunter2".to_owned(), "line 1: "),
+        ("users = \"hunter2\"".to_owned(), "line 1: invalid type: string, expected a sequence"),
+        ("users = [\"x, expected hunter2\"]".to_owned(), "line 1: invalid type: string, expected a [[users]] table"),
+        ("token = 7654321".to_owned(), "line 1: invalid type: integer, expected a string"),
+        ("token = 76543217654321765432176543217".to_owned(), "line 1: "),
+        ("\n[[users]]\nuser = \"a\"\n".to_owned(), "line 2: users: a: missing field `password`"),
+        ("[[users]]\npassword = \"hunter2\"".to_owned(), "line 1: users: number 1 needs `user` or `nkey`"),
+        (ann("admin = true"), "line 4: unknown field `admin`"),
+        (format!("{ANN}no_password = true"), "line 1: users: an entry with no_password takes no password"),
+        (ANN.replace("hunter2", ""), "line 3: users: ann: password: is empty"),
+        (ANN.replace("ann", ""), "line 2: users: the name of number 1 is empty"),
+        (ann(ANN), "line 4: users: ann stands twice"),
+        (ANN.replace("hunter2", "$2a$hunter2"), "line 3: users: ann: password: starts like a bcrypt hash"),
+        (format!("[[users]]\nnkey = \"{seed}\""), "line 2: nkey: this is a secret seed"),
+        ("[[users]]\nnkey = \"Uhunter2\"".to_owned(), "line 2: nkey: not a user's public key"),
+        (ann("nkey = \"U\""), "line 4: users: an entry with nkey takes no user"),
+        (format!("no_auth_user = \"hunter2\"\n{ANN}"), "line 1: no_auth_user: no entry"),
+        (ann("account = \"a.b\""), "line 4: account: use 1 to 64 letters"),
+        (ann("permissions.publish = [\"a\"]"), "line 4: invalid type: sequence, expected a table with allow or deny"),
+        (ann("permissions.publish.alow = [\"a\"]"), "line 4: unknown field `alow`"),
+        (
+            ann("permissions.publish.deny = [\n\"a\",\n\"a..b\"]"),
+            "line 6: permissions.publish: \"a..b\" is not a subject",
+        ),
+        (ann("permissions.publish.deny = [\"a q\"]"), "line 4: permissions.publish: \"a q\" names a queue group"),
+        (ann("permissions.allow_responses.max = 0"), "line 4: allow_responses.max: use a positive number"),
+        (ann("permissions.allow_responses.expires = \"5\""), "line 4: allow_responses.expires: use a time"),
+        (ann("[accounts.A]\nmax_storage = \"1GB\""), "line 5: max_storage: use a number of bytes"),
+        (ann("[accounts.A]\nmax_streams = 0"), "line 5: max_streams: use a number from 1"),
+        (ann("[accounts.A]\njetstream = false\nmax_streams = 1"), "line 4: accounts: an account without JetStream"),
+        (ann("[accounts.\"$SYS\"]\njetstream = true"), "line 4: accounts: $SYS cannot have JetStream"),
+        (ann("[accounts.A]\nexports = []"), "line 5: exports: account exports are not supported"),
+        (ann("[[accounts.A.imports]]"), "line 4: imports: account imports are not supported"),
+        (format!("operator = \"hunter2\"\n{ANN}"), "line 1: operator: JWT operator mode is not supported"),
+        (ann("[auth_callout]"), "line 4: auth_callout: auth callout is not supported"),
+    ] {
+        let told = parse(&text).err().unwrap_or_else(|| panic!("{text:?} is accepted")).to_string();
+        assert!(told.starts_with(why), "{told:?} for {text:?}");
+        assert!(["hunter2", "7654321", &seed].iter().all(|secret| !told.contains(secret)), "{told:?}");
+    }
+}

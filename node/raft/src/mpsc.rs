@@ -1,0 +1,248 @@
+//! The bounded channel that openraft uses.
+//!
+//! Each group has several, which seldom hold more than one message. tokio's allocates blocks of 32 slots and cycles
+//! through them, so with many groups every message misses the CPU's cache. This one starts at its first slot again
+//! whenever it is empty.
+
+use std::collections::VecDeque;
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
+
+use openraft::rt::OptionalSend;
+use openraft::rt::mpsc::{self, SendError, TryRecvError};
+use parking_lot::{Mutex, MutexGuard};
+use tokio::task::coop::cooperative;
+
+/// An empty channel with more slots than this frees them.
+const KEPT_SLOTS_MAX: usize = 32;
+
+pub struct Mpsc;
+
+struct State<T> {
+    queue: VecDeque<T>,
+    limit: usize,
+    senders: usize,
+    has_receiver: bool,
+    receiving: Option<Waker>,
+    /// Senders that found it full. They go on in no particular order.
+    sending: Vec<Waker>,
+}
+
+pub struct Sender<T>(Arc<Mutex<State<T>>>);
+
+pub struct WeakSender<T>(Arc<Mutex<State<T>>>);
+
+pub struct Receiver<T>(Arc<Mutex<State<T>>>);
+
+impl mpsc::Mpsc for Mpsc {
+    type Sender<T: OptionalSend> = Sender<T>;
+    type Receiver<T: OptionalSend> = Receiver<T>;
+    type WeakSender<T: OptionalSend> = WeakSender<T>;
+
+    fn channel<T: OptionalSend>(limit: usize) -> (Sender<T>, Receiver<T>) {
+        let state =
+            State { queue: VecDeque::new(), limit, senders: 1, has_receiver: true, receiving: None, sending: vec![] };
+        let state = Arc::new(Mutex::new(state));
+        (Sender(Arc::clone(&state)), Receiver(state))
+    }
+}
+
+fn wake_receiver<T>(mut state: MutexGuard<'_, State<T>>) {
+    let receiving = state.receiving.take();
+    drop(state);
+    if let Some(waker) = receiving {
+        waker.wake();
+    }
+}
+
+fn wake_senders<T>(mut state: MutexGuard<'_, State<T>>) {
+    let sending = std::mem::take(&mut state.sending);
+    drop(state);
+    sending.into_iter().for_each(Waker::wake);
+}
+
+fn push<T>(mut state: MutexGuard<'_, State<T>>, message: T) -> Result<(), SendError<T>> {
+    if !state.has_receiver {
+        return Err(SendError(message));
+    }
+    state.queue.push_back(message);
+    wake_receiver(state);
+    Ok(())
+}
+
+impl<T> Sender<T> {
+    pub(super) fn has_room(&self) -> bool {
+        let state = self.0.lock();
+        state.has_receiver && state.queue.len() < state.limit
+    }
+
+    /// Sends without regard to the limit.
+    pub(super) fn push(&self, message: T) -> Result<(), SendError<T>> {
+        push(self.0.lock(), message)
+    }
+}
+
+impl<T: OptionalSend> mpsc::MpscSender<Mpsc, T> for Sender<T> {
+    fn send(&self, message: T) -> impl Future<Output = Result<(), SendError<T>>> + OptionalSend {
+        let mut message = Some(message);
+        cooperative(poll_fn(move |cx| {
+            let mut state = self.0.lock();
+            if state.has_receiver && state.queue.len() >= state.limit {
+                if !state.sending.iter().any(|waker| waker.will_wake(cx.waker())) {
+                    state.sending.push(cx.waker().clone());
+                }
+                return Poll::Pending;
+            }
+            Poll::Ready(push(state, message.take().expect("it is not polled after it is ready")))
+        }))
+    }
+
+    fn downgrade(&self) -> WeakSender<T> {
+        WeakSender(Arc::clone(&self.0))
+    }
+}
+
+impl<T: OptionalSend> mpsc::MpscWeakSender<Mpsc, T> for WeakSender<T> {
+    fn upgrade(&self) -> Option<Sender<T>> {
+        let mut state = self.0.lock();
+        (state.senders > 0).then(|| {
+            state.senders += 1;
+            Sender(Arc::clone(&self.0))
+        })
+    }
+}
+
+impl<T> Receiver<T> {
+    /// If it is empty, the next message wakes `cx`.
+    fn take(&self, cx: Option<&Context<'_>>) -> Result<T, TryRecvError> {
+        let mut state = self.0.lock();
+        let Some(message) = state.queue.pop_front() else {
+            if let Some(cx) = cx
+                && !state.receiving.as_ref().is_some_and(|waker| waker.will_wake(cx.waker()))
+            {
+                state.receiving = Some(cx.waker().clone());
+            }
+            return Err(if state.senders == 0 { TryRecvError::Disconnected } else { TryRecvError::Empty });
+        };
+        if state.queue.is_empty() {
+            if state.queue.capacity() > KEPT_SLOTS_MAX {
+                state.queue = VecDeque::new();
+            } else {
+                // Moves its head to the first slot.
+                state.queue.clear();
+            }
+        }
+        wake_senders(state);
+        Ok(message)
+    }
+}
+
+impl<T: OptionalSend> mpsc::MpscReceiver<T> for Receiver<T> {
+    fn recv(&mut self) -> impl Future<Output = Option<T>> + OptionalSend {
+        cooperative(poll_fn(|cx| match self.take(Some(cx)) {
+            Err(TryRecvError::Empty) => Poll::Pending,
+            taken => Poll::Ready(taken.ok()),
+        }))
+    }
+
+    fn try_recv(&mut self) -> Result<T, TryRecvError> {
+        self.take(None)
+    }
+}
+
+impl<T> Clone for Sender<T> {
+    fn clone(&self) -> Self {
+        self.0.lock().senders += 1;
+        Self(Arc::clone(&self.0))
+    }
+}
+
+impl<T> Clone for WeakSender<T> {
+    fn clone(&self) -> Self {
+        Self(Arc::clone(&self.0))
+    }
+}
+
+impl<T> Drop for Sender<T> {
+    fn drop(&mut self) {
+        let mut state = self.0.lock();
+        state.senders -= 1;
+        if state.senders == 0 {
+            wake_receiver(state);
+        }
+    }
+}
+
+impl<T> Drop for Receiver<T> {
+    fn drop(&mut self) {
+        let mut state = self.0.lock();
+        state.has_receiver = false;
+        // Dropped after the lock is released, because a message may hold a sender.
+        let _unread = (std::mem::take(&mut state.queue), state.receiving.take());
+        wake_senders(state);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use futures::FutureExt as _;
+    use openraft::rt::mpsc::{Mpsc as _, MpscReceiver as _, MpscSender as _};
+    use tokio::task::{spawn, yield_now};
+    use tokio::time::timeout;
+
+    use super::*;
+
+    const PATIENCE: Duration = Duration::from_secs(10);
+
+    #[tokio::test]
+    async fn senders_of_a_full_channel_all_get_through_in_their_own_order() {
+        let (sender, mut receiver) = Mpsc::channel(2);
+        for task in 0..3 {
+            let sender = sender.clone();
+            spawn(async move {
+                for n in 0..500 {
+                    assert!(sender.send((task, n)).await.is_ok());
+                }
+            });
+        }
+        drop(sender);
+        let mut next = [0; 3];
+        while let Some((task, n)) = timeout(PATIENCE, receiver.recv()).await.unwrap() {
+            assert_eq!(n, next[task]);
+            next[task] += 1;
+        }
+        assert_eq!(next, [500; 3]);
+    }
+
+    #[tokio::test]
+    async fn dropping_the_receiver_drops_its_messages_and_fails_a_waiting_sender() {
+        struct Message(#[expect(dead_code, reason = "only dropped")] Sender<Message>);
+        let (sender, receiver) = Mpsc::channel(1);
+        let state = Arc::downgrade(&sender.0);
+        assert!(sender.send(Message(sender.clone())).await.is_ok());
+        let waiting = spawn(async move { sender.send(Message(sender.clone())).await.is_err() });
+        yield_now().await;
+        drop(receiver);
+        assert!(timeout(PATIENCE, waiting).await.unwrap().unwrap());
+        assert!(state.upgrade().is_none());
+    }
+
+    #[tokio::test]
+    async fn a_busy_channel_lets_other_tasks_run_and_frees_its_slots_afterwards() {
+        let (sender, mut receiver) = Mpsc::channel(10_000);
+        let other = spawn(async {});
+        for n in 0..10_000 {
+            sender.send(n).await.unwrap();
+        }
+        assert!(other.now_or_never().is_some());
+        let other = spawn(async {});
+        for n in 0..10_000 {
+            assert_eq!(receiver.recv().await, Some(n));
+        }
+        assert!(other.now_or_never().is_some());
+        assert_eq!(receiver.0.lock().queue.capacity(), 0);
+    }
+}

@@ -1,0 +1,135 @@
+//! A follower falls asleep with a heartbeat, and replays it when it wakes.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::join_all;
+use headwater_core::codec::SharedReader;
+use headwater_core::ids::GroupId;
+use headwater_transport::NodeId;
+use openraft::raft::AppendEntriesRequest;
+use tokio::time::{Instant, timeout};
+
+use super::wire::{self, Keepalive};
+use super::{Contact, Pulse, Sessions, Sleeper, Sleepers};
+use crate::codec;
+use crate::group::GroupKind;
+use crate::receiver::{Append, HEARTBEAT_ANSWER_MAX, Member, NotServed, Receiver};
+use crate::timing::Timing;
+use crate::types::{TypeConfig, spawn};
+
+pub(super) struct Asleep {
+    leader: NodeId,
+    pulse: Pulse,
+    heartbeat: AppendEntriesRequest<TypeConfig>,
+}
+
+impl Asleep {
+    pub(super) fn contact(&self) -> Contact {
+        Contact { leader_heard: self.pulse.lock().map(|(_, at)| at), ..Contact::default() }
+    }
+}
+
+/// The members that sleep under one node's leadership.
+pub(super) struct Session {
+    id: u64,
+    pulse: Pulse,
+    members: BTreeMap<GroupId, Member>,
+    /// For the next answer.
+    woken: Vec<GroupId>,
+}
+
+impl Sessions {
+    pub(super) fn follower_woke(&mut self, group: GroupId, member: &Member, asleep: Asleep) {
+        if let Some(session) = self.following.get_mut(&asleep.leader) {
+            session.members.remove(&group);
+            session.woken.push(group);
+        }
+        // To openraft it is a delayed duplicate. The election timer stays off until it has been handled.
+        let (replay, told) = (Append::submit(member, asleep.heartbeat), Arc::clone(&member.told));
+        spawn(async move {
+            let _may_be_outdated = replay.result(None).await;
+            told.sleep.finish_waking();
+        });
+    }
+
+    pub(super) fn stop_following(&mut self, leader: NodeId) {
+        for (group, member) in self.following.remove(&leader).into_iter().flat_map(|session| session.members) {
+            self.wake(group, &member);
+        }
+    }
+
+    pub(super) fn wake_abandoned(&mut self) {
+        let silence_max = Duration::from_millis(Timing::of(GroupKind::Stream).keepalive_silence_max);
+        let is_silent = |session: &Session| session.pulse.lock().is_none_or(|(_, at)| at.elapsed() >= silence_max);
+        let silent: Vec<_> =
+            self.following.iter().filter(|(_, session)| is_silent(session)).map(|(node, _)| *node).collect();
+        silent.into_iter().for_each(|leader| self.stop_following(leader));
+    }
+
+    /// Renews the session and wakes what the leader has woken.
+    fn hear(&mut self, from: NodeId, keepalive: &Keepalive) -> Result<Pulse, NotServed> {
+        if keepalive.number == 0 {
+            self.stop_following(from);
+            let (id, members) = (keepalive.session, BTreeMap::new());
+            self.following.insert(from, Session { id, pulse: Pulse::default(), members, woken: Vec::new() });
+        }
+        let session = self.session(from, keepalive.session)?;
+        let pulse = Arc::clone(&session.pulse);
+        let woken: Vec<_> = keepalive.woken.iter().filter_map(|group| session.members.remove_entry(group)).collect();
+        woken.iter().for_each(|(group, member)| self.wake(*group, member));
+        *pulse.lock() = Some((keepalive.number, Instant::now()));
+        Ok(pulse)
+    }
+
+    fn session(&mut self, leader: NodeId, id: u64) -> Result<&mut Session, NotServed> {
+        self.following.get_mut(&leader).filter(|session| session.id == id).ok_or(NotServed::SessionEnded)
+    }
+}
+
+impl Sleepers {
+    /// Answers a keepalive.
+    pub(crate) async fn answer(&self, receiver: &Receiver, from: NodeId, body: Bytes) -> Result<Bytes, NotServed> {
+        let keepalive = Keepalive::decode(body)?;
+        let pulse = self.0.lock().hear(from, &keepalive)?;
+        let (mut awake, mut confirming) = (Vec::new(), Vec::new());
+        for heartbeat in keepalive.heartbeats {
+            let mut r = SharedReader::new(heartbeat);
+            let (group, target) = codec::read_address(&mut r)?;
+            let heartbeat = codec::read_append_request(&mut r)?;
+            let sessions = &mut *self.0.lock();
+            let session = sessions.session(from, keepalive.session)?;
+            // Under the lock, so that a member that is being removed is either not found or woken.
+            let Some(member) = receiver.member(group, target).filter(|member| member.told.sleep.is_awake()) else {
+                awake.push(group);
+                continue;
+            };
+            let Ok(append) = Append::new(&member, heartbeat.clone()) else {
+                awake.push(group);
+                continue;
+            };
+            // It sleeps before openraft has answered, so a vote request either spoils that answer or wakes it.
+            let asleep = Asleep { leader: from, pulse: Arc::clone(&pulse), heartbeat };
+            member.told.sleep.begin(Sleeper::Follower(asleep));
+            member.raft.runtime_config().tick(false);
+            session.members.insert(group, member.clone());
+            confirming.push((group, member, append));
+        }
+        let confirm = |(group, member, append): (GroupId, Member, Append)| async move {
+            let accepted = append.result(Some(&member.told));
+            if !matches!(timeout(HEARTBEAT_ANSWER_MAX, accepted).await, Ok(Ok(Ok(_)))) {
+                self.wake(group, &member);
+            }
+        };
+        join_all(confirming.into_iter().map(confirm)).await;
+        awake.append(&mut self.0.lock().session(from, keepalive.session)?.woken);
+        Ok(wire::encode_groups(&awake))
+    }
+
+    /// Wakes a member that the receiver has just removed.
+    pub(crate) fn remove(&self, group: GroupId, member: &Member) {
+        self.0.lock().wake(group, member);
+    }
+}

@@ -1,0 +1,263 @@
+//! A leader puts its group to sleep, and keeps its lease by keepalives.
+
+use std::collections::BTreeMap;
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use bytes::{BufMut as _, Bytes, BytesMut};
+use headwater_core::codec::SharedReader;
+use headwater_core::ids::{GroupId, RaftNodeId, Term};
+use headwater_core::replica::leader_lease::PROPOSAL_WAIT_MS;
+use headwater_transport::{Kind, NodeId, Transport};
+use openraft::async_runtime::watch::WatchReceiver as _;
+use openraft::raft::AppendEntriesRequest;
+use openraft::{Instant as _, RaftMetrics, ServerState};
+use tokio::time::Instant;
+
+use super::wire::{self, Keepalive};
+use super::{Contact, Pulse, Sessions, Sleeper, Sleepers};
+use crate::codec;
+use crate::group::GroupKind;
+use crate::pace::at_once;
+use crate::receiver::Member;
+use crate::timing::Timing;
+use crate::types::{TypeConfig, spawn};
+
+/// A group sleeps when its log has not grown for this long.
+const IDLE: Duration = Duration::from_secs(3);
+/// A group that has woken stays awake this long, and a peer whose session has failed is left alone as long.
+const AWAKE_MIN: Duration = Duration::from_secs(1);
+/// Groups that one keepalive puts to sleep. The peer's answer waits for all of them.
+const FALLING_ASLEEP_MAX: usize = 512;
+
+pub(super) struct Asleep {
+    term: Term,
+    followers: Vec<Follower>,
+}
+
+struct Follower {
+    id: RaftNodeId,
+    node: NodeId,
+    pulse: Pulse,
+    /// The keepalive that puts it to sleep.
+    first_number: u64,
+}
+
+impl Asleep {
+    pub(super) fn contact(&self) -> Contact {
+        let acked = |follower: &Follower| {
+            let (_, at) = follower.pulse.lock().filter(|(number, _)| *number >= follower.first_number)?;
+            Some((follower.id, at))
+        };
+        let mut followers_acked: Vec<_> = self.followers.iter().filter_map(acked).collect();
+        followers_acked.sort_by_key(|(_, at)| std::cmp::Reverse(*at));
+        // All of them vote, and the leader completes the majority.
+        let quorum_acked = followers_acked.get(self.followers.len().div_ceil(2) - 1).map(|(_, at)| *at);
+        Contact { leader_heard: None, term: self.term, quorum_acked, followers_acked }
+    }
+}
+
+/// The groups that sleep with a follower on one node. One keepalive is in flight at a time.
+pub(super) struct Session {
+    id: u64,
+    transport: Transport,
+    next_number: u64,
+    is_waiting: bool,
+    pulse: Pulse,
+    members: BTreeMap<GroupId, Member>,
+    /// For the next keepalive.
+    falling_asleep: BTreeMap<GroupId, Bytes>,
+    woken: Vec<GroupId>,
+}
+
+impl Session {
+    fn new(transport: &Transport) -> Self {
+        Self {
+            id: tokio::random(),
+            transport: transport.clone(),
+            next_number: 0,
+            is_waiting: false,
+            pulse: Pulse::default(),
+            members: BTreeMap::new(),
+            falling_asleep: BTreeMap::new(),
+            woken: Vec::new(),
+        }
+    }
+}
+
+impl Sessions {
+    pub(super) fn leader_woke(&mut self, group: GroupId, member: &Member, asleep: &Asleep) {
+        for follower in &asleep.followers {
+            let Some(session) = self.leading.get_mut(&follower.node) else { continue };
+            session.members.remove(&group);
+            if session.falling_asleep.remove(&group).is_none() {
+                session.woken.push(group);
+            }
+        }
+        if let Some((_, from)) = &mut member.told.sleep.state.lock().idle {
+            *from = Instant::now() + AWAKE_MIN;
+        }
+        // The lease would run out before the next one is due.
+        let _stopped = at_once(member.raft.trigger().heartbeat());
+    }
+
+    pub(super) fn stop_leading(&mut self, follower: NodeId) {
+        let Some(session) = self.leading.remove(&follower) else { return };
+        self.retry_at.insert(follower, Instant::now() + AWAKE_MIN);
+        session.members.iter().for_each(|(group, member)| self.wake(*group, member));
+    }
+
+    /// `woken` is `None` if the peer has ended the session, is gone, or is of a release without keepalives.
+    fn answered(&mut self, node: NodeId, keepalive: &Keepalive, sent_at: Instant, woken: Option<Vec<GroupId>>) {
+        let Some(session) = self.leading.get_mut(&node).filter(|session| session.id == keepalive.session) else {
+            return;
+        };
+        let Some(woken) = woken else { return self.stop_leading(node) };
+        session.is_waiting = false;
+        let pulse = Arc::clone(&session.pulse);
+        let woken: Vec<_> = woken.iter().filter_map(|group| session.members.remove_entry(group)).collect();
+        // First, because this answer promises nothing for them.
+        woken.iter().for_each(|(group, member)| self.wake(*group, member));
+        *pulse.lock() = Some((keepalive.number, sent_at));
+    }
+
+    fn accepts_sleeper(&self, node: NodeId) -> bool {
+        !self.retry_at.contains_key(&node)
+            && self.leading.get(&node).is_none_or(|session| session.falling_asleep.len() < FALLING_ASLEEP_MAX)
+    }
+}
+
+impl Sleepers {
+    /// Puts a leader's group to sleep if it is idle.
+    pub(crate) fn try_sleep(&self, group: GroupId, member: &Member) {
+        let sessions = &mut *self.0.lock();
+        let Some((heartbeat, followers)) = last_heartbeat(member) else { return };
+        let node_of = |id| member.net.directory.node_of(group, id).map(|node| (id, node));
+        let Some(followers) = followers.into_iter().map(node_of).collect::<Option<Vec<_>>>() else { return };
+        // Two members on one node, as during a rejoin, would share an entry of its session.
+        let is_alone = |node| followers.iter().filter(|(_, other)| *other == node).count() == 1;
+        if member.told.is_removed()
+            || !followers.iter().all(|(_, node)| sessions.accepts_sleeper(*node) && is_alone(*node))
+        {
+            return;
+        }
+        let enlist = |(id, node): (RaftNodeId, NodeId)| {
+            let session = sessions.leading.entry(node).or_insert_with(|| Session::new(&member.net.transport));
+            let mut head = BytesMut::new();
+            [group.get(), id.get()].into_iter().for_each(|number| head.put_u64_le(number));
+            session.falling_asleep.insert(group, codec::append_request(head, &heartbeat).concat().into());
+            session.members.insert(group, member.clone());
+            Follower { id, node, pulse: Arc::clone(&session.pulse), first_number: session.next_number }
+        };
+        let followers = followers.into_iter().map(enlist).collect();
+        member
+            .told
+            .sleep
+            .begin(Sleeper::Leader(Asleep { term: Term::new(heartbeat.vote.leader_id().term), followers }));
+    }
+
+    pub(super) fn send_keepalives(&self) {
+        let (sessions, now) = (&mut *self.0.lock(), Instant::now());
+        sessions.retry_at.retain(|_, at| now < *at);
+        sessions.leading.retain(|_, session| !session.members.is_empty() || !session.woken.is_empty());
+        for (&node, session) in sessions.leading.iter_mut().filter(|(_, session)| !session.is_waiting) {
+            let keepalive = Keepalive {
+                session: session.id,
+                number: session.next_number,
+                woken: std::mem::take(&mut session.woken),
+                heartbeats: std::mem::take(&mut session.falling_asleep).into_values().collect(),
+            };
+            (session.next_number, session.is_waiting) = (session.next_number + 1, true);
+            let (this, asked) = (self.clone(), session.transport.ask(node, Kind::Keepalive, &[keepalive.encode()]));
+            spawn(async move {
+                // Without a timeout: the lease runs out meanwhile, and a silent peer loses its link.
+                let answer = match asked {
+                    Ok(mut asked) => poll_fn(|cx| asked.poll_answer(cx)).await.ok(),
+                    Err(_) => None,
+                };
+                let woken = answer.and_then(|body| wire::read_groups(&mut SharedReader::new(body)).ok());
+                this.0.lock().answered(node, &keepalive, now, woken);
+            });
+        }
+    }
+
+    /// Wakes a leader and waits until openraft has its lease again, without which it rejects every change. The
+    /// group counts as busy from now on, so it cannot fall asleep on what it was before that change.
+    pub(crate) async fn rouse(&self, group: GroupId, member: &Member) {
+        let sleep = &member.told.sleep;
+        {
+            let mut sessions = self.0.lock();
+            sessions.wake(group, member);
+            sleep.state.lock().idle = None;
+        }
+        if sleep.is_awake() {
+            return;
+        }
+        let by_heartbeat = member.raft.metrics().borrow_watched().last_quorum_acked.map(|at| at.elapsed());
+        let Some(age) = by_heartbeat.into_iter().chain(sleep.contact().quorum_acked.map(|at| at.elapsed())).min()
+        else {
+            return;
+        };
+        let (mut metrics, interval) = (member.raft.metrics(), Timing::of(GroupKind::Stream).heartbeat_every);
+        let renewed = async {
+            while !has_woken(&metrics.borrow_watched()) {
+                sleep.is_urgent.store(true, Ordering::Relaxed);
+                let _stopped = member.raft.trigger().heartbeat().await;
+                let answered = metrics.wait_until(has_woken);
+                if let Ok(Err(_stopped)) = tokio::time::timeout(Duration::from_millis(interval), answered).await {
+                    return;
+                }
+            }
+            sleep.finish_waking();
+        };
+        let _no_quorum =
+            tokio::time::timeout(Duration::from_millis(PROPOSAL_WAIT_MS).saturating_sub(age), renewed).await;
+        sleep.is_urgent.store(false, Ordering::Relaxed);
+    }
+
+    /// Ends the waking of a former leader that nobody has roused. A follower's ends with its replay.
+    pub(crate) fn settle(member: &Member) {
+        let sleep = &member.told.sleep;
+        if sleep.contact().leader_heard.is_none() && has_woken(&member.raft.metrics().borrow_watched()) {
+            sleep.finish_waking();
+        }
+    }
+}
+
+/// Whether openraft holds the lease by its own heartbeats, or needs none.
+fn has_woken(metrics: &RaftMetrics<TypeConfig>) -> bool {
+    let lease = Duration::from_millis(Timing::of(GroupKind::Stream).lease);
+    metrics.state != ServerState::Leader || metrics.last_quorum_acked.is_some_and(|at| at.elapsed() < lease)
+}
+
+/// The heartbeat that puts a leader's followers to sleep, if the group is idle and all of them have answered lately.
+fn last_heartbeat(member: &Member) -> Option<(AppendEntriesRequest<TypeConfig>, Vec<RaftNodeId>)> {
+    let (watch, now) = (member.raft.metrics(), Instant::now());
+    let metrics = watch.borrow_watched().clone();
+    let idle = &mut member.told.sleep.state.lock().idle;
+    idle.take_if(|(end, _)| *end != metrics.last_log_index);
+    if now < idle.get_or_insert((metrics.last_log_index, now + IDLE)).1 || metrics.state != ServerState::Leader {
+        return None;
+    }
+    let last = metrics.last_applied.filter(|id| Some(id.index()) == metrics.last_log_index)?;
+    let (membership, lease) = (metrics.membership_config.membership(), Timing::of(GroupKind::Stream).lease);
+    let (matched, heard) = (metrics.replication.as_ref()?, metrics.heartbeat.as_ref()?);
+    let is_current = |id: &u64| {
+        let is_heard = heard.get(id).and_then(Option::as_ref).is_some_and(|at| at.elapsed().as_millis() < lease.into());
+        is_heard && matched.get(id) == Some(&Some(last))
+    };
+    let followers: Vec<u64> = membership.voter_ids().filter(|id| *id != member.id.get()).collect();
+    let is_plain = membership.get_joint_config().len() == 1
+        && membership.learner_ids().next().is_none()
+        && membership.nodes().count() == followers.len() + 1;
+    let heartbeat = AppendEntriesRequest {
+        vote: metrics.vote,
+        prev_log_id: Some(last),
+        entries: Vec::new(),
+        leader_commit: Some(last),
+    };
+    (is_plain && !followers.is_empty() && followers.iter().all(is_current))
+        .then(|| (heartbeat, followers.into_iter().map(RaftNodeId::new).collect()))
+}

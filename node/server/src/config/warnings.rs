@@ -1,0 +1,75 @@
+//! Mistakes that do not stop a node, and would go unnoticed: misspelled variables and expired certificates.
+
+use std::time::Duration;
+
+use headwater_credentials::tls_files;
+use headwater_host::watched_files::Watched;
+use headwater_protocol::rfc3339::ApiTime;
+
+use super::{NodeArgs, NodeConfig};
+
+const EXPIRY_POLL: Duration = Duration::from_secs(60);
+/// An expired certificate is logged again after this many polls.
+const REPEAT_POLLS: u64 = 60;
+
+/// Logs the misspelled variables, and then every expired certificate from time to time.
+pub(crate) async fn log(config: NodeConfig) {
+    for name in std::env::vars_os().filter_map(|(name, _)| name.into_string().ok()) {
+        if let Some(meant) = meant_variable(&name) {
+            tracing::warn!("the variable {} is ignored: did you mean {meant}?", name.escape_debug());
+        }
+    }
+    let mut logged = Vec::new();
+    for count in 0_u64.. {
+        let now_s = headwater_host::clock::now().get() / 1_000_000_000;
+        let mut expired = expiries(&config);
+        expired.retain(|(_, at_s)| *at_s <= now_s);
+        for (flag, at_s) in expired.iter().filter(|it| !logged.contains(*it) || count.is_multiple_of(REPEAT_POLLS)) {
+            let expired = ApiTime::from_ns(at_s * 1_000_000_000);
+            tracing::error!(%flag, %expired, "a certificate has expired, so new connections will fail: replace it");
+        }
+        logged = expired;
+        tokio::time::sleep(EXPIRY_POLL).await;
+    }
+}
+
+/// When each certificate file in use expires, in seconds since 1970, by flag. A chain expires with its first
+/// certificate, and a CA bundle with its last.
+pub(crate) fn expiries(config: &NodeConfig) -> Vec<(String, u64)> {
+    let loaded = [
+        config.tls.as_ref().map(Watched::contents),
+        config.admin_port.tls.as_ref().map(Watched::contents),
+        config.peer_tls.as_ref().map(|tls| tls.files.contents()),
+    ];
+    let expiry = |(flag, text): (String, String)| {
+        let all = tls_files::expiries(&text).into_iter();
+        let at_s = if flag.ends_with("-ca-file") { all.max() } else { all.min() };
+        Some((flag, at_s?))
+    };
+    loaded.into_iter().flatten().flatten().filter(|(flag, _)| !flag.ends_with("-key-file")).filter_map(expiry).collect()
+}
+
+/// The variable that `name` nearly is. Others with the prefix are left alone, because Kubernetes sets many.
+fn meant_variable(name: &str) -> Option<String> {
+    let keys = NodeArgs::default().fields().map(|(key, _)| key).into_iter().chain(["config", "log", "log-format"]);
+    let known = keys.map(|key| format!("HEADWATER_{}", key.to_uppercase().replace('-', "_")));
+    let (distance, nearest) = known.map(|known| (strsim::osa_distance(&name.to_uppercase(), &known), known)).min()?;
+    // Two edits turn any short name into another word.
+    (name != nearest && distance <= if nearest.len() < 18 { 1 } else { 2 }).then_some(nearest)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_near_misses_count_as_misspelled() {
+        for name in ["HEADWATER_AUTHFILE", "HEADWATER_AUHT_FILE", "headwater_auth_file", "HEADWATR_AUTH_FILES"] {
+            assert_eq!(meant_variable(name).as_deref(), Some("HEADWATER_AUTH_FILE"), "{name}");
+        }
+        for name in ["HEADWATER_AUTH_FILE", "HEADWATER_TLS_CA_FILE", "HEADWATER_PORT", "HEADWATER_SERVICE_HOST", "PATH"]
+        {
+            assert_eq!(meant_variable(name), None, "{name}");
+        }
+    }
+}

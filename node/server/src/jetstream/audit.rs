@@ -1,0 +1,36 @@
+//! Logs who changed a stream, a durable consumer or the cluster.
+
+use headwater_broker::{ConnHandle, Inbound};
+use headwater_core::ids::Account;
+use headwater_protocol::api::consumer::CreateConsumerRequest;
+use headwater_protocol::api::route::ApiRoute;
+
+/// Call it for each request that succeeded.
+pub(super) fn log(account: &Account, from: Option<&ConnHandle>, route: &ApiRoute<'_>, request: &Inbound<'_>) {
+    use ApiRoute as R;
+    let is_change = match route {
+        // Every watch and ordered read creates an ephemeral consumer.
+        R::ConsumerCreate { .. } => CreateConsumerRequest::parse(request.payload).is_ok_and(|r| r.config.is_durable()),
+        R::StreamCreate { .. }
+        | R::StreamUpdate { .. }
+        | R::StreamDelete { .. }
+        | R::StreamPurge { .. }
+        | R::StreamMsgDelete { .. }
+        | R::StreamLeaderStepdown { .. }
+        | R::StreamPeerRemove { .. }
+        | R::ConsumerDurableCreate { .. }
+        | R::ConsumerDelete { .. }
+        | R::ConsumerPause { .. }
+        | R::ConsumerReset { .. }
+        | R::ConsumerUnpin { .. }
+        | R::ConsumerLeaderStepdown { .. }
+        | R::MetaLeaderStepdown
+        | R::ServerRemove => true,
+        _ => false,
+    };
+    if let Some(from) = from.filter(|_| is_change) {
+        let (user, subject) = (from.user(), String::from_utf8_lossy(request.subject));
+        let remote = from.remote().map(tracing::field::display);
+        tracing::info!(target: "audit", %account, ?user, remote, ?subject, "changed through the JetStream API");
+    }
+}
