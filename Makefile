@@ -8,7 +8,7 @@ TARGET_DIR = $(abspath $(or $(CARGO_TARGET_DIR),target))
 TOOLS_PATH = $(shell tests/tools/install path)
 export CARGO_TERM_COLOR ?= auto
 
-.PHONY: help demo test check upgrade e2e sim mutants soak sweep powerloss burst floods fuzz bench bench-quick bench-apps bench-features bench-stalls scale micro restart fix generate tools
+.PHONY: help demo test check upgrade e2e sim mutants soak sweep powerloss burst floods fuzz bench bench-quick bench-apps bench-cli bench-settings bench-shards bench-features bench-stalls scale micro restart fix generate tools
 
 help: ## list the targets
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## (.*)/  make \1\t\2/' | expand -t 22
@@ -50,12 +50,14 @@ mutants: ## known faults, put back into a copy, are noticed by the simulation an
 
 CYCLES ?= 500
 SEED ?= 1
-soak: ## CYCLES=500 kills and power cuts of real nodes under load, audited (8 s each), `make sweep`, ROUNDS=50 of anything on Kubernetes (30 s each), a Stream deleted and made anew a hundred times, and 1000 Streams at once; needs root
+soak: ## CYCLES=500 kills and power cuts of real nodes under load, audited (8 s each), the cluster tests with 1 and with 4 threads, `make sweep`, ROUNDS=50 of anything on Kubernetes (30 s each), a Stream deleted and made anew a hundred times, and 1000 Streams at once; needs root
 	@$(CARGO) build --workspace --bin headwater --test cluster --locked -q
 	@HEADWATER_BIN=$(TARGET_DIR)/debug/headwater HEADWATER_SOAK_CYCLES=$(CYCLES) HEADWATER_SOAK_SEED=$(SEED) \
 	  $(CARGO) test --workspace --locked -q --test cluster -- --nocapture soak
 	@HEADWATER_BIN=$(TARGET_DIR)/debug/headwater HEADWATER_LONG=1 \
 	  $(CARGO) test --workspace --locked -q --test cluster -- --nocapture --test-threads 1 applications:: balance::
+	@for threads in 1 4; do HEADWATER_THREADS=$$threads HEADWATER_BIN=$(TARGET_DIR)/debug/headwater \
+	  $(CARGO) test --workspace --locked -q --test cluster; done
 	@$(MAKE) --no-print-directory sweep
 	@$(MAKE) --no-print-directory floods
 	@$(MAKE) --no-print-directory e2e ONLY=rounds ROUNDS=$(or $(ROUNDS),50)
@@ -79,10 +81,11 @@ powerloss: ## what a power cut of three nodes costs, nats-server beside Headwate
 	  $(CARGO) run --locked -q -p headwater-cluster-tests --example powerloss
 
 DISK_MB ?=
+THREADS ?= 1
 burst: ## how long a confirmation takes while others send 20 MB a second, nats-server beside Headwater; 3 minutes; DISK_MB=150 slows the disk (root)
 	@tests/tools/install nats
 	@$(CARGO) build --release --locked -q -p headwater
-	@PATH="$(TOOLS_PATH):$$PATH"; NATS_SERVER_BIN=$$(command -v nats-server) HEADWATER_BIN=$${CARGO_TARGET_DIR:-target}/release/headwater DISK_MB=$(DISK_MB) \
+	@PATH="$(TOOLS_PATH):$$PATH"; NATS_SERVER_BIN=$$(command -v nats-server) HEADWATER_BIN=$${CARGO_TARGET_DIR:-target}/release/headwater HEADWATER_THREADS=$(THREADS) DISK_MB=$(DISK_MB) \
 	  $(CARGO) run --profile demo --locked -q -p headwater-cluster-tests --example burst
 
 SECONDS ?= 600
@@ -90,15 +93,26 @@ TARGET ?=
 fuzz: ## every decoder of disk and network bytes under libFuzzer, SECONDS=600 each, or one: TARGET=name
 	@SECONDS_EACH=$(SECONDS) fuzz/run $(TARGET)
 
-bench: ## side by side with nats-server on this machine, about 10 minutes after the build; a chart in target/bench
+bench: bench-apps ## `make bench-apps`, and the 128 B rows of `make bench-cli`
+	@PATH="$(TOOLS_PATH):$$PATH" python3 tests/bench/bench.py --rows "async, 8 clients, 128 B" --csv $(TARGET_DIR)/bench --headwater $(TARGET_DIR)/release/headwater
+
+bench-cli: ## `nats bench` against Headwater and nats-server, about 10 minutes after the build; a chart in target/bench
 	@tests/tools/install nats
 	@$(CARGO) build --release --locked -q -p headwater
 	@PATH="$(TOOLS_PATH):$$PATH" python3 tests/bench/bench.py --csv $${CARGO_TARGET_DIR:-target}/bench --headwater $${CARGO_TARGET_DIR:-target}/release/headwater
 
-bench-apps: ## workloads like those of applications beside nats-server, about an hour; needs Go and openssl
+bench-apps: ## workloads like those of applications beside nats-server, about 80 minutes; needs Go and openssl
 	@tests/tools/install nats
 	@$(CARGO) build --release --locked -q -p headwater
 	@HEADWATER_BIN=$(TARGET_DIR)/release/headwater tests/bench/apps.py
+
+bench-settings: ## what allowAsyncFlush and syncMode gain, on this disk and a throttled one, about 20 minutes; needs Go and root
+	@$(CARGO) build --release --locked -q -p headwater
+	@HEADWATER_BIN=$(TARGET_DIR)/release/headwater tests/bench/settings.py
+
+bench-shards: ## one node with 1, 2, 4 and 8 threads, about 3 minutes; needs Go
+	@$(CARGO) build --release --locked -q -p headwater
+	@HEADWATER_BIN=$(TARGET_DIR)/release/headwater tests/bench/shards.py
 
 bench-features: ## filters, consumers, key-value and objects beside nats-server, about 5 minutes; needs Go
 	@tests/tools/install nats
@@ -111,7 +125,7 @@ bench-stalls: ## how long one stream waits while another is purged, listed or fl
 	@$(CARGO) build --release --locked -q -p headwater
 	@HEADWATER_BIN=$(TARGET_DIR)/release/headwater tests/bench/stalls.py --scale $(SCALE)
 
-bench-quick: ## `make bench` in under 3 minutes
+bench-quick: ## `make bench-cli` in under 3 minutes
 	@tests/tools/install nats
 	@$(CARGO) build --release --locked -q -p headwater
 	@PATH="$(TOOLS_PATH):$$PATH" python3 tests/bench/bench.py --quick --headwater $${CARGO_TARGET_DIR:-target}/release/headwater
@@ -119,7 +133,7 @@ bench-quick: ## `make bench` in under 3 minutes
 PARTS ?= streams,tail,consumers,connections,subjects,stored
 scale: ## what many streams, subjects, consumers, connections and 50 GB cost; about 15 minutes, PARTS=streams,tail,… for some
 	@$(CARGO) build --release --locked -q -p headwater
-	@HEADWATER_BIN=$${CARGO_TARGET_DIR:-target}/release/headwater ONLY=$(PARTS) \
+	@HEADWATER_BIN=$${CARGO_TARGET_DIR:-target}/release/headwater HEADWATER_THREADS=$(THREADS) ONLY=$(PARTS) \
 	  $(CARGO) run --profile demo --locked -q -p headwater-cluster-tests --example scale
 
 floods: ## flood three nodes in memory cgroups until they reject; PARTS=subjects,ids,streams,consumers,readers,idle LIMIT_MIB=256; needs root

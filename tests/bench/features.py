@@ -13,7 +13,7 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Generator, Iterator
+from collections.abc import Callable, Generator, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
@@ -86,7 +86,9 @@ def evict_from_page_cache(directory: Path) -> None:
             os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
 
 
-def measure_steps(command: list[str], cluster: bench.Cluster) -> Generator[tuple[str, Sample], None, None]:
+def measure_steps(
+    command: list[str], cluster: bench.Cluster, on_start: Callable[[], None] = lambda: None
+) -> Generator[tuple[str, Sample], None, None]:
     """Yields each step's sample while the client waits. Raises CalledProcessError if the client fails."""
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as client:
         assert client.stdin and client.stdout
@@ -95,8 +97,10 @@ def measure_steps(command: list[str], cluster: bench.Cluster) -> Generator[tuple
             step = line.pop("step")
             if meter:
                 yield step, meter.sample(**line)
-            elif step.startswith("cold "):
-                evict_from_page_cache(cluster.directory)
+            else:
+                if step.startswith("cold "):
+                    evict_from_page_cache(cluster.directory)
+                on_start()
             meter = None if meter else Meter(cluster.pids, client.pid)
             print(file=client.stdin, flush=True)
     if client.returncode:
@@ -124,6 +128,7 @@ def scenario_servers(
     metadata = {"headwater.sync_mode": args.mode}
     if args.mode == "interval":
         metadata["headwater.sync_interval"] = "2m"
+    metadata = getattr(args, "metadata", metadata)
     cluster_type = TlsCluster if uses_tls else bench.Cluster
     with (
         tempfile.TemporaryDirectory(dir=client.parent) as directory,

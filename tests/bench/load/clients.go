@@ -107,10 +107,16 @@ func whenKnown[T any](lookup func(context.Context) (T, error)) T {
 
 // createStreams returns once every node accepts publishes for them.
 func (b *bench) createStreams(configs ...jetstream.StreamConfig) []jetstream.Stream {
-	var streams []jetstream.Stream
-	for _, config := range configs {
-		streams = append(streams, must(b.js.CreateStream(b.ctx, config)))
+	streams, slots := make([]jetstream.Stream, len(configs)), make(chan struct{}, 8)
+	var creating sync.WaitGroup
+	for i, config := range configs {
+		slots <- struct{}{}
+		creating.Go(func() {
+			streams[i] = must(b.js.CreateStream(b.ctx, config))
+			<-slots
+		})
 	}
+	creating.Wait()
 	for _, url := range b.urls {
 		nc := b.dial(url)
 		for _, config := range configs {

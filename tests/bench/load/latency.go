@@ -75,6 +75,10 @@ func (d *deliveries) publishWhile(s schedule, more func(elapsed time.Duration) b
 		latencies, d.latencies = d.latencies, nil
 		return true
 	})
+	return withPercentiles(count, latencies)
+}
+
+func withPercentiles(count int, latencies []time.Duration) outcome {
 	slices.Sort(latencies)
 	milliseconds := func(percentile int) float64 { return latencies[len(latencies)*percentile/100].Seconds() * 1000 }
 	return outcome{Operations: count, P50Ms: milliseconds(50), P99Ms: milliseconds(99)}

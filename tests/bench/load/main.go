@@ -1,5 +1,4 @@
-// Command load runs one scenario of apps.py, features.py or stalls.py against running servers. It fails if a result is
-// wrong.
+// Command load runs one scenario of the benchmark scripts against running servers. It fails if a result is wrong.
 //
 // Around each measured step it prints a line of JSON and waits for a line on standard input, so that the script can
 // sample the servers' resource use.
@@ -48,6 +47,10 @@ var scenarios = map[string]func(*bench){
 	"push-rate":   pushConsumer,
 	"watch-rate":  watchKeys,
 	"sustained":   sustained,
+
+	"ack":        ackLatency("2,000 msg/s", 0),
+	"ack-bursts": ackLatency("2,000 msg/s beside bursts of 20 MiB", 1280),
+	"cheap":      cheapPublishes,
 
 	"subjects":  subjects,
 	"idle":      idleConsumers,
