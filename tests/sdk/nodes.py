@@ -2,7 +2,6 @@
 
 import itertools
 import os
-import re
 import signal
 import socket
 import subprocess
@@ -11,6 +10,8 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
+
+import nats_config
 
 # Headwater has no setting for this name, so the oracle is given the same.
 CLUSTER_NAME = "headwater"
@@ -111,8 +112,10 @@ class Headwater(Node):
     ready_path = "/readyz"
 
     def command(self) -> list[str]:
-        if asked := re.sub(r"(?m)^\s*#.*", "", "\n".join(self.settings.snippets.values())).split():
-            raise RequestError(f"no Headwater equivalent of this configuration: {' '.join(asked)}")
+        try:
+            auth = nats_config.auth_file(nats_config.parse("\n".join(self.settings.snippets.values())))
+        except nats_config.Unsupported as asked:
+            raise RequestError(f"no Headwater equivalent of this configuration: {asked}") from asked
         command = [
             str(self.binary),
             "node",
@@ -122,6 +125,9 @@ class Headwater(Node):
             f"--cluster-listen=127.0.0.1:{self.cluster_port}",
             f"--store-dir={self.store}",
         ]
+        if auth:
+            self.store.with_suffix(".auth").write_text(auth, encoding="utf-8")
+            command.append(f"--auth-file={self.store.with_suffix('.auth')}")
         if len(self.cluster) > 1:
             command += ["--peers", ",".join(f"{node.name}=127.0.0.1:{node.cluster_port}" for node in self.cluster)]
         return command

@@ -49,7 +49,7 @@ def load(directory: Path, tests: list[GoTest], server: str) -> list[Entry]:
 
 
 def _select(path: Path, tests: list[GoTest], server: str) -> dict[str, Entry]:
-    document = _read(path, {"slow", "cpu_bound", "alone", "excluded"})
+    document = _read(path, {"slow", "cpu_bound", "alone", "kept", "excluded"})
     groups = _groups(path, document, "excluded", {"tests", "files"}, server)
     entries = {test.name: Entry(test) for test in tests}
     for listed in (name for group in groups for name in group.get("tests", [])):
@@ -64,7 +64,8 @@ def _select(path: Path, tests: list[GoTest], server: str) -> dict[str, Entry]:
     files = {file for group in groups for file in group.get("files", [])}
     if missing := files - {test.file for test in tests}:
         raise ListError(f"{path}: no such file: {', '.join(sorted(missing))}")
-    entries = {name: entry for name, entry in entries.items() if entry.test.file not in files}
+    kept = {_find(path, entries, name).test.name for name in document.get("kept", [])}
+    entries = {name: entry for name, entry in entries.items() if entry.test.file not in files or name in kept}
     for phase in ("cpu_bound", "alone"):
         for name in document.get(phase, []):
             _find(path, entries, name).phase = phase

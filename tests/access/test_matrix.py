@@ -1,0 +1,160 @@
+"""Every user tries every operation through every node. Headwater must answer as nats-server does."""
+
+import contextlib
+import unittest
+
+from client import Closed
+from world import Nodes, eventually, scratch, until_routed, user
+
+HEADWATER = "".join(
+    [
+        'no_auth_user = "guest"\n[accounts.CORE]\njetstream = false\n',
+        '[[users]]\nuser = "guest"\naccount = "A"\npermissions.publish.allow = ["public.>"]\n',
+        user("admin", 'account = "A"'),
+        user("other", 'account = "B"'),
+        user("core", 'account = "CORE"'),
+        user(
+            "writer",
+            'account = "A"',
+            'permissions.publish.allow = ["orders.>"]',
+            'permissions.publish.deny = ["orders.*.secret"]',
+            'permissions.subscribe.allow = ["_INBOX.>", "sync.*"]',
+        ),
+        user(
+            "reader",
+            'account = "A"',
+            'permissions.subscribe.deny = ["orders.*.secret", "public.b"]',
+            'permissions.publish.deny = ["orders.>", "$JS.API.STREAM.PURGE.*", "$JS.API.CONSUMER.>"]',
+        ),
+        user(
+            "worker",
+            'account = "A"',
+            'permissions.subscribe.deny = ["> *.prod", "orders.eu.secret v1"]',
+            'permissions.subscribe.allow = ["orders.> v1", "orders.> *.dev", "public.*", "_INBOX.>", "sync.*"]',
+        ),
+        user("service", 'account = "A"', "permissions.allow_responses = { max = 2 }"),
+    ]
+)
+NATS_SERVER = """
+no_auth_user: guest
+accounts {
+  A { jetstream: enabled, users: [
+    {user: guest, permissions: {publish: {allow: ["public.>"]}}}
+    {user: admin, password: pw-admin}
+    {user: writer, password: pw-writer, permissions: {
+      publish: {allow: ["orders.>"], deny: ["orders.*.secret"]}, subscribe: {allow: ["_INBOX.>", "sync.*"]}}}
+    {user: reader, password: pw-reader, permissions: {
+      subscribe: {deny: ["orders.*.secret", "public.b"]}
+      publish: {deny: ["orders.>", "$JS.API.STREAM.PURGE.*", "$JS.API.CONSUMER.>"]}}}
+    {user: worker, password: pw-worker, permissions: {subscribe: {
+      deny: ["> *.prod", "orders.eu.secret v1"]
+      allow: ["orders.> v1", "orders.> *.dev", "public.*", "_INBOX.>", "sync.*"]}}}
+    {user: service, password: pw-service, permissions: {allow_responses: {max: 2}}}
+  ]}
+  B { jetstream: enabled, users: [{user: other, password: pw-other}] }
+  CORE { users: [{user: core, password: pw-core}] }
+}
+"""
+USERS = ["", "admin", "other", "core", "writer", "reader", "worker", "service"]
+SUBJECTS = ["orders.eu.new", "orders.eu.secret", "public.a", "public.b", 'odd"\\subject']
+FILTERS = [
+    *SUBJECTS,
+    ">",
+    "orders.>",
+    "orders.*.*",
+    "public.*",
+    "orders.> v1",
+    "orders.> v2",
+    "orders.*.new a.dev",
+    "public.a any",
+    "public.a a.prod",
+]
+REQUESTS = [
+    ("$JS.API.INFO", ""),
+    ("$JS.API.STREAM.INFO.ORDERS", ""),
+    ("$JS.API.STREAM.MSG.GET.ORDERS", {"seq": 1}),
+    ("$JS.API.DIRECT.GET.ORDERS", {"seq": 1}),
+    ("$JS.API.CONSUMER.INFO.ORDERS.C", ""),
+    ("$JS.API.STREAM.PURGE.ORDERS", {"filter": "orders.none"}),
+    ("orders.eu.new", "x"),
+    ("orders.eu.secret", "x"),
+]
+
+
+def outcome(answer):
+    if isinstance(answer, dict):
+        return answer["error"]["err_code"] if "error" in answer else "ok"
+    return answer
+
+
+def refusal(nodes, node, **login):
+    try:
+        nodes.client(node, **login).close()
+    except Closed as closed:
+        return closed.args[0]
+
+
+def try_everything(nodes, node, name, sender):
+    with nodes.client(node, name) as client:
+        for subject, body in REQUESTS:
+            yield f"request {subject}", outcome(client.request(subject, body))
+        for subject in SUBJECTS:
+            client.publish(subject)
+            yield f"publish {subject}", client.take_errors()
+        filters = {}
+        for wanted in FILTERS:
+            filters[client.subscribe(wanted)] = wanted
+            yield f"subscribe {wanted}", client.take_errors()
+        if name not in ("other", "core"):
+            done = client.subscribe("sync.done")
+            until_routed(sender, client)
+            for subject in SUBJECTS:
+                sender.publish(subject, "test")
+            # nats-server counts each further subscription that gets a request as a response. Only `>` matches this one.
+            sender.publish("once", "", "reply.once")
+            sender.publish("sync.done")
+            client.next(done)
+            received = [message for message in client.take_messages() if message.payload == b"test"]
+            yield "receives", sorted((filters[message.sid], message.subject) for message in received)
+            for _ in range(3):
+                client.publish("reply.once")
+            yield "replies", client.take_errors()
+        if name not in ("admin", "other", "core"):
+            client.publish("public.a", "", "$JS.ACK.ORDERS.C.1.1.1.1.0")
+            yield "reply to an ack subject", client.take_errors()
+
+
+def transcript(nodes):
+    nodes.until_healthy()
+    with nodes.client(0, "admin") as admin:
+        config = {"name": "ORDERS", "subjects": ["orders.>"], "num_replicas": 3, "allow_direct": True}
+        eventually(lambda: admin.api("STREAM.CREATE.ORDERS", config), 60)
+        admin.api(
+            "CONSUMER.CREATE.ORDERS.C",
+            {"stream_name": "ORDERS", "config": {"durable_name": "C", "ack_policy": "explicit"}},
+        )
+        admin.request("orders.first", "first")
+    for node in range(3):
+        with nodes.client(node, "admin") as admin:
+            eventually(lambda: admin.request("$JS.API.DIRECT.GET.ORDERS", {"seq": 1}) == "first")
+    said = {}
+    for node in range(3):
+        with nodes.client((node + 1) % 3, "admin") as sender:
+            said[node, "auth_required"] = sender.info.get("auth_required")
+            for name in USERS:
+                said |= {(node, name, what): answer for what, answer in try_everything(nodes, node, name, sender)}
+        for login in [{"user": "admin"}, {"user": "nobody", "pass": "pw-admin"}, {"auth_token": "pw-admin"}]:
+            said[node, str(login)] = refusal(nodes, node, **login)
+    return said
+
+
+class Matrix(unittest.TestCase):
+    def test_every_user_gets_nats_servers_answers_through_every_node(self):
+        with scratch() as directory, contextlib.ExitStack() as stack:
+            theirs = stack.enter_context(Nodes(directory, 3, NATS_SERVER, kind="nats-server"))
+            ours = transcript(stack.enter_context(Nodes(directory, 3, HEADWATER)))
+            theirs = transcript(theirs)
+        self.assertGreater(sum("Permissions Violation" in str(answer) for answer in theirs.values()), 150)
+        self.assertEqual(ours.keys(), theirs.keys())
+        differences = [f"{key}: {ours[key]} instead of {theirs[key]}" for key in ours if ours[key] != theirs[key]]
+        self.assertFalse(differences, "\n".join(differences))
