@@ -10,6 +10,7 @@ pub mod config;
 pub mod consumer;
 pub mod duration;
 pub mod lint;
+pub mod loaded_config;
 mod names;
 pub mod observed;
 mod recovery;

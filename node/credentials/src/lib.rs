@@ -3,6 +3,5 @@
 pub mod auth_file;
 pub mod client_certificate;
 pub mod credential_file;
-pub mod loaded_config;
 pub mod nkey;
 pub mod tls_files;

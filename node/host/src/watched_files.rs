@@ -8,8 +8,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use headwater_admin::loaded_config::LoadedFiles;
 use headwater_credentials::credential_file;
-use headwater_credentials::loaded_config::LoadedFiles;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 

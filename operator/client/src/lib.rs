@@ -8,4 +8,5 @@ mod error;
 
 pub use client::{AdminClient, AdminToken, Member};
 pub use error::{ClientError, FailureClass};
-pub use headwater_credentials::{auth_file, credential_file, loaded_config, tls_files};
+pub use headwater_credentials::{auth_file, credential_file, tls_files};
+pub use headwater_plan::loaded_config;

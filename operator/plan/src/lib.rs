@@ -30,7 +30,7 @@ pub mod status;
 pub mod wording;
 
 pub use desired::{Desired, Problem, Problems};
-pub use headwater_admin::{observed, redundancy, render, safety, step, time, topology, wire};
+pub use headwater_admin::{loaded_config, observed, redundancy, render, safety, step, time, topology, wire};
 pub use lint::{Violation, lint};
 pub use observed::{NodeAnswer, NodeView, Observed, Reach, ReplicaView, ServerStream, StreamView, assemble};
 pub use request::{Request, request};

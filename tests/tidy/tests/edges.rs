@@ -100,7 +100,7 @@ const ALLOWED: [(&str, &str); 12] = [
     ("core", "protocol"),
     ("admin", "protocol"),
     ("storage", "core"),
-    ("host", "core credentials storage"),
+    ("host", "admin core credentials storage"),
     ("transport", "core credentials runtime"),
     ("raft", "core runtime storage transport"),
     ("broker", "core credentials host protocol transport"),

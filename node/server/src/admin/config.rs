@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use axum::Json;
 use axum::extract::State;
-use headwater_credentials::loaded_config::{LoadedConfig, LoadedFiles};
+use headwater_admin::loaded_config::{LoadedConfig, LoadedFiles};
 use headwater_host::watched_files::Watched;
 
 use crate::config::NodeConfig;

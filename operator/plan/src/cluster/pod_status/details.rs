@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::Pod;
 
+use headwater_admin::loaded_config::LoadedConfig;
 use headwater_crds::{ClusterReason, PodStatus};
-use headwater_credentials::loaded_config::LoadedConfig;
 
 use super::Findings;
 use crate::Now;
