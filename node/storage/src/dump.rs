@@ -200,13 +200,15 @@ fn folder(disk: &dyn Disk, dir: &Path, prefix: &str, page: &mut Page) {
         let path = dir.join(&entry.name);
         let name = if prefix.is_empty() { entry.name.clone() } else { format!("{prefix}/{}", entry.name) };
         if crate::set_aside::is_part(&entry.name) {
-            page.line(&format!("{name}\n  part of a corrupt store that was set aside; not read"));
+            page.line(&name);
+            page.line("  part of a corrupt store that was set aside; not read");
             continue;
         }
         if entry.is_dir {
             let (note, before) = (folder_note(&entry.name), page.unfinished);
             if let Some(note) = note {
-                page.line(&format!("{name}/\n  {note}"));
+                page.line(&format!("{name}/"));
+                page.line(&format!("  {note}"));
                 page.unfinished |= entry.name.ends_with(".incoming");
             }
             folder(disk, &path, &name, page);
