@@ -61,7 +61,6 @@ errors! {
     NOT_ENABLED_FOR_ACCOUNT = 503 10039 "JetStream not enabled for account";
     CLUSTER_PEER_NOT_MEMBER = 400 10040 "peer not a member";
     CLUSTER_SERVER_NOT_MEMBER = 400 10044 "server is not a member of the cluster";
-    PEER_REMAP = 503 10075 "peer remap failed";
     STORAGE_RESOURCES_EXCEEDED = 500 10047 "insufficient storage resources available";
     STREAM_MESSAGE_EXCEEDS_MAXIMUM = 400 10054 "message size exceeds maximum allowed";
     MIRROR_NOT_UPDATABLE = 400 10055 "stream mirror configuration can not be updated";

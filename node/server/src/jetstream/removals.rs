@@ -55,10 +55,13 @@ impl Removals {
         let named = entry.replicas.iter().find(|replica| is_named(&request, &replica.node, replica.raft_id));
         let from = &named.ok_or(error::CLUSTER_PEER_NOT_MEMBER)?.node;
         if !entry.is_replicated() {
-            return Err(because(error::PEER_REMAP, "it is the only replica; change the stream's placement instead"));
+            return Err(because(
+                error::PEER_REMAP_FAILED,
+                "it is the only replica; change the stream's placement instead",
+            ));
         }
-        let to = self.placer.spare_node(&entry).ok_or(error::PEER_REMAP)?;
-        self.mover.replace(id, from, &to).await.map_err(|why| because(error::PEER_REMAP, why))?;
+        let to = self.placer.spare_node(&entry).ok_or(error::PEER_REMAP_FAILED)?;
+        self.mover.replace(id, from, &to).await.map_err(|why| because(error::PEER_REMAP_FAILED, why))?;
         ok(route, &Success::YES)
     }
 
@@ -70,7 +73,7 @@ impl Removals {
         let name = self.meta.read(|c| c.nodes().find(is_wanted).map(|node| node.name.clone()));
         let name = name.ok_or(error::CLUSTER_SERVER_NOT_MEMBER)?;
         match self.meta.write(None, CatalogCommand::SetNodeState { name, state: NodeState::Draining }).await {
-            Ok(CatalogResponse::Refused(why)) => Err(because(error::PEER_REMAP, why)),
+            Ok(CatalogResponse::Refused(why)) => Err(because(error::PEER_REMAP_FAILED, why)),
             Ok(_) => ok(route, &Success::YES),
             Err(_) => Err(error::CLUSTER_NOT_AVAILABLE),
         }
