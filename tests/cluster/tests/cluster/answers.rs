@@ -217,7 +217,9 @@ fn publishes_during_a_create_are_answered_and_obey_the_configuration() {
         }
         let account = call(&clients[1], "INFO", Value::Null).await?;
         let list = call(&clients[2], "STREAM.LIST", Value::Null).await?;
-        let bytes: Option<u64> = (0..2).map(|at: usize| list["streams"][at]["state"]["bytes"].as_u64()).sum();
+        let on_all_replicas =
+            |info: &Value| Some(info["state"]["bytes"].as_u64()? * info["config"]["num_replicas"].as_u64()?);
+        let bytes: Option<u64> = (0..2).map(|at: usize| on_all_replicas(&list["streams"][at])).sum();
         ensure!(account["streams"] == 2 && account["storage"].as_u64() == bytes, "{account} {list}");
         Ok(())
     });
