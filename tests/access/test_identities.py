@@ -76,6 +76,22 @@ class Identities(unittest.TestCase):
         for first in (True, False):
             eventually(lambda: whoami(nodes.client(0, "ann", tls=self.authority.trusted_by(), tls_first=first)))  # noqa: B023
 
+    def test_check_trusts_a_certificate_that_is_its_own_ca_for_its_names_only(self):
+        own, other = (
+            Authority(self.directory, name, "-addext", "subjectAltName=IP:127.0.0.1").certificate
+            for name in ("own", "other")
+        )
+        nodes = self.start(user("ann"), *tls_flags("tls", own, None))
+
+        def check(trusted, host, code):
+            (self.directory / "ca.crt").write_text(trusted.read_text(), encoding="utf-8-sig")
+            files = [f"--tls-dir={self.directory}", f"--auth-file={nodes.auth}"]
+            return run([find_headwater(), "check", f"--server={host}:{nodes.client_ports[0]}", *files], code)
+
+        self.assertIn("100 messages", check(own, "127.0.0.1", 0))
+        self.assertIn("invalid peer certificate", check(other, "127.0.0.1", 1))
+        self.assertIn("cannot connect", check(own, "localhost", 1))
+
     def test_the_admin_api_serves_https_and_asks_for_the_token(self):
         token = self.directory / "token"
         token.write_text("s3cret\n")

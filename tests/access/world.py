@@ -127,9 +127,9 @@ def until_routed(sender: Client, receiver: Client) -> None:
 class Authority:
     """A CA. A certificate's key lies beside it, with the suffix `.key`."""
 
-    def __init__(self, directory: Path, name: str = "ca") -> None:
+    def __init__(self, directory: Path, name: str = "ca", *options: str) -> None:
         self.directory = directory
-        self.certificate = self._make(name, f"/CN={name}")
+        self.certificate = self._make(name, f"/CN={name}", *options)
 
     def sign(
         self, name: str, alternative_names: str, subject: str = "", *extensions: str, curve: str = "P-256"

@@ -4,4 +4,5 @@ pub mod auth_file;
 pub mod client_certificate;
 pub mod credential_file;
 pub mod nkey;
+mod server_trust;
 pub mod tls_files;

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use rustls::client::WebPkiServerVerifier;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::{self, PemObject as _};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
@@ -12,6 +13,8 @@ use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{CipherSuite, ClientConfig, RootCertStore, ServerConfig};
 use x509_parser::parse_x509_certificate;
 use x509_parser::x509::X509Version;
+
+use crate::server_trust::ServerTrust;
 
 /// The index of the text that cannot be used, and why.
 type Blame = (usize, String);
@@ -70,6 +73,25 @@ pub fn server_config(texts: &[String]) -> Result<ServerConfig, Blame> {
         Some(_) => builder.with_client_cert_verifier(trust(texts, &provider)?.1),
     };
     Ok(builder.with_cert_resolver(own))
+}
+
+/// Builds a client's configuration from the same three texts. Without a chain and a key it presents no certificate.
+///
+/// # Errors
+/// As [`server_config`].
+pub fn client_config(texts: &[String]) -> Result<ClientConfig, Blame> {
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let by_chain = WebPkiServerVerifier::builder_with_provider(trust(texts, &provider)?.0, Arc::clone(&provider));
+    let verifier = ServerTrust {
+        bundle: certificates(text(texts, AUTHORITIES)).map_err(blame(AUTHORITIES))?,
+        by_chain: by_chain.build().map_err(blame(AUTHORITIES))?,
+    };
+    let builder = ClientConfig::builder_with_provider(Arc::clone(&provider)).with_safe_default_protocol_versions();
+    let builder = builder.map_err(blame(CHAIN))?.dangerous().with_custom_certificate_verifier(Arc::new(verifier));
+    if text(texts, CHAIN).is_empty() || text(texts, KEY).is_empty() {
+        return Ok(builder.with_no_client_auth());
+    }
+    Ok(builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(certified_key(texts, &provider)?))))
 }
 
 /// Builds both sides of mutual TLS 1.3 between nodes from the same three texts. Also returns the node's certificate.

@@ -4,11 +4,12 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, bail, ensure};
+use anyhow::{Context as _, anyhow, bail, ensure};
 use async_nats::{Client, ConnectOptions};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use futures::{StreamExt as _, TryStreamExt as _};
 use headwater_credentials::auth_file::{self, Password, Proof};
+use headwater_credentials::tls_files;
 use serde_json::{Value, json};
 
 /// How long a connection, and any answer, may take.
@@ -119,10 +120,14 @@ fn options(args: &CheckArgs) -> anyhow::Result<ConnectOptions> {
         let [ca, cert, key] = ["ca.crt", "tls.crt", "tls.key"].map(|name| dir.join(name));
         ensure!(ca.exists() || cert.exists(), "--tls-dir {}: neither ca.crt nor tls.crt is there", dir.display());
         // A certificate that signed itself is its own authority.
-        options = options.require_tls(true).add_root_certificates(if ca.exists() { ca } else { cert.clone() });
-        if cert.exists() && key.exists() {
-            options = options.add_client_certificate(cert, key);
-        }
+        let paths = [&cert, &key, if ca.exists() { &ca } else { &cert }];
+        let text = |path: &PathBuf| {
+            if path.exists() { read(path).with_context(|| path.display().to_string()) } else { Ok(String::new()) }
+        };
+        let texts = paths.into_iter().map(text).collect::<anyhow::Result<Vec<_>>>()?;
+        let config =
+            tls_files::client_config(&texts).map_err(|(file, why)| anyhow!("{}: {why}", paths[file].display()))?;
+        options = options.require_tls(true).tls_client_config(config);
     }
     Ok(if args.tls_first { options.tls_first() } else { options })
 }
