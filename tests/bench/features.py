@@ -13,8 +13,8 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Generator, Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import Callable, Generator, Iterator, Sequence
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
 import bench
@@ -121,7 +121,13 @@ def run_client(command: list[str], cluster: bench.Cluster) -> Steps | None:
 
 @contextmanager
 def scenario_servers(
-    args: argparse.Namespace, client: Path, nodes: int, server: str, binary: str, uses_tls: bool = False
+    args: argparse.Namespace,
+    client: Path,
+    nodes: int,
+    server: str,
+    binary: str,
+    uses_tls: bool = False,
+    flags: Sequence[str] = (),
 ) -> Iterator[tuple[bench.Cluster, list[str]]]:
     """Starts fresh servers. Yields them and the client's command line, which lacks only the scenario."""
     # nats-server stores this metadata without acting on it.
@@ -130,17 +136,16 @@ def scenario_servers(
         metadata["headwater.sync_interval"] = "2m"
     metadata = getattr(args, "metadata", metadata)
     cluster_type = TlsCluster if uses_tls else bench.Cluster
-    with (
-        tempfile.TemporaryDirectory(dir=client.parent) as directory,
-        cluster_type(server, binary, nodes, directory, sync_always=args.mode == "always") as cluster,
-    ):
-        cluster.wait_ready()
+    with tempfile.TemporaryDirectory(dir=client.parent) as directory, ExitStack() as running:
+        cluster = cluster_type(server, binary, nodes, directory, sync_always=args.mode == "always")
+        cluster.flags = [list(flags)] * nodes
+        running.enter_context(cluster).wait_ready()
         if nodes > 1:
             time.sleep(2)  # nats-server redials its routes after a second, and drops requests until then.
-        flags = ["-servers", cluster.urls, "-scale", str(args.scale), "-metadata", json.dumps(metadata)]
+        options = ["-servers", cluster.urls, "-scale", str(args.scale), "-metadata", json.dumps(metadata)]
         if isinstance(cluster, TlsCluster):
-            flags += ["-ca", str(cluster.certificate)]
-        yield cluster, [str(client), *flags]
+            options += ["-ca", str(cluster.certificate)]
+        yield cluster, [str(client), *options]
         cluster.check_alive()
 
 
