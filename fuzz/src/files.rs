@@ -108,7 +108,7 @@ pub(crate) fn run(data: &[u8]) {
 }
 
 /// Where a store keeps what: names that are its own, and some that only look so.
-const NAMES: [&str; 16] = [
+const NAMES: [&str; 17] = [
     "hard-state",
     "meta/checkpoint",
     "streams/7/checkpoint",
@@ -125,6 +125,7 @@ const NAMES: [&str; 16] = [
     "wal/0000000003.spare",
     "streams/7.incoming/checkpoint",
     "lock",
+    "wal/erased",
 ];
 
 /// Files: a name, how to seal it, and the bytes, which replace a part of the sample's file of that name.

@@ -25,6 +25,7 @@ use headwater_core::memory::Pool;
 use headwater_core::stream::{BlockIndex, FrameEntry, FrameMessages, Live};
 
 mod cache;
+mod erasure;
 pub(crate) mod format;
 mod front;
 pub(crate) mod index;
@@ -53,6 +54,7 @@ pub(crate) use reader::Reader;
 pub use remove::remove_stream;
 pub use scrub::{Pace, Scrubbed, check_block, scrub_block};
 
+use self::erasure::Erasure;
 use self::format::HEADER_PAGE;
 use self::front::Front;
 use self::indexer::Indexer;
@@ -159,6 +161,8 @@ struct Block {
     stays: bool,
     /// It takes no more frames, however few it has.
     ended: bool,
+    /// The message in it that was erased last. A compaction that drops it drops the earlier ones too.
+    erased: Option<StreamSeq>,
 }
 
 impl Block {
@@ -177,6 +181,7 @@ impl Block {
             indexer: None,
             stays: false,
             ended: false,
+            erased: None,
         }
     }
 
@@ -206,6 +211,7 @@ pub struct StreamStore {
     blocks: VecDeque<Block>,
     /// Another checkpoint would free space or merge files.
     sparse: bool,
+    erasure: Erasure,
     /// Files that a compaction has replaced.
     replaced: Option<Replaced>,
     next_block: BlockNumber,
@@ -265,6 +271,7 @@ impl StreamStore {
             options,
             blocks: VecDeque::new(),
             sparse: false,
+            erasure: Erasure::default(),
             replaced: None,
             next_block: BlockNumber::FIRST,
             frames: VecDeque::new(),
@@ -538,7 +545,7 @@ impl StreamStore {
         let log = image.as_ref().filter(|_| self.options.log == StoreLog::Wal).map(|image| image.group);
         let checkpoint = image.map(|state| Checkpoint {
             stream: self.stream,
-            state,
+            state: CheckpointImage { snapshot: self.save_erasures().unwrap_or(state.snapshot), ..state },
             blocks: self.blocks.iter().filter(|block| !block.dead).map(Block::extent).collect(),
         });
         let (extents, mut closed) = (self.extents(), Vec::new());

@@ -19,6 +19,8 @@ use crate::blocks::Reader;
 
 /// Caches and files are released after this many ticks without use.
 pub(crate) const IDLE_TICKS: u64 = 5;
+/// Rounds of erasure start at least this far apart, which bounds what frequent erasures cost.
+pub(crate) const ERASURE_TICKS: u64 = 60;
 /// A tick stops releasing idle caches after this many bytes, because freeing small frames takes time.
 const RELEASE_BYTES_MAX: usize = 32 << 20;
 

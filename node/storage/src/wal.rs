@@ -19,6 +19,7 @@
 //! A [`Wal`] is a handle; clones share the log. No method waits for a sync except [`Wal::shutdown`]. Callbacks run on the
 //! log's threads, or within the call.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -30,8 +31,10 @@ use headwater_core::ids::{GroupId, LogIndex, LogPosition};
 mod direct;
 #[cfg(feature = "sim")]
 mod driven;
+pub(crate) mod erasure;
 mod failure;
 mod index;
+mod keeper;
 mod open;
 mod options;
 mod read;
@@ -319,9 +322,13 @@ impl Wal {
         Arc::clone(&self.shared.state.lock().resources)
     }
 
-    /// Evicts old cached entries and follows a lower budget. Call after [`Resources::tick`].
+    /// Evicts old cached entries, follows a lower budget and continues an erasure. Call after [`Resources::tick`].
     pub fn release_idle(&self) {
-        self.shared.state.lock().release_idle();
+        let mut state = self.shared.state.lock();
+        state.release_idle();
+        if state.tick_erasure() {
+            self.shared.nudge_keeper(&mut state);
+        }
     }
 
     /// The bound of the queue in bytes. It changes with the memory budget.
@@ -352,33 +359,27 @@ impl Wal {
         state.when_room(room);
     }
 
-    /// Groups that keep more than the target number of segments alive, largest first.
+    /// Groups that keep more than the target number of segments alive or delay an [erasure](Self::erase), largest first.
     #[must_use]
     pub fn pinned_groups(&self) -> Vec<PinnedGroup> {
         let state = self.shared.state.lock();
         let beyond = state.segments.len().saturating_sub(self.shared.options.segments_target);
-        let mut pinned: Vec<PinnedGroup> = Vec::new();
+        let mut pinned: BTreeMap<GroupId, PinnedGroup> =
+            state.unpurged().map(|pinned| (pinned.group, pinned)).collect();
         for segment in state.segments.iter().take(beyond) {
-            for (group, live) in &segment.live {
-                match pinned.iter_mut().find(|pinned| pinned.group == *group) {
-                    Some(pinned) => pinned.bytes += live.entry_bytes,
-                    None => {
-                        pinned.push(PinnedGroup {
-                            group: *group,
-                            bytes: live.entry_bytes,
-                            segment: segment.header.seq,
-                            release_index: None,
-                        });
-                    }
-                }
+            for (&group, live) in &segment.live {
+                let first = PinnedGroup { group, bytes: 0, segment: segment.header.seq, release_index: None };
+                pinned.entry(group).or_insert(first).bytes += live.entry_bytes;
             }
         }
+        let mut pinned: Vec<PinnedGroup> = pinned.into_values().collect();
         let cut = state.segments.get(beyond).map(|segment| segment.header.seq);
         for pinned in &mut pinned {
             let in_old = |place: &index::Place| cut.is_some_and(|cut| place.segment < cut);
-            pinned.release_index = state.groups.get(&pinned.group).and_then(|log: &GroupLog| {
+            let last_in_old = state.groups.get(&pinned.group).and_then(|log: &GroupLog| {
                 log.entries().filter(|(_, slot)| slot.place.as_ref().is_some_and(in_old)).map(|(index, _)| index).last()
             });
+            pinned.release_index = pinned.release_index.max(last_in_old);
         }
         pinned.sort_by(|a, b| b.bytes.cmp(&a.bytes).then(a.group.cmp(&b.group)));
         pinned

@@ -112,7 +112,7 @@ pub enum StreamEvent {
     Began,
     /// Settings or configuration changed.
     Configured(Generation),
-    /// The bytes of a removed message must be overwritten.
+    /// The bytes of a removed message must leave the disk.
     Erase(StreamSeq),
     /// Durability state changed; see [`StreamState::durability`].
     Durability,
@@ -358,6 +358,11 @@ pub(super) struct Done {
 }
 
 impl Applied {
+    /// The message whose bytes must leave the disk.
+    pub fn erased(&self) -> Option<StreamSeq> {
+        self.events.iter().find_map(|event| if let StreamEvent::Erase(seq) = event { Some(*seq) } else { None })
+    }
+
     fn void(why: Void) -> Self {
         Self { outcome: Outcome::Void(why), stored: None, removed: Vec::new(), removed_count: 0, events: Vec::new() }
     }

@@ -37,6 +37,7 @@ impl Driver {
                 Effect::Advise(advisory) => self.send_advisory(advisory),
                 Effect::Flush(job) => self.submit_flush(*job),
                 Effect::WriteMark => self.write_mark(machine),
+                Effect::EraseLog => self.erase_log(machine),
                 Effect::SetLogMode(mode) => self.set_log_mode(mode),
                 Effect::RecordWeakMode(mode) => self.record_weak_mode(mode, machine.flush().use_files()),
                 Effect::ResumeAfter(read) => self.spawn(Arc::clone(self).resume_after(read)),

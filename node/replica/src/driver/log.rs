@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 
 use super::Driver;
 use crate::Replica;
-use crate::machine::{Capacity, Log};
+use crate::machine::{Capacity, Log, Machine};
 
 pub(crate) enum LogDriver {
     Raft(Member),
@@ -102,6 +102,13 @@ impl Driver {
         member.sync.set(mode.sync);
         let interval = (mode.sync == SyncMode::Interval).then(|| Duration::from_millis(mode.interval_ms.into()));
         self.env.wal.set_interval(self.spec.group, interval);
+    }
+
+    /// An R1 stream asks too, because it may have been replicated when the message was published.
+    pub(super) fn erase_log(&self, machine: &Machine) {
+        if let Some(index) = machine.store().erased_at() {
+            self.env.wal.erase(self.spec.group, index);
+        }
     }
 
     pub(super) fn wal_synced(&self) -> Option<LogIndex> {

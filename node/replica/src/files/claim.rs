@@ -2,13 +2,15 @@
 
 use std::collections::BTreeSet;
 use std::io;
+use std::ops::Range;
 
 use headwater_core::catalog::StreamEntry;
 use headwater_core::durability::SyncMode;
-use headwater_core::ids::{GroupId, StreamId};
+use headwater_core::frame::{Frame, FrameKind};
+use headwater_core::ids::{GroupId, LogIndex, StreamId};
 use headwater_core::loss::Losses;
 use headwater_storage::replica_file::{REPLICAS_DIR, ReplicaFile};
-use headwater_storage::wal::Wal;
+use headwater_storage::wal::{Wal, WalEntry};
 use headwater_storage::{FileError, loss_file};
 
 use super::{OpenError, folders, regroup};
@@ -70,11 +72,30 @@ pub(crate) fn remove(env: &Env, stream: StreamId, groups: BTreeSet<GroupId>) -> 
     // A checkpoint without its log would keep the node from starting. The member file goes last, because it shows that
     // something is left.
     folders::remove(disk, &env.dir_of(stream))?;
-    for group in groups.into_iter().filter(|group| env.wal.group(*group).is_some()) {
+    for (group, log) in groups.into_iter().filter_map(|group| Some((group, env.wal.group(group)?))) {
+        if let (Some(first), Some(last)) = (log.first, log.last)
+            && may_erase(&env.wal, group, first..last.index.next())
+        {
+            env.wal.erase(group, last.index);
+        }
         clear_log(&env.wal, group)?;
     }
     loss_file::save(&Losses::default(), disk, store, stream)?;
     Ok(ReplicaFile::remove(disk, store, stream)?)
+}
+
+/// Whether the log deletes a message, or cannot be read. A follower can lose its replica before it applies an erasure.
+fn may_erase(wal: &Wal, group: GroupId, mut entries: Range<LogIndex>) -> bool {
+    const READ_BYTES: usize = 1 << 20;
+    let deletes = |entry: &WalEntry| {
+        Frame::parse(entry.payload.clone()).is_ok_and(|frame| frame.header().kind == FrameKind::DeleteMessage)
+    };
+    while !entries.is_empty() {
+        let read = wal.read(group, entries.clone(), READ_BYTES).unwrap_or_default();
+        let Some(last) = read.last().filter(|_| !read.iter().any(deletes)) else { return true };
+        entries.start = last.index.next();
+    }
+    false
 }
 
 /// Drops a group from the WAL, durably.

@@ -106,7 +106,7 @@ pub(crate) fn load(
         Some(c) => StreamState::from_image(&c.state.image).map_err(|e| OpenError::Image(name(), e.to_string()))?,
         None => fresh(spec, created),
     };
-    let (store, scan) =
+    let (mut store, scan) =
         StreamStore::open(Arc::clone(disk), dir, spec.stream, options, checkpoint.as_ref(), &mut state)?;
     let lost = state.finish_rebuild().map_err(|m| OpenError::Blocks {
         stream: name(),
@@ -122,11 +122,14 @@ pub(crate) fn load(
     }
     for replay in &scan.replay {
         let at = LogPosition { term: replay.frame.header().term, index: replay.index };
-        state.apply(at, &replay.frame, &store).map_err(|d| OpenError::Replay {
+        let applied = state.apply(at, &replay.frame, &store).map_err(|d| OpenError::Replay {
             stream: name(),
             index: replay.index,
             seq: d.seq,
         })?;
+        if let Some(seq) = applied.erased() {
+            store.erase(replay.index, seq);
+        }
     }
     let head = match &checkpoint {
         Some(c) => {

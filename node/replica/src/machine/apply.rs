@@ -118,6 +118,10 @@ impl Machine {
         if applied.events.iter().any(|event| matches!(event, StreamEvent::Durability | StreamEvent::Configured(_))) {
             self.adopt_settings(fx);
         }
+        if let Some(seq) = applied.erased() {
+            self.store.erase(at.index, seq);
+            fx.push(Effect::EraseLog);
+        }
         let need = self.need(header.kind);
         match &mut self.log {
             Log::Raft(log) => log.marks.applied(at, self.state.digest(), stored_bytes),

@@ -42,6 +42,8 @@ pub(crate) enum Effect {
     Flush(Box<Job>),
     /// Write a snapshot mark for what the WAL has synced.
     WriteMark,
+    /// Have the WAL erase the entries up to the last one that erased a message.
+    EraseLog,
     /// Make the WAL acknowledge by this mode.
     SetLogMode(Durability),
     /// Record on disk that this mode is about to be used.

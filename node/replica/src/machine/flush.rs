@@ -27,6 +27,8 @@ const JOBS_MAX: usize = 3;
 /// Compaction writes a block and a checkpoint before it frees anything. With less free space than this, that could stop
 /// a stream that can still serve reads.
 const COMPACTION_FREE_BYTES: u64 = 16 << 20;
+/// An erasure may copy a full block while the WAL takes two new segments.
+const ERASURE_FREE_BYTES: u64 = 256 << 20;
 
 /// Held by background work on a replica's files. That work goes by path, so the files are not replaced, reopened or
 /// removed until every clone is dropped.
@@ -214,6 +216,24 @@ impl Machine {
             self.start_job(FlushWant::Sync, facts.now, fx);
         } else if self.store.wants_idle_write() && self.can_start_job() {
             self.start_job(FlushWant::Write, facts.now, fx);
+        }
+    }
+
+    /// Continues erasures, including those from before a restart or a snapshot.
+    pub(crate) fn tick_erasure(
+        &mut self,
+        wal_end: impl FnOnce() -> Option<LogIndex>,
+        free_bytes: Option<u64>,
+        fx: &mut Effects,
+    ) {
+        if self.store.erased_at().is_none() {
+            return;
+        }
+        fx.push(Effect::EraseLog);
+        // A checkpoint removes the marker that lets the log end before an installed snapshot.
+        let is_ahead_of_log = self.flush.installed_at >= Some(self.applied()) && wal_end() < self.flush.installed_at;
+        if !is_ahead_of_log && free_bytes.is_none_or(|free| free >= ERASURE_FREE_BYTES) {
+            self.store.poll_erasure();
         }
     }
 

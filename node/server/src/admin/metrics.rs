@@ -78,6 +78,8 @@ pub(super) async fn get(
     store_metrics.space(&mut registry);
     clients(&broker, &api_stats, &mut registry);
     store_metrics.wal(&mut registry);
+    let erasing = shard.replicas().all().iter().filter(|replica| replica.read(|view| view.store.is_erasing())).count();
+    gauge(&mut registry, "erasing_replicas", "Replicas whose blocks still hold an erased message", erasing);
     store_metrics.resources(&mut registry);
     let groups = reporter.report().await.groups;
     let details = reporter.details().await;

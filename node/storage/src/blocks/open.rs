@@ -106,7 +106,8 @@ impl StreamStore {
             StoreLog::Wal => store.cut_to_checkpoint(listed, &beyond, tail, &mut changes, &mut scan)?,
             StoreLog::Own => store.find_replay(listed, &beyond, tail, applied, &mut changes, &mut scan)?,
         }
-        if checkpoint.is_some() {
+        if let Some(checkpoint) = checkpoint {
+            store.restore_erasures(&checkpoint.state.snapshot);
             // Removing blocks and purging the log rely on this checkpoint, whose name may not be durable yet.
             store.disk.sync_dir(dir).map_err(|error| FileError::io("sync", dir, error))?;
         }

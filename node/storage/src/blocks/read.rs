@@ -80,7 +80,7 @@ impl StreamStore {
         (self.frames.get(position)?.base_seq <= seq).then_some(position)
     }
 
-    fn frame_of(&self, seq: StreamSeq) -> Option<&IndexedFrame> {
+    pub(super) fn frame_of(&self, seq: StreamSeq) -> Option<&IndexedFrame> {
         self.frames.get(self.position_of(seq)?)
     }
 

@@ -71,7 +71,7 @@ impl StreamStore {
     /// of other streams do not wait long.
     #[must_use]
     pub fn is_sparse(&self) -> bool {
-        self.sparse && self.failure.is_none()
+        (self.sparse || self.erasure.is_due) && self.failure.is_none()
     }
 
     /// The stream is idle, so neither will the newest block fill up nor the oldest drain. Looks for space to free in all
@@ -83,7 +83,7 @@ impl StreamStore {
         let gain_min = self.options.block_bytes_max / IDLE_GAIN_PART;
         for (age, block) in self.blocks.iter_mut().rev().enumerate() {
             block.measure(live);
-            block.compaction_due = block.is_sparse(gain_min);
+            block.compaction_due = block.is_being_erased() || block.is_sparse(gain_min);
             block.ended |= block.compaction_due;
             self.sparse |= block.compaction_due || (age > 0 && block.usage.messages == 0);
         }
@@ -92,6 +92,7 @@ impl StreamStore {
 
     /// Prepares a checkpoint: marks the blocks that it leaves out, and returns the file that it is to write first.
     pub(super) fn sweep(&mut self, live: &dyn Live) -> Option<Rewrite> {
+        self.begin_due_erasure();
         // An R1 stream's log continues in the last block of the checkpoint, so that block is never left out.
         if self.blocks.back().is_some_and(|block| block.ended && block.len > HEADER_PAGE) {
             self.add_block(self.next_block, HEADER_PAGE, 0);
@@ -203,6 +204,7 @@ impl StreamStore {
 
     /// From now on the messages of the `old` blocks are read from the new file.
     fn replace(&mut self, old: Vec<BlockNumber>, Compacted { extent, frames, summary }: Compacted) {
+        let erased: Vec<StreamSeq> = old.iter().filter_map(|number| self.block(*number)?.erased).collect();
         self.forget(&old);
         let (len, place) = (extent.valid_bytes, extent.block.place());
         let usage = Usage { measured_len: len, messages: summary.held(), compacted_len: len };
@@ -216,6 +218,8 @@ impl StreamStore {
         }
         self.frames.rotate_left(later);
         self.blocks.insert(self.blocks.partition_point(|block| block.number < extent.block), block);
+        // A message that was erased during the compaction has been copied.
+        erased.into_iter().for_each(|seq| self.mark_erased(seq));
         self.replaced = Some(Replaced { blocks_dir: self.blocks_dir.clone(), blocks: old });
     }
 

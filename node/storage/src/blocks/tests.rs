@@ -17,6 +17,7 @@ use crate::disk::{Fault, SimDisk};
 mod behaviour;
 mod crash;
 mod damage;
+mod erasure;
 mod indexes;
 mod model;
 mod reads;

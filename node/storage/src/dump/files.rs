@@ -165,6 +165,17 @@ pub(super) fn arrivals(path: &Path, bytes: &[u8], page: &mut Page) {
     }
 }
 
+/// The WAL's record of erasures.
+pub(super) fn erased(path: &Path, bytes: &[u8], page: &mut Page) {
+    let Ok(record) = crate::wal::erasure::Record::decode(path, bytes) else {
+        return page.line("  invalid; the next start repeats the erasure");
+    };
+    page.line(if record.pending { "  an erasure is pending" } else { "  no erasure is pending" });
+    for (group, index) in record.erased {
+        page.line(&format!("  group {group} is erased up to {index}"));
+    }
+}
+
 /// The note that the log has failed.
 pub(super) fn failure_note(bytes: &[u8], page: &mut Page) {
     page.line(&match failure_note::noted(bytes) {

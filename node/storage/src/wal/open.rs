@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use headwater_core::ids::{GroupId, LogPosition};
 
+use super::erasure::Erasure;
 use super::failure::WalError;
 use super::index::{GroupLog, Lsn, Slot, StateRecord};
 use super::options::WalOptions;
@@ -82,6 +83,7 @@ fn start(shared: &Shared, found: FoundLog) -> Result<(), WalError> {
     };
     let mut state = shared.state.lock();
     state.spares = spares;
+    state.erasure = Erasure::load(shared.disk.as_ref(), dir);
     for found in segments {
         state.segments.push_back(Segment {
             header: found.header,

@@ -1,7 +1,7 @@
 //! The work of the log, step by step: write, sync, keep. Each step runs on its own thread, or, in an inline
 //! log, wherever `drive` is called, so that tests decide the order.
 
-use std::io::{self, IoSlice};
+use std::io::IoSlice;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -14,11 +14,11 @@ use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use super::direct::{self, Written};
 use super::failure::{Damage, WalFailure};
-use super::index::{Lsn, Place};
+use super::index::Place;
 use super::options::WalOptions;
 use super::record::{HEADER_LEN, Head, Parsed, RecordType, parse};
-use super::segment::{self, END_RESERVE, HEADER_PAGE, Prepared, Segment, SegmentHeader, SegmentSeq, capacity_for};
-use super::state::{Queued, Ready, Seal, Spare, State};
+use super::segment::{self, END_RESERVE, HEADER_PAGE, Prepared, Segment, SegmentSeq, capacity_for};
+use super::state::{Queued, Ready, Seal, State};
 use crate::disk::{Disk, DiskFile, may_block};
 
 /// Payloads up to this many bytes are copied next to their header: a copy costs less than another slice.
@@ -105,7 +105,7 @@ impl Shared {
         }
     }
 
-    fn fail(&self, failure: WalFailure) {
+    pub(super) fn fail(&self, failure: WalFailure) {
         let ready = self.state.lock().fail(failure);
         self.wake_all();
         ready.run();
@@ -118,12 +118,12 @@ impl Shared {
         self.progress.notify_all();
     }
 
-    fn nudge_keeper(&self, state: &mut State) {
+    pub(super) fn nudge_keeper(&self, state: &mut State) {
         state.keep_wanted = true;
         self.keep.notify_one();
     }
 
-    fn path(&self, seq: SegmentSeq) -> PathBuf {
+    pub(super) fn path(&self, seq: SegmentSeq) -> PathBuf {
         segment::path(&self.dir, seq)
     }
 
@@ -166,6 +166,7 @@ impl Shared {
             // The file system's journal may be on its way to the disk, and a write would wait for that.
             && !self.disk.is_syncing()
             && state.seal == Seal::Open
+            && !state.rolls_early()
             && state.active().is_some_and(|active| state.active_end + bytes as u64 + END_RESERVE <= active.capacity)
             && state.write_here_from.is_none_or(|from| from <= Instant::now())
     }
@@ -182,14 +183,14 @@ impl Shared {
 
     /// Writes everything queued, if there is anything and it `may`. Returns the callbacks of the last write.
     fn write_queued(&self, scratch: &mut Vec<u8>, may: impl FnOnce(&State) -> bool) -> Option<Ready> {
-        let mut batch = {
+        let (mut batch, mut rolls_early) = {
             let mut state = self.state.lock();
             if state.failure.is_some() || state.queue.is_empty() || !may(&state) {
                 return None;
             }
             state.enqueue_committed();
             state.write_wanted = false;
-            std::mem::take(&mut state.queue)
+            (std::mem::take(&mut state.queue), state.rolls_early())
         };
         let mut ready = Ready::default();
         while let Some(next) = batch.front() {
@@ -200,8 +201,9 @@ impl Shared {
             };
             let mut run = Vec::new();
             let mut end = active.end;
+            let capacity = if std::mem::take(&mut rolls_early) { 0 } else { active.capacity };
             while let Some(queued) =
-                batch.pop_front_if(|queued| end + queued.padded_len() as u64 + END_RESERVE <= active.capacity)
+                batch.pop_front_if(|queued| end + queued.padded_len() as u64 + END_RESERVE <= capacity)
             {
                 end += queued.padded_len() as u64;
                 run.push(queued);
@@ -296,7 +298,7 @@ impl Shared {
         if state.wants_sync() || state.interval_deadline != deadline {
             self.sync.notify_one();
         }
-        if state.segments.len() > self.options.segments_target {
+        if state.segments.len() > self.options.segments_target || state.erasure.is_replacing() {
             self.nudge_keeper(&mut state);
         }
         Ok(ready)
@@ -415,172 +417,6 @@ impl Shared {
         true
     }
 
-    // ---- keep ----
-
-    /// One piece of housekeeping. Returns whether there was any.
-    pub(crate) fn keep_step(&self) -> bool {
-        self.prepare_step() || self.retire_step() || self.rewrite_step()
-    }
-
-    /// Makes the next segment ready: room, header, name, all synced.
-    pub(crate) fn prepare_step(&self) -> bool {
-        let (next, prepared, spare, wanted) = {
-            let mut state = self.state.lock();
-            let enough = state.prepared.as_ref().is_some_and(|next| next.capacity >= state.capacity_wanted);
-            if enough || state.failure.is_some() || state.prepare_error.is_some() {
-                return false;
-            }
-            let Some(active) = state.active() else {
-                return false;
-            };
-            let next = active.header.seq.next();
-            let prepared = state.prepared.take();
-            let spare = if prepared.is_none() { state.spares.pop() } else { None };
-            (next, prepared, spare, state.capacity_wanted)
-        };
-        let result = match prepared {
-            Some(small) => enlarge(small, wanted),
-            None => self.prepare(next, spare, wanted),
-        };
-        let mut state = self.state.lock();
-        match result {
-            Ok(prepared) => state.prepared = Some(prepared),
-            Err(error) => {
-                state.prepare_error = Some(WalFailure::io("prepare", &self.path(next), &error));
-            }
-        }
-        drop(state);
-        self.progress.notify_all();
-        true
-    }
-
-    pub(crate) fn prepare(&self, seq: SegmentSeq, spare: Option<Spare>, capacity: u64) -> io::Result<Prepared> {
-        let len = u32::try_from(capacity).unwrap_or(u32::MAX);
-        let header = SegmentHeader { seq, salt: self.salts.draw(seq), len };
-        let path = self.path(seq);
-        let (from, file) = match spare {
-            Some(spare) => {
-                let file = self.disk.open(&spare.path)?;
-                (spare.path, file)
-            }
-            None => {
-                let from = segment::spare_path(&self.dir, seq);
-                (from.clone(), create_or_open(self.disk.as_ref(), &from)?)
-            }
-        };
-        let result = (|| {
-            let len = file.len()?;
-            if len < capacity {
-                file.reserve(capacity)?;
-            }
-            file.write_at(0, &header.encode())?;
-            // The header of the new life is durable before the name that makes it count.
-            file.sync_data()?;
-            self.disk.rename(&from, &path)?;
-            self.disk.sync_dir(&self.dir)?;
-            Ok(len.max(capacity))
-        })();
-        match result {
-            Ok(capacity) => Ok(Prepared { header, file, capacity }),
-            Err(error) => {
-                // Give half-filled space back. That this fails too is no news.
-                let _ = self.disk.remove(&from);
-                Err(error)
-            }
-        }
-    }
-
-    /// Takes the oldest segment away if nobody needs it. In order, each made durable before the next:
-    /// what a newer segment says about an older one must never go first.
-    fn retire_step(&self) -> bool {
-        let (segment, segments, spares) = {
-            let mut state = self.state.lock();
-            if state.failure.is_some() || state.closing {
-                return false;
-            }
-            let Some(segment) = state.retire_oldest() else {
-                return false;
-            };
-            (segment, state.segments.len(), state.spares.len())
-        };
-        let WalOptions { segment_bytes, spares_max, .. } = self.options;
-        let files_max = self.options.files_max();
-        // Where room is short, streams need it more.
-        let is_tight =
-            || self.disk.available_bytes(&self.dir).is_ok_and(|free| free < files_max as u64 * segment_bytes);
-        let recycle =
-            segment.capacity == segment_bytes && segments + spares < files_max && (spares < spares_max || !is_tight());
-        let path = self.path(segment.header.seq);
-        let spare = segment::spare_path(&self.dir, segment.header.seq);
-        let result = if recycle { self.disk.rename(&path, &spare) } else { self.disk.remove(&path) };
-        match result.and_then(|()| self.disk.sync_dir(&self.dir)) {
-            Ok(()) => {
-                if recycle {
-                    self.state.lock().spares.push(Spare { path: spare });
-                }
-            }
-            Err(error) => self.fail(WalFailure::io("retire", &path, &error)),
-        }
-        true
-    }
-
-    /// Moves the few live records of idle groups out of the oldest segment.
-    fn rewrite_step(&self) -> bool {
-        let Some(picked) = self.pick_rewrites() else {
-            return false;
-        };
-        let mut payloads = Vec::with_capacity(picked.len());
-        for pick in &picked {
-            match &pick.payload {
-                Some(payload) => payloads.push(payload.clone()),
-                None => match self.read_payload(&pick.source, pick.len) {
-                    Ok(payload) => payloads.push(payload),
-                    Err(damage) => {
-                        // Leave it where it is: the segment stays pinned, and `stats` says why.
-                        self.state.lock().damage = Some(damage);
-                        return false;
-                    }
-                },
-            }
-        }
-        let mut state = self.state.lock();
-        for (pick, payload) in picked.into_iter().zip(payloads) {
-            state.rewrite(&pick.head, pick.source.place, payload);
-        }
-        state.rewriting_until = state.enqueued;
-        self.work.notify_one();
-        true
-    }
-
-    fn pick_rewrites(&self) -> Option<Vec<Pick>> {
-        let mut state = self.state.lock();
-        let busy = state.failure.is_some() || state.closing || state.damage.is_some();
-        if busy || state.written < state.rewriting_until || state.segments.len() <= self.options.segments_target {
-            return None;
-        }
-        let oldest = state.segments.front()?;
-        let obsoleted_by = Lsn(oldest.obsoleted_by);
-        if oldest.live.is_empty() && obsoleted_by > state.synced {
-            // Nothing holds it but a record that nobody else wants synced.
-            state.sync_floor = state.sync_floor.max(obsoleted_by);
-            self.sync.notify_one();
-            return None;
-        }
-        let small: Vec<GroupId> = oldest
-            .live
-            .iter()
-            .filter(|(_, live)| live.entry_bytes <= self.options.rewrite_group_bytes_max)
-            .map(|(group, _)| *group)
-            .collect();
-        let total: u64 = small.iter().filter_map(|group| oldest.live.get(group)).map(|live| live.entry_bytes).sum();
-        // Rewriting a well-filled segment would only move the problem; its groups need a checkpoint.
-        if small.is_empty() || total > self.options.segment_bytes / 4 {
-            return None;
-        }
-        let picks = state.picks(oldest, &small);
-        (!picks.is_empty()).then_some(picks)
-    }
-
     // ---- read ----
 
     /// Reads and checks the payload of one entry.
@@ -621,105 +457,5 @@ impl Source {
         let is_intact = self.file.try_read_at(self.place.offset, &mut bytes)
             && matches!(parse(&bytes, self.salt), Parsed::Record(found) if found.payload.len() == len as usize);
         is_intact.then(|| Bytes::from(bytes).slice(HEADER_LEN..))
-    }
-}
-
-/// A record to rewrite.
-pub(crate) struct Pick {
-    pub(crate) head: Head,
-    pub(crate) source: Source,
-    pub(crate) len: u32,
-    /// There if no read is needed.
-    pub(crate) payload: Option<Bytes>,
-}
-
-fn enlarge(small: Prepared, capacity: u64) -> io::Result<Prepared> {
-    small.file.reserve(capacity)?;
-    small.file.sync_data()?;
-    Ok(Prepared { capacity, ..small })
-}
-
-fn create_or_open(disk: &dyn Disk, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
-    match disk.create(path) {
-        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => disk.open(path),
-        other => other,
-    }
-}
-
-impl State {
-    /// The live records of these groups in `segment`.
-    fn picks(&self, segment: &Segment, groups: &[GroupId]) -> Vec<Pick> {
-        let seq = segment.header.seq;
-        let source = |offset| Source {
-            file: Arc::clone(&segment.file),
-            salt: segment.header.salt,
-            place: Place { segment: seq, offset },
-        };
-        let mut picks = Vec::new();
-        for group in groups {
-            let Some(log) = self.groups.get(group) else {
-                continue;
-            };
-            if log.vote_record.segment == Some(seq)
-                && let Some(vote) = &log.vote
-            {
-                let head = Head { rewritten: true, ..Head::plain(RecordType::Vote, *group) };
-                picks.push(Pick { head, source: source(0), len: 0, payload: Some(vote.clone()) });
-            }
-            if log.purge_record.segment == Some(seq)
-                && let Some(purged) = log.purged
-            {
-                let plain = Head::plain(RecordType::PurgeUpto, *group);
-                let head = Head { rewritten: true, term: purged.term, index: Some(purged.index), ..plain };
-                picks.push(Pick { head, source: source(0), len: 0, payload: Some(Bytes::new()) });
-            }
-            for (index, slot) in log.entries() {
-                let Some(place) = slot.place.filter(|place| place.segment == seq) else {
-                    continue;
-                };
-                let head = Head {
-                    record: RecordType::Append,
-                    rewritten: true,
-                    kind: slot.kind,
-                    group: *group,
-                    term: slot.term,
-                    index: Some(index),
-                };
-                picks.push(Pick { head, source: source(place.offset), len: slot.len, payload: slot.payload.clone() });
-            }
-        }
-        picks
-    }
-
-    /// Enqueues a record again, if it is still the live one.
-    fn rewrite(&mut self, head: &Head, from: Place, payload: Bytes) {
-        let Some(log) = self.groups.get(&head.group) else {
-            return;
-        };
-        match head.record {
-            RecordType::Vote => {
-                let Some(vote) = log.vote.clone().filter(|_| log.vote_record.segment == Some(from.segment)) else {
-                    return;
-                };
-                let lsn = self.enqueue(*head, vote);
-                self.group(head.group).vote_record.lsn = lsn;
-            }
-            RecordType::PurgeUpto => {
-                let Some(purged) = log.purged.filter(|_| log.purge_record.segment == Some(from.segment)) else {
-                    return;
-                };
-                let head = Head { index: Some(purged.index), term: purged.term, ..*head };
-                let lsn = self.enqueue(head, payload);
-                self.group(head.group).purge_record.lsn = lsn;
-            }
-            _ => {
-                let slot = head.index.and_then(|index| log.slot(index));
-                if slot.and_then(|slot| slot.place) != Some(from) {
-                    return;
-                }
-                self.enqueue(*head, payload);
-            }
-        }
-        self.counters.rewritten_records += 1;
     }
 }

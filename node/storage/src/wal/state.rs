@@ -20,6 +20,7 @@ use hashbrown::HashMap;
 use headwater_core::ids::{GroupId, LogIndex, LogPosition, Term};
 use headwater_core::memory::{Charge, Pool};
 
+use super::erasure::Erasure;
 use super::failure::{Damage, WalFailure};
 use super::index::{GroupLog, Lsn, Place, Slot};
 use super::options::WalOptions;
@@ -135,6 +136,7 @@ pub(crate) struct State {
     pub(crate) seal: Seal,
     /// No new rewrite before what the last one enqueued is written.
     pub(crate) rewriting_until: Lsn,
+    pub(crate) erasure: Erasure,
     options: WalOptions,
     pub(crate) resources: Arc<Resources>,
     queue_charge: Charge,
@@ -180,6 +182,7 @@ impl State {
             cached_count: 0,
             seal: Seal::Open,
             rewriting_until: Lsn(0),
+            erasure: Erasure::default(),
             options,
             queue_charge: resources.budget.charge(Pool::WalQueue),
             cache_charge: resources.budget.charge(Pool::LogCache),
@@ -326,6 +329,7 @@ impl State {
 
     pub(crate) fn drop_group(&mut self, group: GroupId) -> Lsn {
         let lsn = self.enqueue(Head::plain(RecordType::GroupDrop, group), Bytes::new());
+        self.erasure.group_dropped(group);
         if let Some(mut log) = self.groups.remove(&group) {
             let gone = log.truncate_after(None);
             self.release_slots(group, &gone, lsn);

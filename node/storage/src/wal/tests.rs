@@ -14,6 +14,7 @@ use crate::disk::{Fault, SimDisk};
 mod behaviour;
 mod crash;
 mod damage;
+mod erasure;
 mod model;
 mod non_blocking;
 mod threads;

@@ -15,6 +15,7 @@ mod crashes;
 mod damage;
 mod disks;
 mod durability;
+mod erasure;
 mod failovers;
 mod health;
 mod io_faults;

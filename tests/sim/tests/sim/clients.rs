@@ -170,7 +170,7 @@ impl Stream {
                 let command = match random::below(8) {
                     0 => Command::Purge(Purge { filter, keep: Some(random::below(20)), ..Purge::default() }),
                     1..4 => Command::Purge(Purge { filter, seq: Some(seq), ..Purge::default() }),
-                    _ => Command::DeleteMessage(DeleteMessage { seq, erase: false }),
+                    _ => Command::DeleteMessage(DeleteMessage { seq, erase: seq.get().is_multiple_of(2) }),
                 };
                 stream.remove(command).await;
             }

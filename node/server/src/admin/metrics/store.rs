@@ -79,6 +79,12 @@ impl StoreMetrics {
         gauge(registry, "wal_segment_bytes", "Size of the WAL segment files that hold records", stats.segment_bytes);
         gauge(registry, "wal_queued_bytes", "Bytes queued for writing to the WAL", stats.queued_bytes);
         gauge(registry, "wal_unsynced_records", "WAL records written but not yet fsynced", stats.unsynced_records);
+        gauge(
+            registry,
+            "wal_erasing",
+            "1 while the WAL may hold an erased message",
+            i64::from(self.store.wal().is_erasing()),
+        );
         let is_recent = self.nodes.uptime().as_secs() < WAL_FAULT_SECONDS;
         let failed = stats.failure.is_some() || (is_recent && self.store.last_run().stop.log_failed);
         gauge(

@@ -115,7 +115,10 @@ fn check(wal: &Wal, histories: &BTreeMap<u64, History>, power_lost: bool, contex
 }
 
 fn crash_everywhere(seed: u64, len: usize, crash_seeds: u64) {
-    let script = Script::new(seed, len);
+    crash_everywhere_in(&Script::new(seed, len), seed, crash_seeds);
+}
+
+fn crash_everywhere_in(script: &Script, seed: u64, crash_seeds: u64) {
     let whole = SimDisk::new();
     script.run(&whole);
     let total = whole.ops();
@@ -162,6 +165,15 @@ fn a_crash_at_every_operation_keeps_every_promise() {
 #[test]
 fn a_crash_at_every_operation_of_a_long_life_with_recycling_keeps_every_promise() {
     crash_everywhere(3, 220, 3);
+}
+
+#[test]
+fn a_crash_at_every_operation_of_an_erasure_keeps_every_promise() {
+    let mut script = Script::new(3, 90);
+    for at in [85, 55, 20] {
+        script.calls.insert(at, Call::Erase);
+    }
+    crash_everywhere_in(&script, 3, 4);
 }
 
 #[test]

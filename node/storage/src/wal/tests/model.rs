@@ -24,6 +24,7 @@ pub(super) enum Call {
     Vote { group: u64, vote: u64 },
     Committed { group: u64 },
     Drop { group: u64 },
+    Erase,
     Write,
     Sync,
     Drive,
@@ -85,6 +86,12 @@ impl ModelGroup {
                 *slot = None;
                 let _ = wal.drop_group(group(id));
             }
+            Call::Erase => {
+                // A group without entries has nothing to purge, so all files are replaced by the next `Drive`.
+                wal.erase(group(99), index(wal.resources().now()));
+                wal.drive();
+                (0..crate::resources::ERASURE_TICKS).for_each(|_| wal.resources().tick());
+            }
             Call::Write => {
                 wal.drive_write();
             }
@@ -133,7 +140,7 @@ impl Call {
             | Self::Vote { group, .. }
             | Self::Committed { group }
             | Self::Drop { group } => Some(*group),
-            Self::Write | Self::Sync | Self::Drive => None,
+            Self::Erase | Self::Write | Self::Sync | Self::Drive => None,
         }
     }
 }

@@ -1,0 +1,298 @@
+//! The keeper's steps: preparing the next segment, retiring the oldest, and copying its live records forward.
+
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use headwater_core::ids::GroupId;
+
+use super::failure::WalFailure;
+use super::index::{Lsn, Place};
+use super::options::WalOptions;
+use super::record::{HEADER_LEN, Head, RecordType};
+use super::segment::{self, Prepared, Segment, SegmentHeader, SegmentSeq};
+use super::shared::{Shared, Source};
+use super::state::{Spare, State};
+use crate::disk::{Disk, DiskFile};
+
+/// An erasure copies about this much forward at a time, because publishes queue behind it.
+const EVACUATION_BYTES: usize = if cfg!(test) { 2 << 10 } else { 1 << 20 };
+
+impl Shared {
+    /// One piece of housekeeping. Returns whether there was any.
+    pub(crate) fn keep_step(&self) -> bool {
+        self.prepare_step() || self.retire_step() || self.erasure_step() || self.rewrite_step()
+    }
+
+    /// Makes the next segment ready: room, header, name, all synced.
+    pub(crate) fn prepare_step(&self) -> bool {
+        let (next, prepared, spare, wanted) = {
+            let mut state = self.state.lock();
+            let enough = state.prepared.as_ref().is_some_and(|next| next.capacity >= state.capacity_wanted);
+            if enough || state.failure.is_some() || state.prepare_error.is_some() {
+                return false;
+            }
+            let Some(active) = state.active() else {
+                return false;
+            };
+            let next = active.header.seq.next();
+            let prepared = state.prepared.take();
+            let spare = if prepared.is_none() { state.spares.pop() } else { None };
+            (next, prepared, spare, state.capacity_wanted)
+        };
+        let result = match prepared {
+            Some(small) => enlarge(small, wanted),
+            None => self.prepare(next, spare, wanted),
+        };
+        let mut state = self.state.lock();
+        match result {
+            Ok(prepared) => state.prepared = Some(prepared),
+            Err(error) => {
+                state.prepare_error = Some(WalFailure::io("prepare", &self.path(next), &error));
+            }
+        }
+        drop(state);
+        self.progress.notify_all();
+        true
+    }
+
+    pub(crate) fn prepare(&self, seq: SegmentSeq, spare: Option<Spare>, capacity: u64) -> io::Result<Prepared> {
+        let len = u32::try_from(capacity).unwrap_or(u32::MAX);
+        let header = SegmentHeader { seq, salt: self.salts.draw(seq), len };
+        let path = self.path(seq);
+        let (from, file) = match spare {
+            Some(spare) => {
+                let file = self.disk.open(&spare.path)?;
+                (spare.path, file)
+            }
+            None => {
+                let from = segment::spare_path(&self.dir, seq);
+                (from.clone(), create_or_open(self.disk.as_ref(), &from)?)
+            }
+        };
+        let result = (|| {
+            let len = file.len()?;
+            if len < capacity {
+                file.reserve(capacity)?;
+            }
+            file.write_at(0, &header.encode())?;
+            // The header of the new life is durable before the name that makes it count.
+            file.sync_data()?;
+            self.disk.rename(&from, &path)?;
+            self.disk.sync_dir(&self.dir)?;
+            Ok(len.max(capacity))
+        })();
+        match result {
+            Ok(capacity) => Ok(Prepared { header, file, capacity }),
+            Err(error) => {
+                // Give half-filled space back. That this fails too is no news.
+                let _ = self.disk.remove(&from);
+                Err(error)
+            }
+        }
+    }
+
+    /// Takes the oldest segment away if nobody needs it. In order, each made durable before the next:
+    /// what a newer segment says about an older one must never go first.
+    fn retire_step(&self) -> bool {
+        let (is_erased, segment, segments, spares) = {
+            let mut state = self.state.lock();
+            if state.failure.is_some() || state.closing {
+                return false;
+            }
+            let Some(segment) = state.retire_oldest() else {
+                return false;
+            };
+            (state.erasure.deletes(segment.header.seq), segment, state.segments.len(), state.spares.len())
+        };
+        let WalOptions { segment_bytes, spares_max, .. } = self.options;
+        let files_max = self.options.files_max();
+        // Where room is short, streams need it more.
+        let is_tight =
+            || self.disk.available_bytes(&self.dir).is_ok_and(|free| free < files_max as u64 * segment_bytes);
+        let recycle = !is_erased
+            && segment.capacity == segment_bytes
+            && segments + spares < files_max
+            && (spares < spares_max || !is_tight());
+        let path = self.path(segment.header.seq);
+        let spare = segment::spare_path(&self.dir, segment.header.seq);
+        let result = if recycle { self.disk.rename(&path, &spare) } else { self.disk.remove(&path) };
+        match result.and_then(|()| self.disk.sync_dir(&self.dir)) {
+            Ok(()) => {
+                if recycle {
+                    self.state.lock().spares.push(Spare { path: spare });
+                }
+            }
+            Err(error) => self.fail(WalFailure::io("retire", &path, &error)),
+        }
+        true
+    }
+
+    /// Moves the few live records of idle groups out of the oldest segment.
+    fn rewrite_step(&self) -> bool {
+        let Some(picked) = self.pick_rewrites() else {
+            return false;
+        };
+        let mut payloads = Vec::with_capacity(picked.len());
+        for pick in &picked {
+            match &pick.payload {
+                Some(payload) => payloads.push(payload.clone()),
+                None => match self.read_payload(&pick.source, pick.len) {
+                    Ok(payload) => payloads.push(payload),
+                    Err(damage) => {
+                        // Leave it where it is: the segment stays pinned, and `stats` says why.
+                        self.state.lock().damage = Some(damage);
+                        return false;
+                    }
+                },
+            }
+        }
+        let mut state = self.state.lock();
+        for (pick, payload) in picked.into_iter().zip(payloads) {
+            state.rewrite(&pick.head, pick.source.place, payload);
+        }
+        state.rewriting_until = state.enqueued;
+        self.work.notify_one();
+        true
+    }
+
+    fn pick_rewrites(&self) -> Option<Vec<Pick>> {
+        let mut state = self.state.lock();
+        let busy = state.failure.is_some() || state.closing || state.damage.is_some();
+        let is_due = state.evacuates_oldest() || state.segments.len() > self.options.segments_target;
+        if busy || state.written < state.rewriting_until || !is_due {
+            return None;
+        }
+        let oldest = state.segments.front()?;
+        let obsoleted_by = Lsn(oldest.obsoleted_by);
+        if oldest.live.is_empty() && obsoleted_by > state.synced {
+            // Nothing holds it but a record that nobody else wants synced.
+            state.sync_floor = state.sync_floor.max(obsoleted_by);
+            self.sync.notify_one();
+            return None;
+        }
+        if state.evacuates_oldest() {
+            let mut groups: Vec<GroupId> = oldest.live.keys().copied().collect();
+            groups.sort_unstable();
+            return Some(state.picks(oldest, &groups, EVACUATION_BYTES)).filter(|picks| !picks.is_empty());
+        }
+        let small: Vec<GroupId> = oldest
+            .live
+            .iter()
+            .filter(|(_, live)| live.entry_bytes <= self.options.rewrite_group_bytes_max)
+            .map(|(group, _)| *group)
+            .collect();
+        let total: u64 = small.iter().filter_map(|group| oldest.live.get(group)).map(|live| live.entry_bytes).sum();
+        // Rewriting a well-filled segment would only move the problem; its groups need a checkpoint.
+        if small.is_empty() || total > self.options.segment_bytes / 4 {
+            return None;
+        }
+        let picks = state.picks(oldest, &small, usize::MAX);
+        (!picks.is_empty()).then_some(picks)
+    }
+}
+
+/// A record to rewrite.
+pub(crate) struct Pick {
+    pub(crate) head: Head,
+    pub(crate) source: Source,
+    pub(crate) len: u32,
+    /// There if no read is needed.
+    pub(crate) payload: Option<Bytes>,
+}
+
+fn enlarge(small: Prepared, capacity: u64) -> io::Result<Prepared> {
+    small.file.reserve(capacity)?;
+    small.file.sync_data()?;
+    Ok(Prepared { capacity, ..small })
+}
+
+fn create_or_open(disk: &dyn Disk, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
+    match disk.create(path) {
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => disk.open(path),
+        other => other,
+    }
+}
+
+impl State {
+    /// The live records of these groups in `segment`, until their entries exceed `bytes_max`.
+    fn picks(&self, segment: &Segment, groups: &[GroupId], bytes_max: usize) -> Vec<Pick> {
+        let seq = segment.header.seq;
+        let source = |offset| Source {
+            file: Arc::clone(&segment.file),
+            salt: segment.header.salt,
+            place: Place { segment: seq, offset },
+        };
+        let (mut picks, mut bytes) = (Vec::new(), 0);
+        for group in groups {
+            let Some(log) = self.groups.get(group) else {
+                continue;
+            };
+            if log.vote_record.segment == Some(seq)
+                && let Some(vote) = &log.vote
+            {
+                let head = Head { rewritten: true, ..Head::plain(RecordType::Vote, *group) };
+                picks.push(Pick { head, source: source(0), len: 0, payload: Some(vote.clone()) });
+            }
+            if log.purge_record.segment == Some(seq)
+                && let Some(purged) = log.purged
+            {
+                let plain = Head::plain(RecordType::PurgeUpto, *group);
+                let head = Head { rewritten: true, term: purged.term, index: Some(purged.index), ..plain };
+                picks.push(Pick { head, source: source(0), len: 0, payload: Some(Bytes::new()) });
+            }
+            for (index, slot) in log.entries() {
+                let Some(place) = slot.place.filter(|place| place.segment == seq) else {
+                    continue;
+                };
+                let head = Head {
+                    record: RecordType::Append,
+                    rewritten: true,
+                    kind: slot.kind,
+                    group: *group,
+                    term: slot.term,
+                    index: Some(index),
+                };
+                picks.push(Pick { head, source: source(place.offset), len: slot.len, payload: slot.payload.clone() });
+                bytes += HEADER_LEN + slot.len as usize;
+                if bytes > bytes_max {
+                    return picks;
+                }
+            }
+        }
+        picks
+    }
+
+    /// Enqueues a record again, if it is still the live one.
+    fn rewrite(&mut self, head: &Head, from: Place, payload: Bytes) {
+        let Some(log) = self.groups.get(&head.group) else {
+            return;
+        };
+        match head.record {
+            RecordType::Vote => {
+                let Some(vote) = log.vote.clone().filter(|_| log.vote_record.segment == Some(from.segment)) else {
+                    return;
+                };
+                let lsn = self.enqueue(*head, vote);
+                self.group(head.group).vote_record.lsn = lsn;
+            }
+            RecordType::PurgeUpto => {
+                let Some(purged) = log.purged.filter(|_| log.purge_record.segment == Some(from.segment)) else {
+                    return;
+                };
+                let head = Head { index: Some(purged.index), term: purged.term, ..*head };
+                let lsn = self.enqueue(head, payload);
+                self.group(head.group).purge_record.lsn = lsn;
+            }
+            _ => {
+                let slot = head.index.and_then(|index| log.slot(index));
+                if slot.and_then(|slot| slot.place) != Some(from) {
+                    return;
+                }
+                self.enqueue(*head, payload);
+            }
+        }
+        self.counters.rewritten_records += 1;
+    }
+}
