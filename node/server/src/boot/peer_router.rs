@@ -35,6 +35,7 @@ use crate::peer::messages::{Claim, Leads, Leaving, TransferStep};
 use crate::peer::requests::{ApiCall, AppliedQuery, InfoQuery, StandingQuery, UsageQuery};
 use crate::peer::{receive, serve};
 use crate::shard::Shard;
+use crate::shard::held::Lane;
 
 /// The transport's handler. The components need the transport, so they are connected once it exists.
 pub(super) struct PeerRouter {
@@ -241,6 +242,7 @@ fn route_request(to: Arc<Recipients>, from: NodeId, kind: Kind, body: Bytes, res
         Kind::DeclareLost => serve(body, respond, |r| async move { or_reject(to.regrouper.record_lost(r).await) }),
         Kind::Balance => serve(body, respond, |r| async move { or_reject(to.balancer.answer(r).await) }),
         Kind::ApiCall => serve(body, respond, |call: ApiCall| async move {
+            to.api_relay.after_publishes(&account, &call.subject, Lane::Forwarded(from)).await;
             Ok(to.api_relay.call(&account, call.hops, &call.subject, &call.headers, &call.payload).await)
         }),
         Kind::Usage => serve(body, respond, |UsageQuery| async move { Ok(to.account_api.led_here(&account).await) }),
@@ -272,7 +274,11 @@ fn ask_replicas(to: &Arc<Recipients>, from: NodeId, request: PeerRequest, body: 
             }
         };
         // A read index must cover what the follower has forwarded.
-        if request == PeerRequest::ReadIndex { to.ingress.after_batches(from, stream, start) } else { start() }
+        if request == PeerRequest::ReadIndex {
+            to.shard.after_held((stream, Lane::Forwarded(from)), start)
+        } else {
+            start()
+        }
     });
 }
 

@@ -17,6 +17,7 @@ use crate::peer;
 use crate::peer::CallError;
 use crate::peer::requests::ApiCall;
 use crate::shard::Shard;
+use crate::shard::held::Lane;
 use crate::shard::routes::Owner;
 use crate::shard::threads::CONTROL;
 
@@ -121,6 +122,19 @@ impl ApiRelay {
             tokio::time::sleep(pause).await;
             pause = (pause * 2).min(RETRY);
         }
+    }
+
+    /// Keeps a purge from overtaking the publishes that backpressure holds in this lane.
+    pub(crate) async fn after_publishes(&self, account: &Account, subject: &[u8], lane: Lane) {
+        let Some(ApiRoute::StreamPurge { stream }) = ApiRoute::parse(subject) else { return };
+        let Some(id) = self.shard.routes().id_of(account, stream) else { return };
+        let (threads, shard) = (self.shard.threads(), Arc::clone(&self.shard));
+        let at_home = async move {
+            let (marker, passed) = tokio::sync::oneshot::channel::<()>();
+            shard.after_held((id, lane), move || drop(marker));
+            let _closed = passed.await;
+        };
+        threads.run(threads.home(id), at_home).await;
     }
 
     /// The shard that handles a request: the home of its stream, unless it is for the catalog.

@@ -13,7 +13,7 @@ use super::api::ApiRelay;
 use crate::shard::Shard;
 use crate::shard::advisories::Advisories;
 use crate::shard::catch_up::CatchUp;
-use crate::shard::held::OwnedMessage;
+use crate::shard::held::{Lane, OwnedMessage};
 
 /// Requests since the node started, by account.
 pub(crate) struct ApiStats(Mutex<BTreeMap<Account, (u64, u64)>>);
@@ -101,6 +101,7 @@ impl ClientApi {
 
     async fn answer(&self, account: &Account, from: Option<&ConnHandle>, msg: &Inbound<'_>) {
         let Some(route) = ApiRoute::parse(msg.subject) else { return };
+        self.api_relay.after_publishes(account, msg.subject, Lane::Publish).await;
         let body = self.api_relay.call(account, 0, msg.subject, msg.headers, msg.payload).await;
         let failed = body[..body.len().min(1024)].windows(9).any(|w| w == b"\"error\":{");
         self.api_stats.count(account, failed);

@@ -182,7 +182,33 @@ impl Held {
     }
 }
 
+/// Something that was sent behind requests which are held.
+struct Behind<F>(Mutex<Option<F>>);
+
+impl<F: FnOnce() + Send + 'static> Request for Behind<F> {
+    fn bytes(&self) -> usize {
+        0
+    }
+
+    fn attempt(&self, _stream: StreamId, _waited: Duration) -> Attempt {
+        self.0.lock().take().into_iter().for_each(|handle| handle());
+        Attempt::Taken
+    }
+
+    fn reject(&self, _stream: StreamId, _waited: Duration) {}
+}
+
 impl Shard {
+    /// Calls `handle` once the requests that the lane holds now are taken, or drops it if that takes too long. Only at
+    /// the stream's home.
+    pub(crate) fn after_held(self: &Arc<Self>, key: Key, handle: impl FnOnce() + Send + 'static) {
+        if self.held.has_queue(key) {
+            self.hold(key.0, key.1, Behind(Mutex::new(Some(handle))));
+        } else {
+            handle();
+        }
+    }
+
     /// Retries a request until it is taken, and rejects it otherwise.
     pub(crate) fn hold(self: &Arc<Self>, stream: StreamId, lane: Lane, request: impl Request) {
         let held = &self.held;

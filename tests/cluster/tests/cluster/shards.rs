@@ -146,3 +146,22 @@ fn many_fast_connections_on_other_shards_get_backpressure_instead_of_errors() {
         Ok(())
     });
 }
+
+#[test]
+fn a_purge_does_not_overtake_publishes_that_wait_for_a_slow_disk() {
+    run(async |cluster| {
+        cluster.create_stream(Cluster::stream_config("s", 3)).await?;
+        cluster.wait_replicas("s").await?;
+        let clients = try_join_all((0..6).map(|nth| cluster.client(nth % 3))).await?;
+        (0..3).try_for_each(|node| cluster.set_faults(node, "write wal/ delay 20\n"))?;
+        let publish_and_purge = async |(nth, client): (usize, &Client)| {
+            let subject = format!("s.{nth}");
+            let purge = ("$JS.API.STREAM.PURGE.s".to_owned(), json!({ "filter": subject }).to_string().into());
+            pipeline(client, std::iter::repeat_n((subject, noise()), 400).chain([purge])).await
+        };
+        for answers in try_join_all(clients.iter().enumerate().map(publish_and_purge)).await? {
+            ensure!(answers[400]["purged"] == 400, "{}", answers[400]);
+        }
+        Ok(())
+    });
+}

@@ -9,7 +9,6 @@ use headwater_core::ids::StreamId;
 use headwater_replica::forward::{AckBuilder, Forwarded, read_batch};
 use headwater_replica::{AckTo, PublishOutcome};
 use headwater_transport::{Kind, NodeId};
-use parking_lot::Mutex;
 
 use super::{BACKPRESSURE_TIMEOUT, Ingress};
 use crate::shard::held::{Attempt, Lane, Request};
@@ -112,32 +111,7 @@ impl Request for Batch {
     }
 }
 
-/// Something that a peer sent behind batches which are held.
-struct Behind<F>(Mutex<Option<F>>);
-
-impl<F: FnOnce() + Send + 'static> Request for Behind<F> {
-    fn bytes(&self) -> usize {
-        0
-    }
-
-    fn attempt(&self, _stream: StreamId, _waited: Duration) -> Attempt {
-        self.0.lock().take().into_iter().for_each(|handle| handle());
-        Attempt::Taken
-    }
-
-    fn reject(&self, _stream: StreamId, _waited: Duration) {}
-}
-
 impl Ingress {
-    /// Calls `handle` once the batches that the peer has sent so far are admitted, or drops it if that takes too long.
-    pub(crate) fn after_batches(&self, from: NodeId, stream: StreamId, handle: impl FnOnce() + Send + 'static) {
-        if self.shard.held().has_queue((stream, Lane::Forwarded(from))) {
-            self.shard.hold(stream, Lane::Forwarded(from), Behind(Mutex::new(Some(handle))));
-        } else {
-            handle();
-        }
-    }
-
     /// A batch of publishes from another node.
     pub(crate) fn on_publish_batch(self: &Arc<Self>, from: NodeId, body: Bytes) {
         let bytes = body.len();
