@@ -310,6 +310,11 @@ impl Receiver {
         self.members.lock().get(&group).filter(|m| m.id == target).cloned()
     }
 
+    /// While a data thread hangs, no keepalive vouches for this node's sleeping leaders, so they fail over.
+    pub fn set_stalled(&self, is_stalled: bool) {
+        self.sleepers.set_stalled(is_stalled);
+    }
+
     pub fn on_down(&self, node: NodeId) {
         self.streams.lock().retain(|(from, _), _| *from != node);
         self.sleepers.on_down(node);

@@ -116,6 +116,7 @@ struct Sessions {
     following: BTreeMap<NodeId, follower::Session>,
     /// Peers whose session failed, and when to try again.
     retry_at: BTreeMap<NodeId, Instant>,
+    is_stalled: bool,
 }
 
 impl Sleepers {
@@ -132,6 +133,10 @@ impl Sleepers {
         let mut sessions = self.0.lock();
         sessions.stop_leading(node);
         sessions.stop_following(node);
+    }
+
+    pub(super) fn set_stalled(&self, is_stalled: bool) {
+        self.0.lock().is_stalled = is_stalled;
     }
 
     /// Sends the keepalives that are due, and wakes the followers of silent leaders.

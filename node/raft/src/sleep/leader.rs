@@ -124,7 +124,8 @@ impl Sessions {
     }
 
     fn accepts_sleeper(&self, node: NodeId) -> bool {
-        !self.retry_at.contains_key(&node)
+        !self.is_stalled
+            && !self.retry_at.contains_key(&node)
             && self.leading.get(&node).is_none_or(|session| session.falling_asleep.len() < FALLING_ASLEEP_MAX)
     }
 }
@@ -160,6 +161,9 @@ impl Sleepers {
 
     pub(super) fn send_keepalives(&self) {
         let (sessions, now) = (&mut *self.0.lock(), Instant::now());
+        if sessions.is_stalled {
+            return;
+        }
         sessions.retry_at.retain(|_, at| now < *at);
         sessions.leading.retain(|_, session| !session.members.is_empty() || !session.woken.is_empty());
         for (&node, session) in sessions.leading.iter_mut().filter(|(_, session)| !session.is_waiting) {

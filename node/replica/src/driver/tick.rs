@@ -44,7 +44,8 @@ impl Driver {
                     && env.catalog.format_level() < FormatLevel::STREAM_FEATURES
                     && let Some(group) = self.log.group()
                 {
-                    group.expect_follower_reads(read_lease::LEASE);
+                    // Longer than the pause between two ticks of an idle replica.
+                    group.expect_follower_reads(2 * read_lease::LEASE);
                 }
             }
             machine.tick_upkeep(now, fx);

@@ -46,9 +46,10 @@ fn unavailable(error: &str) -> Health {
     (StatusCode::SERVICE_UNAVAILABLE, Json(json!({"status": "unavailable", "error": error})))
 }
 
-/// That the process answers, and no more: a node that recovers, or that nobody else can be reached from, is not helped by a
+/// That every data thread runs, and no more: a node that recovers, or that nobody else can be reached from, is not helped by a
 /// restart.
-pub(super) async fn livez() -> Health {
+pub(super) async fn livez(State(shard): State<Arc<Shard>>) -> Health {
+    shard.threads().ping_all().await;
     ok()
 }
 

@@ -242,6 +242,10 @@ pub(super) fn assemble(
         Box::pin(Planner::new(&meta, &nodes, &shard, &fences, &reporter, &admin_relay, &steps).run(shutdown.clone())),
         Box::pin(Arc::clone(&balancer).run(shutdown.clone())),
         Box::pin(Ticker::new(&store, &transport, &net, &meta, &shard, &member_keeper, &shutdown).run()),
+        Box::pin({
+            let (shard, receiver) = (Arc::clone(&shard), receiver.clone());
+            async move { shard.threads().report_stalls(|is_stalled| receiver.set_stalled(is_stalled)).await }
+        }),
         Box::pin(headwater_raft::pace::keep(receiver.clone(), shutdown.stopped.clone())),
         Box::pin(watch_quorums(Arc::clone(&shard), advisories, shutdown.clone())),
         Box::pin(Arc::clone(&repairs).delete_when_due(shutdown.clone())),

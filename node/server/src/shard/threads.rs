@@ -23,6 +23,9 @@ const QUEUE_BYTES_HIGH: usize = 2 << 20;
 /// What a job takes in memory besides its messages.
 const JOB_BYTES: usize = 128;
 
+/// A shard that runs no task for this long is stalled.
+const STALL: Duration = Duration::from_secs(2);
+
 type Job = Box<dyn FnOnce() + Send>;
 
 struct Queue {
@@ -162,6 +165,25 @@ impl Threads {
         fence(Ordering::Acquire);
     }
 
+    /// Returns once every shard has run a task.
+    pub(crate) async fn ping_all(&self) {
+        for shard in 0..self.count() {
+            let _ended = self.threads.runtime(shard).spawn(async {}).await;
+        }
+    }
+
+    /// Reports when another shard stops running tasks, and when it continues. Never returns.
+    pub(crate) async fn report_stalls(&self, report: impl Fn(bool)) {
+        loop {
+            tokio::time::sleep(STALL / 4).await;
+            if tokio::time::timeout(STALL, self.ping_all()).await.is_err() {
+                report(true);
+                self.ping_all().await;
+                report(false);
+            }
+        }
+    }
+
     /// Whether those who post to a shard must wait.
     pub(crate) fn is_full(&self, shard: usize) -> bool {
         self.queues[shard].is_full()
@@ -222,6 +244,21 @@ mod tests {
             threads.wake();
             threads.until_not_full(1).await;
             assert!(!threads.is_full(1));
+        });
+    }
+
+    #[test]
+    fn a_hung_shard_is_reported_until_it_continues() {
+        on_two_shards(async |threads| {
+            let (release, released) = std::sync::mpsc::channel::<()>();
+            threads.spawn(1, async move { released.recv().unwrap() });
+            let (report, mut reports) = tokio::sync::mpsc::channel(2);
+            tokio::spawn(
+                async move { threads.report_stalls(move |is_stalled| report.try_send(is_stalled).unwrap()).await },
+            );
+            assert_eq!(reports.recv().await, Some(true));
+            release.send(()).unwrap();
+            assert_eq!(reports.recv().await, Some(false));
         });
     }
 
