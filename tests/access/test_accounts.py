@@ -128,12 +128,22 @@ class Accounts(unittest.TestCase):
         first.close()
         eventually(lambda: not refusal())
 
+    def test_a_lowered_limit_closes_the_newest_connections(self):
+        self.addCleanup(self.nodes.reload, AUTH)
+        entry = user("few", 'account = "FEW"')
+        self.nodes.reload(AUTH + entry)
+        older, newer = self.client(0, "few"), self.client(0, "few")
+        self.nodes.reload(AUTH + entry + "[accounts.FEW]\nmax_connections = 1\n")
+        self.assertRaises(Closed, newer.next, "never")
+        older.flush()
+
     def test_streams_consumers_and_bytes_are_limited(self):
         client, kib = self.client(1, "small"), "x" * 1024
         self.assertEqual(rejection(client, *stream("BIG", max_bytes=(1 << 20) + 1)), 10047)
         self.assertEqual(rejection(client, *stream("RAM", storage="memory")), 10028)
         client.api(*stream("ONE"))
-        client.api(*stream("TWO"))
+        client.api(*stream("TWO", max_bytes=500_000))
+        self.assertEqual(client.api("INFO")["reserved_storage"], 1_500_000)
         self.assertEqual(rejection(client, *stream("THREE")), 10027)
         self.assertEqual(rejection(client, "STREAM.UPDATE.TWO", stream("TWO", max_bytes=2 << 20)[1]), 10047)
         client.api(*consumer("ONE", "C"))

@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use headwater_core::ids::Account;
 use headwater_host::watched_files::Watched;
 use headwater_protocol::wire_error::WireError;
 
@@ -19,7 +20,10 @@ impl Broker {
             before = Arc::clone(&now);
             // A wrong password is checked once, however many clients have it: against a hash that takes a while.
             let mut judged = HashMap::<Login, Option<Arc<Identity>>>::new();
-            for conn in self.inner.all_conns() {
+            let mut kept = HashMap::<Account, u64>::new();
+            let mut conns = self.inner.all_conns();
+            conns.sort_unstable_by_key(|conn| conn.id);
+            for conn in conns {
                 tokio::task::consume_budget().await;
                 let Some(login) = conn.login() else { continue };
                 let identity = match judged.get(&login) {
@@ -31,23 +35,37 @@ impl Broker {
                     break;
                 }
                 judged.insert(login, identity.clone());
-                reauthorize(&ConnHandle(conn), identity).await;
+                reauthorize(&ConnHandle(conn), identity, &mut kept).await;
             }
         }
     }
 }
 
-/// `identity` is what the client's login stands for now.
-async fn reauthorize(conn: &ConnHandle, identity: Option<Arc<Identity>>) {
+/// `identity` is what the client's login stands for now. `kept` counts the older connections of each account.
+async fn reauthorize(conn: &ConnHandle, identity: Option<Arc<Identity>>, kept: &mut HashMap<Account, u64>) {
     let Some(identity) = identity.filter(|identity| identity.account == *conn.account()) else {
         tracing::info!(client = conn.id(), user = conn.user(), "client closed: its credentials or its account changed");
-        conn.send_error(&WireError::AuthorizationViolation);
-        conn.0.revoke();
-        return conn.finish();
+        return close(conn, &WireError::AuthorizationViolation);
     };
+    let kept = kept.entry(identity.account.clone()).or_default();
+    if identity.limits.max_connections.is_some_and(|max| *kept >= max) {
+        tracing::info!(
+            client = conn.id(),
+            user = conn.user(),
+            "client closed: its account's max_connections was lowered"
+        );
+        return close(conn, &WireError::AccountConnectionsExceeded);
+    }
+    *kept += 1;
     let has_changed = conn.identity().is_none_or(|old| old.listed != identity.listed);
     conn.0.set_identity(identity);
     if has_changed {
         conn.0.router().review_subscriptions(conn).await;
     }
+}
+
+fn close(conn: &ConnHandle, why: &WireError) {
+    conn.send_error(why);
+    conn.0.revoke();
+    conn.finish();
 }

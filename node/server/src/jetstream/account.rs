@@ -120,6 +120,9 @@ impl AccountApi {
             ..AccountLimits::default()
         };
         let mut info = AccountInfo { streams, limits, ..AccountInfo::default() };
+        [info.reserved_storage, info.reserved_memory] = [false, true].map(|in_memory| {
+            self.meta.read(|c| super::account_limits::reserved(c.streams_of(account.as_str()), in_memory))
+        });
         let parts = if self.formats.allows(FormatLevel::STREAM_FEATURES) {
             self.by_node(account).await
         } else {

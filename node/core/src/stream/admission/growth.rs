@@ -13,6 +13,8 @@ use crate::stream::{FeatureError, PubRefusal, StreamState, stored_len};
 const STALE_IDS_MAX: usize = 256;
 /// Ids are freed this long after they expire, so that one entry frees many.
 const ID_GRACE_NS: u64 = 1_000_000_000;
+/// The longest history of a key-value bucket.
+const HISTORY_MAX: u64 = 64;
 
 impl Admission {
     /// Makes admission obey `budget`. Without one, it rejects nothing for memory.
@@ -75,7 +77,7 @@ impl Admission {
     /// Whether the message is a rollup of stored messages or the delete marker of an existing key.
     fn deletes(&self, state: &StreamState, publish: &Publish<'_>, flags: RecordFlags) -> bool {
         // The bucket's history bounds the number of markers on a key.
-        let is_marker = self.settings(state).limits.max_msgs_per_subject.is_some()
+        let is_marker = self.settings(state).limits.max_msgs_per_subject.is_some_and(|max| max <= HISTORY_MAX)
             && matches!(HeaderBlock(publish.headers).get("KV-Operation"), Some(b"DEL" | b"PURGE"));
         let deletes_subject = is_marker || flags.has(RecordFlags::ROLLUP_SUBJECT);
         flags.has(RecordFlags::ROLLUP_ALL) || (deletes_subject && state.subjects().get(publish.subject).is_some())

@@ -82,3 +82,15 @@ fn an_idle_stream_frees_its_ids_with_one_entry() {
     assert_eq!((0..30).filter(|_| wait(&mut world, SECOND)).count(), 1);
     assert!(world.leader.state.dedup().is_empty());
 }
+
+#[test]
+fn a_full_account_takes_delete_markers_only_where_a_history_bounds_them() {
+    for (history, expected) in [(64, None), (1 << 40, Some(PubRefusal::AccountFull))] {
+        let limits = Limits { max_msgs_per_subject: Some(history), ..Limits::default() };
+        let mut world = World::new(Settings { limits, ..Settings::default() });
+        world.seq("key", &[]);
+        world.drain();
+        world.admission.set_account_room(Some(0));
+        assert_eq!(world.publish("key", &[("KV-Operation", "DEL")], b"").err(), expected);
+    }
+}
