@@ -185,6 +185,22 @@ class Accounts(unittest.TestCase):
         self.assertIn("line 4: imports: account imports are not supported", error)
         self.assertEqual(self.client(0, "app").request("cmd"), 'Permissions Violation for Publish to "cmd"')
 
+    def test_a_wildcard_does_not_overhear_deliveries_of_denied_subjects(self):
+        self.addCleanup(self.nodes.reload, AUTH)
+        self.nodes.reload(AUTH + user("wide", 'account = "LIVE"', 'permissions.subscribe.deny = ["HEARD.secret"]'))
+        wide, owner = self.client(0, "wide"), self.client(0, "live")
+        owner.api(*stream("HEARD"))
+        owner.api(*consumer("HEARD", "C"))
+        for subject in ("HEARD.secret", "HEARD.public"):
+            owner.request(subject, "x")
+        everything, inbox = wide.subscribe(">"), owner.subscribe("inbox")
+        wide.flush()
+        owner.send("PUB $JS.API.CONSUMER.MSG.NEXT.HEARD.C inbox 1\r\n2")
+        self.assertEqual(owner.next(inbox).subject, "HEARD.secret")
+        while not (heard := wide.next(everything).subject).startswith("HEARD."):
+            pass
+        self.assertEqual(heard, "HEARD.public")
+
     def test_a_wildcard_does_not_widen_an_allow_list_and_responses_expire(self):
         self.addCleanup(self.nodes.reload, AUTH)
         rules = ['permissions.subscribe.allow = ["a.*", "sync.*"]', 'permissions.allow_responses.expires = "50ms"']

@@ -211,7 +211,9 @@ impl<'a> Fanout<'a> {
 
     pub(crate) fn serve(&mut self, subscription: &Arc<Subscription>) -> bool {
         let (conn, msg) = (&subscription.conn, self.envelope.msg);
-        if self.envelope.source == (Source::Client { muted: Some(conn.id) }) || !subscription.admits(self.envelope.to) {
+        if self.envelope.source == (Source::Client { muted: Some(conn.id) })
+            || !subscription.admits(self.envelope.to, msg.subject)
+        {
             return false;
         }
         let Some(is_last) = subscription.claim() else { return false };

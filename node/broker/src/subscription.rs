@@ -118,10 +118,15 @@ impl Subscription {
         }
     }
 
-    /// Whether its user may receive a message that is sent `to` a subject which it matches.
-    pub(super) fn admits(&self, to: &[u8]) -> bool {
+    /// Whether its user may receive a message that is sent `to` a subject which it matches. A consumer's delivery has
+    /// another `subject` of its own.
+    pub(super) fn admits(&self, to: &[u8], subject: &[u8]) -> bool {
+        let queue = self.queue.as_deref();
         !self.is_filtered.load(Ordering::Relaxed)
-            || self.conn.permissions().is_none_or(|permissions| permissions.subscribe.allows(to, self.queue.as_deref()))
+            || self.conn.permissions().is_none_or(|permissions| {
+                permissions.subscribe.allows(to, queue)
+                    && (to == subject || !permissions.subscribe.denies(subject, queue))
+            })
     }
 
     /// Claims one delivery. `None` when its maximum is reached already, `Some(true)` when this is the last one.

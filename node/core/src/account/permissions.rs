@@ -72,9 +72,13 @@ impl Access {
     pub fn allows(&self, subject: &[u8], queue: Option<&[u8]>) -> bool {
         // Where rules for queue groups apply, they alone decide for a queue subscription.
         let allows = |Found { is_plain, has_queue }| has_queue.unwrap_or(is_plain);
+        self.allow.as_ref().is_none_or(|allow| allows(allow.find(subject, queue))) && !self.denies(subject, queue)
+    }
+
+    /// Whether the deny list has the subject.
+    pub fn denies(&self, subject: &[u8], queue: Option<&[u8]>) -> bool {
         let denies = |Found { is_plain, has_queue }| is_plain || has_queue == Some(true);
-        self.allow.as_ref().is_none_or(|allow| allows(allow.find(subject, queue)))
-            && (self.deny.filters.is_empty() || !denies(self.deny.find(subject, queue)))
+        !self.deny.filters.is_empty() && denies(self.deny.find(subject, queue))
     }
 
     /// Whether each message for an accepted subscription must be checked with [`Access::allows`].

@@ -270,7 +270,7 @@ pub(super) fn assemble(
     };
 
     broker.set_jetstream(Service::new(&wal, &shard, &client_api, &ingress));
-    broker.set_system(SystemApi::new(&transport, &broker, &meta, &nodes, &admin_routes));
+    broker.set_system(SystemApi::new(&transport, &broker, &meta, &nodes, &formats, &admin_routes));
     tokio::spawn(broker.clone().store_emitted());
     broker.set_transport(transport.clone());
     let targets = dial_targets(&config, &meta, &transport);

@@ -9,7 +9,8 @@ use std::time::Duration;
 use futures::future::join_all;
 use headwater_broker::{Broker, ConnHandle, Inbound, SystemRequests};
 use headwater_core::catalog::{NodeEntry, NodeState};
-use headwater_core::ids::Account;
+use headwater_core::format_level::FormatLevel;
+use headwater_core::ids::{Account, GLOBAL_ACCOUNT};
 use headwater_credentials::auth_file::Lists;
 use headwater_transport::Transport;
 use parking_lot::Mutex;
@@ -20,6 +21,7 @@ pub use self::request::decode_any;
 use self::request::{Options, Page, Target, host_of};
 use super::relay;
 use crate::meta::Meta;
+use crate::meta::formats::Formats;
 use crate::meta::nodes::Nodes;
 use crate::peer;
 use crate::peer::requests::{AdminCall, AdminReply};
@@ -27,8 +29,10 @@ use crate::runtime::blocking;
 use crate::shard::held::OwnedMessage;
 
 const PEER_TIMEOUT: Duration = Duration::from_secs(5);
-/// Requests that one account may have in progress. Each may hold a page of every node.
+/// Requests that one account may have in progress.
 const IN_PROGRESS_MAX: usize = 16;
+/// Requests of all accounts that are served at a time. Each may hold a page of every node.
+const FETCHING_MAX: usize = 2;
 
 /// Clones share it.
 #[derive(Clone)]
@@ -39,10 +43,12 @@ struct Inner {
     broker: Broker,
     meta: Arc<Meta>,
     nodes: Arc<Nodes>,
+    formats: Arc<Formats>,
     routes: axum::Router,
     /// Pages are built on the thread that serves the admin API.
     runtime: tokio::runtime::Handle,
     permits: Mutex<BTreeMap<Account, Arc<Semaphore>>>,
+    fetching: Semaphore,
 }
 
 impl SystemApi {
@@ -51,6 +57,7 @@ impl SystemApi {
         broker: &Broker,
         meta: &Arc<Meta>,
         nodes: &Arc<Nodes>,
+        formats: &Arc<Formats>,
         routes: &axum::Router,
     ) -> Self {
         Self(Arc::new(Inner {
@@ -58,9 +65,11 @@ impl SystemApi {
             broker: broker.clone(),
             meta: Arc::clone(meta),
             nodes: Arc::clone(nodes),
+            formats: Arc::clone(formats),
             routes: routes.clone(),
             runtime: tokio::runtime::Handle::current(),
             permits: Mutex::default(),
+            fetching: Semaphore::new(FETCHING_MAX),
         }))
     }
 }
@@ -121,6 +130,12 @@ impl Inner {
                 Err(why) => return self.fail(from, reply, 400, &why),
             };
         let mut nodes = self.members();
+        // Release 0.1.0 ignores the account in a query, and would answer with the connections of `$G`.
+        if target.account.is_some_and(|account| account != GLOBAL_ACCOUNT)
+            && !self.formats.allows(FormatLevel::STREAM_FEATURES)
+        {
+            nodes.retain(|node| node.incarnation == self.nodes.own_id());
+        }
         nodes.retain(|node| {
             target.server.is_none_or(|id| server_id(node) == id) && options.selects(node, self.nodes.is_clustered())
         });
@@ -132,6 +147,7 @@ impl Inner {
                 self.reply(from, reply, answer.as_bytes());
             }
         };
+        let _permit = self.fetching.acquire().await;
         join_all(nodes.iter().map(answer_for)).await;
     }
 
