@@ -241,7 +241,7 @@ class Accounts(unittest.TestCase):
         client.api("STREAM.DELETE.AUDITED")
         for login in ({"user": "pw-live"}, {"user": "live", "pass": "pw-wrong"}, {"auth_token": "pw-token"}):
             self.assertRaises(Closed, self.nodes.client, 2, **login)
-        wanted = r'account=LIVE user="live" remote=127.0.0.1:\d+ subject="\$JS.API.STREAM.DELETE.AUDITED"'
+        wanted = r'account=LIVE user="live" remote=127.0.0.1:\d+ subject="\$JS.API.STREAM.DELETE.AUDITED" audit=true'
         eventually(lambda: re.search(wanted, self.nodes.log(2)) and self.nodes.log(2).count("wrong credentials") >= 3)
         shown = self.nodes.log(2) + json.dumps(self.nodes.page(2, "/connz?auth=true&state=any"))
         self.assertNotRegex(shown, "pw-|global-token")

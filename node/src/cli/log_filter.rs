@@ -24,7 +24,11 @@ const TARGETS: &[(&str, &[&str])] = &[
 
 /// Adds a directive for each target that a `headwater::NAME` directive stands for.
 pub(super) fn expand(filter: &str) -> String {
-    let mut directives = vec![filter.to_owned()];
+    // The filter would take `warning` for the name of a module, and log nothing.
+    let spelled = |directive: &str| {
+        if directive.trim().eq_ignore_ascii_case("warning") { "warn".to_owned() } else { directive.to_owned() }
+    };
+    let mut directives: Vec<String> = filter.split(',').map(spelled).collect();
     for path in filter.split(',').filter_map(|directive| directive.trim().strip_prefix("headwater::")) {
         let (module, rest) = path.split_at(path.find([':', '=', '[']).unwrap_or(path.len()));
         match TARGETS.iter().find(|(name, _)| *name == module) {
@@ -37,6 +41,11 @@ pub(super) fn expand(filter: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    #[test]
+    fn warning_is_a_level() {
+        assert_eq!(super::expand("WARNING,audit=info"), "warn,audit=info");
+    }
+
     #[test]
     fn a_module_is_found_in_its_crate() {
         let filter = "warn,headwater::admin=info,headwater::raft::group=off,openraft=error";

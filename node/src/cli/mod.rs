@@ -62,6 +62,7 @@ pub(crate) fn telemetry(default: &str) {
     let fallback = format!("{default},{}", headwater_raft::LOG_FILTER);
     let filter = std::env::var("HEADWATER_LOG")
         .ok()
+        .filter(|filter| !filter.trim().is_empty())
         .and_then(|filter| tracing_subscriber::EnvFilter::try_new(log_filter::expand(&filter)).ok())
         .unwrap_or_else(|| tracing_subscriber::EnvFilter::new(fallback));
     let builder = tracing_subscriber::fmt()

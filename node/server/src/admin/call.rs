@@ -55,7 +55,7 @@ where
                 let (method, path, agent) =
                     (request.method(), request.uri().path(), request.headers().get(header::USER_AGENT));
                 let (remote, agent) = (caller.map(tracing::field::display), agent.map(tracing::field::debug));
-                tracing::info!(target: "audit", remote, agent, %method, path, "change requested through the admin API");
+                tracing::info!(target: "audit", remote, agent, %method, path, audit = true, "change requested through the admin API");
             }
         }
         let (parts, body) = request.into_parts();

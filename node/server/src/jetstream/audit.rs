@@ -5,6 +5,8 @@ use headwater_core::ids::Account;
 use headwater_protocol::api::consumer::CreateConsumerRequest;
 use headwater_protocol::api::route::ApiRoute;
 
+const BODY_BYTES_MAX: usize = 256;
+
 /// Call it for each request that succeeded.
 pub(super) fn log(account: &Account, from: Option<&ConnHandle>, route: &ApiRoute<'_>, request: &Inbound<'_>) {
     use ApiRoute as R;
@@ -31,6 +33,13 @@ pub(super) fn log(account: &Account, from: Option<&ConnHandle>, route: &ApiRoute
     if let Some(from) = from.filter(|_| is_change) {
         let (user, subject) = (from.user(), String::from_utf8_lossy(request.subject));
         let remote = from.remote().map(tracing::field::display);
-        tracing::info!(target: "audit", %account, ?user, remote, ?subject, "changed through the JetStream API");
+        // The subject of these does not say what was removed.
+        let is_removal = matches!(
+            route,
+            R::StreamPurge { .. } | R::StreamMsgDelete { .. } | R::StreamPeerRemove { .. } | R::ServerRemove
+        );
+        let body = String::from_utf8_lossy(&request.payload[..request.payload.len().min(BODY_BYTES_MAX)]);
+        let body = is_removal.then(|| tracing::field::debug(body));
+        tracing::info!(target: "audit", %account, ?user, remote, ?subject, body, audit = true, "changed through the JetStream API");
     }
 }
