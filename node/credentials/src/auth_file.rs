@@ -58,7 +58,7 @@ pub enum Proof {
     Nkey,
     /// With a client certificate that has this name.
     Certificate(Name),
-    /// Not at all: it is the `no_auth_user`.
+    /// Not at all: it has `no_password`, or is the `no_auth_user`.
     None,
 }
 

@@ -107,15 +107,17 @@ async fn ask(client: &Client, subject: String, body: String) -> anyhow::Result<V
 fn options(args: &CheckArgs) -> anyhow::Result<ConnectOptions> {
     let mut options =
         ConnectOptions::new().name("headwater check").connection_timeout(PATIENCE).request_timeout(Some(PATIENCE));
-    if let Some(path) = &args.auth_file {
-        let login =
-            read(path).and_then(|text| login(&text)).with_context(|| format!("--auth-file {}", path.display()))?;
-        options = match login {
-            Some(Login::Token(token)) => options.token(token),
-            Some(Login::User(user, password)) => options.user_and_password(user, password),
-            None => options,
-        };
-    }
+    let login = match (args.server.iter().find_map(|url| login_in(url)), &args.auth_file) {
+        (None, Some(path)) => {
+            read(path).and_then(|text| login(&text)).with_context(|| format!("--auth-file {}", path.display()))?
+        }
+        (in_url, _) => in_url,
+    };
+    options = match login {
+        Some(Login::Token(token)) => options.token(token),
+        Some(Login::User(user, password)) => options.user_and_password(user, password),
+        None => options,
+    };
     if let Some(dir) = &args.tls_dir {
         let [ca, cert, key] = ["ca.crt", "tls.crt", "tls.key"].map(|name| dir.join(name));
         ensure!(ca.exists() || cert.exists(), "--tls-dir {}: neither ca.crt nor tls.crt is there", dir.display());
@@ -153,6 +155,9 @@ fn login(text: &str) -> anyhow::Result<Option<Login>> {
     users.retain(|user| user.permissions.is_none() && !file.accounts[&user.account].lacks_jetstream);
     let usable = users.into_iter().find_map(|user| match user.proof {
         Proof::Password(Password::Plain(password)) => Some(Some(Login::User(user.name, password))),
+        Proof::None if file.no_auth_user.as_ref() != Some(&user.name) => {
+            Some(Some(Login::User(user.name, String::new())))
+        }
         Proof::None | Proof::Certificate(_) => Some(None),
         Proof::Password(Password::Bcrypt(_)) | Proof::Nkey => None,
     });
@@ -161,8 +166,19 @@ fn login(text: &str) -> anyhow::Result<Option<Login>> {
     )
 }
 
+/// The token, or the user and password, before a URL's host.
+fn login_in(url: &str) -> Option<Login> {
+    let (before, _) = url.rsplit_once('@')?;
+    let login = before.split_once("://").map_or(before, |(_, login)| login);
+    let decode = |text| percent_encoding::percent_decode_str(text).decode_utf8_lossy().into_owned();
+    Some(match login.split_once(':') {
+        Some((user, password)) => Login::User(decode(user), decode(password)),
+        None => Login::Token(decode(login)),
+    })
+}
+
 /// A URL without its user and password.
-fn without_login(url: &str) -> String {
+pub(super) fn without_login(url: &str) -> String {
     let Some((before, host)) = url.rsplit_once('@') else { return url.to_owned() };
     before.split_once("://").map_or_else(|| host.to_owned(), |(scheme, _)| format!("{scheme}://{host}"))
 }
@@ -189,6 +205,18 @@ mod tests {
         let others = user("sys", "account = \"$SYS\"") + &user("app", "permissions.publish.allow = [\"a\"]");
         assert_eq!(login(&(others.clone() + &user("ops", ""))).unwrap(), Some(Login::User("ops".into(), "p".into())));
         assert_eq!(login(&format!("no_auth_user = \"guest\"\n{others}[[users]]\nuser = \"guest\"")).unwrap(), None);
+    }
+
+    #[test]
+    fn a_user_without_a_password_logs_in_by_name() {
+        let named = Some(Login::User("ann".into(), String::new()));
+        assert_eq!(login("[[users]]\nuser = \"ann\"\nno_password = true").unwrap(), named);
+    }
+
+    #[test]
+    fn a_url_may_carry_the_login() {
+        let found = ["nats://ann:p%40s:s@host:1", "token@host:1", "tls://host:1"].map(login_in);
+        assert_eq!(found, [Some(Login::User("ann".into(), "p@s:s".into())), Some(Login::Token("token".into())), None]);
     }
 
     #[test]

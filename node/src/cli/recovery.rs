@@ -12,6 +12,7 @@ use headwater_crds::{ReplicaPhase, ReplicaRole};
 use headwater_plan::wire::{DetailedReport, Durability, GroupReport, RecoveryReport, Snapshot};
 use serde_json::json;
 
+use super::check::without_login;
 use crate::cli::planner::{AdminClient, Member};
 use crate::cli::recover::read_token;
 
@@ -124,7 +125,7 @@ pub(super) fn base_url(typed: &str) -> String {
 pub(super) async fn members(client: &AdminClient, urls: &[String]) -> Vec<Member> {
     let named = |url: &String| {
         let url = base_url(url);
-        Member { name: url.split("://").last().unwrap_or(&url).to_owned(), url }
+        Member { name: without_login(url.split("://").last().unwrap_or(&url)), url }
     };
     let members: Vec<Member> = urls.iter().map(named).collect();
     if let [only] = members.as_slice()
@@ -167,8 +168,8 @@ fn render_json<R: serde::Serialize>(seen: &[Seen<R>]) -> String {
     let nodes: Vec<_> = seen
         .iter()
         .map(|node| match &node.report {
-            Ok(report) => json!({"url": node.url, "report": report}),
-            Err(why) => json!({"url": node.url, "name": node.name, "error": why.to_string()}),
+            Ok(report) => json!({"url": without_login(&node.url), "report": report}),
+            Err(why) => json!({"url": without_login(&node.url), "name": node.name, "error": why.to_string()}),
         })
         .collect();
     format!("{}\n", json!(nodes))
