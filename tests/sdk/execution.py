@@ -36,7 +36,8 @@ def outcome_of(function: str, status: int, output: str) -> Outcome:
 
 def skip_pattern(function: str, subtest: str) -> str:
     """Matches whole words of a name, because tests add their own to it, as in `push_context_timeout`."""
-    return "/".join([f"^{function}$", *(f"(^|_){re.escape(part)}(_|$)" for part in subtest.split("/"))])
+    words = [f"(^|_){re.escape(part)}(_|$)" for part in subtest.removesuffix("$").split("/")]
+    return "/".join([f"^{function}$", *words]) + ("$" if subtest.endswith("$") else "")
 
 
 @dataclass(frozen=True)

@@ -39,17 +39,20 @@ def _value(token: str, tokens: Iterator[str]) -> Any:
 def auth_file(config: dict[str, Any]) -> str:
     """Empty if the configuration asks for nothing."""
     _allow(config, "authorization", "accounts", "no_auth_user", "system_account")
-    authorization = _allow(config.get("authorization", {}), "user", "password", "token", "users")
+    # No selected test waits for the timeout of a login, so it is dropped.
+    authorization = _allow(config.get("authorization", {}), "user", "password", "token", "users", "timeout")
     file: dict[str, Any] = {
         key: value for key, value in (authorization | config).items() if key in ("token", "no_auth_user")
     }
     single = [{key: authorization[key] for key in ("user", "password")}] if "user" in authorization else []
     users = [_user(user, "$G") for user in authorization.get("users", single)]
     for name, account in config.get("accounts", {}).items():
-        _allow(account, "users", "jetstream")
+        _allow(account, "users", "jetstream", "limits")
         own = "$SYS" if name == config.get("system_account") else name
         users += [_user(user, own) for user in account.get("users", [])]
         file.setdefault("accounts", {})[own] = _limits(account.get("jetstream", "disabled"))
+        if limits := _allow(account.get("limits", {}), "max_conn"):
+            file["accounts"][own]["max_connections"] = int(limits["max_conn"])
     return "".join(f"{key} = {_toml(value)}\n" for key, value in (file | {"users": users}).items() if value)
 
 

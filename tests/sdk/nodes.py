@@ -1,6 +1,9 @@
 """The server processes that a test asks for: Headwater, or nats-server as the oracle."""
 
+import contextlib
+import http.client
 import itertools
+import json
 import os
 import signal
 import socket
@@ -10,8 +13,10 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Any
 
 import nats_config
+from certificates import Tls
 
 # Headwater has no setting for this name, so the oracle is given the same.
 CLUSTER_NAME = "headwater"
@@ -50,12 +55,18 @@ class Node(ABC):
         self.name = f"n{self.port}"
         self.store = directory / self.name
         self.cluster: Sequence[Node] = [self]
+        self.tls: Tls | None = None
         self.cpu = 0.0
         self.crash: str | None = None
         self._process: subprocess.Popen[bytes] | None = None
 
     @abstractmethod
-    def command(self) -> list[str]: ...
+    def command(self) -> list[str]:
+        """Writes the files that `settings` call for, and returns the command that reads them."""
+
+    @abstractmethod
+    def reload(self) -> None:
+        """Returns once the running server has loaded its changed `settings`."""
 
     def start(self) -> None:
         if self._process:
@@ -98,6 +109,11 @@ class Node(ABC):
                 raise RequestError(f"{self.name} did not {what}; see {self.log}")
             time.sleep(0.01)
 
+    def _page(self, path: str) -> Any:
+        with contextlib.closing(http.client.HTTPConnection("127.0.0.1", self.http_port, timeout=10)) as connection:
+            connection.request("GET", path)
+            return json.load(connection.getresponse())
+
     def _probe(self) -> bool | None:
         """Whether the server says that it is ready, or None if it does not answer."""
         try:
@@ -126,11 +142,25 @@ class Headwater(Node):
             f"--store-dir={self.store}",
         ]
         if auth:
-            self.store.with_suffix(".auth").write_text(auth, encoding="utf-8")
+            # Renamed into place, because a running node may read it at any time.
+            self.store.with_suffix(".new").write_text(auth, encoding="utf-8")
+            self.store.with_suffix(".new").replace(self.store.with_suffix(".auth"))
             command.append(f"--auth-file={self.store.with_suffix('.auth')}")
         if len(self.cluster) > 1:
             command += ["--peers", ",".join(f"{node.name}=127.0.0.1:{node.cluster_port}" for node in self.cluster)]
+        if tls := self.tls:
+            command += [f"--tls-cert-file={tls.certificate}", f"--tls-key-file={tls.key}"]
+            command += [f"--tls-ca-file={tls.ca}"] if tls.mutual else []
+            command += ["--tls-handshake-first"] if tls.handshake_first else []
         return command
+
+    def reload(self) -> None:
+        def reloads() -> int:
+            return sum(files["reloads"] for files in self._page("/v1/config")["files"])
+
+        before = reloads()
+        self.command()
+        self._wait_until("reload", lambda: reloads() > before)
 
 
 class NatsServer(Node):
@@ -146,9 +176,20 @@ class NatsServer(Node):
             routes = ", ".join(f'"nats://127.0.0.1:{node.cluster_port}"' for node in self.cluster)
             listen = f"127.0.0.1:{self.cluster_port}"
             lines.append(f"cluster {{ name: {CLUSTER_NAME}, listen: {listen}, routes: [{routes}] }}")
+        if tls := self.tls:
+            lines += ["tls {", f'cert_file: "{tls.certificate}"', f'key_file: "{tls.key}"', f'ca_file: "{tls.ca}"']
+            lines += [f"verify: {tls.mutual}", f"handshake_first: {tls.handshake_first}", "}"]
         text = "\n".join(lines) + "\n"
         for name, port in self.named_ports.items():
             text = text.replace("{{ .Ports." + name + " }}", str(port))
         config = self.store.with_suffix(".conf")
         config.write_text(text, encoding="utf-8")
         return [str(self.binary), "--config", str(config)]
+
+    def reload(self) -> None:
+        if not self._process:
+            raise RequestError(f"{self.name} is not running")
+        before = self._page("/varz")["config_load_time"]
+        self.command()
+        os.kill(self._process.pid, signal.SIGHUP)
+        self._wait_until("reload", lambda: self._page("/varz")["config_load_time"] != before)

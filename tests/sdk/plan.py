@@ -57,7 +57,7 @@ def _select(path: Path, tests: list[GoTest], server: str) -> dict[str, Entry]:
         entry = _find(path, entries, name)
         if not subtest:
             del entries[name]
-        elif _has_subtest(entry.test, subtest):
+        elif _has_subtest(entry.test, subtest.removesuffix("$")):
             entry.excluded_subtests.append(subtest)
         else:
             raise ListError(f"{path}: {name} has no subtest {subtest}")

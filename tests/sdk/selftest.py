@@ -62,6 +62,11 @@ class Tier(unittest.TestCase):
         skipped = ["one_two", "push_one_two", "one_two_-_direct:_true"]
         self.assertEqual([name for name in [*skipped, "one", "none_two"] if re.search(subtest, name)], skipped)
 
+    def test_a_dollar_sign_keeps_subtests_with_longer_names(self) -> None:
+        pattern = skip_pattern("TestA", load(group("excluded", "p.TestA/one_two$"))[0].excluded_subtests[0])
+        skipped = [name for name in ("one_two", "one_two_three") if re.search(pattern.split("/")[1], name)]
+        self.assertEqual(skipped, ["one_two"])
+
     def test_stale_and_malformed_lists_are_rejected(self) -> None:
         for selection, failures, message in [
             ("", group("failure", "p.TestGone"), "p.TestGone does not exist"),

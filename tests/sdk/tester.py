@@ -1,4 +1,4 @@
-"""The service at TESTER_NATS_URL, which the nats.go tests ask to create, stop, start and destroy servers.
+"""The service at TESTER_NATS_URL, which the nats.go tests ask to create, stop, start, reload and destroy servers.
 
 The requests are those of github.com/synadia-io/orbit.go/ntf-client. The service speaks just enough of the
 NATS protocol to answer them, so each test has its own and no broker is involved.
@@ -13,6 +13,7 @@ import threading
 from collections.abc import Callable, Iterator
 from typing import Any, Self
 
+from certificates import Tls
 from nodes import CLUSTER_NAME, Node, RequestError, Settings
 
 INFO = b'INFO {"server_id":"tester","proto":1,"headers":true,"max_payload":1048576}\r\n'
@@ -29,6 +30,11 @@ def _turn_to_start() -> Iterator[None]:
     finally:
         if acquired:
             _starting.release()
+
+
+def _allow(request: dict[str, Any], *keys: str) -> None:
+    if unknown := request.keys() - set(keys):
+        raise RequestError(f"the tester does not implement {', '.join(sorted(unknown))}")
 
 
 class Tester:
@@ -95,6 +101,14 @@ class Tester:
                 self.nodes[request["name"]].start()
                 self.nodes[request["name"]].wait_ready()
                 return {"started": True}
+            case "tester.update.server":
+                _allow(request, "name", "snippets")
+                node = self.nodes[request["name"]]
+                node.settings = Settings(node.settings.jetstream, request.get("snippets", {}))
+                return {"updated": True}
+            case "tester.reload.server":
+                self.nodes[request["name"]].reload()
+                return {"reloaded": True}
             case "tester.destroy":
                 for node in self.nodes[request["instance_id"]].cluster:
                     node.stop(signal.SIGKILL)
@@ -103,13 +117,14 @@ class Tester:
         raise RequestError(f"the tester does not implement {subject}")
 
     def _create(self, request: dict[str, Any]) -> dict[str, object]:
-        if unknown := request.keys() - {"servers", "jetstream", "snippets", "description"}:
-            raise RequestError(f"the tester does not implement {', '.join(sorted(unknown))}")
+        _allow(request, "servers", "jetstream", "snippets", "description", "tls")
+        _allow(request.get("tls", {}), "mode", "sans", "handshake_first")
         settings = Settings(request["jetstream"], request.get("snippets", {}))
         cluster = [self._new_node(settings) for _ in range(request.get("servers", 1))]
+        tls = Tls(cluster[0].store.with_suffix(".tls"), request["tls"]) if "tls" in request else None
         for node in cluster:
             self.nodes[node.name] = node
-            node.cluster = cluster
+            node.cluster, node.tls = cluster, tls
         with _turn_to_start():
             for node in cluster:
                 node.start()
@@ -118,4 +133,4 @@ class Tester:
             node.wait_ready()
         common = {"cluster": CLUSTER_NAME if len(cluster) > 1 else "", "running": True}
         servers = [{"name": node.name, "port": node.port, "ports": node.named_ports, **common} for node in cluster]
-        return {"id": cluster[0].name, "servers": servers}
+        return {"id": cluster[0].name, "servers": servers, "tls": tls.for_client if tls else None}
