@@ -13,6 +13,7 @@ HEADWATER = "".join(
         user("admin", 'account = "A"'),
         user("other", 'account = "B"'),
         user("core", 'account = "CORE"'),
+        user("system", 'account = "$SYS"'),
         user(
             "writer",
             'account = "A"',
@@ -37,6 +38,7 @@ HEADWATER = "".join(
 )
 NATS_SERVER = """
 no_auth_user: guest
+system_account: SYS
 accounts {
   A { jetstream: enabled, users: [
     {user: guest, permissions: {publish: {allow: ["public.>"]}}}
@@ -53,9 +55,11 @@ accounts {
   ]}
   B { jetstream: enabled, users: [{user: other, password: pw-other}] }
   CORE { users: [{user: core, password: pw-core}] }
+  SYS { users: [{user: system, password: pw-system}] }
 }
 """
-USERS = ["", "admin", "other", "core", "writer", "reader", "worker", "service"]
+OUTSIDERS = ["other", "core", "system"]
+USERS = ["", "admin", *OUTSIDERS, "writer", "reader", "worker", "service"]
 SUBJECTS = ["orders.eu.new", "orders.eu.secret", "public.a", "public.b", 'odd"\\subject']
 FILTERS = [
     *SUBJECTS,
@@ -79,6 +83,7 @@ REQUESTS = [
     ("orders.eu.new", "x"),
     ("orders.eu.secret", "x"),
 ]
+PULL = "$JS.API.CONSUMER.MSG.NEXT.JOBS.PULL"
 
 
 def outcome(answer):
@@ -105,7 +110,7 @@ def try_everything(nodes, node, name, sender):
         for wanted in FILTERS:
             filters[client.subscribe(wanted)] = wanted
             yield f"subscribe {wanted}", client.take_errors()
-        if name not in ("other", "core"):
+        if name not in OUTSIDERS:
             done = client.subscribe("sync.done")
             until_routed(sender, client)
             for subject in SUBJECTS:
@@ -119,9 +124,38 @@ def try_everything(nodes, node, name, sender):
             for _ in range(3):
                 client.publish("reply.once")
             yield "replies", client.take_errors()
-        if name not in ("admin", "other", "core"):
+        if name not in ("admin", *OUTSIDERS):
             client.publish("public.a", "", "$JS.ACK.ORDERS.C.1.1.1.1.0")
             yield "reply to an ack subject", client.take_errors()
+
+
+def add_consumer(admin, name, **config):
+    admin.api(f"CONSUMER.CREATE.JOBS.{name}", {"stream_name": "JOBS", "config": {"durable_name": name, **config}})
+
+
+def try_consuming(nodes, node):
+    with contextlib.ExitStack() as stack:
+        clients = {name: stack.enter_context(nodes.client(node, name)) for name in USERS}
+        admin = stack.enter_context(nodes.client(node, "admin"))
+        inbox = admin.subscribe(f"pulled.{node}")
+        for name, client in clients.items():
+            yield name, "pull", outcome(client.request(PULL, "1"))
+            # A user who may not pull can still learn an ack subject.
+            admin.publish(PULL, "1", f"pulled.{node}")
+            ack = admin.next(inbox).reply
+            yield name, "ack", client.request(ack, "+ACK").replace(ack, "ACK")
+            yield name, "unacknowledged", admin.api("CONSUMER.INFO.JOBS.PULL")["num_ack_pending"]
+
+        subject = f"public.pushed{node}"
+        sids = {name: client.subscribe(subject) for name, client in clients.items()}
+        errors = {name: client.take_errors() for name, client in clients.items()}
+        add_consumer(admin, f"PUSH{node}", deliver_subject=subject, deliver_policy="last", ack_policy="none")
+        # Once these have the message, it would have reached the others too.
+        due = {name: [clients[name].next(sids[name])] for name in USERS if name not in OUTSIDERS and not errors[name]}
+        for name, client in clients.items():
+            pushed = due.get(name, []) + client.take_messages()
+            yield name, "push", (errors[name], [(message.subject, message.payload) for message in pushed])
+            yield name, "ping servers", outcome(client.request("$SYS.REQ.SERVER.PING.IDZ"))
 
 
 def transcript(nodes):
@@ -134,10 +168,17 @@ def transcript(nodes):
             {"stream_name": "ORDERS", "config": {"durable_name": "C", "ack_policy": "explicit"}},
         )
         admin.request("orders.first", "first")
+        admin.api("STREAM.CREATE.JOBS", {"name": "JOBS", "storage": "memory"})
+        add_consumer(admin, "PULL", ack_policy="explicit", ack_wait=3600 * 10**9)
+        eventually(lambda: outcome(admin.request("JOBS", "first")) == "ok")
+        for number in range(2 * 3 * len(USERS)):
+            admin.request("JOBS", f"job {number}")
     for node in range(3):
         with nodes.client(node, "admin") as admin:
             eventually(lambda: admin.request("$JS.API.DIRECT.GET.ORDERS", {"seq": 1}) == "first")
-    said = {}
+            eventually(lambda: admin.request(PULL, "1").startswith(("first", "job")))
+    # First, because a closed client's subscription to `>` can linger and suppress a "no responders" answer.
+    said = {(node, name, what): answer for node in range(3) for name, what, answer in try_consuming(nodes, node)}
     for node in range(3):
         with nodes.client((node + 1) % 3, "admin") as sender:
             said[node, "auth_required"] = sender.info.get("auth_required")
@@ -156,5 +197,10 @@ class Matrix(unittest.TestCase):
             theirs = transcript(theirs)
         self.assertGreater(sum("Permissions Violation" in str(answer) for answer in theirs.values()), 150)
         self.assertEqual(ours.keys(), theirs.keys())
+        for node in range(3):
+            # Both refuse these. Headwater does as for any account without JetStream; nats-server treats $SYS apart.
+            for what in ("pull", "request $JS.API.DIRECT.GET.ORDERS"):
+                key = node, "system", what
+                self.assertEqual((ours.pop(key), theirs.pop(key)), ("NATS/1.0 503", 10039))
         differences = [f"{key}: {ours[key]} instead of {theirs[key]}" for key in ours if ours[key] != theirs[key]]
         self.assertFalse(differences, "\n".join(differences))

@@ -1,4 +1,4 @@
-"""TLS between nodes, whose connections all pass through relays that record them."""
+"""TLS on the cluster, client and admin ports, whose connections pass through relays that record them."""
 
 import contextlib
 import itertools
@@ -9,18 +9,20 @@ import socket
 import threading
 import time
 import unittest
+import urllib.request
 
-from client import Closed
+from client import Client, Closed
 from world import PEER_NAME, Authority, Nodes, eventually, replace, scratch, tls_flags, user
 
 
 class Relay:
-    """Forwards to one node's cluster port."""
+    """Forwards to one port of a node."""
 
     def __init__(self, port):
         self.recorded, self._port = [], port
         self._listener = socket.create_server(("127.0.0.1", 0))
-        self.address = f"127.0.0.1:{self._listener.getsockname()[1]}"
+        self.port = self._listener.getsockname()[1]
+        self.address = f"127.0.0.1:{self.port}"
         threading.Thread(target=self._accept, daemon=True).start()
 
     def close(self):
@@ -69,6 +71,42 @@ class Publisher(threading.Thread):
     def until_progress(self):
         before = len(self.acknowledged)
         eventually(lambda: len(self.acknowledged) > before + 20)
+
+
+class ClientAndAdminTls(unittest.TestCase):
+    def readable(self, tls):
+        """The secrets that a capture shows, for the client port and for the admin port."""
+        directory = self.enterContext(scratch())
+        (directory / "token").write_text("admin-token")
+        flags, context = [f"--admin-token-file={directory / 'token'}", "--admin-token-for-reads"], None
+        if tls:
+            authority = Authority(directory)
+            certificate, context = authority.sign("node", "IP:127.0.0.1"), authority.trusted_by()
+            flags += tls_flags("tls", certificate, None) + tls_flags("http-tls", certificate, None)
+        nodes = self.enterContext(Nodes(directory, 1, 'token = "client-token"', *flags))
+        clients, admin = (self.enterContext(contextlib.closing(Relay(port))) for port in nodes.ports[0][:2])
+
+        def get(path):
+            url = f"{'https' if tls else 'http'}://{admin.address}{path}"
+            request = urllib.request.Request(url, headers={"Authorization": "Bearer admin-token"})
+            with urllib.request.urlopen(request, context=context, timeout=15) as response:
+                return response.read()
+
+        eventually(lambda: get("/readyz"))
+        with Client(clients.port, tls=context, auth_token="client-token") as client:
+            sid = client.subscribe("plain-subject")
+            client.publish("plain-subject", "plain-payload")
+            self.assertEqual(client.next(sid).payload, b"plain-payload")
+            eventually(lambda: b"plain-subject" in get("/connz?subs=1"))
+        words = (b"client-token", b"admin-token", b"plain-subject", b"plain-payload")
+        return [[word for word in words if word in b"".join(relay.recorded)] for relay in (clients, admin)]
+
+    def test_without_tls_a_capture_shows_payloads_and_tokens(self):
+        expected = [[b"client-token", b"plain-subject", b"plain-payload"], [b"admin-token", b"plain-subject"]]
+        self.assertEqual(self.readable(tls=False), expected)
+
+    def test_with_tls_a_capture_shows_neither(self):
+        self.assertEqual(self.readable(tls=True), [[], []])
 
 
 class PeerTls(unittest.TestCase):
