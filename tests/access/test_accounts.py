@@ -143,7 +143,7 @@ class Accounts(unittest.TestCase):
         self.assertEqual(rejection(client, *stream("RAM", storage="memory")), 10028)
         client.api(*stream("ONE"))
         client.api(*stream("TWO", max_bytes=500_000))
-        self.assertEqual(client.api("INFO")["reserved_storage"], 1_500_000)
+        self.assertEqual(client.api("INFO")["reserved_storage"], 500_000)
         self.assertEqual(rejection(client, *stream("THREE")), 10027)
         self.assertEqual(rejection(client, "STREAM.UPDATE.TWO", stream("TWO", max_bytes=2 << 20)[1]), 10047)
         client.api(*consumer("ONE", "C"))

@@ -120,8 +120,12 @@ impl AccountApi {
             ..AccountLimits::default()
         };
         let mut info = AccountInfo { streams, limits, ..AccountInfo::default() };
-        [info.reserved_storage, info.reserved_memory] = [false, true].map(|in_memory| {
-            self.meta.read(|c| super::account_limits::reserved(c.streams_of(account.as_str()), in_memory))
+        self.meta.read(|catalog| {
+            for config in catalog.streams_of(account.as_str()).map(|entry| &entry.config) {
+                let total =
+                    if config["storage"] == "memory" { &mut info.reserved_memory } else { &mut info.reserved_storage };
+                *total = total.saturating_add(config["max_bytes"].as_u64().unwrap_or(0));
+            }
         });
         let parts = if self.formats.allows(FormatLevel::STREAM_FEATURES) {
             self.by_node(account).await

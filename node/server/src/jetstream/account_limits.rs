@@ -28,19 +28,15 @@ pub(super) fn check(
     if current.is_some_and(|current| wanted <= reservation(current.max_bytes, current.num_replicas)) {
         return Ok(());
     }
+    let is_alike = |entry: &&StreamEntry| (entry.config["storage"] == "memory") == in_memory;
+    let number = |entry: &StreamEntry, field: &str| entry.config[field].as_i64().unwrap_or(0);
+    let reserved = others().filter(is_alike).map(|e| reservation(number(e, "max_bytes"), number(e, "num_replicas")));
     // A stream without `max_bytes` needs room for at least one byte.
-    match reserved(others(), in_memory).saturating_add(wanted.max(1)) > limit {
+    match reserved.fold(wanted.max(1), u64::saturating_add) > limit {
         true if in_memory => Err(error::MEMORY_RESOURCES_EXCEEDED),
         true => Err(error::STORAGE_RESOURCES_EXCEEDED),
         false => Ok(()),
     }
-}
-
-/// What the `max_bytes` of these memory or file streams add up to.
-pub(super) fn reserved<'c>(streams: impl Iterator<Item = &'c StreamEntry>, in_memory: bool) -> u64 {
-    let alike = streams.filter(|entry| (entry.config["storage"] == "memory") == in_memory);
-    let number = |entry: &StreamEntry, field: &str| entry.config[field].as_i64().unwrap_or(0);
-    alike.map(|e| reservation(number(e, "max_bytes"), number(e, "num_replicas"))).fold(0, u64::saturating_add)
 }
 
 fn reservation(max_bytes: i64, replicas: i64) -> u64 {
