@@ -107,5 +107,5 @@ headwater-operator{{ if .Values.watch.namespace }}-local{{ end }}
   {{- with .Values.rbac.secretNames }}
   resourceNames: {{ toJson . }}
   {{- end }}
-  verbs: [get]
+  verbs: [get, update]
 {{- end }}
