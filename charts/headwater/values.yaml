@@ -10,6 +10,17 @@ cluster: {}
   #   storageClassName: fast
   # resources:
   #   requests: {cpu: "1", memory: 1Gi}
+  # security:
+  #   peerTLS: {enabled: true}
+  #   adminTLS: {enabled: true}
+  #   tokenForReads: true
+
+# Needs the Prometheus Operator. Scrapes nodes with cluster.security.adminTLS or tokenForReads, which the PodMonitor of the
+# operator's chart cannot.
+podMonitor:
+  enabled: false
+  interval: 15s
+  labels: {}
 
 # Streams of this cluster: the name of each Stream object, and its spec (`kubectl explain streams.headwater.dev.spec`).
 streams: {}

@@ -12,6 +12,7 @@ mod limits;
 mod managed;
 mod overrides;
 mod revision;
+mod security;
 mod status;
 mod topology;
 
@@ -22,6 +23,7 @@ pub use managed::{
 };
 pub use overrides::{MetadataOverride, ObjectOverride};
 pub use revision::{RolloutFailure, RolloutStatus};
+pub use security::{CertificateStatus, PeerTlsMode, PortTls, SecuritySettings, SecurityStatus};
 pub use status::{
     ClusterOperation, ClusterOperationType, ClusterStep, GroupCount, NodeStatus, PodStatus, QuorumStatus,
     StreamClusterStatus,
@@ -113,7 +115,7 @@ pub use topology::{BalanceMode, TopologySettings};
 )]
 #[x_kube(
     validation = Rule::new(
-        "!has(self.external) || !(has(self.replicas) || has(self.image) || has(self.imagePullPolicy) || has(self.imagePullSecrets) || has(self.storage) || has(self.resources) || has(self.affinity) || has(self.nodeSelector) || has(self.tolerations) || has(self.topology) || has(self.topologySpreadConstraints) || has(self.podLabels) || has(self.podAnnotations) || has(self.config) || has(self.tls) || has(self.auth) || has(self.rollout) || has(self.networkPolicy) || has(self.podTemplate) || has(self.service))"
+        "!has(self.external) || !(has(self.replicas) || has(self.image) || has(self.imagePullPolicy) || has(self.imagePullSecrets) || has(self.storage) || has(self.resources) || has(self.affinity) || has(self.nodeSelector) || has(self.tolerations) || has(self.topology) || has(self.topologySpreadConstraints) || has(self.podLabels) || has(self.podAnnotations) || has(self.config) || has(self.tls) || has(self.auth) || has(self.rollout) || has(self.networkPolicy) || has(self.podTemplate) || has(self.service) || has(self.security))"
     ).message("external excludes every other field: nodes that run elsewhere are not the operator's to run").field_path(".external"),
     validation = Rule::new("has(self.external) == has(oldSelf.external)")
         .message("external can neither be added nor removed: data does not move between clusters; create another StreamCluster")
@@ -225,6 +227,10 @@ pub struct StreamClusterSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub auth: Option<AuthSource>,
 
+    /// TLS between nodes, and protection of the admin port. Nodes of release 0.1.0 support none of it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub security: Option<SecuritySettings>,
+
     /// Rolling restart settings.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rollout: Option<Rollout>,
@@ -238,6 +244,11 @@ impl StreamClusterSpec {
     /// Number of nodes that the operator is to run; none for an external cluster.
     pub fn replicas(&self) -> i32 {
         if self.external.is_some() { 0 } else { self.replicas.unwrap_or(DEFAULT_REPLICAS) }
+    }
+
+    /// The security settings, whether given or not.
+    pub fn security(&self) -> SecuritySettings {
+        self.security.clone().unwrap_or_default()
     }
 
     /// The settings of rolls, whether given or not.

@@ -19,6 +19,7 @@ pub fn schema() -> String {
             "enabled": {"type": "boolean", "description": "For the condition of an umbrella chart."},
             "fullnameOverride": {"type": "string", "maxLength": 50, "pattern": "^([a-z]([-a-z0-9]*[a-z0-9])?)?$"},
             "toolbox": toolbox(),
+            "podMonitor": pod_monitor(),
             "cluster": spec(&crd::cluster()),
             "streams": objects(&crd::stream()),
             "consumers": objects(&crd::consumer()),
@@ -51,6 +52,19 @@ fn toolbox() -> Value {
             "imagePullPolicy": pull_policy(),
             "env": {"type": "array", "items": {"type": "object"}},
             "resources": {"type": "object"},
+        },
+    })
+}
+
+fn pod_monitor() -> Value {
+    json!({
+        "type": "object",
+        "description": "PodMonitors for nodes that serve HTTPS or need the token for reads.",
+        "additionalProperties": false,
+        "properties": {
+            "enabled": {"type": "boolean"},
+            "interval": {"type": "string", "pattern": "^[1-9][0-9]*(s|m)$"},
+            "labels": {"type": "object", "additionalProperties": {"type": "string"}},
         },
     })
 }

@@ -79,6 +79,14 @@
     headwater_store_free_bytes: [10000, 10000-20]
     headwater_store_min_free_bytes: [100, 100]
     headwater_store_low: [0, 0]
+- alert: HeadwaterCertificateExpiring
+  within: 615
+  series:
+    'headwater_certificate_expiry_time_seconds{file="cluster-tls-cert-file"}': [700000, 600000]
+- alert: HeadwaterCertificateExpiring
+  within: 615
+  series:
+    'headwater_operator_certificate_expiry_time_seconds{certificate="peer"}': [700000, 600000]
 - alert: HeadwaterOperatorAbsent
   within: 315
   series:

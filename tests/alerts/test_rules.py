@@ -41,9 +41,18 @@ def promtool_test(case: dict[str, Any]) -> dict[str, Any]:
     return {"interval": f"{STEP}s", "input_series": inputs, "promql_expr_test": [silent, firing]}
 
 
+def peer_tls(directory: Path) -> dict[str, str]:
+    """The variables of a node with a certificate, which is its own CA."""
+    command = "openssl req -x509 -newkey ed25519 -nodes -subj /CN=peer -keyout peer.key -out peer.crt"
+    command += " -addext basicConstraints=CA:FALSE -addext subjectAltName=DNS:peer.headwater.internal"
+    subprocess.run(command.split(), cwd=directory, check=True, capture_output=True)
+    files = {"CERT": "peer.crt", "KEY": "peer.key", "CA": "peer.crt"}
+    return {f"HEADWATER_CLUSTER_TLS_{kind}_FILE": str(directory / file) for kind, file in files.items()}
+
+
 def node_series() -> list[tuple[str, dict[str, str]]]:
     with Servers() as servers:
-        ports = servers.start_nodes({"n1": {}})["n1"]
+        ports = servers.start_nodes({"n1": peer_tls(servers.directory)})["n1"]
 
         def scrape() -> str:
             nats_request(ports["listen"], "$JS.API.STREAM.CREATE.S", "A: b", '{"name": "S"}')
@@ -70,7 +79,7 @@ class Rules(unittest.TestCase):
         """The operator's series need Kubernetes, so they are read from its source. The apiserver tier scrapes them."""
         exported = node_series()
         operator = {metric.name: metric.labels for metric in metrics.of_operator(ROOT)}
-        words = set(re.findall(r"\w+", rust(ROOT, "operator/src/telemetry/metrics.rs", "node/admin/src/conditions.rs")))
+        words = set(re.findall(r"\w+", rust(ROOT, "operator/src/telemetry/*.rs", "node/admin/src/conditions.rs")))
         for name, labels in (parse(series) for case in CASES for series in case["series"]):
             labels.pop("pod", None)
             if name in operator:

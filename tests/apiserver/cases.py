@@ -1110,7 +1110,8 @@ shard("durability")
 @case
 def alerts_and_panels_ask_for_what_is_exported(world):
     """every metric and label that an alert or a panel asks for is exported by a node or the operator"""
-    exported = {}
+    # These have samples only with TLS: tests/alerts and certificates.py scrape them.
+    exported = {f"headwater_{part}certificate_expiry_time_seconds": set() for part in ("", "operator_")}
     for port in (world.operator.port, *(node.http for node in world.nodes)):
         for name, labels in re.findall(r"(?m)^(headwater_\w+)(?:\{(.*)\})? ", world.http(port, "/metrics")):
             exported.setdefault(name, set()).update(re.findall(r'(\w+)="', labels))

@@ -78,3 +78,12 @@ headwater:
   - test.image: [mine, Pod image="mine"]
     test.imagePullPolicy: [Always, Pod imagePullPolicy="Always"]
     test.server: ["nats://there:1", Pod --server=nats://there:1]
+  - podMonitor.enabled:
+      - true
+      - PodMonitor serverName="headwater-nodes.default.svc"
+      - PodMonitor configMap.name="headwater-admin-ca"
+      - no PodMonitor authorization
+    podMonitor.interval: [7s, PodMonitor interval="7s"]
+    podMonitor.labels: [{a: monitor}, PodMonitor metadata.labels.a="monitor"]
+  - podMonitor.enabled: [true, PodMonitor admin-access="token", PodMonitor admin-access="https-token"]
+    cluster: [{security: {tokenForReads: true}}, PodMonitor credentials.name="headwater-admin"]

@@ -122,6 +122,14 @@ groups:
         annotations:
           summary: The volume of {{ $labels.pod }} is full within a day
           description: At the pace of the last 6 hours {{ $labels.pod }} stops taking messages within 24 hours.
+      # The operator's series also covers nodes that can no longer be scraped.
+      - alert: HeadwaterCertificateExpiring
+        expr: (headwater_certificate_expiry_time_seconds or headwater_operator_certificate_expiry_time_seconds) - time() < 7 * 86400
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: A certificate expires within 7 days
+          description: "{{ $labels.pod }} reports that {{ $labels.file }}{{ $labels.certificate }} expires in {{ $value | humanizeDuration }}. New connections fail after that."
 
   - name: headwater-operator
     rules:

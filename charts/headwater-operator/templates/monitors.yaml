@@ -40,6 +40,9 @@ spec:
     matchExpressions:
       - key: headwater.dev/cluster
         operator: Exists
+      # These need their cluster's CA or token: see podMonitor in the chart headwater.
+      - key: headwater.dev/admin-access
+        operator: DoesNotExist
   podMetricsEndpoints:
     - port: http
       interval: {{ .Values.monitoring.monitors.interval }}

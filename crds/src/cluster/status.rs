@@ -6,7 +6,7 @@ use kube::KubeSchema;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::RolloutStatus;
+use super::{RolloutStatus, SecurityStatus};
 use crate::conditions::Condition;
 
 /// Observed state of the cluster.
@@ -63,6 +63,9 @@ pub struct StreamClusterStatus {
     /// Revisions of the pod template, and why the newest one failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rollout: Option<RolloutStatus>,
+    /// The state of TLS and its certificates.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub security: Option<SecurityStatus>,
     /// One entry per pod, by name.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 16))]

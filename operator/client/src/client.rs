@@ -81,7 +81,20 @@ impl AdminClient {
     /// # Errors
     /// If the HTTP client cannot be built.
     pub fn new(token: Option<AdminToken>) -> Result<Self, reqwest::Error> {
-        let http = reqwest::Client::builder()
+        Self::build(reqwest::Client::builder(), token)
+    }
+
+    /// A client without a token, which checks `https` nodes against `identity` and not against the system's CAs.
+    ///
+    /// # Errors
+    /// If the HTTP client cannot be built.
+    #[cfg(feature = "tls")]
+    pub fn verifying(identity: crate::ServerIdentity) -> Result<Self, reqwest::Error> {
+        Self::build(reqwest::Client::builder().use_preconfigured_tls(identity.into_config()), None)
+    }
+
+    fn build(builder: reqwest::ClientBuilder, token: Option<AdminToken>) -> Result<Self, reqwest::Error> {
+        let http = builder
             .connect_timeout(CONNECT_DEADLINE)
             .pool_idle_timeout(Duration::from_secs(60))
             .redirect(reqwest::redirect::Policy::none())

@@ -5,8 +5,12 @@
 
 mod client;
 mod error;
+#[cfg(feature = "tls")]
+mod server_identity;
 
 pub use client::{AdminClient, AdminToken, Member};
 pub use error::{ClientError, FailureClass};
 pub use headwater_credentials::{auth_file, credential_file, tls_files};
 pub use headwater_plan::loaded_config;
+#[cfg(feature = "tls")]
+pub use server_identity::ServerIdentity;

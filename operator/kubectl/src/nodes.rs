@@ -6,11 +6,15 @@ use std::io::{BufRead as _, BufReader, Read as _};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, bail};
+use anyhow::{Context as _, anyhow, bail};
 use futures::future::join_all;
+use k8s_openapi::api::core::v1::{ConfigMap, Pod};
+use kube_client::{Api, ResourceExt as _};
 
-use headwater_admin_client::{AdminClient, FailureClass};
+use headwater_admin_client::{AdminClient, FailureClass, ServerIdentity};
 use headwater_crds::StreamCluster;
+use headwater_plan::cluster::names;
+use headwater_plan::cluster::security::AdminAccess;
 use headwater_plan::wire::FenceRequest;
 
 use crate::objects::Kubernetes;
@@ -52,11 +56,11 @@ pub(crate) async fn all(kubernetes: &Kubernetes, cluster: &StreamCluster) -> any
     }
     let name = cluster.metadata.name.as_deref().unwrap_or_default();
     let (_, pods) = kubernetes.pods(name).await?;
-    let names = pods.into_iter().filter_map(|pod| pod.metadata.name);
-    Ok(join_all(names.map(|name| reach(kubernetes, name))).await)
+    Ok(join_all(pods.iter().map(|pod| reach(kubernetes, pod))).await)
 }
 
-pub(crate) async fn reach(kubernetes: &Kubernetes, name: String) -> Node {
+pub(crate) async fn reach(kubernetes: &Kubernetes, pod: &Pod) -> Node {
+    let (name, scheme) = (pod.name_any(), AdminAccess::of(&pod.metadata).scheme());
     let mut command = Command::new("kubectl");
     if let Some(context) = &kubernetes.context {
         command.args(["--context", context]);
@@ -65,12 +69,12 @@ pub(crate) async fn reach(kubernetes: &Kubernetes, name: String) -> Node {
     command.args([format!("pod/{name}"), format!(":{ADMIN_PORT}")]);
     let opened = tokio::task::spawn_blocking(move || open(command)).await;
     match opened.map_err(anyhow::Error::from).and_then(|opened| opened) {
-        Ok((way, url)) => Node { name, url: Ok(url), _way: Some(way) },
+        Ok((way, port)) => Node { name, url: Ok(format!("{scheme}://127.0.0.1:{port}")), _way: Some(way) },
         Err(why) => Node { name, url: Err(format!("{why:#}")), _way: None },
     }
 }
 
-fn open(mut command: Command) -> anyhow::Result<(Forward, String)> {
+fn open(mut command: Command) -> anyhow::Result<(Forward, u16)> {
     let child = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
     let mut way = Forward(child.context("kubectl cannot be started")?);
     let mut line = String::new();
@@ -79,7 +83,7 @@ fn open(mut command: Command) -> anyhow::Result<(Forward, String)> {
         BufReader::new(out).read_line(&mut line)?;
     }
     if let Some(port) = forwarded(&line) {
-        return Ok((way, format!("http://127.0.0.1:{port}")));
+        return Ok((way, port));
     }
     let mut why = String::new();
     if let Some(mut errors) = way.0.stderr.take() {
@@ -97,13 +101,40 @@ fn forwarded(line: &str) -> Option<u16> {
 pub(crate) async fn admin(kubernetes: &Kubernetes, cluster: &StreamCluster) -> anyhow::Result<AdminClient> {
     let name = cluster.metadata.name.as_deref().unwrap_or_default();
     let token = match &cluster.spec.external {
-        None => Some(kubernetes.admin_token(&format!("{name}-admin"), "token").await?),
+        None => return client(kubernetes, name, &kubernetes.pods(name).await?.1, true).await,
         Some(external) => match &external.admin_token_secret_ref {
             Some(reference) => Some(kubernetes.admin_token(&reference.name, reference.key()).await?),
             None => None,
         },
     };
     Ok(AdminClient::new(token)?)
+}
+
+/// The client for reads from a managed cluster. It needs access to the token's Secret only if a pod demands the token.
+pub(crate) async fn reader(kubernetes: &Kubernetes, cluster: &str, pods: &[Pod]) -> anyhow::Result<AdminClient> {
+    client(kubernetes, cluster, pods, pods.iter().any(|pod| AdminAccess::of(&pod.metadata).reads_need_token)).await
+}
+
+async fn client(
+    kubernetes: &Kubernetes,
+    cluster: &str,
+    pods: &[Pod],
+    needs_token: bool,
+) -> anyhow::Result<AdminClient> {
+    let token = match needs_token {
+        true => Some(kubernetes.admin_token(&format!("{cluster}-admin"), "token").await?),
+        false => None,
+    };
+    if !pods.iter().any(|pod| AdminAccess::of(&pod.metadata).is_https) {
+        return Ok(AdminClient::new(token)?);
+    }
+    let name = names::admin_ca(cluster);
+    let api: Api<ConfigMap> = Api::namespaced(kubernetes.client.clone(), &kubernetes.namespace);
+    let found = api.get(&name).await.with_context(|| format!("ConfigMap {name} with the nodes' CA cannot be read"))?;
+    let bundle = found.data.unwrap_or_default().remove("ca.crt").unwrap_or_default();
+    let identity = ServerIdentity::new(&bundle, &names::admin_tls_name(&kubernetes.namespace, cluster))
+        .map_err(|why| anyhow!("ca.crt of ConfigMap {name}: {why}"))?;
+    Ok(AdminClient::verifying(identity)?.with_token(token))
 }
 
 /// The right to change something, for a moment.

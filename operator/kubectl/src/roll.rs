@@ -25,8 +25,8 @@ pub(crate) async fn dry_run(kubernetes: &Kubernetes, cluster: &StreamCluster) ->
     check_managed(cluster)?;
     let name = cluster.metadata.name.as_deref().unwrap_or_default();
     let ways = nodes::all(kubernetes, cluster).await?;
-    let client = AdminClient::new(None)?;
     let (set, pods) = kubernetes.pods(name).await?;
+    let client = nodes::reader(kubernetes, name, &pods).await?;
     let answers = join_all(ways.iter().map(|node| ask(&client, node))).await;
     let now = now();
     let views = pods.iter().map(|pod| {

@@ -4,6 +4,8 @@ pub mod names;
 pub mod node_status;
 pub mod operation;
 pub mod pod_status;
+pub mod rotation;
+pub mod security;
 
 use headwater_crds::ClusterReason;
 

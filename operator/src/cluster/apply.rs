@@ -14,6 +14,7 @@ use headwater_crds::{ClusterReason, StreamClusterSpec};
 use headwater_plan::Now;
 use headwater_plan::cluster::Problem;
 
+use crate::cluster::certificates::Data;
 use crate::cluster::ownership::{check_claims, conflict, find, is_numbered, is_ours};
 use crate::cluster::resources::{self, GeneratedSecret, Manifest};
 use crate::kubernetes::writes::{code, error_message};
@@ -181,21 +182,13 @@ pub(crate) async fn check_secrets(
 ) -> kube_client::Result<Result<(), Problem>> {
     let api: Api<Secret> = Api::namespaced(client.clone(), namespace);
     for (field, name, keys) in named_secrets(spec) {
-        let problem = |why: String| {
-            let why = format!("{field}.secretName: Secret {namespace}/{name} {why}");
-            Ok(Err(Problem::new(ClusterReason::SecretNotFound, why)))
+        let data = match named_secret(&api, field, name).await? {
+            Ok(data) => data,
+            Err(problem) => return Ok(Err(problem)),
         };
-        let secret = match api.get_opt(name).await {
-            Ok(Some(secret)) => secret,
-            Ok(None) => return problem("does not exist".to_owned()),
-            Err(error) if code(&error) == Some(403) => {
-                return problem("may not be read: list it in rbac.secretNames of the operator's chart".to_owned());
-            }
-            Err(error) => return Err(error),
-        };
-        let data = secret.data.unwrap_or_default();
         if let Some(missing) = keys.iter().find(|key| !data.contains_key(**key)) {
-            return problem(format!("has no key {missing}"));
+            let why = format!("{field}.secretName: Secret {namespace}/{name} has no key {missing}");
+            return Ok(Err(Problem::new(ClusterReason::SecretNotFound, why)));
         }
         if let Err(why) = secret_content::validate(field, &keys, &data) {
             let why = format!("{field}.secretName: Secret {namespace}/{name} is invalid: {why}");
@@ -203,6 +196,27 @@ pub(crate) async fn check_secrets(
         }
     }
     Ok(Ok(()))
+}
+
+/// The data of the Secret that `field` of the spec names.
+///
+/// # Errors
+/// The API server's; a Secret that is missing or forbidden is the inner error.
+pub(crate) async fn named_secret(
+    api: &Api<Secret>,
+    field: &str,
+    name: &str,
+) -> kube_client::Result<Result<Data, Problem>> {
+    let why = match api.get_opt(name).await {
+        Ok(Some(secret)) => return Ok(Ok(secret.data.unwrap_or_default())),
+        Ok(None) => "does not exist",
+        Err(error) if code(&error) == Some(403) => {
+            "may not be read: list it in rbac.secretNames of the operator's chart"
+        }
+        Err(error) => return Err(error),
+    };
+    let why = format!("{field}.secretName: Secret {}/{name} {why}", api.namespace().unwrap_or_default());
+    Ok(Err(Problem::new(ClusterReason::SecretNotFound, why)))
 }
 
 /// Field, name and keys of each.

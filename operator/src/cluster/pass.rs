@@ -9,6 +9,7 @@ mod report;
 mod restart;
 mod rollout;
 mod scaling;
+mod security;
 
 use std::time::Duration;
 
@@ -20,12 +21,15 @@ use tracing::error;
 
 use headwater_crds::{ClusterOperation, ClusterReason, StreamCluster};
 use headwater_plan::cluster::pod_status::{self, Details, Findings};
+use headwater_plan::cluster::rotation::Nodes;
+use headwater_plan::cluster::security::SecurityPlan;
 use headwater_plan::cluster::{Problem, operation};
 use headwater_plan::roll::{self, ClusterView, Decision, NodeAnswers, Operation, PodView, RollStep, Settings};
 use headwater_plan::scale::ScaleStep;
 
 use self::rollout::Rollout;
 use self::scaling::may_resize;
+use self::security::Certificates;
 use crate::cluster::apply::refused_pods;
 use crate::cluster::controller::IDLE_POLL;
 use crate::cluster::ownership::is_ours;
@@ -48,7 +52,9 @@ const STALLED: Duration = Duration::from_secs(4);
 /// The API server's; a node's failure is part of what is reported.
 pub(crate) async fn reconcile(context: &Context, cluster: &StreamCluster) -> kube_client::Result<Next> {
     let namespace = cluster.namespace().unwrap_or_default();
-    Pass { context, cluster, namespace, name: cluster.name_any(), uid: cluster.uid().unwrap_or_default() }.run().await
+    let (name, uid) = (cluster.name_any(), cluster.uid().unwrap_or_default());
+    let (security, certificates) = (SecurityPlan::default(), Certificates::default());
+    Pass { context, cluster, namespace, name, uid, security, certificates }.run().await
 }
 
 /// Pods that the StatefulSet asks for.
@@ -75,12 +81,17 @@ struct Pass<'a> {
     namespace: String,
     name: String,
     uid: String,
+    /// These two are set first, because the pod template depends on them.
+    security: SecurityPlan,
+    certificates: Certificates,
 }
 
 impl Pass<'_> {
-    async fn run(&self) -> kube_client::Result<Next> {
+    async fn run(mut self) -> kube_client::Result<Next> {
         let sets: Api<StatefulSet> = Api::namespaced(self.context.client.clone(), &self.namespace);
         let set = sets.get_opt(&self.name).await?.filter(|set| is_ours(&set.metadata, &self.name));
+        self.security = Box::pin(self.plan_security(set.as_ref())).await?;
+        self.certificates = self.maintain_certificates(None).await?;
         let mut rollout = Box::pin(self.resume_rollout(set.as_ref())).await?;
         let problem = self.ensure_objects(set.as_ref(), &rollout).await?;
         // The template may just have changed.
@@ -179,9 +190,14 @@ impl Pass<'_> {
         let published = self.cluster.status.as_ref().and_then(|status| status.operation.as_ref());
         let roll = decision.operation.as_ref().map(|operation| self.describe(operation, decision));
         let operation = roll.or_else(|| operation::of_sizing(sizing, published, now()));
+        let loaded = details::loaded_configs(observation).await;
+        let nodes = Nodes { pods: &observation.pods, loaded: &loaded };
+        let mut certificates = self.resume_rotation(nodes).await?;
+        let problem = problem.or(certificates.problem.take());
         let details = Details {
+            security: Some(Box::pin(self.security_status(nodes, certificates)).await?),
             revisions: seen.rollout.state.clone(),
-            loaded: details::loaded_configs(observation).await,
+            loaded,
             awaiting_autoscaler: self.awaiting_autoscaler(observation).await,
         };
         let findings = Findings {

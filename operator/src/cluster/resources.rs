@@ -1,6 +1,6 @@
 //! The Kubernetes objects that a StreamCluster with pods of its own consists of. Pure: the same spec gives the same objects.
 //!
-//! All of them but the volumes' claims and the two generated Secrets belong to the StreamCluster, and go with it. A
+//! All of them but the volumes' claims and the generated Secrets belong to the StreamCluster, and go with it. A
 //! cluster that is created anew under the same name finds its data, and the nodes the secrets that they know.
 
 mod config;
@@ -10,6 +10,7 @@ mod platform;
 mod pods;
 mod revision;
 mod secrets;
+mod security;
 #[cfg(test)]
 mod tests;
 
@@ -18,6 +19,7 @@ use serde_json::{Map, Value, json};
 
 use headwater_crds::{StreamCluster, StreamClusterSpec};
 use headwater_plan::cluster::names::CLIENT_PORT;
+use headwater_plan::cluster::security::SecurityPlan;
 use headwater_plan::roll::Budget;
 
 pub(crate) use config::ConfigProblem;
@@ -27,7 +29,7 @@ pub(crate) use overrides::check_overrides;
 pub(crate) use platform::Platform;
 pub(crate) use pods::{claim_size, founders};
 pub(crate) use revision::WantedSet;
-pub(crate) use secrets::{GeneratedSecret, admin_secret, generated_secrets};
+pub(crate) use secrets::{GeneratedSecret, admin_secret, generated_secrets, retained_metadata};
 
 /// Who made an object, in its labels.
 pub(crate) const MANAGED_BY: (&str, &str) = ("app.kubernetes.io/managed-by", "headwater-operator");
@@ -60,6 +62,7 @@ pub(crate) struct Blueprint<'a> {
     pub(crate) replicas: i32,
     /// Size in the StatefulSet's template of claims, which cannot be changed; `None` before there is one.
     pub(crate) claim_size: Option<&'a str>,
+    pub(crate) security: SecurityPlan,
 }
 
 impl Blueprint<'_> {

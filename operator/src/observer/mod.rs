@@ -7,6 +7,7 @@ mod membership;
 mod streams;
 mod test_write;
 mod token;
+mod trust;
 
 mod consumers;
 
@@ -25,6 +26,7 @@ use tokio::time::Instant;
 use headwater_admin_client::{AdminClient, AdminToken, ClientError, FailureClass};
 use headwater_crds::{Condition, SecretKeyRef, StreamCluster, StreamStatus};
 use headwater_plan::cluster::TokenProblem;
+use headwater_plan::cluster::security::AdminAccess;
 use headwater_plan::wire::{DetailedReport, NodeDetails, NodeResources};
 use headwater_plan::{Desired, NodeAnswer, Now, Observed, Plan, StreamView, status};
 
@@ -144,6 +146,7 @@ struct ClusterCache {
     version: (String, i64),
     token: Option<(Instant, Result<Option<AdminToken>, TokenProblem>)>,
     token_refused: Option<String>,
+    trust: Option<trust::Trust>,
     round: Option<(Instant, Arc<Observation>)>,
     /// Whether something was changed after `round`.
     changed: bool,
@@ -214,7 +217,7 @@ impl Observer {
     }
 
     async fn ask(&self, key: ClusterKey, cluster: &StreamCluster, memory: &mut ClusterCache) -> Observation {
-        let (reference, targets, pods) = if let Some(external) = &cluster.spec.external {
+        let (reference, mut targets, pods): (_, Vec<Target>, _) = if let Some(external) = &cluster.spec.external {
             let target = |url: &String| Target { url: Ok(url.clone()), pod: None };
             (external.admin_token_secret_ref.clone(), external.admin_urls.iter().map(target).collect(), Vec::new())
         } else {
@@ -224,7 +227,18 @@ impl Observer {
             (Some(own), targets, pods.unwrap_or_default())
         };
         let token = self.token(&key.namespace, reference.as_ref(), memory).await;
-        let nodes = self.nodes.with_token(token.as_ref().ok().cloned().flatten());
+        let mut nodes = self.nodes.clone();
+        if pods.iter().any(|pod| AdminAccess::of(&pod.metadata).is_https) {
+            match Box::pin(self.https_client(&key, memory)).await {
+                Ok(client) => nodes = client,
+                Err(why) => {
+                    let is_https =
+                        |target: &&mut Target| target.url.as_ref().is_ok_and(|url| url.starts_with("https:"));
+                    targets.iter_mut().filter(is_https).for_each(|target| target.url = Err(why.clone()));
+                }
+            }
+        }
+        let nodes = nodes.with_token(token.as_ref().ok().cloned().flatten());
         let told = join_all(targets.into_iter().map(|target| self.answer(&nodes, target, &memory.names))).await;
         let mut refused = memory.token_refused.clone();
         let mut answers = Vec::with_capacity(told.len());
@@ -319,7 +333,7 @@ fn pod_url(pod: &Pod) -> Result<String, String> {
     let address = pod.status.as_ref().and_then(|status| status.pod_ip.as_deref());
     let address = address.ok_or_else(|| "its pod has no address yet".to_owned())?;
     let ip: IpAddr = address.parse().map_err(|_| format!("its pod has the address {address:?}"))?;
-    Ok(format!("http://{}", SocketAddr::new(ip, resources::HTTP_PORT)))
+    Ok(format!("{}://{}", AdminAccess::of(&pod.metadata).scheme(), SocketAddr::new(ip, resources::HTTP_PORT)))
 }
 
 /// Nodes that answered this round. One that did not is not asked again at once.

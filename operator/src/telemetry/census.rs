@@ -17,6 +17,9 @@ use crate::reconciler::kind::{Object, Status as _};
 use crate::reconciler::requeue::Guarded;
 use crate::telemetry::metrics::Kind;
 
+/// The names in `status.security.certificates`.
+const CERTIFICATES: [&str; 5] = ["peer", "peer-ca", "admin", "admin-ca", "client"];
+
 /// All values come from the API's own closed sets.
 #[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
 struct ConditionLabels {
@@ -37,6 +40,11 @@ struct PodLabels {
     state: &'static str,
 }
 
+#[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
+struct CertificateLabels {
+    certificate: &'static str,
+}
+
 /// Counts the conditions of one kind.
 type Counter = Box<dyn Fn(&Census) + Send>;
 
@@ -48,6 +56,7 @@ pub(crate) struct Census {
     conditions: Family<ConditionLabels, Gauge>,
     operations: Family<OperationLabels, Gauge>,
     pods: Family<PodLabels, Gauge>,
+    expiries: Family<CertificateLabels, Gauge>,
 }
 
 impl std::fmt::Debug for Census {
@@ -64,6 +73,11 @@ impl Census {
             "pods",
             "Pods of all managed clusters by state: wanted, ready, recovered or updated",
             self.pods.clone(),
+        );
+        registry.register(
+            "certificate_expiry_time_seconds",
+            "Unix time at which the first certificate of this kind expires, over all managed clusters",
+            self.expiries.clone(),
         );
     }
 
@@ -87,6 +101,7 @@ impl Census {
     pub(crate) fn refresh(&self) {
         self.conditions.clear();
         self.operations.clear();
+        self.expiries.clear();
         for count in self.kinds.lock().unwrap_or_else(PoisonError::into_inner).iter() {
             count(self);
         }
@@ -100,9 +115,21 @@ impl Census {
                 self.operations.get_or_create(&labels).inc();
             }
             pods.add(&cluster.spec, status);
+            self.note_expiries(status);
         }
         for (state, count) in pods.counts() {
             self.pods.get_or_create(&PodLabels { state }).set(count);
+        }
+    }
+
+    fn note_expiries(&self, status: &StreamClusterStatus) {
+        for certificate in status.security.iter().flat_map(|security| &security.certificates) {
+            let Ok(expiry) = certificate.not_after.parse::<jiff::Timestamp>() else { continue };
+            let Some(certificate) = CERTIFICATES.into_iter().find(|known| *known == certificate.name) else { continue };
+            let earliest = self.expiries.get_or_create(&CertificateLabels { certificate });
+            if earliest.get() == 0 || expiry.as_second() < earliest.get() {
+                earliest.set(expiry.as_second());
+            }
         }
     }
 

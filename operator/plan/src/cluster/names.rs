@@ -29,3 +29,19 @@ pub fn client_port(spec: &StreamClusterSpec) -> u64 {
     let port = ports.filter(|port| port["name"] == "client").find_map(|port| port["port"].as_u64());
     port.unwrap_or(u64::from(CLIENT_PORT))
 }
+
+/// The DNS name in the certificate that nodes show each other. It does not resolve, and no wildcard for a Service
+/// matches it.
+pub fn peer_tls_name(namespace: &str, cluster: &str) -> String {
+    format!("{cluster}.{namespace}.peer.headwater.internal")
+}
+
+/// The DNS name that callers of the admin port verify, whichever address they dial.
+pub fn admin_tls_name(namespace: &str, cluster: &str) -> String {
+    format!("{cluster}-nodes.{namespace}.svc")
+}
+
+/// The ConfigMap whose `ca.crt` verifies the admin port.
+pub fn admin_ca(cluster: &str) -> String {
+    format!("{cluster}-admin-ca")
+}

@@ -74,6 +74,7 @@ pub fn report_with(found: Findings<'_>, details: &Details, now: Now) -> StreamCl
         operation: found.operation.cloned(),
         pods: answers.iter().filter_map(|answer| pod_status(answer, found)).map(|pod| details.describe(pod)).collect(),
         rollout: Some(details.revisions.status()).filter(|status| !status.revision.is_empty()),
+        security: details.security.clone(),
         nodes: Vec::new(),
         conditions: conditions(found, Numbers { wanted, ready, recovered, majority }, details, now),
     }

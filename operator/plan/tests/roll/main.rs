@@ -6,6 +6,7 @@ mod interleavings;
 mod lost;
 mod pods;
 mod properties;
+mod security;
 mod table;
 mod transcripts;
 mod world;

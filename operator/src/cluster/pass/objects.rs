@@ -34,6 +34,7 @@ impl Pass<'_> {
             founders: set.and_then(founders).map_or(spec.replicas(), |founders| founders_of(founders, replicas)),
             replicas,
             claim_size: set.and_then(resources::claim_size),
+            security: self.security,
         }
     }
 

@@ -9,6 +9,7 @@ use kube_client::{Api, Resource as _, ResourceExt as _};
 use tokio::time::Instant;
 use tracing::{info, warn};
 
+use headwater_crds::cluster::PeerTlsMode;
 use headwater_crds::{ClusterReason, StreamClusterSpec};
 use headwater_plan::cluster::Problem;
 use headwater_plan::cluster::node_status::format_level;
@@ -68,6 +69,7 @@ impl Pass<'_> {
         let mut state = set.map(|set| Revisions::of(set, self.known_format_level(None))).unwrap_or_default();
         let blueprint = self.current_blueprint(set);
         let secrets = check_secrets(&self.context.client, &self.namespace, &self.cluster.spec).await?;
+        let secrets = secrets.and(self.certificates.problem.clone().map_or(Ok(()), Err));
         let was_open = state.window.is_some();
         match Wanted::new(&blueprint, &secrets) {
             Ok(wanted) => state.want(&wanted.set.revision),
@@ -82,14 +84,18 @@ impl Pass<'_> {
         Ok(rollout)
     }
 
+    pub(super) async fn list_pods(&self) -> kube_client::Result<Vec<Pod>> {
+        let api: Api<Pod> = Api::namespaced(self.context.client.clone(), &self.namespace);
+        let mut pods = api.list(&ListParams::default().labels(&resources::selector(&self.name))).await?.items;
+        pods.retain(|pod| is_numbered(&pod.name_any(), &self.name));
+        Ok(pods)
+    }
+
     /// Waits for the window's pod. Asking the nodes first would keep the window open for seconds longer.
     async fn watch_window(&self, state: &mut Revisions, replicas: usize) -> kube_client::Result<()> {
-        let api: Api<Pod> = Api::namespaced(self.context.client.clone(), &self.namespace);
-        let ours = ListParams::default().labels(&resources::selector(&self.name));
         let deadline = Instant::now() + WINDOW_WATCH;
         while state.window.is_some() && Instant::now() < deadline {
-            let mut pods = api.list(&ours).await?.items;
-            pods.retain(|pod| is_numbered(&pod.name_any(), &self.name));
+            let pods = self.list_pods().await?;
             state.follow(&pods, replicas, now());
             if state.window.as_ref().is_none_or(|window| window.is_unused(&pods)) {
                 break;
@@ -150,6 +156,13 @@ impl Pass<'_> {
             }
             Err(_) => {}
             Ok(_) => decision = trial.gate(state, decision, recorded),
+        }
+        let is_halfway = self.security.peer_mode == PeerTlsMode::Optional && state.abandoned().is_none();
+        if is_halfway && wanted.is_ok() && decision.step == RollStep::Done {
+            // `helm --wait` must not see a complete rollout between the two.
+            let why = "security.peerTLS needs a second rolling restart".to_owned();
+            decision.step = RollStep::Wait { why: vec![RollWait::Busy { why }] };
+            decision.operation = recorded.cloned();
         }
 
         let mut problem = None;

@@ -6,7 +6,7 @@ use toml::{Table, Value};
 
 use headwater_crds::cluster::{Quantity, QuantityError};
 
-use super::{Blueprint, CLIENT_PORT, CLUSTER_PORT, HTTP_PORT, secrets};
+use super::{Blueprint, CLIENT_PORT, CLUSTER_PORT, HTTP_PORT, secrets, security};
 
 /// Name of the file.
 pub(super) const FILE: &str = "headwater.toml";
@@ -34,6 +34,9 @@ pub(super) fn settings(cluster: &Blueprint<'_>) -> Result<String, ConfigProblem>
     set("peers", peers(cluster).into());
     for file in files(cluster) {
         set(file.setting, format!("{FOLDER}/{}", file.path).into());
+    }
+    for (key, value) in security::settings(cluster) {
+        set(key, value);
     }
     let config = cluster.spec.config.clone().unwrap_or_default();
     let bytes = |field, quantity: Option<Quantity>| {
@@ -121,5 +124,5 @@ pub(super) fn sources(cluster: &Blueprint<'_>) -> Vec<serde_json::Value> {
     let field = format!("metadata.annotations['{ANNOTATION}']");
     let item = json!({"path": FILE, "fieldRef": {"apiVersion": "v1", "fieldPath": field}});
     let settings = json!({"downwardAPI": {"items": [item]}});
-    std::iter::once(settings).chain(files(cluster).into_iter().map(secret)).collect()
+    std::iter::once(settings).chain(files(cluster).into_iter().map(secret)).chain(security::source(cluster)).collect()
 }

@@ -17,6 +17,8 @@ const DIRECTIVE: &str = "$patch";
 /// Variables that would change a node's identity, data or membership.
 const RESERVED_ENV: [&str; 4] =
     ["HEADWATER_NAME", "HEADWATER_STORE_DIR", "HEADWATER_PEERS", "HEADWATER_CLUSTER_ADVERTISE"];
+/// Prefixes of the variables that would contradict `spec.security`.
+const SECURITY_ENV: [&str; 3] = ["HEADWATER_CLUSTER_TLS_", "HEADWATER_HTTP_TLS_", "HEADWATER_ADMIN_TOKEN_FOR_READS"];
 
 /// Merges `patch` into an object that has `metadata` and `spec`.
 pub(super) fn overridden(mut object: Value, patch: Option<&ObjectOverride>) -> Value {
@@ -127,6 +129,10 @@ fn check_node(path: &str, node: &Value) -> Result<(), String> {
     }
     check_fields(path, node, &[DIRECTIVE, "command", "args"])?;
     check_list(path, node, "env", &RESERVED_ENV)?;
+    let mut variables = items(&node["env"]).iter().filter_map(|variable| variable["name"].as_str());
+    if let Some(name) = variables.find(|name| SECURITY_ENV.iter().any(|prefix| name.starts_with(prefix))) {
+        return Err(format!("{path}.env[{name}] cannot be overridden: set spec.security"));
+    }
     check_mounts(path, node)?;
     check_list(path, node, "ports", &["cluster", "http"])?;
     check_client_port(path, node, "containerPort")

@@ -7,11 +7,14 @@ use kube_client::ResourceExt as _;
 use serde_json::{Value, json};
 
 use headwater_crds::cluster::{Quantity, RawObject, Resources};
+use headwater_plan::cluster::security::PEER_TLS_DEFAULT_ANNOTATION;
 use headwater_plan::roll::Budget;
 
 use super::config::{self, FILE, FOLDER};
 use super::overrides::overridden;
-use super::{Blueprint, CLIENT_PORT, CLUSTER_LABEL, CLUSTER_PORT, HTTP_PORT, Manifest, labels, match_labels, merge};
+use super::{
+    Blueprint, CLIENT_PORT, CLUSTER_LABEL, CLUSTER_PORT, HTTP_PORT, Manifest, labels, match_labels, merge, security,
+};
 
 /// Where a node keeps its data.
 pub(super) const STORE: &str = "/data";
@@ -90,6 +93,7 @@ pub(super) fn stateful_set(cluster: &Blueprint<'_>, settings: &str) -> Manifest 
     let annotations = json!({
         FOUNDERS_ANNOTATION: cluster.founders.to_string(),
         VOLUME_SIZE_ANNOTATION: storage.size(),
+        PEER_TLS_DEFAULT_ANNOTATION: cluster.security.is_on_by_default.then_some("true"),
     });
     cluster.manifest::<StatefulSet>(cluster.name, json!({"metadata": {"annotations": annotations}, "spec": spec}))
 }
@@ -102,6 +106,7 @@ fn template(cluster: &Blueprint<'_>, settings: &str) -> Value {
     });
     merge(&mut metadata, json!({"annotations": spec.pod_annotations.clone().unwrap_or_default()}));
     merge(&mut metadata, json!({"labels": labels(cluster.name), "annotations": {(config::ANNOTATION): settings}}));
+    merge(&mut metadata["labels"], security::labels(cluster));
     json!({"metadata": metadata, "spec": {
         "serviceAccountName": cluster.name,
         "imagePullSecrets": spec.image_pull_secrets,
@@ -121,7 +126,7 @@ fn template(cluster: &Blueprint<'_>, settings: &str) -> Value {
         "nodeSelector": spec.node_selector,
         "tolerations": spec.tolerations,
         "topologySpreadConstraints": spread(cluster),
-        "containers": [container(cluster)],
+        "containers": [security::secured(cluster, container(cluster))],
         "volumes": [{"name": "settings", "projected": {"defaultMode": FILE_MODE, "sources": config::sources(cluster)}}],
     }})
 }

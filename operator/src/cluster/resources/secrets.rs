@@ -33,6 +33,18 @@ fn keep_annotations() -> BTreeMap<String, String> {
         .into()
 }
 
+/// The metadata of a Secret that outlives its StreamCluster.
+pub(crate) fn retained_metadata(namespace: &str, cluster: &str, name: &str) -> ObjectMeta {
+    let labels = labels(cluster).into_iter().filter_map(|(key, value)| Some((key, value.as_str()?.to_owned())));
+    ObjectMeta {
+        name: Some(name.to_owned()),
+        namespace: Some(namespace.to_owned()),
+        labels: Some(labels.collect()),
+        annotations: Some(keep_annotations()),
+        ..ObjectMeta::default()
+    }
+}
+
 /// A Secret whose content is made up when it is created.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct GeneratedSecret {
@@ -54,15 +66,8 @@ impl GeneratedSecret {
         let mut bytes = [0_u8; SECRET_BYTES];
         rand::rng().fill_bytes(&mut bytes);
         let text = bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
-        let labels = labels(cluster).into_iter().filter_map(|(key, value)| Some((key, value.as_str()?.to_owned())));
         Secret {
-            metadata: ObjectMeta {
-                name: Some(self.name.clone()),
-                namespace: Some(namespace.to_owned()),
-                labels: Some(labels.collect()),
-                annotations: Some(keep_annotations()),
-                ..ObjectMeta::default()
-            },
+            metadata: retained_metadata(namespace, cluster, &self.name),
             string_data: Some([(self.key.to_owned(), text)].into()),
             type_: Some("Opaque".to_owned()),
             ..Secret::default()

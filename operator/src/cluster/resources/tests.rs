@@ -25,6 +25,7 @@ fn blueprint(spec: &StreamClusterSpec) -> Blueprint<'_> {
         founders: 3,
         replicas: spec.replicas(),
         claim_size: None,
+        security: SecurityPlan::default(),
     }
 }
 
@@ -159,4 +160,19 @@ fn nodes_get_a_max_round_trip_only_if_the_spec_has_one() {
     let objects = |text: &str| yaml(&blueprint(&spec(text)).manifests().unwrap());
     assert!(objects("{config: {maxRoundTrip: 450ms}}").contains(r#"max-round-trip = "450ms""#));
     assert!(!objects("{}").contains("max-round-trip"));
+}
+
+#[test]
+fn the_source_and_lifetime_of_a_certificate_restart_no_pod() {
+    let of = |yaml: &str| template(&blueprint(&spec(yaml)));
+    let https = of("security: {adminTLS: {enabled: true}}");
+    assert_eq!(https, of("security: {adminTLS: {secretName: own}, certificateDuration: 30d}"));
+    assert_eq!(https.to_string().matches(r#""scheme":"HTTPS""#).count(), 3);
+    assert_eq!(of("{}"), of("security: {adminTLS: {enabled: false}, tokenForReads: false}"));
+}
+
+#[test]
+fn an_override_cannot_contradict_the_security_settings() {
+    let spec = spec("podTemplate: {spec: {containers: [{name: node, env: [{name: HEADWATER_CLUSTER_TLS_MODE}]}]}}");
+    assert!(check_overrides(&spec).unwrap_err().ends_with("TLS_MODE] cannot be overridden: set spec.security"));
 }

@@ -422,6 +422,58 @@ spec:
                     - Manual
                     type: string
                 type: object
+              security:
+                description: TLS between nodes, and protection of the admin port. Nodes of release 0.1.0 support none of it.
+                properties:
+                  adminTLS:
+                    description: 'HTTPS on the admin port, which also serves the metrics. Default: off.'
+                    properties:
+                      enabled:
+                        description: Turns TLS on or off. Setting `secretName` also turns it on.
+                        type: boolean
+                      secretName:
+                        description: |-
+                          Secret with `tls.crt`, `tls.key` and `ca.crt`, as cert-manager writes it. A change restarts no pod. Default: the
+                          operator issues the certificate.
+                        maxLength: 253
+                        minLength: 1
+                        pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
+                        type: string
+                    type: object
+                    x-kubernetes-validations:
+                    - message: secretName cannot be set when enabled is false
+                      rule: '!has(self.secretName) || !has(self.enabled) || self.enabled'
+                  certificateDuration:
+                    description: |-
+                      Lifetime of the certificates that the operator issues, in hours or days. They are renewed after two thirds of
+                      it. Default: 90d.
+                    maxLength: 32
+                    type: string
+                    x-kubernetes-validations:
+                    - message: certificateDuration must be from 1h to 9999h or from 1d to 999d
+                      rule: self.matches('^([1-9][0-9]{0,3}h|[1-9][0-9]{0,2}d)$')
+                  peerTLS:
+                    description: 'Mutual TLS between nodes. Turning it on or off takes two rolling restarts. Default: on for a new cluster.'
+                    properties:
+                      enabled:
+                        description: Turns TLS on or off. Setting `secretName` also turns it on.
+                        type: boolean
+                      secretName:
+                        description: |-
+                          Secret with `tls.crt`, `tls.key` and `ca.crt`, as cert-manager writes it. A change restarts no pod. Default: the
+                          operator issues the certificate.
+                        maxLength: 253
+                        minLength: 1
+                        pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
+                        type: string
+                    type: object
+                    x-kubernetes-validations:
+                    - message: secretName cannot be set when enabled is false
+                      rule: '!has(self.secretName) || !has(self.enabled) || self.enabled'
+                  tokenForReads:
+                    description: 'Require the admin token for metrics and all other reads, except the probes. Default: false.'
+                    type: boolean
+                type: object
               service:
                 description: 'Patch for the client Service: type, ports, annotations. Ports merge by name; the NATS port is named `client`.'
                 properties:
@@ -543,7 +595,7 @@ spec:
             x-kubernetes-validations:
             - fieldPath: .external
               message: 'external excludes every other field: nodes that run elsewhere are not the operator''s to run'
-              rule: '!has(self.external) || !(has(self.replicas) || has(self.image) || has(self.imagePullPolicy) || has(self.imagePullSecrets) || has(self.storage) || has(self.resources) || has(self.affinity) || has(self.nodeSelector) || has(self.tolerations) || has(self.topology) || has(self.topologySpreadConstraints) || has(self.podLabels) || has(self.podAnnotations) || has(self.config) || has(self.tls) || has(self.auth) || has(self.rollout) || has(self.networkPolicy) || has(self.podTemplate) || has(self.service))'
+              rule: '!has(self.external) || !(has(self.replicas) || has(self.image) || has(self.imagePullPolicy) || has(self.imagePullSecrets) || has(self.storage) || has(self.resources) || has(self.affinity) || has(self.nodeSelector) || has(self.tolerations) || has(self.topology) || has(self.topologySpreadConstraints) || has(self.podLabels) || has(self.podAnnotations) || has(self.config) || has(self.tls) || has(self.auth) || has(self.rollout) || has(self.networkPolicy) || has(self.podTemplate) || has(self.service) || has(self.security))'
             - fieldPath: .external
               message: 'external can neither be added nor removed: data does not move between clusters; create another StreamCluster'
               rule: has(self.external) == has(oldSelf.external)
@@ -887,6 +939,38 @@ spec:
                     type: string
                 required:
                 - revision
+                type: object
+              security:
+                description: The state of TLS and its certificates.
+                properties:
+                  certificates:
+                    description: The certificates in the Secrets that the pods mount.
+                    items:
+                      description: One certificate or CA bundle.
+                      properties:
+                        name:
+                          description: '`peer`, `peer-ca`, `admin`, `admin-ca` or `client`.'
+                          type: string
+                        notAfter:
+                          description: When it expires. A chain expires with its first certificate, and a CA bundle with its last.
+                          format: date-time
+                          type: string
+                        rotation:
+                          description: What a change of the CA is waiting for.
+                          type: string
+                      required:
+                      - name
+                      - notAfter
+                      type: object
+                    maxItems: 8
+                    type: array
+                  peerTLS:
+                    description: The weakest mode of TLS between nodes among the pods. `Optional` is the step between the other two.
+                    enum:
+                    - Disabled
+                    - Optional
+                    - Required
+                    type: string
                 type: object
               selector:
                 description: Label selector of the pods, for the scale subresource.

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use k8s_openapi::api::core::v1::Pod;
 
 use headwater_admin::loaded_config::LoadedConfig;
+use headwater_crds::cluster::SecurityStatus;
 use headwater_crds::{ClusterReason, PodStatus};
 
 use super::Findings;
@@ -20,6 +21,7 @@ pub struct Details {
     pub loaded: BTreeMap<String, LoadedConfig>,
     /// The pods that an autoscaler is adding a Kubernetes node for.
     pub awaiting_autoscaler: Vec<String>,
+    pub security: Option<SecurityStatus>,
 }
 
 impl Details {

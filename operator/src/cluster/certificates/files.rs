@@ -1,0 +1,84 @@
+//! The three PEM files of one port, checked with the node's parsers and the callers' verifier.
+
+use std::time::Duration;
+
+use rustls::pki_types::{CertificateDer, UnixTime};
+use x509_parser::parse_x509_certificate;
+
+use headwater_admin_client::{ServerIdentity, credential_file, tls_files};
+use headwater_plan::Now;
+use headwater_plan::cluster::rotation::{Port, Validity};
+
+use super::{Data, Subject};
+
+/// The keys of a cert-manager Secret, in the order that the parsers take them.
+const KEYS: [&str; 3] = ["tls.crt", "tls.key", "ca.crt"];
+/// How far the clock of whoever issued a certificate may be ahead (ms).
+const ISSUER_SKEW_MS: i64 = 10_000;
+
+/// Not `Debug`: it holds a private key.
+#[derive(Clone, PartialEq, Eq)]
+pub(crate) struct Files {
+    pub(super) chain: String,
+    pub(super) key: String,
+    pub(super) bundle: String,
+}
+
+impl Files {
+    /// Reads a Secret of the user's.
+    ///
+    /// # Errors
+    /// The key that cannot be used now, and why. No content is quoted.
+    pub(crate) fn provided(data: &Data, subject: Subject<'_>, now: Now) -> Result<Self, String> {
+        let [chain, key, bundle] = KEYS.map(|key| {
+            let bytes = data.get(key).ok_or_else(|| format!("{key}: this key is missing"))?;
+            credential_file::decode(&bytes.0).map_err(|why| format!("{key}: {why}"))
+        });
+        let files = Self { chain: chain?, key: key?, bundle: bundle? };
+        let Validity { not_before, not_after } = files.check(subject)?;
+        if not_after <= now {
+            return Err(format!("tls.crt: expired at {not_after}"));
+        }
+        if not_before.since_ms(now) > ISSUER_SKEW_MS {
+            return Err(format!("tls.crt: is not valid before {not_before}"));
+        }
+        Ok(files)
+    }
+
+    /// When the files work, if they ever do.
+    pub(super) fn check(&self, subject: Subject<'_>) -> Result<Validity, String> {
+        let texts = [self.chain.clone(), self.key.clone(), self.bundle.clone()];
+        let parsed = match subject.port {
+            Port::Peer => tls_files::peer_configs(&texts).map(drop),
+            Port::Admin => tls_files::server_config(&texts[..2]).map(drop),
+        };
+        parsed.map_err(|(file, why)| format!("{}: {why}", KEYS[file]))?;
+        let (name, chain) = (subject.name(), decode(&self.chain));
+        let validity = validity(&chain).ok_or("tls.crt: is not an X.509 certificate")?;
+        let start = Duration::from_millis(validity.not_before.unix_ms().max(0).unsigned_abs());
+        let identity = ServerIdentity::new(&self.bundle, &name).map_err(|why| format!("ca.crt: {why}"))?;
+        identity
+            .verify(&chain, UnixTime::since_unix_epoch(start))
+            .map_err(|why| format!("tls.crt: must have the DNS name {name} and be signed by a CA in ca.crt: {why}"))?;
+        Ok(validity)
+    }
+}
+
+/// The period in which all of these are valid.
+pub(super) fn validity(chain: &[CertificateDer<'_>]) -> Option<Validity> {
+    let periods = chain.iter().filter_map(|der| Some(parse_x509_certificate(der).ok()?.1.validity().clone()));
+    let (starts, ends): (Vec<i64>, Vec<i64>) =
+        periods.map(|period| (period.not_before.timestamp(), period.not_after.timestamp())).unzip();
+    let at = |seconds: &i64| Now::from_unix_ms(seconds * 1000);
+    Some(Validity { not_before: at(starts.iter().max()?), not_after: at(ends.iter().min()?) })
+}
+
+/// The well-formed certificates in a PEM file.
+pub(super) fn decode(text: &str) -> Vec<CertificateDer<'static>> {
+    tls_files::certificates(text).into_iter().flatten().filter(|der| parse_x509_certificate(der).is_ok()).collect()
+}
+
+pub(super) fn encode(certificates: &[CertificateDer<'_>]) -> String {
+    let config = pem::EncodeConfig::new().set_line_ending(pem::LineEnding::LF);
+    certificates.iter().map(|der| pem::encode_config(&pem::Pem::new("CERTIFICATE", der.to_vec()), config)).collect()
+}
