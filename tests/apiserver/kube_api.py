@@ -16,6 +16,7 @@ from typing import Any
 from urllib.parse import urlencode
 
 _PATHS = {
+    "configmap": "/api/v1/namespaces/{}/configmaps",
     "crd": "/apis/apiextensions.k8s.io/v1/customresourcedefinitions",
     "event": "/api/v1/namespaces/{}/events",
     "lease": "/apis/coordination.k8s.io/v1/namespaces/{}/leases",
@@ -23,6 +24,7 @@ _PATHS = {
     "pv": "/api/v1/persistentvolumes",
     "pvc": "/api/v1/namespaces/{}/persistentvolumeclaims",
     "quota": "/api/v1/namespaces/{}/resourcequotas",
+    "secret": "/api/v1/namespaces/{}/secrets",
     "statefulset": "/apis/apps/v1/namespaces/{}/statefulsets",
     "consumers.headwater.dev": "/apis/headwater.dev/v1alpha1/namespaces/{}/consumers",
     "keyvalues.headwater.dev": "/apis/headwater.dev/v1alpha1/namespaces/{}/keyvalues",

@@ -17,6 +17,7 @@ import time
 from pathlib import Path
 
 import bad_changes
+import encryption
 import spreading
 from client import Client, LoginRefused, certificate, takes_changes
 from dead_nodes import replace_two_pods
@@ -180,7 +181,7 @@ def all_new(world, before):
 
 @case
 def install_from_the_charts(world):
-    """helm installs both charts, and the cluster and examples/orders.yaml become Ready"""
+    """helm installs both charts, and the cluster and examples/orders.yaml become Ready, with TLS between nodes"""
     cluster = install(world, world.first_image)
     begun = time.monotonic()
     kubectl("apply", "-n", SPACE, "-f", ROOT / "examples/orders.yaml")
@@ -191,6 +192,7 @@ def install_from_the_charts(world):
     for wanted in ("Recovered", "RolloutComplete"):
         kubectl("wait", f"--for=condition={wanted}", f"{CLUSTERS}/headwater", "-n", SPACE, f"--timeout={TIMEOUT}s")
     helm("test", "headwater", "--namespace", SPACE)
+    encryption.requires_peer_tls(world)
     world.ledger = Ledgers()
     return f"cluster {cluster:.0f} s, stream {stream:.1f} s"
 
@@ -710,10 +712,17 @@ def found_again(world, cluster_id):
     world.settled()
     now = world.cluster()["status"]["clusterId"]
     expect(now == cluster_id, f"another cluster: {now}, it was {cluster_id}")
+    encryption.requires_peer_tls(world)
     return f"{world.ledger.audit(sorted(world.pods()))} confirmed, none lost"
 
 
 shard("scale")
+
+if os.environ.get("HEADWATER_LONG"):
+    under_load(encryption.encryption_between_nodes_goes_off_and_on)
+    under_load(encryption.encryption_survives_a_new_ca)
+# It leaves HTTPS on, until the next case reinstalls the cluster.
+under_load(encryption.encryption_of_the_admin_port_and_renewal)
 
 
 @case
