@@ -16,6 +16,8 @@ pub struct LoadedConfig {
     pub scrub_every_seconds: u64,
     /// `--format-level`.
     pub format_level: u16,
+    /// The `revision` of the auth file in force; 0 without one.
+    pub auth_revision: u64,
     /// The files that are reloaded on change.
     pub files: Vec<LoadedFiles>,
 }

@@ -20,6 +20,7 @@ use crate::client_certificate::Name;
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct File {
+    revision: Option<u64>,
     token: Option<Spanned<String>>,
     no_auth_user: Option<Spanned<String>>,
     #[serde(default)]
@@ -76,6 +77,8 @@ pub struct User {
 
 /// The credentials that clients may present, and what each may do.
 pub struct AuthFile {
+    /// A number that the node reports, so that the file's author can tell when it is in force.
+    pub revision: Option<u64>,
     /// The token, for clients without a user name. They are in the global account, without restrictions.
     pub token: Option<Password>,
     /// Their names are distinct.
@@ -122,7 +125,8 @@ fn validate(file: File) -> Result<AuthFile, Problem> {
     if let Some(name) = file.no_auth_user.as_ref().filter(|name| !names.contains(name.get_ref())) {
         return Err(Problem::at(name.span(), "no_auth_user: no entry of [[users]] has this name"));
     }
-    Ok(AuthFile { token, users, no_auth_user: file.no_auth_user.map(Spanned::into_inner), accounts })
+    let no_auth_user = file.no_auth_user.map(Spanned::into_inner);
+    Ok(AuthFile { revision: file.revision, token, users, no_auth_user, accounts })
 }
 
 fn validate_user(

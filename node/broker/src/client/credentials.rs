@@ -77,6 +77,7 @@ enum Secret {
 
 /// What a client must give, and what it then may do.
 pub struct Credentials {
+    revision: Option<u64>,
     token: Option<(Secret, Arc<Identity>)>,
     passwords: HashMap<String, (Secret, Arc<Identity>)>,
     nkeys: HashMap<String, Arc<Identity>>,
@@ -127,7 +128,13 @@ impl Credentials {
             }
         }
         let (accounts, known, checking) = (file.accounts, Mutex::default(), Semaphore::new(1));
-        Ok(Credentials { token, passwords, nkeys, certificates, anonymous, accounts, known, checking })
+        let revision = file.revision;
+        Ok(Credentials { revision, token, passwords, nkeys, certificates, anonymous, accounts, known, checking })
+    }
+
+    /// The file's `revision`.
+    pub fn revision(&self) -> Option<u64> {
+        self.revision
     }
 
     /// Every account that the file names, and the global one.

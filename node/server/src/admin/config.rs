@@ -17,6 +17,7 @@ pub(super) async fn get(State(config): State<Arc<NodeConfig>>, State(space): Sta
         scrub_rate: config.scrub_rate,
         scrub_every_seconds: config.scrub_every.as_secs(),
         format_level: config.format_level.get(),
+        auth_revision: config.credentials.as_ref().and_then(|file| file.now().revision()).unwrap_or(0),
         files: files(&config),
     })
 }
