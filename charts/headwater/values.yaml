@@ -37,6 +37,12 @@ keyValues: {}
 objectStores: {}
   # invoices: {maxBytes: 1Gi, replicas: 3}
 
+# Account and User objects, in the same form. They need cluster.users.enabled.
+accounts: {}
+  # shop: {maxStorage: 100Gi}
+users: {}
+  # checkout: {grants: {publish: [orders]}}
+
 # The pod of `helm test`: it publishes to the cluster and reads back what was confirmed.
 test:
   # Default: the cluster's image, else headwater with the chart's appVersion.

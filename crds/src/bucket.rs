@@ -39,6 +39,10 @@ pub struct KeyValueSpec {
     #[serde(default)]
     pub cluster_ref: ClusterRef,
 
+    /// Name, on the server, of the account that holds the bucket. Immutable. Default: `$G`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub account: Option<String>,
+
     /// Name of the bucket; its stream is `KV_<bucket>`. Immutable. Default: the object's own name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 248), regex(pattern = r"^[A-Za-z0-9_-]+$"))]
@@ -147,6 +151,10 @@ pub struct ObjectStoreSpec {
     #[serde(default)]
     pub cluster_ref: ClusterRef,
 
+    /// Name, on the server, of the account that holds the bucket. Immutable. Default: `$G`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub account: Option<String>,
+
     /// Name of the bucket; its stream is `OBJ_<bucket>`. Immutable. Default: the object's own name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 248), regex(pattern = r"^[A-Za-z0-9_-]+$"))]
@@ -236,6 +244,7 @@ macro_rules! shared_fields {
     ($spec:expr) => {
         StreamSpec {
             cluster_ref: $spec.cluster_ref.clone(),
+            account: $spec.account.clone(),
             description: $spec.description.clone(),
             metadata: $spec.metadata.clone(),
             max_age: $spec.ttl.clone(),

@@ -110,13 +110,25 @@ pub use topology::{BalanceMode, TopologySettings};
         description = "Where clients connect"
     ),
     validation = Rule::new(
+        "!(has(self.spec.users) && self.spec.users.enabled && has(self.spec.auth)) \
+         || self.spec.auth.secretName != self.metadata.name + '-auth-file'"
+    ).message("spec.auth.secretName names the Secret that users.enabled generates; give your own file another name"),
+    validation = Rule::new(
         "has(self.spec.external) || (size(self.metadata.name) <= 50 && !self.metadata.name.contains('.'))"
     ).message("metadata.name may have at most 50 characters and no dot: pods and Services are called after it")
 )]
 #[x_kube(
     validation = Rule::new(
-        "!has(self.external) || !(has(self.replicas) || has(self.image) || has(self.imagePullPolicy) || has(self.imagePullSecrets) || has(self.storage) || has(self.resources) || has(self.affinity) || has(self.nodeSelector) || has(self.tolerations) || has(self.topology) || has(self.topologySpreadConstraints) || has(self.podLabels) || has(self.podAnnotations) || has(self.config) || has(self.tls) || has(self.auth) || has(self.rollout) || has(self.networkPolicy) || has(self.podTemplate) || has(self.service) || has(self.security))"
+        "!has(self.external) || !(has(self.replicas) || has(self.image) || has(self.imagePullPolicy) || has(self.imagePullSecrets) || has(self.storage) || has(self.resources) || has(self.affinity) || has(self.nodeSelector) || has(self.tolerations) || has(self.topology) || has(self.topologySpreadConstraints) || has(self.podLabels) || has(self.podAnnotations) || has(self.config) || has(self.tls) || has(self.auth) || has(self.users) || has(self.rollout) || has(self.networkPolicy) || has(self.podTemplate) || has(self.service) || has(self.security))"
     ).message("external excludes every other field: nodes that run elsewhere are not the operator's to run").field_path(".external"),
+    validation = Rule::new(
+        "!has(self.users) || !self.users.enabled || has(self.users.allowAnonymous) \
+         || has(oldSelf.auth) || (has(oldSelf.users) && oldSelf.users.enabled)"
+    ).message("this cluster admits clients without credentials: set users.allowAnonymous to true to keep them, \
+         or to false to lock them out").field_path(".users"),
+    validation = Rule::new(
+        "!(has(self.auth) && has(self.users) && has(self.users.allowAnonymous) && self.users.allowAnonymous)"
+    ).message("users.allowAnonymous cannot be combined with auth; set no_auth_user in that file").field_path(".users"),
     validation = Rule::new("has(self.external) == has(oldSelf.external)")
         .message("external can neither be added nor removed: data does not move between clusters; create another StreamCluster")
         .field_path(".external"),
@@ -227,6 +239,10 @@ pub struct StreamClusterSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub auth: Option<AuthSource>,
 
+    /// Client authentication with Account and User objects. Default: disabled.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub users: Option<crate::UserSettings>,
+
     /// TLS between nodes, and protection of the admin port. Nodes of release 0.1.0 support none of it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub security: Option<SecuritySettings>,
@@ -249,6 +265,11 @@ impl StreamClusterSpec {
     /// The security settings, whether given or not.
     pub fn security(&self) -> SecuritySettings {
         self.security.clone().unwrap_or_default()
+    }
+
+    /// The settings for Accounts and Users, if the cluster accepts them.
+    pub fn enabled_users(&self) -> Option<&crate::UserSettings> {
+        self.users.as_ref().filter(|users| users.enabled)
     }
 
     /// The settings of rolls, whether given or not.

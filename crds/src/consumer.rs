@@ -38,6 +38,7 @@ const SUBJECT: &str = r"^[^\s.]+(\.[^\s.]+)*$";
     printcolumn(name = "Ack-Pending", type_ = "integer", json_path = ".status.ackPending"),
     printcolumn(name = "Age", type_ = "date", json_path = ".metadata.creationTimestamp"),
     printcolumn(name = "Name-On-Server", type_ = "string", json_path = ".status.name", priority = 1),
+    printcolumn(name = "Account", type_ = "string", json_path = ".spec.account", priority = 1),
     printcolumn(name = "Redelivered", type_ = "integer", json_path = ".status.redelivered", priority = 1),
     printcolumn(name = "Observed", type_ = "date", json_path = ".status.observedAt", priority = 1)
 )]
@@ -63,6 +64,10 @@ pub struct ConsumerSpec {
     /// The StreamCluster, in the same namespace, that hosts this consumer. Immutable.
     #[serde(default)]
     pub cluster_ref: ClusterRef,
+
+    /// Name, on the server, of the account that holds the stream. Immutable. Default: `$G`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub account: Option<String>,
 
     /// Name of the stream in JetStream, which can differ from the name of its Stream object. Immutable.
     #[serde(default, skip_serializing_if = "String::is_empty")]
@@ -247,9 +252,10 @@ pub struct ConsumerSpec {
 }
 
 impl ConsumerSpec {
-    /// The fields that follow the same rules as a Stream's: name, description, metadata and policies.
+    /// The fields that follow the same rules as a Stream's: account, name, description, metadata and policies.
     pub fn shared_fields(&self) -> StreamSpec {
         StreamSpec {
+            account: self.account.clone(),
             name: self.durable_name.clone(),
             description: self.description.clone(),
             metadata: self.metadata.clone(),

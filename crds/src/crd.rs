@@ -6,12 +6,12 @@ use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomRe
 use kube::CustomResourceExt;
 use serde_json::{Value, json};
 
-pub use self::derived::{consumer, key_value, object_store};
+pub use self::derived::{account, consumer, key_value, object_store, user};
 use crate::{Stream, StreamCluster};
 
 /// Every CRD, in the order in which they are installed.
 pub fn all() -> Vec<CustomResourceDefinition> {
-    vec![cluster(), stream(), consumer(), key_value(), object_store()]
+    vec![cluster(), stream(), consumer(), key_value(), object_store(), account(), user()]
 }
 
 /// The CRD of `StreamCluster`.

@@ -1,4 +1,5 @@
-//! The Kubernetes kinds of Headwater: [`StreamCluster`], [`Stream`], [`Consumer`], [`KeyValue`] and [`ObjectStore`].
+//! The Kubernetes kinds of Headwater: [`StreamCluster`], [`Stream`], [`Consumer`], [`KeyValue`], [`ObjectStore`],
+//! [`Account`] and [`User`].
 //!
 //! This crate holds the types, their validation rules (CEL, evaluated by the API server) and the
 //! translation of a `Stream` into a JetStream stream configuration. It does no IO and links no
@@ -7,6 +8,8 @@
 //! Defaults live in [`StreamSpec::defaults`], not in the CRD schema: a stored object then says what
 //! its author wrote, and "unset" stays visible, which adoption of an existing stream depends on.
 
+pub mod access;
+pub mod account;
 pub mod bucket;
 pub mod cluster;
 pub mod consumer;
@@ -15,8 +18,11 @@ pub mod jetstream;
 pub mod status;
 pub mod stream;
 mod units;
+pub mod user;
 pub mod values;
 
+pub use access::{AccessStatus, UserSettings};
+pub use account::{Account, AccountSpec};
 pub use bucket::{Bucket, KeyValue, KeyValueSpec, ObjectStore, ObjectStoreSpec};
 pub use cluster::{
     ClusterOperation, ClusterOperationType, ClusterStep, ExternalCluster, NodeStatus, PodStatus, Rollout,
@@ -34,6 +40,7 @@ pub use stream::{
     AdoptionPolicy, ClusterRef, DeletionPolicy, Discard, Placement, Republish, Retention, Storage, Stream, StreamSpec,
     SubjectTransform, SyncMode, UpdatePolicy,
 };
+pub use user::{User, UserSpec};
 
 /// API group of every kind here.
 pub const GROUP: &str = "headwater.dev";

@@ -85,6 +85,7 @@ use crate::units;
     ),
     printcolumn(name = "Subjects", type_ = "string", json_path = ".spec.subjects", priority = 1),
     printcolumn(name = "Replicas", type_ = "integer", json_path = ".spec.replicas", priority = 1),
+    printcolumn(name = "Account", type_ = "string", json_path = ".spec.account", priority = 1),
     validation = Rule::new(
         "(has(self.spec.name) ? self.spec.name : self.metadata.name) == (has(oldSelf.spec.name) ? oldSelf.spec.name : oldSelf.metadata.name)"
     ).message("spec.name is immutable: a stream is never renamed; create another Stream and delete this one"),
@@ -92,6 +93,7 @@ use crate::units;
         .message("spec.name is required when metadata.name contains a dot, because a stream name may not")
 )]
 #[x_kube(
+    validation = Rule::new(crate::account::IS_UNCHANGED).message("account is immutable").field_path(".account"),
     validation = Rule::new(
         "(has(self.storage) ? self.storage : 'file') == (has(oldSelf.storage) ? oldSelf.storage : 'file')"
     ).message("storage is immutable").field_path(".storage"),
@@ -163,6 +165,11 @@ pub struct StreamSpec {
     #[serde(default)]
     #[x_kube(validation = Rule::new("self.name == oldSelf.name").message("clusterRef.name is immutable: data does not move between clusters"))]
     pub cluster_ref: ClusterRef,
+
+    /// Name, on the server, of the account that holds the stream. Immutable. Default: `$G`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 64), regex(pattern = crate::account::NAME))]
+    pub account: Option<String>,
 
     /// Name of the stream in JetStream. Immutable. Default: the object's own name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -433,6 +440,7 @@ impl StreamSpec {
         let (markers, schedules) = (self.has_delete_markers(), self.allow_msg_schedules.unwrap_or(false));
         Self {
             cluster_ref: self.cluster_ref.clone(),
+            account: self.account.clone(),
             description: Some(self.description.clone().unwrap_or_default()),
             subjects: Some(self.subjects.clone().unwrap_or_else(|| vec![name.clone()])),
             storage: Some(self.storage.unwrap_or_default()),
@@ -471,6 +479,11 @@ impl StreamSpec {
             prevent_update: self.prevent_update,
             name: Some(name),
         }
+    }
+
+    /// The account that holds the stream.
+    pub fn account(&self) -> &str {
+        self.account.as_deref().unwrap_or(crate::account::GLOBAL)
     }
 
     /// Whether `subjectDeleteMarkerTtl` is a duration above zero.

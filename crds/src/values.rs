@@ -25,6 +25,8 @@ pub fn schema() -> String {
             "consumers": objects(&crd::consumer()),
             "keyValues": objects(&crd::key_value()),
             "objectStores": objects(&crd::object_store()),
+            "accounts": objects(&crd::account()),
+            "users": objects(&crd::user()),
             "test": {
                 "type": "object",
                 "additionalProperties": false,

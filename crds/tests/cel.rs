@@ -257,6 +257,62 @@ fn the_number_of_rules_is_the_number_tested() {
             _ => 0,
         }
     }
-    assert_eq!(count(&schema(&crd::stream())), 28);
-    assert_eq!(count(&schema(&crd::cluster())), 18);
+    assert_eq!(count(&schema(&crd::stream())), 29);
+    assert_eq!(count(&schema(&crd::cluster())), 24);
+}
+
+fn object(spec: &str) -> Value {
+    let text = format!("{{metadata: {{name: x}}, spec: {{clusterRef: {{name: c}}, streamName: S, {spec}}}}}");
+    serde_yaml::from_str(&text).unwrap()
+}
+
+/// Checks changes of a spec. An empty message means that the change is accepted.
+fn check_changes(crd: &CustomResourceDefinition, changes: &[(&str, &str, &str)]) {
+    for (old, new, message) in changes {
+        let found = verdict(crd, &object(new), Some(&object(old)));
+        assert!(found.contains(message) && found.is_empty() == message.is_empty(), "{old} to {new}: {found}");
+    }
+}
+
+#[test]
+fn no_kind_changes_its_account() {
+    for crd in [crd::stream(), crd::consumer(), crd::key_value(), crd::object_store(), crd::user()] {
+        let refused = "account is immutable";
+        check_changes(&crd, &[("", "account: $G", ""), ("", "account: a", refused), ("account: a", "", refused)]);
+    }
+}
+
+#[test]
+fn rules_of_accounts_and_users() {
+    let accounts = [
+        ("", "name: x, jetstream: false, maxConnections: 1", ""),
+        ("", "name: other", "spec.name is immutable"),
+        ("", "jetstream: false, maxStreams: 1", "only maxConnections"),
+    ];
+    check_changes(&crd::account(), &accounts);
+    let users = [
+        ("", "rotation: {version: 2, keepPrevious: true}", ""),
+        ("", "rotation: {version: 3, keepPrevious: true}", "one at a time"),
+        ("rotation: {version: 2}", "", "cannot decrease"),
+        ("", "secretName: s", "secretName is immutable"),
+        ("account: $SYS", "account: $SYS, grants: {publish: [s]}", "no streams"),
+        ("", "permissions: {allowResponses: {max: 0}}", "max must be"),
+        ("", "permissions: {allowResponses: {expires: 0s}}", "expires must be"),
+    ];
+    check_changes(&crd::user(), &users);
+}
+
+#[test]
+fn an_open_cluster_is_not_closed_by_accident() {
+    let (on, auth) = ("users: {enabled: true}", "auth: {secretName: a}");
+    let changes = [
+        ("", on, "set users.allowAnonymous"),
+        ("", "users: {enabled: true, allowAnonymous: false}", ""),
+        (on, on, ""),
+        (auth, &format!("{auth}, {on}"), ""),
+        (auth, &format!("{auth}, users: {{enabled: true, allowAnonymous: true}}"), "no_auth_user"),
+        (auth, &format!("auth: {{secretName: x-auth-file}}, {on}"), "generates"),
+        ("external: {}", "external: {}, users: {enabled: false}", "external excludes"),
+    ];
+    check_changes(&crd::cluster(), &changes);
 }

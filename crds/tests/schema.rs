@@ -53,7 +53,8 @@ fn names_are_what_people_type() {
             "Age",
             "Name-On-Server",
             "Subjects",
-            "Replicas"
+            "Replicas",
+            "Account"
         ]
     );
     let cluster = serde_json::to_value(crd::cluster()).unwrap();

@@ -38,6 +38,10 @@ spec:
       name: Name-On-Server
       priority: 1
       type: string
+    - jsonPath: .spec.account
+      name: Account
+      priority: 1
+      type: string
     - jsonPath: .status.redelivered
       name: Redelivered
       priority: 1
@@ -54,6 +58,12 @@ spec:
           spec:
             description: A durable consumer of a stream in a Headwater cluster.
             properties:
+              account:
+                description: 'Name, on the server, of the account that holds the stream. Immutable. Default: `$G`.'
+                maxLength: 64
+                minLength: 1
+                pattern: ^([A-Za-z0-9_-]+|\$G)$
+                type: string
               ackPolicy:
                 description: 'How messages are acknowledged. Fixed at creation. Default: explicit.'
                 enum:
@@ -320,6 +330,9 @@ spec:
             - fieldPath: .ackWait
               message: ackWait must be unset or equal the first entry of backoff, which replaces it
               rule: '!has(self.ackWait) || !has(self.backoff) || size(self.backoff) == 0 || self.ackWait == self.backoff[0]'
+            - fieldPath: .account
+              message: account is immutable
+              rule: '(has(self.account) ? self.account : ''$G'') == (has(oldSelf.account) ? oldSelf.account : ''$G'')'
             - fieldPath: .preventDelete
               message: 'preventDelete: true contradicts deletionPolicy: Delete'
               rule: '!(has(self.preventDelete) && self.preventDelete && has(self.deletionPolicy) && self.deletionPolicy == ''Delete'')'

@@ -64,6 +64,10 @@ spec:
       name: Replicas
       priority: 1
       type: integer
+    - jsonPath: .spec.account
+      name: Account
+      priority: 1
+      type: string
     name: v1alpha1
     schema:
       openAPIV3Schema:
@@ -73,6 +77,12 @@ spec:
             default: {}
             description: A key-value bucket kept by a Headwater cluster.
             properties:
+              account:
+                description: 'Name, on the server, of the account that holds the bucket. Immutable. Default: `$G`.'
+                maxLength: 64
+                minLength: 1
+                pattern: ^([A-Za-z0-9_-]+|\$G)$
+                type: string
               adoptionPolicy:
                 description: |-
                   Whether an existing stream of that name is taken over: `Never`, `IfUnowned` (no other object owns
@@ -249,6 +259,9 @@ spec:
                 type: string
             type: object
             x-kubernetes-validations:
+            - fieldPath: .account
+              message: account is immutable
+              rule: '(has(self.account) ? self.account : ''$G'') == (has(oldSelf.account) ? oldSelf.account : ''$G'')'
             - fieldPath: .preventDelete
               message: 'preventDelete: true contradicts deletionPolicy: Delete'
               rule: '!(has(self.preventDelete) && self.preventDelete && has(self.deletionPolicy) && self.deletionPolicy == ''Delete'')'
@@ -648,6 +661,12 @@ spec:
                 x-kubernetes-list-map-keys:
                 - node
                 x-kubernetes-list-type: map
+              subjects:
+                description: Subjects of the stream, as last seen on the server. Absent if there are more than 256.
+                items:
+                  type: string
+                maxItems: 256
+                type: array
             type: object
         required:
         - spec

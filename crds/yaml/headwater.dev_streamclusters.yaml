@@ -575,11 +575,36 @@ spec:
                   x-kubernetes-preserve-unknown-fields: true
                 maxItems: 16
                 type: array
+              users:
+                description: 'Client authentication with Account and User objects. Default: disabled.'
+                properties:
+                  allowAnonymous:
+                    description: |-
+                      Admit clients without credentials to `$G`, without restrictions. Must be given to enable users on an existing
+                      cluster without `auth`. Default: false.
+                    type: boolean
+                  allowSystemAccount:
+                    description: 'Accept Users in `$SYS`, who can monitor every account and remove nodes. Default: false.'
+                    type: boolean
+                  enabled:
+                    description: |-
+                      Authenticate clients with this namespace's Account and User objects, in addition to the file of `auth`. A change
+                      triggers a rolling restart.
+                    type: boolean
+                required:
+                - enabled
+                type: object
             type: object
             x-kubernetes-validations:
             - fieldPath: .external
               message: 'external excludes every other field: nodes that run elsewhere are not the operator''s to run'
-              rule: '!has(self.external) || !(has(self.replicas) || has(self.image) || has(self.imagePullPolicy) || has(self.imagePullSecrets) || has(self.storage) || has(self.resources) || has(self.affinity) || has(self.nodeSelector) || has(self.tolerations) || has(self.topology) || has(self.topologySpreadConstraints) || has(self.podLabels) || has(self.podAnnotations) || has(self.config) || has(self.tls) || has(self.auth) || has(self.rollout) || has(self.networkPolicy) || has(self.podTemplate) || has(self.service) || has(self.security))'
+              rule: '!has(self.external) || !(has(self.replicas) || has(self.image) || has(self.imagePullPolicy) || has(self.imagePullSecrets) || has(self.storage) || has(self.resources) || has(self.affinity) || has(self.nodeSelector) || has(self.tolerations) || has(self.topology) || has(self.topologySpreadConstraints) || has(self.podLabels) || has(self.podAnnotations) || has(self.config) || has(self.tls) || has(self.auth) || has(self.users) || has(self.rollout) || has(self.networkPolicy) || has(self.podTemplate) || has(self.service) || has(self.security))'
+            - fieldPath: .users
+              message: 'this cluster admits clients without credentials: set users.allowAnonymous to true to keep them, or to false to lock them out'
+              rule: '!has(self.users) || !self.users.enabled || has(self.users.allowAnonymous) || has(oldSelf.auth) || (has(oldSelf.users) && oldSelf.users.enabled)'
+            - fieldPath: .users
+              message: users.allowAnonymous cannot be combined with auth; set no_auth_user in that file
+              rule: '!(has(self.auth) && has(self.users) && has(self.users.allowAnonymous) && self.users.allowAnonymous)'
             - fieldPath: .external
               message: 'external can neither be added nor removed: data does not move between clusters; create another StreamCluster'
               rule: has(self.external) == has(oldSelf.external)
@@ -973,6 +998,8 @@ spec:
         title: StreamCluster
         type: object
         x-kubernetes-validations:
+        - message: spec.auth.secretName names the Secret that users.enabled generates; give your own file another name
+          rule: '!(has(self.spec.users) && self.spec.users.enabled && has(self.spec.auth)) || self.spec.auth.secretName != self.metadata.name + ''-auth-file'''
         - message: 'metadata.name may have at most 50 characters and no dot: pods and Services are called after it'
           rule: has(self.spec.external) || (size(self.metadata.name) <= 50 && !self.metadata.name.contains('.'))
     served: true

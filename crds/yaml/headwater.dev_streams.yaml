@@ -68,6 +68,10 @@ spec:
       name: Replicas
       priority: 1
       type: integer
+    - jsonPath: .spec.account
+      name: Account
+      priority: 1
+      type: string
     name: v1alpha1
     schema:
       openAPIV3Schema:
@@ -80,6 +84,12 @@ spec:
 
               Field names follow NACK's `Stream`, but some defaults differ: migrate with `kubectl headwater convert`.
             properties:
+              account:
+                description: 'Name, on the server, of the account that holds the stream. Immutable. Default: `$G`.'
+                maxLength: 64
+                minLength: 1
+                pattern: ^([A-Za-z0-9_-]+|\$G)$
+                type: string
               adoptionPolicy:
                 description: |-
                   Whether an existing stream of that name is taken over: `Never`, `IfUnowned` (no other object owns
@@ -353,6 +363,9 @@ spec:
                 type: string
             type: object
             x-kubernetes-validations:
+            - fieldPath: .account
+              message: account is immutable
+              rule: '(has(self.account) ? self.account : ''$G'') == (has(oldSelf.account) ? oldSelf.account : ''$G'')'
             - fieldPath: .storage
               message: storage is immutable
               rule: '(has(self.storage) ? self.storage : ''file'') == (has(oldSelf.storage) ? oldSelf.storage : ''file'')'
@@ -791,6 +804,12 @@ spec:
                 x-kubernetes-list-map-keys:
                 - node
                 x-kubernetes-list-type: map
+              subjects:
+                description: Subjects of the stream, as last seen on the server. Absent if there are more than 256.
+                items:
+                  type: string
+                maxItems: 256
+                type: array
             type: object
         required:
         - spec

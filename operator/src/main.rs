@@ -9,6 +9,7 @@ use std::process::ExitCode;
 use clap::Parser;
 use tracing_subscriber::EnvFilter;
 
+mod access;
 mod bucket;
 mod cli;
 mod cluster;

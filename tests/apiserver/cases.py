@@ -157,7 +157,7 @@ def prepare(world):
 def crds_install_without_a_warning(world):
     """the CRDs install under strict validation without a warning"""
     files = sorted((ROOT / "crds/yaml").glob("*.yaml"))
-    expect(len(files) == 5, f"five files in crds/yaml, found {files}")
+    expect(len(files) == 7, f"seven files in crds/yaml, found {files}")
     for file in files:
         _, err = kubectl("apply", "--server-side", "--validate=strict", "-f", file)
         expect("Warning" not in err, f"{file.name}: {err}")

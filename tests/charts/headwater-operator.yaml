@@ -18,10 +18,10 @@ rules:
     # patch adds and removes the finalizer; nothing here creates or deletes any of these, or a StreamCluster.
     verbs: [get, list, watch, patch]
   - apiGroups: [headwater.dev]
-    resources: [streamclusters]
+    resources: [streamclusters, accounts, users]
     verbs: [get, list, watch]
   - apiGroups: [headwater.dev]
-    resources: [streams/status, consumers/status, keyvalues/status, objectstores/status, streamclusters/status]
+    resources: [streams/status, consumers/status, keyvalues/status, objectstores/status, streamclusters/status, accounts/status, users/status]
     verbs: [get, patch, update]
   - apiGroups: [headwater.dev]
     # Owner references that block deletion need the last one where the API server enforces their permission.
@@ -62,7 +62,7 @@ rules:
     verbs: [create]
   - apiGroups: [""]
     resources: [secrets]
-    verbs: [get]
+    verbs: [get, update]
   # Of the whole cluster, so an operator of one namespace does without: leadership leaves a cordoned machine before its pod.
   - apiGroups: [""]
     resources: [nodes]

@@ -60,10 +60,10 @@ headwater-operator{{ if .Values.watch.namespace }}-local{{ end }}
   # patch adds and removes the finalizer; nothing here creates or deletes any of these, or a StreamCluster.
   verbs: [get, list, watch, patch]
 - apiGroups: [headwater.dev]
-  resources: [streamclusters]
+  resources: [streamclusters, accounts, users]
   verbs: [get, list, watch]
 - apiGroups: [headwater.dev]
-  resources: [streams/status, consumers/status, keyvalues/status, objectstores/status, streamclusters/status]
+  resources: [streams/status, consumers/status, keyvalues/status, objectstores/status, streamclusters/status, accounts/status, users/status]
   verbs: [get, patch, update]
 - apiGroups: [headwater.dev]
   # Owner references that block deletion need the last one where the API server enforces their permission.

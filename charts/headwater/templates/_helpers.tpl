@@ -21,6 +21,15 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" | 
 {{- toYaml $spec }}
 {{- end }}
 
+{{/* The Secret with the auth file that the nodes load; empty if they load none. */}}
+{{- define "headwater.authSecret" -}}
+{{- if (.Values.cluster.users).enabled }}
+{{- include "headwater.name" . }}-auth-file
+{{- else }}
+{{- (.Values.cluster.auth).secretName | default "" }}
+{{- end }}
+{{- end }}
+
 {{- define "headwater.port" -}}
 {{- $port := 4222 }}
 {{- range ((.Values.cluster.service).spec).ports }}

@@ -43,6 +43,13 @@ spec:
             - {name: NATS_KEY, value: /etc/headwater/tls/tls.key}
             {{- end }}
             {{- end }}
+            {{- if and ($cluster.users).enabled (not (regexMatch "\"NATS_(USER|PASSWORD|TOKEN|NKEY|CREDS)\"" (toJson $toolbox.env))) }}
+            {{- range list "user" "password" }}
+            - name: NATS_{{ upper . }}
+              valueFrom:
+                secretKeyRef: {name: {{ include "headwater.authSecret" $ }}, key: {{ . }}}
+            {{- end }}
+            {{- end }}
             {{- with $toolbox.env }}
             {{- toYaml . | nindent 12 }}
             {{- end }}

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::{finish, stream};
 use crate::bucket::RENAMED;
-use crate::{Consumer, KeyValue, ObjectStore};
+use crate::{Account, Consumer, KeyValue, ObjectStore, User};
 
 const RULES: &str = "x-kubernetes-validations";
 const COLUMNS: &str = "additionalPrinterColumns";
@@ -28,6 +28,22 @@ pub fn key_value() -> CustomResourceDefinition {
 /// The CRD of `ObjectStore`.
 pub fn object_store() -> CustomResourceDefinition {
     derive(ObjectStore::crd(), "bucket", &[], copy_columns)
+}
+
+/// The CRD of `Account`.
+pub fn account() -> CustomResourceDefinition {
+    derive(Account::crd(), "name", &["name"], |version, _| {
+        let rules = version["schema"]["openAPIV3Schema"][RULES].as_array_mut().expect("it has the rules for names");
+        rules.push(json!({
+            "rule": "has(self.spec.name) || size(self.metadata.name) <= 64",
+            "message": "spec.name is required when metadata.name has more than 64 characters",
+        }));
+    })
+}
+
+/// The CRD of `User`.
+pub fn user() -> CustomResourceDefinition {
+    finish(User::crd())
 }
 
 fn copy_columns(version: &mut Value, stream: &Value) {

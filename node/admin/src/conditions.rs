@@ -272,3 +272,32 @@ words! {
         NodeLost,
     }
 }
+
+words! {
+    /// Reasons in the conditions of an `Account` or a `User`.
+    #[non_exhaustive]
+    AccessReason {
+        /// Every reachable node has loaded it.
+        Available,
+        /// It is in the auth file, which some node has not loaded yet.
+        Propagating,
+        /// Its StreamCluster does not exist.
+        ClusterNotFound,
+        /// Its StreamCluster does not accept it.
+        NotAllowed,
+        /// Its account does not exist. Streams and buckets have this reason too.
+        AccountNotFound,
+        /// A grant names an object that is missing or unusable.
+        GrantUnresolved,
+        /// A node would reject it.
+        InvalidSpec,
+        /// Another object or the cluster's own auth file has its name.
+        NameTaken,
+        /// The auth file has no space for it.
+        AuthFileFull,
+        /// The auth file cannot be written.
+        AuthFileUnavailable,
+        /// Its Secret cannot be written.
+        SecretUnavailable,
+    }
+}

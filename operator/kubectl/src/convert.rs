@@ -127,7 +127,7 @@ impl Work<'_> {
         let why = match (group, Kind::parse(kind)) {
             ("jetstream.nats.io", Some(kind)) => return self.manifest(kind, &place, value),
             ("jetstream.nats.io", None) if kind == "Account" => {
-                "a StreamCluster has one account and says how clients connect"
+                "NACK's Account holds connection settings, while Headwater's defines an account and its limits"
             }
             ("jetstream.nats.io", None) => "there is no such kind here",
             _ => return self.warn(&place, "", "left out: it is not NACK's".to_owned()),

@@ -12,7 +12,7 @@ use crate::objects::Kubernetes;
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct DiscardLostArgs {
-    /// Name of the stream in JetStream, as in the DataLost condition
+    /// Name of the stream in JetStream, as in the DataLost condition: ACCOUNT/NAME outside $G
     #[arg(value_name = "STREAM")]
     stream: String,
     /// StreamCluster of the stream (default: the only one in the namespace)
@@ -22,31 +22,35 @@ pub(crate) struct DiscardLostArgs {
 
 pub(crate) async fn run(kubernetes: &Kubernetes, args: &DiscardLostArgs) -> anyhow::Result<String> {
     let name = &args.stream;
+    let (account, stream) = name.split_once('/').unwrap_or((ACCOUNT, name));
     let cluster = cluster(kubernetes, args.cluster.as_deref()).await?;
     let client = nodes::admin(kubernetes, &cluster).await?;
     let all = nodes::all(kubernetes, &cluster).await?;
     for url in all.iter().filter_map(|node| node.url.as_ref().ok()) {
-        if !is_lost(&client, url, name).await {
+        if !is_lost(&client, url, account, stream).await {
             continue;
         }
         let fence = nodes::fence(&client, url).await?;
-        let entry = client.stream(url, ACCOUNT, name).await.with_context(|| format!("cannot read stream {name}"))?;
+        let entry = client.stream(url, account, stream).await.with_context(|| format!("cannot read stream {name}"))?;
         // The stream may have been recreated during the wait for the fence.
-        ensure!(is_lost(&client, url, name).await, "{name} is no longer reported as lost; nothing was deleted");
+        ensure!(
+            is_lost(&client, url, account, stream).await,
+            "{name} is no longer reported as lost; nothing was deleted"
+        );
         let next = match &entry.owner {
             Some(owner) => format!("the operator recreates it empty if {owner} still exists"),
             None => "no object manages it, so create it again yourself".to_owned(),
         };
         let delete = StreamDelete { owner: entry.owner, generation: entry.generation, fence };
-        client.send(url, ACCOUNT, name, &Request::Delete(delete)).await?;
+        client.send(url, account, stream, &Request::Delete(delete)).await?;
         nodes::release_fence(&client, url).await;
         return Ok(format!("deleted the lost stream {name}; {next}\n"));
     }
     bail!("no reachable node reports a JetStream stream {name} as lost; nothing was deleted")
 }
 
-async fn is_lost(client: &AdminClient, url: &str, name: &str) -> bool {
-    client.recovery(url).await.is_ok_and(|report| report.stream(ACCOUNT, name).is_some_and(GroupReport::is_lost))
+async fn is_lost(client: &AdminClient, url: &str, account: &str, stream: &str) -> bool {
+    client.recovery(url).await.is_ok_and(|report| report.stream(account, stream).is_some_and(GroupReport::is_lost))
 }
 
 async fn cluster(kubernetes: &Kubernetes, name: Option<&str>) -> anyhow::Result<StreamCluster> {

@@ -79,11 +79,15 @@ async fn ask(cli: &Cli) -> anyhow::Result<ExitCode> {
             let objects = kubernetes.read(*wide).await?;
             print(&objects.nothing().unwrap_or_else(|| show::status(&objects)))?;
             print(&show::consumers::status(&objects, &kubernetes.consumers(*wide).await?))?;
+            let (accounts, users) = kubernetes.access(*wide).await?;
+            print(&show::access::status(&objects, &accounts, &users))?;
         }
         Command::WhyBlocked(wide) => {
             let objects = kubernetes.read(*wide).await?;
             let mut blocked = objects.nothing().unwrap_or_else(|| show::blocked(&objects));
             blocked.push_str(&show::consumers::blocked(&objects, &kubernetes.consumers(*wide).await?));
+            let (accounts, users) = kubernetes.access(*wide).await?;
+            blocked.push_str(&show::access::blocked(&objects, &accounts, &users));
             print(if blocked.is_empty() { "nothing is blocked\n" } else { &blocked })?;
         }
         Command::Recovery(args) => return recovery(&kubernetes, args).await,

@@ -1,5 +1,6 @@
 //! What objects say about themselves, as text.
 
+pub(crate) mod access;
 pub(crate) mod consumers;
 #[cfg(test)]
 mod tests;
@@ -87,15 +88,18 @@ pub(crate) fn status(objects: &Objects) -> String {
             awaits(conditions),
         ]);
     }
-    let mut streams =
-        Table::kubectl(&["STREAM", "CLUSTER", "READY", "STATUS", "LEADER", "RECOVERED", "PROMISE", "AWAITS"]);
+    let has_accounts = objects.streams.iter().any(|stream| stream.spec.account.is_some());
+    let mut titles = vec!["STREAM", "CLUSTER", "READY", "STATUS", "LEADER", "RECOVERED", "PROMISE"];
+    titles.extend(has_accounts.then_some("ACCOUNT"));
+    titles.push("AWAITS");
+    let mut streams = Table::kubectl(&titles);
     for stream in &objects.streams {
         let status = stream.status.as_ref();
         let conditions = stream_conditions(stream);
         let [is_ready, reason] = ready(conditions);
         let replicas = status.map_or(&[][..], |status| &status.replicas);
         let recovered = replicas.iter().filter(|replica| replica.phase.serves()).count();
-        streams.row(vec![
+        let mut row = vec![
             objects.name(&stream.metadata),
             stream.spec.cluster_ref.name.clone(),
             is_ready,
@@ -103,8 +107,10 @@ pub(crate) fn status(objects: &Objects) -> String {
             status.and_then(|status| status.leader.clone()).unwrap_or_default(),
             if replicas.is_empty() { String::new() } else { format!("{recovered}/{}", replicas.len()) },
             status.and_then(promise).unwrap_or_default(),
-            awaits(conditions),
-        ]);
+        ];
+        row.extend(has_accounts.then(|| stream.spec.account().to_owned()));
+        row.push(awaits(conditions));
+        streams.row(row);
     }
     let tables: Vec<String> = [clusters, streams].iter().filter(|table| !table.is_empty()).map(Table::render).collect();
     tables.join("\n")

@@ -19,6 +19,7 @@ pub(crate) async fn run(kubernetes: &Kubernetes, args: &TransferArgs) -> anyhow:
     };
     let stream = kubernetes.stream(name).await?;
     let cluster = kubernetes.cluster(&stream.spec.cluster_ref.name).await?;
+    let account = stream.spec.account();
     let server_name = stream.spec.name.clone().unwrap_or_else(|| name.clone());
     let client = nodes::admin(kubernetes, &cluster).await?;
     let ways = nodes::all(kubernetes, &cluster).await?;
@@ -26,7 +27,7 @@ pub(crate) async fn run(kubernetes: &Kubernetes, args: &TransferArgs) -> anyhow:
     let mut leader = None;
     for url in ways.iter().filter_map(|node| node.url.as_ref().ok()) {
         let Ok(report) = client.recovery(url).await else { continue };
-        let group = report.stream(headwater_plan::ACCOUNT, &server_name);
+        let group = report.stream(account, &server_name);
         if group.is_some_and(|group| group.role == headwater_crds::ReplicaRole::Leader) {
             leader = Some((report.node.clone(), url.clone()));
         }
@@ -36,13 +37,13 @@ pub(crate) async fn run(kubernetes: &Kubernetes, args: &TransferArgs) -> anyhow:
         return Ok(format!("{from} leads {server_name} already\n"));
     }
     let body = LeadershipTransfer {
-        account: headwater_plan::ACCOUNT.to_owned(),
+        account: account.to_owned(),
         stream: Some(server_name.clone()),
         from: from.clone(),
         to: args.to.clone(),
         fence: nodes::fence(&client, &url).await?,
     };
-    client.send(&url, headwater_plan::ACCOUNT, &server_name, &Request::Transfer(body)).await?;
+    client.send(&url, account, &server_name, &Request::Transfer(body)).await?;
     let to = args.to.as_deref().unwrap_or("the most caught up replica");
     Ok(format!("{from} hands {server_name} over to {to}\n"))
 }

@@ -106,7 +106,7 @@ impl Desired {
             _ => return Err(Problems(problems)),
         };
         Ok(Self {
-            account: crate::ACCOUNT.to_owned(),
+            account: spec.account().to_owned(),
             name: spec.name.clone().unwrap_or_else(|| metadata_name.clone()),
             owner: Owner {
                 namespace: metadata.namespace.clone().unwrap_or_default(),
@@ -210,6 +210,9 @@ fn validate(metadata_name: &str, spec: &StreamSpec) -> Vec<Problem> {
     let mut found = Found(Vec::new());
     let name = spec.name.as_deref().unwrap_or(metadata_name);
     found.check_name(name, spec.name.is_some());
+    if !headwater_crds::account::can_hold_streams(spec.account()) {
+        found.add("account", "must be $G, or 1 to 64 letters, digits, _ or -");
+    }
     found.check_subjects(spec.subjects.as_deref().unwrap_or_default());
     if spec.subjects.as_ref().is_some_and(Vec::is_empty) {
         found.add("subjects", "must not be empty; leave it out to use the stream's name");

@@ -14,6 +14,7 @@
 // A panic here takes a node down, and the order of a hash map differs between replicas.
 #![warn(clippy::unwrap_used, clippy::iter_over_hash_type)]
 
+pub mod access;
 pub mod cluster;
 pub mod consumer;
 pub mod cordon;
@@ -30,7 +31,9 @@ pub mod status;
 pub mod wording;
 
 pub use desired::{Desired, Problem, Problems};
-pub use headwater_admin::{loaded_config, observed, redundancy, render, safety, step, time, topology, wire};
+pub use headwater_admin::{
+    loaded_config, observed, qualified_name, redundancy, render, safety, step, time, topology, wire,
+};
 pub use lint::{Violation, lint};
 pub use observed::{NodeAnswer, NodeView, Observed, Reach, ReplicaView, ServerStream, StreamView, assemble};
 pub use request::{Request, request};
@@ -38,5 +41,5 @@ pub use rollout::plan;
 pub use step::{Plan, Step, WaitingOn};
 pub use time::Now;
 
-/// The only account at this stage.
+/// The account of objects that name none.
 pub const ACCOUNT: &str = "$G";

@@ -262,7 +262,10 @@ fn settle(view: &ScaleView<'_>, report: &NodesReport) -> Option<ScaleStep> {
 /// What still keeps a node.
 fn keeps(node: &NodeReport) -> String {
     let NodeReport { name, replicas, waits, .. } = node;
-    let streams: Vec<String> = waits.iter().map(|wait| format!("{}: {}", wait.stream, wait.why)).collect();
+    let streams: Vec<String> = waits
+        .iter()
+        .map(|wait| format!("{}: {}", crate::qualified_name(&wait.account, &wait.stream), wait.why))
+        .collect();
     match streams.as_slice() {
         [] if *replicas == 0 => format!("{name} leaves: it still votes on the catalogue"),
         [] => format!("{name} leaves: it still has {replicas} replicas"),

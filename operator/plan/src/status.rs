@@ -24,8 +24,8 @@ use crate::step::{Plan, Step, WaitingOn};
 use crate::time::Now;
 use crate::wire::{Durability, LossKind};
 
-pub use blocked::{cluster_not_found, cluster_trouble, invalid, refused, unreachable};
-pub use details::add_details;
+pub use blocked::{account_not_found, cluster_not_found, cluster_trouble, invalid, refused, unreachable};
+pub use details::{add_details, add_subjects};
 pub use warnings::resource_warnings;
 pub use write::{INDEX_WRITE_BUSY_MS, INDEX_WRITE_LAG_MS, INDEX_WRITE_STEADY_MS, write_due};
 

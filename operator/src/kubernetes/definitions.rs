@@ -1,12 +1,13 @@
 //! The state of our CRDs on the API server: missing, older than this operator, or being deleted.
 
+use std::fmt::Debug;
 use std::sync::{PoisonError, RwLock};
 use std::time::Duration;
 
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use kube_client::api::{GetParams, ListParams};
 use kube_client::core::Request;
-use kube_client::{Api, Client, Error};
+use kube_client::{Api, Client, Error, Resource};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -28,7 +29,10 @@ const DISCOVERY_LAG: Duration = Duration::from_secs(3);
 static UNKNOWN_FIELDS: RwLock<Vec<String>> = RwLock::new(Vec::new());
 
 /// Waits until the kind is installed and RBAC allows listing it.
-pub(crate) async fn until_listable<K: Object>(api: Api<K>) {
+pub(crate) async fn until_listable<K>(api: Api<K>)
+where
+    K: Resource<DynamicType = ()> + Clone + Debug + DeserializeOwned,
+{
     let mut is_logged = false;
     while let Err(error) = api.list_metadata(&ListParams::default().limit(1)).await {
         // The watch retries other failures by itself.

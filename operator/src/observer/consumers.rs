@@ -24,12 +24,12 @@ pub(super) type Listings = HashMap<String, Arc<Mutex<Listing>>>;
 #[derive(Debug, Default)]
 pub(super) struct Listing {
     at: Option<Instant>,
-    /// By stream and name.
-    consumers: HashMap<(String, String), ConsumerReport>,
+    /// By account, stream and name.
+    consumers: HashMap<(String, String, String), ConsumerReport>,
 }
 
-fn key(desired: &DesiredConsumer) -> (String, String) {
-    (desired.stream.clone(), desired.object.name.clone())
+fn key(desired: &DesiredConsumer) -> (String, String, String) {
+    (desired.object.account.clone(), desired.stream.clone(), desired.object.name.clone())
 }
 
 impl Observer {
@@ -74,10 +74,8 @@ impl Observer {
             listing.consumers.clear();
             let listed = observation.nodes.consumers(url).await;
             self.metrics.node_called(NodeCall::ListConsumers, listed.is_ok());
-            for report in
-                listed.unwrap_or_default().into_iter().filter(|report| report.account == headwater_plan::ACCOUNT)
-            {
-                listing.consumers.insert((report.stream.clone(), report.name.clone()), report);
+            for report in listed.unwrap_or_default() {
+                listing.consumers.insert((report.account.clone(), report.stream.clone(), report.name.clone()), report);
             }
             listing.at = Some(Instant::now());
         }

@@ -1,6 +1,7 @@
 //! Reads and changes a cluster's list of nodes.
 
 use headwater_admin_client::{ClientError, FailureClass};
+use headwater_plan::qualified_name;
 use headwater_plan::wire::NodesReport;
 use headwater_plan::{StreamView, scale};
 
@@ -38,15 +39,18 @@ impl Observer {
         for (account, name) in scale::larger_than(nodes, reports) {
             // The first ones are named; who has that many is not asked about thousands of others.
             if short.len() >= scale::NAMED_MAX {
-                short.push((name, nodes + 1));
+                short.push((qualified_name(account, name), nodes + 1));
                 continue;
             }
             match self.entry(observation, account, name).await {
-                StreamView::Present(stream) if stream.replicas() > nodes => short.push((name, stream.replicas())),
+                StreamView::Present(stream) if stream.replicas() > nodes => {
+                    short.push((qualified_name(account, name), stream.replicas()))
+                }
                 StreamView::Present(_) | StreamView::Absent => {}
                 StreamView::Unknown { .. } => return Err(ClientError::nobody(observation.answers.len())),
             }
         }
+        let short: Vec<_> = short.iter().map(|(name, replicas)| (name.as_str(), *replicas)).collect();
         match scale::too_few(nodes, &short) {
             Some(message) => Err(ClientError::Refused { status: 409, code: "too_few_nodes".to_owned(), message }),
             None => Ok(()),

@@ -14,6 +14,7 @@ use headwater_crds::StreamCluster;
 use headwater_plan::roll::Stage;
 use headwater_plan::{Now, Step};
 
+use crate::access::inputs::Inputs;
 use crate::cluster::claim::Claims;
 use crate::cluster::resources::Manifest;
 use crate::kubernetes::lease::Tenure;
@@ -44,6 +45,8 @@ pub(crate) struct Context {
     pub(crate) claims: Claims,
     /// Every StreamCluster, as the watch remembers it: good enough to see that nothing is to be done.
     pub(crate) clusters: OnceLock<Store<Guarded<StreamCluster>>>,
+    /// What the auth files are rendered from.
+    pub(crate) access: Arc<Inputs>,
     /// `None` watches every namespace.
     namespace: Option<String>,
     /// Pause between two looks at an object at rest.
@@ -75,6 +78,7 @@ impl Context {
             tenure,
             claims,
             clusters: OnceLock::new(),
+            access: Arc::default(),
             namespace,
             resync,
             notes: Notes::default(),

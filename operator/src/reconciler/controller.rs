@@ -17,9 +17,10 @@ use tracing::debug;
 use headwater_crds::conditions::find;
 use headwater_crds::{ConditionType, Consumer, KeyValue, ObjectStore, Stream, StreamCluster};
 
+use crate::access::inputs::Input;
 use crate::kubernetes::{definitions, watches};
 use crate::reconciler::context::Context;
-use crate::reconciler::kind::Object;
+use crate::reconciler::kind::{Object, Status as _};
 use crate::reconciler::pass;
 use crate::reconciler::requeue::{self, Failure, Guarded, readable, within};
 use crate::stop::until_stopped;
@@ -48,9 +49,10 @@ async fn watch_clusters(context: &Context, subscribers: &Subscribers) {
     let (reader, writer) = reflector::store::<Guarded<StreamCluster>>();
     context.metrics.census.follow_clusters(reader.clone());
     // Called once.
-    let _ = context.clusters.set(reader);
+    let _ = context.clusters.set(reader.clone());
     watches::watch(context.api::<Guarded<StreamCluster>>(), watcher::Config::default())
         .modify(shrink)
+        .inspect(context.access.track(reader))
         .reflect(writer)
         .touched_objects()
         .predicate_filter(predicates::generation.combine(standing), kube_runtime::PredicateConfig::default())
@@ -63,17 +65,18 @@ async fn watch_clusters(context: &Context, subscribers: &Subscribers) {
         .await;
 }
 
-async fn control<K: Object>(context: Arc<Context>, subscribers: &Subscribers, stop: watch::Receiver<bool>) {
+async fn control<K: Object + Input>(context: Arc<Context>, subscribers: &Subscribers, stop: watch::Receiver<bool>) {
     tokio::select! {
         () = definitions::until_listable(context.api::<K>()) => {}
         () = until_stopped(stop.clone()) => return,
     }
     let (reader, writer) = reflector::store::<Guarded<K>>();
-    context.metrics.census.follow(reader.clone());
+    context.metrics.census.follow(K::KIND, reader.clone(), |object| Some(object.published()?.conditions()));
     // Status writes must not trigger a reconcile.
     let changed = predicates::generation.combine(predicates::finalizers).combine(predicates::annotations);
     let objects = watches::watch(context.api::<Guarded<K>>(), watcher::Config::default())
         .modify(shrink)
+        .inspect(context.access.track(reader.clone()))
         .reflect(writer)
         .applied_objects()
         .predicate_filter(changed, kube_runtime::PredicateConfig::default());
@@ -95,7 +98,7 @@ async fn control<K: Object>(context: Arc<Context>, subscribers: &Subscribers, st
 }
 
 /// Drops metadata that the operator never reads and that is larger than the rest of the object.
-fn shrink<K: ResourceExt>(object: &mut K) {
+pub(crate) fn shrink<K: ResourceExt>(object: &mut K) {
     let metadata = object.meta_mut();
     metadata.managed_fields = None;
     if let Some(annotations) = &mut metadata.annotations {

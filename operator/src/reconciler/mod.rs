@@ -1,6 +1,6 @@
 //! The reconciler that streams, buckets and consumers share, and the state and retry rules of every controller.
 
-mod backoff;
+pub(crate) mod backoff;
 pub(crate) mod context;
 pub(crate) mod controller;
 mod finalizer;

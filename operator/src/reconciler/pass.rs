@@ -9,7 +9,7 @@ use std::time::Duration;
 use kube_client::{Api, ResourceExt as _};
 use tokio::time::Instant;
 
-use headwater_crds::conditions::find;
+use headwater_crds::conditions::{AccessReason, find};
 use headwater_crds::{ConditionType, StreamCluster, StreamStatus};
 use headwater_plan::events::object_events;
 use headwater_plan::{Plan, StreamView, WaitingOn, status};
@@ -55,10 +55,10 @@ pub(crate) async fn reconcile<K: Object>(context: &Context, object: &K) -> kube_
 fn explains_refusal(published: Option<&StreamStatus>, generation: i64) -> bool {
     use headwater_crds::Reason::{DeletionBlocked, NoLeader, Refused};
     let conditions = published.map_or(&[][..], |status| &status.conditions);
-    find(conditions, ConditionType::Reconciling).is_some_and(|found| {
-        found.observed_generation == Some(generation)
-            && [Refused, NoLeader, DeletionBlocked].iter().any(|reason| reason.as_str() == found.reason)
-    })
+    let refusals =
+        [Refused.as_str(), NoLeader.as_str(), DeletionBlocked.as_str(), AccessReason::AccountNotFound.as_str()];
+    find(conditions, ConditionType::Reconciling)
+        .is_some_and(|found| found.observed_generation == Some(generation) && refusals.contains(&found.reason.as_str()))
 }
 
 struct Pass<'a, K> {

@@ -74,7 +74,9 @@ impl Target for Desired {
         plan: &Plan,
         published: Option<&StreamStatus>,
     ) -> StreamStatus {
-        observation.stream_status(self, observed, plan, published)
+        let mut computed = observation.stream_status(self, observed, plan, published);
+        status::add_subjects(&mut computed, &observed.stream, published);
+        computed
     }
 
     async fn send(

@@ -3,17 +3,18 @@
 
 use std::sync::{Mutex, OnceLock, PoisonError};
 
+use kube_client::Resource;
 use kube_runtime::reflector::Store;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
+use headwater_crds::conditions::AccessReason;
 use headwater_crds::{
     ClusterReason, Condition, ConditionType, Reason, StreamCluster, StreamClusterSpec, StreamClusterStatus,
 };
 
-use crate::reconciler::kind::{Object, Status as _};
 use crate::reconciler::requeue::Guarded;
 use crate::telemetry::metrics::Kind;
 
@@ -87,11 +88,14 @@ impl Census {
         let _ = self.clusters.set(clusters);
     }
 
-    pub(crate) fn follow<K: Object>(&self, objects: Store<Guarded<K>>) {
+    pub(crate) fn follow<K>(&self, kind: Kind, objects: Store<Guarded<K>>, conditions: fn(&K) -> Option<&[Condition]>)
+    where
+        K: Resource<DynamicType = ()> + Clone + Send + Sync + 'static,
+    {
         self.kinds.lock().unwrap_or_else(PoisonError::into_inner).push(Box::new(move |census: &Self| {
             for object in objects.state() {
-                if let Some(status) = object.0.as_ref().ok().and_then(K::published) {
-                    census.count_conditions(K::KIND, status.conditions());
+                if let Some(conditions) = object.0.as_ref().ok().and_then(conditions) {
+                    census.count_conditions(kind, conditions);
                 }
             }
         }));
@@ -152,8 +156,9 @@ impl Census {
 /// The reason, if it is one that this operator writes.
 fn reason(kind: Kind, text: &str) -> &'static str {
     let known = match kind {
-        Kind::Stream | Kind::Consumer | Kind::KeyValue | Kind::ObjectStore => {
-            Reason::ALL.iter().map(|reason| reason.as_str()).find(|reason| *reason == text)
+        Kind::Stream | Kind::Consumer | Kind::KeyValue | Kind::ObjectStore | Kind::Account | Kind::User => {
+            let access = AccessReason::ALL.iter().map(|reason| reason.as_str());
+            Reason::ALL.iter().map(|reason| reason.as_str()).chain(access).find(|reason| *reason == text)
         }
         // What keeps both has the words of both.
         Kind::StreamCluster => {

@@ -36,6 +36,8 @@ label_values! {
         Consumer = "consumer",
         KeyValue = "keyvalue",
         ObjectStore = "objectstore",
+        Account = "account",
+        User = "user",
     }
 }
 

@@ -1,4 +1,5 @@
 {{- $cluster := .Values.cluster }}
+{{- $auth := include "headwater.authSecret" . }}
 apiVersion: v1
 kind: Pod
 metadata:
@@ -24,7 +25,7 @@ spec:
         - check
         - --server={{ .Values.test.server | default (include "headwater.clientURL" .) }}
         - --replicas={{ $cluster.replicas | default (empty $cluster.external | ternary 3 1) }}
-        {{- if $cluster.auth }}
+        {{- if $auth }}
         - --auth-file=/etc/headwater/auth/auth.toml
         {{- end }}
         {{- if $cluster.tls }}
@@ -35,9 +36,9 @@ spec:
         readOnlyRootFilesystem: true
         capabilities:
           drop: [ALL]
-      {{- if or $cluster.auth $cluster.tls }}
+      {{- if or $auth $cluster.tls }}
       volumeMounts:
-        {{- if $cluster.auth }}
+        {{- if $auth }}
         - name: auth
           mountPath: /etc/headwater/auth
           readOnly: true
@@ -48,10 +49,10 @@ spec:
           readOnly: true
         {{- end }}
   volumes:
-    {{- with $cluster.auth }}
+    {{- with $auth }}
     - name: auth
       secret:
-        secretName: {{ toYaml .secretName }}
+        secretName: {{ toYaml . }}
         defaultMode: 0440
     {{- end }}
     {{- with $cluster.tls }}

@@ -127,6 +127,9 @@ impl Manifests {
                 "StreamCluster" => {
                     self.note(place, "a StreamCluster is for Kubernetes; this command runs its own".to_owned())
                 }
+                "Account" | "User" => {
+                    self.note(place, format!("this {kind} is skipped: this command's nodes have no authentication"))
+                }
                 other => self.error(place, format!("kind: {other:?} is not Stream, Consumer, KeyValue or ObjectStore")),
             }
         }
@@ -181,6 +184,10 @@ impl Manifests {
         for field in unknown_fields(&object, written).into_iter().filter(|field| !unreadable.contains(field)) {
             // A field that has no effect may be a misspelt one: the stream would not be what was meant.
             self.error(place.clone(), format!("spec.{field}: unknown"));
+        }
+        let account = &written["spec"]["account"];
+        if !account.is_null() && account.as_str() != Some(headwater_plan::ACCOUNT) {
+            self.error(place.clone(), "spec.account: this command's nodes have only the account $G".to_owned());
         }
         match object.validate() {
             Ok(_) if self.remarks.len() > before => {}
@@ -367,6 +374,14 @@ mod tests {
         assert_eq!(orders.streams[0].name, "ORDERS");
         let external = read(include_str!("../../../../examples/external-cluster.yaml"));
         assert!(external.streams.is_empty() && !external.remarks[0].is_error, "{:?}", external.remarks);
+    }
+
+    #[test]
+    fn only_the_global_account_is_accepted() {
+        let with = |account: &str| read(&format!("{HEAD}metadata: {{name: s}}\nspec: {{account: {account}}}\n"));
+        assert_eq!(with("$G").streams.len(), 1);
+        let other = with("shop");
+        assert!(other.streams.is_empty() && other.remarks[0].text.starts_with("spec.account:"), "{other:?}");
     }
 
     #[test]

@@ -43,7 +43,8 @@ pub(super) fn fate(kind: Kind, field: &str, value: &Value) -> Fate {
         }
         ("description" | "metadata", _) => Fate::Same,
         _ if says_nothing(value) && fate(kind, field, &Value::Bool(true)) != Fate::Unknown => Fate::Nothing,
-        ("account" | "creds" | "nkey" | "servers" | "tls" | "tlsFirst" | "jsDomain", _) => Fate::LeftOut(CONNECTION),
+        ("account", _) => Fate::LeftOut("NACK's Account is a connection; set spec.account unless this belongs in $G"),
+        ("creds" | "nkey" | "servers" | "tls" | "tlsFirst" | "jsDomain", _) => Fate::LeftOut(CONNECTION),
         _ => match kind {
             Kind::Stream => of_stream(field, value),
             Kind::Consumer => of_consumer(field, value),

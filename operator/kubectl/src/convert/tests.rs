@@ -57,7 +57,7 @@ spec:
       allowDirect: true
       deletionPolicy: Delete
     ---
-    # spec.account: left out: the StreamCluster says where the stream is kept
+    # spec.account: left out: NACK's Account is a connection; set spec.account unless this belongs in $G
     apiVersion: headwater.dev/v1alpha1
     kind: Stream
     metadata:
@@ -74,7 +74,7 @@ spec:
       updatePolicy: CreateOnly
       maxMsgsPerSubject: 0
     ======
-    document 2 (Stream shop/audit), spec.account: left out: the StreamCluster says where the stream is kept
+    document 2 (Stream shop/audit), spec.account: left out: NACK's Account is a connection; set spec.account unless this belongs in $G
     ");
 }
 

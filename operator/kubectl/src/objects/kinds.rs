@@ -1,4 +1,4 @@
-//! Reads buckets and consumers. A bucket is shown as a stream named `keyvalue/NAME` or `objectstore/NAME`.
+//! Reads the kinds that an installation may lack. A bucket is shown as a stream named `keyvalue/NAME` or `objectstore/NAME`.
 
 use std::fmt::Debug;
 
@@ -8,7 +8,7 @@ use kube_client::api::ListParams;
 use kube_client::{Api, Error, Resource};
 use serde::de::DeserializeOwned;
 
-use headwater_crds::{Bucket, Consumer, KeyValue, ObjectStore, Stream};
+use headwater_crds::{Account, Bucket, Consumer, KeyValue, ObjectStore, Stream, User};
 
 use super::Kubernetes;
 use crate::cli::Wide;
@@ -22,6 +22,10 @@ fn as_stream<B: Bucket>(bucket: &B) -> Stream {
 impl Kubernetes {
     pub(crate) async fn consumers(&self, wide: Wide) -> anyhow::Result<Vec<Consumer>> {
         self.list_optional(wide).await
+    }
+
+    pub(crate) async fn access(&self, wide: Wide) -> anyhow::Result<(Vec<Account>, Vec<User>)> {
+        Ok((self.list_optional(wide).await?, self.list_optional(wide).await?))
     }
 
     pub(super) async fn buckets(&self, wide: Wide) -> anyhow::Result<Vec<Stream>> {

@@ -17,7 +17,7 @@ pub(crate) fn status(objects: &Objects, consumers: &[Consumer]) -> String {
         let pending = consumer.status.as_ref().and_then(|status| status.pending);
         table.row(vec![
             objects.name(&consumer.metadata),
-            consumer.spec.stream_name.clone(),
+            headwater_plan::qualified_name(consumer.spec.shared_fields().account(), &consumer.spec.stream_name),
             is_ready,
             reason,
             pending.map(|count| count.to_string()).unwrap_or_default(),

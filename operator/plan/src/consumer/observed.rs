@@ -74,7 +74,9 @@ impl DesiredConsumer {
         if let Some((url, _)) = leader.or_else(|| reports().next().filter(|_| self.object.deleting)) {
             return Ok(url);
         }
-        Err(if reports().any(|(_, report)| report.stream(account, stream).is_some()) {
+        let exists = reports().any(|(_, report)| report.stream(account, stream).is_some());
+        let stream = crate::qualified_name(account, stream);
+        Err(if exists {
             (Reason::NoLeader, format!("stream {stream} has no leader"))
         } else if !answers.is_empty() && reports().count() == answers.len() {
             (Reason::StreamMissing, format!("stream {stream} does not exist; spec.streamName is its name in JetStream"))

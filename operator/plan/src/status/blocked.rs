@@ -1,6 +1,6 @@
 //! Status of objects that are not planned at all: what is wrong, and what would help.
 
-use headwater_crds::conditions::find;
+use headwater_crds::conditions::{AccessReason, find};
 use headwater_crds::{Condition, ConditionStatus, ConditionType, Reason, StreamStatus};
 
 use super::keep_data_lost;
@@ -13,7 +13,7 @@ pub fn invalid(generation: i64, problems: &Problems, previous: Option<&StreamSta
     let text = problems.to_string();
     blocked(
         generation,
-        (ConditionStatus::False, Reason::InvalidSpec, &text),
+        (ConditionStatus::False, Reason::InvalidSpec.as_str(), &text),
         Some((Reason::InvalidSpec, &text)),
         previous,
         now,
@@ -31,7 +31,14 @@ pub fn cluster_not_found(
     let text = format!(
         "StreamCluster {cluster:?} does not exist in namespace {namespace:?}; create it there, or recreate this object with spec.clusterRef.name set to one that does"
     );
-    blocked(generation, (ConditionStatus::False, Reason::ClusterNotFound, &text), None, previous, now)
+    blocked(generation, (ConditionStatus::False, Reason::ClusterNotFound.as_str(), &text), None, previous, now)
+}
+
+/// The status of an object whose account the nodes do not have; it heals when they do.
+pub fn account_not_found(generation: i64, account: &str, previous: Option<&StreamStatus>, now: Now) -> StreamStatus {
+    let text =
+        format!("spec.account: the nodes have no account {account} yet; an Account or their auth file must define it");
+    blocked(generation, (ConditionStatus::False, AccessReason::AccountNotFound.as_str(), &text), None, previous, now)
 }
 
 /// What the StreamCluster says is wrong with it, for a stream that cannot be asked for: whoever looks at the stream should
@@ -45,7 +52,7 @@ pub fn cluster_trouble(cluster: &str, conditions: &[Condition]) -> Option<String
 
 /// The status when the cluster could not be asked at all.
 pub fn unreachable(generation: i64, why: &str, previous: Option<&StreamStatus>, now: Now) -> StreamStatus {
-    blocked(generation, (ConditionStatus::Unknown, Reason::ClusterUnreachable, why), None, previous, now)
+    blocked(generation, (ConditionStatus::Unknown, Reason::ClusterUnreachable.as_str(), why), None, previous, now)
 }
 
 /// Adds that the server refused a step for a reason that will not pass by itself.
@@ -66,16 +73,15 @@ pub fn refused(status: &mut StreamStatus, generation: i64, why: &str, now: Now) 
 
 fn blocked(
     generation: i64,
-    (ready, reason, text): (ConditionStatus, Reason, &str),
+    (ready, reason, text): (ConditionStatus, &str, &str),
     stalled: Option<(Reason, &str)>,
     previous: Option<&StreamStatus>,
     now: Now,
 ) -> StreamStatus {
     let old = previous.map(|p| p.conditions.as_slice()).unwrap_or_default();
     let now = now.to_string();
-    let make = |kind, status, reason: Reason, text: &str| {
-        Condition::new(kind, status, reason.as_str(), text, generation, old, &now)
-    };
+    let make =
+        |kind, status, reason: &str, text: &str| Condition::new(kind, status, reason, text, generation, old, &now);
     let (no, unknown) = (ConditionStatus::False, ConditionStatus::Unknown);
     let (stall, why, stall_text) = match stalled {
         Some((reason, text)) => (ConditionStatus::True, reason, text),
@@ -85,7 +91,7 @@ fn blocked(
     let mut conditions = vec![
         make(ConditionType::Ready, ready, reason, text),
         make(ConditionType::Reconciling, reconciling, reason, text),
-        make(ConditionType::Stalled, stall, why, stall_text),
+        make(ConditionType::Stalled, stall, why.as_str(), stall_text),
     ];
     // An invalid spec says something about the configuration; a silent cluster says nothing.
     let synced = if stalled.is_some() { no } else { unknown };
@@ -95,6 +101,7 @@ fn blocked(
     }
     keep_data_lost(&mut conditions, old);
     let mut status = StreamStatus {
+        subjects: previous.map(|previous| previous.subjects.clone()).unwrap_or_default(),
         observed_generation: Some(generation),
         name: previous.and_then(|p| p.name.clone()),
         last_applied: previous.and_then(|p| p.last_applied.clone()),

@@ -1,9 +1,25 @@
-//! Recovery records and message counts in `Stream.status`.
+//! Recovery records, subjects and message counts in `Stream.status`.
 
 use headwater_crds::{ReplicaPhase, ReplicaRole, ReplicaStatus, StreamStatus};
 
 use super::index;
+use crate::StreamView;
 use crate::wire::ReplicaDetails;
+
+/// The CRD's bound on `status.subjects`.
+const SUBJECTS_MAX: usize = 256;
+
+/// Adds the subjects that Users' grants follow. The last known ones stay during an outage, so that it revokes nothing.
+pub fn add_subjects(status: &mut StreamStatus, stream: &StreamView, previous: Option<&StreamStatus>) {
+    status.subjects = match stream {
+        StreamView::Present(server) => {
+            let subjects = server.config["subjects"].as_array().filter(|subjects| subjects.len() <= SUBJECTS_MAX);
+            subjects.into_iter().flatten().filter_map(|subject| Some(subject.as_str()?.to_owned())).collect()
+        }
+        StreamView::Unknown { .. } => previous.map(|previous| previous.subjects.clone()).unwrap_or_default(),
+        StreamView::Absent => Vec::new(),
+    };
+}
 
 /// Adds each replica's last recovery and the leader's counts. `details` looks up the stream's replica on a node.
 pub fn add_details(status: &mut StreamStatus, details: impl Fn(&str) -> Option<ReplicaDetails>) {

@@ -32,7 +32,9 @@ impl Report<'_> {
         let text = format!(
             "the files of the only replica, on {}, are gone with all messages and consumers; to continue with an empty \
              stream, run: kubectl headwater discard-lost {} -n {}",
-            lost.node, self.desired.name, self.desired.owner.namespace
+            lost.node,
+            crate::qualified_name(&self.desired.account, &self.desired.name),
+            self.desired.owner.namespace
         );
         let generation = self.desired.generation;
         for (kind, status) in [

@@ -1,5 +1,6 @@
 //! The planner against a model of a cluster: transcripts to read, properties to try to break.
 
+mod access;
 mod features;
 mod kinds;
 mod lint;

@@ -70,6 +70,10 @@ impl Pass<'_> {
         let blueprint = self.current_blueprint(set);
         let secrets = check_secrets(&self.context.client, &self.namespace, &self.cluster.spec).await?;
         let secrets = secrets.and(self.certificates.problem.clone().map_or(Ok(()), Err));
+        let secrets = match secrets {
+            Ok(()) => crate::access::auth_file::ensure(self.context, self.cluster).await?,
+            problem => problem,
+        };
         let was_open = state.window.is_some();
         match Wanted::new(&blueprint, &secrets) {
             Ok(wanted) => state.want(&wanted.set.revision),

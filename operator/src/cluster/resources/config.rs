@@ -5,6 +5,7 @@ use thiserror::Error;
 use toml::{Table, Value};
 
 use headwater_crds::cluster::{Quantity, QuantityError};
+use headwater_plan::access::auth_file_secret;
 
 use super::{Blueprint, CLIENT_PORT, CLUSTER_PORT, HTTP_PORT, secrets, security};
 
@@ -111,7 +112,9 @@ fn files(cluster: &Blueprint<'_>) -> Vec<SecretFile> {
             files.push(file("tls-ca-file", "ca.crt", &tls.secret_name, "ca.crt"));
         }
     }
-    if let Some(auth) = &cluster.spec.auth {
+    if cluster.spec.enabled_users().is_some() {
+        files.push(file("auth-file", "auth.toml", &auth_file_secret(cluster.name), "auth.toml"));
+    } else if let Some(auth) = &cluster.spec.auth {
         files.push(file("auth-file", "auth.toml", &auth.secret_name, "auth.toml"));
     }
     files

@@ -6,14 +6,17 @@ use tracing::{info, warn};
 use headwater_admin_client::{ClientError, FailureClass};
 use headwater_plan::cluster::TokenProblem;
 use headwater_plan::cluster::node_status::full;
-use headwater_plan::{Plan, Step, WaitingOn};
+use headwater_plan::{Now, Plan, Step, WaitingOn, status};
 
-use super::{ACTIVE_POLL, AFTER_STEP, Pass, explains_refusal};
-use crate::observer::Observation;
+use super::{ACTIVE_POLL, AFTER_STEP, Pass, REFUSED_PAUSE, explains_refusal};
+use crate::observer::{Observation, now};
 use crate::reconciler::context::Refusal;
 use crate::reconciler::kind::{Object, Status as _, Target};
 use crate::reconciler::requeue::Next;
 use crate::telemetry::metrics::Outcome;
+
+/// How long Kubernetes may take to deliver a changed auth file to the nodes.
+const ACCOUNT_DELAY_MS: i64 = 180_000;
 
 impl<T: Target, K: Object<Target = T>> Pass<'_, K> {
     /// Records the step in the status, then takes it. A retry is recorded only once it succeeds.
@@ -57,6 +60,16 @@ impl<T: Target, K: Object<Target = T>> Pass<'_, K> {
         Ok(Next::new(Outcome::Progressing, AFTER_STEP))
     }
 
+    /// An Account that was applied together with the object takes a while to reach the nodes.
+    async fn await_account(&self, account: &str) -> kube_client::Result<Next> {
+        let waiting = status::account_not_found(self.generation(), account, self.shared().as_deref(), now());
+        self.publish_unplanned(waiting).await?;
+        // Each attempt holds the cluster's fence, which a misspelled account must not do forever.
+        let created = self.object.meta().creation_timestamp.as_ref().map_or(0, |time| time.0.as_millisecond());
+        let is_new = now().since_ms(Now::from_unix_ms(created)) < ACCOUNT_DELAY_MS;
+        Ok(Next::new(Outcome::Blocked, if is_new { ACTIVE_POLL } else { REFUSED_PAUSE }))
+    }
+
     /// Reports why a step was not taken, and whether a retry can help.
     async fn not_taken(
         &self,
@@ -71,6 +84,9 @@ impl<T: Target, K: Object<Target = T>> Pass<'_, K> {
         self.context.metrics.step(K::KIND, name, false);
         let full = full(&observation.answers);
         let (waiting, next) = match class {
+            FailureClass::NotFound if name == "CreateStream" => {
+                return self.await_account(&target.object().account).await;
+            }
             // What we planned from is old: look again before saying anything.
             FailureClass::Overtaken | FailureClass::NotFound => {
                 return Ok(Next::new(Outcome::Progressing, AFTER_STEP));

@@ -1,0 +1,237 @@
+//! Decides which objects get into the auth file. One that cannot is left out, and affects no other.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use headwater_crds::account::{GLOBAL, SYSTEM};
+use headwater_crds::conditions::AccessReason;
+use headwater_crds::{AccessStatus, Account, User, UserSettings};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use sha2::{Digest as _, Sha256};
+use toml::{Table, Value};
+
+use super::entries::{self, table};
+use super::{Obstacle, Targets, grants};
+
+/// The unrestricted login to `$G` that `helm test` and the toolbox use. It also keeps a file without Users valid.
+pub const ADMIN_LOGIN: &str = "_admin";
+const ANONYMOUS_LOGIN: &str = "_anonymous";
+/// A Secret holds 1 MiB, shared by the rendered file and a copy of the cluster's own.
+const SECRET_BYTES_MAX: usize = 1020 << 10;
+const ENTRY_BYTES_MAX: usize = 64 << 10;
+const UNRESOLVED_NAMED_MAX: usize = 8;
+
+/// What needs the cluster's key or the node's parser.
+pub trait Credentials {
+    /// The password of a login of the object with this UID. It is the same at every call.
+    fn password(&self, uid: &str, login: &str) -> String;
+
+    /// Parses an auth file as a node does.
+    ///
+    /// # Errors
+    /// Why a node would reject it, without any secret.
+    fn validate(&self, file: &str) -> Result<(), String>;
+}
+
+/// Everything that one cluster's auth file is rendered from.
+pub struct Sources<'a> {
+    /// The StreamCluster's `users`.
+    pub settings: &'a UserSettings,
+    /// The cluster's own auth file; empty without one.
+    pub base: &'a str,
+    /// All its Accounts.
+    pub accounts: &'a [Account],
+    /// All its Users.
+    pub users: &'a [User],
+    /// What grants refer to.
+    pub targets: &'a dyn Targets,
+    /// Passwords and validation.
+    pub credentials: &'a dyn Credentials,
+}
+
+/// An object that is in the file.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Admitted {
+    /// Fingerprint of its entry.
+    pub hash: String,
+    /// Why some of its grants are missing from the entry.
+    pub unresolved: Option<Obstacle>,
+}
+
+/// Whether an object is in the file.
+pub type Verdict = Result<Admitted, Obstacle>;
+
+/// An auth file without its revision.
+pub struct Rendered {
+    body: String,
+    /// In the order of [`Sources::accounts`].
+    pub accounts: Vec<Verdict>,
+    /// In the order of [`Sources::users`].
+    pub users: Vec<Verdict>,
+}
+
+impl Rendered {
+    /// The revision and text of the file that succeeds `stored`, which it equals if nothing has changed.
+    ///
+    /// Revisions follow the clock, so that they keep rising if the stored file is lost.
+    pub fn succeed(&self, stored: &str, unix_ms: i64) -> (i64, String) {
+        let (first, body) = stored.split_once('\n').unwrap_or_default();
+        let revision = match first.strip_prefix("revision = ").and_then(|number| number.parse::<i64>().ok()) {
+            Some(last @ 1..) if body == self.body => last,
+            last => last.unwrap_or(0).saturating_add(1).max(unix_ms),
+        };
+        (revision, format!("revision = {revision}\n{}", self.body))
+    }
+}
+
+/// Renders the auth file.
+///
+/// # Errors
+/// If the cluster's own file is invalid.
+pub fn render(sources: &Sources<'_>) -> Result<Rendered, String> {
+    let mut file = File::new(sources)?;
+    let entries = sources.accounts.iter().map(|account| {
+        let text = entries::account(account);
+        Ok(Entry::new(&account.metadata, account.status.as_ref(), text, Some(account.account_name())))
+    });
+    let accounts = file.add(entries.collect());
+    let entries = sources.users.iter().map(|user| file.user_entry(user)).collect();
+    let users = file.add(entries);
+    Ok(Rendered { body: file.body, accounts, users })
+}
+
+/// An object's text, before it competes with the others for names and space.
+struct Entry<'a> {
+    object: &'a ObjectMeta,
+    text: String,
+    admitted: Admitted,
+    /// The account that it defines.
+    account: Option<&'a str>,
+    /// 0 if it is in the file already, 1 if an earlier version is, else 2.
+    rank: u8,
+}
+
+impl<'a> Entry<'a> {
+    fn new(object: &'a ObjectMeta, status: Option<&AccessStatus>, text: String, account: Option<&'a str>) -> Self {
+        let hash = format!("{:.16x}", Sha256::digest(&text));
+        let rank = status.and_then(|status| status.entry.as_ref()).map_or(2, |entry| u8::from(entry.hash != hash));
+        Self { object, text, admitted: Admitted { hash, unresolved: None }, account, rank }
+    }
+}
+
+struct File<'a> {
+    sources: &'a Sources<'a>,
+    body: String,
+    /// Who defines each `[accounts.NAME]` table.
+    tables: BTreeMap<String, String>,
+    /// The logins of the cluster's own file, and their accounts.
+    own_logins: BTreeSet<String>,
+    own_accounts: BTreeSet<String>,
+}
+
+const OWN_FILE: &str = "the file of the StreamCluster's auth.secretName";
+
+impl<'a> File<'a> {
+    /// Starts with the cluster's own file, reformatted so that tables can be appended even if it has them inline.
+    fn new(sources: &'a Sources<'a>) -> Result<Self, String> {
+        // The parser's message would quote the line.
+        let mut base: Table = sources.base.parse().map_err(|_| format!("{OWN_FILE} is not TOML"))?;
+        base.remove("revision");
+        let mut users = base.get("users").and_then(Value::as_array).cloned().unwrap_or_default();
+        let values = |key: &str| -> BTreeSet<String> {
+            users.iter().filter_map(|user| Some(user.get(key)?.as_str()?.to_owned())).collect()
+        };
+        let (own_logins, own_accounts) = (values("user"), values("account"));
+        let tables = base.get("accounts").and_then(Value::as_table).into_iter().flat_map(Table::keys);
+        let tables = tables.map(|name| (name.clone(), OWN_FILE.to_owned())).collect();
+        if !own_logins.contains(ADMIN_LOGIN) {
+            let password = sources.credentials.password("", ADMIN_LOGIN);
+            // `headwater check` takes the first login.
+            users.insert(0, table([("user", Some(ADMIN_LOGIN.into())), ("password", Some(password.into()))]).into());
+        }
+        if sources.settings.allow_anonymous == Some(true) {
+            base.insert("no_auth_user".to_owned(), ANONYMOUS_LOGIN.into());
+            users.push(table([("user", Some(ANONYMOUS_LOGIN.into()))]).into());
+        }
+        base.insert("users".to_owned(), users.into());
+        Ok(Self { sources, body: base.to_string(), tables, own_logins, own_accounts })
+    }
+
+    fn user_entry(&self, user: &'a User) -> Result<Entry<'a>, Obstacle> {
+        self.check_account(user.spec.account())?;
+        let granted = grants::resolve(user, self.sources.targets);
+        let mut text = String::new();
+        for login in std::iter::once(user.login()).chain(user.previous_login()) {
+            if self.own_logins.contains(&login) {
+                return Err(Obstacle::new(AccessReason::NameTaken, format!("user {login} is defined by {OWN_FILE}")));
+            }
+            let password = self.sources.credentials.password(user.metadata.uid.as_deref().unwrap_or_default(), &login);
+            text.push_str(&entries::login(user, &granted, &login, &password));
+        }
+        let mut entry = Entry::new(&user.metadata, user.status.as_ref(), text, None);
+        entry.admitted.unresolved = (granted.unresolved.chunks(UNRESOLVED_NAMED_MAX).next())
+            .map(|first| Obstacle::new(AccessReason::GrantUnresolved, first.join("; ")));
+        Ok(entry)
+    }
+
+    /// A node would create a missing account, without limits.
+    fn check_account(&self, account: &str) -> Result<(), Obstacle> {
+        match account {
+            SYSTEM if self.sources.settings.allow_system_account != Some(true) => Err(Obstacle::new(
+                AccessReason::NotAllowed,
+                "spec.account: $SYS needs users.allowSystemAccount in the StreamCluster",
+            )),
+            GLOBAL | SYSTEM => Ok(()),
+            _ if self.tables.contains_key(account) || self.own_accounts.contains(account) => Ok(()),
+            _ => Err(Obstacle::new(
+                AccessReason::AccountNotFound,
+                format!("spec.account: the cluster has no account {account}; create an Account with that name"),
+            )),
+        }
+    }
+
+    /// Admits the entries that are in force first, then the oldest. The text is in the order of names, so that it does
+    /// not change when their statuses do.
+    fn add(&mut self, mut entries: Vec<Result<Entry<'a>, Obstacle>>) -> Vec<Verdict> {
+        let mut free = SECRET_BYTES_MAX.saturating_sub(self.body.len() + self.sources.base.len());
+        let mut queue: Vec<_> = entries.iter_mut().collect();
+        queue.sort_by_key(|slot| {
+            let Entry { rank, object, .. } = **slot.as_ref().as_ref().ok()?;
+            Some((rank, &object.creation_timestamp, &object.name))
+        });
+        for slot in queue {
+            if let Ok(entry) = slot
+                && let Err(obstacle) = self.admit(entry, &mut free)
+            {
+                *slot = Err(obstacle);
+            }
+        }
+        let mut admitted: Vec<_> = entries.iter().flatten().collect();
+        admitted.sort_by_key(|entry| &entry.object.name);
+        self.body.extend(admitted.iter().map(|entry| entry.text.as_str()));
+        entries.into_iter().map(|entry| Ok(entry?.admitted)).collect()
+    }
+
+    fn admit(&mut self, entry: &Entry<'_>, free: &mut usize) -> Result<(), Obstacle> {
+        let bytes = entry.text.len();
+        if bytes > ENTRY_BYTES_MAX {
+            let why = format!("spec: grants and permissions take {bytes} bytes; the limit is {ENTRY_BYTES_MAX}");
+            return Err(Obstacle::new(AccessReason::InvalidSpec, why));
+        }
+        // A file needs some login to be valid.
+        self.sources.credentials.validate(&format!("token = 'x'\n{}", entry.text)).map_err(|why| {
+            let without_line = why.strip_prefix("line ").and_then(|rest| rest.split_once(": "));
+            Obstacle::new(AccessReason::InvalidSpec, without_line.map_or(why.as_str(), |(_, rest)| rest))
+        })?;
+        if let Some((account, owner)) = entry.account.and_then(|account| self.tables.get_key_value(account)) {
+            return Err(Obstacle::new(AccessReason::NameTaken, format!("account {account} is defined by {owner}")));
+        }
+        *free = free.checked_sub(bytes).ok_or_else(|| {
+            Obstacle::new(AccessReason::AuthFileFull, "the auth file has reached the 1 MiB that a Secret can hold")
+        })?;
+        if let Some(account) = entry.account {
+            let owner = format!("Account {}", entry.object.name.as_deref().unwrap_or_default());
+            self.tables.insert(account.to_owned(), owner);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,211 @@
+//! The watch caches that auth files are rendered from, and the clusters whose inputs have changed.
+
+use std::collections::HashSet;
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+
+use kube_client::{Resource, ResourceExt as _};
+use kube_runtime::reflector::{ObjectRef, Store};
+use kube_runtime::watcher::{self, Event};
+use tokio::sync::Notify;
+
+use headwater_crds::{Account, Consumer, KeyValue, ObjectStore, Stream, StreamCluster, User};
+use headwater_plan::access::Targets;
+
+use crate::observer::ClusterKey;
+use crate::reconciler::requeue::Guarded;
+
+/// Set when the kind's first listing is complete. A later listing replaces the content in one step.
+type Cache<K> = OnceLock<Store<Guarded<K>>>;
+
+/// A kind that auth files depend on.
+pub(crate) trait Input: Resource<DynamicType = ()> + Clone + Send + Sync + 'static {
+    fn cache(inputs: &Inputs) -> &Cache<Self>;
+    fn cluster_name(&self) -> &str;
+    /// The part of the status that matters besides the spec.
+    fn relevant_status(&self) -> impl PartialEq;
+}
+
+macro_rules! inputs {
+    ($($field:ident: $kind:ty => |$this:ident| ($cluster:expr, $status:expr);)+) => {
+        #[derive(Default)]
+        pub(crate) struct Inputs {
+            $($field: Cache<$kind>,)+
+            changed: Mutex<HashSet<ClusterKey>>,
+            wake: Notify,
+        }
+
+        impl Inputs {
+            fn unlisted(&self) -> Vec<&'static str> {
+                [$(self.$field.get().is_none().then_some(stringify!($kind))),+].into_iter().flatten().collect()
+            }
+        }
+
+        $(impl Input for $kind {
+            fn cache(inputs: &Inputs) -> &Cache<Self> {
+                &inputs.$field
+            }
+
+            fn cluster_name(&self) -> &str {
+                let $this = self;
+                $cluster
+            }
+
+            fn relevant_status(&self) -> impl PartialEq {
+                self.status.as_ref().map($status)
+            }
+        })+
+    };
+}
+
+inputs! {
+    clusters: StreamCluster => |it| (it.metadata.name.as_deref().unwrap_or_default(), |status| &status.operator);
+    streams: Stream => |it| (&it.spec.cluster_ref.name, |status| &status.subjects);
+    consumers: Consumer => |it| (&it.spec.cluster_ref.name, |_| ());
+    key_values: KeyValue => |it| (&it.spec.cluster_ref.name, |_| ());
+    object_stores: ObjectStore => |it| (&it.spec.cluster_ref.name, |_| ());
+    accounts: Account => |it| (&it.spec.cluster_ref.name, |_| ());
+    users: User => |it| (&it.spec.cluster_ref.name, |_| ());
+}
+
+fn version<K: Input>(object: &Guarded<K>) -> Option<impl PartialEq> {
+    let object = object.0.as_ref().ok()?;
+    Some((&object.meta().uid, object.meta().generation, object.relevant_status()))
+}
+
+/// An object that is being deleted counts as gone, so that no finalizer delays a revocation.
+fn live<K: Input>(object: &Guarded<K>) -> Option<&K> {
+    object.0.as_ref().ok().filter(|object| object.meta().deletion_timestamp.is_none())
+}
+
+impl Inputs {
+    /// Follows a watch. It must see each event directly before `store` does.
+    pub(crate) fn track<K: Input>(
+        self: &Arc<Self>,
+        store: Store<Guarded<K>>,
+    ) -> impl Fn(&watcher::Result<Event<Guarded<K>>>) + use<K> {
+        let inputs = Arc::clone(self);
+        move |event| match event {
+            Ok(Event::Apply(object)) => {
+                let old = store.get(&ObjectRef::from_obj(object));
+                if old.as_deref().and_then(version) != version(object) {
+                    inputs.touch(object);
+                }
+            }
+            Ok(Event::Delete(object) | Event::InitApply(object)) => inputs.touch(object),
+            Ok(Event::InitDone) => {
+                // Objects that were deleted while the watch was down have no event.
+                K::cache(&inputs).get_or_init(|| store.clone()).state().iter().for_each(|old| inputs.touch(old));
+            }
+            Ok(Event::Init) | Err(_) => {}
+        }
+    }
+
+    fn touch<K: Input>(&self, object: &Guarded<K>) {
+        let Ok(object) = &object.0 else { return };
+        let key = ClusterKey { namespace: object.namespace().unwrap_or_default(), name: object.cluster_name().into() };
+        self.changed.lock().unwrap_or_else(PoisonError::into_inner).insert(key);
+        self.wake.notify_one();
+    }
+
+    /// Waits for changes, and returns their clusters.
+    pub(super) async fn changed(&self) -> HashSet<ClusterKey> {
+        self.wake.notified().await;
+        std::mem::take(&mut *self.changed.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// The objects of one cluster.
+    ///
+    /// # Errors
+    /// While some kind has not been listed: a file rendered then would revoke what is merely unknown.
+    pub(super) fn of<'a>(&'a self, key: &'a ClusterKey) -> Result<Objects<'a>, String> {
+        match self.unlisted().join(", ") {
+            kinds if kinds.is_empty() => Ok(Objects { inputs: self, key }),
+            kinds => Err(format!("the operator cannot list {kinds} objects: check their CRDs and its RBAC")),
+        }
+    }
+}
+
+/// A cluster's view of caches that are complete.
+pub(super) struct Objects<'a> {
+    inputs: &'a Inputs,
+    key: &'a ClusterKey,
+}
+
+impl Objects<'_> {
+    pub(super) fn all<K: Input>(&self) -> Vec<K> {
+        let is_member = |object: &&K| {
+            object.cluster_name() == self.key.name && object.meta().namespace.as_ref() == Some(&self.key.namespace)
+        };
+        let everywhere = K::cache(self.inputs).get().map(Store::state).unwrap_or_default();
+        everywhere.iter().filter_map(|object| live(object).filter(is_member).cloned()).collect()
+    }
+
+    fn get<K: Input>(&self, name: &str) -> Option<K> {
+        let object = K::cache(self.inputs).get()?.get(&ObjectRef::new(name).within(&self.key.namespace))?;
+        live(&object).cloned()
+    }
+}
+
+impl Targets for Objects<'_> {
+    fn stream(&self, name: &str) -> Option<Stream> {
+        self.get(name)
+    }
+
+    fn consumer(&self, name: &str) -> Option<Consumer> {
+        self.get(name)
+    }
+
+    fn key_value(&self, name: &str) -> Option<KeyValue> {
+        self.get(name)
+    }
+
+    fn object_store(&self, name: &str) -> Option<ObjectStore> {
+        self.get(name)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt as _;
+    use kube_client::core::DeserializeGuard;
+
+    use super::*;
+
+    fn watch<K: Input>(inputs: &Arc<Inputs>) -> impl FnMut(Event<Guarded<K>>) {
+        let (reader, mut writer) = kube_runtime::reflector::store();
+        let track = inputs.track(reader);
+        move |event| {
+            track(&Ok(event.clone()));
+            writer.apply_watcher_event(&event);
+        }
+    }
+
+    #[test]
+    fn a_partial_listing_is_never_visible() {
+        let (inputs, key) = (Arc::default(), ClusterKey { namespace: "shop".into(), name: "headwater".into() });
+        watch::<StreamCluster>(&inputs)(Event::InitDone);
+        watch::<Stream>(&inputs)(Event::InitDone);
+        watch::<Consumer>(&inputs)(Event::InitDone);
+        watch::<KeyValue>(&inputs)(Event::InitDone);
+        watch::<ObjectStore>(&inputs)(Event::InitDone);
+        watch::<Account>(&inputs)(Event::InitDone);
+        let user = |namespace: &str| {
+            let mut user = User::new("ann", headwater_crds::UserSpec::default());
+            user.metadata.namespace = Some(namespace.to_owned());
+            DeserializeGuard(Ok(user))
+        };
+        let count = || inputs.of(&key).map(|objects| objects.all::<User>().len());
+        let is_touched = || inputs.changed().now_or_never().is_some_and(|keys| keys.contains(&key));
+        let mut users = watch::<User>(&inputs);
+        users(Event::InitApply(user("shop")));
+        users(Event::InitApply(user("other")));
+        assert!(count().unwrap_err().contains("cannot list User objects"));
+        users(Event::InitDone);
+        assert_eq!((count(), is_touched()), (Ok(1), true));
+        users(Event::Apply(user("shop")));
+        users(Event::Init);
+        assert_eq!((count(), is_touched()), (Ok(1), false));
+        users(Event::InitDone);
+        assert_eq!((count(), is_touched()), (Ok(0), true));
+    }
+}

@@ -1,0 +1,10 @@
+//! The Account and User kinds. All of a cluster's are reconciled together, because they share one auth file.
+
+pub(crate) mod auth_file;
+pub(crate) mod controller;
+pub(crate) mod inputs;
+mod pass;
+mod passwords;
+mod report;
+mod secrets;
+mod user_secret;

@@ -1,0 +1,125 @@
+//! One reconcile of a cluster's Accounts and Users: store the auth file, ask the nodes, report on each object.
+
+use std::future::ready;
+use std::time::Duration;
+
+use futures::future::join_all;
+use futures::{FutureExt as _, StreamExt as _, stream};
+use kube_client::ResourceExt as _;
+use tokio::time::Instant;
+
+use headwater_admin_client::ClientError;
+use headwater_crds::conditions::AccessReason;
+use headwater_crds::{Account, StreamCluster, User};
+use headwater_plan::access::{self, NodeRevision, Obstacle, Progress, Verdict};
+
+use super::auth_file::{self, Stored};
+use super::inputs::Objects;
+use super::report::Reporter;
+use super::secrets::split;
+use super::user_secret::{Checks, UserSecrets};
+use crate::cluster::claim::Claim;
+use crate::kubernetes::writes::code;
+use crate::observer::ClusterKey;
+use crate::reconciler::context::Context;
+use crate::reconciler::requeue::Next;
+use crate::telemetry::metrics::Outcome;
+
+/// Pause while the nodes or the caches catch up.
+const ACTIVE_POLL: Duration = Duration::from_secs(2);
+/// How long a pass reports before it yields to the next, which may have a revocation to store.
+const REPORTING_MAX: Duration = Duration::from_secs(5);
+/// Objects reported at a time.
+const CONCURRENCY: usize = 16;
+/// The cluster's own reconciles observe more often than this.
+const OBSERVATION_MAX_AGE: Duration = Duration::from_secs(12);
+
+/// # Errors
+/// The API server's.
+pub(super) async fn reconcile(context: &Context, key: &ClusterKey, checks: &mut Checks) -> kube_client::Result<Next> {
+    let Ok(objects) = context.access.of(key) else { return Ok(Next::new(Outcome::Blocked, ACTIVE_POLL)) };
+    let Some(cluster) = context.remembered_cluster(&key.namespace, &key.name) else {
+        let why = format!("StreamCluster {} does not exist in namespace {}", key.name, key.namespace);
+        return reject_all(context, &objects, &Obstacle::new(AccessReason::ClusterNotFound, why)).await;
+    };
+    if context.claims.of(&cluster).await != Claim::Ours {
+        // A new claim triggers a pass.
+        return Ok(Next { outcome: Outcome::Settled, after: None });
+    }
+    let settings = match access::settings(&key.name, &cluster.spec) {
+        Ok(settings) => settings,
+        Err(obstacle) => return reject_all(context, &objects, &obstacle).await,
+    };
+    let stored = match split(Box::pin(auth_file::store(context, &cluster, settings)).await) {
+        Err(error) if is_race(&error) => return Ok(Next::new(Outcome::Progressing, ACTIVE_POLL)),
+        stored => stored?,
+    };
+    let Stored { revision, passwords, accounts, users } = match stored {
+        Ok(stored) => stored,
+        Err(why) => {
+            tracing::warn!(namespace = key.namespace, cluster = key.name, why, "the auth file cannot be written");
+            reject_all(context, &objects, &Obstacle::new(AccessReason::AuthFileUnavailable, why)).await?;
+            return Ok(Next::new(Outcome::Stalled, context.resync));
+        }
+    };
+    let progress = Progress { revision, nodes: loaded_revisions(context, &cluster).await };
+    let has_spread = !progress.nodes.is_empty() && progress.lagging(revision).is_none();
+    let secrets = Some(UserSecrets::new(context, &cluster, passwords, users.len()).await?);
+    let is_reported = report(&Reporter { context, progress, secrets }, &accounts, &users, checks).await?;
+    Ok(match has_spread && is_reported {
+        true => Next::new(Outcome::Settled, context.resync),
+        false => Next::new(Outcome::Progressing, ACTIVE_POLL),
+    })
+}
+
+async fn reject_all(context: &Context, objects: &Objects<'_>, obstacle: &Obstacle) -> kube_client::Result<Next> {
+    let accounts: Vec<_> = objects.all().into_iter().map(|account| (account, Err(obstacle.clone()))).collect();
+    let users: Vec<_> = objects.all().into_iter().map(|user| (user, Err(obstacle.clone()))).collect();
+    if accounts.is_empty() && users.is_empty() {
+        return Ok(Next { outcome: Outcome::Settled, after: None });
+    }
+    let reporter = Reporter { context, progress: Progress::default(), secrets: None };
+    let is_reported = report(&reporter, &accounts, &users, &mut Checks::new()).await?;
+    Ok(Next::new(Outcome::Blocked, if is_reported { context.resync } else { ACTIVE_POLL }))
+}
+
+async fn loaded_revisions(context: &Context, cluster: &StreamCluster) -> Vec<NodeRevision> {
+    let observation = &Box::pin(context.observer.poll_within(cluster, OBSERVATION_MAX_AGE)).await;
+    let asked = observation.answers.iter().filter(|answer| answer.report.is_ok()).map(|answer| async move {
+        let revision = match observation.nodes.config(&answer.url).await {
+            Ok(config) => i64::try_from(config.auth_revision).unwrap_or(0),
+            // Release 0.1.0.
+            Err(ClientError::Refused { status: 404, .. }) => 0,
+            Err(_) => return None,
+        };
+        Some((answer.name.clone(), revision))
+    });
+    join_all(asked).await.into_iter().flatten().collect()
+}
+
+/// Returns whether every object was reported. A failure for one does not stop the others.
+async fn report(
+    reporter: &Reporter<'_>,
+    accounts: &[(Account, Verdict)],
+    users: &[(User, Verdict)],
+    checks: &mut Checks,
+) -> kube_client::Result<bool> {
+    let uids = || users.iter().map(|(user, _)| user.uid().unwrap_or_default());
+    let mut last: Vec<_> = uids().map(|uid| checks.remove(&uid)).collect();
+    let of_accounts = accounts.iter().map(|(account, verdict)| reporter.account(account, verdict).boxed_local());
+    let of_users =
+        users.iter().zip(&mut last).map(|((user, verdict), last)| reporter.user(user, verdict, last).boxed_local());
+    let until = Instant::now() + REPORTING_MAX;
+    let results: Vec<_> = stream::iter(of_accounts.chain(of_users))
+        .take_while(|_| ready(Instant::now() < until && reporter.context.tenure.holds()))
+        .buffer_unordered(CONCURRENCY)
+        .collect()
+        .await;
+    *checks = uids().zip(last).filter_map(|(uid, check)| Some((uid, check?))).collect();
+    let is_complete = results.iter().flatten().count() == accounts.len() + users.len();
+    results.into_iter().filter_map(Result::err).find(|error| !is_race(error)).map_or(Ok(is_complete), Err)
+}
+
+fn is_race(error: &kube_client::Error) -> bool {
+    matches!(code(error), Some(404 | 409))
+}

@@ -1,0 +1,80 @@
+//! Finishes one object after the auth file is stored: a User's Secret, then the status.
+
+use std::fmt::Debug;
+
+use k8s_openapi::NamespaceResourceScope;
+use kube_client::Resource;
+use serde::de::DeserializeOwned;
+
+use headwater_crds::conditions::{AccessReason, find};
+use headwater_crds::{AccessStatus, Account, ConditionType, User};
+use headwater_plan::access::{Obstacle, Progress, Report, Verdict, conditions};
+use headwater_plan::events::Reason;
+
+use super::user_secret::{Check, UserSecrets};
+use crate::kubernetes::writes::write_status;
+use crate::observer::now;
+use crate::reconciler::context::Context;
+use crate::telemetry::metrics::Kind;
+
+pub(super) struct Reporter<'a> {
+    pub(super) context: &'a Context,
+    pub(super) progress: Progress,
+    /// `None` if there is no auth file.
+    pub(super) secrets: Option<UserSecrets>,
+}
+
+impl Reporter<'_> {
+    pub(super) async fn account(&self, account: &Account, verdict: &Verdict) -> kube_client::Result<()> {
+        let published = account.status.clone().unwrap_or_default();
+        let report = Report::new(verdict, &published, &self.progress);
+        self.publish(Kind::Account, account, &published, report, (account.account_name().to_owned(), None)).await
+    }
+
+    /// The Secret changes only once the nodes accept what it will hold.
+    pub(super) async fn user(
+        &self,
+        user: &User,
+        verdict: &Verdict,
+        last: &mut Option<Check>,
+    ) -> kube_client::Result<()> {
+        let published = user.status.clone().unwrap_or_default();
+        let mut report = Report::new(verdict, &published, &self.progress);
+        let mut secret = published.secret_name.clone();
+        if let Some(secrets) = self.secrets.as_ref().filter(|_| report.is_loaded) {
+            let check = last.insert(secrets.check(user, last.as_ref()).await?);
+            secret = check.outcome.is_ok().then(|| user.secret_name());
+            if let Err(why) = &check.outcome {
+                report.obstacle = Some(Obstacle::new(AccessReason::SecretUnavailable, why));
+            }
+        }
+        self.publish(Kind::User, user, &published, report, (user.login(), secret)).await
+    }
+
+    async fn publish<K>(
+        &self,
+        kind: Kind,
+        object: &K,
+        published: &AccessStatus,
+        Report { entry, obstacle, .. }: Report,
+        (name, secret_name): (String, Option<String>),
+    ) -> kube_client::Result<()>
+    where
+        K: Resource<DynamicType = (), Scope = NamespaceResourceScope> + DeserializeOwned + Clone + Debug,
+    {
+        let observed_generation = object.meta().generation;
+        let conditions = conditions(obstacle.as_ref(), observed_generation.unwrap_or(0), &published.conditions, now());
+        let status = AccessStatus { observed_generation, name: Some(name), secret_name, entry, conditions };
+        if status == *published {
+            return Ok(());
+        }
+        write_status(&self.context.client, object, &status).await?;
+        self.context.metrics.status_written(kind);
+        if let Some(Obstacle { why, .. }) = obstacle.filter(Obstacle::needs_administrator)
+            && find(&published.conditions, ConditionType::Stalled).is_none_or(|before| before.message != why)
+        {
+            self.context.events.publish(&object.object_ref(&()), Reason::Stalled, why).await;
+        }
+        Ok(())
+    }
+}
