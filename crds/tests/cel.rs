@@ -180,6 +180,7 @@ fn clusters_that_may_be_created() {
         json!({"replicas": 5, "storage": {"size": "1Ti", "storageClassName": "fast"}, "podLabels": {"team": "shop"}}),
         json!({"rollout": {"recoveryTimeout": "1h30m", "leaderTransferTimeout": "5s"}, "config": {"maxPayload": "8Mi"}}),
         json!({"config": {"maxPayload": 1_048_576}}),
+        json!({"security": {"peerTLS": {"enabled": false}, "adminTLS": {"secretName": "a"}, "certificateDuration": "1h"}}),
         json!({"config": {"maxRoundTrip": "500ms"}}),
         json!({"config": {"scrubEvery": "1s", "scrubRate": 0, "minFreeSpace": "1.5Gi"}}),
     ] {
@@ -193,6 +194,10 @@ fn clusters_that_are_refused_with_a_message_that_names_the_field() {
     both["image"] = json!("headwater:1");
     for (spec, expected) in [
         (both, "external excludes every other field"),
+        (json!({"external": external()["external"], "security": {}}), "external excludes every other field"),
+        (json!({"security": {"peerTLS": {"enabled": false, "secretName": "a"}}}), "secretName cannot be set"),
+        (json!({"security": {"adminTLS": {"enabled": false, "secretName": "a"}}}), "secretName cannot be set"),
+        (json!({"security": {"certificateDuration": "1000d"}}), "certificateDuration must be from"),
         (json!({"replicas": 2}), "replicas must be 1, 3 or 5"),
         (json!({"podLabels": {"app.kubernetes.io/name": "x"}}), "podLabels starting with headwater.dev/ or"),
         (json!({"podAnnotations": {"headwater.dev/x": "x"}}), "podAnnotations starting with headwater.dev/"),
