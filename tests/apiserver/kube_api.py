@@ -26,6 +26,8 @@ _PATHS = {
     "quota": "/api/v1/namespaces/{}/resourcequotas",
     "secret": "/api/v1/namespaces/{}/secrets",
     "statefulset": "/apis/apps/v1/namespaces/{}/statefulsets",
+    "accounts.headwater.dev": "/apis/headwater.dev/v1alpha1/namespaces/{}/accounts",
+    "users.headwater.dev": "/apis/headwater.dev/v1alpha1/namespaces/{}/users",
     "consumers.headwater.dev": "/apis/headwater.dev/v1alpha1/namespaces/{}/consumers",
     "keyvalues.headwater.dev": "/apis/headwater.dev/v1alpha1/namespaces/{}/keyvalues",
     "objectstores.headwater.dev": "/apis/headwater.dev/v1alpha1/namespaces/{}/objectstores",

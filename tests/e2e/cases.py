@@ -19,6 +19,7 @@ from pathlib import Path
 import bad_changes
 import encryption
 import spreading
+import user_objects
 from client import Client, LoginRefused, certificate, takes_changes
 from dead_nodes import replace_two_pods
 from lost_stream import volume_lost_with_r1_stream
@@ -363,6 +364,8 @@ def a_crashed_container_keeps_its_interval_replica(world):
 
 case(on_our_own(spreading.pods_spread_without_zone_labels))
 case(on_our_own(spreading.node_labels_become_zones_and_tags))
+if os.environ.get("HEADWATER_LONG"):
+    case(user_objects.an_application_logs_in_with_its_secret)
 if os.environ.get("HEADWATER_LONG"):
     under_load(spreading.leaders_even_out_after_maintenance)
 
