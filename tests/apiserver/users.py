@@ -48,8 +48,10 @@ def users_may_do_what_was_granted(world: World) -> None:
 
     # The logins of the toolbox and of `helm test`.
     cluster.nats(secret(cluster.mounted), "stream ls")
-    flags = [f"--server=tls://127.0.0.1:{cluster.nodes[0].listen}", "--auth-file=headwater-0.toml", "--tls-dir=."]
-    subprocess.run([Path(world.node_binary).resolve(), "check", *flags], cwd=world.dir, check=True, capture_output=True)
+    for in_url, flags in (("", ["--auth-file=headwater-0.toml"]), ("legacy:legacy%2Dpassword@", [])):
+        server = f"--server=tls://{in_url}127.0.0.1:{cluster.nodes[0].listen}"
+        check = [str(Path(world.node_binary).resolve()), "check", server, "--tls-dir=.", *flags]
+        subprocess.run(check, cwd=world.dir, check=True, stdout=subprocess.DEVNULL)
 
 
 def grants_follow_streams_and_cover_buckets(world: World) -> None:
