@@ -47,7 +47,8 @@ const SUBJECT_AND_QUEUE: &str = r"^[^\s.]+(\.[^\s.]+)*( [^\s]+)?$";
     ).message("rotation.version cannot decrease: that would restore a revoked password").field_path(".rotation"),
     validation = Rule::new(
         "!(has(self.rotation) && has(self.rotation.keepPrevious) && self.rotation.keepPrevious) \
-         || self.rotation.version <= (has(oldSelf.rotation) ? oldSelf.rotation.version : 1) + 1"
+         || self.rotation.version == (has(oldSelf.rotation) ? oldSelf.rotation.version : 1) + 1 \
+         || (has(oldSelf.rotation) && self.rotation == oldSelf.rotation)"
     ).message("with keepPrevious, raise rotation.version by one at a time").field_path(".rotation")
 )]
 #[serde(rename_all = "camelCase")]

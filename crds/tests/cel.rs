@@ -298,6 +298,8 @@ fn rules_of_accounts_and_users() {
     let users = [
         ("", "rotation: {version: 2, keepPrevious: true}", ""),
         ("", "rotation: {version: 3, keepPrevious: true}", "one at a time"),
+        ("rotation: {version: 2}", "rotation: {version: 2, keepPrevious: true}", "one at a time"),
+        ("rotation: {version: 2, keepPrevious: true}", "rotation: {version: 2, keepPrevious: true}", ""),
         ("rotation: {version: 2}", "", "cannot decrease"),
         ("", "secretName: s", "secretName is immutable"),
         ("account: $SYS", "account: $SYS, grants: {publish: [s]}", "no streams"),

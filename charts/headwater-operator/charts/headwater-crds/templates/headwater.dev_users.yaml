@@ -262,7 +262,7 @@ spec:
               rule: '(has(self.rotation) ? self.rotation.version : 1) >= (has(oldSelf.rotation) ? oldSelf.rotation.version : 1)'
             - fieldPath: .rotation
               message: with keepPrevious, raise rotation.version by one at a time
-              rule: '!(has(self.rotation) && has(self.rotation.keepPrevious) && self.rotation.keepPrevious) || self.rotation.version <= (has(oldSelf.rotation) ? oldSelf.rotation.version : 1) + 1'
+              rule: '!(has(self.rotation) && has(self.rotation.keepPrevious) && self.rotation.keepPrevious) || self.rotation.version == (has(oldSelf.rotation) ? oldSelf.rotation.version : 1) + 1 || (has(oldSelf.rotation) && self.rotation == oldSelf.rotation)'
           status:
             default:
               conditions:
