@@ -20,13 +20,16 @@ use super::secrets::split;
 use super::user_secret::{Checks, UserSecrets};
 use crate::cluster::claim::Claim;
 use crate::kubernetes::writes::code;
-use crate::observer::ClusterKey;
+use crate::observer::{ClusterKey, now};
 use crate::reconciler::context::Context;
 use crate::reconciler::requeue::Next;
 use crate::telemetry::metrics::Outcome;
 
 /// Pause while the nodes or the caches catch up.
 const ACTIVE_POLL: Duration = Duration::from_secs(2);
+/// A file that has not spread by then waits for something else than the kubelets, so it is polled less often.
+const SPREADING_MS: i64 = 180_000;
+const SLOW_POLL: Duration = Duration::from_secs(15);
 /// How long a pass reports before it yields to the next, which may have a revocation to store.
 const REPORTING_MAX: Duration = Duration::from_secs(5);
 /// Objects reported at a time.
@@ -68,6 +71,7 @@ pub(super) async fn reconcile(context: &Context, key: &ClusterKey, checks: &mut 
     let is_reported = report(&Reporter { context, progress, secrets }, &accounts, &users, checks).await?;
     Ok(match has_spread && is_reported {
         true => Next::new(Outcome::Settled, context.resync),
+        false if is_reported && now().unix_ms() - revision > SPREADING_MS => Next::new(Outcome::Progressing, SLOW_POLL),
         false => Next::new(Outcome::Progressing, ACTIVE_POLL),
     })
 }
