@@ -15,6 +15,7 @@ from world import (
     CLUSTERS,
     OPERATOR_SPACE,
     SPACE,
+    Failed,
     Watch,
     World,
     condition,
@@ -177,5 +178,12 @@ def encryption_of_the_admin_port_and_renewal(world: World) -> None:
     expect(sum("report" in node for node in nodes) == 3, f"headwater recovery in a pod: {nodes}")
     if os.environ.get("HEADWATER_LONG"):
         helm("test", "headwater", "--namespace", SPACE)
-    wait_until(120, "the nodes serve them", lambda: serves_stored(world, "peer") and serves_stored(world, "admin"))
+
+    def serves_both() -> bool:
+        try:
+            return serves_stored(world, "peer") and serves_stored(world, "admin")
+        except OSError as error:
+            raise Failed(f"port-forward: {error}") from error
+
+    wait_until(120, "the nodes serve them", serves_both)
     expect(uids(world) == pods, "the renewal restarted a pod")
