@@ -1,7 +1,6 @@
 //! `User`: a login with its permissions, delivered to an application in a Secret.
 
 #![expect(unreachable_pub, reason = "the schema derive repeats each type, with its visibility, inside a function")]
-#![expect(clippy::duplicated_attributes, reason = "printer columns share types and priorities")]
 
 use kube::{CustomResource, KubeSchema};
 use schemars::JsonSchema;
