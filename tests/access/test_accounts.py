@@ -130,10 +130,10 @@ class Accounts(unittest.TestCase):
 
     def test_a_lowered_limit_closes_the_newest_connections(self):
         self.addCleanup(self.nodes.reload, AUTH)
-        entry = user("few", 'account = "FEW"')
+        entry = user("lowered", 'account = "LOWERED"')
         self.nodes.reload(AUTH + entry)
-        older, newer = self.client(0, "few"), self.client(0, "few")
-        self.nodes.reload(AUTH + entry + "[accounts.FEW]\nmax_connections = 1\n")
+        older, newer = self.client(0, "lowered"), self.client(0, "lowered")
+        self.nodes.reload(AUTH + entry + "[accounts.LOWERED]\nmax_connections = 1\n")
         self.assertRaises(Closed, newer.next, "never")
         older.flush()
 
