@@ -144,6 +144,19 @@ def groups():
     return {group["stream"]: group for report in reports for group in report["groups"] if group["leader"] == report["node"]}
 
 
+def may_die_with(pod):
+    """A founding pod that shares no stream with a new one, so that every stream keeps its quorum without both."""
+    def sharing():
+        members = [{voter["node"] for voter in group["voters"]} for stream, group in groups().items() if stream]
+        return set().union(*(nodes for nodes in members if pod in nodes))
+
+    # The balancer may be about to give it a replica.
+    with contextlib.suppress(Failed):
+        wait_until(45, f"{pod} has a replica", sharing)
+    founders = {f"headwater-{ordinal}" for ordinal in range(3)}
+    return min(wait_until(60, f"a pod shares no stream with {pod}", lambda: founders - sharing()))
+
+
 def restarts(pod, space=SPACE):
     """How often what runs in a pod was started again."""
     return sum(each["restartCount"] for each in get("pod", pod, space)["status"].get("containerStatuses", []))
@@ -479,8 +492,9 @@ shard("scale")
 @on_our_own
 def b94_five_nodes_and_three_again(world):
     """kubectl scale to 5 and back, twice: then the new nodes find their old volumes, and two die as others leave; 1 is too few, and status says why"""
-    for wanted, dying in ((5, ()), (3, ()), (5, ()), (3, ("headwater-1", "headwater-4"))):
+    for wanted, dying in ((5, ()), (3, ()), (5, ()), (3, ("headwater-4",))):
         if dying:
+            dying = (may_die_with("headwater-4"), *dying)
             # Frozen, it cannot finish leaving before it is killed.
             tell_pod("freeze", SPACE, "headwater-4")
         kubectl("scale", f"{CLUSTERS}/headwater", f"--replicas={wanted}", "-n", SPACE)
@@ -501,6 +515,7 @@ def b94_five_nodes_and_three_again(world):
     kubectl("scale", f"{CLUSTERS}/headwater", "--replicas=1", "-n", SPACE)
     wait_until(TIMEOUT, "status says which streams need more nodes", blocked)
     kubectl("scale", f"{CLUSTERS}/headwater", "--replicas=3", "-n", SPACE)
+    return f"{' and '.join(dying)} died"
 
 
 # ---------------------------------------------------------------- what people get wrong, and Secrets
