@@ -224,6 +224,14 @@ class Accounts(unittest.TestCase):
         self.assertIn("has a stream READY", run([find_headwater(), "recovery", url, "--stream", "READY"], 1))
         self.assertNotIn("\x1b", shown + self.nodes.get(0, "/metrics"))
 
+    def test_errors_omit_the_password_in_a_url(self):
+        # The client port does not speak HTTP, and the second port is invalid.
+        for host in (f"127.0.0.1:{self.nodes.ports[0][0]}", "127.0.0.1:port"):
+            for command in (["recovery"], ["recovery", "--json"], ["nodes"], ["recover", "--all", "--voters=n1"]):
+                shown = run([find_headwater(), *command, f"--url=http://ann:pw-url@{host}"], 1)
+                self.assertIn(host, shown)
+                self.assertNotIn("pw-url", shown)
+
     def test_store_files_are_private_unless_the_directory_is_setgid(self):
         for given, wanted in [(0o755, {0o700, 0o600}), (0o2775, {0o750, 0o640})]:
             with scratch() as directory:

@@ -8,6 +8,7 @@ use anyhow::{Context as _, anyhow, bail, ensure};
 use async_nats::{Client, ConnectOptions};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use futures::{StreamExt as _, TryStreamExt as _};
+use headwater_admin_client::without_login;
 use headwater_credentials::auth_file::{self, Password, Proof};
 use headwater_credentials::tls_files;
 use serde_json::{Value, json};
@@ -175,12 +176,6 @@ fn login_in(url: &str) -> Option<Login> {
         Some((user, password)) => Login::User(decode(user), decode(password)),
         None => Login::Token(decode(login)),
     })
-}
-
-/// A URL without its user and password.
-pub(super) fn without_login(url: &str) -> String {
-    let Some((before, host)) = url.rsplit_once('@') else { return url.to_owned() };
-    before.split_once("://").map_or_else(|| host.to_owned(), |(scheme, _)| format!("{scheme}://{host}"))
 }
 
 #[cfg(test)]

@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use headwater_admin::table::{Table, escape};
+use headwater_admin_client::without_login;
 use headwater_crds::status::LastRecovery;
 use headwater_crds::{ReplicaPhase, ReplicaRole};
 use headwater_plan::wire::{DetailedReport, Durability, GroupReport, RecoveryReport, Snapshot};
 use serde_json::json;
 
-use super::check::without_login;
 use crate::cli::planner::{AdminClient, Member};
 use crate::cli::recover::read_token;
 

@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize};
 use crate::credential_file;
 use crate::error::ClientError;
 use crate::loaded_config::LoadedConfig;
+use crate::without_login;
 
 /// Longest wait for a read.
 const READ_DEADLINE: Duration = Duration::from_secs(3);
@@ -321,8 +322,9 @@ impl AdminClient {
         body: Option<&(impl Serialize + Sync)>,
         limit: Duration,
     ) -> Result<A, ClientError> {
-        let unreachable = |e: reqwest::Error| ClientError::Unreachable { url: node.to_owned(), why: cause(&e, limit) };
-        let malformed = |why: String| ClientError::Malformed { url: node.to_owned(), why };
+        let unreachable =
+            |e: reqwest::Error| ClientError::Unreachable { url: without_login(node), why: cause(&e, limit) };
+        let malformed = |why: String| ClientError::Malformed { url: without_login(node), why };
         let mut request = self.http.request(method, joined(node, path)?).timeout(limit);
         if let Some(token) = &self.token {
             request = request.bearer_auth(&token.0);
@@ -362,7 +364,7 @@ fn cause(error: &reqwest::Error, limit: Duration) -> String {
 
 /// `base` + `path`, each part one segment whatever characters it has.
 fn joined(base: &str, path: &[&str]) -> Result<Url, ClientError> {
-    let bad = || ClientError::Unreachable { url: base.to_owned(), why: "not an http address".to_owned() };
+    let bad = || ClientError::Unreachable { url: without_login(base), why: "not an http address".to_owned() };
     let mut url = Url::parse(base).map_err(|_| bad())?;
     match url.path_segments_mut() {
         Ok(mut segments) => {

@@ -9,7 +9,7 @@ mod error;
 mod server_identity;
 
 pub use client::{AdminClient, AdminToken, Member};
-pub use error::{ClientError, FailureClass};
+pub use error::{ClientError, FailureClass, without_login};
 pub use headwater_credentials::{auth_file, credential_file, tls_files};
 pub use headwater_plan::loaded_config;
 #[cfg(feature = "tls")]
