@@ -109,7 +109,7 @@ pub(crate) fn advance(
     };
     let missing: Vec<_> = roots.iter().filter(|root| !trusted.contains(root)).cloned().collect();
     let has_old_ca = trusted.iter().any(|root| !roots.contains(root));
-    let unknown = Progress { changed_unix_ms: now.unix_ms(), is_trust_pending: has_old_ca };
+    let unknown = Progress { changed_unix_ms: now.unix_ms(), replaced_unix_ms: 0, is_trust_pending: has_old_ca };
     let mut progress = serde_json::from_str(&read(PROGRESS)).unwrap_or(unknown);
     let step = match current.check(subject) {
         Ok(validity) => {
@@ -134,6 +134,9 @@ pub(crate) fn advance(
     };
     if next != current {
         progress.changed_unix_ms = now.unix_ms();
+    }
+    if next.chain != current.chain {
+        progress.replaced_unix_ms = now.unix_ms();
     }
     let ca_key = match wanted {
         Wanted::Issued(authority, _) => Some((CA_KEY, authority.key_pem())),

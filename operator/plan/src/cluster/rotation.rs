@@ -67,6 +67,8 @@ impl Validity {
 pub struct Progress {
     /// When the files last changed.
     pub changed_unix_ms: i64,
+    /// When the certificate last changed.
+    pub replaced_unix_ms: i64,
     /// The bundle has a CA that some nodes may not trust yet.
     pub is_trust_pending: bool,
 }
@@ -133,10 +135,12 @@ pub enum RotationStep {
 pub fn decide(stored: &Stored, nodes: Option<Nodes<'_>>, now: Now) -> RotationStep {
     let Stored { port, progress, .. } = *stored;
     let elapsed_ms = now.since_ms(Now::from_unix_ms(progress.changed_unix_ms));
+    // Nodes do not load the admin port's bundle.
+    let loaded_since = if port == Port::Admin { progress.replaced_unix_ms } else { progress.changed_unix_ms };
     // A node reports when it loaded its files, not which version. The minimum wait covers a load just before the write.
     let once_loaded = |step, what: &str| match nodes.as_ref().filter(|_| elapsed_ms >= KUBELET_SYNC_MS) {
         None => RotationStep::Wait(format!("waiting for the nodes to load the new {what}")),
-        Some(nodes) => match nodes.behind(port, progress.changed_unix_ms).as_slice() {
+        Some(nodes) => match nodes.behind(port, loaded_since).as_slice() {
             [] => step,
             pods => RotationStep::Wait(format!("waiting for {} to load the new {what}", pods.join(", "))),
         },

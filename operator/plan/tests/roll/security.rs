@@ -123,7 +123,7 @@ fn a_rotation_waits_for_every_node_until_the_certificate_nearly_expires() {
     let next = |port, is_trust_pending, files: &Value, now| {
         let stored = Stored {
             port,
-            progress: Progress { changed_unix_ms: 1_000_000, is_trust_pending },
+            progress: Progress { changed_unix_ms: 1_000_000, replaced_unix_ms: 1_000_000, is_trust_pending },
             validity: Validity { not_before: at(0), not_after: at(10_000) },
             lacks_ca: false,
             has_old_ca: true,
@@ -146,4 +146,26 @@ fn a_rotation_waits_for_every_node_until_the_certificate_nearly_expires() {
         assert_eq!(next(Port::Peer, true, &stale, 9_500), RotationStep::Replace);
         assert_eq!(next(Port::Peer, false, &stale, 9_500), waits("for hw-0 to load the new certificate"));
     }
+}
+
+#[test]
+fn an_admin_ca_that_was_never_used_is_dropped_without_a_reload() {
+    let at = Now::from_unix_ms;
+    let pod = json!({"metadata": {"name": "hw-0", "labels": {ADMIN_ACCESS_LABEL: "https"}}});
+    let files = json!({"files": [{"flags": ["--http-tls-cert-file"], "loaded_unix_ms": 500_000}]});
+    let (pods, loaded) =
+        ([from_value(pod).unwrap()], BTreeMap::from([("hw-0".to_owned(), from_value(files).unwrap())]));
+    let next = |replaced_unix_ms| {
+        let stored = Stored {
+            port: Port::Admin,
+            progress: Progress { changed_unix_ms: 1_000_000, replaced_unix_ms, is_trust_pending: false },
+            validity: Validity { not_before: at(0), not_after: at(10_000_000) },
+            lacks_ca: false,
+            has_old_ca: true,
+            is_outdated: false,
+        };
+        decide(&stored, Some(Nodes { pods: &pods, loaded: &loaded }), at(2_000_000))
+    };
+    assert_eq!(next(400_000), RotationStep::Prune);
+    assert_eq!(next(1_000_000), RotationStep::Wait("waiting for hw-0 to load the new certificate".to_owned()));
 }
