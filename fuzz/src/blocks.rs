@@ -224,7 +224,11 @@ fn frame_of(bytes: &Bytes) -> Frame {
     Frame::parse(bytes.clone()).expect("the store checked it")
 }
 
-fn open(disk: &SimDisk, options: &StoreOptions, checkpoint: Option<&Checkpoint>) -> Option<(StreamStore, Vec<Bytes>)> {
+pub(crate) fn open(
+    disk: &SimDisk,
+    options: &StoreOptions,
+    checkpoint: Option<&Checkpoint>,
+) -> Option<(StreamStore, Vec<Bytes>)> {
     let shared: Arc<dyn Disk> = Arc::new(disk.clone());
     let mut visit = Seen::default();
     let opened = StreamStore::open(shared, Path::new(DIR), sample::STREAM, options.clone(), checkpoint, &mut visit);
@@ -235,7 +239,7 @@ fn open(disk: &SimDisk, options: &StoreOptions, checkpoint: Option<&Checkpoint>)
 }
 
 /// What a replica does next: a frame, and a checkpoint that leaves blocks out.
-fn use_it(store: &mut StreamStore, disk: &SimDisk) {
+pub(crate) fn use_it(store: &mut StreamStore, disk: &SimDisk) {
     let Some(next) = store.accepted().map_or(Some(1), |last| last.get().checked_add(1)) else { return };
     let next = LogIndex::new(next);
     let mut frame = FrameBuilder::new(

@@ -58,10 +58,14 @@ fn sealed(kind: usize, bytes: &[u8]) -> Vec<u8> {
                 4 => b"headwater-losses 1 ",
                 _ => b"headwater-arrived 1 ",
             };
-            let json = bytes.get(prefix.len() + 9..).unwrap_or_default();
-            [prefix, format!("{:08x}\n", crc32c::crc32c(json)).as_bytes(), json].concat()
+            signed(prefix, bytes.get(prefix.len() + 9..).unwrap_or_default())
         }
     }
+}
+
+/// A JSON file behind its first line, which ends with the checksum.
+pub(crate) fn signed(prefix: &[u8], json: &[u8]) -> Vec<u8> {
+    [prefix, format!("{:08x}\n", crc32c::crc32c(json)).as_bytes(), json].concat()
 }
 
 pub(crate) fn run(data: &[u8]) {

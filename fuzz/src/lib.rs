@@ -10,6 +10,7 @@ mod blocks;
 mod catalogue;
 mod client;
 mod consumer;
+mod erasure;
 mod files;
 mod frame;
 mod input;
@@ -94,6 +95,12 @@ pub const TARGETS: &[Target] = &[
         about: "block files and their checkpoint: open, read, write",
         seeds: blocks::seeds,
         run: blocks::run,
+    },
+    Target {
+        name: "erasure",
+        about: "the records of pending and finished erasures",
+        seeds: erasure::seeds,
+        run: erasure::run,
     },
     Target {
         name: "inspect",
