@@ -32,7 +32,7 @@ def parse_arguments() -> argparse.Namespace:
     parser.add_argument("--install", action="store_true", help="build and cache the test binaries, then exit")
     parser.add_argument("--only", default="", metavar="REGEX", help="tests whose name matches, such as micro.Test")
     parser.add_argument("--server", choices=plan.SERVERS, default="headwater")
-    parser.add_argument("--jobs", type=int, default=8, help="tests to run at once (default: %(default)s)")
+    parser.add_argument("--jobs", type=int, default=4, help="tests to run at once (default: %(default)s)")
     parser.add_argument("--keep", action="store_true", help="keep the logs of a successful run too")
     args = parser.parse_args()
     if args.jobs < 1:
