@@ -66,7 +66,7 @@ soak: ## CYCLES=500 kills and power cuts of real nodes under load, audited (8 s 
 	@HEADWATER_LONG=1 tests/apiserver/run --only delete_and_apply_again
 	@HEADWATER_LONG=1 tests/apiserver/run --shard kinds
 	@HEADWATER_LONG=1 tests/apiserver/run --shard users
-	@HEADWATER_LONG=1 $(MAKE) --no-print-directory e2e ONLY=logs_in_with_its_secret
+	@HEADWATER_LONG=1 $(MAKE) --no-print-directory e2e ONLY=logs_in_with_its_secret,users_are_enabled
 	@tests/apiserver/cost
 
 # The tests that have a long form: see `is_long` in tests/cluster/tests/cluster/main.rs.

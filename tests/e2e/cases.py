@@ -379,6 +379,7 @@ case(on_our_own(spreading.pods_spread_without_zone_labels))
 case(on_our_own(spreading.node_labels_become_zones_and_tags))
 if os.environ.get("HEADWATER_LONG"):
     case(user_objects.an_application_logs_in_with_its_secret)
+    under_load(user_objects.users_are_enabled_on_a_running_cluster)
 if os.environ.get("HEADWATER_LONG"):
     under_load(spreading.leaders_even_out_after_maintenance)
 

@@ -1,9 +1,27 @@
 """Account and User objects, with real kubelets to deliver the auth file and a User's Secret."""
 
 import json
+import socket
 from typing import Any
 
-from world import CLUSTERS, NEXT_IMAGE, ROOT, TIMEOUT, expect, get, helm, kubectl, wait_until
+from encryption import ROLL_SECONDS, stored, uids
+from world import (
+    CLUSTERS,
+    NEXT_IMAGE,
+    ROOT,
+    TIMEOUT,
+    Watch,
+    World,
+    condition,
+    expect,
+    forwarded,
+    get,
+    helm,
+    kubectl,
+    one_at_a_time,
+    wait_until,
+)
+from world import SPACE as SHARED_SPACE
 
 SPACE = "users"
 
@@ -44,3 +62,53 @@ def an_application_logs_in_with_its_secret(_world: Any) -> None:
         expect(get("pod", "headwater-0", SPACE)["metadata"]["uid"] == node, "the node was restarted")
     finally:
         kubectl("delete", "namespace", SPACE, "--wait=false", "--ignore-not-found")
+
+
+def _roll_once(world: World, values: str) -> None:
+    """Sets Helm values of the shared cluster. Fails unless that replaces each pod exactly once."""
+    before = uids(world)
+    with one_at_a_time(), Watch("pods", "--selector=headwater.dev/cluster=headwater", SHARED_SPACE) as watch:
+        helm("upgrade", "headwater", ROOT / "charts/headwater", "-n", SHARED_SPACE, "--reuse-values", "--set", values)
+        wait_until(ROLL_SECONDS, "every pod is replaced", lambda: not before & uids(world))
+        world.settled()
+        created = {pod["metadata"]["uid"] for pod in watch.seen()} - before
+    expect(len(created) == len(before), f"{len(created)} pods were created to replace {len(before)}")
+
+
+def _expect_publish_reply(world: World, login: dict[str, str], subject: str, wanted: str) -> None:
+    """Publishes on every node, and checks the first line of its reply. `PONG` means that it raised no error."""
+    connect = json.dumps({"user": login["user"], "pass": login["password"], "verbose": False})
+    for pod in world.pods():
+        with (
+            forwarded(f"pod/{pod}", SHARED_SPACE) as port,
+            socket.create_connection(("127.0.0.1", port), 10) as connection,
+            connection.makefile() as lines,
+        ):
+            lines.readline()  # INFO
+            connection.sendall(f"CONNECT {connect}\r\nPUB {subject} 0\r\n\r\nPING\r\n".encode())
+            reply = next((line for line in lines if not line.startswith("INFO")), "")
+        expect(wanted in reply, f"{pod} answered a publish to {subject} with {reply!r}, not {wanted!r}")
+
+
+def users_are_enabled_on_a_running_cluster(world: World) -> None:
+    """enabling and disabling users take one rolling restart each; anonymous clients go on, and a User is restricted"""
+    kind = "users.headwater.dev"
+    spec = {"permissions": {"publish": {"allow": ["allowed"]}}}
+    user = {"apiVersion": "headwater.dev/v1alpha1", "kind": "User", "metadata": {"name": "app"}, "spec": spec}
+
+    def ready() -> Any:
+        return condition(get(kind, "app", SHARED_SPACE), "Ready")
+
+    kubectl("apply", "-n", SHARED_SPACE, "-f", "-", stdin=json.dumps(user))
+    try:
+        wait_until(TIMEOUT, "the User is NotAllowed", lambda: ready()[1] == "NotAllowed")
+        _roll_once(world, "cluster.users.enabled=true,cluster.users.allowAnonymous=true")
+        wait_until(150, "the User is Ready", lambda: ready()[0] == "True")
+        login = stored("app-nats")
+        _expect_publish_reply(world, login, "allowed", "PONG")
+        _expect_publish_reply(world, login, "other", "Permissions Violation")
+        _expect_publish_reply(world, {**login, "password": "wrong"}, "allowed", "Authorization Violation")
+        _roll_once(world, "cluster.users.enabled=false")
+        _expect_publish_reply(world, login, "other", "PONG")
+    finally:
+        kubectl("delete", kind, "app", "-n", SHARED_SPACE)
