@@ -94,9 +94,31 @@ pub fn render(sources: &Sources<'_>) -> Result<Rendered, String> {
         Ok(Entry::new(&account.metadata, account.status.as_ref(), text, Some(account.account_name())))
     });
     let accounts = file.add(entries.collect());
-    let entries = sources.users.iter().map(|user| file.user_entry(user)).collect();
+    let holders = secret_holders(sources.users);
+    let entries = sources.users.iter().map(|user| {
+        let secret = user.secret_name();
+        match holders[&secret] {
+            holder if Some(holder) == user.metadata.name.as_deref() => file.user_entry(user),
+            holder => Err(Obstacle::new(AccessReason::NameTaken, format!("Secret {secret} belongs to User {holder}"))),
+        }
+    });
+    let entries = entries.collect();
     let users = file.add(entries);
     Ok(Rendered { body: file.body, accounts, users })
+}
+
+/// The User that gets each Secret: the one that has written it, or else the oldest.
+fn secret_holders(users: &[User]) -> BTreeMap<String, &str> {
+    let mut queue: Vec<&User> = users.iter().collect();
+    queue.sort_by_key(|&user| {
+        let has_written = user.status.as_ref().is_some_and(|status| status.secret_name.is_some());
+        (!has_written, &user.metadata.creation_timestamp, user.spec.secret_name.is_some(), &user.metadata.name)
+    });
+    let mut holders = BTreeMap::new();
+    for user in queue {
+        holders.entry(user.secret_name()).or_insert(user.metadata.name.as_deref().unwrap_or_default());
+    }
+    holders
 }
 
 /// An object's text, before it competes with the others for names and space.

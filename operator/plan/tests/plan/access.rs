@@ -251,3 +251,15 @@ fn an_outage_keeps_the_subjects_that_grants_follow() {
     status::add_subjects(&mut next, &StreamView::Absent, Some(&known));
     assert!(next.subjects.is_empty());
 }
+
+#[test]
+fn a_secret_belongs_to_the_oldest_user_unless_another_has_written_it() {
+    let mut namespace = Namespace::default();
+    namespace.add("User", "checkout", "");
+    namespace.add("User", "billing", "secretName: checkout-nats");
+    let (rendered, file) = namespace.render();
+    assert_eq!(logins(&file), ["_admin", "checkout"]);
+    assert_eq!(rendered.users[1].as_ref().unwrap_err().why, "Secret checkout-nats belongs to User checkout");
+    namespace.objects[1]["status"] = json!({"secretName": "checkout-nats"});
+    assert_eq!(rejections(&namespace.render().0.users), [Some(NameTaken), None]);
+}
