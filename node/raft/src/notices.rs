@@ -20,7 +20,7 @@ use super::types::{Entry, LogId, TypeConfig};
 type Request = AppendEntriesRequest<TypeConfig>;
 
 /// How long appends withhold a commit, and how long a notice waits for the next append.
-const DELAY: Duration = Duration::from_millis(50);
+const DELAY: Duration = Duration::from_millis(200);
 /// How long a notice waits while followers serve reads, as those of the catalog always do.
 const READ_DELAY: Duration = Duration::from_millis(1);
 /// A commit is not withheld behind more data than this, which the follower should apply while it is in the CPU's cache.
@@ -145,7 +145,7 @@ mod tests {
         let (mut notices, mut told) = (Notices::new(GroupKind::Stream, Arc::default()), Vec::new());
         for index in 2..10 {
             told.push(send(&mut notices, index, 100, id(2, index - 1)).index());
-            tokio::time::advance(Duration::from_millis(20)).await;
+            tokio::time::advance(DELAY * 2 / 5).await;
         }
         assert_eq!(told, [1, 1, 1, 1, 5, 5, 5, 5]);
     }
