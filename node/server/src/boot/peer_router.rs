@@ -242,7 +242,9 @@ fn route_request(to: Arc<Recipients>, from: NodeId, kind: Kind, body: Bytes, res
         Kind::DeclareLost => serve(body, respond, |r| async move { or_reject(to.regrouper.record_lost(r).await) }),
         Kind::Balance => serve(body, respond, |r| async move { or_reject(to.balancer.answer(r).await) }),
         Kind::ApiCall => serve(body, respond, |call: ApiCall| async move {
-            to.api_relay.after_publishes(&account, &call.subject, Lane::Forwarded(from)).await;
+            if let Err(body) = to.api_relay.after_publishes(&account, &call.subject, Lane::Forwarded(from)).await {
+                return Ok(body);
+            }
             Ok(to.api_relay.call(&account, call.hops, &call.subject, &call.headers, &call.payload).await)
         }),
         Kind::Usage => serve(body, respond, |UsageQuery| async move { Ok(to.account_api.led_here(&account).await) }),

@@ -124,17 +124,21 @@ impl ApiRelay {
         }
     }
 
-    /// Keeps a purge from overtaking the publishes that backpressure holds in this lane.
-    pub(crate) async fn after_publishes(&self, account: &Account, subject: &[u8], lane: Lane) {
-        let Some(ApiRoute::StreamPurge { stream }) = ApiRoute::parse(subject) else { return };
-        let Some(id) = self.shard.routes().id_of(account, stream) else { return };
+    /// Keeps a purge from overtaking the publishes that backpressure holds in this lane. If it cannot wait for them,
+    /// the error is its response body.
+    pub(crate) async fn after_publishes(&self, account: &Account, subject: &[u8], lane: Lane) -> Result<(), Bytes> {
+        let Some(route @ ApiRoute::StreamPurge { stream }) = ApiRoute::parse(subject) else { return Ok(()) };
+        let Some(id) = self.shard.routes().id_of(account, stream) else { return Ok(()) };
         let (threads, shard) = (self.shard.threads(), Arc::clone(&self.shard));
         let at_home = async move {
             let (marker, passed) = tokio::sync::oneshot::channel::<()>();
-            shard.after_held((id, lane), move || drop(marker));
-            let _closed = passed.await;
+            shard.after_held((id, lane), move || {
+                let _cancelled = marker.send(());
+            });
+            passed.await
         };
-        threads.run(threads.home(id), at_home).await;
+        let passed = threads.run(threads.home(id), at_home).await;
+        passed.map_err(|_| envelope::failure(route.response_type(), &error::CLUSTER_NOT_AVAILABLE).into())
     }
 
     /// The shard that handles a request: the home of its stream, unless it is for the catalog.

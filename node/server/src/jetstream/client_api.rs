@@ -101,8 +101,10 @@ impl ClientApi {
 
     async fn answer(&self, account: &Account, from: Option<&ConnHandle>, msg: &Inbound<'_>) {
         let Some(route) = ApiRoute::parse(msg.subject) else { return };
-        self.api_relay.after_publishes(account, msg.subject, Lane::Publish).await;
-        let body = self.api_relay.call(account, 0, msg.subject, msg.headers, msg.payload).await;
+        let body = match self.api_relay.after_publishes(account, msg.subject, Lane::Publish).await {
+            Ok(()) => self.api_relay.call(account, 0, msg.subject, msg.headers, msg.payload).await,
+            Err(body) => body,
+        };
         let failed = body[..body.len().min(1024)].windows(9).any(|w| w == b"\"error\":{");
         self.api_stats.count(account, failed);
         if !failed {
