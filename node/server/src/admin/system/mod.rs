@@ -11,7 +11,7 @@ use headwater_broker::{Broker, ConnHandle, Inbound, SystemRequests};
 use headwater_core::catalog::{NodeEntry, NodeState};
 use headwater_core::format_level::FormatLevel;
 use headwater_core::ids::{Account, GLOBAL_ACCOUNT};
-use headwater_credentials::auth_file::Lists;
+use headwater_credentials::auth_file::{Lists, SYSTEM_ACCOUNT};
 use headwater_transport::Transport;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
@@ -31,7 +31,7 @@ use crate::shard::held::OwnedMessage;
 const PEER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Requests that one account may have in progress.
 const IN_PROGRESS_MAX: usize = 16;
-/// Requests of all accounts that are served at a time. Each may hold a page of every node.
+/// Requests that are served at a time, for `$SYS` and for all other accounts together. Each may hold a page of every node.
 const FETCHING_MAX: usize = 2;
 
 /// Clones share it.
@@ -49,6 +49,8 @@ struct Inner {
     runtime: tokio::runtime::Handle,
     permits: Mutex<BTreeMap<Account, Arc<Semaphore>>>,
     fetching: Semaphore,
+    /// Separate, so that tenants cannot delay monitoring.
+    system_fetching: Semaphore,
 }
 
 impl SystemApi {
@@ -70,6 +72,7 @@ impl SystemApi {
             runtime: tokio::runtime::Handle::current(),
             permits: Mutex::default(),
             fetching: Semaphore::new(FETCHING_MAX),
+            system_fetching: Semaphore::new(FETCHING_MAX),
         }))
     }
 }
@@ -147,7 +150,8 @@ impl Inner {
                 self.reply(from, reply, answer.as_bytes());
             }
         };
-        let _permit = self.fetching.acquire().await;
+        let fetching = if from.account().as_str() == SYSTEM_ACCOUNT { &self.system_fetching } else { &self.fetching };
+        let _permit = fetching.acquire().await;
         join_all(nodes.iter().map(answer_for)).await;
     }
 
