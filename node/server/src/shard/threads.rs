@@ -177,9 +177,11 @@ impl Threads {
         loop {
             tokio::time::sleep(STALL / 4).await;
             if tokio::time::timeout(STALL, self.ping_all()).await.is_err() {
+                tracing::warn!("a data thread is stalled: other nodes may take over this node's idle streams");
                 report(true);
                 self.ping_all().await;
                 report(false);
+                tracing::info!("all data threads respond again");
             }
         }
     }
