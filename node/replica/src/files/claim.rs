@@ -9,6 +9,7 @@ use headwater_core::durability::SyncMode;
 use headwater_core::frame::{Frame, FrameKind};
 use headwater_core::ids::{GroupId, LogIndex, StreamId};
 use headwater_core::loss::Losses;
+use headwater_core::stream::{Command, decode_command};
 use headwater_storage::replica_file::{REPLICAS_DIR, ReplicaFile};
 use headwater_storage::wal::{Wal, WalEntry};
 use headwater_storage::{FileError, loss_file};
@@ -84,15 +85,19 @@ pub(crate) fn remove(env: &Env, stream: StreamId, groups: BTreeSet<GroupId>) -> 
     Ok(ReplicaFile::remove(disk, store, stream)?)
 }
 
-/// Whether the log deletes a message, or cannot be read. A follower can lose its replica before it applies an erasure.
+/// Whether the log erases a message, or cannot be read. A follower can lose its replica before it applies an erasure.
 fn may_erase(wal: &Wal, group: GroupId, mut entries: Range<LogIndex>) -> bool {
     const READ_BYTES: usize = 1 << 20;
-    let deletes = |entry: &WalEntry| {
-        Frame::parse(entry.payload.clone()).is_ok_and(|frame| frame.header().kind == FrameKind::DeleteMessage)
+    let erases = |entry: &WalEntry| {
+        let kind = FrameKind::DeleteMessage;
+        Frame::parse(entry.payload.clone()).ok().filter(|frame| frame.header().kind == kind).is_some_and(|frame| {
+            let command = frame.body().map(|body| decode_command(kind, body));
+            !matches!(command, Some(Ok(Command::DeleteMessage(delete))) if !delete.erase)
+        })
     };
     while !entries.is_empty() {
         let read = wal.read(group, entries.clone(), READ_BYTES).unwrap_or_default();
-        let Some(last) = read.last().filter(|_| !read.iter().any(deletes)) else { return true };
+        let Some(last) = read.last().filter(|_| !read.iter().any(erases)) else { return true };
         entries.start = last.index.next();
     }
     false
