@@ -64,6 +64,7 @@ def main() -> int:
     with tempfile.TemporaryDirectory(prefix="headwater-bench-") as name:
         directory = Path(name)
         client = build_client(directory)
+        bench.touch_memory(min(int(8 * args.scale), bench.available_gigabytes() // 3))
         setups = {"Neither": [], "Permissions": permission_flags(directory), "Peer TLS": peer_tls_flags(directory)}
         results: dict[str, list[Sample]] = {setup: [] for setup in setups}
         order = list(setups)
