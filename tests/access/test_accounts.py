@@ -231,6 +231,9 @@ class Accounts(unittest.TestCase):
                 shown = run([find_headwater(), *command, f"--url=http://ann:pw-url@{host}"], 1)
                 self.assertIn(host, shown)
                 self.assertNotIn("pw-url", shown)
+        shown = run(["env", "HEADWATER_SERVER=nats://ann:pw-url@127.0.0.1", find_headwater(), "check", "--help"])
+        self.assertIn("HEADWATER_SERVER", shown)
+        self.assertNotIn("pw-url", shown)
 
     def test_store_files_are_private_unless_the_directory_is_setgid(self):
         for given, wanted in [(0o755, {0o700, 0o600}), (0o2775, {0o750, 0o640})]:

@@ -2,6 +2,7 @@
 
 import re
 import socket
+import ssl
 import time
 import unittest
 import urllib.error
@@ -125,7 +126,12 @@ class Identities(unittest.TestCase):
         sign, ca, peer = self.authority.sign, self.authority.certificate, "DNS:peer.headwater.internal"
         (self.directory / "auth").write_text('map_certificates = true\n[[users]]\nuser = "a"\n')
         (self.directory / "config").write_text('name = "n1"\npeers = hunter2\n')
+        version1 = sign("v1", "DNS:a")
+        der = ssl.PEM_cert_to_DER_cert(version1.read_text())
+        # Newer versions of OpenSSL issue only version 3, so this changes the version field.
+        version1.write_text(ssl.DER_cert_to_PEM_cert(der.replace(b"\xa0\x03\x02\x01\x02", b"\xa0\x03\x02\x01\x00", 1)))
         for flags, why in [
+            (tls_flags("tls", version1, None), "is an X.509 version 1 certificate"),
             (tls_flags("tls", sign("p521", "DNS:a", curve="P-521"), None), "holds an unsupported key"),
             (tls_flags("cluster-tls", sign("unnamed", "DNS:a"), ca), "lacks the DNS name peer.headwater.internal"),
             (tls_flags("cluster-tls", sign("server", peer, "", "extendedKeyUsage=serverAuth"), ca), "client use"),

@@ -2,6 +2,7 @@
 
 import json
 import re
+import signal
 import subprocess
 import unittest
 
@@ -109,3 +110,20 @@ class System(unittest.TestCase):
         self.assertEqual(
             self.shop.request("$JS.API.STREAM.PEER.REMOVE.ORDERS", {"peer": leader})["error"]["err_code"], 10075
         )
+
+
+class SlowPeer(unittest.TestCase):
+    def test_the_system_account_overtakes_a_tenants_waiting_requests(self):
+        nodes = self.enterContext(Nodes(self.enterContext(scratch()), 3, AUTH))
+        nodes.until_healthy()
+        shop, system = (self.enterContext(nodes.client(0, name)) for name in ("shop", "sys"))
+        # Accounts need the format level at which their requests go to the other nodes.
+        eventually(lambda: shop.api("STREAM.CREATE.ORDERS", {"name": "ORDERS", "num_replicas": 3}))
+        nodes.processes[2].send_signal(signal.SIGSTOP)
+        self.addCleanup(nodes.processes[2].send_signal, signal.SIGCONT)
+        shop.subscribe("answers")
+        for _ in range(16):
+            shop.publish("$SYS.REQ.ACCOUNT.PING.CONNZ", reply="answers")
+        shop.flush()
+        self.assertEqual(system.request("$SYS.REQ.SERVER.PING", {"server_name": "n1"})["server"]["name"], "n1")
+        self.assertLess(len(shop.take_messages()), 16, "two nodes answer each request")
