@@ -7,6 +7,7 @@ use headwater_core::catalog::StreamEntry;
 use headwater_core::consumer::ConsumerId;
 use headwater_core::durability::DurabilityCommand;
 use headwater_core::ids::{Generation, RaftNodeId};
+use headwater_core::read_lease;
 use headwater_core::stream::{Applied, Command, ConfigChange};
 use headwater_protocol::api::stream_config::StreamConfig;
 
@@ -25,6 +26,12 @@ impl Driver {
         command: Command,
         resets: Option<ConsumerId>,
     ) -> Result<Box<Applied>, CommandError> {
+        // A durability change waits for the followers to apply each of its steps.
+        if matches!(command, Command::Durability(_))
+            && let Some(group) = self.log.group()
+        {
+            group.expect_follower_reads(read_lease::LEASE);
+        }
         let mut result = self.turn(|machine, fx| machine.propose(command, resets, self.now(), fx))?;
         loop {
             let pauses = self.read(|machine| machine.slices.pauses());
