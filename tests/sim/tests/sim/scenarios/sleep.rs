@@ -21,16 +21,16 @@ async fn sleeping(world: &Arc<World>) -> Result<Arc<Stream>> {
     Ok(stream)
 }
 
-/// Fails if a leader holds its lease while a member is in a later term.
+/// Fails if a leader holds its lease while another leader, or a majority, is in a later term. A candidate may be: its
+/// pre-vote can succeed just before the leader reaches a quorum again.
 async fn watch_leases(stream: &Stream, ms: u64) -> Result<()> {
     for _ in 0..ms / 10 {
         let states: Vec<_> = stream.replicas().filter_map(|(host, r)| Some((host, r.raft_state()?.term, r))).collect();
-        let newest = states.iter().map(|(_, term, _)| *term).max();
         for (host, term, replica) in &states {
-            ensure!(
-                Some(*term) == newest || !(replica.leads() && replica.has_leader_lease()),
-                "{host} has a stale lease"
-            );
+            let later = || states.iter().filter(|(_, other, _)| other > term);
+            let is_deposed =
+                later().any(|(.., other)| other.leads()) || 2 * later().count() > stream.world.hosts().count();
+            ensure!(!(is_deposed && replica.leads() && replica.has_leader_lease()), "{host} has a stale lease");
         }
         stream.world.run_for(10).await?;
     }
