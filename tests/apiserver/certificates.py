@@ -92,7 +92,7 @@ def a_provided_certificate_is_checked_first(world: World) -> None:
     stalls("given", "tls.key: does not go with the certificate")
     provide(second, 4)
     wait_until(TIMEOUT, "both CAs", lambda: stored("given")["peer-ca.crt"] == first["ca.crt"] + second["ca.crt"])
-    long_ago = {"peer-rotation.json": json.dumps({"changedUnixMs": 0, "isTrustPending": True})}
+    long_ago = {"peer-rotation.json": json.dumps({"changedUnixMs": 0, "replacedUnixMs": 0, "isTrustPending": True})}
     kubectl("patch", "secret", "given-certificates", "-p", json.dumps({"stringData": long_ago}))
     wait_until(TIMEOUT, "it waits for the node", lambda: "given-0 to load the new CA" in str(security("given")))
     expect(stored("given")["peer.key"] == first["tls.key"], "the key was replaced before its CA was trusted")
