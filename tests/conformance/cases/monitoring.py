@@ -77,6 +77,8 @@ def _(t: Transcript) -> None:
     leader = t.api("CONSUMER.INFO.MC.c", log=False)["cluster"]["leader"]
     led = 0
     for node in range(3):
+        # A follower applies the consumer's creation after the leader has answered.
+        until(lambda: stream_in(get(t, "/jsz?consumers=1", node), "MC").get("consumer_detail"))  # noqa: B023
         varz, page = get(t, "/varz", node), get(t, "/jsz?consumers=1&raft=1", node)
         stream = stream_in(page, "MC")
         (consumer,) = stream["consumer_detail"]

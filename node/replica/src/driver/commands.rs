@@ -26,10 +26,8 @@ impl Driver {
         command: Command,
         resets: Option<ConsumerId>,
     ) -> Result<Box<Applied>, CommandError> {
-        // A durability change waits for the followers to apply each of its steps.
-        if matches!(command, Command::Durability(_))
-            && let Some(group) = self.log.group()
-        {
+        // Followers show the result on their monitoring pages, and a durability change waits for them at each step.
+        if let Some(group) = self.log.group() {
             group.expect_follower_reads(read_lease::LEASE);
         }
         let mut result = self.turn(|machine, fx| machine.propose(command, resets, self.now(), fx))?;
