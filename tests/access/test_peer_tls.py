@@ -14,6 +14,9 @@ import urllib.request
 from client import Client, Closed
 from world import PEER_NAME, Authority, Nodes, eventually, replace, scratch, tls_flags, user
 
+# Long enough not to occur in ciphertext by chance.
+ACCOUNT = "ONLINE_SHOP"
+
 
 class Relay:
     """Forwards to one port of a node."""
@@ -115,7 +118,7 @@ class PeerTls(unittest.TestCase):
         self.authority = Authority(self.directory)
         self.certificate = self.authority.sign("node", f"DNS:{PEER_NAME}")
         self.bundle = shutil.copy(self.authority.certificate, self.directory / "bundle.crt")
-        self.nodes = Nodes(self.directory, 3, user("app", 'account = "SHOP"'))
+        self.nodes = Nodes(self.directory, 3, user("app", f'account = "{ACCOUNT}"'))
         self.relays = [self.enterContext(contextlib.closing(Relay(ports[2]))) for ports in self.nodes.ports]
         command = self.nodes._command
         peers = ",".join(f"n{node + 1}={relay.address}" for node, relay in enumerate(self.relays))
@@ -164,13 +167,19 @@ class PeerTls(unittest.TestCase):
 
     def test_a_running_cluster_turns_tls_on_in_two_rolls(self):
         self.start(self.plain)
-        self.assertTrue(b"plain-payload" in self.captured())
+        words, captured = [b"plain-payload", ACCOUNT.encode(), b"node_name"], self.captured()
+        self.assertEqual([word for word in words if word in captured], words)
         self.roll([*self.required, "--cluster-tls-mode=optional"])
-        self.captured()
         self.roll(self.required)
+        self.captured()
+        # A restart puts handshakes into the capture.
+        self.restart(0, self.required)
+        self.nodes.until_healthy()
+        for _ in range(4):
+            self.publisher.until_progress()
         captured = self.captured()
         self.assertGreater(len(captured), 50_000)
-        self.assertEqual([word for word in (b"plain-payload", b"SHOP", b"node_name") if word in captured], [])
+        self.assertEqual([word for word in words if word in captured], [])
         self.assert_nothing_lost()
 
     def test_the_ca_and_the_certificates_are_replaced_under_load(self):
