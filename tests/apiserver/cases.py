@@ -978,7 +978,8 @@ def volumes_grow_and_a_second_budget_is_told(world):
             CLUSTERS, "alone", "Reconciling", "True", contains=("more than one PodDisruptionBudget",)))
         expect(uid() == before, "the pod went all the same")
         kubectl("delete", "poddisruptionbudget", "own")
-        wait_until(TIMEOUT, "the pod is made anew", lambda: uid() not in (None, before))
+        # An eviction that has been rejected for 10 s is retried only after a minute.
+        wait_until(60 + TIMEOUT, "the pod is made anew", lambda: uid() not in (None, before))
         told("alone", "PodEvicted", "Warning", contains=("alone-0", "the only node"))
     finally:
         node.process.kill()
