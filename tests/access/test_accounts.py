@@ -7,7 +7,7 @@ import unittest
 
 from client import Closed
 from servers import find_headwater
-from world import Nodes, eventually, replace, run, scratch, until_routed, user
+from world import Nodes, eventually, first_answer, replace, run, scratch, until_routed, user
 
 AUTH = "".join(
     [
@@ -64,7 +64,7 @@ class Accounts(unittest.TestCase):
         clients[1].api(*consumer("S", "PULL"))
         clients[2].api(*consumer("S", "PUSH", deliver_subject="push.a"))
         for seq, client in enumerate(clients, 1):
-            self.assertEqual(eventually(lambda: client.request("S.own", "ours"))["seq"], seq)  # noqa: B023
+            self.assertEqual(first_answer(client, "S.own", "ours")["seq"], seq)
             self.assertEqual(client.request("$JS.API.DIRECT.GET.S", {"seq": seq}), "ours")
             self.assertEqual(client.api("STREAM.NAMES")["streams"], ["S"])
             self.assertEqual([info["state"]["messages"] for info in client.api("STREAM.LIST")["streams"]], [seq])
@@ -78,6 +78,7 @@ class Accounts(unittest.TestCase):
         # Whatever a node had routed to a spy is ahead of a message from that node.
         for at, spy in enumerate(spies):
             sid = spy.subscribe("sync.end")
+            spy.flush()
             for sender in spies[at // 3 * 3 :][:3]:
                 sender.publish("sync.end")
                 spy.next(sid)

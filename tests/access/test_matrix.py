@@ -4,7 +4,7 @@ import contextlib
 import unittest
 
 from client import Closed
-from world import Nodes, eventually, scratch, until_routed, user
+from world import Nodes, eventually, first_answer, scratch, until_routed, user
 
 HEADWATER = "".join(
     [
@@ -167,7 +167,7 @@ def transcript(nodes):
             "CONSUMER.CREATE.ORDERS.C",
             {"stream_name": "ORDERS", "config": {"durable_name": "C", "ack_policy": "explicit"}},
         )
-        admin.request("orders.first", "first")
+        first_answer(admin, "orders.first", "first")
         admin.api("STREAM.CREATE.JOBS", {"name": "JOBS", "storage": "memory"})
         add_consumer(admin, "PULL", ack_policy="explicit", ack_wait=3600 * 10**9)
         eventually(lambda: outcome(admin.request("JOBS", "first")) == "ok")

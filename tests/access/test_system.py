@@ -25,6 +25,11 @@ class System(unittest.TestCase):
     def nats(self, name, command, code=0):
         return run(self.nodes.cli(name, *command.split()), code)
 
+    def shows(self, command, wanted):
+        output = self.nats("sys", command)
+        self.assertEqual([word for word in wanted if word not in output], [], output)
+        return output
+
     def replicas(self):
         cluster = self.shop.api("STREAM.INFO.ORDERS")["cluster"]
         assert all(replica["current"] for replica in cluster["replicas"]), cluster
@@ -49,8 +54,8 @@ class System(unittest.TestCase):
             ("server stream-check", ["ORDERS", "SHOP"]),
         ]:
             with self.subTest(command):
-                output = self.nats("sys", command)
-                self.assertEqual([word for word in wanted if word not in output], [], output)
+                # The CLI stops gathering replies 300 ms after the latest one, whatever its --timeout.
+                eventually(lambda: self.shows(command, wanted))  # noqa: B023
 
     def test_an_account_sees_only_its_own_connections(self):
         with self.nodes.client(1, "mail"):

@@ -109,10 +109,16 @@ def run(command: Sequence[object], code: int = 0) -> str:
     return done.stdout
 
 
+def first_answer(client: Client, subject: str, payload: str) -> Any:
+    """Repeats a request until the client's node knows a responder, such as a stream created through another node."""
+    return eventually(lambda: (answer := client.request(subject, payload)) != "NATS/1.0 503" and answer)
+
+
 def until_routed(sender: Client, receiver: Client) -> None:
     """Waits until the sender's node knows all subscriptions that the receiver has made so far."""
     subject = f"sync.{time.monotonic_ns()}"
-    sid = receiver.subscribe(subject)
+    # A queue subscription gets the probe only once it is routed itself, even if the receiver also subscribes to `>`.
+    sid = receiver.subscribe(f"{subject} sync")
 
     def arrives() -> bool:
         sender.publish(subject)

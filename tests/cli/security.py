@@ -1,5 +1,6 @@
 """A cluster that is closed to strangers: its nodes have a secret, its clients log in over TLS. Then one node is told to stop."""
 
+import contextlib
 import json
 import os
 import re
@@ -175,9 +176,10 @@ class Closed:
         process, started = self.cluster.processes[leader], time.monotonic()
         with Client(self, leader) as client:
             process.terminate()
-            expect(wait_until(2, "it is not ready", lambda: not self.ready(leader)), "")
             info = client.next_info()
             expect(info.get("ldm") is True, f"told at the stop: {info}")
+            with contextlib.suppress(OSError):  # It may have exited already.
+                expect(not self.ready(leader), "it is still ready")
             self.must("pub", "-J", "closed", "three", password="second password", url=others)
             self.must("stream", "add", "NEXT", "--subjects", "next", "--defaults", password="second password", url=others)
             confirmed = time.monotonic() - started

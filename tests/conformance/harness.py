@@ -346,14 +346,15 @@ class Transcript:
         if not answer or "error" in answer:
             raise RuntimeError(f"{subject}: {answer}")
 
-    def await_answer(self, subject, payload, headers=None):
+    def await_answer(self, subject, payload, headers=None, conn=None):
         """Until somebody answers: a leader was elected, and this node has heard of it."""
+        conn = conn or self.c
         for _ in range(100):
-            op = self.c.request(subject, payload, headers)
+            op = conn.request(subject, payload, headers)
             if not op[4].startswith(b"NATS/1.0 503"):
                 return
             # As in `api`.
-            self.c.replies -= 1
+            conn.replies -= 1
             time.sleep(0.05)
         raise Timeout(f"no responders on {subject}")
 
@@ -366,7 +367,8 @@ class Transcript:
     def await_consumer(self, info):
         """Asks with a pull request that every consumer refuses."""
         if self.mode == "cluster":
-            self.await_answer(f"$JS.API.CONSUMER.MSG.NEXT.{info['stream_name']}.{info['name']}", '{"batch":')
+            for conn in (self.c, *map(self.connect, range(1, len(self.addresses)))):
+                self.await_answer(f"$JS.API.CONSUMER.MSG.NEXT.{info['stream_name']}.{info['name']}", '{"batch":', conn=conn)
 
     def stream(self, name, log=False, **config):
         """Creates a stream on `<name>.>` unless told otherwise."""
