@@ -49,6 +49,8 @@ fn followers_apply_a_purge_or_a_new_consumer_at_once() {
         world.run_for(30).await?;
         let after = applied();
         ensure!(after.iter().min() > before.iter().max(), "applied went from {before:?} to {after:?}");
+        // The final audit expects every consumer to be drained.
+        stream.start_consumer("a");
         Ok(())
     });
 }
