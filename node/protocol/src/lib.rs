@@ -13,6 +13,7 @@
 //! | [`wire_error`] | every `-ERR` text and whether it ends the connection |
 //! | [`ack`], [`pub_ack`] | acknowledgements of deliveries and of publishes |
 //! | [`pull`], [`direct`], [`status`] | pull requests, direct gets, status messages |
+//! | [`copy`] | batches of messages that one stream copies from another |
 //! | [`duration`], [`rfc3339`] | Go durations and RFC 3339 times |
 //! | [`api`] | `$JS.API`: routes, bodies, errors, validation |
 
@@ -22,6 +23,7 @@
 pub mod ack;
 pub mod api;
 pub mod connect;
+pub mod copy;
 pub mod decode;
 pub mod direct;
 pub mod duration;
