@@ -32,6 +32,8 @@ enum Command {
     ///
     /// Exit code: 0 if any node answered, or with --check if all did and every replica has recovered; 1 otherwise.
     Recovery(cli::recovery::RecoveryArgs),
+    /// Back up streams to a directory or S3, and restore them
+    Backup(Box<cli::backup::BackupArgs>),
     /// List or decommission nodes
     Nodes(cli::nodes::NodesArgs),
     /// Recover from a permanent loss of quorum, using the surviving replicas
@@ -50,6 +52,7 @@ pub fn main() -> ExitCode {
         Command::Node(args) => cli::node(*args),
         Command::Dev(args) => cli::run(cli::dev::run(args)),
         Command::Recovery(args) => cli::run(cli::recovery::run(args)),
+        Command::Backup(args) => cli::run(cli::backup::run(*args)),
         Command::Nodes(args) => cli::run(cli::nodes::run(args)),
         Command::Recover(args) => cli::run(cli::recover::run(args)),
         Command::Demo(args) => cli::run(cli::demo::run(args)),

@@ -7,6 +7,7 @@
 #![warn(clippy::unwrap_used, clippy::iter_over_hash_type)]
 
 pub mod account;
+pub mod archive;
 pub mod balance;
 pub mod ban;
 pub mod budget;

@@ -4,6 +4,7 @@
 //! one place: [`unsupported`].
 
 pub mod account;
+pub mod backup;
 pub mod consumer;
 pub mod consumer_config;
 pub mod consumer_rules;

@@ -1,6 +1,7 @@
 //! Blocking work on a replica's files. None of it runs during a turn.
 
 pub(crate) mod claim;
+pub(crate) mod export;
 pub mod folders;
 pub(crate) mod load;
 pub mod log_check;

@@ -35,6 +35,7 @@ use headwater_core::ids::{GroupId, RaftNodeId, StreamId};
 
 pub use acks::{AckTo, AckWriter};
 pub use decode_any::decode_any;
+pub use files::export::Export;
 pub use files::{folders, log_check};
 pub use forward::PublishOutcome;
 pub use handle::{Parked, Replica};

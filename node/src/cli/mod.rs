@@ -1,6 +1,7 @@
 //! The commands of the binary. Printing to the terminal is their purpose.
 #![expect(clippy::print_stdout, clippy::print_stderr, reason = "commands talk to the person who typed them")]
 
+pub(crate) mod backup;
 pub(crate) mod check;
 pub(crate) mod demo;
 pub(crate) mod dev;

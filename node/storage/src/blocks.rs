@@ -24,6 +24,7 @@ use headwater_core::ids::{LogIndex, StreamId, StreamSeq};
 use headwater_core::memory::Pool;
 use headwater_core::stream::{BlockIndex, FrameEntry, FrameMessages, Live};
 
+pub mod bulk;
 mod cache;
 mod erasure;
 pub(crate) mod format;

@@ -25,8 +25,8 @@ mod real;
 mod sim;
 mod uncached;
 
-pub use guard::NonBlocking;
-pub(crate) use guard::{allow_blocking, may_block};
+pub(crate) use guard::allow_blocking;
+pub use guard::{NonBlocking, may_block};
 pub use journal::Journal;
 pub use real::{NoSyncs, RealDisk};
 #[cfg(any(test, feature = "sim"))]

@@ -104,6 +104,8 @@ kinds! {
     RoutedInAccount = 0x51,
     /// The connections and stream sizes of accounts that have limits, as JSON.
     AccountUsage = 0x52,
+    /// A step of a backup or restore. Format level 3.
+    Backup = 0x5c,
 }
 
 impl Kind {

@@ -29,6 +29,8 @@ const CHANGE_DEADLINE: Duration = Duration::from_secs(8);
 const CONNECT_DEADLINE: Duration = Duration::from_secs(2);
 /// Largest answer that is read (bytes). A report is about 1 300 bytes a group, so this is some 25 000 groups.
 const ANSWER_BYTES_MAX: usize = 32 << 20;
+/// A read of messages can end with a frame of 128 MiB.
+const RAW_ANSWER_BYTES_MAX: usize = 160 << 20;
 
 /// The secret that changes carry. It never shows in logs.
 #[derive(Clone, PartialEq, Eq)]
@@ -322,31 +324,60 @@ impl AdminClient {
         body: Option<&(impl Serialize + Sync)>,
         limit: Duration,
     ) -> Result<A, ClientError> {
-        let unreachable =
-            |e: reqwest::Error| ClientError::Unreachable { url: without_login(node), why: cause(&e, limit) };
-        let malformed = |why: String| ClientError::Malformed { url: without_login(node), why };
-        let mut request = self.http.request(method, joined(node, path)?).timeout(limit);
-        if let Some(token) = &self.token {
-            request = request.bearer_auth(&token.0);
-        }
+        let mut request = self.http.request(method, joined(node, path)?);
         if let Some(body) = body {
             request = request.json(body);
         }
+        let bytes = self.exchange(node, request, limit, ANSWER_BYTES_MAX).await?;
+        // An empty answer stands for JSON null, which is what `()` and `Option` read.
+        let text: &[u8] = if bytes.is_empty() { b"null" } else { &bytes };
+        serde_json::from_slice(text)
+            .map_err(|e| ClientError::Malformed { url: without_login(node), why: e.to_string() })
+    }
+
+    /// A call whose body and answer need not be JSON, as those of a backup.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn send_bytes(
+        &self,
+        node: &str,
+        method: Method,
+        path: &[&str],
+        body: impl Into<reqwest::Body>,
+        limit: Duration,
+    ) -> Result<Vec<u8>, ClientError> {
+        self.exchange(node, self.http.request(method, joined(node, path)?).body(body), limit, RAW_ANSWER_BYTES_MAX)
+            .await
+    }
+
+    async fn exchange(
+        &self,
+        node: &str,
+        request: reqwest::RequestBuilder,
+        limit: Duration,
+        bytes_max: usize,
+    ) -> Result<Vec<u8>, ClientError> {
+        let unreachable =
+            |e: reqwest::Error| ClientError::Unreachable { url: without_login(node), why: cause(&e, limit) };
+        let malformed = |why: String| ClientError::Malformed { url: without_login(node), why };
+        let mut request = request.timeout(limit);
+        if let Some(token) = &self.token {
+            request = request.bearer_auth(&token.0);
+        }
         let mut answer = request.send().await.map_err(unreachable)?;
         let status = answer.status();
-        let mut bytes = Vec::new();
+        let mut bytes = Vec::with_capacity(answer.content_length().map_or(0, |len| bytes_max.min(len as usize)));
         while let Some(chunk) = answer.chunk().await.map_err(unreachable)? {
-            if bytes.len() + chunk.len() > ANSWER_BYTES_MAX {
-                return Err(malformed(format!("longer than {ANSWER_BYTES_MAX} bytes")));
+            if bytes.len() + chunk.len() > bytes_max {
+                return Err(malformed(format!("longer than {bytes_max} bytes")));
             }
             bytes.extend_from_slice(&chunk);
         }
         if !status.is_success() {
             return Err(ClientError::refused(status, &bytes));
         }
-        // An empty answer stands for JSON null, which is what `()` and `Option` read.
-        let text: &[u8] = if bytes.is_empty() { b"null" } else { &bytes };
-        serde_json::from_slice(text).map_err(|e| malformed(e.to_string()))
+        Ok(bytes)
     }
 }
 

@@ -9,6 +9,7 @@ use super::command::{CatalogCommand, CatalogEntry, CatalogRefusal, CatalogRespon
 use super::compare::same_config;
 use super::fence::FenceNumber;
 use super::node::{NodeEntry, NodeName, NodeState};
+use super::restore::RestoreCommand;
 use super::stream::{Owner, Regrouped, Rejoined, Removal, Replica, StreamEntry, StreamKey, StreamState};
 use crate::format_level::FormatLevel;
 use crate::ids::{Generation, GroupId, LogIndex, RaftNodeId, StreamId};
@@ -21,6 +22,7 @@ impl CatalogCommand {
         match self {
             Self::CreateStream { .. } => Some(StreamId::new(index.get())),
             Self::UpdateStream { id, .. }
+            | Self::Restore(RestoreCommand::Commit { id, .. })
             | Self::ResizeStream { id, .. }
             | Self::MembersLeft { id, .. }
             | Self::LeaveGroup { id, .. }
@@ -35,6 +37,7 @@ impl CatalogCommand {
             | Self::SetNodeState { .. }
             | Self::AssignTopology { .. }
             | Self::LoseNodes { .. }
+            | Self::Restore(_)
             | Self::RaiseFormatLevel { .. }
             | Self::AcquireFence { .. }
             | Self::RenewFence { .. }
@@ -92,6 +95,7 @@ impl Catalog {
             CatalogCommand::CreateStream { key, subjects, config, replicas, owner } => {
                 self.create_stream(index, key, subjects, config, replicas, owner)
             }
+            CatalogCommand::Restore(step) => self.restore(index, step),
             CatalogCommand::UpdateStream { id, subjects, config, expected_generation, owner } => {
                 self.update_stream(id, subjects, config, expected_generation, owner)
             }
@@ -241,7 +245,7 @@ impl Catalog {
         Ok(CatalogResponse::Done)
     }
 
-    fn create_stream(
+    pub(super) fn create_stream(
         &mut self,
         index: LogIndex,
         key: StreamKey,
@@ -432,7 +436,7 @@ impl Catalog {
         }
     }
 
-    fn check_subjects(&self, key: &StreamKey, subjects: &[String]) -> Result<(), CatalogRefusal> {
+    pub(super) fn check_subjects(&self, key: &StreamKey, subjects: &[String]) -> Result<(), CatalogRefusal> {
         let mut ours = FilterSet::new();
         for filter in subjects {
             if !subject::is_valid(filter.as_bytes()) || ours.overlapping(filter.as_bytes()).is_some() {
@@ -457,7 +461,7 @@ impl Catalog {
     }
 
     /// New replicas must be on known nodes under their incarnation; those in `kept` may stay as they are.
-    fn check_replicas(&self, replicas: &[Replica], kept: &[Replica]) -> Result<(), CatalogRefusal> {
+    pub(super) fn check_replicas(&self, replicas: &[Replica], kept: &[Replica]) -> Result<(), CatalogRefusal> {
         if replicas.is_empty() {
             return Err(CatalogRefusal::NoReplicas);
         }

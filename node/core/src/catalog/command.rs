@@ -7,6 +7,7 @@ use thiserror::Error;
 
 use super::fence::{FenceNumber, FenceRefusal};
 use super::node::{Addresses, NodeName, NodeState};
+use super::restore::RestoreCommand;
 use super::stream::{Owner, Replica, StreamKey};
 use super::topology::Topology;
 use crate::format_level::FormatLevel;
@@ -135,6 +136,8 @@ pub enum CatalogCommand {
         #[serde(default)]
         owner: Option<Owner>,
     },
+    /// A step of a restore. Needs format level 3.
+    Restore(RestoreCommand),
     /// Changes a stream's configuration.
     UpdateStream {
         /// The stream.

@@ -52,6 +52,7 @@ impl Catalog {
             removals: self.removals.clone(),
             fence: self.fence.clone(),
             topologies: self.topologies.clone(),
+            restores: self.restores.clone(),
             // Derived, and not part of the image.
             names: Default::default(),
             index: Default::default(),

@@ -16,6 +16,7 @@ pub mod moves;
 mod node;
 pub mod placement;
 mod resize;
+mod restore;
 mod stream;
 mod table;
 mod topology;
@@ -27,6 +28,7 @@ pub use compare::same_config;
 pub use fence::{Fence, FenceNumber, FenceRefusal};
 pub use image::MalformedImage;
 pub use node::{Addresses, NodeEntry, NodeName, NodeState};
+pub use restore::RestoreCommand;
 pub use stream::{
     Owner, PlacedHere, Regrouped, Rejoined, Removal, Replica, StreamEntry, StreamKey, StreamState, Verdict,
 };
@@ -58,6 +60,9 @@ pub struct Catalog {
     /// Assigned through the admin API; empty below format level 3.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     topologies: BTreeMap<NodeName, Topology>,
+    /// Stream ids reserved by restores in progress; empty below format level 3.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    restores: BTreeMap<StreamId, restore::Reservation>,
     /// Derived from `streams`.
     #[serde(skip)]
     names: BTreeMap<StreamKey, StreamId>,

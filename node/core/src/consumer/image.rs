@@ -49,6 +49,11 @@ impl ConsumerSet {
 
     /// Reads an image.
     pub fn from_image(image: &[u8]) -> Result<Self, Malformed> {
+        Self::from_image_within(image, u64::MAX)
+    }
+
+    /// Reads an image whose consumers together have at most so many exhausted messages.
+    pub(crate) fn from_image_within(image: &[u8], mut exhausted_max: u64) -> Result<Self, Malformed> {
         let mut from = Reader::new(image);
         if from.u8("image version")? != VERSION {
             return Err(from.fail("image version"));
@@ -61,6 +66,7 @@ impl ConsumerSet {
         for _ in 0..from.count("consumer count", 8)? {
             let id = ConsumerId::new(from.u64("consumer id")?);
             let state = read_consumer(&mut from)?;
+            exhausted_max = exhausted_max.checked_sub(state.exhausted.len()).ok_or_else(|| from.fail("exhausted"))?;
             set.lookup.add(id, &state);
             let name_taken = set.names.insert(state.config.name.clone(), id).is_some();
             if name_taken || id.get() > set.ids_given || set.consumers.insert(id, state).is_some() {

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use super::codec::Malformed;
 use super::lookup::{Lookup, distinct};
-use super::op::{ConsumerId, ConsumerOp, CreateConsumer, SeqRun, decode_ops};
+use super::op::{ConsumerId, ConsumerOp, CreateConsumer, SeqRun, UpdateConsumer, decode_ops};
 use super::state::ConsumerState;
 use super::view::LiveMessages;
 use crate::ids::{StreamSeq, Timestamp};
@@ -206,6 +206,17 @@ impl ConsumerSet {
             .values_mut()
             .filter_map(|state| state.clamp(next_seq).then(|| state.config.name.clone()))
             .collect()
+    }
+
+    /// Replaces each consumer's configuration during a restore. `update` must keep the name.
+    pub fn reconfigure<E>(&mut self, update: impl Fn(&ConsumerState) -> Result<UpdateConsumer, E>) -> Result<(), E> {
+        for (id, state) in &mut self.consumers {
+            let UpdateConsumer { config, config_json } = update(state)?;
+            self.lookup.remove_filters(*id, state);
+            state.set_config(config, &config_json);
+            self.lookup.add_filters(*id, state);
+        }
+        Ok(())
     }
 
     fn create(&mut self, ts: Timestamp, create: &CreateConsumer, live: &dyn LiveMessages) -> CreateOutcome {

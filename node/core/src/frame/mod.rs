@@ -43,6 +43,7 @@ mod compress;
 mod layout;
 mod parse;
 mod part;
+mod rebind;
 mod record;
 mod scan;
 

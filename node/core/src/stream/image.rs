@@ -15,11 +15,16 @@
 //! | timers (version 2) | where the age limit resumes; count, then (schedule, due time) |
 //! | crc | CRC32C of all before, u32 |
 
+mod contents;
+mod restore;
+
 use std::collections::{BTreeSet, VecDeque};
 
 use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
+pub use self::contents::Span;
+pub use self::restore::{Restoration, RestorePoint};
 use super::apply::SeqRange;
 use super::consumers::ConsumerSet;
 use super::dedup::{DedupWindow, IdQueue};
@@ -232,6 +237,10 @@ impl StreamState {
     /// Reads an image. The result must be given every message frame of the blocks
     /// ([`StreamState::rebuild`], oldest first) and then [`StreamState::finish_rebuild`].
     pub fn from_image(image: &[u8]) -> Result<Self, DecodeError> {
+        Self::from_image_within(image, u64::MAX)
+    }
+
+    fn from_image_within(image: &[u8], exhausted_max: u64) -> Result<Self, DecodeError> {
         let (content, crc) = image.split_last_chunk::<4>().ok_or(DecodeError::Truncated(image.len()))?;
         if crc32c(content) != u32::from_le_bytes(*crc) {
             return Err(DecodeError::Unknown("state image: crc mismatch"));
@@ -260,8 +269,8 @@ impl StreamState {
         }
         ids.sort_by_key(|entry| entry.seq);
         ids.dedup_by_key(|entry| entry.seq);
-        let consumers =
-            ConsumerSet::from_image(read.bytes()?).map_err(|_| DecodeError::Unknown("state image: consumers"))?;
+        let consumers = ConsumerSet::from_image_within(read.bytes()?, exhausted_max)
+            .map_err(|_| DecodeError::Unknown("state image: consumers"))?;
         let (age_from, schedules) = match version {
             VERSION_WITH_TIMERS => (StreamSeq::new(read.varint()?), Schedules::read(&mut read)?),
             _ => (StreamSeq::ZERO, Schedules::default()),

@@ -37,7 +37,7 @@ pub use command::{
 };
 pub use consumers::StreamView;
 pub use dedup::DedupWindow;
-pub use image::{IMAGE_VERSION, ImageCapture, Lost, Mismatch};
+pub use image::{IMAGE_VERSION, ImageCapture, Lost, Mismatch, Restoration, RestorePoint, Span};
 pub use limits::{Discard, Limits, Retention, Settings, StorageKind, stored_len};
 pub use queries::StreamCounts;
 pub use queries::search::Search;

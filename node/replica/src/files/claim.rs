@@ -54,6 +54,10 @@ pub(crate) fn claim(env: &Env, spec: &ReplicaSpec, entry: &StreamEntry) -> Resul
         folders::remove(disk, dir)?;
         clear_log(&env.wal, spec.group).map_err(|error| OpenError::Log(spec.name.clone(), error))?;
     }
+    let restored = folders::restoring(dir);
+    if folders::is_there(disk, &restored).map_err(unusable)? {
+        disk.rename(&restored, dir).map_err(unusable)?;
+    }
     disk.create_dir_all(dir).map_err(unusable)?;
     if let Some(parent) = dir.parent() {
         disk.sync_dir(parent).map_err(unusable)?;

@@ -3,9 +3,10 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use headwater_storage::arrivals;
+use headwater_core::ids::StreamId;
 use headwater_storage::blocks::remove_stream;
 use headwater_storage::disk::Disk;
+use headwater_storage::{arrivals, layout};
 
 /// Where a replica's folder is kept while a snapshot takes its place.
 fn replaced(dir: &Path) -> PathBuf {
@@ -15,6 +16,21 @@ fn replaced(dir: &Path) -> PathBuf {
 /// Where a snapshot is staged.
 pub(crate) fn incoming(dir: &Path) -> PathBuf {
     dir.with_extension("incoming")
+}
+
+/// Where a restore is staged.
+pub fn restoring(dir: &Path) -> PathBuf {
+    dir.with_extension("restoring")
+}
+
+/// The streams that have a [`restoring`] directory in a store. Blocking.
+pub fn list_restoring(disk: &dyn Disk, store: &Path) -> io::Result<Vec<StreamId>> {
+    let entries = match disk.list(&layout::streams_dir(store)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
+        entries => entries?,
+    };
+    let id = |name: &str| name.strip_suffix(".restoring")?.parse().ok().map(StreamId::new);
+    Ok(entries.iter().filter_map(|entry| id(&entry.name)).collect())
 }
 
 pub(crate) fn is_there(disk: &dyn Disk, path: &Path) -> io::Result<bool> {
@@ -27,7 +43,7 @@ pub(crate) fn is_there(disk: &dyn Disk, path: &Path) -> io::Result<bool> {
 
 /// Removes all that a stream has on this disk. It stays removed: the names are synced. Blocking.
 pub(crate) fn remove(disk: &dyn Disk, dir: &Path) -> Result<(), headwater_storage::FileError> {
-    for folder in [incoming(dir), replaced(dir), dir.to_owned()] {
+    for folder in [restoring(dir), incoming(dir), replaced(dir), dir.to_owned()] {
         remove_stream(disk, &folder)?;
     }
     Ok(())

@@ -398,6 +398,11 @@ impl Machine {
             || (!self.state.is_applying() && self.flush.require_persisted(self.state.applied().index))
     }
 
+    /// Requests a checkpoint that covers `index`. True once there is one.
+    pub(crate) fn persist_through(&mut self, index: LogIndex) -> bool {
+        self.flush.require_persisted(index)
+    }
+
     /// Whether the other voters may be removed: nothing is corrupt, and what was applied at the first call is persisted.
     /// That finds a failing disk while other copies exist. Requests the checkpoint.
     pub(crate) fn may_be_sole_voter(&mut self) -> bool {

@@ -50,8 +50,9 @@ where
                 not_from_a_web_page(request.headers(), request.uri())?;
             }
             authorize(tokens.as_deref(), request.headers(), caller)?;
-            // The operator renews its fence all the time, which changes nothing.
-            if request.uri().path() != "/v1/fence" {
+            // The operator renews its fence all the time, which changes nothing. A transfer is logged when it starts.
+            let is_routine = request.uri().path() == "/v1/fence" || request.uri().path().starts_with("/v1/transfers/");
+            if !is_routine && request.method() != Method::GET {
                 let (method, path, agent) =
                     (request.method(), request.uri().path(), request.headers().get(header::USER_AGENT));
                 let (remote, agent) = (caller.map(tracing::field::display), agent.map(tracing::field::debug));

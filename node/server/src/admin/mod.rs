@@ -4,6 +4,7 @@
 //! fence. A call that another node must serve is passed on to it over the peer link, once.
 
 mod address;
+mod backup;
 mod call;
 mod clients;
 mod config;

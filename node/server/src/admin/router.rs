@@ -25,12 +25,13 @@ use super::relay::AdminRelay;
 use super::replace_check::ReplaceChecker;
 use super::steps::Steps;
 use super::{
-    LEADERSHIP_TRANSFER, clients, config, consumer_api, fence, health, jsz, losses, maintenance, metrics, monitor,
-    nodes, recover, recovery, replace_check, restart_check, steps, streams, topology,
+    LEADERSHIP_TRANSFER, backup, clients, config, consumer_api, fence, health, jsz, losses, maintenance, metrics,
+    monitor, nodes, recover, recovery, replace_check, restart_check, steps, streams, topology,
 };
 use crate::cluster::balance::holds::Holds;
 use crate::cluster::regroup::Regrouper;
 use crate::config::NodeConfig;
+use crate::jetstream::backup::Backups;
 use crate::jetstream::client_api::ApiStats;
 use crate::jetstream::stream_catalog::StreamCatalog;
 use crate::meta::Meta;
@@ -73,6 +74,7 @@ extractable! {
     formats: Arc<Formats>,
     shard: Arc<Shard>,
     regrouper: Arc<Regrouper>,
+    backups: Arc<Backups>,
     api_stats: Arc<ApiStats>,
     stream_catalog: Arc<StreamCatalog>,
     admin_consumers: Arc<AdminConsumers>,
@@ -129,6 +131,14 @@ pub(crate) fn build(handlers: Handlers) -> Router {
             get(consumer_api::get).put(consumer_api::put).delete(consumer_api::delete),
         )
         .route("/v1/consumers", get(consumer_api::list))
+        .route("/v1/inventory", get(backup::inventory))
+        .route(&format!("{stream}/backup"), post(backup::pin))
+        .route(&format!("{stream}/restore"), get(backup::restore_status).post(backup::restore))
+        .route("/v1/transfers/{id}", get(backup::keep_alive).delete(backup::close))
+        .route("/v1/transfers/{id}/image/{offset}", get(backup::image))
+        .route("/v1/transfers/{id}/messages/{from}/{through}", get(backup::messages))
+        .route("/v1/transfers/{id}/archive/{offset}", put(backup::write))
+        .route("/v1/transfers/{id}/commit", post(backup::commit))
         .fallback(unknown)
         .method_not_allowed_fallback(wrong_method)
         .with_state(Shared(Arc::new(handlers)))

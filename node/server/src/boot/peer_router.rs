@@ -27,6 +27,7 @@ use crate::cluster::regroup::Regrouper;
 use crate::cluster::space_watch::SpaceWatch;
 use crate::jetstream::account::AccountApi;
 use crate::jetstream::api::ApiRelay;
+use crate::jetstream::backup::Backups;
 use crate::jetstream::ingress::Ingress;
 use crate::jetstream::stream_info::StreamInfos;
 use crate::meta::Meta;
@@ -47,6 +48,7 @@ pub(super) struct PeerRouter {
 /// The components that peers talk to.
 pub(super) struct Recipients {
     pub(super) broker: Broker,
+    pub(super) backups: Arc<Backups>,
     pub(super) receiver: Receiver,
     pub(super) meta: Arc<Meta>,
     pub(super) nodes: Arc<Nodes>,
@@ -240,6 +242,7 @@ fn route_request(to: Arc<Recipients>, from: NodeId, kind: Kind, body: Bytes, res
             serve(body, respond, |StandingQuery(group)| async move { Ok(to.regrouper.report(group)) })
         }
         Kind::DeclareLost => serve(body, respond, |r| async move { or_reject(to.regrouper.record_lost(r).await) }),
+        Kind::Backup => serve(body, respond, |r| async move { Ok(to.backups.serve(r).await) }),
         Kind::Balance => serve(body, respond, |r| async move { or_reject(to.balancer.answer(r).await) }),
         Kind::ApiCall => serve(body, respond, |call: ApiCall| async move {
             if let Err(body) = to.api_relay.after_publishes(&account, &call.subject, Lane::Forwarded(from)).await {

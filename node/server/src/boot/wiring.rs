@@ -52,6 +52,8 @@ use crate::cluster::space_watch::SpaceWatch;
 use crate::config::NodeConfig;
 use crate::jetstream::account::AccountApi;
 use crate::jetstream::api::ApiRelay;
+use crate::jetstream::backup::nats::SnapshotApi;
+use crate::jetstream::backup::{Backups, Transfers};
 use crate::jetstream::client_api::{ApiStats, ClientApi};
 use crate::jetstream::consumers::ConsumerApi;
 use crate::jetstream::endpoints::Endpoints;
@@ -187,9 +189,33 @@ pub(super) fn assemble(
         &stream_infos,
         *config.budget.limits(),
     );
+    let backups = Arc::new(Backups {
+        budget: Arc::clone(&config.budget),
+        transport: transport.clone(),
+        store: Arc::clone(&store),
+        space: Arc::clone(&space),
+        meta: Arc::clone(&meta),
+        nodes: Arc::clone(&nodes),
+        accounts: Arc::clone(&accounts),
+        formats: Arc::clone(&formats),
+        shard: Arc::clone(&shard),
+        stream_catalog: Arc::clone(&stream_catalog),
+        stream_infos: Arc::clone(&stream_infos),
+        transfers: Transfers::default(),
+    });
+    let snapshot_api = SnapshotApi::new(&broker, &catch_up, &backups);
     let removals = Removals::new(&meta, &nodes, &placer, &shard, &mover);
-    let endpoints =
-        Endpoints::new(&meta, &accounts, &shard, &account_api, &consumer_api, &stream_infos, &stream_api, &removals);
+    let endpoints = Endpoints::new(
+        &meta,
+        &accounts,
+        &shard,
+        &account_api,
+        &snapshot_api,
+        &consumer_api,
+        &stream_infos,
+        &stream_api,
+        &removals,
+    );
     let api_relay = ApiRelay::new(&transport, &meta, &nodes, &shard, &endpoints);
     let client_api = ClientApi::new(&broker, &advisories, &catch_up, &shard, &api_relay, &api_stats, &config.budget);
 
@@ -216,6 +242,7 @@ pub(super) fn assemble(
         formats: Arc::clone(&formats),
         shard: Arc::clone(&shard),
         regrouper: Arc::clone(&regrouper),
+        backups: Arc::clone(&backups),
         api_stats,
         stream_catalog,
         admin_consumers: AdminConsumers::new(&meta, &nodes, &shard, &consumer_api, &fences, &admin_relay),
@@ -252,6 +279,7 @@ pub(super) fn assemble(
         Box::pin(Arc::clone(&space_watch).run(shutdown.clone())),
         Box::pin(Arc::clone(&account_watch).run(shutdown.clone())),
         Box::pin(scrubber.run()),
+        Box::pin(Arc::clone(&backups).sweep(shutdown.clone())),
         Box::pin(watch_memory(pressure, Arc::clone(&config.budget), Arc::clone(&space_watch), shutdown.clone())),
     ];
     let assembled = Assembled {
@@ -269,13 +297,14 @@ pub(super) fn assemble(
         stopper: Stopper::new(&store, &transport, &broker, &meta, &shard, &shutdown),
     };
 
-    broker.set_jetstream(Service::new(&wal, &shard, &client_api, &ingress));
+    broker.set_jetstream(Service::new(&wal, &shard, &client_api, &ingress, &snapshot_api));
     broker.set_system(SystemApi::new(&transport, &broker, &meta, &nodes, &formats, &admin_routes));
     tokio::spawn(broker.clone().store_emitted());
     broker.set_transport(transport.clone());
     let targets = dial_targets(&config, &meta, &transport);
     peer_router.connect(Recipients {
         broker,
+        backups,
         receiver,
         meta,
         nodes,

@@ -16,6 +16,8 @@ pub(super) fn log(account: &Account, from: Option<&ConnHandle>, route: &ApiRoute
         R::StreamCreate { .. }
         | R::StreamUpdate { .. }
         | R::StreamDelete { .. }
+        | R::StreamSnapshot { .. }
+        | R::StreamRestore { .. }
         | R::StreamPurge { .. }
         | R::StreamMsgDelete { .. }
         | R::StreamLeaderStepdown { .. }

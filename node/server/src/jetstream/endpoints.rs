@@ -9,6 +9,7 @@ use headwater_protocol::api::route::ApiRoute;
 
 use super::account::AccountApi;
 use super::api::Answer;
+use super::backup::nats::SnapshotApi;
 use super::consumers::ConsumerApi;
 use super::messages;
 use super::removals::Removals;
@@ -26,6 +27,7 @@ pub(crate) struct Endpoints {
     accounts: Arc<Accounts>,
     shard: Arc<Shard>,
     account_api: Arc<AccountApi>,
+    snapshot_api: Arc<SnapshotApi>,
     consumer_api: Arc<ConsumerApi>,
     stream_infos: Arc<StreamInfos>,
     stream_api: Arc<StreamApi>,
@@ -39,6 +41,7 @@ impl Endpoints {
         accounts: &Arc<Accounts>,
         shard: &Arc<Shard>,
         account_api: &Arc<AccountApi>,
+        snapshot_api: &Arc<SnapshotApi>,
         consumer_api: &Arc<ConsumerApi>,
         stream_infos: &Arc<StreamInfos>,
         stream_api: &Arc<StreamApi>,
@@ -48,6 +51,7 @@ impl Endpoints {
             meta: Arc::clone(meta),
             shard: Arc::clone(shard),
             account_api: Arc::clone(account_api),
+            snapshot_api: Arc::clone(snapshot_api),
             consumer_api: Arc::clone(consumer_api),
             stream_infos: Arc::clone(stream_infos),
             stream_api: Arc::clone(stream_api),
@@ -97,6 +101,8 @@ impl Endpoints {
             R::StreamCreate { stream } => self.stream_api.create(account, route, stream, payload).await,
             R::StreamUpdate { stream } => self.stream_api.update(account, route, stream, payload).await,
             R::StreamDelete { stream } => self.stream_api.delete(account, route, stream, payload).await,
+            R::StreamSnapshot { stream } => Box::pin(self.snapshot_api.snapshot(account, route, stream, payload)).await,
+            R::StreamRestore { stream } => Box::pin(self.snapshot_api.restore(account, route, stream, payload)).await,
             R::StreamNames => self.stream_infos.names(account, route, payload).await,
             R::StreamList => self.stream_infos.list(account, route, payload).await,
             R::StreamInfo { stream } => self.stream_infos.info(account, route, stream, payload).await,

@@ -4,6 +4,7 @@ pub(crate) mod account;
 mod account_limits;
 pub(crate) mod api;
 mod audit;
+pub(crate) mod backup;
 pub(crate) mod client_api;
 mod consumer_input;
 pub(crate) mod consumers;

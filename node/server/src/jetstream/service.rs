@@ -9,6 +9,7 @@ use headwater_core::ids::{Account, StreamId};
 use headwater_protocol::api::route::ApiRoute;
 use headwater_storage::wal::Wal;
 
+use super::backup::nats::{self, SnapshotApi};
 use super::client_api::ClientApi;
 use super::consumer_input;
 use super::ingress::Ingress;
@@ -25,15 +26,23 @@ pub(crate) struct Service {
     shard: Arc<Shard>,
     client_api: Arc<ClientApi>,
     ingress: Arc<Ingress>,
+    snapshot_api: Arc<SnapshotApi>,
 }
 
 impl Service {
-    pub(crate) fn new(wal: &Wal, shard: &Arc<Shard>, client_api: &Arc<ClientApi>, ingress: &Arc<Ingress>) -> Arc<Self> {
+    pub(crate) fn new(
+        wal: &Wal,
+        shard: &Arc<Shard>,
+        client_api: &Arc<ClientApi>,
+        ingress: &Arc<Ingress>,
+        snapshot_api: &Arc<SnapshotApi>,
+    ) -> Arc<Self> {
         Arc::new(Self {
             wal: wal.clone(),
             shard: Arc::clone(shard),
             client_api: Arc::clone(client_api),
             ingress: Arc::clone(ingress),
+            snapshot_api: Arc::clone(snapshot_api),
         })
     }
 }
@@ -42,7 +51,7 @@ impl JetStream for Service {
     fn service(&self, turn: &mut Turn, account: &Account, from: Option<&ConnHandle>, msg: &Inbound<'_>) -> bool {
         if !consumer_input::is_response(msg.subject) {
             match ApiRoute::parse(msg.subject) {
-                None => return false,
+                None => return msg.subject.starts_with(nats::PREFIX) && self.snapshot_api.receive(account, msg),
                 Some(ApiRoute::ConsumerMsgNext { .. } | ApiRoute::DirectGet { .. }) => {}
                 Some(_) => {
                     self.ingress.post_handoffs();

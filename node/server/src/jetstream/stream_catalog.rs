@@ -1,5 +1,7 @@
 //! Creates, updates and deletes streams in the catalog, for the JetStream API and the admin API.
 
+pub(crate) mod restore;
+
 use std::fmt::Debug;
 use std::sync::Arc;
 use std::time::Duration;

@@ -42,7 +42,9 @@ impl Drop for NonBlocking {
     }
 }
 
-pub(crate) fn may_block() -> bool {
+/// Whether the calling thread may wait for the disk.
+#[must_use]
+pub fn may_block() -> bool {
     !IS_FORBIDDEN.get()
 }
 

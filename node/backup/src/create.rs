@@ -1,0 +1,223 @@
+//! Makes a backup. Blocks of the previous one whose messages are all still there are neither read nor uploaded.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::fmt::Display;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use headwater_core::ids::StreamSeq;
+use headwater_core::stream::{Span, StreamState};
+use headwater_protocol::api::backup::PinnedStream;
+use headwater_protocol::rfc3339::ApiTime;
+
+use crate::cluster::Session;
+use crate::lock::{Purpose, locked};
+use crate::manifest::{Block, Manifest, Object, StreamBackup, sha256, span_of, total};
+use crate::repository::{DAMAGED, Entry, MANIFESTS, OBJECTS};
+use crate::{
+    BackupId, CONCURRENCY, Cluster, Error, Reason, Repository, Result, Selection, StreamName, Summary, blocking,
+};
+
+const BLOCK_BYTES: usize = 4 << 20;
+/// A smaller block is read again with its neighbors, so that frequent backups do not fragment a slow stream.
+const REUSED_BYTES_MIN: u64 = 1 << 20;
+/// A stream starts over if its leader fails. What it has uploaded is not sent again.
+const ATTEMPTS_MAX: usize = 3;
+const RETRY: Duration = Duration::from_millis(500);
+
+/// Backs up the selected streams. If backup `id` is already complete, returns it.
+pub async fn create(
+    repository: &Repository,
+    cluster: &Cluster,
+    id: &BackupId,
+    selection: &Selection,
+) -> Result<Summary> {
+    let manifest = match repository.manifest(id).await? {
+        Some(manifest) => {
+            tracing::info!("backup {id} already exists; nothing was copied");
+            manifest
+        }
+        None => {
+            let created = locked(repository, Purpose::Create(id), async |lock| {
+                let mut manifest = Uploader::new(repository).await?.back_up_all(cluster, selection).await?;
+                if let Some(first) = repository.manifest(id).await? {
+                    return Ok(first);
+                }
+                check_stored(repository, &manifest).await?;
+                lock.check()?;
+                repository.put(MANIFESTS, &id.0, manifest.encode().into()).await.map(|()| manifest)
+            });
+            let created = created.await;
+            cluster.close_all().await;
+            created?
+        }
+    };
+    Ok(manifest.summary(id, repository.verification().await?(&manifest)))
+}
+
+/// Catches a bucket lifecycle rule, or a prune after somebody removed this backup's lock.
+async fn check_stored(repository: &Repository, manifest: &Manifest) -> Result<()> {
+    let stored = repository.entries(OBJECTS).await?;
+    manifest.objects().find(|object| !stored.contains_key(&object.sha256)).map_or(Ok(()), |lost| {
+        Err(Reason::StorageUnavailable.error(format_args!("{OBJECTS}/{} was deleted during the backup", lost.sha256)))
+    })
+}
+
+struct Uploader<'a> {
+    repository: &'a Repository,
+    /// The size of each object that is not known to be damaged.
+    stored: RefCell<BTreeMap<String, u64>>,
+    damaged: BTreeMap<String, Entry>,
+    /// The previous backup's blocks, by incarnation.
+    previous: BTreeMap<String, Vec<Block>>,
+    uploaded_bytes: Cell<u64>,
+}
+
+impl<'a> Uploader<'a> {
+    async fn new(repository: &'a Repository) -> Result<Self> {
+        let (objects, damaged) = (repository.entries(OBJECTS).await?, repository.entries(DAMAGED).await?);
+        let intact = objects.into_iter().filter(|(name, _)| !damaged.contains_key(name));
+        let stored = RefCell::new(intact.map(|(name, entry)| (name, entry.size)).collect());
+        let newest = repository.entries(MANIFESTS).await?.into_iter().max_by_key(|(_, entry)| entry.modified_ms);
+        let mut previous = BTreeMap::new();
+        // Without it, everything is read again.
+        if let Some((name, _)) = newest
+            && let Ok(Some(manifest)) = repository.manifest(&BackupId(name)).await
+        {
+            previous.extend(manifest.streams.into_iter().map(|stream| (stream.incarnation, stream.blocks)));
+        }
+        Ok(Self { repository, stored, damaged, previous, uploaded_bytes: Cell::new(0) })
+    }
+
+    async fn back_up_all(&self, cluster: &Cluster, selection: &Selection) -> Result<Manifest> {
+        let now = || ApiTime::from_ns(headwater_host::clock::now().get());
+        let (started, all) = (now(), cluster.inventory().await?.streams.into_iter());
+        let all = all.map(|entry| StreamName { account: entry.account, name: entry.name }).collect();
+        let names = selection.pick(all, |name| name, "the cluster")?;
+        let copies = stream::iter(&names).map(|name| self.back_up(cluster, name)).buffer_unordered(CONCURRENCY);
+        let streams = copies.try_collect::<Vec<_>>().await?.into_iter().flatten().collect();
+        let mut streams = selection.pick(streams, |backup: &StreamBackup| &backup.stream, "the cluster")?;
+        streams.sort_by(|a, b| a.stream.cmp(&b.stream));
+        Ok(Manifest {
+            started,
+            finished: now(),
+            uploaded_bytes: self.uploaded_bytes.get(),
+            streams,
+            checksum: String::new(),
+        })
+    }
+
+    /// `None` if the stream was deleted after it was listed.
+    async fn back_up(&self, cluster: &Cluster, name: &StreamName) -> Result<Option<StreamBackup>> {
+        let mut attempts = 1;
+        loop {
+            let result = match cluster.pin(name).await {
+                Ok(pinned) => {
+                    cluster.attend(&pinned.transfer, async |session| self.copy(session, name, &pinned).await).await
+                }
+                Err(error) if error.reason == Reason::NotFound => return Ok(None),
+                Err(error) => Err(error),
+            };
+            match result.map_err(|error| error.about(format_args!("stream {name}"))) {
+                Err(error) if error.reason == Reason::ClusterUnavailable && attempts < ATTEMPTS_MAX => {
+                    tracing::warn!("retrying {error}")
+                }
+                result => return result.map(Some),
+            }
+            attempts += 1;
+            tokio::time::sleep(RETRY).await;
+        }
+    }
+
+    async fn copy(&self, session: &Session<'_>, name: &StreamName, pinned: &PinnedStream) -> Result<StreamBackup> {
+        let (mut bytes, mut image) = (Vec::new(), Vec::new());
+        while bytes.len() < pinned.image_bytes {
+            let part = session.image(bytes.len()).await?;
+            if part.is_empty() {
+                return Err(bad_data("the image ends early"));
+            }
+            bytes.extend_from_slice(&part);
+            image.push(self.store(vec![part]).await?);
+        }
+        let state = blocking(move || StreamState::from_image(&bytes)).await.map_err(bad_data)?;
+        let incarnation = format!("{}@{}", state.id(), state.created().get());
+        let is_reusable = |block: &&Block| {
+            block.object.size >= REUSED_BYTES_MIN && self.has(&block.object) && state.holds(&block.span)
+        };
+        let reused = self.previous.get(&incarnation).into_iter().flatten().filter(is_reusable).collect();
+        let mut blocks = self.fill_gaps(session, &state, reused).await?;
+        if state.check_complete(&total(&blocks)).is_err() {
+            tracing::warn!("stream {name} has reused sequences since the last backup; reading all of it");
+            blocks = self.fill_gaps(session, &state, Vec::new()).await?;
+            state.check_complete(&total(&blocks)).map_err(bad_data)?;
+        }
+        let (config, messages, bytes) = (pinned.stream.config.clone(), state.messages(), state.bytes());
+        tracing::info!(messages, bytes, "copied stream {name}");
+        Ok(StreamBackup { stream: name.clone(), incarnation, config, messages, bytes, image, blocks })
+    }
+
+    /// The reused blocks, and new ones for the messages around them.
+    async fn fill_gaps(&self, session: &Session<'_>, state: &StreamState, reused: Vec<&Block>) -> Result<Vec<Block>> {
+        let (mut blocks, mut from) = (Vec::new(), state.first_seq());
+        for next in reused.into_iter().map(Some).chain([None]) {
+            let through = next.map_or(state.last_seq(), |next| StreamSeq::new(next.span.first.get() - 1));
+            let reads = stream::try_unfold(from, |from| async move {
+                let (parts, span) = read_block(session, state, from, through).await?;
+                Ok::<_, Error>((!parts.is_empty()).then(|| ((parts, span), span.last.next())))
+            });
+            let uploads =
+                reads.map_ok(|(parts, span)| async move { Ok(Block { object: self.store(parts).await?, span }) });
+            blocks.extend(uploads.try_buffered(CONCURRENCY).try_collect::<Vec<_>>().await?);
+            blocks.extend(next.cloned());
+            from = next.map_or(from, |next| next.span.last.next());
+        }
+        Ok(blocks)
+    }
+
+    fn has(&self, object: &Object) -> bool {
+        self.stored.borrow().get(&object.sha256) == Some(&object.size)
+    }
+
+    async fn store(&self, parts: Vec<Bytes>) -> Result<Object> {
+        let size = parts.iter().map(|part| part.len() as u64).sum();
+        let (object, parts) = blocking(move || (Object { sha256: sha256(&parts), size }, parts)).await;
+        if !self.has(&object) {
+            self.repository.put(OBJECTS, &object.sha256, parts.into_iter().collect()).await?;
+            self.stored.borrow_mut().insert(object.sha256.clone(), size);
+            self.uploaded_bytes.set(self.uploaded_bytes.get() + size);
+            if self.damaged.contains_key(&object.sha256) {
+                self.repository.delete(DAMAGED, &[&object.sha256]).await?;
+            }
+        }
+        Ok(object)
+    }
+}
+
+/// The frames of the range's first block; none if it has no messages.
+async fn read_block(
+    session: &Session<'_>,
+    state: &StreamState,
+    mut from: StreamSeq,
+    through: StreamSeq,
+) -> Result<(Vec<Bytes>, Span)> {
+    let (mut parts, mut block) = (Vec::new(), Span::default());
+    while parts.iter().map(Bytes::len).sum::<usize>() < BLOCK_BYTES
+        && let Some(next) = state.next_live(from).filter(|next| *next <= through)
+    {
+        let frames = session.messages(next, through).await?;
+        let span = span_of(frames.clone()).map_err(bad_data)?;
+        if span.first != next {
+            return Err(bad_data(format_args!("message {next} is missing")));
+        }
+        from = span.last.next();
+        block.extend(span);
+        parts.push(frames);
+    }
+    Ok((parts, block))
+}
+
+fn bad_data(why: impl Display) -> Error {
+    Reason::ClusterUnavailable.error(format_args!("the node sent invalid data: {why}"))
+}

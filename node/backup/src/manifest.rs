@@ -1,0 +1,172 @@
+//! A backup's manifest: a line with the format version and a checksum, and then JSON.
+
+use std::fmt;
+use std::str::FromStr;
+
+use bytes::Bytes;
+use headwater_core::archive::{self, ArchiveError};
+use headwater_core::stream::Span;
+use headwater_protocol::api::stream_config::StreamConfig;
+use headwater_protocol::rfc3339::{self, ApiTime};
+use ring::digest::{Context, SHA256};
+use serde::{Deserialize, Serialize};
+
+use crate::{Reason, Result, StreamName};
+
+const MAGIC: &str = "headwater-backup";
+const VERSION: &str = "1";
+const ID_BYTES_MAX: usize = 128;
+
+/// A backup's name, which is safe in a path.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+pub struct BackupId(pub(crate) String);
+
+impl BackupId {
+    /// The current time and a random suffix.
+    pub fn generate() -> Self {
+        let time = rfc3339::format(headwater_host::clock::now().get())[..19].replace(['-', ':'], "");
+        Self(format!("{time}Z-{:08x}", rand::random::<u32>()))
+    }
+}
+
+impl FromStr for BackupId {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let is_valid = text.len() <= ID_BYTES_MAX
+            && text.starts_with(|first: char| first.is_ascii_alphanumeric())
+            && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte));
+        is_valid
+            .then(|| Self(text.to_owned()))
+            .ok_or("expected up to 128 letters, digits, '.', '_' or '-', starting with a letter or digit")
+    }
+}
+
+impl fmt::Display for BackupId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Manifest {
+    pub(crate) started: ApiTime,
+    pub(crate) finished: ApiTime,
+    pub(crate) uploaded_bytes: u64,
+    pub(crate) streams: Vec<StreamBackup>,
+    /// Of the JSON, once it is encoded or decoded.
+    #[serde(skip)]
+    pub(crate) checksum: String,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(crate) struct StreamBackup {
+    pub(crate) stream: StreamName,
+    /// The stream's id and creation time. A recreated stream has others.
+    pub(crate) incarnation: String,
+    pub(crate) config: StreamConfig,
+    pub(crate) messages: u64,
+    pub(crate) bytes: u64,
+    pub(crate) image: Vec<Object>,
+    pub(crate) blocks: Vec<Block>,
+}
+
+/// Stored under its checksum.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct Object {
+    pub(crate) sha256: String,
+    pub(crate) size: u64,
+}
+
+/// An object that holds whole frames.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct Block {
+    pub(crate) object: Object,
+    pub(crate) span: Span,
+}
+
+/// What the commands print about a backup.
+#[derive(Debug, Serialize)]
+pub struct Summary {
+    pub id: BackupId,
+    pub started: ApiTime,
+    pub finished: ApiTime,
+    pub streams: usize,
+    pub messages: u64,
+    pub bytes: u64,
+    pub uploaded_bytes: u64,
+    pub verified: bool,
+}
+
+impl StreamBackup {
+    /// In the order of an archive.
+    pub(crate) fn objects(&self) -> impl Iterator<Item = &Object> {
+        self.image.iter().chain(self.blocks.iter().map(|block| &block.object))
+    }
+}
+
+impl Manifest {
+    pub(crate) fn objects(&self) -> impl Iterator<Item = &Object> {
+        self.streams.iter().flat_map(StreamBackup::objects)
+    }
+
+    pub(crate) fn summary(&self, id: &BackupId, verified: bool) -> Summary {
+        let total = |of: fn(&StreamBackup) -> u64| self.streams.iter().map(of).fold(0, u64::saturating_add);
+        let Self { started, finished, uploaded_bytes, .. } = *self;
+        let (messages, bytes) = (total(|stream| stream.messages), total(|stream| stream.bytes));
+        Summary {
+            id: id.clone(),
+            started,
+            finished,
+            streams: self.streams.len(),
+            messages,
+            bytes,
+            uploaded_bytes,
+            verified,
+        }
+    }
+
+    pub(crate) fn encode(&mut self) -> String {
+        let json = serde_json::to_string(self).expect("plain data");
+        self.checksum = sha256(&[&json]);
+        format!("{MAGIC} {VERSION} {}\n{json}", self.checksum)
+    }
+
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Self> {
+        let (head, json) = str::from_utf8(bytes).ok().and_then(|text| text.split_once('\n')).unwrap_or_default();
+        match head.splitn(3, ' ').collect::<Vec<_>>()[..] {
+            [MAGIC, VERSION, checksum] if checksum == sha256(&[json]) => match serde_json::from_str(json) {
+                Ok(manifest) => Ok(Self { checksum: checksum.to_owned(), ..manifest }),
+                Err(error) => Err(Reason::Rejected.error(format_args!("this build cannot read the manifest: {error}"))),
+            },
+            [MAGIC, version, ..] if version != VERSION && version.parse::<u32>().is_ok() => Err(Reason::Rejected
+                .error(format_args!("the manifest has version {version}, and this build reads {VERSION}"))),
+            _ => Err(Reason::Corrupt.error("the manifest is truncated or corrupt")),
+        }
+    }
+}
+
+pub(crate) fn sha256(parts: &[impl AsRef<[u8]>]) -> String {
+    let mut context = Context::new(&SHA256);
+    parts.iter().for_each(|part| context.update(part.as_ref()));
+    context.finish().as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+pub(crate) fn is_sha256(name: &str) -> bool {
+    name.len() == 64 && name.bytes().all(|byte| byte.is_ascii_hexdigit())
+}
+
+/// Verifies frames, and returns the messages in them.
+pub(crate) fn span_of(frames: Bytes) -> Result<Span, ArchiveError> {
+    let mut span = Span::default();
+    for frame in archive::frames(frames) {
+        span.extend(Span::of(&frame?)?);
+    }
+    Ok(span)
+}
+
+pub(crate) fn total(blocks: &[Block]) -> Span {
+    let mut all = Span::default();
+    blocks.iter().for_each(|block| all.extend(block.span));
+    all
+}

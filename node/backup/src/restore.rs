@@ -1,0 +1,176 @@
+//! Sends a backup's streams to a cluster. Each appears whole or not at all.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use headwater_core::archive;
+use headwater_protocol::api::backup::{RestoreOptions, RestoreStatus, WRITE_BYTES_MAX};
+use serde::Serialize;
+use tokio::time::{Instant, sleep};
+
+use crate::cluster::Session;
+use crate::lock::{Purpose, locked};
+use crate::manifest::StreamBackup;
+use crate::verify::read_or_mark;
+use crate::{BackupId, CONCURRENCY, Cluster, Reason, Repository, Result, Selection, StreamName};
+
+const POLL: Duration = Duration::from_millis(100);
+
+pub struct RestorePlan {
+    /// The latest backup if `None`.
+    pub id: Option<BackupId>,
+    pub selection: Selection,
+    /// `NAME` keeps the stream's account, and `ACCOUNT/NAME` changes it.
+    pub rename: Option<String>,
+    /// Replace the stream's subjects unless empty.
+    pub subjects: Vec<String>,
+    pub replicas: Option<u8>,
+    pub drops_placement: bool,
+    pub skips_existing: bool,
+    /// How long the replicas may take to catch up after the uploads.
+    pub wait: Duration,
+    /// Sent with each stream's own configuration.
+    pub options: RestoreOptions,
+}
+
+#[derive(Serialize)]
+pub struct Restored {
+    pub id: BackupId,
+    pub streams: usize,
+    pub messages: u64,
+    pub bytes: u64,
+}
+
+impl RestorePlan {
+    fn target(&self, backup: &StreamBackup, nodes: usize) -> Result<(StreamName, RestoreOptions)> {
+        let name = match &self.rename {
+            None => Ok(backup.stream.clone()),
+            Some(name) if name.contains('/') => name.parse(),
+            Some(name) => format!("{}/{name}", backup.stream.account).parse(),
+        };
+        let name = name.map_err(|why| Reason::Rejected.error(format_args!("--as: {why}")))?;
+        let mut config = backup.config.clone();
+        config.name.clone_from(&name.name);
+        config.num_replicas = self.replicas.map_or(config.num_replicas.min(nodes as i64), i64::from);
+        if self.replicas.is_none() && config.num_replicas < backup.config.num_replicas {
+            tracing::warn!(
+                "stream {name} had {} replicas, and this cluster has room for {nodes}",
+                backup.config.num_replicas
+            );
+        }
+        if !self.subjects.is_empty() {
+            config.subjects.clone_from(&self.subjects);
+        }
+        config.placement.take_if(|_| self.drops_placement);
+        Ok((name, RestoreOptions { config, ..self.options.clone() }))
+    }
+}
+
+pub async fn restore(repository: &Repository, cluster: &Cluster, plan: &RestorePlan) -> Result<Restored> {
+    let restored = locked(repository, Purpose::Read, async |_| restore_all(repository, cluster, plan).await).await;
+    cluster.close_all().await;
+    restored
+}
+
+async fn restore_all(repository: &Repository, cluster: &Cluster, plan: &RestorePlan) -> Result<Restored> {
+    let (id, manifest) = repository.resolve(plan.id.as_ref()).await?;
+    let backups = plan.selection.pick(manifest.streams, |backup| &backup.stream, &format!("backup {id}"))?;
+    if backups.len() > 1 && (plan.rename.is_some() || !plan.subjects.is_empty() || plan.options.up_to_seq.is_some()) {
+        return Err(
+            Reason::Rejected.error("--as, --subject and --up-to-seq need exactly one stream; choose it with --stream")
+        );
+    }
+    let inventory = cluster.inventory().await?;
+    let existing = inventory
+        .streams
+        .into_iter()
+        .map(|entry| (StreamName { account: entry.account, name: entry.name }, entry.restore_id));
+    let existing: BTreeMap<_, _> = existing.collect();
+    let (mut names, mut uploads) = (Vec::new(), Vec::new());
+    for backup in &backups {
+        let (name, options) = plan.target(backup, inventory.nodes)?;
+        match existing.get(&name) {
+            None => uploads.push((backup, name.clone(), options)),
+            Some(by) if by.is_some() && *by == options.restore_id => {}
+            Some(_) if plan.skips_existing => {
+                tracing::info!("skipping stream {name}, which exists");
+                continue;
+            }
+            Some(_) => {
+                return Err(Reason::StreamExists.error(format_args!(
+                    "stream {name} exists, so nothing was restored; delete it, or use --as or --skip-existing"
+                )));
+            }
+        }
+        names.push(name);
+    }
+    // A bad stream does not keep the others from being restored, but an outage ends the run.
+    let (mut first_failure, mut results) = (
+        None,
+        stream::iter(&uploads)
+            .map(|(backup, name, options)| async move {
+                let sending = async {
+                    let transfer = cluster.begin_restore(name, options).await?;
+                    cluster.attend(&transfer, async |session| upload(repository, session, backup).await).await
+                };
+                sending.await.map(|()| name).map_err(|error| error.about(format_args!("stream {name}")))
+            })
+            .buffer_unordered(CONCURRENCY),
+    );
+    while let Some(result) = results.next().await {
+        match result {
+            Ok(name) => tracing::info!("created stream {name}"),
+            Err(error) if error.reason.is_transient() => return Err(error),
+            Err(error) if first_failure.is_some() => tracing::error!("{error}"),
+            Err(error) => first_failure = Some(error),
+        }
+    }
+    first_failure.map_or(Ok(()), Err)?;
+    let (uploaded, mut restored) = (Instant::now(), Restored { id, streams: names.len(), messages: 0, bytes: 0 });
+    for name in &names {
+        let status = until_ready(cluster, name, || uploaded.elapsed() >= plan.wait).await?;
+        restored.messages += status.messages;
+        restored.bytes += status.bytes;
+    }
+    Ok(restored)
+}
+
+async fn upload(repository: &Repository, session: &Session<'_>, backup: &StreamBackup) -> Result<()> {
+    // The channel keeps the downloads going during a write.
+    let (sender, mut downloaded) = tokio::sync::mpsc::channel(1);
+    let reading = async move {
+        let header = archive::header(backup.image.iter().map(|part| part.size as usize).fold(0, usize::saturating_add));
+        let objects =
+            stream::iter(backup.objects()).map(|object| read_or_mark(repository, object)).buffered(CONCURRENCY);
+        let mut archive = stream::iter([Ok(Bytes::from(header))]).chain(objects);
+        while let Some(bytes) = archive.try_next().await? {
+            let _write_failed = sender.send(bytes).await;
+        }
+        Result::<()>::Ok(())
+    };
+    let writing = async {
+        let mut offset = 0;
+        while let Some(bytes) = downloaded.recv().await {
+            for part in bytes.chunks(WRITE_BYTES_MAX) {
+                session.write(offset, bytes.slice_ref(part)).await?;
+                offset += part.len();
+            }
+        }
+        Ok(())
+    };
+    tokio::try_join!(reading, writing)?;
+    session.commit().await
+}
+
+async fn until_ready(cluster: &Cluster, name: &StreamName, is_late: impl Fn() -> bool) -> Result<RestoreStatus> {
+    let pending = format!("stream {name} is restored, but not known to be on all of its replicas");
+    loop {
+        match cluster.restore_status(name).await.map_err(|error| error.about(&pending))? {
+            status if status.is_ready => return Ok(status),
+            _ if is_late() => return Err(Reason::ClusterUnavailable.error(pending)),
+            _ => sleep(POLL).await,
+        }
+    }
+}

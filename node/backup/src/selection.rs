@@ -1,0 +1,66 @@
+//! Which streams a command applies to.
+
+use std::fmt;
+use std::str::FromStr;
+
+use headwater_core::ids::GLOBAL_ACCOUNT;
+use headwater_protocol::subject::is_valid_name;
+use serde::{Deserialize, Serialize};
+
+use crate::{Reason, Result};
+
+/// Written `ACCOUNT/NAME`, or `NAME` in the global account.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct StreamName {
+    pub account: String,
+    pub name: String,
+}
+
+impl FromStr for StreamName {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let (account, name) = text.split_once('/').unwrap_or((GLOBAL_ACCOUNT, text));
+        let is_valid = is_valid_name(account) && is_valid_name(name);
+        is_valid
+            .then(|| Self { account: account.to_owned(), name: name.to_owned() })
+            .ok_or("expected NAME or ACCOUNT/NAME")
+    }
+}
+
+impl fmt::Display for StreamName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.account != GLOBAL_ACCOUNT {
+            write!(f, "{}/", self.account.escape_debug())?;
+        }
+        self.name.escape_debug().fmt(f)
+    }
+}
+
+/// The named streams and all streams of the named accounts; everything if both lists are empty.
+pub struct Selection {
+    pub streams: Vec<StreamName>,
+    pub accounts: Vec<String>,
+}
+
+impl Selection {
+    /// Fails if a name matches nothing in `place`, or if nothing is selected.
+    pub(crate) fn pick<T>(&self, mut all: Vec<T>, name: fn(&T) -> &StreamName, place: &str) -> Result<Vec<T>> {
+        if !self.streams.is_empty() || !self.accounts.is_empty() {
+            all.retain(|item| self.streams.contains(name(item)) || self.accounts.contains(&name(item).account));
+        }
+        let missing =
+            if let Some(stream) = self.streams.iter().find(|stream| all.iter().all(|item| name(item) != *stream)) {
+                format!("stream {stream}")
+            } else if let Some(account) =
+                self.accounts.iter().find(|account| all.iter().all(|item| name(item).account != **account))
+            {
+                format!("stream in account {account}")
+            } else if all.is_empty() {
+                "streams".to_owned()
+            } else {
+                return Ok(all);
+            };
+        Err(Reason::NotFound.error(format_args!("{place} has no {missing}")))
+    }
+}

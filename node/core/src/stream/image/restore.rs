@@ -1,0 +1,153 @@
+//! Builds a new stream's state from an archive, which may be forged.
+
+use super::{ConsumerSet, Head, Settings, Span, StreamState};
+use crate::archive::ArchiveError;
+use crate::codec::{DecodeError, Reader};
+use crate::durability::{Durability, DurabilityState};
+use crate::frame::{Frame, Record};
+use crate::ids::{Generation, LogIndex, LogPosition, Ordinal, StreamId, StreamSeq, Term, Timestamp};
+
+/// A long run of deleted sequences takes about one byte of memory for so many of them.
+const DELETED_PER_BYTE: u64 = 1024;
+/// The API shows times as signed numbers.
+const TIME_MAX: Timestamp = Timestamp::new(i64::MAX as u64);
+
+/// Where a restore stops. The default restores everything.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct RestorePoint {
+    /// The last sequence to keep.
+    pub seq: Option<StreamSeq>,
+    /// The first message that is newer is dropped, with all that follow.
+    pub time: Option<Timestamp>,
+}
+
+/// Checks an archive's frames against its image, and indexes those that are kept as opening the stream will.
+#[derive(Debug)]
+pub struct Restoration {
+    state: StreamState,
+    point: RestorePoint,
+    received: Span,
+    last_kept: (StreamSeq, Timestamp),
+}
+
+impl Restoration {
+    /// Rejects an image that is larger than `memory_max`, or whose runs of sequences would expand beyond it.
+    pub fn new(image: &[u8], point: RestorePoint, memory_max: u64) -> Result<Self, ArchiveError> {
+        if image.len() as u64 > memory_max {
+            return Err(ArchiveError::TooLarge(image.len() as u64));
+        }
+        let head = Reader::new(image.get(5..).unwrap_or_default()).bytes()?;
+        let head: Head = serde_json::from_slice(head).map_err(|_| DecodeError::Unknown("state image: head"))?;
+        let needed = head.last_seq.get().saturating_sub(head.first_seq.get()) / DELETED_PER_BYTE;
+        if needed > memory_max {
+            return Err(ArchiveError::TooLarge(needed));
+        }
+        if head.removed || head.first_seq == StreamSeq::ZERO || head.last_ts.max(head.log_time) > TIME_MAX {
+            return Err(DecodeError::Unknown("state image: head").into());
+        }
+        let state = StreamState::from_image_within(image, memory_max)?;
+        if state.consumers.iter().any(|(_, consumer)| !consumer.delivered().consumer.is_countable()) {
+            return Err(DecodeError::Unknown("state image: consumers").into());
+        }
+        let last_kept = (StreamSeq::new(state.first_seq.get() - 1), Timestamp::ZERO);
+        Ok(Self { state, point, received: Span::default(), last_kept })
+    }
+
+    /// The settings of the stream that was backed up.
+    pub fn settings(&self) -> &Settings {
+        &self.state.settings
+    }
+
+    /// The consumers, for the caller to check or drop.
+    pub fn consumers_mut(&mut self) -> &mut ConsumerSet {
+        &mut self.state.consumers
+    }
+
+    /// Bytes of the messages kept so far, as limits count them.
+    pub fn bytes(&self) -> u64 {
+        self.state.rebuild.as_ref().map_or(0, |counts| counts.bytes)
+    }
+
+    /// Takes the next frame, and returns the part of it to store.
+    pub fn add(&mut self, frame: Frame) -> Result<Option<Frame>, ArchiveError> {
+        let span = Span::of(&frame)?;
+        match self.state.next_live(self.received.last.next()) {
+            Some(next) if next < span.first => return Err(ArchiveError::Missing(next)),
+            Some(next) if next == span.first && frame.header().stream == self.state.id => {}
+            _ => return Err(ArchiveError::Message(span.first)),
+        }
+        self.received.extend(span);
+        for record in frame.records() {
+            if !self.state.is_live(record.seq) || !is_deliverable(&record) {
+                return Err(ArchiveError::Message(record.seq));
+            }
+            match self.point {
+                RestorePoint { seq: Some(last), .. } if record.seq > last => {}
+                RestorePoint { time: Some(time), .. } if record.ts > time => self.point.seq = Some(self.last_kept.0),
+                _ => self.last_kept = (record.seq, record.ts),
+            }
+        }
+        let kept = match self.last_kept.0 {
+            last if last == span.last => Some(frame),
+            last => frame.parts(|seq| seq <= last).pop().map(Frame::parse_trusted).transpose()?,
+        };
+        Ok(kept.inspect(|frame| self.state.rebuild(frame)))
+    }
+
+    /// The state of the new stream. Like any new stream it has generation 0, so its first leader logs the catalog's
+    /// configuration, which enforces the limits.
+    pub fn finish(
+        self,
+        id: StreamId,
+        settings: Settings,
+        config_json: String,
+        created: Timestamp,
+    ) -> Result<StreamState, ArchiveError> {
+        let Self { mut state, point, received, last_kept } = self;
+        state.check_complete(&received)?;
+        if let Some(last) = point.seq.filter(|last| *last < state.last_seq) {
+            state.truncate(last, last_kept.1);
+        }
+        state.finish_rebuild().map_err(|_| ArchiveError::Digest)?;
+        let pending = state.consumers.iter().flat_map(|(_, consumer)| consumer.iter_pending());
+        let dangling: Vec<StreamSeq> = pending.map(|entry| entry.seq).filter(|seq| !state.is_live(*seq)).collect();
+        for seq in dangling {
+            state.consumers.messages_removed(seq, seq);
+        }
+        Ok(StreamState {
+            id,
+            settings,
+            config_json,
+            created,
+            generation: Generation::default(),
+            durability: DurabilityState::new(Durability::default(), Generation::default()),
+            age_from: state.age_from.min(state.last_seq.next()),
+            term: Term::default(),
+            ordinal: Ordinal::default(),
+            // Above zero, so that further replicas start from a snapshot and not from an empty log.
+            applied: LogPosition { term: Term::new(1), index: LogIndex::new(1) },
+            ..state
+        })
+    }
+}
+
+/// Deliveries copy these bytes to a client's connection as they are.
+fn is_deliverable(record: &Record<'_>) -> bool {
+    !record.subject().is_empty()
+        && !record.subject().iter().any(|byte| b" \t\r\n".contains(byte))
+        && record.bytes().ends_with(b"\r\n")
+        && record.ts <= TIME_MAX
+}
+
+impl StreamState {
+    /// Ends a stream that has been rebuilt up to `last` there.
+    fn truncate(&mut self, last: StreamSeq, last_ts: Timestamp) {
+        if let Some(counts) = &self.rebuild {
+            (self.messages, self.bytes, self.digest) = (counts.messages, counts.bytes, counts.digest);
+        }
+        (self.last_seq, self.last_ts, self.last_msg_id) = (last, last_ts, None);
+        self.first_seq = self.first_seq.min(last.next());
+        self.deleted.remove_range(last.next().get()..);
+        self.consumers.clamp(last.next());
+    }
+}

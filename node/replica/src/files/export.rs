@@ -1,0 +1,142 @@
+//! Reads the live messages of pinned files, oldest first.
+
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use bytes::{Buf as _, Bytes};
+use headwater_core::archive::ArchiveError;
+use headwater_core::codec::u32_at;
+use headwater_core::frame::{Frame, FrameKind, HEADER_LEN};
+use headwater_core::ids::StreamSeq;
+use headwater_core::stream::StreamState;
+use headwater_raft::transfer::Outgoing as _;
+use headwater_storage::blocks::bulk::{FIRST_FRAME_AT, seek};
+use headwater_storage::checkpoint::{BlockExtent, Checkpoint};
+use headwater_storage::disk::Disk;
+
+use super::outgoing::PinnedFiles;
+
+/// A read ends with the frame that reaches this size.
+const READ_BYTES: usize = 1 << 20;
+
+/// A stream at one checkpoint. It stays readable while the stream changes.
+pub struct Export {
+    disk: Arc<dyn Disk>,
+    dir: PathBuf,
+    files: PinnedFiles,
+    blocks: Vec<BlockExtent>,
+    image: Bytes,
+    state: StreamState,
+    /// The position of the next frame, and the bytes read ahead from there.
+    block: usize,
+    offset: u64,
+    buffer: Bytes,
+    /// Frames before the position hold only messages below this.
+    passed: StreamSeq,
+}
+
+impl Export {
+    pub(crate) fn new(disk: Arc<dyn Disk>, dir: PathBuf, files: PinnedFiles, with_consumers: bool) -> io::Result<Self> {
+        // The checkpoint is the last of the files.
+        let (last, entry) = files.files().into_iter().enumerate().next_back().ok_or(io::ErrorKind::NotFound)?;
+        let mut bytes = vec![0; entry.bytes as usize];
+        files.read(last, 0, &mut bytes)?;
+        let Checkpoint { state, blocks, .. } =
+            Checkpoint::decode(&Checkpoint::path(&dir), bytes).map_err(io::Error::other)?;
+        let image = match with_consumers {
+            true => state.image,
+            false => StreamState::image_without_consumers(&state.image).map_err(io::Error::other)?.into(),
+        };
+        let state = StreamState::from_image(&image).map_err(io::Error::other)?;
+        let (offset, buffer, passed) = (FIRST_FRAME_AT, Bytes::new(), StreamSeq::FIRST);
+        Ok(Self { disk, dir, files, blocks, image, state, block: 0, offset, buffer, passed })
+    }
+
+    pub fn image(&self) -> &Bytes {
+        &self.image
+    }
+
+    /// The state in the image, without its subject index.
+    pub fn state(&self) -> &StreamState {
+        &self.state
+    }
+
+    /// Verified frames with the first live messages of the range; empty if it has none. Every replica returns the
+    /// same bytes. Ascending ranges are the fastest. Blocking.
+    pub fn read(&mut self, mut from: StreamSeq, through: StreamSeq) -> io::Result<Bytes> {
+        let through = through.min(self.state.last_seq());
+        let mut out = Vec::with_capacity(READ_BYTES + READ_BYTES / 2);
+        while out.len() < READ_BYTES
+            && let Some(next) = self.state.next_live(from).filter(|next| *next <= through)
+        {
+            let frame = self.find(next)?;
+            for part in frame.parts(|seq| (next..=through).contains(&seq) && self.state.is_live(seq)) {
+                out.extend_from_slice(&part);
+            }
+            from = end_of(&frame);
+            if from <= through.next() {
+                self.pass(&frame);
+            }
+        }
+        Ok(out.into())
+    }
+
+    /// Moves to the frame that holds a live message.
+    fn find(&mut self, seq: StreamSeq) -> io::Result<Frame> {
+        if seq < self.passed {
+            (self.block, self.offset, self.buffer, self.passed) = (0, FIRST_FRAME_AT, Bytes::new(), StreamSeq::FIRST);
+        }
+        let skips = seq > self.passed;
+        while let Some(&extent) = self.blocks.get(self.block) {
+            if skips
+                && self.offset == FIRST_FRAME_AT
+                && let Some(offset) = seek(&*self.disk, &self.dir, self.state.id(), extent, seq)
+            {
+                (self.offset, self.buffer, self.passed) = (offset, Bytes::new(), seq);
+            }
+            while self.offset < extent.valid_bytes {
+                // The check names the file and the offset, and starts a repair.
+                let frame = self.peek(extent).map_err(|error| self.files.check(self.block).err().unwrap_or(error))?;
+                if frame.header().kind == FrameKind::Messages && frame.by_seq(seq).is_some() {
+                    return Ok(frame);
+                }
+                self.pass(&frame);
+            }
+            (self.block, self.offset) = (self.block + 1, FIRST_FRAME_AT);
+        }
+        Err(io::Error::other(ArchiveError::Missing(seq)))
+    }
+
+    fn peek(&mut self, extent: BlockExtent) -> io::Result<Frame> {
+        self.fill(extent, HEADER_LEN)?;
+        let len = u32_at(&self.buffer, 0) as usize;
+        self.fill(extent, len)?;
+        Frame::parse(self.buffer.slice(..len)).map_err(io::Error::other)
+    }
+
+    fn fill(&mut self, extent: BlockExtent, len: usize) -> io::Result<()> {
+        let left = (extent.valid_bytes - self.offset) as usize;
+        if len > left {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        if self.buffer.len() < len {
+            let mut bytes = vec![0; len.max(READ_BYTES).min(left)];
+            self.files.read(self.block, self.offset, &mut bytes)?;
+            self.buffer = bytes.into();
+        }
+        Ok(())
+    }
+
+    fn pass(&mut self, frame: &Frame) {
+        self.buffer.advance(frame.bytes().len());
+        self.offset += u64::from(frame.header().len);
+        if frame.header().kind == FrameKind::Messages {
+            self.passed = end_of(frame);
+        }
+    }
+}
+
+fn end_of(frame: &Frame) -> StreamSeq {
+    StreamSeq::new(frame.header().base_seq.get() + u64::from(frame.header().count))
+}

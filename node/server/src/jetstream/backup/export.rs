@@ -1,0 +1,97 @@
+//! A backup's steps, on the stream's leader.
+
+use std::fmt::Display;
+use std::time::Duration;
+
+use bytes::Bytes;
+use headwater_core::ids::StreamSeq;
+use headwater_core::memory::Growth;
+use headwater_protocol::api::backup::{PinnedStream, SnapshotResponse, Transfer, rejected, unavailable};
+use headwater_protocol::api::error::{ApiError, CLUSTER_NOT_AVAILABLE};
+use headwater_protocol::api::stream::StreamState;
+use headwater_protocol::rfc3339::ApiTime;
+use headwater_replica::Export;
+
+use super::transfers::Work;
+use super::{Backups, Caller};
+use crate::jetstream::streams::leader_of;
+
+const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(60);
+const IMAGE_READ_BYTES: usize = 1 << 20;
+
+impl Backups {
+    pub(super) async fn pin(
+        &self,
+        caller: &Caller,
+        stream: &str,
+        with_consumers: bool,
+    ) -> Result<PinnedStream, ApiError> {
+        let replica = leader_of(&self.meta, &self.shard, &caller.account(), stream)?;
+        let live = self.stream_infos.serve_info(&caller.account(), stream).await.ok_or(CLUSTER_NOT_AVAILABLE)?.state;
+        if !self.budget.admit(Growth::Reader) {
+            return Err(unavailable("the stream's leader is near its memory limit"));
+        }
+        let id = self.transfers.open(self.nodes.own_id(), caller)?;
+        let export = self.shard.at_home(&replica, |replica| async move {
+            if !replica.leads() || !replica.has_leader_lease() {
+                return Err(CLUSTER_NOT_AVAILABLE);
+            }
+            let pinned = tokio::time::timeout(CHECKPOINT_TIMEOUT, replica.export(with_consumers)).await;
+            pinned.map_err(|_| failed("the checkpoint timed out"))?.map_err(failed)
+        });
+        let (export, transfer) = (export.await, Transfer { id: id.clone(), url: None });
+        let start = move |work: &mut Work| {
+            let export = export?;
+            let pinned = PinnedStream { transfer, stream: describe(&export, live)?, image_bytes: export.image().len() };
+            *work = Work::Backup(Box::new(export));
+            Ok(pinned)
+        };
+        self.transfers.with(&id, start).await
+    }
+
+    pub(super) async fn read_image(&self, id: &str, offset: usize) -> Result<Bytes, ApiError> {
+        let read = move |work: &mut Work| {
+            let image = export_of(work)?.image();
+            let start = offset.min(image.len());
+            Ok(image.slice(start..image.len().min(start + IMAGE_READ_BYTES)))
+        };
+        self.transfers.with(id, read).await
+    }
+
+    pub(super) async fn read_messages(&self, id: &str, from: StreamSeq, through: StreamSeq) -> Result<Bytes, ApiError> {
+        self.transfers.with(id, move |work| export_of(work)?.read(from, through).map_err(failed)).await
+    }
+}
+
+fn failed(why: impl Display) -> ApiError {
+    ApiError { code: 503, err_code: 10_064, description: format!("snapshot failed: {why}").into() }
+}
+
+fn export_of(work: &mut Work) -> Result<&mut Export, ApiError> {
+    match work {
+        Work::Backup(export) => Ok(export),
+        _ => Err(rejected("the transfer is not a backup in progress")),
+    }
+}
+
+/// An image lacks the first message's time and the number of subjects, so those come from the `live` state.
+fn describe(export: &Export, live: StreamState) -> Result<SnapshotResponse, ApiError> {
+    let (state, counts) = (export.state(), export.state().counts());
+    Ok(SnapshotResponse {
+        config: serde_json::from_str(state.config_json()).map_err(failed)?,
+        state: StreamState {
+            messages: counts.messages,
+            bytes: counts.bytes,
+            first_seq: counts.first_seq,
+            last_seq: counts.last_seq,
+            last_ts: if counts.last_seq == live.last_seq {
+                live.last_ts
+            } else {
+                ApiTime::from_ns(counts.last_ts.get())
+            },
+            num_deleted: counts.num_deleted,
+            consumer_count: state.consumer_count() as u64,
+            ..live
+        },
+    })
+}

@@ -1,0 +1,121 @@
+//! A restore's steps: plan, stage, write and commit.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use headwater_core::catalog::{CatalogCommand, CatalogResponse, NodeName, Replica, RestoreCommand, StreamKey};
+use headwater_core::ids::{Account, GroupId, StreamId};
+use headwater_core::memory::{Growth, Limit, NO_MEMORY_FOR_STREAM};
+use headwater_protocol::api::backup::{RestoreOptions, Transfer, rejected, unavailable};
+use headwater_protocol::api::error::{ApiError, CLUSTER_NOT_AVAILABLE};
+use headwater_protocol::api::stream::StreamInfo;
+
+use super::staging::{Limits, Staging};
+use super::transfers::Work;
+use super::{Backups, Caller, META_RESTORE, Operation};
+
+/// The share of the memory limit that an archive's image, or one of its frames, may take.
+const ADMIN_MEMORY_DIVISOR: u64 = 4;
+const CLIENT_MEMORY_DIVISOR: u64 = 64;
+
+impl Backups {
+    pub(super) async fn plan(
+        self: &Arc<Self>,
+        caller: Caller,
+        mut options: Box<RestoreOptions>,
+    ) -> Result<Bytes, ApiError> {
+        let mut config = std::mem::take(&mut options.config);
+        if options.up_to_seq.or(options.up_to_time).is_some() && (config.mirror.is_some() || !config.sources.is_empty())
+        {
+            return Err(rejected("a stream with a mirror or sources can only be restored whole"));
+        }
+        config.metadata.remove(META_RESTORE);
+        config.metadata.extend(options.restore_id.take().map(|id| (META_RESTORE.to_owned(), id)));
+        let (config, node) = self.stream_catalog.plan_restore(&caller.account(), config).await?;
+        options.config = config;
+        self.call(Operation::Stage { node, caller, options }, Bytes::new()).await
+    }
+
+    pub(super) async fn stage(&self, caller: Caller, options: RestoreOptions) -> Result<Transfer, ApiError> {
+        let id = self.transfers.open(self.nodes.own_id(), &caller)?;
+        let reserved = self.reserve(&id).await;
+        let in_account = self.accounts.limits(&caller.account).and_then(|limits| limits.max_consumers);
+        let limits = Limits {
+            item_bytes: self.budget.limit()
+                / if caller.is_admin { ADMIN_MEMORY_DIVISOR } else { CLIENT_MEMORY_DIVISOR },
+            consumers: in_account.unwrap_or(u64::MAX).min(self.budget.limits().max(Limit::Consumers) as u64),
+        };
+        let store = Arc::clone(&self.store);
+        let start = move |work: &mut Work| {
+            *work = Work::Restore(Box::new(Staging::create(&store, reserved?, caller, options, limits)?));
+            Ok(())
+        };
+        self.transfers.with(&id, start).await?;
+        Ok(Transfer { id, url: None })
+    }
+
+    async fn reserve(&self, transfer: &str) -> Result<(StreamId, GroupId), ApiError> {
+        let _until_recorded = self.transfers.reserving.read().await;
+        let replica = Replica { node: NodeName::new(self.nodes.own_name()), raft_id: self.nodes.own_id() };
+        let written = self.meta.write(None, CatalogCommand::Restore(RestoreCommand::Reserve { replica })).await;
+        let Ok(CatalogResponse::Created { id, group }) = written else { return Err(CLUSTER_NOT_AVAILABLE) };
+        self.transfers.record_reservation(transfer, id);
+        Ok((id, group))
+    }
+
+    pub(super) async fn write(self: &Arc<Self>, id: &str, offset: u64, data: Bytes) -> Result<(), ApiError> {
+        let stored = if self.space.max_store_size().is_some() { self.shard.stored_bytes().await } else { 0 };
+        let this = Arc::clone(self);
+        let write = move |work: &mut Work| {
+            let Work::Restore(staging) = work else { return Err(not_a_restore()) };
+            if !this.budget.admit(Growth::Stream) {
+                return Err(NO_MEMORY_FOR_STREAM);
+            }
+            staging.write(offset, &data)?;
+            this.check_space(stored + staging.bytes())?;
+            this.stream_catalog.check_room(&staging.size())
+        };
+        self.transfers.with(id, write).await
+    }
+
+    /// Measures the volume itself, because a restore can fill it between two of the node's measurements. Blocking.
+    fn check_space(&self, stored: u64) -> Result<(), ApiError> {
+        let floor = self.space.report().map_or(0, |space| space.min_free_bytes);
+        let flag = if self.space.max_store_size().is_some_and(|max| stored > max) {
+            "--max-store-size"
+        } else if self.store.disk().available_bytes(self.store.dir()).is_ok_and(|free| free < floor) {
+            "--min-free-space"
+        } else {
+            return Ok(());
+        };
+        Err(unavailable(format_args!("node {} has no space for the stream within {flag}", self.nodes.own_name())))
+    }
+
+    pub(super) async fn commit(self: &Arc<Self>, id: &str) -> Result<(), ApiError> {
+        let seal = |work: &mut Work| match std::mem::take(work) {
+            Work::Restore(staging) => staging.seal(headwater_host::clock::now()),
+            _ => Err(not_a_restore()),
+        };
+        let staged = self.transfers.with(id, seal).await?;
+        let created = self.call(Operation::Create(Box::new(staged)), Bytes::new()).await;
+        self.transfers.close(id).await;
+        if created == Err(CLUSTER_NOT_AVAILABLE) {
+            return Err(unavailable("the catalog did not answer; the stream is either restored whole or absent"));
+        }
+        created.map(drop)
+    }
+
+    /// Describes a stream once a quorum of its replicas, and all that are up, have its data.
+    pub(crate) async fn replicated_info(&self, account: &Account, stream: &str) -> Option<StreamInfo> {
+        let entry = self.meta.read(|c| c.stream_by_name(&StreamKey::new(account.as_str(), stream)).cloned())?;
+        let learners = || entry.rejoined.values().filter(|member| !member.votes);
+        let is_replicated = entry.replicas.len() >= entry.wanted_replicas()
+            && 2 * learners().count() < entry.replicas.len()
+            && !learners().any(|member| self.nodes.is_up(member.incarnation));
+        if is_replicated { self.stream_infos.ready_info(account, &entry).await.ok() } else { None }
+    }
+}
+
+fn not_a_restore() -> ApiError {
+    rejected("the transfer is not a restore in progress")
+}

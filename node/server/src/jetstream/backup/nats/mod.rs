@@ -1,0 +1,83 @@
+//! `STREAM.SNAPSHOT` and `STREAM.RESTORE`. The client's node speaks their chunk protocols, and drives a transfer.
+
+mod restore;
+mod snapshot;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use headwater_broker::{Broker, Inbound, Router};
+use headwater_core::ids::Account;
+use parking_lot::Mutex;
+use tokio::sync::{Semaphore, mpsc};
+
+use super::{Backups, Caller};
+use crate::shard::catch_up::CatchUp;
+use crate::shard::held::OwnedMessage;
+
+/// Starts the subjects of chunks and of their acknowledgements.
+pub(crate) const PREFIX: &[u8] = b"$JS.SNAPSHOT.";
+
+pub(crate) struct SnapshotApi {
+    broker: Broker,
+    catch_up: Arc<CatchUp>,
+    backups: Arc<Backups>,
+    /// By account and subject.
+    inboxes: Mutex<BTreeMap<(Account, Vec<u8>), Inbox>>,
+}
+
+enum Inbox {
+    /// Each acknowledgement frees one chunk of the window.
+    Acks {
+        window: Arc<Semaphore>,
+        chunks_max: usize,
+    },
+    Chunks(mpsc::Sender<OwnedMessage>),
+}
+
+/// Receives on a subject until it is dropped.
+struct Session {
+    api: Arc<SnapshotApi>,
+    account: Account,
+    router: Router,
+    subject: String,
+}
+
+impl Drop for Session {
+    fn drop(&mut self) {
+        self.api.inboxes.lock().remove(&(self.account.clone(), self.subject.clone().into_bytes()));
+    }
+}
+
+impl SnapshotApi {
+    pub(crate) fn new(broker: &Broker, catch_up: &Arc<CatchUp>, backups: &Arc<Backups>) -> Arc<Self> {
+        let (catch_up, backups) = (Arc::clone(catch_up), Arc::clone(backups));
+        Arc::new(Self { broker: broker.clone(), catch_up, backups, inboxes: Mutex::default() })
+    }
+
+    /// Takes a message under [`PREFIX`]. False if no session of the account takes it.
+    pub(crate) fn receive(&self, account: &Account, msg: &Inbound<'_>) -> bool {
+        // An acknowledgement has the chunk's size and number after the session's five tokens.
+        let mut dots = msg.subject.iter().enumerate().filter(|(_, byte)| **byte == b'.');
+        let subject = dots.nth(4).map_or(msg.subject, |(at, _)| &msg.subject[..at]);
+        match self.inboxes.lock().get(&(account.clone(), subject.to_vec())) {
+            Some(Inbox::Acks { window, chunks_max }) => {
+                window.add_permits(usize::from(window.available_permits() < *chunks_max));
+                true
+            }
+            Some(Inbox::Chunks(chunks)) => chunks.try_send(OwnedMessage::new(msg)).is_ok(),
+            None => false,
+        }
+    }
+
+    fn listen(self: &Arc<Self>, account: &Account, verb: &str, stream: &str, inbox: Inbox) -> Session {
+        let subject = format!("$JS.SNAPSHOT.{verb}.{stream}.{:032x}", rand::random::<u128>());
+        self.inboxes.lock().insert((account.clone(), subject.clone().into_bytes()), inbox);
+        let router = self.broker.router(account).into_owned();
+        Session { api: Arc::clone(self), account: account.clone(), router, subject }
+    }
+}
+
+fn client(account: &Account) -> Caller {
+    Caller { account: account.to_string(), is_admin: false }
+}

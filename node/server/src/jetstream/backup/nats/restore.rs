@@ -1,0 +1,112 @@
+//! Receives a stream's archive from a client, one request for each chunk.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use headwater_broker::Inbound;
+use headwater_core::archive::s2;
+use headwater_core::ids::Account;
+use headwater_protocol::api::backup::{
+    RestoreOptions, RestoreRequest, RestoreResponse, Transfer, bad_archive, unavailable,
+};
+use headwater_protocol::api::envelope::{self, ResponseType};
+use headwater_protocol::api::error::{ApiError, STREAM_NOT_FOUND};
+use headwater_protocol::api::route::ApiRoute;
+use headwater_protocol::api::stream::StreamCreateResponse;
+use headwater_protocol::api::{parse_body, stream_rules};
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::{Inbox, Session, SnapshotApi, client};
+use crate::jetstream::api::{Answer, ok};
+use crate::jetstream::backup::{Operation, Step};
+use crate::shard::held::OwnedMessage;
+
+/// Clients wait for each chunk's reply. One that runs further ahead gets "no responders".
+const QUEUED_CHUNKS_MAX: usize = 2;
+const CHUNK_TIMEOUT: Duration = Duration::from_secs(30);
+/// Clients wait an hour for the last reply.
+const REPLICATION_TIMEOUT: Duration = Duration::from_secs(55 * 60);
+/// A stream that this node's catalog lacks so long after the commit was deleted.
+const CATALOG_LAG_MAX: Duration = Duration::from_secs(10);
+const POLL: Duration = Duration::from_millis(50);
+
+struct Receiver {
+    session: Session,
+    stream: String,
+    transfer: String,
+    decoder: s2::Decoder,
+    offset: u64,
+}
+
+impl SnapshotApi {
+    pub(crate) async fn restore(
+        self: &Arc<Self>,
+        account: &Account,
+        route: &ApiRoute<'_>,
+        stream: &str,
+        payload: &[u8],
+    ) -> Answer {
+        let RestoreRequest { config, .. } = parse_body(payload)?;
+        stream_rules::check_subject_name(stream, &config)?;
+        let options = Box::new(RestoreOptions { config, ..RestoreOptions::default() });
+        let Transfer { id, .. } = self.backups.ask(Operation::Restore { caller: client(account), options }).await?;
+        let (sender, chunks) = mpsc::channel(QUEUED_CHUNKS_MAX);
+        let session = self.listen(account, "RESTORE", stream, Inbox::Chunks(sender));
+        let response = RestoreResponse { deliver_subject: session.subject.clone() };
+        let receiver =
+            Receiver { session, stream: stream.to_owned(), transfer: id, decoder: s2::Decoder::default(), offset: 0 };
+        tokio::spawn(receiver.run(chunks));
+        ok(route, &response)
+    }
+}
+
+impl Receiver {
+    async fn run(mut self, mut chunks: mpsc::Receiver<OwnedMessage>) {
+        let last = loop {
+            let Ok(Some(chunk)) = timeout(CHUNK_TIMEOUT, chunks.recv()).await else { break None };
+            if chunk.get().payload.is_empty() {
+                break Some((chunk, self.finish().await));
+            }
+            match self.write(chunk.get().payload).await {
+                Ok(()) => self.reply(&chunk, ""),
+                Err(error) => break Some((chunk, Err(error))),
+            }
+        };
+        let _times_out = self.session.api.backups.step(&self.transfer, Step::Close, Bytes::new()).await;
+        if let Some((request, result)) = last {
+            self.reply(&request, &envelope::respond(ResponseType("stream_create_response"), &result));
+        }
+    }
+
+    fn reply(&self, request: &OwnedMessage, body: &str) {
+        if let Some(subject) = request.get().reply {
+            self.session.router.publish(&Inbound { subject, reply: None, headers: &[], payload: body.as_bytes() });
+        }
+    }
+
+    async fn write(&mut self, chunk: &[u8]) -> Result<(), ApiError> {
+        let (offset, data) = (self.offset, self.decoder.decode(chunk).map_err(bad_archive)?);
+        self.offset += data.len() as u64;
+        self.session.api.backups.step(&self.transfer, Step::Write { offset }, data.into()).await.map(drop)
+    }
+
+    async fn finish(&self) -> Result<StreamCreateResponse, ApiError> {
+        let Session { api, account, .. } = &self.session;
+        self.decoder.finish().map_err(bad_archive)?;
+        api.backups.step(&self.transfer, Step::Commit, Bytes::new()).await?;
+        api.catch_up.after_change().await;
+        let committed = Instant::now();
+        while committed.elapsed() < REPLICATION_TIMEOUT {
+            if let Some(info) = api.backups.replicated_info(account, &self.stream).await {
+                return Ok(StreamCreateResponse { info, did_create: true });
+            }
+            if committed.elapsed() > CATALOG_LAG_MAX && api.backups.meta.stream_id(account, &self.stream).is_none() {
+                return Err(STREAM_NOT_FOUND);
+            }
+            sleep(POLL).await;
+        }
+        Err(unavailable("the stream is restored, but not yet on all of its replicas"))
+    }
+}

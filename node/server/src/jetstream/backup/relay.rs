@@ -1,0 +1,98 @@
+//! Takes an operation to the node that must execute it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use headwater_core::format_level::FormatLevel;
+use headwater_protocol::api::backup::unavailable;
+use headwater_protocol::api::error::{ApiError, CLUSTER_NOT_AVAILABLE};
+use headwater_transport::NodeId;
+use serde::de::DeserializeOwned;
+use tokio::time::{Instant, sleep};
+
+use super::{Backups, Operation, Step, json, node_of};
+use crate::peer;
+use crate::peer::backup::BackupMessage;
+use crate::shard::routes::Owner;
+
+/// Long enough for an election.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
+const CALL_TIMEOUT: Duration = Duration::from_secs(120);
+const RETRY: Duration = Duration::from_millis(50);
+
+impl Backups {
+    /// Executes an operation that returns JSON.
+    pub(crate) async fn ask<T: DeserializeOwned>(self: &Arc<Self>, operation: Operation) -> Result<T, ApiError> {
+        serde_json::from_slice(&self.call(operation, Bytes::new()).await?).map_err(unavailable)
+    }
+
+    pub(crate) async fn step(self: &Arc<Self>, id: &str, step: Step, data: Bytes) -> Result<Bytes, ApiError> {
+        self.call(Operation::Step(id.to_owned(), step), data).await
+    }
+
+    pub(super) async fn call(self: &Arc<Self>, operation: Operation, data: Bytes) -> Result<Bytes, ApiError> {
+        self.formats.require(FormatLevel::STREAM_FEATURES, "backup and restore").await.map_err(unavailable)?;
+        let (deadline, is_repeatable) = (Instant::now() + LEADER_TIMEOUT, !matches!(operation, Operation::Step(..)));
+        loop {
+            let result = match self.place(&operation) {
+                Some(node) if node == self.nodes.own_id() => self.spawn(operation.clone(), data.clone()).await,
+                Some(node) => {
+                    let request = BackupMessage { head: json(&operation), data: data.clone() };
+                    match peer::call(&self.transport, node, &request, CALL_TIMEOUT).await {
+                        Ok(reply) if reply.head.is_empty() => Ok(reply.data),
+                        Ok(reply) => Err(serde_json::from_slice(&reply.head).unwrap_or_else(unavailable)),
+                        Err(_) if is_repeatable => Err(CLUSTER_NOT_AVAILABLE),
+                        Err(error) => {
+                            Err(unavailable(format_args!("node {} does not answer: {error}", self.nodes.label(node))))
+                        }
+                    }
+                }
+                None => Err(CLUSTER_NOT_AVAILABLE),
+            };
+            if result != Err(CLUSTER_NOT_AVAILABLE) || !is_repeatable || Instant::now() >= deadline {
+                return result;
+            }
+            sleep(RETRY).await;
+        }
+    }
+
+    /// Serves a peer. If leadership has moved, the peer tries again.
+    pub(crate) async fn serve(self: &Arc<Self>, BackupMessage { head, data }: BackupMessage) -> BackupMessage {
+        let result = match serde_json::from_slice(&head) {
+            Ok(operation) if self.place(&operation) == Some(self.nodes.own_id()) => self.spawn(operation, data).await,
+            Ok(_) => Err(CLUSTER_NOT_AVAILABLE),
+            Err(error) => Err(unavailable(error)),
+        };
+        match result {
+            Ok(data) => BackupMessage { head: Bytes::new(), data },
+            Err(error) => BackupMessage { head: json(&error), data: Bytes::new() },
+        }
+    }
+
+    /// In a task of its own, an operation finishes even if its caller disconnects.
+    fn spawn(self: &Arc<Self>, operation: Operation, data: Bytes) -> BoxFuture<'static, Result<Bytes, ApiError>> {
+        let task = tokio::spawn(Arc::clone(self).execute(operation, data));
+        Box::pin(async { task.await.map_err(unavailable)? })
+    }
+
+    fn place(&self, operation: &Operation) -> Option<NodeId> {
+        let own = self.nodes.own_id();
+        let catalog_leader = || self.meta.leader().filter(|node| *node != own || self.meta.has_leader_lease());
+        match operation {
+            Operation::List | Operation::Restore { .. } | Operation::Create(_) => catalog_leader(),
+            Operation::Stage { node, .. } => Some(*node),
+            Operation::Step(id, _) => node_of(id).or(Some(own)),
+            Operation::Pin { caller, stream, .. } => {
+                match self.meta.stream_id(&caller.account(), stream).map(|id| self.shard.leader(id)) {
+                    Some(Owner::Here(_)) => Some(own),
+                    Some(Owner::Node(node)) => Some(node),
+                    Some(Owner::Nobody) => None,
+                    // Only the catalog's leader can tell that a stream does not exist.
+                    None => catalog_leader(),
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,121 @@
+//! The transfers in progress on this node, and their limits.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use headwater_core::ids::StreamId;
+use headwater_protocol::api::backup::unavailable;
+use headwater_protocol::api::error::ApiError;
+use headwater_replica::Export;
+use headwater_replica::panics::contain;
+use headwater_transport::NodeId;
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tokio::time::Instant;
+
+use super::Caller;
+use super::staging::Staging;
+use crate::runtime::blocking;
+
+/// For administrators, and again for all clients together, so that clients cannot block a scheduled backup.
+const TRANSFERS_MAX: usize = 32;
+const TRANSFERS_PER_ACCOUNT_MAX: usize = 4;
+const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
+
+#[derive(Default)]
+pub(super) enum Work {
+    /// It is starting, committing or has failed.
+    #[default]
+    None,
+    Backup(Box<Export>),
+    Restore(Box<Staging>),
+}
+
+struct Entry {
+    caller: Caller,
+    last_used: Instant,
+    reserved: Option<StreamId>,
+    work: Arc<tokio::sync::Mutex<Work>>,
+}
+
+#[derive(Default)]
+pub(crate) struct Transfers {
+    entries: Mutex<BTreeMap<String, Entry>>,
+    /// Shared from asking for a reservation until it is recorded here.
+    pub(super) reserving: tokio::sync::RwLock<()>,
+    pub(super) restore_ended: Notify,
+}
+
+/// The node that a transfer lives on.
+pub(crate) fn node_of(id: &str) -> Option<NodeId> {
+    id.split_once('-')?.0.parse().ok().map(NodeId::new)
+}
+
+impl Transfers {
+    /// Returns the id of a new transfer.
+    pub(super) fn open(&self, node: NodeId, caller: &Caller) -> Result<String, ApiError> {
+        let mut entries = self.entries.lock();
+        let alike = || entries.values().filter(|entry| entry.caller.is_admin == caller.is_admin);
+        let in_account = alike().filter(|entry| entry.caller.account == caller.account).count();
+        if alike().count() >= TRANSFERS_MAX || (!caller.is_admin && in_account >= TRANSFERS_PER_ACCOUNT_MAX) {
+            return Err(unavailable("too many backups and restores are in progress"));
+        }
+        let id = format!("{}-{:032x}", node.get(), rand::random::<u128>());
+        let entry = Entry { caller: caller.clone(), last_used: Instant::now(), reserved: None, work: Arc::default() };
+        entries.insert(id.clone(), entry);
+        Ok(id)
+    }
+
+    /// Runs a step off the data thread, after the transfer's earlier steps. An error ends the transfer.
+    pub(super) async fn with<T: Send + 'static>(
+        &self,
+        id: &str,
+        step: impl FnOnce(&mut Work) -> Result<T, ApiError> + Send + 'static,
+    ) -> Result<T, ApiError> {
+        let work = self.entries.lock().get_mut(id).map(|entry| {
+            entry.last_used = Instant::now();
+            Arc::clone(&entry.work)
+        });
+        let work =
+            work.ok_or_else(|| unavailable("the transfer has failed or timed out, or its node has restarted"))?;
+        let mut work = work.lock_owned().await;
+        let result = blocking(move || {
+            let result = contain(|| step(&mut work)).unwrap_or_else(|panic| Err(unavailable(panic)));
+            result.inspect_err(|_| *work = Work::None)
+        });
+        let result = result.await;
+        if result.is_err() {
+            self.close(id).await;
+        }
+        result
+    }
+
+    pub(super) async fn close(&self, id: &str) {
+        let Some(work) = self.entries.lock().get(id).map(|entry| Arc::clone(&entry.work)) else { return };
+        let mut work = work.lock_owned().await;
+        blocking(move || *work = Work::None).await;
+        if self.entries.lock().remove(id).is_some_and(|entry| entry.reserved.is_some()) {
+            self.restore_ended.notify_one();
+        }
+    }
+
+    pub(super) async fn close_idle(&self) {
+        let idle = |(id, entry): (&String, &Entry)| (entry.last_used.elapsed() > IDLE_TIMEOUT).then(|| id.clone());
+        let ids: Vec<String> = self.entries.lock().iter().filter_map(idle).collect();
+        for id in ids {
+            tracing::warn!("a backup or restore timed out");
+            self.close(&id).await;
+        }
+    }
+
+    pub(super) fn record_reservation(&self, id: &str, stream: StreamId) {
+        if let Some(entry) = self.entries.lock().get_mut(id) {
+            entry.reserved = Some(stream);
+        }
+    }
+
+    pub(super) fn is_restoring(&self, stream: StreamId) -> bool {
+        self.entries.lock().values().any(|entry| entry.reserved == Some(stream))
+    }
+}

@@ -1,0 +1,102 @@
+//! Admits a restore before its upload, and again when it creates the stream.
+
+use headwater_core::account::storage::StreamSize;
+use headwater_core::catalog::{CatalogCommand, CatalogRefusal, CatalogResponse, RestoreCommand, StreamKey};
+use headwater_core::ids::{Account, StreamId, Timestamp};
+use headwater_protocol::api::backup::{STREAM_EXISTS, unavailable};
+use headwater_protocol::api::error::{self, ApiError};
+use headwater_protocol::api::stream_config::{Storage, StreamConfig};
+use headwater_protocol::api::stream_rules;
+use headwater_transport::NodeId;
+use serde::{Deserialize, Serialize};
+
+use super::{ChangeError, StreamCatalog, account_limits, required_tags};
+
+/// A stream whose files are complete and durable on one node.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct StagedStream {
+    pub(crate) size: StreamSize,
+    pub(crate) config: StreamConfig,
+    pub(crate) created: Timestamp,
+}
+
+impl StreamCatalog {
+    /// The normalized configuration, and the node that is to stage the files.
+    pub(crate) async fn plan_restore(
+        &self,
+        account: &Account,
+        config: StreamConfig,
+    ) -> Result<(StreamConfig, NodeId), ApiError> {
+        self.await_nodes(config.num_replicas).await;
+        let (rules, sealed) = (self.rules(false), config.sealed);
+        let mut config = stream_rules::validate_stream_config(StreamConfig { sealed: false, ..config }, &rules)?;
+        if sealed {
+            config = stream_rules::validate_stream_update(&config, StreamConfig { sealed, ..config.clone() }, &rules)?;
+        }
+        headwater_replica::config::durability(&config).map_err(error::stream_invalid_config)?;
+        let key = StreamKey::new(account.as_str(), &config.name);
+        self.admit_restore(&key, &config)?;
+        let tags = required_tags(&self.meta, &self.nodes, &config)?;
+        let replicas = self.placer.new_stream(&key, usize::try_from(config.num_replicas).unwrap_or(1), &tags)?;
+        let node = replicas.iter().map(|replica| replica.raft_id).find(|node| self.nodes.is_up(*node));
+        Ok((config, node.ok_or(error::CLUSTER_NO_PEERS)?))
+    }
+
+    /// Creates the stream. It can be repeated.
+    pub(crate) async fn commit_restore(&self, staged: StagedStream) -> Result<(), ApiError> {
+        let StagedStream { size, config, created } = staged;
+        let (id, key) = (size.stream, StreamKey::new(&size.account, &config.name));
+        let _one_at_a_time = self.creating.lock().await;
+        if self.meta.read(|c| c.stream(id).is_some()) {
+            return Ok(());
+        }
+        self.admit_restore(&key, &config)?;
+        self.check_room(&size)?;
+        let json = serde_json::to_value(&config).expect("a configuration is plain data");
+        let commit = RestoreCommand::Commit { id, key, subjects: config.subjects, config: json, created };
+        let written = self.meta.write_as_leader(None, CatalogCommand::Restore(commit)).await;
+        if let CatalogResponse::Refused(why) = written.map_err(ChangeError::from)? {
+            return Err(refusal(why));
+        }
+        // The next restore must count it, even before its leader reports.
+        if self.accounts.room(&size.account, size.in_memory, id).is_some() {
+            self.accounts.ledger.write().record(&size);
+        }
+        self.advisories.stream_created(&Account::new(&size.account), &config.name);
+        Ok(())
+    }
+
+    /// Checks a stream's size against its account's limit. Any node can.
+    pub(crate) fn check_room(&self, size: &StreamSize) -> Result<(), ApiError> {
+        match self.accounts.room(&size.account, size.in_memory, size.stream).is_some_and(|room| size.bytes > room) {
+            true if size.in_memory => Err(error::MEMORY_RESOURCES_EXCEEDED),
+            true => Err(error::STORAGE_RESOURCES_EXCEEDED),
+            false => Ok(()),
+        }
+    }
+
+    fn admit_restore(&self, key: &StreamKey, config: &StreamConfig) -> Result<(), ApiError> {
+        self.check_lease().map_err(ChangeError::from)?;
+        let limits = self.accounts.limits(&key.account).filter(|limits| !limits.lacks_jetstream);
+        let limits = limits.ok_or(error::NOT_ENABLED_FOR_ACCOUNT)?;
+        self.meta.read(|catalog| {
+            catalog.check_vacant(key, &config.subjects).map_err(refusal)?;
+            self.budget.admit_stream(catalog.stream_count())?;
+            account_limits::check(catalog, key, &limits, None, config)
+        })
+    }
+}
+
+/// What `bytes` of messages count against an account once they are on all replicas.
+pub(crate) fn replicated_size(account: &Account, stream: StreamId, config: &StreamConfig, bytes: u64) -> StreamSize {
+    let bytes = bytes.saturating_mul(config.num_replicas.unsigned_abs());
+    StreamSize { stream, account: account.to_string(), in_memory: config.storage == Storage::Memory, bytes }
+}
+
+fn refusal(why: CatalogRefusal) -> ApiError {
+    match why {
+        CatalogRefusal::StreamExists => STREAM_EXISTS,
+        CatalogRefusal::StreamNotFound => unavailable("the restore was abandoned"),
+        why => ChangeError::from(why).into(),
+    }
+}
