@@ -8,7 +8,7 @@ TARGET_DIR = $(abspath $(or $(CARGO_TARGET_DIR),target))
 TOOLS_PATH = $(shell tests/tools/install path)
 export CARGO_TERM_COLOR ?= auto
 
-.PHONY: help demo test check upgrade e2e sim mutants soak sweep powerloss burst floods fuzz bench bench-quick bench-apps bench-access bench-cli bench-settings bench-shards bench-features bench-stalls scale micro restart fix generate tools
+.PHONY: help demo test check upgrade e2e sim mutants soak sweep powerloss burst floods fuzz bench bench-quick bench-apps bench-access bench-backup bench-cli bench-settings bench-shards bench-features bench-stalls scale micro restart fix generate tools
 
 help: ## list the targets
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## (.*)/  make \1\t\2/' | expand -t 22
@@ -115,6 +115,10 @@ bench-settings: ## what allowAsyncFlush and syncMode gain, on this disk and a th
 bench-access: ## what permissions and TLS between nodes cost, about 5 minutes; needs Go and openssl
 	@$(CARGO) build --release --locked -q -p headwater
 	@HEADWATER_BIN=$(TARGET_DIR)/release/headwater tests/bench/access.py
+
+bench-backup: ## backup and restore of 5 GB beside a plain copy; needs 17 GB of disk
+	@$(CARGO) build --release --locked -q -p headwater
+	@HEADWATER_BIN=$(TARGET_DIR)/release/headwater tests/bench/backup.py
 
 bench-shards: ## one node with 1, 2, 4 and 8 threads, about 3 minutes; needs Go
 	@$(CARGO) build --release --locked -q -p headwater

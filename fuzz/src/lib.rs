@@ -6,6 +6,7 @@
 //! seeds and a few thousand changes of them with every other test.
 
 mod access;
+mod archive;
 mod blocks;
 mod catalogue;
 mod client;
@@ -43,6 +44,7 @@ pub const TARGETS: &[Target] = &[
         seeds: client::seeds,
         run: client::run,
     },
+    Target { name: "archive", about: "uploaded stream archives", seeds: archive::seeds, run: archive::run },
     Target { name: "headers", about: "header blocks", seeds: text::header_seeds, run: text::headers },
     Target {
         name: "subjects",

@@ -1,0 +1,61 @@
+"""A real S3 server on loopback: SeaweedFS, with one bucket and one pair of keys."""
+
+import contextlib
+import json
+import subprocess
+import urllib.request
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+
+from servers import free_port
+from world import eventually
+
+KEYS = {"AWS_ACCESS_KEY_ID": "test-key-id", "AWS_SECRET_ACCESS_KEY": "test-secret-key"}
+BUCKET = "backups"
+
+
+@dataclass
+class S3:
+    port: int
+    filer_port: int
+
+    def file(self, method: str, key: str, data: bytes | None = None) -> bytes:
+        """Reaches an object through SeaweedFS's file API, which needs no signature."""
+        url = f"http://127.0.0.1:{self.filer_port}/buckets/{BUCKET}/{key}"
+        request = urllib.request.Request(url, data, {"Content-Type": "application/octet-stream"}, method=method)
+        with urllib.request.urlopen(request, timeout=30) as response:
+            return bytes(response.read())
+
+
+@contextlib.contextmanager
+def serve(weed: str, directory: Path) -> Iterator[S3]:
+    directory.mkdir()
+    keys = {"accessKey": KEYS["AWS_ACCESS_KEY_ID"], "secretKey": KEYS["AWS_SECRET_ACCESS_KEY"]}
+    identity = {"name": "test", "credentials": [keys], "actions": ["Admin", "Read", "Write", "List"]}
+    (directory / "s3.json").write_text(json.dumps({"identities": [identity]}))
+    parts = ("master", "volume", "filer", "s3")
+    ports = {f"{part}.{kind}": free_port() for part in parts for kind in ("port", "port.grpc")}
+    flags = {
+        **ports,
+        "dir": directory,
+        "ip": "127.0.0.1",
+        "ip.bind": "127.0.0.1",
+        "master.telemetry": "false",
+        "master.peers": "none",
+        "master.volumeSizeLimitMB": 1024,
+        "volume.max": 100,
+        "filer.localSocket": directory / "filer.sock",
+        "s3.localSocket": directory / "s3.sock",
+        "s3.config": directory / "s3.json",
+        "s3.port.iceberg": 0,
+    }
+    command = [weed, "-logtostderr", "server", "-s3", *(f"-{flag}={value}" for flag, value in flags.items())]
+    with (directory / "log").open("w") as log, subprocess.Popen(command, cwd=directory, stdout=log, stderr=log) as server:
+        try:
+            s3 = S3(ports["s3.port"], ports["filer.port"])
+            eventually(lambda: s3.file("PUT", "ready", b"ready"), 60)
+            eventually(lambda: urllib.request.urlopen(f"http://127.0.0.1:{s3.port}/status", timeout=5).close() or True)
+            yield s3
+        finally:
+            server.kill()

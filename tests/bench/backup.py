@@ -1,0 +1,111 @@
+#!/usr/bin/env python3
+"""Compares backup and restore with a plain copy of the stream's files to and from the same directory.
+
+Headwater is HEADWATER_BIN or the release build. Files are evicted from the page cache before each step, and the copies
+are fsynced as backups are. Prints a Markdown table.
+"""
+
+import argparse
+import json
+import os
+import re
+import shutil
+import socket
+import subprocess
+import sys
+import tempfile
+import time
+from pathlib import Path
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "conformance"))
+from servers import Cluster, find_headwater, js_api, stream_leader
+
+BATCH_BYTES = 4 << 20
+
+
+def fill(port: int, count: int, size: int) -> None:
+    """Publishes random payloads, and waits for the last of each batch."""
+    batch = max(BATCH_BYTES // size, 1)
+    with socket.create_connection(("127.0.0.1", port), timeout=60) as connection, connection.makefile("rb") as reader:
+        connection.sendall(b'CONNECT {"verbose":false}\r\nSUB ack 1\r\n')
+        for start in range(0, count, batch):
+            replies = [b""] * (min(batch, count - start) - 1) + [b"ack"]
+            connection.sendall(b"".join(b"PUB B %s %d\r\n%s\r\n" % (to, size, os.urandom(size)) for to in replies))
+            while (line := reader.readline()) and not line.startswith(b"{"):
+                if line.startswith(b"PING"):
+                    connection.sendall(b"PONG\r\n")
+            assert json.loads(line).get("seq") == start + len(replies), line
+
+
+def flush(directory: Path, evict: bool) -> None:
+    for path in filter(Path.is_file, directory.rglob("*")):
+        with path.open("rb") as file:
+            os.fsync(file.fileno())
+            if evict:
+                os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+
+
+def copy(source: Path, target: Path) -> float:
+    flush(source, evict=True)
+    started = time.monotonic()
+    shutil.copytree(source, target)
+    flush(target, evict=False)
+    return time.monotonic() - started
+
+
+def peak_mib(pid: int) -> float:
+    return int(re.findall(r"VmHWM:\s*(\d+)", Path(f"/proc/{pid}/status").read_text())[0]) / 1024
+
+
+def command(cluster: Cluster, verb: str, storage: Path) -> tuple[float, float, dict[str, int]]:
+    """Seconds, the largest growth of a node's resident memory in MiB, and the command's result."""
+    for pid in cluster.pids:
+        Path(f"/proc/{pid}/clear_refs").write_text("5")  # resets the peak
+    before, started = {pid: peak_mib(pid) for pid in cluster.pids}, time.monotonic()
+    flags = ["--json", f"--storage={storage}", f"--url=http://127.0.0.1:{cluster.ports[0][1]}"]
+    result = json.loads(subprocess.check_output([cluster.binary, "backup", verb, *flags]))
+    return time.monotonic() - started, max(peak_mib(pid) - was for pid, was in before.items()), result
+
+
+def measure(home: Path, target: Path, nodes: int, count: int, size: int) -> None:
+    binary, storage = find_headwater(("release",)), target / "backups"
+    with Cluster("headwater", binary, nodes, home / "old") as old:
+        old.wait_ready()
+        js_api(old.client_ports[0], "STREAM.CREATE.B", {"name": "B", "num_replicas": nodes})
+        fill(old.client_ports[0], count, size)
+        streams = old.directory / stream_leader(old.client_ports[0], "B") / "store" / "streams"
+        for blocks in streams.glob("*/blocks"):
+            flush(blocks, evict=True)
+        backup, unchanged = command(old, "create", storage), command(old, "create", storage)
+    copy_out = copy(streams, target / "copy")
+    shutil.rmtree(old.directory)
+    copy_back = copy(target / "copy", home / "copy")
+    for directory in (target, home):
+        shutil.rmtree(directory / "copy")
+    flush(storage, evict=True)
+    with Cluster("headwater", binary, nodes, home / "new") as new:
+        new.wait_ready()
+        restore = command(new, "restore", storage)
+    assert restore[2]["messages"] == count, restore
+    total = backup[2]["uploaded_bytes"]
+    print(f"{count} messages of {size} bytes, R{nodes}\n")
+    print("| Step | MB/s | Plain copy, MB/s | Ratio | Added memory of a node |\n|---|---|---|---|---|")
+    for name, (seconds, memory, _), plain in (("Backup", backup, copy_out), ("Restore", restore, copy_back)):
+        rates = f"{total / seconds / 1e6:.0f} | {total / plain / 1e6:.0f}"
+        print(f"| {name} | {rates} | {plain / seconds:.2f} | {memory:.0f} MiB |")
+    print(f"\nThe unchanged stream uploaded {unchanged[2]['uploaded_bytes'] / total:.3%} in {unchanged[0]:.2f} s.")
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--gigabytes", type=float, default=5)
+    parser.add_argument("--size", type=int, default=1024, help="bytes of a payload")
+    parser.add_argument("--nodes", type=int, choices=(1, 3), default=1, help="also the number of replicas")
+    parser.add_argument("--target", help="directory for the backup (default: beside the nodes' stores)")
+    args = parser.parse_args()
+    with tempfile.TemporaryDirectory() as home, tempfile.TemporaryDirectory(dir=args.target) as target:
+        measure(Path(home), Path(target), args.nodes, int(args.gigabytes * 1e9 / args.size), args.size)
+
+
+if __name__ == "__main__":
+    main()
