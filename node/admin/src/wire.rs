@@ -11,7 +11,7 @@ use crate::{ReplicaPhase, ReplicaRole, Storage, SyncMode, config};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-pub use self::details::{Contents, DetailedReport, NodeDetails, RecoveryRecord, ReplicaDetails};
+pub use self::details::{Contents, DetailedReport, NodeDetails, OriginReport, RecoveryRecord, ReplicaDetails};
 pub use self::lost::is_lost;
 pub use self::memory::{MemoryPressure, MemoryReport, NodeMemory, NodeResources};
 

@@ -100,7 +100,7 @@ impl Observation {
         status::add_details(&mut computed, |node| {
             let (answer, details) = self.answers.iter().zip(&self.details).find(|(a, _)| node_name(a) == node)?;
             let group = answer.report.as_ref().ok()?.stream(&desired.account, &desired.name)?;
-            details.replicas.get(&group.group).copied()
+            details.replicas.get(&group.group).cloned()
         });
         if let StreamView::Present(stream) = &observed.stream {
             let nodes: Vec<_> = self

@@ -47,8 +47,24 @@ pub struct Contents {
     pub consumers: u64,
 }
 
+/// How far a stream has copied from the stream that it mirrors, or from one of its sources.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OriginReport {
+    /// Name of the origin stream.
+    pub name: String,
+    /// The remote that holds the origin. Absent for one in this cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub remote: Option<String>,
+    /// Messages left to copy at the last contact. Absent before the first one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lag: Option<u64>,
+    /// Why copying fails. Absent while it works.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub error: Option<String>,
+}
+
 /// More keys of an entry in `groups`. Release 0.1.0 sends none of them.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct ReplicaDetails {
     /// Absent until the replica has completed a recovery.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -56,6 +72,12 @@ pub struct ReplicaDetails {
     /// Absent for the catalog.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub contents: Option<Contents>,
+    /// Only the leader of a mirror reports it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub mirror: Option<OriginReport>,
+    /// In the order of the configuration. Only the leader reports them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub sources: Vec<OriginReport>,
 }
 
 /// The details of one node's replicas, by group id.
@@ -99,7 +121,7 @@ impl From<DetailedReport> for Json {
         let RecoveryReport { cluster_id, node, node_id, boot_id, groups, space, format_level } = report;
         let groups = groups
             .into_iter()
-            .map(|report| Group { details: details.get(&report.group).copied().unwrap_or_default(), report })
+            .map(|report| Group { details: details.get(&report.group).cloned().unwrap_or_default(), report })
             .collect();
         Self { cluster_id, resources, node, node_id, boot_id, groups, space, format_level }
     }
@@ -107,7 +129,7 @@ impl From<DetailedReport> for Json {
 
 impl From<Json> for DetailedReport {
     fn from(Json { cluster_id, resources, node, node_id, boot_id, groups, space, format_level }: Json) -> Self {
-        let details = groups.iter().map(|group| (group.report.group, group.details)).collect();
+        let details = groups.iter().map(|group| (group.report.group, group.details.clone())).collect();
         let groups = groups.into_iter().map(|group| group.report).collect();
         Self {
             report: RecoveryReport { cluster_id, node, node_id, boot_id, groups, space, format_level },

@@ -63,7 +63,11 @@ impl Replica {
             bytes: view.state.bytes(),
             consumers: view.state.consumers().len() as u64,
         });
-        wire::ReplicaDetails { last_recovery: self.0.recovery.recorder.lock().last(), contents: Some(contents) }
+        wire::ReplicaDetails {
+            last_recovery: self.0.recovery.recorder.lock().last(),
+            contents: Some(contents),
+            ..Default::default()
+        }
     }
 
     /// This replica's entry in `GET /v1/recovery`.

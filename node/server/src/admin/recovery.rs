@@ -79,7 +79,7 @@ impl Reporter {
     /// The last recovery and the counts of every open replica.
     pub(super) async fn details(&self) -> NodeDetails {
         let last_recovery = self.meta.replica().last_recovery();
-        let catalog = (meta::GROUP.get(), ReplicaDetails { last_recovery, contents: None });
+        let catalog = (meta::GROUP.get(), ReplicaDetails { last_recovery, ..Default::default() });
         let mut details = NodeDetails::from([catalog]);
         self.shard
             .for_each_replica(|replica| {

@@ -30,7 +30,7 @@ fn after_crash(world: &World) -> StreamStatus {
     }}))
     .unwrap();
     let mut status = report(world, &wish(R3), None);
-    status::add_details(&mut status, |node| (node == "n2").then_some(details));
+    status::add_details(&mut status, |node| (node == "n2").then(|| details.clone()));
     status
 }
 
