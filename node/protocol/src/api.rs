@@ -11,6 +11,7 @@ pub mod envelope;
 pub mod error;
 pub mod level;
 pub mod message;
+pub mod origins;
 pub mod page;
 pub mod route;
 pub mod stream;

@@ -62,6 +62,7 @@ pub fn settings(config: &StreamConfig) -> core_stream::Settings {
         marker_ttl_ns: limit(config.subject_delete_marker_ttl / 1_000_000_000 * 1_000_000_000),
         allow_msg_counter: config.allow_msg_counter,
         allow_msg_schedules: config.allow_msg_schedules,
+        origins: core_stream::Origin::all(config).map(|origin| origin.id).collect(),
     }
 }
 

@@ -1,6 +1,7 @@
 //! The handle of an open replica.
 
 mod consumers;
+mod copies;
 mod reads;
 mod report;
 mod transfer;

@@ -38,7 +38,7 @@ pub use decode_any::decode_any;
 pub use files::{folders, log_check};
 pub use forward::PublishOutcome;
 pub use handle::{Parked, Replica};
-pub use machine::{CommandError, View};
+pub use machine::{CommandError, Receipt, View};
 pub use set::{Replicas, ServeError};
 
 /// Identifies a replica. It does not change while the replica is open.

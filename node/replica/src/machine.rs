@@ -6,6 +6,7 @@
 mod apply;
 mod cold_reads;
 mod consumers;
+mod copies;
 mod durability;
 mod effect;
 mod flush;
@@ -38,6 +39,7 @@ use tokio::time::Instant;
 use self::cold_reads::ColdReads;
 pub(crate) use self::cold_reads::Publisher;
 pub(crate) use self::consumers::OpsBatch;
+pub use self::copies::Receipt;
 use self::durability::WeakModes;
 pub(crate) use self::effect::{Advisory, Effect, Effects};
 use self::flush::FlushState;

@@ -104,6 +104,8 @@ kinds! {
     RoutedInAccount = 0x51,
     /// The connections and stream sizes of accounts that have limits, as JSON.
     AccountUsage = 0x52,
+    /// Fetches messages for a mirror or source, or imports them. Format level 3.
+    Copy = 0x58,
 }
 
 impl Kind {

@@ -2,7 +2,7 @@
 //! read from the stored API configuration.
 
 use bytes::Bytes;
-use headwater_protocol::api::consumer_config::{ConsumerConfig, PriorityPolicy, ReplayPolicy};
+use headwater_protocol::api::consumer_config::{AckPolicy, ConsumerConfig, PriorityPolicy, ReplayPolicy};
 
 use super::state::ConsumerState;
 
@@ -13,6 +13,8 @@ pub(super) struct PushOptions {
     pub(super) group: Option<Bytes>,
     pub(super) heartbeat_ns: Option<u64>,
     pub(super) flow_control: bool,
+    /// It keeps the position of a mirror or source, and delivers to no subscriber.
+    pub(super) feeds_copy: bool,
     pub(super) bits_per_second: Option<u64>,
 }
 
@@ -34,6 +36,7 @@ impl Options {
             group: (!config.deliver_group.is_empty()).then(|| config.deliver_group.clone().into()),
             heartbeat_ns: u64::try_from(config.idle_heartbeat).ok().filter(|ns| *ns > 0),
             flow_control: config.flow_control,
+            feeds_copy: config.ack_policy == AckPolicy::FlowControl,
             bits_per_second: Some(config.rate_limit_bps).filter(|bps| *bps > 0),
         });
         Self {

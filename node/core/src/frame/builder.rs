@@ -2,7 +2,9 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::{FRAME_LEN_MAX, FrameCrc, FrameKind, HEADER_LEN, LZ4, RECORD_HEADER_LEN, RecordFlags, VERSION, u32_at};
+use super::{
+    COPIED, FRAME_LEN_MAX, FrameCrc, FrameKind, HEADER_LEN, LZ4, RECORD_HEADER_LEN, RecordFlags, VERSION, u32_at,
+};
 use crate::crc::crc32c;
 use crate::ids::{Ordinal, StreamId, StreamSeq, Term, Timestamp};
 
@@ -51,6 +53,11 @@ impl FrameBuilder {
         buf.put_u64_le(0); // count and table, filled in by finish
         debug_assert_eq!(buf.len(), HEADER_LEN);
         Self { buf, offsets: Vec::new(), base_seq, base_ts }
+    }
+
+    /// See [`Frame::is_copied`](super::Frame::is_copied).
+    pub(crate) fn mark_copied(&mut self) {
+        self.buf[9] |= COPIED;
     }
 
     /// Makes room ahead of time for `bytes` more, so that filling does not grow step by step.

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::record::{OwnedRecord, Record, StoredRecord};
-use super::{FRAME_LEN_MAX, FrameCrc, FrameHeader, FrameKind, HEADER_LEN, LZ4, PART, VERSION, u32_at, u64_at};
+use super::{COPIED, FRAME_LEN_MAX, FrameCrc, FrameHeader, FrameKind, HEADER_LEN, LZ4, PART, VERSION, u32_at, u64_at};
 use crate::ids::{Ordinal, StreamId, StreamSeq, Term, Timestamp};
 
 /// What is wrong with the bytes of a frame.
@@ -175,6 +175,11 @@ impl Frame {
     /// The header.
     pub fn header(&self) -> FrameHeader {
         self.header
+    }
+
+    /// Whether its messages come from one origin of a mirror or a stream with sources.
+    pub fn is_copied(&self) -> bool {
+        self.bytes[9] & COPIED != 0
     }
 
     /// The frame's bytes.

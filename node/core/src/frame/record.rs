@@ -188,6 +188,14 @@ impl From<OwnedRecord> for StoredRecord {
 pub struct OwnedRecord(StoredRecord);
 
 impl OwnedRecord {
+    /// The message for another stream to copy. It shares this record's memory.
+    pub fn to_message(&self) -> headwater_protocol::copy::Message {
+        let record = self.0.as_record();
+        let [subject, headers, payload] =
+            [record.subject(), record.headers(), self.payload()].map(|part| self.0.bytes.slice_ref(part));
+        headwater_protocol::copy::Message { seq: record.seq.get(), time_ns: record.ts.get(), subject, headers, payload }
+    }
+
     /// Sequence of the message.
     pub fn seq(&self) -> StreamSeq {
         self.0.as_record().seq

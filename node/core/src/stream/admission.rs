@@ -3,6 +3,7 @@
 
 mod batch;
 mod checks;
+mod copies;
 mod counter;
 mod growth;
 mod outlook;
@@ -14,6 +15,7 @@ use std::collections::VecDeque;
 
 pub use batch::{AbandonReason, BATCH_BYTES_MAX, BATCH_MESSAGES_MAX};
 use bytes::Bytes;
+pub use copies::{Copied, CopyError};
 use dashu_int::IBig;
 use headwater_protocol::headers::HeaderBuilder;
 pub use timers::TimerRound;
@@ -128,6 +130,7 @@ pub struct Admission {
     halted: bool,
     compressor: Option<Compressor>,
     timers: timers::Timers,
+    copies: copies::Copies,
     republished: VecDeque<(Ordinal, Republished)>,
     /// The counter value that the newest message stored.
     last_total: Option<IBig>,
@@ -179,6 +182,7 @@ impl Admission {
             compressor: None,
             recent_lens: [0; 2],
             timers: timers::Timers::default(),
+            copies: copies::Copies::new(state),
             republished: VecDeque::new(),
             last_total: None,
             budget: None,
@@ -298,7 +302,10 @@ impl Admission {
     }
 
     fn seal_open(&mut self) {
-        if let Some(Open { builder, ordinal, net }) = self.open.take() {
+        if let Some(Open { mut builder, ordinal, net }) = self.open.take() {
+            if self.copies.is_open {
+                builder.mark_copied();
+            }
             self.recent_lens = [self.recent_lens[1], builder.len()];
             self.push_sealed(ordinal, FrameKind::Messages, builder.finish(), net);
         }

@@ -262,6 +262,9 @@ impl StreamState {
         let planned = match frame.header().kind {
             FrameKind::Messages if frame.header().count == 0 => Ok(Steps::new()),
             FrameKind::Messages => {
+                if frame.is_copied() {
+                    self.begin_copied(frame);
+                }
                 Ok(smallvec![Step::Store { next: 0, slot: None }, Step::ExpireIds, Step::DropUnwanted { next: 0 }])
             }
             FrameKind::Begin => {
@@ -324,8 +327,13 @@ impl StreamState {
             if header.ordinal != self.ordinal.next() {
                 return Some(Void::Ordinal);
             }
+            let follows_gap = || {
+                frame.is_copied()
+                    && header.base_seq > self.last_seq
+                    && self.can_skip_through(StreamSeq::new(header.base_seq.get() - 1))
+            };
             if header.kind == FrameKind::Messages
-                && (header.base_seq != self.last_seq.next() || header.base_ts < self.last_ts)
+                && (!(header.base_seq == self.last_seq.next() || follows_gap()) || header.base_ts < self.last_ts)
             {
                 return Some(Void::Sequence);
             }

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::limits::Settings;
+use super::origin::Advance;
 use crate::codec::{DecodeError, Reader, Writer};
 use crate::durability::DurabilityCommand;
 use crate::frame::FrameKind;
@@ -100,6 +101,8 @@ pub enum Command {
     Remove(Remove),
     /// See [`ExpireListed`].
     ExpireListed(ExpireListed),
+    /// See [`Advance`].
+    Advance(Advance),
 }
 
 impl BeginBody {
@@ -134,7 +137,7 @@ impl Command {
             Self::Expire(_) | Self::ExpireListed(_) => FrameKind::Expire,
             Self::Purge(_) => FrameKind::Purge,
             Self::DeleteMessage(_) => FrameKind::DeleteMessage,
-            Self::Config(_) => FrameKind::Config,
+            Self::Config(_) | Self::Advance(_) => FrameKind::Config,
             Self::Consumers(_) => FrameKind::Consumers,
             Self::Durability(_) => FrameKind::Durability,
             Self::Remove(_) => FrameKind::Remove,
@@ -166,6 +169,7 @@ impl Command {
             Self::Purge(purge) => json(purge).into(),
             Self::DeleteMessage(delete) => json(delete).into(),
             Self::Config(config) => json(config).into(),
+            Self::Advance(advance) => json(advance).into(),
             Self::Consumers(ops) => ops.clone(),
             Self::Durability(command) => json(command).into(),
             Self::Remove(remove) => json(remove).into(),
@@ -197,6 +201,7 @@ pub fn decode_command(kind: FrameKind, body: &[u8]) -> Result<Command, DecodeErr
         }
         FrameKind::Purge => Command::Purge(from_json(body, "purge")?),
         FrameKind::DeleteMessage => Command::DeleteMessage(from_json(body, "delete")?),
+        FrameKind::Config if body.starts_with(b"{\"origin\"") => Command::Advance(from_json(body, "cursor")?),
         FrameKind::Config => Command::Config(from_json(body, "config")?),
         FrameKind::Consumers => Command::Consumers(Bytes::copy_from_slice(body)),
         FrameKind::Durability => Command::Durability(from_json(body, "durability")?),

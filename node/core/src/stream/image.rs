@@ -15,7 +15,7 @@
 //! | timers (version 2) | where the age limit resumes; count, then (schedule, due time) |
 //! | crc | CRC32C of all before, u32 |
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
@@ -26,6 +26,7 @@ use super::dedup::{DedupWindow, IdQueue};
 use super::digest::Digest;
 use super::headers;
 use super::limits::Settings;
+use super::origin::{Cursor, OriginId};
 use super::schedule::Schedules;
 use super::state::StreamState;
 use crate::codec::{DecodeError, Reader, Writer};
@@ -82,6 +83,8 @@ struct Head {
     ordinal: Ordinal,
     applied: LogPosition,
     removed: bool,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    cursors: BTreeMap<OriginId, Cursor>,
 }
 
 #[derive(Debug)]
@@ -217,6 +220,7 @@ impl StreamState {
             ordinal: self.ordinal,
             applied: self.applied,
             removed: self.removed,
+            cursors: self.cursors.clone(),
         };
         ImageCapture {
             head,
@@ -293,6 +297,7 @@ impl StreamState {
             ordinal: head.ordinal,
             applied: head.applied,
             removed: head.removed,
+            cursors: head.cursors,
             damaged: None,
             rebuild: Some(Box::new(RebuildCounts { ids: ids.into(), ..RebuildCounts::default() })),
             applying: None,

@@ -1,8 +1,11 @@
 //! The part of a stream's configuration that `apply` and admission act on.
 
+use std::collections::BTreeSet;
+
 use headwater_protocol::mapping::Mapping;
 use serde::{Deserialize, Serialize};
 
+use super::origin::OriginId;
 use super::republish::RepublishRule;
 use crate::ids::StreamSeq;
 
@@ -111,9 +114,17 @@ pub struct Settings {
     /// Whether `Nats-Schedule` is allowed.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub allow_msg_schedules: bool,
+    /// What it copies from.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub origins: BTreeSet<OriginId>,
 }
 
 impl Settings {
+    /// Whether all messages are copies with the sequences and times of their origin.
+    pub fn is_mirror(&self) -> bool {
+        self.origins.contains(&OriginId::MIRROR)
+    }
+
     /// The last sequence once these settings are in force: `first_seq` moves it if nothing was ever stored.
     pub(super) fn starting_after(&self, last_seq: StreamSeq) -> StreamSeq {
         match self.first_seq {
@@ -150,6 +161,7 @@ impl Default for Settings {
             marker_ttl_ns: None,
             allow_msg_counter: false,
             allow_msg_schedules: false,
+            origins: BTreeSet::new(),
         }
     }
 }

@@ -17,6 +17,7 @@ mod headers;
 mod image;
 mod in_flight;
 mod limits;
+mod origin;
 mod queries;
 mod refusal;
 mod remove;
@@ -27,8 +28,8 @@ mod state;
 mod ttl;
 
 pub use admission::{
-    AbandonReason, Admission, Admitted, BATCH_BYTES_MAX, BATCH_MESSAGES_MAX, BatchPart, FRAME_BYTES_TARGET,
-    FRAME_COUNT_MAX, HEADERS_LEN_MAX, IN_FLIGHT_BYTES_MAX, Proposed, Publish, Refused, TimerRound,
+    AbandonReason, Admission, Admitted, BATCH_BYTES_MAX, BATCH_MESSAGES_MAX, BatchPart, Copied, CopyError,
+    FRAME_BYTES_TARGET, FRAME_COUNT_MAX, HEADERS_LEN_MAX, IN_FLIGHT_BYTES_MAX, Proposed, Publish, Refused, TimerRound,
 };
 pub use apply::{Applied, Damaged, Outcome, Progress, Rejection, SeqRange, StreamEvent, Void};
 pub use block_index::{BlockIndex, BlockIndexBuilder, FrameEntry, FrameMessages, Rebuild};
@@ -39,7 +40,9 @@ pub use consumers::StreamView;
 pub use dedup::DedupWindow;
 pub use image::{IMAGE_VERSION, ImageCapture, Lost, Mismatch};
 pub use limits::{Discard, Limits, Retention, Settings, StorageKind, stored_len};
+pub use origin::{Advance, Cursor, Origin, OriginId};
 pub use queries::StreamCounts;
+pub use queries::scan::{Scan, Scanned};
 pub use queries::search::Search;
 pub use refusal::{FeatureError, PubRefusal};
 pub use republish::{RepublishRule, Republished};

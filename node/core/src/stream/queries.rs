@@ -1,6 +1,7 @@
 //! Questions about live messages.
 
 mod gaps;
+pub(super) mod scan;
 pub(super) mod search;
 
 use std::ops::RangeInclusive;

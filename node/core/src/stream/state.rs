@@ -1,6 +1,6 @@
 //! The replicated state of one stream, without message bodies.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use roaring::RoaringTreemap;
 
@@ -10,6 +10,7 @@ use super::dedup::DedupWindow;
 use super::digest::Digest;
 use super::image::RebuildCounts;
 use super::limits::Settings;
+use super::origin::{Cursor, OriginId};
 use super::remove::Garbage;
 use super::schedule::Schedules;
 use crate::durability::{Durability, DurabilityState};
@@ -57,6 +58,7 @@ pub struct StreamState {
     pub(super) schedules: Schedules,
 
     pub(super) consumers: ConsumerSet,
+    pub(super) cursors: BTreeMap<OriginId, Cursor>,
 
     pub(super) term: Term,
     pub(super) ordinal: Ordinal,
@@ -118,6 +120,7 @@ impl StreamState {
             age_from: StreamSeq::ZERO,
             schedules: Schedules::default(),
             consumers: ConsumerSet::default(),
+            cursors: BTreeMap::new(),
             term: Term::default(),
             ordinal: Ordinal::default(),
             applied: LogPosition::default(),

@@ -184,7 +184,7 @@ impl ConsumerConfig {
         let first = self.pause_until.is_some_and(|time| !time.is_zero())
             || self.priority_policy != PriorityPolicy::None
             || !self.priority_groups.is_empty();
-        u32::from(first)
+        if self.ack_policy == AckPolicy::FlowControl { 4 } else { u32::from(first) }
     }
 
     /// Whether two configurations ask for the same, server-owned metadata aside.

@@ -1,7 +1,7 @@
 //! What a consumer configuration must satisfy, which values are put right silently, and which changes are allowed.
 
 use crate::api::consumer::{ConsumerAction, CreateConsumerRequest};
-use crate::api::consumer_config::{AckPolicy, ConsumerConfig, DeliverPolicy, PriorityPolicy};
+use crate::api::consumer_config::{AckPolicy, ConsumerConfig, DeliverPolicy, PriorityPolicy, ReplayPolicy};
 use crate::api::error::{self, ApiError};
 use crate::api::route::ApiRoute;
 use crate::api::stream_config::{Retention, StreamConfig, unknown_setting};
@@ -115,7 +115,15 @@ pub fn validate_consumer_config(
     if config.backoff.iter().any(|wait| *wait < 0) {
         return Err(error::CONSUMER_BACKOFF_NEGATIVE);
     }
+    let feeds_copy = config.ack_policy == AckPolicy::FlowControl;
+    if feeds_copy {
+        check_flow_control(&config)?;
+    }
     put_defaults_in(&mut config, stream);
+    if feeds_copy {
+        (config.flow_control, config.idle_heartbeat) = (true, 1_000_000_000);
+        (config.ack_wait, config.inactive_threshold) = (0, 0);
+    }
     check_replicas(&config, stream, clustered)?;
     if config.is_push() {
         check_push(&config, stream)?
@@ -135,6 +143,23 @@ pub fn validate_consumer_config(
     let required = config.required_level();
     level::stamp_stored(&mut config.metadata, required);
     Ok(config)
+}
+
+/// Such a consumer only keeps the position of a mirror or source, so it has no settings for delivery.
+fn check_flow_control(config: &ConsumerConfig) -> Result<(), ApiError> {
+    let requirements = [
+        (config.is_push(), 10218, "a push based consumer"),
+        (config.max_ack_pending >= 0, 10220, "max ack pending"),
+        (config.ack_wait == 0 && config.backoff.is_empty(), 10221, "unset ack wait"),
+        (config.max_deliver < 1, 10222, "unset max deliver"),
+        (config.is_durable() && config.inactive_threshold == 0, 10012, "a durable without inactive_threshold"),
+        (!config.headers_only && config.rate_limit_bps == 0, 10012, "unset headers_only and rate_limit_bps"),
+        (config.replay_policy == ReplayPolicy::Instant, 10012, "instant replay"),
+        (config.deliver_policy != DeliverPolicy::LastPerSubject, 10012, "another deliver policy than last_per_subject"),
+    ];
+    requirements.into_iter().find(|(holds, ..)| !holds).map_or(Ok(()), |(_, err_code, what)| {
+        Err(ApiError { code: 400, err_code, description: format!("flow control ack policy requires {what}").into() })
+    })
 }
 
 fn put_defaults_in(config: &mut ConsumerConfig, stream: &StreamConfig) {
@@ -313,7 +338,7 @@ fn check_retention(config: &ConsumerConfig, stream: &StreamConfig) -> Result<(),
     if stream.retention != Retention::WorkQueue {
         return Ok(());
     }
-    if config.ack_policy != AckPolicy::Explicit {
+    if !matches!(config.ack_policy, AckPolicy::Explicit | AckPolicy::FlowControl) {
         let pull_without_ack = !config.is_push() && config.ack_policy == AckPolicy::None;
         return Err(if pull_without_ack {
             error::CONSUMER_PULL_REQUIRES_ACK

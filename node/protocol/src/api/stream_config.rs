@@ -271,7 +271,7 @@ impl StreamConfig {
 
     /// Lowest API level that knows every field in use.
     pub fn required_level(&self) -> u32 {
-        if self.allow_batched {
+        if self.allow_batched || self.origins().any(|origin| origin.consumer.is_some()) {
             return 4;
         }
         let second = self.allow_msg_counter
@@ -288,6 +288,8 @@ impl StreamConfig {
             ("retention: interest", self.retention == Retention::Interest),
             ("retention: workqueue", self.retention == Retention::WorkQueue),
             ("placement", self.placement.as_ref().is_some_and(|placement| *placement != Placement::default())),
+            ("mirror", self.mirror.is_some()),
+            ("sources", !self.sources.is_empty()),
             ("first_seq", self.first_seq > 1),
             ("subject_transform", self.subject_transform.is_some()),
             ("republish", self.republish.is_some()),

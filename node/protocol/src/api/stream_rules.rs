@@ -3,6 +3,10 @@
 //! The texts are nats-server's where it refuses the same thing.
 
 mod features;
+mod graph;
+mod origins;
+
+pub use graph::check_origins;
 
 use crate::api::error::{self, ApiError};
 use crate::api::stream_config::{
@@ -56,10 +60,6 @@ pub fn validate_stream_config(config: StreamConfig, context: &Context) -> Result
         check_name(&config)?;
         return invalid("stream configuration for create can not be sealed");
     }
-    if config.mirror_direct && config.mirror.is_none() {
-        check_name(&config)?;
-        return invalid("stream has no mirror but does have mirror direct");
-    }
     normalized(config, context)
 }
 
@@ -74,8 +74,12 @@ pub fn validate_stream_update(
     context: &Context,
 ) -> Result<StreamConfig, ApiError> {
     let mut wanted = wanted;
-    if current.mirror != wanted.mirror && current.mirror.is_some() && wanted.mirror.is_some() {
+    if current.mirror != wanted.mirror && wanted.mirror.is_some() {
         return Err(error::MIRROR_NOT_UPDATABLE);
+    }
+    if current.mirror.is_some() && wanted.mirror.is_none() {
+        // A promotion that edits the current configuration still has what the mirror inherited.
+        wanted.mirror_direct = false;
     }
     keep_unnamed_settings(&mut wanted.metadata, &current.metadata);
     if wanted.first_seq == 0 {
@@ -110,6 +114,10 @@ fn check_transition(current: &StreamConfig, next: &StreamConfig) -> Result<(), A
     }
     if current.storage != next.storage {
         return update("change storage type");
+    }
+    // An imported stream gets its real settings when it is promoted.
+    if next.mirror.is_none() && current.mirror.as_ref().is_some_and(|mirror| mirror.is_import()) && !current.sealed {
+        return Ok(());
     }
     if current.retention != next.retention
         && (current.retention == Retention::WorkQueue || next.retention == Retention::WorkQueue)
@@ -156,6 +164,7 @@ fn check_name(config: &StreamConfig) -> Result<(), ApiError> {
 
 fn normalized(mut config: StreamConfig, context: &Context) -> Result<StreamConfig, ApiError> {
     check_name(&config)?;
+    origins::check(&config)?;
     unsupported::check_stream(&config)?;
     if config.description.len() > DESCRIPTION_BYTES_MAX {
         return invalid(format_args!("stream description is too long, maximum allowed is {DESCRIPTION_BYTES_MAX}"));
@@ -210,6 +219,9 @@ fn put_windows_right(config: &mut StreamConfig, pedantic: bool) -> Result<(), Ap
         return invalid("duplicates window can not be negative");
     }
     if config.duplicate_window == 0 {
+        if config.has_origins() {
+            return Ok(());
+        }
         let bounded_by_age = config.max_age > 0 && config.max_age < DEFAULT_DUPLICATE_WINDOW_NS;
         if bounded_by_age && pedantic {
             return Err(error::pedantic("duplicate window cannot be bigger than max age"));
@@ -275,7 +287,7 @@ fn check_policies(config: &StreamConfig) -> Result<(), ApiError> {
 }
 
 fn check_subjects(config: &mut StreamConfig) -> Result<(), ApiError> {
-    if config.subjects.is_empty() {
+    if config.subjects.is_empty() && !config.has_origins() {
         config.subjects.push(config.name.clone());
     }
     let mut earlier = FilterSet::new();

@@ -1,7 +1,7 @@
 //! What the API can ask for and Headwater does not do yet: one table per object. A request that uses such a field is
 //! refused by the field's name instead of being half obeyed. When a feature arrives, its line here goes.
 
-use crate::api::consumer_config::{AckPolicy, ConsumerConfig};
+use crate::api::consumer_config::ConsumerConfig;
 use crate::api::error::{self, ApiError};
 use crate::api::stream_config::StreamConfig;
 
@@ -13,11 +13,8 @@ pub struct Unsupported<C> {
 }
 
 /// Fields of streams.
-pub const STREAM: &[Unsupported<StreamConfig>] = &[
-    Unsupported { field: "mirror", uses: |c| c.mirror.is_some() },
-    Unsupported { field: "sources", uses: |c| !c.sources.is_empty() },
-    Unsupported { field: "mirror_direct", uses: |c| c.mirror_direct },
-];
+pub const STREAM: &[Unsupported<StreamConfig>] =
+    &[Unsupported { field: "allow_msg_counter with sources", uses: |c| c.allow_msg_counter && !c.sources.is_empty() }];
 
 /// Fields of consumers.
 pub const CONSUMER: &[Unsupported<ConsumerConfig>] = &[
@@ -25,7 +22,6 @@ pub const CONSUMER: &[Unsupported<ConsumerConfig>] = &[
         field: "deliver_group without deliver_subject",
         uses: |c| !c.deliver_group.is_empty() && !c.is_push(),
     },
-    Unsupported { field: "ack_policy: flow_control", uses: |c| c.ack_policy == AckPolicy::FlowControl },
     Unsupported { field: "direct", uses: |c| c.direct },
     Unsupported { field: "sourcing", uses: |c| c.sourcing },
 ];
@@ -57,10 +53,15 @@ mod tests {
 
     #[test]
     fn refusals_name_the_field() {
-        let error = check_stream(&StreamConfig { mirror_direct: true, ..Default::default() }).unwrap_err();
+        let error = check_stream(&StreamConfig {
+            allow_msg_counter: true,
+            sources: vec![Default::default()],
+            ..Default::default()
+        })
+        .unwrap_err();
         assert_eq!(
             (error.err_code, error.description.as_ref()),
-            (10052, "mirror_direct is not supported by this server")
+            (10052, "allow_msg_counter with sources is not supported by this server")
         );
         let error = check_consumer(&ConsumerConfig { sourcing: true, ..Default::default() }).unwrap_err();
         assert_eq!((error.err_code, error.description.as_ref()), (10012, "sourcing is not supported by this server"));

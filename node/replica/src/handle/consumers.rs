@@ -23,7 +23,7 @@ const ACKS_TIMEOUT: Duration = Duration::from_secs(1);
 const RESET_SUSPENDS_NS: u64 = 15_000_000_000;
 
 impl Replica {
-    fn with_pump<T>(
+    pub(super) fn with_pump<T>(
         &self,
         name: &str,
         act: impl FnOnce(&mut ConsumerPump, &ConsumerState, &StreamView<'_>) -> T,

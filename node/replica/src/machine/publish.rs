@@ -56,6 +56,11 @@ fn rejection(to: Recipient, outcome: PublishOutcome) -> PendingAck {
 }
 
 impl Machine {
+    /// The bytes that the account leaves for each replica.
+    pub(super) fn account_room(&self, facts: PublishFacts<'_>) -> Option<u64> {
+        (facts.account_room)(self.state.settings().storage).map(|all| all / self.members.voters().len().max(1) as u64)
+    }
+
     /// Admits or rejects one message. False if this replica does not lead.
     pub(crate) fn publish(
         &mut self,
@@ -64,8 +69,7 @@ impl Machine {
         facts: PublishFacts<'_>,
         fx: &mut Effects,
     ) -> bool {
-        let room = (facts.account_room)(self.state.settings().storage);
-        let room = room.map(|all| all / self.members.voters().len().max(1) as u64);
+        let room = self.account_room(facts);
         let Self { state, store, leader: Some(leader), .. } = self else { return false };
         // A batch counts its messages even if nobody is answered.
         let to = to.filter(|to| !state.settings().no_ack || matches!(to, Recipient::Batch(_)));

@@ -77,7 +77,7 @@ impl Options {
             value.as_deref().is_some_and(|value| value.is_empty() || query::flag("", value).unwrap_or(true))
         };
         let consumers = query::flag("consumers", &q.consumers)?;
-        // Direct consumers feed mirrors and sources, so there are none to list.
+        // Mirrors and sources need no direct consumers, so there are none to list.
         query::flag("direct-consumers", &q.direct_consumers)?;
         let streams = is_set(&q.streams) || consumers;
         let accounts = is_set(&q.accounts) || streams;
@@ -311,6 +311,11 @@ impl Jsz {
                 "consumer_count": consumer_count,
             },
         });
+        if let (Value::Object(fields), Value::Object(origins)) =
+            (&mut detail, json!(self.shard.copies().describe(replica)))
+        {
+            fields.extend(origins);
+        }
         if options.raft && self.nodes.is_clustered() {
             detail["stream_raft_group"] = group.into();
         }

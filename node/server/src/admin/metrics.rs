@@ -6,6 +6,7 @@ mod lag;
 mod last_recovery;
 mod memory;
 pub(crate) mod node;
+mod origins;
 mod shards;
 pub(crate) mod store;
 
@@ -84,10 +85,12 @@ pub(super) async fn get(
     let groups = reporter.report().await.groups;
     let details = reporter.details().await;
     let lag = lag::collect(&nodes, &shard).await;
+    let origins = origins::OriginMetrics::collect(&shard).await;
     let encoded = blocking(move || {
         replicas(&groups, &mut registry);
         last_recovery::register(&groups, &details, &mut registry);
         lag::register(lag, &mut registry);
+        origins.register(&mut registry);
         let mut out = String::new();
         text::encode(&mut out, &registry).map(|()| out)
     });

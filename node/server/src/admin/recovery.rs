@@ -6,12 +6,13 @@ use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
 use headwater_admin::wire::{
-    DetailedReport, Durability, GroupReport, Loss, NodeDetails, NodeResources, RecoveryReport, ReplicaDetails,
-    Snapshot, Voter, Watermarks,
+    DetailedReport, Durability, GroupReport, Loss, NodeDetails, NodeResources, OriginReport, RecoveryReport,
+    ReplicaDetails, Snapshot, Voter, Watermarks,
 };
 use headwater_admin::{ReplicaPhase, ReplicaRole, SyncMode};
 use headwater_core::ids::{LogIndex, RaftNodeId, StreamId};
 use headwater_core::memory::Reading;
+use headwater_protocol::api::origins::SourceInfo;
 use headwater_protocol::rfc3339;
 use headwater_replica::config::config_of;
 use headwater_replica::report;
@@ -57,6 +58,15 @@ pub(super) async fn get(
     blocking(move || Json(detailed).into_response()).await
 }
 
+fn origin_report(info: SourceInfo) -> OriginReport {
+    OriginReport {
+        name: info.name,
+        remote: info.external.and_then(|external| external.remote().map(str::to_owned)),
+        lag: (info.active >= 0).then_some(info.lag),
+        error: info.error.map(|error| error.description.into_owned()),
+    }
+}
+
 impl Reporter {
     pub(crate) fn new(
         store: &Arc<Store>,
@@ -83,7 +93,13 @@ impl Reporter {
         let mut details = NodeDetails::from([catalog]);
         self.shard
             .for_each_replica(|replica| {
-                details.insert(replica.spec().group.get(), replica.details());
+                let origins = self.shard.copies().describe(replica);
+                let (mirror, sources) =
+                    (origins.mirror.map(origin_report), origins.sources.into_iter().map(origin_report));
+                details.insert(
+                    replica.spec().group.get(),
+                    ReplicaDetails { mirror, sources: sources.collect(), ..replica.details() },
+                );
             })
             .await;
         details

@@ -27,10 +27,12 @@ use crate::cluster::regroup::Regrouper;
 use crate::cluster::space_watch::SpaceWatch;
 use crate::jetstream::account::AccountApi;
 use crate::jetstream::api::ApiRelay;
+use crate::jetstream::copy::requests::CopyApi;
 use crate::jetstream::ingress::Ingress;
 use crate::jetstream::stream_info::StreamInfos;
 use crate::meta::Meta;
 use crate::meta::nodes::Nodes;
+use crate::peer::copy::CopyReply;
 use crate::peer::messages::{Claim, Leads, Leaving, TransferStep};
 use crate::peer::requests::{ApiCall, AppliedQuery, InfoQuery, StandingQuery, UsageQuery};
 use crate::peer::{receive, serve};
@@ -60,6 +62,7 @@ pub(super) struct Recipients {
     pub(super) account_watch: Arc<AccountWatch>,
     pub(super) account_api: Arc<AccountApi>,
     pub(super) api_relay: Arc<ApiRelay>,
+    pub(super) copy_api: Arc<CopyApi>,
     pub(super) ingress: Arc<Ingress>,
     pub(super) stream_infos: Arc<StreamInfos>,
     pub(super) repairs: Arc<Repairs>,
@@ -247,6 +250,7 @@ fn route_request(to: Arc<Recipients>, from: NodeId, kind: Kind, body: Bytes, res
             }
             Ok(to.api_relay.call(&account, call.hops, &call.subject, &call.headers, &call.payload).await)
         }),
+        Kind::Copy => serve(body, respond, |r| async move { Ok(CopyReply(to.copy_api.serve(&account, r).await)) }),
         Kind::Usage => serve(body, respond, |UsageQuery| async move { Ok(to.account_api.led_here(&account).await) }),
         Kind::StreamInfo => serve(body, respond, |InfoQuery(name)| async move {
             to.stream_infos.serve_info(&account, &name).await.ok_or(Rejection::NotLeader)

@@ -54,6 +54,8 @@ use crate::jetstream::account::AccountApi;
 use crate::jetstream::api::ApiRelay;
 use crate::jetstream::client_api::{ApiStats, ClientApi};
 use crate::jetstream::consumers::ConsumerApi;
+use crate::jetstream::copy::requests::CopyApi;
+use crate::jetstream::copy::supervisor::{CopySupervisor, delete_abandoned_consumers};
 use crate::jetstream::endpoints::Endpoints;
 use crate::jetstream::ingress::Ingress;
 use crate::jetstream::removals::Removals;
@@ -191,7 +193,9 @@ pub(super) fn assemble(
     let endpoints =
         Endpoints::new(&meta, &accounts, &shard, &account_api, &consumer_api, &stream_infos, &stream_api, &removals);
     let api_relay = ApiRelay::new(&transport, &meta, &nodes, &shard, &endpoints);
-    let client_api = ClientApi::new(&broker, &advisories, &catch_up, &shard, &api_relay, &api_stats, &config.budget);
+    let copy_api = CopyApi::new(&transport, &meta, &shard);
+    let client_api =
+        ClientApi::new(&broker, &advisories, &catch_up, &shard, &api_relay, &copy_api, &api_stats, &config.budget);
 
     // admin
     let admin_relay = AdminRelay::new(&transport, &meta, &nodes);
@@ -252,6 +256,8 @@ pub(super) fn assemble(
         Box::pin(Arc::clone(&space_watch).run(shutdown.clone())),
         Box::pin(Arc::clone(&account_watch).run(shutdown.clone())),
         Box::pin(scrubber.run()),
+        Box::pin(CopySupervisor::new(&copy_api, &shard, &shutdown).run()),
+        Box::pin(delete_abandoned_consumers(Arc::clone(&meta), Arc::clone(&shard), shutdown.clone())),
         Box::pin(watch_memory(pressure, Arc::clone(&config.budget), Arc::clone(&space_watch), shutdown.clone())),
     ];
     let assembled = Assembled {
@@ -289,6 +295,7 @@ pub(super) fn assemble(
         account_watch,
         account_api,
         api_relay,
+        copy_api,
         ingress,
         stream_infos,
         repairs,

@@ -166,7 +166,7 @@ impl AccountApi {
     async fn by_stream(&self, account: &Account) -> StreamUsage {
         let (_, names) = self.stream_infos.page_of_names(account, &StreamListRequest::default(), usize::MAX).await;
         let mut usage = StreamUsage::default();
-        for stream in self.stream_infos.gather(account, names).await.0 {
+        for stream in self.stream_infos.gather(account, names).await.0.into_iter().map(|described| described.info) {
             usage.add(
                 stream.config.storage == Storage::Memory,
                 stream.state.bytes * stream.config.num_replicas.max(1).unsigned_abs(),

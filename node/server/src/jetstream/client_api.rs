@@ -10,6 +10,7 @@ use headwater_protocol::api::route::ApiRoute;
 use parking_lot::Mutex;
 
 use super::api::ApiRelay;
+use super::copy::requests::{CopyApi, imported_stream};
 use crate::shard::Shard;
 use crate::shard::advisories::Advisories;
 use crate::shard::catch_up::CatchUp;
@@ -50,17 +51,20 @@ pub(crate) struct ClientApi {
     catch_up: Arc<CatchUp>,
     shard: Arc<Shard>,
     api_relay: Arc<ApiRelay>,
+    copy_api: Arc<CopyApi>,
     api_stats: Arc<ApiStats>,
     in_progress: RequestBytes,
 }
 
 impl ClientApi {
+    #[expect(clippy::too_many_arguments, reason = "one for each component")]
     pub(crate) fn new(
         broker: &Broker,
         advisories: &Arc<Advisories>,
         catch_up: &Arc<CatchUp>,
         shard: &Arc<Shard>,
         api_relay: &Arc<ApiRelay>,
+        copy_api: &Arc<CopyApi>,
         api_stats: &Arc<ApiStats>,
         budget: &Arc<MemoryBudget>,
     ) -> Arc<Self> {
@@ -70,6 +74,7 @@ impl ClientApi {
             catch_up: Arc::clone(catch_up),
             shard: Arc::clone(shard),
             api_relay: Arc::clone(api_relay),
+            copy_api: Arc::clone(copy_api),
             api_stats: Arc::clone(api_stats),
             in_progress: RequestBytes::new(budget),
         })
@@ -101,9 +106,11 @@ impl ClientApi {
 
     async fn answer(&self, account: &Account, from: Option<&ConnHandle>, msg: &Inbound<'_>) {
         let Some(route) = ApiRoute::parse(msg.subject) else { return };
-        let body = match self.api_relay.after_publishes(account, msg.subject, Lane::Publish).await {
-            Ok(()) => self.api_relay.call(account, 0, msg.subject, msg.headers, msg.payload).await,
-            Err(body) => body,
+        let imported = imported_stream(msg.subject);
+        let body = match (self.api_relay.after_publishes(account, msg.subject, Lane::Publish).await, imported) {
+            (Ok(()), Some(stream)) => self.copy_api.import(account, stream, msg.payload).await,
+            (Ok(()), None) => self.api_relay.call(account, 0, msg.subject, msg.headers, msg.payload).await,
+            (Err(body), _) => body,
         };
         let failed = body[..body.len().min(1024)].windows(9).any(|w| w == b"\"error\":{");
         self.api_stats.count(account, failed);
@@ -115,7 +122,7 @@ impl ClientApi {
             self.broker.router(account).publish(&Inbound { subject: reply, reply: None, headers: &[], payload: &body });
         }
         // Stored messages stay out of the audit trail.
-        if failed || !matches!(route, ApiRoute::StreamMsgGet { .. }) {
+        if imported.is_none() && (failed || !matches!(route, ApiRoute::StreamMsgGet { .. })) {
             self.advisories.api_audit(account, from, msg, &body);
         }
     }

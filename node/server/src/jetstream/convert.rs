@@ -18,8 +18,8 @@ pub(crate) fn consumer(config: &ConsumerConfig) -> core_consumer::ConsumerConfig
         name: if config.name.is_empty() { config.durable_name.clone() } else { config.name.clone() },
         durable: config.is_durable(),
         ack_policy: match config.ack_policy {
-            AckPolicy::None | AckPolicy::FlowControl => core_consumer::AckPolicy::None,
-            AckPolicy::All => core_consumer::AckPolicy::All,
+            AckPolicy::None => core_consumer::AckPolicy::None,
+            AckPolicy::All | AckPolicy::FlowControl => core_consumer::AckPolicy::All,
             AckPolicy::Explicit => core_consumer::AckPolicy::Explicit,
         },
         ack_wait_ns: limit(config.ack_wait).unwrap_or(30_000_000_000),

@@ -26,8 +26,9 @@ const WAITING_BYTES: usize = 1024;
 
 /// Answers one request; false if the stream does not allow direct gets, so that the caller has no responder.
 pub(crate) fn serve(router: &Router, replica: &Replica, msg: &Inbound<'_>) -> bool {
-    let Some(ApiRoute::DirectGet { subject, .. }) = ApiRoute::parse(msg.subject) else { return false };
-    if !replica.allows_direct() {
+    let Some(ApiRoute::DirectGet { subject, stream }) = ApiRoute::parse(msg.subject) else { return false };
+    // A mirror is asked under its origin's name only if it has `mirror_direct`.
+    if !replica.allows_direct() && stream == replica.spec().name {
         return false;
     }
     let Some(reply) = msg.reply else { return true };

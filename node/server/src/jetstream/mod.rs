@@ -8,6 +8,7 @@ pub(crate) mod client_api;
 mod consumer_input;
 pub(crate) mod consumers;
 mod convert;
+pub(crate) mod copy;
 mod direct;
 pub(crate) mod endpoints;
 pub(crate) mod ingress;
@@ -23,11 +24,12 @@ pub(crate) mod streams;
 use bytes::Bytes;
 
 use crate::peer::Payload as _;
+use crate::peer::copy::{CopyReply, CopyRequest};
 use crate::peer::messages::AccountUsage;
 use crate::peer::requests::ApiCall;
 
-/// Any bytes as what nodes ask of each other for clients: the first byte says whether the rest is an API call, an account's usage or a
-/// message for a stream's leader. See `headwater::decoders`.
+/// Any bytes as what nodes ask of each other for clients: the first byte says whether the rest is an API call, an account's usage, a
+/// mirror's request or its reply, or a message for a stream's leader. See `headwater::decoders`.
 ///
 /// # Panics
 /// If a decoder contradicts itself.
@@ -39,6 +41,12 @@ pub fn decode_any(bytes: &[u8]) {
             }
         }
         Some((2, body)) => drop(AccountUsage::decode(Bytes::copy_from_slice(body))),
+        Some((3, body)) => drop(CopyRequest::decode(Bytes::copy_from_slice(body))),
+        Some((4, body)) => {
+            if let Ok(CopyReply(Ok(batch))) = CopyReply::decode(Bytes::copy_from_slice(body)) {
+                assert_eq!(batch.encode(), body);
+            }
+        }
         Some((_, body)) => ingress::call::decode_any(body),
         None => {}
     }

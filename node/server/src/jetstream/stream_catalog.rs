@@ -37,7 +37,7 @@ pub(crate) struct StreamCatalog {
     placer: Arc<Placer>,
     advisories: Arc<Advisories>,
     budget: Arc<MemoryBudget>,
-    /// Held by a creation near the limit on streams, and by changes in an account with limits.
+    /// Held by a creation near the limit on streams, and by changes in an account with limits or to a stream with origins.
     creating: tokio::sync::Mutex<()>,
 }
 
@@ -114,7 +114,7 @@ impl StreamCatalog {
         fence: Option<FenceNumber>,
     ) -> Result<Created, ChangeError> {
         self.await_nodes(config.num_replicas).await;
-        let config = stream_rules::validate_stream_config(config, &self.rules(pedantic))?;
+        let mut config = stream_rules::validate_stream_config(config, &self.rules(pedantic))?;
         headwater_replica::config::durability(&config).map_err(error::stream_invalid_config)?;
         self.require_format_level(&config).await?;
         let key = StreamKey::new(account.as_str(), config.name.clone());
@@ -127,16 +127,23 @@ impl StreamCatalog {
         }
         let limits = self.accounts.limits(account.as_str()).filter(|limits| !limits.lacks_jetstream);
         let limits = limits.ok_or(error::NOT_ENABLED_FOR_ACCOUNT)?;
-        let depends_on_others = self.budget.is_near(Limit::Streams, count()) || account_limits::are_shared(&limits);
+        let depends_on_others =
+            self.budget.is_near(Limit::Streams, count()) || account_limits::are_shared(&limits) || config.has_origins();
         let _one_at_a_time = if depends_on_others { Some(self.creating.lock().await) } else { None };
         self.check_lease()?;
+        let as_asked = config.clone();
+        if owner.is_none() {
+            self.inherit_mirror_direct(account, &mut config, pedantic)?;
+        }
         if let Some(entry) = self.meta.read(|c| c.stream_by_name(&key).cloned()) {
-            return if config.is_same_request(&config_of(&entry)) {
+            let current = config_of(&entry);
+            return if config.is_same_request(&current) || as_asked.is_same_request(&current) {
                 Ok(Created { entry, is_new: false })
             } else {
                 Err(CatalogRefusal::StreamExists.into())
             };
         }
+        self.check_origins(account, &config)?;
         self.budget.admit_stream(count())?;
         self.meta.read(|c| account_limits::check(c, &key, &limits, None, &config))?;
         let mut stored = config.clone();
@@ -199,7 +206,9 @@ impl StreamCatalog {
         let size = |config| serde_json::to_vec(config).map_or(0, |json| json.len());
         self.budget.admit_stream_update(size(&current), size(&next))?;
         let limits = self.accounts.limits(account.as_str()).unwrap_or_default();
-        let _one_at_a_time = if account_limits::are_shared(&limits) { Some(self.creating.lock().await) } else { None };
+        let depends_on_others = account_limits::are_shared(&limits) || next.has_origins();
+        let _one_at_a_time = if depends_on_others { Some(self.creating.lock().await) } else { None };
+        self.check_origins(account, &next)?;
         self.meta.read(|c| account_limits::check(c, &key, &limits, Some(&current), &next))?;
         let mut stored = next.clone();
         level::stamp_stored(&mut stored.metadata, next.required_level());
@@ -245,6 +254,34 @@ impl StreamCatalog {
                 Ok(())
             }
         }
+    }
+
+    fn config_named(&self, account: &Account, stream: &str) -> Option<StreamConfig> {
+        self.meta.read(|c| c.stream_by_name(&StreamKey::new(account.as_str(), stream)).map(config_of))
+    }
+
+    fn check_origins(&self, account: &Account, config: &StreamConfig) -> Result<(), ApiError> {
+        let mut remotes = config.origins().filter(|origin| !origin.is_import()).flat_map(|origin| &origin.external);
+        if let Some(external) = remotes.next() {
+            return Err(error::stream_invalid_config(format_args!("external.api {:?} names no remote", external.api)));
+        }
+        stream_rules::check_origins(config, |name| self.config_named(account, name))
+    }
+
+    /// As in nats-server, a client's new mirror answers its origin's direct gets exactly if the origin allows them.
+    fn inherit_mirror_direct(
+        &self,
+        account: &Account,
+        config: &mut StreamConfig,
+        pedantic: bool,
+    ) -> Result<(), ApiError> {
+        let mirror = config.mirror.as_ref().filter(|mirror| mirror.external.is_none());
+        let Some(origin) = mirror.and_then(|mirror| self.config_named(account, &mirror.name)) else { return Ok(()) };
+        if pedantic && config.mirror_direct != origin.allow_direct {
+            return Err(error::pedantic("mirror_direct must equal the origin's allow_direct"));
+        }
+        config.mirror_direct = origin.allow_direct;
+        Ok(())
     }
 
     /// After a wait, another node may lead and have a newer catalog.

@@ -11,8 +11,9 @@ use headwater_core::replica::is_stricter;
 use headwater_core::stream::Records;
 use headwater_core::subject_index::SubjectListing;
 use headwater_protocol::api::error::ApiError;
+use headwater_protocol::api::origins::{Alternate, OriginsInfo, WithOrigins};
 use headwater_protocol::api::page::{
-    LIST_LIMIT, NAMES_LIMIT, Page, SUBJECTS_LIMIT, StreamListRequest, StreamListResponse, StreamNamesResponse,
+    LIST_LIMIT, NAMES_LIMIT, Page, SUBJECTS_LIMIT, StreamListRequest, StreamNamesResponse,
 };
 use headwater_protocol::api::route::ApiRoute;
 use headwater_protocol::api::stream::{StreamInfo, StreamInfoRequest, StreamInfoResponse, StreamState};
@@ -28,7 +29,7 @@ use tokio::sync::Semaphore;
 use super::api::{Answer, ok};
 use super::streams::leader_of;
 use crate::meta::Meta;
-use crate::meta::nodes::Nodes;
+use crate::meta::nodes::{CLUSTER_NAME, Nodes};
 use crate::peer;
 use crate::peer::requests::InfoQuery;
 use crate::runtime::join_sliced;
@@ -44,6 +45,17 @@ const LARGE_DETAILS_TIMEOUT: Duration = Duration::from_secs(30);
 const PEER_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a description waits for a stream that is starting or adopting a configuration.
 const STARTING_TIMEOUT: Duration = Duration::from_secs(1);
+
+type Description = WithOrigins<StreamInfo>;
+
+#[derive(serde::Serialize)]
+struct ListResponse {
+    #[serde(flatten)]
+    page: Page,
+    streams: Vec<Description>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    missing: Vec<String>,
+}
 
 /// Describes the streams that are led here, and asks other leaders for theirs.
 pub(crate) struct StreamInfos {
@@ -75,21 +87,29 @@ impl StreamInfos {
 
     /// Waits until the stream's leader has this generation, and describes it. If it is to confirm by a stricter mode than before,
     /// that is waited for as well, though not for ever: a replica may be down.
-    pub(crate) async fn ready_info(&self, account: &Account, entry: &StreamEntry) -> Result<StreamInfo, ApiError> {
+    pub(crate) async fn ready_info(&self, account: &Account, entry: &StreamEntry) -> Result<Description, ApiError> {
         let started = Instant::now();
         let mut deadline = started + READY_TIMEOUT;
         loop {
             let info = self.ask(account, &entry.key.name).await;
-            if let Some(info) = info.filter(|info| info.created == ApiTime::from_ns(entry.created.get())) {
+            if let Some(WithOrigins { info, origins }) = info
+                && info.created == ApiTime::from_ns(entry.created.get())
+            {
+                // An interest stream keeps messages for a copier only after their first contact.
+                let is_connecting = origins.iter().any(|o| o.external.is_none() && o.active < 0 && o.error.is_none());
                 let pending = info.config.metadata.get(PENDING_KEY);
                 if pending.is_some_and(|what| what == APPLYING) {
                     deadline = Instant::now() + READY_TIMEOUT;
                 }
                 if Generation::new(generation_of(&info)) >= entry.generation
                     && (pending.is_none() || started.elapsed() >= PROMISE_TIMEOUT)
+                    && (!is_connecting || started.elapsed() >= PEER_TIMEOUT)
                 {
                     // A later update may have been applied too, but the answer is about this one.
-                    return Ok(StreamInfo { config: config_of(entry).for_response(), ..info });
+                    return Ok(WithOrigins {
+                        info: StreamInfo { config: config_of(entry).for_response(), ..info },
+                        origins,
+                    });
                 }
             }
             if Instant::now() >= deadline {
@@ -103,7 +123,7 @@ impl StreamInfos {
     }
 
     /// Describes a stream that is led here, for a peer.
-    pub(crate) async fn serve_info(&self, account: &Account, stream: &str) -> Option<StreamInfo> {
+    pub(crate) async fn serve_info(&self, account: &Account, stream: &str) -> Option<Description> {
         let Owner::Here(replica) = self.await_leader(account, stream).await else { return None };
         self.describe_settled(replica).await
     }
@@ -134,12 +154,12 @@ impl StreamInfos {
     }
 
     /// Descriptions of these streams, and the names of those whose leader did not answer.
-    pub(super) async fn gather(&self, account: &Account, names: Vec<String>) -> (Vec<StreamInfo>, Vec<String>) {
+    pub(super) async fn gather(&self, account: &Account, names: Vec<String>) -> (Vec<Description>, Vec<String>) {
         let answers = join_sliced(names.iter().map(|name| self.ask(account, name)).collect()).await;
         let (mut found, mut missing) = (Vec::new(), Vec::new());
         for (name, info) in names.into_iter().zip(answers) {
             match info {
-                Some(info) => found.push(without_internals(info)),
+                Some(info) => found.push(info.map(without_internals)),
                 None => missing.push(name),
             }
         }
@@ -149,7 +169,7 @@ impl StreamInfos {
     pub(super) async fn list(&self, account: &Account, route: &ApiRoute<'_>, payload: &[u8]) -> Answer {
         let (page, names) = self.page_of_names(account, &parse_optional_body(payload)?, LIST_LIMIT).await;
         let (streams, missing) = self.gather(account, names).await;
-        ok(route, &StreamListResponse { page, streams, missing })
+        ok(route, &ListResponse { page, streams, missing })
     }
 
     pub(crate) async fn info(&self, account: &Account, route: &ApiRoute<'_>, stream: &str, payload: &[u8]) -> Answer {
@@ -159,7 +179,18 @@ impl StreamInfos {
             return self.info_with_details(&replica, route, &request).await;
         }
         let info = self.describe(&replica).await.ok_or(error::CLUSTER_NOT_AVAILABLE)?;
-        ok(route, &StreamInfoResponse { page: Page::new(0, 0, 0), info: without_internals(info) })
+        let info = StreamInfoResponse { page: Page::new(0, 0, 0), info: without_internals(info) };
+        ok(route, &WithOrigins { info, origins: self.origins_and_alternates(&replica) })
+    }
+
+    fn origins_and_alternates(&self, replica: &Replica) -> OriginsInfo {
+        let (spec, mut origins) = (replica.spec(), self.shard.copies().describe(replica));
+        let mirrors = self.shard.copies().mirror_names(&Account::new(&spec.account), &spec.name);
+        if self.nodes.is_clustered() && !mirrors.is_empty() {
+            let names = [spec.name.clone()].into_iter().chain(mirrors);
+            origins.alternates = names.map(|name| Alternate { name, cluster: CLUSTER_NAME.to_owned() }).collect();
+        }
+        origins
     }
 
     /// Lists subjects in slices, and builds the response on another thread.
@@ -203,7 +234,7 @@ impl StreamInfos {
             return Err(error::CLUSTER_NOT_AVAILABLE);
         }
         info.cluster = self.nodes.cluster_of(replica);
-        let response_type = route.response_type();
+        let (response_type, origins) = (route.response_type(), self.origins_and_alternates(replica));
         let encoding = tokio::task::spawn_blocking(move || {
             let mut page =
                 listing.as_ref().map_or(Page::new(0, 0, 0), |listing| Page::of_subjects(listing.total(), offset));
@@ -215,7 +246,8 @@ impl StreamInfos {
                 page.limit = info.state.subjects.len().max(1);
             }
             info.state.deleted = deleted.into_iter().flatten().collect();
-            envelope::success(response_type, &StreamInfoResponse { page, info: without_internals(info) })
+            let info = StreamInfoResponse { page, info: without_internals(info) };
+            envelope::success(response_type, &WithOrigins { info, origins })
         });
         encoding.await.map_err(|_| error::CLUSTER_NOT_AVAILABLE)
     }
@@ -242,7 +274,7 @@ impl StreamInfos {
     }
 
     /// The description of a stream from its leader, with its generation in it.
-    async fn ask(&self, account: &Account, stream: &str) -> Option<StreamInfo> {
+    async fn ask(&self, account: &Account, stream: &str) -> Option<Description> {
         let created = self.meta.read(|c| Some(c.stream_by_name(&StreamKey::new(account.as_str(), stream))?.created))?;
         let info = match self.await_leader(account, stream).await {
             Owner::Here(replica) => self.describe_settled(replica).await,
@@ -252,10 +284,10 @@ impl StreamInfos {
             Owner::Nobody => None,
         };
         // A node whose catalog is behind describes a deleted stream of the same name.
-        info.filter(|info| info.created >= ApiTime::from_ns(created.get()))
+        info.filter(|found| found.info.created >= ApiTime::from_ns(created.get()))
     }
 
-    async fn describe_settled(&self, replica: Replica) -> Option<StreamInfo> {
+    async fn describe_settled(&self, replica: Replica) -> Option<Description> {
         if !replica.has_leader_lease() {
             return None;
         }
@@ -264,7 +296,7 @@ impl StreamInfos {
         if replica.read(|view| view.state.is_applying() && Some(view.state.generation()) < wanted) {
             info.config.metadata.insert(PENDING_KEY.to_owned(), APPLYING.to_owned());
         }
-        replica.settled().await.then_some(info)
+        replica.settled().await.then(|| WithOrigins { info, origins: self.shard.copies().describe(&replica) })
     }
 
     /// Describes a stream that is led here; `None` before its configuration is applied.

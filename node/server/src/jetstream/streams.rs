@@ -93,7 +93,7 @@ impl StreamApi {
         // An existing stream takes no new memory, and may be unavailable for a long time.
         let _until_open = created.is_new.then_some(permit);
         let info = self.stream_infos.ready_info(account, &created.entry).await?;
-        ok(route, &StreamCreateResponse { info, did_create: created.is_new })
+        ok(route, &info.map(|info| StreamCreateResponse { info, did_create: created.is_new }))
     }
 
     pub(crate) async fn update(&self, account: &Account, route: &ApiRoute<'_>, stream: &str, payload: &[u8]) -> Answer {
@@ -102,7 +102,7 @@ impl StreamApi {
         let entry =
             self.stream_catalog.update_in_catalog(account, request.config, request.pedantic, None, None, None).await?;
         let info = self.stream_infos.ready_info(account, &entry).await?;
-        ok(route, &StreamCreateResponse { info, did_create: false })
+        ok(route, &info.map(|info| StreamCreateResponse { info, did_create: false }))
     }
 
     pub(crate) async fn delete(&self, account: &Account, route: &ApiRoute<'_>, stream: &str, payload: &[u8]) -> Answer {

@@ -1,5 +1,6 @@
 //! Typed messages between nodes. Raft, the broker and the replicas define their own.
 
+pub(crate) mod copy;
 pub(crate) mod messages;
 pub(crate) mod requests;
 #[cfg(test)]

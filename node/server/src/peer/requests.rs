@@ -7,6 +7,7 @@ use bytes::{BufMut as _, Bytes, BytesMut};
 use headwater_core::codec::SharedReader;
 use headwater_core::format_level::FormatLevel;
 use headwater_core::ids::{GroupId, LogIndex, StreamId, Term};
+use headwater_protocol::api::origins::WithOrigins;
 use headwater_protocol::api::stream::StreamInfo;
 use headwater_transport::{Kind, NodeId};
 use serde::{Deserialize, Serialize};
@@ -190,7 +191,7 @@ pub(crate) struct InfoQuery(pub(crate) String);
 
 impl Request for InfoQuery {
     const KIND: Kind = Kind::StreamInfo;
-    type Reply = StreamInfo;
+    type Reply = WithOrigins<StreamInfo>;
 }
 
 impl Payload for InfoQuery {
@@ -203,7 +204,7 @@ impl Payload for InfoQuery {
     }
 }
 
-impl JsonPayload for StreamInfo {}
+impl JsonPayload for WithOrigins<StreamInfo> {}
 
 /// `hops u8 | subject length u16 | headers length u32 | subject | headers | payload`: a JetStream API request.
 /// The reply is the response body, or empty if the receiver is not the node to answer.

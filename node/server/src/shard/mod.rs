@@ -4,6 +4,7 @@
 
 pub(crate) mod advisories;
 pub(crate) mod catch_up;
+pub(crate) mod copies;
 pub(crate) mod forwards;
 pub(crate) mod held;
 mod homes;
@@ -24,6 +25,7 @@ use headwater_core::ids::{Account, StreamId};
 use headwater_core::stream::StorageKind;
 use headwater_replica::{Replica, Replicas};
 
+use self::copies::Copies;
 use self::forwards::Forwards;
 use self::held::Held;
 use self::homes::Duty;
@@ -89,6 +91,10 @@ impl Shard {
 
     pub(crate) fn routes(&self) -> &Routes {
         &self.routes
+    }
+
+    pub(crate) fn copies(&self) -> &Copies {
+        &self.routes.copies
     }
 
     pub(crate) fn forwards(&self) -> &Forwards {

@@ -26,6 +26,7 @@ impl Shard {
                 && let Some(account) = self.routes.remove(id)
             {
                 broker.router(&account).remove_stream(id);
+                self.copies().remove(id);
                 let replicas = self.replicas.clone();
                 self.threads.run(self.threads.home(id), async move { replicas.close(id).await }).await;
             }
@@ -58,6 +59,7 @@ impl Shard {
         // A node whose store was replaced no longer has its R1 streams.
         let r1 = entry.replicas.first().filter(|only| !entry.is_replicated() && meta.read(|c| c.hosts(&entry, only)));
         let account = Account::new(&entry.key.account);
+        self.copies().update(&account, &entry);
         let r1 = r1.map(|only| entry.incarnation_of(only));
         let (routes, router, replicas) =
             (Arc::clone(&self.routes), broker.router(&account).into_owned(), self.replicas.clone());

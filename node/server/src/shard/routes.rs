@@ -10,6 +10,7 @@ use headwater_transport::NodeId;
 use parking_lot::RwLock;
 use tokio::sync::Notify;
 
+use super::copies::Copies;
 use crate::peer::messages::Claim;
 
 /// Further claims for unknown streams displace those that are remembered.
@@ -31,6 +32,7 @@ pub(crate) struct Routes {
     table: RwLock<Table>,
     /// The catalog index that is in effect.
     reconciled: tokio::sync::watch::Sender<Option<LogIndex>>,
+    pub(super) copies: Copies,
 }
 
 #[derive(Default)]
@@ -53,7 +55,7 @@ struct Route {
 
 impl Routes {
     pub(crate) fn new(own: NodeId) -> Arc<Self> {
-        Arc::new(Self { own, table: RwLock::default(), reconciled: Default::default() })
+        Arc::new(Self { own, table: RwLock::default(), reconciled: Default::default(), copies: Copies::default() })
     }
 
     pub(crate) fn owner(&self, stream: StreamId) -> Owner {
@@ -142,6 +144,7 @@ impl Routes {
 
     /// Wakes the callers of [`Routes::progress`].
     pub(super) fn signal_progress(&self, stream: StreamId) {
+        self.copies.note_change(stream);
         if let Some(route) = self.table.read().by_id.get(&stream) {
             route.progress.notify_waiters();
         }
@@ -166,6 +169,7 @@ impl Routes {
     pub(super) fn set_replica(&self, stream: StreamId, replica: Option<Replica>) {
         let _dropped_after_unlock =
             self.table.write().by_id.get_mut(&stream).map(|route| std::mem::replace(&mut route.replica, replica));
+        self.copies.note_change(stream);
     }
 
     /// Returns the stream's account, if it had a route.

@@ -46,7 +46,7 @@ impl ConsumerPump {
         if self.binding.is_some() {
             self.last_activity = now;
         }
-        if !listeners.is_bound(&push.subject, push.group.as_deref()) {
+        if push.feeds_copy || !listeners.is_bound(&push.subject, push.group.as_deref()) {
             self.unbind();
         } else if self.binding.is_none() {
             self.was_bound = true;

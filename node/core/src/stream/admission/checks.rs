@@ -16,15 +16,11 @@ impl Admission {
         publish: &Publish<'_>,
         found: &PublishHeaders<'_>,
     ) -> Result<Decision, PubRefusal> {
-        if self.halted {
-            return Err(PubRefusal::NotReady);
-        }
-        if state.is_removed() || self.in_flight.stream_removal.is_some() {
-            return Err(PubRefusal::StreamNotFound);
-        }
+        self.check_open(state)?;
         let settings = self.settings(state);
-        if settings.sealed {
-            return Err(PubRefusal::Sealed);
+        // A promoted mirror gets its subjects shortly before its settings.
+        if settings.is_mirror() {
+            return Err(PubRefusal::NotReady);
         }
         check_size(settings, publish)?;
         let mut plan = Plan::default();
@@ -86,7 +82,18 @@ impl Admission {
         Ok(Decision::Store(Plan { net, ..plan }))
     }
 
-    fn duplicate(&self, state: &StreamState, id: &[u8], ts: Timestamp, window_ns: u64) -> Option<Admitted> {
+    /// Whether the stream takes any message.
+    pub(super) fn check_open(&self, state: &StreamState) -> Result<(), PubRefusal> {
+        if self.halted {
+            return Err(PubRefusal::NotReady);
+        }
+        if state.is_removed() || self.in_flight.stream_removal.is_some() {
+            return Err(PubRefusal::StreamNotFound);
+        }
+        if self.settings(state).sealed { Err(PubRefusal::Sealed) } else { Ok(()) }
+    }
+
+    pub(super) fn duplicate(&self, state: &StreamState, id: &[u8], ts: Timestamp, window_ns: u64) -> Option<Admitted> {
         if let Some(seq) = self.in_flight.ids.lookup(id, ts, window_ns) {
             let ordinal = self
                 .in_flight
@@ -147,7 +154,7 @@ impl Admission {
     }
 
     /// Limits that refuse, and what the message will change about the totals.
-    fn check_limits(
+    pub(super) fn check_limits(
         &mut self,
         state: &StreamState,
         records: &dyn Records,
@@ -213,7 +220,7 @@ fn check_size(settings: &Settings, publish: &Publish<'_>) -> Result<(), PubRefus
     Ok(())
 }
 
-fn rollup_flags(settings: &Settings, found: &PublishHeaders<'_>) -> Result<RecordFlags, PubRefusal> {
+pub(super) fn rollup_flags(settings: &Settings, found: &PublishHeaders<'_>) -> Result<RecordFlags, PubRefusal> {
     let Some(value) = found.rollup else {
         return Ok(RecordFlags::NONE);
     };
@@ -231,7 +238,7 @@ fn rollup_flags(settings: &Settings, found: &PublishHeaders<'_>) -> Result<Recor
     }
 }
 
-fn ttl_flags(settings: &Settings, found: &PublishHeaders<'_>) -> Result<RecordFlags, PubRefusal> {
+pub(super) fn ttl_flags(settings: &Settings, found: &PublishHeaders<'_>) -> Result<RecordFlags, PubRefusal> {
     let bad = found.bad == Some(BadHeader::Ttl);
     if found.ttl.is_none() && !bad {
         return Ok(RecordFlags::NONE);

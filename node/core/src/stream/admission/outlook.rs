@@ -40,7 +40,7 @@ impl Admission {
                         || is_lower(next.limits.max_bytes, current.limits.max_bytes));
                 (evicts || next.retention != current.retention).then_some(Removal::AnyThrough(self.last_seq))
             }
-            Command::Consumers(_) | Command::Durability(_) | Command::Remove(_) => None,
+            Command::Consumers(_) | Command::Durability(_) | Command::Remove(_) | Command::Advance(_) => None,
         }
     }
 

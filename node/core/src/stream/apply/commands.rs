@@ -40,6 +40,10 @@ impl StreamState {
                 smallvec![Step::remove([delete.seq.get()].into(), Which::All)]
             }
             Command::Config(change) => self.plan_config(*change)?,
+            Command::Advance(advance) => {
+                self.advance_cursor(advance)?;
+                Steps::new()
+            }
             Command::Consumers(body) => {
                 let ops = decode_ops(&body).map_err(|_| Rejection::Malformed)?;
                 smallvec![Step::Consumers(Box::new(Operations::new(ops)))]

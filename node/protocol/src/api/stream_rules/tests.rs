@@ -114,7 +114,7 @@ fn refusals_of_create() {
             10052,
             "async persist mode is not supported on replicated streams",
         ),
-        (r#"{"name":"x","mirror":{"name":"y"}}"#, 10052, "mirror is not supported by this server"),
+        (r#"{"name":"x","mirror":{"name":"y"},"subjects":["x"]}"#, 10034, "stream mirrors can not contain subjects"),
     ] {
         assert_eq!(refused(json, &ALONE), (code, text.to_owned()), "{json:.80}");
     }

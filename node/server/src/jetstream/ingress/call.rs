@@ -40,7 +40,20 @@ impl Ingress {
 
     fn key_of(&self, account: &Account, msg: &Inbound<'_>) -> Option<Key> {
         let (name, lane) = stream_of(msg.subject)?;
-        Some((self.shard.routes().id_of(account, name)?, lane))
+        let named = self.shard.routes().id_of(account, name);
+        if lane == Lane::Read && self.shard.copies().is_mirrored(name) {
+            return Some((self.stand_in(account, name, named).or(named)?, lane));
+        }
+        Some((named?, lane))
+    }
+
+    /// The mirror that answers a direct get for a stream that has lost its leader or is in another cluster.
+    fn stand_in(&self, account: &Account, name: &str, local: Option<StreamId>) -> Option<StreamId> {
+        let has_leader = |stream: &StreamId| !matches!(self.shard.leader(*stream), Owner::Nobody);
+        if local.is_some_and(|stream| has_leader(&stream) || self.without_leader(stream) == Attempt::Later) {
+            return None;
+        }
+        self.shard.copies().stand_ins(account, name, local.is_some()).find(has_leader)
     }
 
     /// Whether a message for an unknown stream goes unanswered: an ack does while the catalog may be behind.

@@ -1,0 +1,266 @@
+//! Admits messages that are copied from an origin. One that cannot be stored stops the copy, and is never skipped.
+
+use std::collections::BTreeMap;
+
+use headwater_protocol::api::error::{self, ApiError};
+use headwater_protocol::copy::{Batch, Message};
+use headwater_protocol::mapping::SUBJECT_BYTES_MAX;
+use headwater_protocol::subject;
+
+use super::checks::{rollup_flags, ttl_flags};
+use super::{Admission, FRAME_COUNT_MAX, HEADERS_LEN_MAX, Plan, Publish};
+use crate::frame::RecordFlags;
+use crate::ids::{Ordinal, StreamSeq, Timestamp};
+use crate::stream::headers::{FeatureHeaders, PublishHeaders};
+use crate::stream::origin::MIRROR_SPAN_MAX;
+use crate::stream::{Advance, Command, Cursor, Origin, OriginId, PubRefusal, Records, StreamState};
+
+/// What is copied and possibly not applied yet.
+#[derive(Debug)]
+pub(super) struct Copies {
+    cursors: BTreeMap<OriginId, Cursor>,
+    /// The time of a mirror's last message, which can be far behind the clock.
+    last_ts: Timestamp,
+    /// A mirror's first message will not be below this.
+    first_seq: StreamSeq,
+    /// Whether the open frame holds copies.
+    pub(super) is_open: bool,
+}
+
+impl Copies {
+    pub(super) fn new(state: &StreamState) -> Self {
+        Self { cursors: BTreeMap::new(), last_ts: state.last_ts(), first_seq: state.first_seq(), is_open: false }
+    }
+}
+
+/// How much of a batch was admitted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Copied {
+    /// All of it. It is stored once this entry is; `None` if it needs no entry.
+    All(Option<Ordinal>),
+    /// A part. Pass the batch again after other tasks and any [read](Records::is_ready) have run.
+    Part,
+}
+
+/// Why a batch, or the rest of it, is not admitted.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum CopyError {
+    /// The stream takes no copies now.
+    #[error("{0}")]
+    Stream(PubRefusal),
+    /// This message does not fit.
+    #[error("message {0} of the origin: {1}")]
+    Message(u64, PubRefusal),
+    /// No stream holds such a message.
+    #[error("message {0} of the origin has an invalid {1}")]
+    Invalid(u64, &'static str),
+    /// Messages before the batch are missing.
+    #[error("the batch follows sequence {after}, but the stream has copied only up to {cursor}")]
+    Gap {
+        /// What the batch follows.
+        after: u64,
+        /// What it must follow.
+        cursor: StreamSeq,
+    },
+    /// The gaps would take too much memory.
+    #[error("sequence {0} is more than {MIRROR_SPAN_MAX} beyond the mirror's first message")]
+    TooSparse(u64),
+    /// The mirror holds another stream's sequences.
+    #[error("the origin was deleted and created again: promote this mirror, or delete it and create it again")]
+    Recreated,
+}
+
+impl From<CopyError> for ApiError {
+    fn from(why: CopyError) -> Self {
+        match &why {
+            CopyError::Stream(cause) | CopyError::Message(_, cause) => {
+                Self { code: cause.code(), err_code: cause.err_code(), description: why.to_string().into() }
+            }
+            _ => error::stream_general(why),
+        }
+    }
+}
+
+fn validate(batch: &Batch) -> Result<(), CopyError> {
+    // Leaves a quarter of the valid sequences for a mirror that is promoted.
+    if !(batch.after..=3 << 61).contains(&batch.through) {
+        return Err(CopyError::Invalid(batch.through, "sequence"));
+    }
+    let mut previous = batch.after;
+    for Message { seq, time_ns, subject, headers, .. } in &batch.messages {
+        let checks = [
+            ((previous + 1..=batch.through).contains(seq), "sequence"),
+            (i64::try_from(*time_ns).is_ok(), "time"),
+            (subject.len() <= SUBJECT_BYTES_MAX && subject::is_valid(subject), "subject"),
+            // An origin with sources has added a header to what its publisher sent.
+            (headers.len() <= 2 * HEADERS_LEN_MAX, "header size"),
+        ];
+        if let Some((_, what)) = checks.into_iter().find(|(holds, _)| !holds) {
+            return Err(CopyError::Invalid(*seq, what));
+        }
+        previous = *seq;
+    }
+    Ok(())
+}
+
+impl Admission {
+    /// Admits the messages of a batch that are beyond the origin's cursor, in frames of their own.
+    pub fn admit_copies(
+        &mut self,
+        state: &StreamState,
+        records: &dyn Records,
+        origin: &Origin,
+        batch: &Batch,
+        now: Timestamp,
+    ) -> Result<Copied, CopyError> {
+        self.sync(state);
+        self.check_open(state).map_err(CopyError::Stream)?;
+        if !self.settings(state).origins.contains(&origin.id) {
+            return Err(CopyError::Stream(PubRefusal::NotReady));
+        }
+        validate(batch)?;
+        let first_ordinal = self.next_ordinal;
+        let mut cursor = self.cursor_for(state, origin, batch, now)?;
+        let new = &batch.messages[batch.messages.partition_point(|message| message.seq <= cursor.seq.get())..];
+        // Whether the newest entry covers every message so far. One that repeats an earlier batch must wait for it.
+        let mut is_covered = batch.messages.is_empty();
+        let mut stop = (new.len() > FRAME_COUNT_MAX as usize).then_some(Ok(Copied::Part));
+        self.seal_open();
+        self.copies.is_open = true;
+        for message in new.iter().take(FRAME_COUNT_MAX as usize) {
+            match self.copy(state, records, origin, message, now) {
+                Ok(Some(is_stored)) => (cursor.seq, is_covered) = (StreamSeq::new(message.seq), is_stored),
+                other => {
+                    stop = Some(other.map(|_| Copied::Part));
+                    break;
+                }
+            }
+        }
+        self.seal_open();
+        self.copies.is_open = false;
+        self.copies.cursors.insert(origin.id, cursor);
+        if let Some(stop) = stop {
+            return stop;
+        }
+        cursor.seq = cursor.seq.max(StreamSeq::new(batch.through));
+        // After its promotion, a whole mirror must not reuse the sequences of messages that it never saw.
+        let ends_in_gap = origin.is_mirror() && origin.source.filters().is_empty() && self.last_seq < cursor.seq;
+        if ends_in_gap {
+            self.skip_through(state, cursor.seq)?;
+        }
+        if ends_in_gap || !is_covered {
+            self.log_cursor(state, origin, cursor, now)?;
+        }
+        self.copies.cursors.insert(origin.id, cursor);
+        Ok(Copied::All(self.newest_in_flight().filter(|newest| *newest >= first_ordinal)))
+    }
+
+    /// The cursor that a batch continues. A source starts over if its origin was recreated.
+    fn cursor_for(
+        &mut self,
+        state: &StreamState,
+        origin: &Origin,
+        batch: &Batch,
+        now: Timestamp,
+    ) -> Result<Cursor, CopyError> {
+        let mut cursor = self.copies.cursors.get(&origin.id).copied().unwrap_or_else(|| state.cursor(origin.id));
+        let is_new = batch.incarnation != 0 && batch.incarnation != cursor.incarnation;
+        if is_new && cursor.incarnation != 0 {
+            if origin.is_mirror() && self.last_seq > StreamSeq::ZERO {
+                return Err(CopyError::Recreated);
+            }
+            cursor.seq = StreamSeq::ZERO;
+        }
+        if batch.after > cursor.seq.get() {
+            return Err(CopyError::Gap { after: batch.after, cursor: cursor.seq });
+        }
+        if is_new {
+            cursor.incarnation = batch.incarnation;
+            self.log_cursor(state, origin, cursor, now)?;
+        }
+        Ok(cursor)
+    }
+
+    fn log_cursor(
+        &mut self,
+        state: &StreamState,
+        origin: &Origin,
+        cursor: Cursor,
+        now: Timestamp,
+    ) -> Result<(), CopyError> {
+        let cursor = if origin.is_mirror() { Cursor { seq: self.last_seq, ..cursor } } else { cursor };
+        let proposed = self.propose(state, Command::Advance(Advance { origin: origin.id, cursor }), now);
+        proposed.map(drop).map_err(|_| CopyError::Stream(PubRefusal::NotReady))
+    }
+
+    /// Makes a mirror's next entry follow `last`. That entry must be sequenced, because it carries the gap.
+    fn skip_through(&mut self, state: &StreamState, last: StreamSeq) -> Result<(), CopyError> {
+        if last == self.last_seq {
+            return Ok(());
+        }
+        self.seal_open();
+        let is_empty = state.messages() == 0 && self.in_flight.net.messages == 0 && self.in_flight.net.bytes == 0;
+        self.copies.first_seq = if is_empty { last } else { self.copies.first_seq.max(state.first_seq()) };
+        if last.get().saturating_sub(self.copies.first_seq.get()) > MIRROR_SPAN_MAX {
+            return Err(CopyError::TooSparse(last.get()));
+        }
+        self.last_seq = last;
+        Ok(())
+    }
+
+    /// Returns whether the message was stored, which a duplicate is not. `None` if it must wait for a read.
+    fn copy(
+        &mut self,
+        state: &StreamState,
+        records: &dyn Records,
+        origin: &Origin,
+        message: &Message,
+        now: Timestamp,
+    ) -> Result<Option<bool>, CopyError> {
+        let rejected = |why: PubRefusal| CopyError::Message(message.seq, why);
+        let own = origin.transformed(message).map_err(|why| rejected(why.into()))?;
+        let subject = own.as_deref().unwrap_or(&message.subject);
+        if !self.is_ready(state, records, &Publish { subject, headers: &[], payload: &[], now }) {
+            return Ok(None);
+        }
+        let mapped = self.transformed(state, subject, now).map_err(rejected)?;
+        let (found, settings) = (PublishHeaders::scan(&message.headers), self.settings(state));
+        let len = (message.headers.len() + message.payload.len()) as u64;
+        if settings.limits.max_msg_size.is_some_and(|max| len > max) {
+            return Err(rejected(PubRefusal::MessageTooLarge));
+        }
+        // A header that this stream does not allow stays plain text.
+        let rollup = rollup_flags(settings, &found).unwrap_or_default();
+        let mut flags = rollup.with(ttl_flags(settings, &found).unwrap_or_default());
+        if settings.allow_msg_ttl && FeatureHeaders::scan(&message.headers).is_marker() {
+            flags = flags.with(RecordFlags::MARKER);
+        }
+        if let Some(id) = found.msg_id {
+            let window_ns = if origin.is_mirror() { 0 } else { settings.duplicate_window_ns };
+            if window_ns > 0 && self.duplicate(state, id, now.max(self.last_ts), window_ns).is_some() {
+                return Ok(Some(false));
+            }
+            flags = flags.with(RecordFlags::HAS_MSG_ID);
+        }
+        let (headers, ts) = if origin.is_mirror() {
+            (None, Timestamp::new(message.time_ns).max(self.copies.last_ts))
+        } else {
+            (Some(origin.sourced_headers(message)), now.max(self.last_ts))
+        };
+        let (subject, headers) = (mapped.as_deref().unwrap_or(subject), headers.as_deref().unwrap_or(&message.headers));
+        let publish = Publish { subject, headers, payload: &message.payload, now: ts };
+        let net = self.check_limits(state, records, &publish, rollup != RecordFlags::NONE).map_err(rejected)?;
+        self.check_account(state, &publish, flags, net).map_err(rejected)?;
+        self.check_growth(state, &publish, flags).map_err(rejected)?;
+        let (last_seq, last_ts) = (self.last_seq, self.last_ts);
+        if origin.is_mirror() {
+            self.skip_through(state, StreamSeq::new(message.seq - 1))?;
+        }
+        if let Err(why) = self.store(state, records, &publish, found.msg_id, Plan { flags, net, ..Plan::default() }) {
+            self.last_seq = last_seq;
+            return Err(rejected(why));
+        }
+        (self.copies.last_ts, self.last_ts) = (ts, last_ts.max(ts));
+        Ok(Some(true))
+    }
+}

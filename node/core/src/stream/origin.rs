@@ -1,0 +1,173 @@
+//! The streams that a stream copies from, and how far it has got (ADR 37).
+//!
+//! A copied frame moves its own cursor: a mirror's is its last sequence, and a source's is in the header of the frame's
+//! last message. No crash can therefore separate the two.
+
+use headwater_protocol::api::stream_config::{StreamConfig, StreamSource};
+use headwater_protocol::copy::Message;
+use headwater_protocol::headers::{HeaderBlock, HeaderBuilder};
+use headwater_protocol::mapping::Mapping;
+use serde::{Deserialize, Serialize};
+
+use super::{FeatureError, Rejection, StreamState};
+use crate::frame::Frame;
+use crate::hash;
+use crate::ids::StreamSeq;
+
+const SOURCE_HEADER: &str = "Nats-Stream-Source";
+/// A source that is removed and added again resumes, unless more than this many were removed (I-14).
+const REMOVED_CURSORS_MAX: usize = 1024;
+
+/// Identifies an origin within the stream that copies from it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct OriginId(u64);
+
+impl OriginId {
+    /// The only origin of a mirror.
+    pub const MIRROR: Self = Self(0);
+}
+
+/// How far an origin is copied.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Cursor {
+    /// Distinguishes the origin from a later stream of the same name; 0 if unknown.
+    pub incarnation: u64,
+    /// The origin's last sequence that needs no more copying.
+    pub seq: StreamSeq,
+}
+
+/// Moves a cursor without storing a message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Advance {
+    /// Whose cursor.
+    pub origin: OriginId,
+    /// Its new value. A mirror's last sequence moves with it.
+    pub cursor: Cursor,
+}
+
+/// A validated `mirror`, or one of the `sources`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Origin {
+    /// The key of its cursor.
+    pub id: OriginId,
+    /// Its configuration.
+    pub source: StreamSource,
+    mappings: Vec<Mapping>,
+    /// The filters and destinations, as the source header shows them.
+    label: String,
+}
+
+impl Origin {
+    /// The origins of a stream, in the order of its configuration.
+    pub fn all(config: &StreamConfig) -> impl Iterator<Item = Self> {
+        config.origins().map(|source| Self {
+            id: match config.mirror {
+                Some(_) => OriginId::MIRROR,
+                None => OriginId(hash::bytes(source.identity().as_bytes()).max(1)),
+            },
+            source: source.clone(),
+            // A validated transform fails to parse only if it has no destination, and then it only filters.
+            mappings: source.subject_transforms.iter().flat_map(|each| Mapping::new(&each.src, &each.dest)).collect(),
+            label: source.label(),
+        })
+    }
+
+    /// Whether messages keep their sequences and times.
+    pub fn is_mirror(&self) -> bool {
+        self.id == OriginId::MIRROR
+    }
+
+    /// The consumer that makes a work queue or an interest stream keep its messages until `stream` has copied them.
+    pub fn consumer_name(&self, stream: &str) -> String {
+        let kind = if self.is_mirror() { "MIRROR" } else { "SRC" };
+        format!("JS_{kind}_{:016x}", hash::mix64(hash::bytes(stream.as_bytes()), self.id.0))
+    }
+
+    /// The subject after this origin's transforms; `None` if it is unchanged.
+    pub(super) fn transformed(&self, message: &Message) -> Result<Option<Vec<u8>>, FeatureError> {
+        let entropy = hash::mix64(message.time_ns, message.seq);
+        let mapped = self.mappings.iter().find_map(|mapping| mapping.apply(&message.subject, entropy).transpose());
+        mapped.transpose().map_err(|_| FeatureError::TransformResult)
+    }
+
+    /// The headers of a sourced message. The last one names the origin; those that instructed the origin are dropped.
+    pub(super) fn sourced_headers(&self, message: &Message) -> Vec<u8> {
+        let mut headers = HeaderBuilder::new();
+        for (name, value) in HeaderBlock(&message.headers).iter() {
+            let name = String::from_utf8_lossy(name);
+            if name != SOURCE_HEADER && !name.starts_with("Nats-Expected-") && !name.starts_with("Nats-Batch-") {
+                headers.add(&name, value);
+            }
+        }
+        let (name, subject) = (&self.source.name, String::from_utf8_lossy(&message.subject));
+        headers.add(SOURCE_HEADER, format!("{name} {} {} {subject} {:x}", message.seq, self.label, self.id.0));
+        headers.finish()
+    }
+}
+
+/// Reads the end of [`Origin::sourced_headers`], which no publisher controls.
+fn position_in(headers: &[u8]) -> Option<(OriginId, StreamSeq)> {
+    let mut words = headers.trim_ascii_end().rsplit(|byte| *byte == b' ').map(str::from_utf8);
+    let id = u64::from_str_radix(words.next()?.ok()?, 16).ok()?;
+    Some((OriginId(id), StreamSeq::new(words.nth(3)?.ok()?.parse().ok()?)))
+}
+
+impl StreamState {
+    /// How far an origin is copied.
+    pub fn cursor(&self, origin: OriginId) -> Cursor {
+        let cursor = self.cursors.get(&origin).copied().unwrap_or_default();
+        if origin == OriginId::MIRROR { Cursor { seq: self.last_seq(), ..cursor } } else { cursor }
+    }
+
+    /// Makes the cursors continue with whichever streams now have their origins' names, as they must after a restore.
+    pub fn forget_incarnations(&mut self) {
+        self.cursors.values_mut().for_each(|cursor| cursor.incarnation = 0);
+    }
+
+    /// Takes the cursor from a copied frame, before its messages are stored.
+    pub(super) fn begin_copied(&mut self, frame: &Frame) {
+        let header = frame.header();
+        if self.settings.is_mirror() {
+            self.skip_through(StreamSeq::new(header.base_seq.get() - 1));
+        } else if let Some((origin, seq)) = frame.get(header.count - 1).and_then(|last| position_in(last.headers())) {
+            self.cursors.entry(origin).or_default().seq = seq;
+        }
+    }
+
+    pub(super) fn advance_cursor(&mut self, Advance { origin, cursor }: Advance) -> Result<(), Rejection> {
+        if origin == OriginId::MIRROR && cursor.seq > self.last_seq {
+            if !self.can_skip_through(cursor.seq) {
+                return Err(Rejection::Malformed);
+            }
+            self.skip_through(cursor.seq);
+        }
+        self.cursors.insert(origin, cursor);
+        let configured = &self.settings.origins;
+        if self.cursors.len() > configured.len() + REMOVED_CURSORS_MAX {
+            self.cursors.retain(|origin, _| configured.contains(origin));
+        }
+        Ok(())
+    }
+
+    /// Whether a mirror can count the sequences up to `last` as removed.
+    pub(super) fn can_skip_through(&self, last: StreamSeq) -> bool {
+        let is_near = self.messages == 0 || last.get().saturating_sub(self.first_seq.get()) <= MIRROR_SPAN_MAX;
+        self.settings.is_mirror() && last.is_countable() && is_near
+    }
+
+    fn skip_through(&mut self, last: StreamSeq) {
+        if last <= self.last_seq {
+            return;
+        }
+        if self.messages == 0 {
+            self.first_seq = last.next();
+        } else {
+            self.deleted.insert_range(self.last_seq.get() + 1..=last.get());
+        }
+        self.last_seq = last;
+    }
+}
+
+/// Most sequences from a mirror's first message to the end of a gap. Gaps of this length take about 64 MiB (I-14).
+pub(super) const MIRROR_SPAN_MAX: u64 = 1 << 36;

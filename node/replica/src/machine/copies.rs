@@ -1,0 +1,51 @@
+//! Admits copied messages at the leader.
+
+use headwater_core::ids::Timestamp;
+use headwater_core::stream::{Copied, CopyError, Origin, PubRefusal};
+use headwater_protocol::copy::Batch;
+use tokio::sync::oneshot;
+
+use super::leader::CommandResult;
+use super::{Effect, Effects, Machine, PublishFacts};
+
+/// Tells when an admitted batch is stored.
+#[must_use]
+pub struct Receipt(Option<oneshot::Receiver<CommandResult>>);
+
+impl Receipt {
+    /// Waits until the batch is as durable as the stream promises. After an error, any prefix of it may be.
+    pub async fn stored(self) -> Result<(), CopyError> {
+        let Some(result) = self.0 else { return Ok(()) };
+        if matches!(result.await, Ok(Ok(_))) { Ok(()) } else { Err(CopyError::Stream(PubRefusal::NotReady)) }
+    }
+}
+
+impl Machine {
+    /// `None` if the batch must be passed again.
+    pub(crate) fn copy(
+        &mut self,
+        origin: &Origin,
+        batch: &Batch,
+        now: Timestamp,
+        facts: PublishFacts<'_>,
+        fx: &mut Effects,
+    ) -> Result<Option<Receipt>, CopyError> {
+        let room = self.account_room(facts);
+        let Self { state, store, leader, .. } = self;
+        let leader = leader.as_mut().ok_or(CopyError::Stream(PubRefusal::NotReady))?;
+        if let Some(why) = leader.load(store, facts.is_low_on_space).rejection() {
+            return Err(CopyError::Stream(why));
+        }
+        leader.admission.set_compressing(facts.may_compress);
+        leader.admission.set_account_room(room);
+        let copied = leader.admission.admit_copies(state, store, origin, batch, now);
+        leader.queue_republished();
+        fx.push(Effect::WakeLog);
+        let Copied::All(ordinal) = copied? else { return Ok(None) };
+        Ok(Some(Receipt(ordinal.map(|ordinal| {
+            let (waiter, result) = oneshot::channel();
+            leader.waiters(ordinal).command = Some(waiter);
+            result
+        }))))
+    }
+}

@@ -1,0 +1,39 @@
+//! Mirrors and sources. Only a stream's leader reports them, summed over its origins.
+
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::registry::Registry;
+
+use super::{Replica, label, whole};
+use crate::shard::Shard;
+
+#[derive(Default)]
+pub(super) struct OriginMetrics {
+    lag: Family<Replica, Gauge>,
+    failing: Family<Replica, Gauge>,
+}
+
+impl OriginMetrics {
+    pub(super) async fn collect(shard: &Shard) -> Self {
+        let metrics = Self::default();
+        let visits = shard.for_each_replica(|replica| {
+            for origin in shard.copies().describe(replica).iter() {
+                let spec = replica.spec();
+                let labels = Replica { stream: label(&headwater_admin::qualified_name(&spec.account, &spec.name)) };
+                metrics.lag.get_or_create(&labels).inc_by(whole(origin.lag));
+                metrics.failing.get_or_create(&labels).inc_by(origin.error.is_some().into());
+            }
+        });
+        visits.await;
+        metrics
+    }
+
+    pub(super) fn register(self, registry: &mut Registry) {
+        registry.register(
+            "stream_origin_lag_messages",
+            "Messages that its mirror or sources have yet to copy",
+            self.lag,
+        );
+        registry.register("stream_origins_failing", "Its mirror or sources that report an error", self.failing);
+    }
+}

@@ -1,0 +1,104 @@
+//! Answers a fetch at the origin's leader.
+
+use std::time::Duration;
+
+use headwater_core::ids::StreamSeq;
+use headwater_core::stream::{Damaged, Records, Scan, Scanned};
+use headwater_protocol::api::error::{self, ApiError};
+use headwater_protocol::copy::Batch;
+use headwater_replica::Replica;
+use tokio::time::{Instant, timeout_at};
+
+use super::retention;
+use crate::jetstream::pick::first_since;
+use crate::peer::copy::Fetch;
+
+/// How long a fetch waits for messages. Its empty answer shows that the origin is alive.
+const WAIT: Duration = Duration::from_secs(1);
+/// The pause after new messages did not match, so that a filter is not run for each entry of a busy stream.
+const MISS_PAUSE: Duration = Duration::from_millis(10);
+
+pub(super) async fn serve(replica: &Replica, mut fetch: Fetch) -> Result<Batch, ApiError> {
+    if !replica.has_leader_lease() {
+        return Err(error::CLUSTER_NOT_AVAILABLE);
+    }
+    let (incarnation, last) = replica.read(|view| (view.state.created().get(), view.state.last_seq()));
+    if ![0, incarnation].contains(&fetch.after.incarnation) {
+        // The copier decides whether it can start over.
+        return Ok(Batch { incarnation, pending: replica.read(|view| view.state.messages()), ..Batch::default() });
+    }
+    let mut after = fetch.after.seq;
+    if after > last {
+        return Err(error::stream_general(format!("the origin ends at sequence {last}, but {after} was copied")));
+    }
+    let start = start_of(replica, &fetch).await?;
+    if let Some(floor) = retention::acknowledge(replica, &mut fetch, start).await? {
+        after = after.max(floor);
+    }
+    let (deadline, mut has_waited) = (Instant::now() + WAIT, false);
+    loop {
+        // In this order, a message that arrives before a future start time is beyond `last`.
+        let last = replica.read(|view| view.state.last_seq());
+        let from = start_of(replica, &fetch).await?.max(after.next());
+        let batch = read(replica, scan(replica, &fetch.filters, from, last).await?, fetch.bytes_max).await?;
+        if !batch.messages.is_empty() || batch.through < last.get() || !fetch.waits || Instant::now() >= deadline {
+            // A message that a crash could still lose must not be copied (I-5).
+            let batch = Batch { incarnation, after: fetch.after.seq.get(), ..batch };
+            return replica.settled().await.then_some(batch).ok_or(error::CLUSTER_NOT_AVAILABLE);
+        }
+        after = after.max(last);
+        if std::mem::replace(&mut has_waited, true) {
+            tokio::time::sleep(MISS_PAUSE).await;
+        }
+        let _idle = timeout_at(deadline, replica.until_beyond(last)).await;
+        if !replica.leads() {
+            return Err(error::CLUSTER_NOT_AVAILABLE);
+        }
+    }
+}
+
+/// The first sequence that the start position allows. With both, the sequence counts, as in nats-server.
+async fn start_of(replica: &Replica, fetch: &Fetch) -> Result<StreamSeq, ApiError> {
+    match fetch.start_ns.filter(|_| fetch.start_seq == 0) {
+        Some(ns) => replica.read_in_slices(|view, _| first_since(view, ns)).await.ok_or(error::CLUSTER_NOT_AVAILABLE),
+        None => Ok(StreamSeq::new(fetch.start_seq.max(1))),
+    }
+}
+
+/// One [step](Scan::step).
+pub(super) async fn scan(
+    replica: &Replica,
+    filters: &[String],
+    from: StreamSeq,
+    last: StreamSeq,
+) -> Result<Scanned, ApiError> {
+    let mut scan = Scan::default();
+    let found = replica.read_in_slices(|view, budget| scan.step(view.state, filters, from, last, budget));
+    found.await.ok_or(error::CLUSTER_NOT_AVAILABLE)
+}
+
+/// Reads the first of the messages, up to `bytes_max`.
+async fn read(replica: &Replica, found: Scanned, bytes_max: usize) -> Result<Batch, ApiError> {
+    let (mut left, mut messages, mut bytes) = (found.seqs.as_slice(), Vec::new(), 0);
+    let reading = replica.read_in_slices(|view, _| {
+        while let Some((&seq, rest)) = left.split_first().filter(|_| bytes < bytes_max) {
+            if view.state.is_live(seq) {
+                view.store.is_ready(seq).then_some(())?;
+                let Ok(Some(record)) = view.store.record(seq) else { return Some(Err(Damaged { seq })) };
+                let message = record.to_message();
+                bytes += message.encoded_len();
+                messages.push(message);
+            }
+            left = rest;
+        }
+        Some(Ok(()))
+    });
+    if let Err(damaged) = reading.await.ok_or(error::CLUSTER_NOT_AVAILABLE)? {
+        let why = replica.take_read_error().unwrap_or_else(|| damaged.to_string());
+        if messages.is_empty() {
+            return Err(error::stream_general(why));
+        }
+    }
+    let through = left.first().map_or(found.through.get(), |next| next.get() - 1);
+    Ok(Batch { through, pending: found.pending + left.len() as u64, messages, ..Batch::default() })
+}

@@ -1,0 +1,51 @@
+//! Reads an origin, wherever it is.
+
+use std::sync::Arc;
+
+use headwater_core::ids::{Account, StreamSeq};
+use headwater_core::stream::{Cursor, Origin};
+use headwater_protocol::api::error::ApiError;
+use headwater_protocol::copy::Batch;
+use headwater_protocol::rfc3339::ApiTime;
+
+use super::requests::CopyApi;
+use crate::peer::copy::{CopyRequest, CopyVerb, FeedConsumer, Fetch};
+use crate::shard::copies::Copier;
+
+/// Returns consecutive batches. It is opened again after any error.
+pub(super) struct Reader {
+    api: Arc<CopyApi>,
+    account: Account,
+    stream: String,
+    fetch: Fetch,
+}
+
+impl Reader {
+    pub(super) fn open(api: &Arc<CopyApi>, copier: &Copier, origin: &Origin, after: Cursor) -> Self {
+        let source = &origin.source;
+        let fetch = Fetch {
+            copier: copier.name.clone(),
+            after,
+            stored: after.seq,
+            start_seq: source.opt_start_seq,
+            start_ns: source.opt_start_time.and_then(ApiTime::ns),
+            filters: source.filters(),
+            consumer: match source.consumer.clone() {
+                Some(named) => FeedConsumer::Named { name: named.name, deliver_subject: named.deliver_subject },
+                None => FeedConsumer::Implicit(origin.consumer_name(&copier.name)),
+            },
+            bytes_max: 0,
+            waits: false,
+        };
+        Self { api: Arc::clone(api), account: copier.account.clone(), stream: source.name.clone(), fetch }
+    }
+
+    /// The next batch, which is empty after about a second without messages. `stored` is durable at the copier.
+    pub(super) async fn next(&mut self, stored: StreamSeq, bytes_max: usize) -> Result<Batch, ApiError> {
+        let verb = CopyVerb::Fetch(Box::new(Fetch { stored, bytes_max, ..self.fetch.clone() }));
+        let batch = self.api.call(&self.account, &CopyRequest { stream: self.stream.clone(), verb }).await?;
+        self.fetch.after = Cursor { incarnation: batch.incarnation, seq: StreamSeq::new(batch.through) };
+        self.fetch.waits = batch.pending == 0;
+        Ok(batch)
+    }
+}

@@ -1,0 +1,103 @@
+//! Gets a fetch or an import to its stream's leader.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use headwater_core::ids::Account;
+use headwater_protocol::api::envelope::{self, ResponseType};
+use headwater_protocol::api::error::{self, ApiError};
+use headwater_protocol::copy::Batch;
+use headwater_replica::Replica;
+use headwater_transport::Transport;
+
+use crate::meta::Meta;
+use crate::peer;
+use crate::peer::copy::{CopyRequest, CopyVerb};
+use crate::shard::Shard;
+use crate::shard::copies::{Copier, Progress};
+use crate::shard::routes::Owner;
+
+/// How long a request looks for a leader.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long the leader may take. Both requests can be repeated safely.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
+
+const NOT_IMPORTING: ApiError =
+    ApiError::new(400, 10_003, "the stream takes no imports: its mirror.external.api is not $JS.import.API");
+
+pub(crate) struct CopyApi {
+    transport: Transport,
+    meta: Arc<Meta>,
+    shard: Arc<Shard>,
+}
+
+/// The stream that a `STREAM.IMPORT` subject names.
+pub(crate) fn imported_stream(subject: &[u8]) -> Option<&str> {
+    str::from_utf8(subject.strip_prefix(b"$JS.API.STREAM.IMPORT.")?).ok()
+}
+
+impl CopyApi {
+    pub(crate) fn new(transport: &Transport, meta: &Arc<Meta>, shard: &Arc<Shard>) -> Arc<Self> {
+        Arc::new(Self { transport: transport.clone(), meta: Arc::clone(meta), shard: Arc::clone(shard) })
+    }
+
+    /// The response to a client's `STREAM.IMPORT`.
+    pub(crate) async fn import(&self, account: &Account, stream: &str, batch: &[u8]) -> Bytes {
+        let result =
+            if self.shard.routes().id_of(account, stream).is_some_and(|id| self.shard.copies().get(id).is_none()) {
+                // The leader may be a build that does not know the request.
+                Err(NOT_IMPORTING)
+            } else {
+                let verb = CopyVerb::Import(Bytes::copy_from_slice(batch));
+                self.call(account, &CopyRequest { stream: stream.to_owned(), verb }).await
+            };
+        let result = result.map(|batch| serde_json::json!({"through": batch.through}));
+        envelope::respond(ResponseType("stream_import_response"), &result).into()
+    }
+
+    /// Retries while leadership moves.
+    pub(super) async fn call(&self, account: &Account, request: &CopyRequest) -> Result<Batch, ApiError> {
+        let mut deadline = None;
+        loop {
+            let id = self.meta.stream_id(account, &request.stream).ok_or(error::STREAM_NOT_FOUND)?;
+            let result = match self.shard.leader(id) {
+                Owner::Node(node) => peer::call_in(&self.transport, account, node, request, ANSWER_TIMEOUT)
+                    .await
+                    .map_or(Err(error::CLUSTER_NOT_AVAILABLE), |reply| reply.0),
+                Owner::Here(_) | Owner::Nobody => self.serve(account, request.clone()).await,
+            };
+            let is_leaderless = result.as_ref().is_err_and(|why| *why == error::CLUSTER_NOT_AVAILABLE);
+            if !is_leaderless || Instant::now() >= *deadline.get_or_insert_with(|| Instant::now() + LEADER_TIMEOUT) {
+                return result;
+            }
+            self.shard.routes().progress(Some(id)).await;
+        }
+    }
+
+    /// Answers for a stream that is led here.
+    pub(crate) async fn serve(&self, account: &Account, request: CopyRequest) -> Result<Batch, ApiError> {
+        let id = self.meta.stream_id(account, &request.stream).ok_or(error::CLUSTER_NOT_AVAILABLE)?;
+        let Owner::Here(replica) = self.shard.leader(id) else { return Err(error::CLUSTER_NOT_AVAILABLE) };
+        let copier = self.shard.copies().get(id);
+        let answer = self.shard.at_home(&replica, |replica| {
+            Box::pin(async move {
+                match request.verb {
+                    CopyVerb::Fetch(fetch) => super::fetch::serve(&replica, *fetch).await,
+                    CopyVerb::Import(batch) => store_import(&replica, copier.as_deref(), batch).await,
+                }
+            })
+        });
+        tokio::time::timeout(ANSWER_TIMEOUT, answer).await.unwrap_or(Err(error::CLUSTER_NOT_AVAILABLE))
+    }
+}
+
+async fn store_import(replica: &Replica, copier: Option<&Copier>, batch: Bytes) -> Result<Batch, ApiError> {
+    let feed = copier.and_then(|copier| copier.feeds.first()).filter(|feed| feed.origin.source.is_import());
+    let feed = feed.ok_or(NOT_IMPORTING)?;
+    let batch =
+        Batch::decode(batch).map_err(|why| ApiError { description: why.to_string().into(), ..NOT_IMPORTING })?;
+    replica.copy(&feed.origin, &batch).await?.stored().await?;
+    *feed.progress.lock() = Progress { lag: batch.pending, heard_at: Some(Instant::now()), error: None };
+    Ok(Batch { messages: Vec::new(), ..batch })
+}

@@ -1,0 +1,104 @@
+//! The requests of mirrors and sources, which a stream's leader answers. Format level 3.
+
+use bytes::Bytes;
+use headwater_core::codec::SharedReader;
+use headwater_core::ids::StreamSeq;
+use headwater_core::stream::Cursor;
+use headwater_protocol::api::error::ApiError;
+use headwater_protocol::copy::Batch;
+use headwater_transport::Kind;
+use serde::{Deserialize, Serialize};
+
+use super::{JsonPayload, Malformed, Payload, Request};
+
+/// Asks an origin for its next messages.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Fetch {
+    /// The stream that copies.
+    pub(crate) copier: String,
+    /// What it has received.
+    pub(crate) after: Cursor,
+    /// What it has stored, so that the origin may remove it.
+    pub(crate) stored: StreamSeq,
+    pub(crate) start_seq: u64,
+    pub(crate) start_ns: Option<u64>,
+    pub(crate) filters: Vec<String>,
+    pub(crate) consumer: FeedConsumer,
+    /// A batch ends with the message that reaches this size.
+    pub(crate) bytes_max: usize,
+    /// Whether the origin waits a moment if it has no messages.
+    pub(crate) waits: bool,
+}
+
+impl JsonPayload for Fetch {}
+
+/// The consumer that keeps the copier's position at the origin.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum FeedConsumer {
+    /// The origin creates it, unless it has limits retention.
+    Implicit(String),
+    /// A client has created it.
+    Named { name: String, deliver_subject: String },
+}
+
+#[derive(Clone, Debug)]
+pub(crate) enum CopyVerb {
+    Fetch(Box<Fetch>),
+    /// An encoded batch. The answer is the batch without its messages.
+    Import(Bytes),
+}
+
+/// `name length u16 | name | 0 and JSON, or 1 and a batch`.
+#[derive(Clone, Debug)]
+pub(crate) struct CopyRequest {
+    pub(crate) stream: String,
+    pub(crate) verb: CopyVerb,
+}
+
+/// A batch, or a zero and an error as JSON.
+pub(crate) struct CopyReply(pub(crate) Result<Batch, ApiError>);
+
+impl Request for CopyRequest {
+    const KIND: Kind = Kind::Copy;
+    type Reply = CopyReply;
+}
+
+impl Payload for CopyRequest {
+    fn encode(&self) -> Bytes {
+        let len = u16::try_from(self.stream.len()).expect("a control line is at most 4 KiB");
+        let (tag, body) = match &self.verb {
+            CopyVerb::Fetch(fetch) => (0, fetch.encode()),
+            CopyVerb::Import(batch) => (1, batch.clone()),
+        };
+        [&len.to_le_bytes()[..], self.stream.as_bytes(), &[tag], &body].concat().into()
+    }
+
+    fn decode(body: Bytes) -> Result<Self, Malformed> {
+        let mut body = SharedReader::new(body);
+        let len = body.u16()?;
+        let stream = String::from_utf8(body.raw(len.into())?.into()).map_err(|_| Malformed::Not("a stream name"))?;
+        let verb = match body.u8()? {
+            0 => CopyVerb::Fetch(Box::new(Fetch::decode(body.rest())?)),
+            1 => CopyVerb::Import(body.rest()),
+            _ => return Err(Malformed::Not("a fetch or an import")),
+        };
+        Ok(Self { stream, verb })
+    }
+}
+
+impl Payload for CopyReply {
+    fn encode(&self) -> Bytes {
+        match &self.0 {
+            Ok(batch) => batch.encode().into(),
+            Err(error) => format!("\0{}", headwater_protocol::json::to_string(error)).into(),
+        }
+    }
+
+    fn decode(body: Bytes) -> Result<Self, Malformed> {
+        Ok(Self(match body.strip_prefix(&[0]) {
+            Some(error) => Err(serde_json::from_slice(error)?),
+            None => Ok(Batch::decode(body).map_err(|_| Malformed::Not("a batch"))?),
+        }))
+    }
+}
