@@ -8,7 +8,7 @@ TARGET_DIR = $(abspath $(or $(CARGO_TARGET_DIR),target))
 TOOLS_PATH = $(shell tests/tools/install path)
 export CARGO_TERM_COLOR ?= auto
 
-.PHONY: help demo test check upgrade e2e sim mutants soak sweep powerloss burst floods fuzz bench bench-quick bench-apps bench-access bench-cli bench-settings bench-shards bench-features bench-stalls scale micro restart fix generate tools
+.PHONY: help demo test check upgrade e2e sim mutants soak sweep powerloss burst floods fuzz bench bench-quick bench-apps bench-access bench-mirrors bench-cli bench-settings bench-shards bench-features bench-stalls scale micro restart fix generate tools
 
 help: ## list the targets
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## (.*)/  make \1\t\2/' | expand -t 22
@@ -58,6 +58,7 @@ soak: ## CYCLES=500 kills and power cuts of real nodes under load, audited (8 s 
 	  $(CARGO) test --workspace --locked -q --test cluster -- --nocapture --test-threads 1 applications:: balance::
 	@for threads in 1 4; do HEADWATER_THREADS=$$threads HEADWATER_BIN=$(TARGET_DIR)/debug/headwater \
 	  $(CARGO) test --workspace --locked -q --test cluster; done
+	@HEADWATER_BIN=$(TARGET_DIR)/debug/headwater HEADWATER_LONG=1 tests/mirrors/run
 	@$(MAKE) --no-print-directory sweep
 	@$(MAKE) --no-print-directory floods
 	@$(MAKE) --no-print-directory e2e ONLY=rounds ROUNDS=$(or $(ROUNDS),50)
@@ -115,6 +116,11 @@ bench-settings: ## what allowAsyncFlush and syncMode gain, on this disk and a th
 bench-access: ## what permissions and TLS between nodes cost, about 5 minutes; needs Go and openssl
 	@$(CARGO) build --release --locked -q -p headwater
 	@HEADWATER_BIN=$(TARGET_DIR)/release/headwater tests/bench/access.py
+
+bench-mirrors: ## how fast mirrors and sources catch up, beside nats-server, about 6 minutes
+	@$(CARGO) build --release --locked -q -p headwater
+	@tests/tools/install nats
+	@HEADWATER_BIN=$(TARGET_DIR)/release/headwater tests/bench/mirrors.py
 
 bench-shards: ## one node with 1, 2, 4 and 8 threads, about 3 minutes; needs Go
 	@$(CARGO) build --release --locked -q -p headwater

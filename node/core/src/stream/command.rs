@@ -216,6 +216,7 @@ mod tests {
     use crate::durability::{Durability, FlushMode, SyncMode};
     use crate::frame::FrameBuilder;
     use crate::ids::{RaftNodeId, StreamId};
+    use crate::stream::{Cursor, OriginId};
 
     #[test]
     fn bodies_come_back() {
@@ -280,6 +281,10 @@ mod tests {
             Command::Durability(DurabilityCommand::Complete { generation, replica }),
             Command::Durability(DurabilityCommand::Forget { replica }),
             Command::Remove(Remove { generation }),
+            Command::Advance(Advance {
+                origin: OriginId::MIRROR,
+                cursor: Cursor { incarnation: 1_000, seq: StreamSeq::new(9) },
+            }),
         ];
         for command in commands {
             shown(command.kind(), &command.encode());

@@ -85,6 +85,8 @@ struct Head {
     removed: bool,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     cursors: BTreeMap<OriginId, Cursor>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    restored_from: Option<Cursor>,
 }
 
 #[derive(Debug)]
@@ -221,6 +223,7 @@ impl StreamState {
             applied: self.applied,
             removed: self.removed,
             cursors: self.cursors.clone(),
+            restored_from: self.restored_from,
         };
         ImageCapture {
             head,
@@ -298,6 +301,7 @@ impl StreamState {
             applied: head.applied,
             removed: head.removed,
             cursors: head.cursors,
+            restored_from: head.restored_from,
             damaged: None,
             rebuild: Some(Box::new(RebuildCounts { ids: ids.into(), ..RebuildCounts::default() })),
             applying: None,

@@ -81,7 +81,9 @@ impl Origin {
     /// The consumer that makes a work queue or an interest stream keep its messages until `stream` has copied them.
     pub fn consumer_name(&self, stream: &str) -> String {
         let kind = if self.is_mirror() { "MIRROR" } else { "SRC" };
-        format!("JS_{kind}_{:016x}", hash::mix64(hash::bytes(stream.as_bytes()), self.id.0))
+        let start = (self.source.opt_start_seq, self.source.opt_start_time.and_then(|time| time.ns()).unwrap_or(0));
+        let key = format!("{stream} {} {} {}", self.source.identity(), start.0, start.1);
+        format!("JS_{kind}_{:016x}", hash::bytes(key.as_bytes()))
     }
 
     /// The subject after this origin's transforms; `None` if it is unchanged.
@@ -120,9 +122,11 @@ impl StreamState {
         if origin == OriginId::MIRROR { Cursor { seq: self.last_seq(), ..cursor } } else { cursor }
     }
 
-    /// Makes the cursors continue with whichever streams now have their origins' names, as they must after a restore.
-    pub fn forget_incarnations(&mut self) {
-        self.cursors.values_mut().for_each(|cursor| cursor.incarnation = 0);
+    /// Where a cursor into another stream of the same name continues in this one: at the start, unless this stream was
+    /// restored from that one.
+    pub fn resume_point(&self, cursor: Cursor) -> StreamSeq {
+        let ancestor = self.restored_from.filter(|ancestor| ancestor.incarnation == cursor.incarnation);
+        ancestor.map_or(StreamSeq::ZERO, |ancestor| ancestor.seq.min(cursor.seq))
     }
 
     /// Takes the cursor from a copied frame, before its messages are stored.

@@ -59,6 +59,8 @@ pub struct StreamState {
 
     pub(super) consumers: ConsumerSet,
     pub(super) cursors: BTreeMap<OriginId, Cursor>,
+    /// The stream whose backup this one began as, and the last sequence that they share.
+    pub(super) restored_from: Option<Cursor>,
 
     pub(super) term: Term,
     pub(super) ordinal: Ordinal,
@@ -121,6 +123,7 @@ impl StreamState {
             schedules: Schedules::default(),
             consumers: ConsumerSet::default(),
             cursors: BTreeMap::new(),
+            restored_from: None,
             term: Term::default(),
             ordinal: Ordinal::default(),
             applied: LogPosition::default(),

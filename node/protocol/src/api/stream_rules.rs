@@ -74,7 +74,7 @@ pub fn validate_stream_update(
     context: &Context,
 ) -> Result<StreamConfig, ApiError> {
     let mut wanted = wanted;
-    if current.mirror != wanted.mirror && wanted.mirror.is_some() {
+    if current.mirror != wanted.mirror && wanted.mirror.is_some() && !ends_import(current, &wanted) {
         return Err(error::MIRROR_NOT_UPDATABLE);
     }
     if current.mirror.is_some() && wanted.mirror.is_none() {
@@ -107,6 +107,12 @@ fn seal(config: &mut StreamConfig) {
     config.allow_rollup_hdrs = false;
 }
 
+/// Whether an update gives an imported stream its real settings, which may include another mirror.
+fn ends_import(current: &StreamConfig, next: &StreamConfig) -> bool {
+    let imports = |config: &StreamConfig| config.origins().any(|origin| origin.is_import());
+    imports(current) && !imports(next) && !current.sealed
+}
+
 fn check_transition(current: &StreamConfig, next: &StreamConfig) -> Result<(), ApiError> {
     let update = |what: &str| invalid(format_args!("stream configuration update can not {what}"));
     if current.name != next.name {
@@ -115,8 +121,7 @@ fn check_transition(current: &StreamConfig, next: &StreamConfig) -> Result<(), A
     if current.storage != next.storage {
         return update("change storage type");
     }
-    // An imported stream gets its real settings when it is promoted.
-    if next.mirror.is_none() && current.mirror.as_ref().is_some_and(|mirror| mirror.is_import()) && !current.sealed {
+    if ends_import(current, next) {
         return Ok(());
     }
     if current.retention != next.retention

@@ -166,10 +166,12 @@ impl Admission {
         let mut cursor = self.copies.cursors.get(&origin.id).copied().unwrap_or_else(|| state.cursor(origin.id));
         let is_new = batch.incarnation != 0 && batch.incarnation != cursor.incarnation;
         if is_new && cursor.incarnation != 0 {
-            if origin.is_mirror() && self.last_seq > StreamSeq::ZERO {
+            // Only an origin in this cluster knows its `resume_point`.
+            let shared = StreamSeq::new(if origin.source.external.is_none() { batch.after } else { 0 });
+            if origin.is_mirror() && self.last_seq > shared {
                 return Err(CopyError::Recreated);
             }
-            cursor.seq = StreamSeq::ZERO;
+            cursor.seq = cursor.seq.min(shared);
         }
         if batch.after > cursor.seq.get() {
             return Err(CopyError::Gap { after: batch.after, cursor: cursor.seq });

@@ -4,6 +4,7 @@ mod admission;
 mod apply;
 mod batches;
 mod cold;
+mod copies;
 mod features;
 mod growth;
 mod invariants;

@@ -24,8 +24,10 @@ pub(super) async fn serve(replica: &Replica, mut fetch: Fetch) -> Result<Batch, 
     }
     let (incarnation, last) = replica.read(|view| (view.state.created().get(), view.state.last_seq()));
     if ![0, incarnation].contains(&fetch.after.incarnation) {
-        // The copier decides whether it can start over.
-        return Ok(Batch { incarnation, pending: replica.read(|view| view.state.messages()), ..Batch::default() });
+        // The copier decides whether it can continue from there.
+        let after = replica.read(|view| view.state.resume_point(fetch.after));
+        let pending = replica.read(|view| view.state.live_count_from(after.next()));
+        return Ok(Batch { incarnation, after: after.get(), through: after.get(), pending, messages: Vec::new() });
     }
     let mut after = fetch.after.seq;
     if after > last {
