@@ -26,9 +26,9 @@ class Nodes(unittest.TestCase):
         ports = [port for port, up in zip(self.cluster.client_ports, self.cluster.processes, strict=True) if up]
         return contextlib.closing(Conn(("127.0.0.1", random.choice(ports or self.cluster.client_ports))))
 
-    def request(self, subject, payload=b"", headers=None):
+    def request(self, subject, payload=b""):
         """Retries until the stream has a leader."""
-        deadline = time.monotonic() + 60
+        deadline, headers = time.monotonic() + 60, {"Nats-Msg-Id": os.urandom(8).hex()}
         while time.monotonic() < deadline:
             with contextlib.suppress(*LOST), self.connect() as conn:
                 body = conn.request(subject, payload, headers, timeout=20)[5]
@@ -138,14 +138,14 @@ class Kills(Nodes):
         self.request("single", "value")
         self.holds("standby", 1)
         self.cluster.kill(node)
+        self.addCleanup(self.cluster.wait_ready)
+        self.addCleanup(self.cluster.start, node)
 
         def get():
             with contextlib.suppress(*LOST), self.connect() as conn:
                 return conn.request("$JS.API.DIRECT.GET.single.single", timeout=1)[5]
 
         self.until(get, b"value")
-        self.cluster.start(node)
-        self.cluster.wait_ready()
 
 
 class Origins(Nodes):
@@ -183,6 +183,43 @@ class Origins(Nodes):
         self.until(lambda: self.api("CONSUMER.INFO.up.C")["ack_floor"], {"consumer_seq": 2, "stream_seq": 3})
         self.until(lambda: self.api("CONSUMER.INFO.up.C")["num_pending"], 0)
         self.holds("down", 2)
+        second = {"name": "other", "mirror": {"name": "up", "consumer": feed}}
+        wider = {"stream_name": "up", "config": {**config, "filter_subject": "up.*"}}
+        for subject, body, text in (("STREAM.CREATE.other", second, "down"), ("CONSUMER.CREATE.up.C", wider, "filter")):
+            self.assertIn(text, self.request(f"$JS.API.{subject}", json.dumps(body))["error"]["description"])
+
+    def test_an_earlier_start_removes_no_job_that_was_not_copied(self):
+        self.stream("tasks", retention="workqueue")
+        for n in range(3):
+            self.request("tasks", str(n))
+        self.stream("late", sources=[{"name": "tasks", "opt_start_seq": 3}])
+        self.holds("tasks", 2)
+        first = self.api("CONSUMER.NAMES.tasks")["consumers"]
+        self.stream("late", "UPDATE", sources=[{"name": "tasks"}])
+        self.until(lambda: self.api("CONSUMER.NAMES.tasks")["consumers"] in (first, []), False)
+        self.request("tasks", "3")
+        self.holds("late", 2)
+        self.holds("tasks", 2)
+
+    def test_the_source_header_does_not_count_against_the_size_limit(self):
+        self.stream("one", max_msg_size=100)
+        self.stream("two", max_msg_size=100, sources=[{"name": "one"}])
+        self.stream("three", max_msg_size=100, mirror={"name": "two"})
+        self.assertEqual(self.request("one", "x" * 57)["seq"], 1)
+        self.holds("three", 1)
+
+    def test_a_mirror_keeps_thousands_of_gaps_through_a_change_of_replicas(self):
+        self.stream("keys", subjects=["keys.*"], max_msgs_per_subject=1)
+        self.request("keys.hot")
+        with self.connect() as conn:
+            for n in range(6000):
+                conn.pub(f"keys.{n if n % 2 else 'hot'}", str(n))
+            conn.request("keys.hot", timeout=60)
+        self.stream("sparse", mirror={"name": "keys"}, num_replicas=1)
+        self.stream("sparse", "UPDATE", mirror={"name": "keys"})
+        self.holds("sparse", 3001)
+        self.until(lambda: [peer["current"] for peer in self.info("sparse")["cluster"].get("replicas", [])], [True] * 2)
+        self.assertEqual(self.ledger("sparse"), self.ledger("keys"))
 
     def test_a_recreated_origin_restarts_a_source_and_stops_a_mirror(self):
         self.stream("copy", mirror={"name": "again"})

@@ -73,7 +73,7 @@ def _(t: Transcript) -> None:
         shows(t, f"MFM{n}", seqs)
         t.state(f"MFM{n}")
         shows(t, f"MFS{n}", list(range(1, len(seqs) + 1)))
-        t.json("info: ", {**t.api(f"STREAM.INFO.MFS{n}", log=False)["sources"][0], "active": 0})
+        t.json("info: ", {**t.api(f"STREAM.INFO.MFS{n}", log=False)["sources"][0], "active": 0, "lag": 0})
     t.must("STREAM.UPDATE.MFM0", {"name": "MFM0", "subjects": ["promoted"]})
     t.publish("promoted", "next")
 

@@ -231,7 +231,7 @@ impl Admission {
 
     /// Whether more may be admitted.
     pub fn has_room(&self) -> bool {
-        self.in_flight_bytes() < IN_FLIGHT_BYTES_MAX
+        self.in_flight_bytes() < IN_FLIGHT_BYTES_MAX && self.has_room_for_copies()
     }
 
     /// Ordinal of the newest frame, open or sealed, that is not applied.

@@ -108,6 +108,13 @@ impl Origin {
     }
 }
 
+/// A message's size without the header that a source has added, so that streams with equal limits can form a chain.
+pub(super) fn published_len(message: &Message) -> usize {
+    const FRAMING: usize = "NATS/1.0\r\n: \r\n\r\n".len() + SOURCE_HEADER.len();
+    let added = HeaderBlock(&message.headers).get(SOURCE_HEADER).map_or(0, |value| FRAMING + value.len());
+    message.headers.len().saturating_sub(added) + message.payload.len()
+}
+
 /// Reads the end of [`Origin::sourced_headers`], which no publisher controls.
 fn position_in(headers: &[u8]) -> Option<(OriginId, StreamSeq)> {
     let mut words = headers.trim_ascii_end().rsplit(|byte| *byte == b' ').map(str::from_utf8);

@@ -430,6 +430,8 @@ fn check_transition(current: &ConsumerConfig, wanted: &ConsumerConfig) -> Result
         (current.flow_control != wanted.flow_control, "flow control"),
         (current.is_push() == wanted.is_push() && current.max_waiting != wanted.max_waiting, "max waiting"),
         (current.mem_storage != wanted.mem_storage, "storage type"),
+        // It would acknowledge messages that its mirror or source never got.
+        (current.ack_policy == AckPolicy::FlowControl && current.filters() != wanted.filters(), "filters"),
     ];
     match fixed.iter().find(|(differs, _)| *differs) {
         Some((_, what)) => Err(error::consumer_create(format_args!("{what} can not be updated"))),

@@ -84,7 +84,9 @@ impl Copies {
         });
         let stands_in = config.mirror_direct
             && config.subject_transform.is_none()
-            && config.origins().all(|mirror| mirror.takes_everything() && mirror.subject_transforms.is_empty());
+            && config.origins().all(|mirror| {
+                mirror.takes_everything() && mirror.consumer.is_none() && mirror.subject_transforms.is_empty()
+            });
         let copier = Copier { account: account.clone(), name: config.name.clone(), feeds: feeds.collect(), stands_in };
         let mut table = self.table.write();
         table.remove(entry.id);

@@ -12,8 +12,13 @@ use super::{Admission, FRAME_COUNT_MAX, HEADERS_LEN_MAX, Plan, Publish};
 use crate::frame::RecordFlags;
 use crate::ids::{Ordinal, StreamSeq, Timestamp};
 use crate::stream::headers::{FeatureHeaders, PublishHeaders};
-use crate::stream::origin::MIRROR_SPAN_MAX;
+use crate::stream::origin::{MIRROR_SPAN_MAX, published_len};
 use crate::stream::{Advance, Command, Cursor, Origin, OriginId, PubRefusal, Records, StreamState};
+
+/// Entries in flight from which a stream with origins waits. A sparse mirror needs one for each message (I-14).
+const ENTRIES_MAX: usize = 512;
+/// A source logs its cursor after this many sequences without a match, so that a new leader need not search them.
+const UNLOGGED_MAX: u64 = 1 << 20;
 
 /// What is copied and possibly not applied yet.
 #[derive(Debug)]
@@ -38,7 +43,8 @@ impl Copies {
 pub enum Copied {
     /// All of it. It is stored once this entry is; `None` if it needs no entry.
     All(Option<Ordinal>),
-    /// A part. Pass the batch again after other tasks and any [read](Records::is_ready) have run.
+    /// A part. Pass the batch again once there is [room](Admission::has_room), and other tasks and any
+    /// [read](Records::is_ready) have run.
     Part,
 }
 
@@ -104,6 +110,10 @@ fn validate(batch: &Batch) -> Result<(), CopyError> {
 }
 
 impl Admission {
+    pub(super) fn has_room_for_copies(&self) -> bool {
+        self.copies.cursors.is_empty() || self.in_flight.pending.len() < ENTRIES_MAX
+    }
+
     /// Admits the messages of a batch that are beyond the origin's cursor, in frames of their own.
     pub fn admit_copies(
         &mut self,
@@ -126,6 +136,7 @@ impl Admission {
         let mut is_covered = batch.messages.is_empty();
         let mut stop = (new.len() > FRAME_COUNT_MAX as usize).then_some(Ok(Copied::Part));
         self.seal_open();
+        self.copies.cursors.insert(origin.id, cursor);
         self.copies.is_open = true;
         for message in new.iter().take(FRAME_COUNT_MAX as usize) {
             match self.copy(state, records, origin, message, now) {
@@ -148,7 +159,8 @@ impl Admission {
         if ends_in_gap {
             self.skip_through(state, cursor.seq)?;
         }
-        if ends_in_gap || !is_covered {
+        let is_far = !origin.is_mirror() && cursor.seq.get() > state.cursor(origin.id).seq.get() + UNLOGGED_MAX;
+        if ends_in_gap || is_far || !is_covered {
             self.log_cursor(state, origin, cursor, now)?;
         }
         self.copies.cursors.insert(origin.id, cursor);
@@ -210,7 +222,7 @@ impl Admission {
         Ok(())
     }
 
-    /// Returns whether the message was stored, which a duplicate is not. `None` if it must wait for a read.
+    /// Returns whether the message was stored, which a duplicate is not. `None` if it must wait for room or a read.
     fn copy(
         &mut self,
         state: &StreamState,
@@ -222,13 +234,12 @@ impl Admission {
         let rejected = |why: PubRefusal| CopyError::Message(message.seq, why);
         let own = origin.transformed(message).map_err(|why| rejected(why.into()))?;
         let subject = own.as_deref().unwrap_or(&message.subject);
-        if !self.is_ready(state, records, &Publish { subject, headers: &[], payload: &[], now }) {
+        if !self.has_room() || !self.is_ready(state, records, &Publish { subject, headers: &[], payload: &[], now }) {
             return Ok(None);
         }
         let mapped = self.transformed(state, subject, now).map_err(rejected)?;
         let (found, settings) = (PublishHeaders::scan(&message.headers), self.settings(state));
-        let len = (message.headers.len() + message.payload.len()) as u64;
-        if settings.limits.max_msg_size.is_some_and(|max| len > max) {
+        if settings.limits.max_msg_size.is_some_and(|max| published_len(message) as u64 > max) {
             return Err(rejected(PubRefusal::MessageTooLarge));
         }
         // A header that this stream does not allow stays plain text.

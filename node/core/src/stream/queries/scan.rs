@@ -9,8 +9,11 @@ use crate::subject_index::{PerSubject, Selection};
 const WINDOW: u64 = 1 << 14;
 
 /// One step. Repeat the same call until it returns a result.
-#[derive(Debug, Default)]
-pub struct Scan(Option<(Box<Selection>, StreamSeq)>);
+#[derive(Debug)]
+pub struct Scan {
+    max: usize,
+    window: Option<(Box<Selection>, StreamSeq)>,
+}
 
 /// The result of a step.
 #[derive(Debug, PartialEq, Eq)]
@@ -24,6 +27,11 @@ pub struct Scanned {
 }
 
 impl Scan {
+    /// A step that finds about `count` messages, and at most a frame of them.
+    pub fn new(count: usize) -> Self {
+        Self { max: count.clamp(64, FRAME_COUNT_MAX as usize), window: None }
+    }
+
     /// The first matches from `from` on, none of them beyond `last`.
     pub fn step(
         &mut self,
@@ -33,21 +41,21 @@ impl Scan {
         last: StreamSeq,
         budget: &mut Budget,
     ) -> Option<Scanned> {
-        let max = FRAME_COUNT_MAX as usize;
-        let is_cheap = self.0.is_none() && budget.fits(state.query_cost(filters, from));
+        let max = self.max;
+        let is_cheap = self.window.is_none() && budget.fits(state.query_cost(filters, from));
         let (mut seqs, mut through) = (Vec::new(), last);
         if is_cheap {
             seqs = state.matching_from(filters, from, max);
             seqs.truncate(seqs.partition_point(|seq| *seq <= last));
         } else if let Some(first) = state.next_live(from).filter(|first| *first <= last) {
-            let (selection, end) = self.0.get_or_insert_with(|| {
+            let (selection, end) = self.window.get_or_insert_with(|| {
                 let end = last.min(StreamSeq::new(first.get() + WINDOW));
                 (Box::new(Selection::new(filters, first..=end, PerSubject::All)), end)
             });
             seqs.extend(state.select(selection, budget)?.into_iter().take(max).map(StreamSeq::new));
             through = *end;
         }
-        self.0 = None;
+        self.window = None;
         let through = seqs.get(max - 1).copied().unwrap_or(through);
         let pending = state.count_matching(if is_cheap { filters } else { &[] }, through.next().max(from));
         Some(Scanned { seqs, through, pending })

@@ -23,6 +23,10 @@ pub(super) async fn serve(replica: &Replica, mut fetch: Fetch) -> Result<Batch, 
         return Err(error::CLUSTER_NOT_AVAILABLE);
     }
     let (incarnation, last) = replica.read(|view| (view.state.created().get(), view.state.last_seq()));
+    if incarnation < fetch.after.incarnation {
+        // This node's catalog may be behind, and starting over would repeat every message.
+        return Err(error::stream_general("the origin is older than the stream that was copied under its name"));
+    }
     if ![0, incarnation].contains(&fetch.after.incarnation) {
         // The copier decides whether it can continue from there.
         let after = replica.read(|view| view.state.resume_point(fetch.after));
@@ -42,7 +46,8 @@ pub(super) async fn serve(replica: &Replica, mut fetch: Fetch) -> Result<Batch, 
         // In this order, a message that arrives before a future start time is beyond `last`.
         let last = replica.read(|view| view.state.last_seq());
         let from = start_of(replica, &fetch).await?.max(after.next());
-        let batch = read(replica, scan(replica, &fetch.filters, from, last).await?, fetch.bytes_max).await?;
+        let batch =
+            read(replica, scan(replica, &fetch.filters, from, last, fetch.bytes_max).await?, fetch.bytes_max).await?;
         if !batch.messages.is_empty() || batch.through < last.get() || !fetch.waits || Instant::now() >= deadline {
             // A message that a crash could still lose must not be copied (I-5).
             let batch = Batch { incarnation, after: fetch.after.seq.get(), ..batch };
@@ -67,14 +72,16 @@ async fn start_of(replica: &Replica, fetch: &Fetch) -> Result<StreamSeq, ApiErro
     }
 }
 
-/// One [step](Scan::step).
+/// One [step](Scan::step), which finds enough messages of average size to fill `bytes`.
 pub(super) async fn scan(
     replica: &Replica,
     filters: &[String],
     from: StreamSeq,
     last: StreamSeq,
+    bytes: usize,
 ) -> Result<Scanned, ApiError> {
-    let mut scan = Scan::default();
+    let average = replica.read(|view| view.state.bytes() / view.state.messages().max(1));
+    let mut scan = Scan::new(bytes / average.max(1) as usize);
     let found = replica.read_in_slices(|view, budget| scan.step(view.state, filters, from, last, budget));
     found.await.ok_or(error::CLUSTER_NOT_AVAILABLE)
 }

@@ -30,12 +30,13 @@ pub(super) async fn acknowledge(
 ) -> Result<Option<StreamSeq>, ApiError> {
     replica.between_entries().await;
     if replica.read(|view| lacks_consumer(view, fetch)) {
-        replica.change_consumers(create(replica, fetch, start)).await?;
+        // Only a consumer that existed while messages were copied can tell which ones were.
+        replica.change_consumers(create(replica, fetch, start.max(fetch.stored.next()))).await?;
         replica.between_entries().await;
     }
     let Some((id, mut floor)) = replica.read(|view| find(view, fetch))? else { return Ok(None) };
     while floor < fetch.stored {
-        let copied = scan(replica, &fetch.filters, start.max(floor.next()), fetch.stored).await?;
+        let copied = scan(replica, &fetch.filters, start.max(floor.next()), fetch.stored, usize::MAX).await?;
         let passed = copied.through.get() - std::mem::replace(&mut floor, copied.through).get();
         if !copied.seqs.is_empty() || passed >= PASSED_MAX {
             replica.settle_copied(id, copied).await.map_err(|why| command_error(&why))?;
