@@ -40,6 +40,8 @@ enum Command {
     Demo(cli::demo::DemoArgs),
     /// Publish test messages to a cluster and read them back
     Check(cli::check::CheckArgs),
+    /// Move streams, buckets and durable consumers from nats-server or another Headwater cluster
+    Migrate(Box<cli::migrate::MigrateArgs>),
     /// Print the contents of a data directory as text
     Inspect(cli::inspect::InspectArgs),
 }
@@ -54,6 +56,7 @@ pub fn main() -> ExitCode {
         Command::Recover(args) => cli::run(cli::recover::run(args)),
         Command::Demo(args) => cli::run(cli::demo::run(args)),
         Command::Check(args) => cli::run(cli::check::run(args)),
+        Command::Migrate(args) => cli::run(cli::migrate::run(*args)),
         Command::Inspect(args) => cli::inspect::run(&args),
     }
 }

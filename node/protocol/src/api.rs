@@ -6,6 +6,7 @@
 pub mod account;
 pub mod consumer;
 pub mod consumer_config;
+pub mod consumer_position;
 pub mod consumer_rules;
 pub mod envelope;
 pub mod error;

@@ -7,6 +7,7 @@ pub(crate) mod dev;
 pub(crate) mod inspect;
 pub(crate) mod local;
 mod log_filter;
+pub(crate) mod migrate;
 pub(crate) mod nodes;
 mod planner;
 pub(crate) mod recover;
@@ -59,7 +60,7 @@ fn run_with(command: impl FnOnce(&tokio::runtime::Runtime) -> anyhow::Result<Exi
 
 /// Logs to stderr; `HEADWATER_LOG` takes a filter, `HEADWATER_LOG_FORMAT=json` one object a line.
 pub(crate) fn telemetry(default: &str) {
-    let fallback = format!("{default},{}", headwater_raft::LOG_FILTER);
+    let fallback = format!("{default},async_nats=off,{}", headwater_raft::LOG_FILTER);
     let filter = std::env::var("HEADWATER_LOG")
         .ok()
         .filter(|filter| !filter.trim().is_empty())

@@ -93,9 +93,10 @@ fn forbidden_edges_are_absent() {
 }
 
 /// The crates of the server, and which of the workspace's crates each may depend on directly.
-const ALLOWED: [(&str, &str); 12] = [
+const ALLOWED: [(&str, &str); 13] = [
     ("protocol", ""),
     ("credentials", "protocol"),
+    ("remote", "credentials protocol"),
     ("runtime", ""),
     ("core", "protocol"),
     ("admin", "protocol"),
@@ -105,7 +106,7 @@ const ALLOWED: [(&str, &str); 12] = [
     ("raft", "core runtime storage transport"),
     ("broker", "core credentials host protocol transport"),
     ("replica", "admin core protocol raft runtime storage"),
-    ("server", "admin broker core credentials host protocol raft replica storage transport"),
+    ("server", "admin broker core credentials host protocol raft remote replica storage transport"),
 ];
 
 /// Every dependency that a workspace crate declares for its normal build, as (crate, dependency).

@@ -16,6 +16,7 @@ mod image;
 mod lookup;
 mod op;
 mod options;
+mod position;
 mod pump;
 mod rules;
 mod set;
@@ -30,6 +31,7 @@ pub use from_api::Unsupported;
 pub use op::{
     ConsumerId, ConsumerOp, CreateConsumer, DeliveredRun, SeqRun, StartAt, UpdateConsumer, decode_ops, encode_ops,
 };
+pub use position::CheckedPosition;
 pub use pump::{
     Ack, AckVerb, ConsumerEvent, ConsumerInfo, ConsumerPump, Delivery, EndReason, GroupRequest, Listeners, Notice, Pin,
     PullRequest, PumpAction, PumpSet, StreamTraits, Token, Tracking, Turn,

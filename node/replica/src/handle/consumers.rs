@@ -33,9 +33,14 @@ impl Replica {
 
     /// As [`command`](Self::command), for an operation on a consumer.
     pub async fn consumer_op(&self, op: ConsumerOp) -> Result<Box<Applied>, CommandError> {
+        self.consumer_ops(&[op]).await
+    }
+
+    /// Applies several operations on one consumer in one entry.
+    pub async fn consumer_ops(&self, ops: &[ConsumerOp]) -> Result<Box<Applied>, CommandError> {
         let mut body = Vec::new();
-        encode_ops([&op], &mut body);
-        let resets = op.id().filter(|_| matches!(op, ConsumerOp::Reset { .. }));
+        encode_ops(ops, &mut body);
+        let resets = ops.iter().find(|op| matches!(op, ConsumerOp::Reset { .. })).and_then(ConsumerOp::id);
         self.0.command(Command::Consumers(body.into()), resets).await
     }
 

@@ -35,6 +35,7 @@ fn files(config: &NodeConfig) -> Vec<LoadedFiles> {
         config.tls.as_ref().map(Watched::report),
         config.admin_port.tls.as_ref().map(Watched::report),
         config.peer_tls.as_ref().map(|tls| tls.files.report()),
+        config.remotes.as_ref().map(Watched::report),
     ];
     files.into_iter().flatten().collect()
 }

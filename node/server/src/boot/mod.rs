@@ -138,6 +138,9 @@ fn follow_files(config: &NodeConfig) {
     if let Some(credentials) = config.credentials.clone() {
         tokio::spawn(credentials.follow());
     }
+    if let Some(remotes) = config.remotes.clone() {
+        tokio::spawn(remotes.follow());
+    }
     for tls in config.tls.iter().chain(&config.admin_port.tls) {
         tokio::spawn(tls.clone().follow());
     }

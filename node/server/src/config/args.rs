@@ -74,6 +74,9 @@ pub struct NodeArgs {
     /// Reloaded on change. Without it, clients are not authenticated
     #[arg(long, env = "HEADWATER_AUTH_FILE", value_name = "FILE")]
     pub(crate) auth_file: Option<String>,
+    /// TOML file of other clusters that mirrors and sources may copy from, with their credentials. Reloaded on change
+    #[arg(long, env = "HEADWATER_REMOTES_FILE", value_name = "FILE")]
+    pub(crate) remotes_file: Option<String>,
     /// PEM certificate chain for client connections; makes TLS mandatory for clients. Reloaded on change
     #[arg(long, env = "HEADWATER_TLS_CERT_FILE", value_name = "FILE")]
     pub(crate) tls_cert_file: Option<String>,
@@ -159,7 +162,7 @@ pub struct NodeArgs {
 
 impl NodeArgs {
     /// Every setting that a file may hold, by its key.
-    pub(super) fn fields(&mut self) -> [(&'static str, &mut Option<String>); 42] {
+    pub(super) fn fields(&mut self) -> [(&'static str, &mut Option<String>); 43] {
         let Self {
             config: _,
             name,
@@ -181,6 +184,7 @@ impl NodeArgs {
             cluster_tls_name,
             cluster_tls_mode,
             auth_file,
+            remotes_file,
             tls_cert_file,
             tls_key_file,
             tls_ca_file,
@@ -225,6 +229,7 @@ impl NodeArgs {
             ("cluster-tls-name", cluster_tls_name),
             ("cluster-tls-mode", cluster_tls_mode),
             ("auth-file", auth_file),
+            ("remotes-file", remotes_file),
             ("tls-cert-file", tls_cert_file),
             ("tls-key-file", tls_key_file),
             ("tls-ca-file", tls_ca_file),

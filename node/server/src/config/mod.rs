@@ -6,6 +6,7 @@ mod file;
 mod http;
 mod memory;
 mod peer_tls;
+mod remotes;
 pub(crate) mod secrets_backup;
 mod spread;
 #[cfg(test)]
@@ -62,6 +63,7 @@ pub struct NodeConfig {
     pub(crate) handshake: Handshake,
     pub(crate) admin_port: HttpSettings,
     pub(crate) peer_tls: Option<PeerTlsSettings>,
+    pub(crate) remotes: Option<Watched<headwater_remote::RemotesFile>>,
     pub(crate) secrets_backup: Option<PathBuf>,
     pub(crate) max_payload: usize,
     /// Bytes; `None` is what [`headwater_core::space`] has.

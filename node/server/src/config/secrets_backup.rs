@@ -38,6 +38,7 @@ pub(crate) async fn keep(config: NodeConfig) {
             config.tls.as_ref().map(Watched::contents),
             config.admin_port.tls.as_ref().map(Watched::contents),
             config.peer_tls.as_ref().map(|tls| tls.files.contents()),
+            config.remotes.as_ref().map(Watched::contents),
         ];
         let current: (Contents, String) = (loaded.into_iter().flatten().flatten().collect(), text_of(secret));
         if saved.as_ref() != Some(&current) {

@@ -120,6 +120,7 @@ pub(super) fn validate(args: NodeArgs) -> Result<NodeConfig, Vec<String>> {
     };
     let admin_port = HttpSettings::parse(&given, &backup, &mut problems);
     let peer_tls = PeerTlsSettings::parse(&given, &backup, &mut problems);
+    let remotes = super::remotes::open(&given, &backup, &mut problems);
     let admin_tokens = args.admin_token_file.map(|path| {
         let file = WatchedFile { flag: "--admin-token-file", path: path.into() };
         Watched::open_or_restore(vec![file], |texts| AdminTokens::parse(&texts[0]), &backup)
@@ -228,6 +229,7 @@ pub(super) fn validate(args: NodeArgs) -> Result<NodeConfig, Vec<String>> {
             tls,
             handshake,
             peer_tls,
+            remotes,
             admin_port,
             secrets_backup,
             max_payload: usize::try_from(max_payload).expect("at most 32 MiB"),

@@ -2,6 +2,7 @@
 
 mod control;
 pub(crate) mod create;
+mod position;
 
 use std::sync::Arc;
 

@@ -14,7 +14,7 @@ use headwater_protocol::api::consumer_rules::{
 use headwater_protocol::api::error::ApiError;
 use headwater_protocol::api::route::ApiRoute;
 use headwater_protocol::api::stream_config::{Retention, StreamConfig};
-use headwater_protocol::api::{error, level};
+use headwater_protocol::api::{error, level, parse_body};
 use headwater_replica::{Replica, View};
 
 use super::ConsumerApi;
@@ -30,12 +30,19 @@ pub(crate) const META_OWNER: &str = "_nats.headwater.owner";
 pub(crate) enum Author {
     /// The JetStream API, where an update changes neither the owner nor a pause.
     Client,
+    /// As `Client`, but the caller sets the position and then starts delivery.
+    Migration,
     Admin,
 }
 
 impl ConsumerApi {
     pub(super) async fn create(&self, account: &Account, route: &ApiRoute<'_>, stream: &str, payload: &[u8]) -> Answer {
-        let request = CreateConsumerRequest::parse(payload)?;
+        let request = match CreateConsumerRequest::parse(payload) {
+            Err(_) if super::position::is_requested(payload) => {
+                return Box::pin(self.create_at(account, route, stream, parse_body(payload)?)).await;
+            }
+            parsed => parsed?,
+        };
         let info = self.apply(account, route, stream, request, Author::Client).await?;
         ok(route, &info)
     }
@@ -78,7 +85,10 @@ impl ConsumerApi {
                 replica.between_entries().await;
                 let Some(mut op) = replica.read(next_op)? else { break };
                 if let ConsumerOp::Create { create, .. } = &mut op {
-                    create.start = find_start(&replica, &create.config).await.ok_or(error::CLUSTER_NOT_AVAILABLE)?;
+                    create.start = match author {
+                        Author::Migration => StartAt::Next(StreamSeq::FIRST),
+                        _ => find_start(&replica, &create.config).await.ok_or(error::CLUSTER_NOT_AVAILABLE)?,
+                    };
                 }
                 let applied = replica.consumer_op(op).await.map_err(|e| command_error(&e))?;
                 let outcome = create_outcome(&applied);
@@ -90,7 +100,7 @@ impl ConsumerApi {
             }
             let info =
                 super::describe(&self.nodes, &replica, &config.name).await.ok_or_else(|| super::missing(&replica))?;
-            if is_new {
+            if is_new && author != Author::Migration {
                 replica.resume_consumer(&config.name);
             }
             Ok(info)
@@ -114,7 +124,7 @@ fn decide(
     let current: Option<ConsumerConfig> =
         existing.and_then(|(_, state)| serde_json::from_str(state.config_json()).ok());
     let owner = current.as_ref().and_then(|current| current.metadata.get(META_OWNER));
-    if author == Author::Client {
+    if author != Author::Admin {
         config.pause_until = current.as_ref().map_or(config.pause_until, |current| current.pause_until);
         config.metadata.remove(META_OWNER);
         config.metadata.extend(owner.map(|owner| (META_OWNER.to_owned(), owner.clone())));

@@ -1,0 +1,159 @@
+//! JetStream requests over a client connection that is opened on demand.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_nats::connection::State;
+use async_nats::{Client, ConnectErrorKind, Event, RequestErrorKind, ServerInfo};
+use bytes::Bytes;
+use headwater_protocol::api::error::ApiError;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use tokio::sync::{Mutex, Semaphore};
+use tokio::time::Instant;
+
+use crate::{Endpoint, Error};
+
+pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+const PING_INTERVAL: Duration = Duration::from_secs(5);
+/// For this long after a failed dial, requests fail with its error.
+const REDIAL_DELAY: Duration = Duration::from_millis(500);
+/// nats-server drops every client's API requests once 10,000 are queued.
+const REQUESTS_MAX: usize = 256;
+/// Batches that are read at once, however many streams share the connection.
+const READS_MAX: usize = 8;
+
+/// A connection to one of an endpoint's servers.
+pub struct Connection {
+    endpoint: Endpoint,
+    name: String,
+    link: Mutex<Link>,
+    requests: Semaphore,
+    pub(crate) reads: Semaphore,
+    /// A server reports a denied subject outside of the request, which then times out.
+    violation: Arc<parking_lot::Mutex<Option<String>>>,
+}
+
+#[derive(Default)]
+struct Link {
+    client: Option<Client>,
+    failure: Option<(Instant, Error)>,
+    dials: usize,
+}
+
+#[derive(Deserialize)]
+struct Envelope {
+    error: Option<Failure>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Failure {
+    code: u16,
+    err_code: u16,
+    description: String,
+}
+
+impl Connection {
+    /// The other cluster shows `name` in its list of clients.
+    pub fn new(endpoint: Endpoint, name: String) -> Arc<Self> {
+        Arc::new(Self {
+            endpoint,
+            name,
+            link: Mutex::default(),
+            requests: Semaphore::new(REQUESTS_MAX),
+            reads: Semaphore::new(READS_MAX),
+            violation: Arc::default(),
+        })
+    }
+
+    pub fn endpoint(&self) -> &Endpoint {
+        &self.endpoint
+    }
+
+    /// The `INFO` of the connected server.
+    pub async fn server(&self) -> Result<ServerInfo, Error> {
+        Ok(self.client().await?.server_info())
+    }
+
+    /// Sends one request to `$JS.API.<api>`.
+    pub async fn request<T: DeserializeOwned>(&self, api: &str, body: impl Into<Bytes>) -> Result<T, Error> {
+        let _in_flight = self.requests.acquire().await;
+        let reply = self.client().await?.request(format!("$JS.API.{api}"), body.into()).await;
+        // Further tokens may be a part of a message.
+        let shown = || api.split('.').take(if api.starts_with("STREAM.IMPORT") { 3 } else { 4 }).collect::<Vec<_>>();
+        let reply = reply.map_err(|error| self.unanswered(&shown().join("."), error.kind()))?;
+        let invalid = |why| Error::Invalid(format!("unexpected response to {}: {why}", shown().join(".")));
+        match serde_json::from_slice::<Envelope>(&reply.payload).map_err(invalid)?.error {
+            Some(Failure { code, err_code, description }) => {
+                Err(Error::Api(ApiError { code, err_code, description: description.into() }))
+            }
+            None => serde_json::from_slice(&reply.payload).map_err(invalid),
+        }
+    }
+
+    fn unanswered(&self, api: &str, kind: RequestErrorKind) -> Error {
+        let is_about = |text: &mut String| text.contains(api) || text.contains("_INBOX");
+        if let Some(violation) = self.violation.lock().take_if(is_about) {
+            return Error::Denied(violation);
+        }
+        match kind {
+            RequestErrorKind::TimedOut | RequestErrorKind::NoResponders => Error::Unavailable(format!("{api}: {kind}")),
+            RequestErrorKind::Other => Error::Unavailable(format!("{api}: connection lost")),
+            _ => Error::Invalid(format!("{api}: {kind}")),
+        }
+    }
+
+    pub(crate) async fn client(&self) -> Result<Client, Error> {
+        let mut link = self.link.lock().await;
+        if let Some(client) = link.client.as_ref().filter(|client| client.connection_state() == State::Connected) {
+            return Ok(client.clone());
+        }
+        if let Some((_, error)) = link.failure.as_ref().filter(|(at, _)| at.elapsed() < REDIAL_DELAY) {
+            return Err(error.clone());
+        }
+        link.client = None;
+        let urls = self.endpoint.urls();
+        let mut failures = Vec::new();
+        for _ in urls {
+            let url = &urls[link.dials % urls.len()];
+            link.dials += 1;
+            match Box::pin(self.dial(url)).await {
+                Ok(client) => return Ok(link.client.insert(client).clone()),
+                Err(error) => failures.push(error),
+            }
+        }
+        let error = failures.into_iter().min_by_key(Error::is_transient).expect("an endpoint has a URL");
+        link.failure = Some((Instant::now(), error.clone()));
+        Err(error)
+    }
+
+    async fn dial(&self, url: &str) -> Result<Client, Error> {
+        let violation = Arc::clone(&self.violation);
+        let options = self.endpoint.options().map_err(Error::Denied)?;
+        let options = options
+            .name(&self.name)
+            .connection_timeout(CONNECT_TIMEOUT)
+            .request_timeout(Some(REQUEST_TIMEOUT))
+            .ping_interval(PING_INTERVAL)
+            // Addresses that a cluster advertises for its own network can name other servers in this one.
+            .ignore_discovered_servers()
+            // The library would retry without reporting why it fails, and with the files' old content.
+            .max_reconnects(1)
+            .event_callback(move |event| {
+                if let Event::ServerError(error) = event {
+                    *violation.lock() = Some(error.to_string());
+                }
+                std::future::ready(())
+            });
+        options.connect(url).await.map_err(|error| {
+            use ConnectErrorKind::{Authentication, AuthorizationViolation, Tls};
+            let text = format!("cannot connect to {url}: {error}");
+            match error.kind() {
+                Authentication | AuthorizationViolation | Tls => Error::Denied(text),
+                _ => Error::Unavailable(text),
+            }
+        })
+    }
+}

@@ -1,0 +1,18 @@
+//! Reads the streams of another cluster, Headwater or nats-server, over a client connection.
+//!
+//! Connecting reads files and decoding takes time, so none of this runs on a data thread.
+
+mod connection;
+mod endpoint;
+mod error;
+mod file;
+mod info;
+mod reader;
+mod split;
+
+pub use connection::Connection;
+pub use endpoint::{Endpoint, Settings};
+pub use error::Error;
+pub use file::RemotesFile;
+pub use info::{StreamInfo, StreamState};
+pub use reader::{CONSUMER_PREFIX, Reader, Selection};

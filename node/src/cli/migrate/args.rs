@@ -1,0 +1,91 @@
+//! The command line.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use headwater_remote::{Endpoint, Settings};
+
+/// Arguments of `headwater migrate`.
+#[derive(clap::Args)]
+#[command(after_help = "Copies messages while the source is in use; run it again to continue. Then stop the source's \
+publishers and consumers, and run it with --cut-over. No message is deleted or acknowledged at the source.\n\n\
+Exit code: 0 on success; 1 on failure, or if a stream cannot be migrated; 2 for bad flags.")]
+pub(crate) struct MigrateArgs {
+    /// Comma-separated NATS URLs of the source, with USER:PASSWORD@ or TOKEN@ if needed
+    #[arg(long, env = "HEADWATER_MIGRATE_FROM", hide_env_values = true, value_name = "URLS")]
+    from: String,
+    /// Comma-separated NATS URLs of the target, a Headwater cluster
+    #[arg(long, env = "HEADWATER_MIGRATE_TO", hide_env_values = true, value_name = "URLS")]
+    to: String,
+    /// List what would be migrated and what cannot be carried over; change nothing
+    #[arg(long, conflicts_with = "cut_over")]
+    pub(super) dry_run: bool,
+    /// Copy the rest, compare every message, copy the consumers, and make the copies writable
+    #[arg(long)]
+    pub(super) cut_over: bool,
+    /// Migrate only this stream; repeatable. A bucket's stream is KV_NAME or OBJ_NAME
+    #[arg(long, value_name = "STREAM")]
+    pub(super) stream: Vec<String>,
+    /// Leave out a stream, or a consumer given as STREAM.CONSUMER; repeatable
+    #[arg(long, value_name = "NAME")]
+    pub(super) exclude: Vec<String>,
+    /// Replica count on the target [default: that of an existing copy, or else the source's]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=5))]
+    pub(super) replicas: Option<u8>,
+    /// How long to retry a request while either side is unavailable
+    #[arg(long, value_name = "DURATION", default_value = "2m", value_parser = humantime::parse_duration)]
+    pub(super) retry_for: Duration,
+    /// Print the result as JSON
+    #[arg(long)]
+    pub(super) json: bool,
+    /// NATS credentials file (JWT and seed) for the source
+    #[arg(long, value_name = "FILE")]
+    from_creds: Option<PathBuf>,
+    /// File with an nkey seed for the source
+    #[arg(long, value_name = "FILE")]
+    from_nkey: Option<PathBuf>,
+    /// Connect to the source with TLS, using ca.crt from this directory, and tls.crt and tls.key for mutual TLS
+    #[arg(long, value_name = "DIR")]
+    from_tls_dir: Option<PathBuf>,
+    /// Begin with the TLS handshake at the source
+    #[arg(long)]
+    from_tls_first: bool,
+    /// File with an nkey seed for the target
+    #[arg(long, value_name = "FILE")]
+    to_nkey: Option<PathBuf>,
+    /// As --from-tls-dir, for the target
+    #[arg(long, value_name = "DIR")]
+    to_tls_dir: Option<PathBuf>,
+    /// Begin with the TLS handshake at the target
+    #[arg(long)]
+    to_tls_first: bool,
+}
+
+impl MigrateArgs {
+    /// The source and the target.
+    pub(super) fn endpoints(&self) -> Result<(Endpoint, Endpoint), String> {
+        let from = Settings {
+            credentials_file: self.from_creds.clone(),
+            nkey_file: self.from_nkey.clone(),
+            tls_first: self.from_tls_first,
+            ..Settings::default()
+        };
+        let to = Settings { nkey_file: self.to_nkey.clone(), tls_first: self.to_tls_first, ..Settings::default() };
+        Ok((
+            endpoint("--from", &self.from, self.from_tls_dir.as_ref(), from)?,
+            endpoint("--to", &self.to, self.to_tls_dir.as_ref(), to)?,
+        ))
+    }
+}
+
+fn endpoint(flag: &str, urls: &str, tls_dir: Option<&PathBuf>, mut settings: Settings) -> Result<Endpoint, String> {
+    settings.urls = urls.split(',').map(str::to_owned).collect();
+    if let Some(dir) = tls_dir {
+        [settings.ca_file, settings.cert_file, settings.key_file] =
+            ["ca.crt", "tls.crt", "tls.key"].map(|name| Some(dir.join(name)).filter(|path| path.exists()));
+        if settings.ca_file.is_none() && settings.cert_file.is_none() {
+            return Err(format!("{flag}-tls-dir {}: neither ca.crt nor tls.crt is there", dir.display()));
+        }
+    }
+    Endpoint::new(settings).map_err(|why| format!("{flag}: {why}"))
+}

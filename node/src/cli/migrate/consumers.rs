@@ -1,0 +1,121 @@
+//! Reads the source's consumers, and creates them on the target.
+
+use anyhow::{Context, ensure};
+use futures::{StreamExt, TryStreamExt};
+use headwater_protocol::api::consumer_position::Position;
+use headwater_protocol::api::error::CONSUMER_NOT_FOUND;
+use headwater_remote::{CONSUMER_PREFIX, Error};
+use serde::Deserialize;
+use serde_json::Value;
+
+use super::plan::Plan;
+use super::side::REQUESTS_AT_ONCE;
+use super::{MigrateArgs, Migration};
+
+#[derive(Clone, Copy, PartialEq, Deserialize)]
+pub(super) struct Sequences {
+    consumer_seq: u64,
+    pub(super) stream_seq: u64,
+}
+
+/// The response to `CONSUMER.INFO`.
+#[derive(Deserialize)]
+pub(super) struct Consumer {
+    pub(super) name: String,
+    pub(super) config: Value,
+    pub(super) delivered: Sequences,
+    ack_floor: Sequences,
+    pub(super) num_ack_pending: u64,
+    num_waiting: u64,
+    #[serde(default)]
+    push_bound: bool,
+    cluster: Option<Value>,
+}
+
+impl Consumer {
+    pub(super) fn is_durable(&self) -> bool {
+        self.config["durable_name"].as_str().is_some_and(|name| !name.is_empty())
+    }
+
+    pub(super) fn has_clients(&self) -> bool {
+        self.num_waiting > 0 || self.push_bound
+    }
+
+    /// Whether a client has used it since `before`. Expiry moves stream sequences and pending counts without one.
+    pub(super) fn has_moved(&self, before: &Self, expires: bool) -> bool {
+        self.delivered.consumer_seq != before.delivered.consumer_seq
+            || (!expires && self.num_ack_pending != before.num_ack_pending)
+    }
+
+    /// The API does not say which messages above the ack floor are acknowledged, so delivery continues at the floor.
+    pub(super) fn position(&self) -> Position {
+        let settled = if self.num_ack_pending == 0 { self.delivered } else { self.ack_floor };
+        // nats-server can report a floor of zero until the first acknowledgement.
+        let before_start = self.config["opt_start_seq"].as_u64().unwrap_or(0).saturating_sub(1);
+        let stream_seq = settled.stream_seq.max(before_start.min(self.delivered.stream_seq));
+        Position { stream_seq, consumer_seq: self.delivered.consumer_seq, exhausted: Vec::new() }
+    }
+
+    /// The source's mirrors and sources read through such consumers.
+    fn is_internal(&self) -> bool {
+        self.config["direct"] == true || self.config["sourcing"] == true
+    }
+}
+
+impl Migration {
+    /// The consumers of a stream at the source, sorted by name.
+    pub(super) async fn consumers(&self, args: &MigrateArgs, stream: &str) -> anyhow::Result<Vec<Consumer>> {
+        let list = format!("CONSUMER.NAMES.{stream}");
+        let mut names = self.source.names(&list, "consumers").await?;
+        let excluded: Vec<_> =
+            args.exclude.iter().filter_map(|name| name.strip_prefix(stream)?.strip_prefix('.')).collect();
+        for name in &excluded {
+            ensure!(names.contains(*name), "--exclude {stream}.{name}: the source has no such consumer");
+        }
+        names.retain(|name| !name.starts_with(CONSUMER_PREFIX) && !excluded.contains(&name.as_str()));
+        let infos = futures::stream::iter(&names).map(|name| self.consumer(stream, name));
+        let infos: Vec<_> = infos.buffered(REQUESTS_AT_ONCE).try_collect().await?;
+        if infos.iter().any(Option::is_none) {
+            let listed = self.source.names(&list, "consumers").await?;
+            for (name, info) in names.iter().zip(&infos) {
+                ensure!(
+                    info.is_some() || !listed.contains(name),
+                    "the source lists consumer {name} but cannot find it"
+                );
+            }
+        }
+        Ok(infos.into_iter().flatten().filter(|consumer| !consumer.is_internal()).collect())
+    }
+
+    async fn consumer(&self, stream: &str, name: &str) -> anyhow::Result<Option<Consumer>> {
+        let api = format!("CONSUMER.INFO.{stream}.{name}");
+        let attempt = async || {
+            let is_clustered = self.source.connection.server().await?.cluster.is_some();
+            // Without a leader, nats-server answers with a stale or an empty state.
+            let has_leader =
+                |info: &Consumer| info.cluster.as_ref().map_or(!is_clustered, |own| own["leader"].is_string());
+            match self.source.connection.request::<Consumer>(&api, "").await {
+                Ok(info) if info.is_durable() && !has_leader(&info) => Err(Error::Unavailable("no leader".to_owned())),
+                Err(error) if error.is(&CONSUMER_NOT_FOUND) => Ok(None),
+                outcome => outcome.map(Some),
+            }
+        };
+        self.source.retry(attempt).await.with_context(|| format!("consumer {name}"))
+    }
+
+    /// Replaces the copy's consumers, since an interrupted cut-over may have left some that the source has changed since.
+    pub(super) async fn copy_consumers(&self, plan: &Plan) -> anyhow::Result<()> {
+        let stream = plan.name();
+        let old = self.target.names(&format!("CONSUMER.NAMES.{stream}"), "consumers").await?;
+        let deletes = futures::stream::iter(old).map(async |name| {
+            self.target.attempt(&format!("CONSUMER.DELETE.{stream}.{name}"), &[], &[CONSUMER_NOT_FOUND]).await.map(drop)
+        });
+        deletes.buffer_unordered(REQUESTS_AT_ONCE).try_collect::<()>().await?;
+        let creates = futures::stream::iter(&plan.consumers).map(async |request| {
+            let name = &request.config.name;
+            let created = self.target.call(&format!("CONSUMER.CREATE.{stream}.{name}"), request).await;
+            created.map(drop).with_context(|| format!("consumer {name}"))
+        });
+        creates.buffer_unordered(REQUESTS_AT_ONCE).try_collect().await
+    }
+}

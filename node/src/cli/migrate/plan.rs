@@ -1,0 +1,218 @@
+//! Decides what a stream becomes on the target, and what cannot be carried over. No I/O.
+
+use headwater_protocol::api::consumer_config::ConsumerConfig;
+use headwater_protocol::api::consumer_position::CreateAtRequest;
+use headwater_protocol::api::consumer_rules::validate_consumer_config;
+use headwater_protocol::api::level::META_SERVER_PREFIX;
+use headwater_protocol::api::stream_config::{
+    Compression, ExternalStream, Retention, Storage, StreamConfig, StreamSource,
+};
+use headwater_protocol::api::stream_rules::{Context, validate_stream_config, validate_stream_update};
+use headwater_protocol::copy::IMPORT_API;
+use headwater_remote::StreamInfo;
+use serde::Deserialize;
+
+use super::consumers::Consumer;
+use super::report::{Report, Stage};
+
+/// Metadata of a copy: the incarnation of its origin.
+const META_ORIGIN: &str = "_nats.headwater.migrated_from";
+/// Metadata of a promoted copy: the last sequence of its origin at the cut-over.
+const META_THROUGH: &str = "_nats.headwater.migrated_through";
+
+/// What the plans of all streams share.
+pub(super) struct Setting<'a> {
+    pub(super) selected: &'a [String],
+    pub(super) replicas: Option<u8>,
+    /// The target's nodes that are up.
+    pub(super) nodes: usize,
+    pub(super) is_clustered: bool,
+    pub(super) source_max_payload: usize,
+    pub(super) target_max_payload: usize,
+}
+
+pub(super) struct Plan {
+    /// The source's stream and consumers when the run began.
+    pub(super) source: StreamInfo,
+    pub(super) source_consumers: Vec<Consumer>,
+    /// The configuration after promotion.
+    pub(super) config: StreamConfig,
+    pub(super) consumers: Vec<CreateAtRequest>,
+    pub(super) report: Report,
+}
+
+impl Plan {
+    /// `existing` is the target's stream of the same name.
+    pub(super) fn new(
+        name: &str,
+        source: StreamInfo,
+        source_consumers: Vec<Consumer>,
+        existing: Option<&StreamInfo>,
+        setting: &Setting<'_>,
+    ) -> Self {
+        let (messages, bytes) = (source.state.messages, source.state.bytes);
+        let report = Report { name: name.to_owned(), messages, bytes, ..Report::default() };
+        let mut plan =
+            Self { source, source_consumers, config: StreamConfig::default(), consumers: Vec::new(), report };
+        match existing.map_or(Ok(Stage::Planned), |existing| plan.stage_of(existing)) {
+            Ok(stage) => plan.report.stage = stage,
+            Err(why) => plan.report.blockers.push(why),
+        }
+        let replicas = setting.replicas.map(i64::from).or_else(|| existing?.config["num_replicas"].as_i64());
+        match plan.plan_stream(replicas, setting) {
+            Ok(()) => plan.plan_consumers(setting),
+            Err(why) => plan.report.blockers.push(why),
+        }
+        plan
+    }
+
+    pub(super) fn name(&self) -> &str {
+        &self.report.name
+    }
+
+    /// Whether messages disappear from the source even when nobody uses it.
+    pub(super) fn expires(&self) -> bool {
+        self.config.max_age > 0 || self.config.allow_msg_ttl
+    }
+
+    /// The configuration until promotion. It has no limit that could remove a message which the source keeps.
+    pub(super) fn import_config(&self) -> StreamConfig {
+        let config = &self.config;
+        let external = Some(ExternalStream { api: IMPORT_API.to_owned(), deliver: String::new() });
+        let mut metadata = config.metadata.clone();
+        metadata.remove(META_THROUGH);
+        StreamConfig {
+            name: config.name.clone(),
+            mirror: Some(StreamSource { name: config.name.clone(), external, ..StreamSource::default() }),
+            storage: config.storage,
+            num_replicas: config.num_replicas,
+            persist_mode: config.persist_mode,
+            // These two take effect when a message is stored.
+            duplicate_window: config.duplicate_window,
+            allow_msg_ttl: config.allow_msg_ttl,
+            // With a longer history, a revision that the source has deleted would push out one that it keeps.
+            max_msgs_per_subject: if config.max_msgs_per_subject == 1 { 1 } else { -1 },
+            metadata,
+            ..StreamConfig::default()
+        }
+    }
+
+    fn stage_of(&self, existing: &StreamInfo) -> Result<Stage, String> {
+        let number = |key: &str| existing.config["metadata"][key].as_str()?.parse::<u64>().ok();
+        let (last, copied) = (self.source.state.last_seq, existing.state.last_seq);
+        let is_same_origin = number(META_ORIGIN) == Some(self.source.incarnation());
+        if existing.config["mirror"]["external"]["api"] != IMPORT_API {
+            return match number(META_THROUGH).filter(|_| is_same_origin) {
+                None => Err("the target already has a stream of this name".to_owned()),
+                Some(through) if through == last => Ok(Stage::Promoted),
+                Some(through) => Err(format!("it was cut over at sequence {through}, but the source is now at {last}")),
+            };
+        }
+        if !is_same_origin {
+            Err("the target has a copy of another stream of this name; delete the copy to start again".to_owned())
+        } else if copied > last {
+            Err(format!("the source went back from sequence {copied} to {last}; delete the copy to start again"))
+        } else {
+            Ok(Stage::Copying)
+        }
+    }
+
+    fn plan_stream(&mut self, replicas: Option<i64>, setting: &Setting<'_>) -> Result<(), String> {
+        self.config = StreamConfig::deserialize(&self.source.config).map_err(unsupported)?;
+        self.config.num_replicas = replicas.unwrap_or(self.config.num_replicas);
+        self.report.notes = notes(&self.config, setting);
+        let config = &mut self.config;
+        config.placement = None;
+        config.metadata.retain(|key, _| !key.starts_with(META_SERVER_PREFIX));
+        config.metadata.insert(META_ORIGIN.to_owned(), self.source.incarnation().to_string());
+        config.metadata.insert(META_THROUGH.to_owned(), self.source.state.last_seq.to_string());
+        for StreamSource { name, external, consumer, .. } in config.mirror.iter().chain(&config.sources) {
+            if external.is_some() || consumer.is_some() {
+                return Err(format!("it copies from {name} through an external API or a named consumer"));
+            }
+            if !setting.selected.contains(name) {
+                return Err(format!("it copies from {name}, which is not part of this migration"));
+            }
+        }
+        if config.num_replicas > 1 && !setting.is_clustered {
+            return Err(format!(
+                "it has {} replicas and the target is a single node; use --replicas 1",
+                config.num_replicas
+            ));
+        }
+        let context = Context { clustered: setting.is_clustered, nodes: usize::MAX, pedantic: false };
+        validate_stream_config(self.import_config(), &context)
+            .and_then(|import| validate_stream_update(&import, self.config.clone(), &context))
+            .map(drop)
+            .map_err(|why| why.to_string())
+    }
+
+    fn plan_consumers(&mut self, setting: &Setting<'_>) {
+        let Report { notes, blockers, .. } = &mut self.report;
+        let (durable, ephemeral): (Vec<_>, Vec<_>) = self.source_consumers.iter().partition(|own| own.is_durable());
+        if let Some(first) = ephemeral.first() {
+            notes.push(format!(
+                "{} consumers without a durable name are left out, such as {}",
+                ephemeral.len(),
+                first.name
+            ));
+        }
+        for consumer in durable {
+            let (name, position) = (&consumer.name, consumer.position());
+            if position.stream_seq < consumer.delivered.stream_seq && self.config.retention != Retention::WorkQueue {
+                notes.push(format!(
+                    "consumer {name} has {} unacknowledged messages, so all of {} to {} are delivered again",
+                    consumer.num_ack_pending,
+                    position.stream_seq + 1,
+                    consumer.delivered.stream_seq
+                ));
+            }
+            match consumer_config(consumer, &self.config, setting) {
+                Ok(config) => {
+                    self.consumers.push(CreateAtRequest { stream_name: self.config.name.clone(), config, position })
+                }
+                Err(why) => blockers.push(format!("consumer {name}: {why}")),
+            }
+        }
+        self.report.consumers = self.consumers.len();
+    }
+}
+
+fn consumer_config(
+    consumer: &Consumer,
+    stream: &StreamConfig,
+    setting: &Setting<'_>,
+) -> Result<ConsumerConfig, String> {
+    let mut config = ConsumerConfig::deserialize(&consumer.config).map_err(unsupported)?;
+    config.metadata.retain(|key, _| !key.starts_with(META_SERVER_PREFIX));
+    config.name.clone_from(&consumer.name);
+    if config.num_replicas > stream.num_replicas || (config.num_replicas > 0 && stream.retention != Retention::Limits) {
+        config.num_replicas = stream.num_replicas;
+    }
+    validate_consumer_config(config.clone(), stream, setting.is_clustered).map_err(|why| why.to_string())?;
+    Ok(config)
+}
+
+fn unsupported(why: serde_json::Error) -> String {
+    format!("unsupported setting: {}", why.to_string().split(", expected").next().unwrap_or_default())
+}
+
+/// What changes on the way, without stopping the migration.
+fn notes(config: &StreamConfig, setting: &Setting<'_>) -> Vec<String> {
+    let Setting { nodes, source_max_payload, target_max_payload, .. } = *setting;
+    let largest = usize::try_from(config.max_msg_size).unwrap_or(usize::MAX).min(source_max_payload);
+    let too_large =
+        format!("it admits messages of {largest} bytes; the target's --max-payload is {target_max_payload}");
+    let too_few =
+        format!("it has {} replicas, and the target shows {nodes} nodes; see --replicas", config.num_replicas);
+    let notes = [
+        (largest > target_max_payload, too_large.as_str()),
+        (setting.is_clustered && config.num_replicas > nodes as i64, too_few.as_str()),
+        (config.placement.as_ref().is_some_and(|own| *own != Default::default()), "placement is dropped"),
+        (config.storage == Storage::Memory, "Headwater stores memory streams in files"),
+        (config.compression != Compression::None, "s2 compression has no effect, so the copy can need more disk space"),
+        (config.allow_msg_schedules, "stored schedules are copied but do not run; publish them again"),
+        (!config.sources.is_empty(), "each source gets an opt_start_seq, so that it continues where it stopped"),
+    ];
+    notes.into_iter().filter(|(applies, _)| *applies).map(|(_, note)| note.to_owned()).collect()
+}

@@ -1,0 +1,66 @@
+//! Reads both sides, and plans each stream. It changes nothing.
+
+use anyhow::{Context, ensure};
+use futures::{StreamExt, TryStreamExt};
+
+use super::plan::{Plan, Setting};
+use super::report::Stage;
+use super::{MigrateArgs, Migration, STREAMS_AT_ONCE};
+
+impl Migration {
+    pub(super) async fn survey(&self, args: &MigrateArgs) -> anyhow::Result<Vec<Plan>> {
+        let (source, target) = (self.source.connect().await?, self.target.connect().await?);
+        ensure!(target.go == "rust", "the target is not Headwater: are --from and --to swapped?");
+        let selected = self.select(args).await?;
+        let taken = self.target.names("STREAM.NAMES", "streams").await?;
+        let setting = Setting {
+            selected: &selected,
+            replicas: args.replicas,
+            nodes: target.connect_urls.len().max(1),
+            is_clustered: target.cluster.is_some_and(|name| !name.is_empty()),
+            source_max_payload: source.max_payload,
+            target_max_payload: target.max_payload,
+        };
+        let plan = async |name: &str| {
+            let existing = if taken.contains(name) { Some(self.target.info(name).await?) } else { None };
+            let (info, consumers) = (self.source.info(name).await?, self.consumers(args, name).await?);
+            let mut plan = Plan::new(name, info, consumers, existing.as_ref(), &setting);
+            if !taken.is_empty() {
+                self.check_subjects(&mut plan).await?;
+            }
+            if !plan.report.blockers.is_empty() {
+                plan.report.stage = Stage::Blocked;
+            }
+            anyhow::Ok(plan)
+        };
+        let plans = futures::stream::iter(&selected)
+            .map(async |name| Box::pin(plan(name)).await.with_context(|| format!("stream {name}")));
+        plans.buffered(STREAMS_AT_ONCE).try_collect().await
+    }
+
+    /// The source's streams that the flags select, sorted.
+    pub(super) async fn select(&self, args: &MigrateArgs) -> anyhow::Result<Vec<String>> {
+        let mut names = self.source.names("STREAM.NAMES", "streams").await?;
+        for name in &args.stream {
+            ensure!(names.contains(name), "--stream {name}: the source has no such stream");
+        }
+        for name in &args.exclude {
+            let stream = name.split_once('.').map_or(name.as_str(), |(stream, _)| stream);
+            ensure!(names.contains(stream), "--exclude {name}: the source has no such stream");
+        }
+        names.retain(|name| (args.stream.is_empty() || args.stream.contains(name)) && !args.exclude.contains(name));
+        ensure!(!names.is_empty(), "the source has no stream to migrate in this user's account");
+        Ok(names.into_iter().collect())
+    }
+
+    /// A copy has no subjects, so the target would report an overlap only at promotion.
+    async fn check_subjects(&self, plan: &mut Plan) -> anyhow::Result<()> {
+        for subject in &plan.config.subjects {
+            let found = self.target.call("STREAM.NAMES", &serde_json::json!({"subject": subject})).await?;
+            if let Some(other) = found["streams"].as_array().into_iter().flatten().find(|name| *name != plan.name()) {
+                plan.report.blockers.push(format!("subject {subject} overlaps with the target's stream {other}"));
+            }
+        }
+        Ok(())
+    }
+}
