@@ -17,8 +17,7 @@ use self::pulls::Pulls;
 use crate::split::split;
 use crate::{Connection, Error, StreamInfo};
 
-/// The bytes that one read aims for.
-const READ_BYTES: usize = 2 << 20;
+const READ_BYTES_MAX: usize = 2 << 20;
 
 /// The messages to read.
 #[derive(Clone, Debug, Default)]
@@ -52,13 +51,14 @@ struct Origin {
     connection: Arc<Connection>,
     stream: String,
     filter: String,
+    /// The bytes that one read aims for.
+    read_bytes: usize,
 }
 
 /// Reads one stream. It may be used again after an error.
 pub struct Reader {
     origin: Origin,
     selection: Selection,
-    batch_bytes: usize,
     gets: Gets,
     pulls: Pulls,
     /// The stream after the last read, if that succeeded.
@@ -68,13 +68,11 @@ pub struct Reader {
 }
 
 impl Reader {
-    /// A batch encodes to at most `batch_bytes`, unless it holds a single message.
-    pub fn new(connection: &Arc<Connection>, selection: Selection, batch_bytes: usize) -> Self {
+    pub fn new(connection: &Arc<Connection>, selection: Selection) -> Self {
         let (stream, filter) = (selection.stream.clone(), selection.covering_filter());
         Self {
-            origin: Origin { connection: Arc::clone(connection), stream, filter },
+            origin: Origin { connection: Arc::clone(connection), stream, filter, read_bytes: READ_BYTES_MAX },
             selection,
-            batch_bytes,
             gets: Gets::default(),
             pulls: Pulls::default(),
             info: None,
@@ -85,11 +83,17 @@ impl Reader {
     /// The batch that follows sequence `after`. It does not wait: `through` equals `after` if nothing is new.
     ///
     /// `pending` is an upper bound, and zero only at the end of the stream.
-    pub async fn next(&mut self, after: u64) -> Result<Batch, Error> {
+    /// A batch encodes to at most `batch_bytes`, unless it holds a single message.
+    pub async fn next(&mut self, after: u64, batch_bytes: usize) -> Result<Batch, Error> {
+        self.origin.read_bytes = batch_bytes.saturating_mul(2).clamp(1, READ_BYTES_MAX);
         if self.ready.front().is_none_or(|batch| batch.after != after) {
-            self.ready = split(Box::pin(self.read(after)).await?, self.batch_bytes);
+            self.ready = split(Box::pin(self.read(after)).await?, batch_bytes);
         }
         Ok(self.ready.pop_front().expect("a split has at least one part"))
+    }
+
+    pub fn uses(&self, connection: &Arc<Connection>) -> bool {
+        Arc::ptr_eq(&self.origin.connection, connection)
     }
 
     /// The stream's last sequence as of the last batch.

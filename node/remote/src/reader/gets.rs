@@ -12,7 +12,7 @@ use headwater_protocol::copy::Message;
 use serde::Deserialize;
 use serde_json::json;
 
-use super::{Origin, READ_BYTES};
+use super::Origin;
 use crate::Error;
 
 pub(super) const LANES_MAX: usize = 128;
@@ -61,7 +61,7 @@ impl Origin {
         let mut lane = Lane { after, through: after, messages: Vec::new() };
         while let Some(message) = self.first_from(lane.through + 1).await? {
             let len = message.encoded_len();
-            let is_over_budget = bytes.fetch_add(len, Relaxed) + len > 2 * READ_BYTES;
+            let is_over_budget = bytes.fetch_add(len, Relaxed) + len > 2 * self.read_bytes;
             lane.through = message.seq;
             lane.messages.push(message);
             if lane.through >= end || is_over_budget || lane.messages.len() == LANE_MESSAGES_MAX {
@@ -97,7 +97,8 @@ impl Gets {
         // After a failure it starts small again: too many large responses make a server drop the connection.
         let Self { lanes, width } = std::mem::take(self);
         let width = width.min((last - after).div_ceil(lanes as u64));
-        let (mut walks, mut start, bytes) = (Vec::new(), after, AtomicUsize::new(0));
+        let bytes = AtomicUsize::new(0);
+        let (mut walks, mut start) = (Vec::new(), after);
         while start < last && walks.len() < lanes {
             let end = start.saturating_add(width).min(last);
             walks.push(origin.walk(start, end, &bytes));
@@ -115,7 +116,7 @@ impl Gets {
         }
         if !messages.is_empty() {
             let lane_bytes = LANE_MESSAGES * bytes.load(Relaxed) / responses;
-            self.lanes = (READ_BYTES / lane_bytes).clamp(1, LANES_MAX.min(lanes * GROWTH));
+            self.lanes = (origin.read_bytes / lane_bytes).clamp(1, LANES_MAX.min(lanes * GROWTH));
             let fitting = (through - after).saturating_mul(LANE_MESSAGES as u64) / messages.len() as u64;
             self.width = fitting.min(width.saturating_mul(GROWTH as u64));
         }

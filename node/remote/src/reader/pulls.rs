@@ -14,7 +14,7 @@ use serde::de::IgnoredAny;
 use serde_json::json;
 use tokio::time::{Instant, timeout};
 
-use super::{Origin, READ_BYTES};
+use super::Origin;
 use crate::connection::REQUEST_TIMEOUT;
 use crate::{Error, StreamInfo};
 
@@ -24,8 +24,6 @@ pub const CONSUMER_PREFIX: &str = "headwater-copy-";
 /// A shorter backlog is not worth a consumer.
 const BACKLOG_MIN: u64 = 2048;
 const PULL_MESSAGES: usize = 8192;
-/// A pull's byte limit also counts the subject and the reply subject.
-const SUBJECTS_BYTES: usize = 8192;
 const INACTIVE_NS: u64 = 30_000_000_000;
 const DELETE_TIMEOUT: Duration = Duration::from_millis(250);
 const PAUSE_AFTER_FAILURE: Duration = Duration::from_secs(60);
@@ -99,7 +97,7 @@ impl Pulls {
 
 impl Consumer {
     async fn create(origin: &Origin, after: u64) -> Result<Self, Error> {
-        let Origin { connection, stream, filter } = origin;
+        let Origin { connection, stream, filter, .. } = origin;
         let name = format!("{CONSUMER_PREFIX}{:016x}", rand::random::<u64>());
         let config = json!({
             "name": name,
@@ -121,7 +119,7 @@ impl Consumer {
         let client = origin.connection.client().await?;
         let inbox = client.new_inbox();
         let mut replies = client.subscribe(inbox.clone()).await.map_err(failed)?;
-        let mut bytes_left = READ_BYTES.max(client.max_payload() + SUBJECTS_BYTES);
+        let mut bytes_left = origin.read_bytes;
         let body = json!({"batch": PULL_MESSAGES, "max_bytes": bytes_left, "no_wait": true}).to_string();
         let subject = format!("$JS.API.CONSUMER.MSG.NEXT.{}.{}", origin.stream, self.name);
         client.publish_with_reply(subject, inbox, body.into()).await.map_err(failed)?;

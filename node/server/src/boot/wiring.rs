@@ -54,6 +54,7 @@ use crate::jetstream::account::AccountApi;
 use crate::jetstream::api::ApiRelay;
 use crate::jetstream::client_api::{ApiStats, ClientApi};
 use crate::jetstream::consumers::ConsumerApi;
+use crate::jetstream::copy::remotes::Remotes;
 use crate::jetstream::copy::requests::CopyApi;
 use crate::jetstream::copy::supervisor::{CopySupervisor, delete_abandoned_consumers};
 use crate::jetstream::endpoints::Endpoints;
@@ -174,7 +175,9 @@ pub(super) fn assemble(
     // jetstream
     let api_stats = ApiStats::new();
     let ingress = Ingress::new(&transport, &broker, &meta, &shard, &shutdown);
-    let stream_catalog = StreamCatalog::new(&meta, &nodes, &accounts, &formats, &placer, &advisories, &config.budget);
+    let remotes = Remotes::new(&config);
+    let stream_catalog =
+        StreamCatalog::new(&meta, &nodes, &accounts, &formats, &placer, &advisories, &config.budget, &remotes);
     let stream_infos = StreamInfos::new(&transport, &meta, &nodes, &shard, &config.budget);
     let stream_api = StreamApi::new(&meta, &nodes, &shard, &balancer, &stream_catalog, &stream_infos, &config.budget);
     let consumer_api = ConsumerApi::new(&broker, &meta, &nodes, &accounts, &formats, &shard);
@@ -193,7 +196,7 @@ pub(super) fn assemble(
     let endpoints =
         Endpoints::new(&meta, &accounts, &shard, &account_api, &consumer_api, &stream_infos, &stream_api, &removals);
     let api_relay = ApiRelay::new(&transport, &meta, &nodes, &shard, &endpoints);
-    let copy_api = CopyApi::new(&transport, &meta, &shard);
+    let copy_api = CopyApi::new(&transport, &meta, &shard, &remotes);
     let client_api =
         ClientApi::new(&broker, &advisories, &catch_up, &shard, &api_relay, &copy_api, &api_stats, &config.budget);
 

@@ -17,6 +17,7 @@ use headwater_protocol::api::{error, level, stream_rules};
 use headwater_replica::config::config_of;
 
 use super::account_limits;
+use super::copy::remotes::Remotes;
 use super::placement::{check_update, required_tags};
 use crate::meta::accounts::Accounts;
 use crate::meta::formats::Formats;
@@ -37,6 +38,7 @@ pub(crate) struct StreamCatalog {
     placer: Arc<Placer>,
     advisories: Arc<Advisories>,
     budget: Arc<MemoryBudget>,
+    remotes: Arc<Remotes>,
     /// Held by a creation near the limit on streams, and by changes in an account with limits or to a stream with origins.
     creating: tokio::sync::Mutex<()>,
 }
@@ -83,6 +85,7 @@ pub(crate) struct Created {
 }
 
 impl StreamCatalog {
+    #[expect(clippy::too_many_arguments, reason = "one for each component")]
     pub(crate) fn new(
         meta: &Arc<Meta>,
         nodes: &Arc<Nodes>,
@@ -91,6 +94,7 @@ impl StreamCatalog {
         placer: &Arc<Placer>,
         advisories: &Arc<Advisories>,
         budget: &Arc<MemoryBudget>,
+        remotes: &Arc<Remotes>,
     ) -> Arc<Self> {
         Arc::new(Self {
             meta: Arc::clone(meta),
@@ -100,6 +104,7 @@ impl StreamCatalog {
             placer: Arc::clone(placer),
             advisories: Arc::clone(advisories),
             budget: Arc::clone(budget),
+            remotes: Arc::clone(remotes),
             creating: tokio::sync::Mutex::default(),
         })
     }
@@ -261,9 +266,16 @@ impl StreamCatalog {
     }
 
     fn check_origins(&self, account: &Account, config: &StreamConfig) -> Result<(), ApiError> {
-        let mut remotes = config.origins().filter(|origin| !origin.is_import()).flat_map(|origin| &origin.external);
-        if let Some(external) = remotes.next() {
-            return Err(error::stream_invalid_config(format_args!("external.api {:?} names no remote", external.api)));
+        let current = std::cell::LazyCell::new(|| self.config_named(account, &config.name));
+        for external in config.origins().filter(|origin| !origin.is_import()).flat_map(|origin| &origin.external) {
+            // A stream whose remote was removed can still be updated.
+            let is_in_use =
+                |current: &StreamConfig| current.origins().any(|own| own.external.as_ref() == Some(external));
+            if let Err(unknown) = self.remotes.endpoint(account, external.remote().unwrap_or_default())
+                && !current.as_ref().is_some_and(is_in_use)
+            {
+                return Err(unknown);
+            }
         }
         stream_rules::check_origins(config, |name| self.config_named(account, name))
     }

@@ -153,14 +153,13 @@ impl Migration {
 
 /// A stream's messages up to sequence `last`.
 fn messages(side: &Side, stream: &str, last: u64) -> impl Stream<Item = anyhow::Result<Message>> {
-    let batches =
-        futures::stream::try_unfold((side.reader(stream, usize::MAX), 0), move |(mut reader, after)| async move {
-            if after >= last {
-                return anyhow::Ok(None);
-            }
-            let batch = side.next_batch(&mut reader, after).await?;
-            let wanted = batch.messages.into_iter().filter(move |message| message.seq <= last);
-            Ok(Some((futures::stream::iter(wanted.map(Ok)), (reader, batch.through))))
-        });
+    let batches = futures::stream::try_unfold((side.reader(stream), 0), move |(mut reader, after)| async move {
+        if after >= last {
+            return anyhow::Ok(None);
+        }
+        let batch = side.next_batch(&mut reader, after, usize::MAX).await?;
+        let wanted = batch.messages.into_iter().filter(move |message| message.seq <= last);
+        Ok(Some((futures::stream::iter(wanted.map(Ok)), (reader, batch.through))))
+    });
     batches.try_flatten()
 }

@@ -33,11 +33,11 @@ impl Migration {
         let start = copy.last_seq.max(source.first_seq.saturating_sub(1));
         let bar = self.progress.stream(&name, source.last_seq.saturating_sub(start));
         let (sender, mut batches) = tokio::sync::mpsc::channel(READ_AHEAD);
-        let mut reader = self.source.reader(&name, BATCH_BYTES.min(max_payload));
+        let mut reader = self.source.reader(&name);
         let read = async move {
             let mut after = copy.last_seq;
             while after < source.last_seq {
-                let batch = self.source.next_batch(&mut reader, after).await?;
+                let batch = self.source.next_batch(&mut reader, after, BATCH_BYTES.min(max_payload)).await?;
                 ensure!(batch.incarnation == incarnation, "the source's stream was recreated");
                 after = batch.through;
                 // A copy that becomes a mirror will meet its origin's incarnation on the target.

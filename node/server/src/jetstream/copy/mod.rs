@@ -3,6 +3,8 @@
 mod feed;
 mod fetch;
 mod origin;
+mod remote_origin;
+pub(crate) mod remotes;
 pub(crate) mod requests;
 mod retention;
 pub(crate) mod supervisor;

@@ -8,20 +8,41 @@ use headwater_protocol::api::error::ApiError;
 use headwater_protocol::copy::Batch;
 use headwater_protocol::rfc3339::ApiTime;
 
+use super::remote_origin::RemoteReader;
 use super::requests::CopyApi;
 use crate::peer::copy::{CopyRequest, CopyVerb, FeedConsumer, Fetch};
 use crate::shard::copies::Copier;
 
 /// Returns consecutive batches. It is opened again after any error.
-pub(super) struct Reader {
+pub(super) enum Reader {
+    Local(LocalReader),
+    Remote(RemoteReader),
+}
+
+impl Reader {
+    pub(super) fn open(api: &Arc<CopyApi>, copier: &Copier, origin: &Origin, after: Cursor) -> Self {
+        RemoteReader::open(&api.remotes, &copier.account, &origin.source, after)
+            .map_or_else(|| Self::Local(LocalReader::open(api, copier, origin, after)), Self::Remote)
+    }
+
+    /// The next batch, which is empty after about a second without messages. `stored` is durable at the copier.
+    pub(super) async fn next(&mut self, stored: StreamSeq, bytes_max: usize) -> Result<Batch, ApiError> {
+        match self {
+            Self::Local(reader) => reader.next(stored, bytes_max).await,
+            Self::Remote(reader) => reader.next(bytes_max).await,
+        }
+    }
+}
+
+pub(super) struct LocalReader {
     api: Arc<CopyApi>,
     account: Account,
     stream: String,
     fetch: Fetch,
 }
 
-impl Reader {
-    pub(super) fn open(api: &Arc<CopyApi>, copier: &Copier, origin: &Origin, after: Cursor) -> Self {
+impl LocalReader {
+    fn open(api: &Arc<CopyApi>, copier: &Copier, origin: &Origin, after: Cursor) -> Self {
         let source = &origin.source;
         let fetch = Fetch {
             copier: copier.name.clone(),
@@ -40,8 +61,7 @@ impl Reader {
         Self { api: Arc::clone(api), account: copier.account.clone(), stream: source.name.clone(), fetch }
     }
 
-    /// The next batch, which is empty after about a second without messages. `stored` is durable at the copier.
-    pub(super) async fn next(&mut self, stored: StreamSeq, bytes_max: usize) -> Result<Batch, ApiError> {
+    async fn next(&mut self, stored: StreamSeq, bytes_max: usize) -> Result<Batch, ApiError> {
         let verb = CopyVerb::Fetch(Box::new(Fetch { stored, bytes_max, ..self.fetch.clone() }));
         let batch = self.api.call(&self.account, &CopyRequest { stream: self.stream.clone(), verb }).await?;
         self.fetch.after = Cursor { incarnation: batch.incarnation, seq: StreamSeq::new(batch.through) };

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use bytes::Bytes;
 use headwater_core::ids::Account;
 use headwater_protocol::api::envelope::{self, ResponseType};
@@ -11,6 +12,7 @@ use headwater_protocol::copy::Batch;
 use headwater_replica::Replica;
 use headwater_transport::Transport;
 
+use super::remotes::Remotes;
 use crate::meta::Meta;
 use crate::peer;
 use crate::peer::copy::{CopyRequest, CopyVerb};
@@ -30,27 +32,43 @@ pub(crate) struct CopyApi {
     transport: Transport,
     meta: Arc<Meta>,
     shard: Arc<Shard>,
+    pub(super) remotes: Arc<Remotes>,
 }
 
-/// The stream that a `STREAM.IMPORT` subject names.
+/// The stream that a `STREAM.IMPORT` subject names, and any token after it.
 pub(crate) fn imported_stream(subject: &[u8]) -> Option<&str> {
     str::from_utf8(subject.strip_prefix(b"$JS.API.STREAM.IMPORT.")?).ok()
 }
 
 impl CopyApi {
-    pub(crate) fn new(transport: &Transport, meta: &Arc<Meta>, shard: &Arc<Shard>) -> Arc<Self> {
-        Arc::new(Self { transport: transport.clone(), meta: Arc::clone(meta), shard: Arc::clone(shard) })
+    pub(crate) fn new(
+        transport: &Transport,
+        meta: &Arc<Meta>,
+        shard: &Arc<Shard>,
+        remotes: &Arc<Remotes>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            transport: transport.clone(),
+            meta: Arc::clone(meta),
+            shard: Arc::clone(shard),
+            remotes: Arc::clone(remotes),
+        })
     }
 
     /// The response to a client's `STREAM.IMPORT`.
+    ///
+    /// A token after the stream's name holds the first bytes of a batch that exceeds the maximum payload.
     pub(crate) async fn import(&self, account: &Account, stream: &str, batch: &[u8]) -> Bytes {
+        let (stream, head) = stream.split_once('.').unwrap_or((stream, ""));
         let result =
             if self.shard.routes().id_of(account, stream).is_some_and(|id| self.shard.copies().get(id).is_none()) {
                 // The leader may be a build that does not know the request.
                 Err(NOT_IMPORTING)
-            } else {
-                let verb = CopyVerb::Import(Bytes::copy_from_slice(batch));
+            } else if let Ok(head) = BASE64_URL_SAFE_NO_PAD.decode(head) {
+                let verb = CopyVerb::Import([&head, batch].concat().into());
                 self.call(account, &CopyRequest { stream: stream.to_owned(), verb }).await
+            } else {
+                Err(ApiError::new(400, 10_003, "the token after the stream's name is not unpadded base64url"))
             };
         let result = result.map(|batch| serde_json::json!({"through": batch.through}));
         envelope::respond(ResponseType("stream_import_response"), &result).into()

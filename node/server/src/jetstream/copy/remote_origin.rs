@@ -1,0 +1,97 @@
+//! Reads an origin in another cluster.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use headwater_core::ids::{Account, StreamSeq};
+use headwater_core::stream::Cursor;
+use headwater_protocol::api::error::{self, ApiError};
+use headwater_protocol::api::stream_config::StreamSource;
+use headwater_protocol::copy::Batch;
+use headwater_protocol::rfc3339::ApiTime;
+use headwater_remote::{Error, Reader, Selection};
+
+use super::remotes::Remotes;
+
+/// At the origin's end, the pause between polls doubles within these bounds until a message arrives.
+const POLL_MIN: Duration = Duration::from_millis(10);
+const POLL_MAX: Duration = Duration::from_millis(500);
+
+pub(super) struct RemoteReader {
+    remotes: Arc<Remotes>,
+    account: Account,
+    remote: String,
+    selection: Selection,
+    before_start: u64,
+    after: Cursor,
+    pause: Duration,
+    reader: Option<Box<Reader>>,
+}
+
+impl RemoteReader {
+    /// `None` if the origin is in this cluster.
+    pub(super) fn open(
+        remotes: &Arc<Remotes>,
+        account: &Account,
+        source: &StreamSource,
+        after: Cursor,
+    ) -> Option<Self> {
+        let remote = source.external.as_ref()?.remote().unwrap_or_default().to_owned();
+        let start_time_ns = source.opt_start_time.and_then(ApiTime::ns).filter(|_| source.opt_start_seq == 0);
+        Some(Self {
+            remotes: Arc::clone(remotes),
+            account: account.clone(),
+            remote,
+            selection: Selection { stream: source.name.clone(), filters: source.filters(), start_time_ns },
+            before_start: source.opt_start_seq.saturating_sub(1),
+            after,
+            pause: Duration::ZERO,
+            reader: None,
+        })
+    }
+
+    pub(super) async fn next(&mut self, bytes_max: usize) -> Result<Batch, ApiError> {
+        if !self.pause.is_zero() {
+            tokio::time::sleep(self.pause).await;
+        }
+        let after = self.after.seq.get();
+        let (batch, last) = self.read(after.max(self.before_start), bytes_max).await?;
+        let batch = if ![0, batch.incarnation].contains(&self.after.incarnation) {
+            // The copier decides whether it can start over.
+            self.reader = None;
+            Batch { incarnation: batch.incarnation, pending: last, ..Batch::default() }
+        } else if !batch.messages.is_empty() {
+            Batch { after, ..batch }
+        } else if after <= last {
+            // A start sequence can be beyond the origin's end.
+            Batch { after, through: batch.through.min(last), ..batch }
+        } else {
+            return Err(error::stream_general(format!("the origin ends at sequence {last}, but {after} was copied")));
+        };
+        self.after = Cursor { incarnation: batch.incarnation, seq: StreamSeq::new(batch.through) };
+        self.pause = match (batch.pending, batch.messages.len()) {
+            (0, 0) => (self.pause * 2).clamp(POLL_MIN, POLL_MAX),
+            (0, _) => POLL_MIN,
+            _ => Duration::ZERO,
+        };
+        Ok(batch)
+    }
+
+    /// A batch and the origin's last sequence.
+    async fn read(&mut self, after: u64, bytes_max: usize) -> Result<(Batch, u64), ApiError> {
+        let connection = self.remotes.connection(&self.account, &self.remote)?;
+        let reader = self.reader.take().filter(|reader| reader.uses(&connection));
+        let mut reader = reader.unwrap_or_else(|| Box::new(Reader::new(&connection, self.selection.clone())));
+        let runtime = self.remotes.runtime().map_err(error::stream_general)?;
+        let read = runtime.spawn(async move { (reader.next(after, bytes_max).await, reader) });
+        let (batch, reader) = read.await.map_err(error::stream_general)?;
+        let batch = batch.map_err(|why| {
+            let cause = match why {
+                Error::Api(cause) => cause,
+                other => error::stream_general(other),
+            };
+            ApiError { description: format!("remote {}: {}", self.remote, cause.description).into(), ..cause }
+        })?;
+        Ok((batch, self.reader.insert(reader).last_seq().unwrap_or(0)))
+    }
+}
