@@ -51,7 +51,10 @@ def serve(weed: str, directory: Path) -> Iterator[S3]:
         "s3.port.iceberg": 0,
     }
     command = [weed, "-logtostderr", "server", "-s3", *(f"-{flag}={value}" for flag, value in flags.items())]
-    with (directory / "log").open("w") as log, subprocess.Popen(command, cwd=directory, stdout=log, stderr=log) as server:
+    with (
+        (directory / "log").open("w") as log,
+        subprocess.Popen(command, cwd=directory, stdout=log, stderr=log) as server,
+    ):
         try:
             s3 = S3(ports["s3.port"], ports["filer.port"])
             eventually(lambda: s3.file("PUT", "ready", b"ready"), 60)

@@ -52,7 +52,12 @@ class Clusters(unittest.TestCase):
                     self.assertEqual(client.request("LOG.next")["seq"], 33)
 
     def test_a_backup_under_load_has_every_message_acknowledged_before_it(self):
-        create(self.client, "S", num_replicas=3, metadata={"headwater.allow_async_flush": "true", "headwater.sync_mode": "noWait"})
+        create(
+            self.client,
+            "S",
+            num_replicas=3,
+            metadata={"headwater.allow_async_flush": "true", "headwater.sync_mode": "noWait"},
+        )
         acknowledged, stop, floors = [], threading.Event(), {}
 
         def load():
@@ -73,7 +78,9 @@ class Clusters(unittest.TestCase):
             loading.result()
         whole = list(ledger(self.client, "S")["messages"].items())
         for name, floor in floors.items():
-            self.backup("restore", self.site.admin(), f"--id={name}", f"--as={name}", f"--subject={name}", "--replicas=1")
+            self.backup(
+                "restore", self.site.admin(), f"--id={name}", f"--as={name}", f"--subject={name}", "--replicas=1"
+            )
             found = list(ledger(self.client, name)["messages"].items())
             self.assertEqual(found, whole[: max(floor, len(found))])
 

@@ -74,6 +74,29 @@ class Directory(unittest.TestCase):
                 self.assertEqual(consume(self.client, f"UP{last}", "worker", [True]), [min(last, 27) + 1])
         self.assertEqual(self.restore_as("BARE", "--no-consumers")["consumers"], {})
 
+    def test_mirrors_and_sources_continue_without_duplicates(self):
+        def sizes():
+            return [self.client.api(f"STREAM.INFO.{name}")["state"]["messages"] for name in ("MIRROR", "ALL", "QUEUE")]
+
+        create(self.client, "LOG", 5)
+        create(self.client, "QUEUE", 5, retention="workqueue")
+        create(self.client, "MIRROR", subjects=[], mirror={"name": "LOG"})
+        create(self.client, "ALL", subjects=[], sources=[{"name": "LOG"}, {"name": "QUEUE"}])
+        eventually(lambda: sizes() == [5, 10, 0])
+        self.backup("create", self.url)
+        run(self.site.cli("", "stream", "backup", "QUEUE", self.path.parent / "queue"))
+        run(self.site.cli("shop", "stream", "restore", self.path.parent / "queue"))
+        self.assertIn(
+            "whole", self.backup("restore", self.url, "--stream=ALL", "--as=X", "--up-to-seq=1", fails="Rejected")
+        )
+        for name in names(self.client):
+            self.client.api(f"STREAM.DELETE.{name}")
+        self.backup("restore", self.url)
+        for name in ("LOG", "QUEUE"):
+            publish(self.client, name, 1)
+        eventually(lambda: sizes() == [6, 12, 0])
+        self.assertEqual(ledger(self.client, "MIRROR")["messages"], ledger(self.client, "LOG")["messages"])
+
     def test_a_restore_never_overwrites(self):
         self.assertIn("no streams", self.backup("create", self.url, fails="NotFound"))
         for name in "AB":
@@ -178,7 +201,7 @@ class Directory(unittest.TestCase):
     def test_a_full_node(self):
         create(self.client, "S", 12, MIB // 4)
         self.backup("create", self.url)
-        with cluster(1, "--max-store-size=2MiB") as small:
+        with cluster(1, f"--max-store-size={2 * MIB}") as small:
             self.assertIn("--max-store-size", self.backup("restore", small.admin(), fails="ClusterUnavailable"))
             self.assert_no_trace(small)
         self.client.api("STREAM.DELETE.S")
@@ -203,7 +226,7 @@ class Directory(unittest.TestCase):
         consume(self.client, "S", "worker", [True, False])
         before, outcomes = ledger(self.client, "S"), set()
         self.backup("create", self.url)
-        for operation in count(1, 1 if os.environ.get("HEADWATER_LONG") else 3):
+        for operation in count(1, 1 if os.environ.get("HEADWATER_LONG") else 7):
             with cluster(1) as site:
                 site.disk_faults(f"any store/streams kill {operation}")
                 with self.backup.start("restore", site.admin()) as running:

@@ -1,7 +1,7 @@
 //! Makes a backup. Blocks of the previous one whose messages are all still there are neither read nor uploaded.
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::time::Duration;
 
@@ -9,12 +9,14 @@ use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use headwater_core::ids::StreamSeq;
 use headwater_core::stream::{Span, StreamState};
-use headwater_protocol::api::backup::PinnedStream;
+use headwater_protocol::api::backup::{InventoryEntry, PinnedStream};
+use headwater_protocol::api::stream_config::Retention;
 use headwater_protocol::rfc3339::ApiTime;
 
 use crate::cluster::Session;
 use crate::lock::{Purpose, locked};
 use crate::manifest::{Block, Manifest, Object, StreamBackup, sha256, span_of, total};
+use crate::order::waves;
 use crate::repository::{DAMAGED, Entry, MANIFESTS, OBJECTS};
 use crate::{
     BackupId, CONCURRENCY, Cluster, Error, Reason, Repository, Result, Selection, StreamName, Summary, blocking,
@@ -65,6 +67,21 @@ async fn check_stored(repository: &Repository, manifest: &Manifest) -> Result<()
     })
 }
 
+/// A mirror or source is captured before its origin, so that it is not ahead after a restore. But an origin that removes
+/// what was copied comes first, or a message could be in neither.
+fn capture_order(all: &[InventoryEntry]) -> Vec<(StreamName, StreamName)> {
+    let consumed = all.iter().filter(|entry| entry.retention != Retention::Limits);
+    let consumed: BTreeSet<_> = consumed.map(|entry| StreamName::new(&entry.account, &entry.name)).collect();
+    let mut pairs = Vec::new();
+    for entry in all {
+        for origin in &entry.origins {
+            let [copier, origin] = [&entry.name, origin].map(|name| StreamName::new(&entry.account, name));
+            pairs.push(if consumed.contains(&origin) { (origin, copier) } else { (copier, origin) });
+        }
+    }
+    pairs
+}
+
 struct Uploader<'a> {
     repository: &'a Repository,
     /// The size of each object that is not known to be damaged.
@@ -93,11 +110,13 @@ impl<'a> Uploader<'a> {
 
     async fn back_up_all(&self, cluster: &Cluster, selection: &Selection) -> Result<Manifest> {
         let now = || ApiTime::from_ns(headwater_host::clock::now().get());
-        let (started, all) = (now(), cluster.inventory().await?.streams.into_iter());
-        let all = all.map(|entry| StreamName { account: entry.account, name: entry.name }).collect();
-        let names = selection.pick(all, |name| name, "the cluster")?;
-        let copies = stream::iter(&names).map(|name| self.back_up(cluster, name)).buffer_unordered(CONCURRENCY);
-        let streams = copies.try_collect::<Vec<_>>().await?.into_iter().flatten().collect();
+        let (started, all) = (now(), cluster.inventory().await?.streams);
+        let names = all.iter().map(|entry| StreamName::new(&entry.account, &entry.name)).collect();
+        let mut streams = Vec::new();
+        for wave in waves(selection.pick(names, |name| name, "the cluster")?, |name| name, &capture_order(&all)) {
+            let copies = stream::iter(&wave).map(|name| self.back_up(cluster, name)).buffer_unordered(CONCURRENCY);
+            streams.extend(copies.try_collect::<Vec<_>>().await?.into_iter().flatten());
+        }
         let mut streams = selection.pick(streams, |backup: &StreamBackup| &backup.stream, "the cluster")?;
         streams.sort_by(|a, b| a.stream.cmp(&b.stream));
         Ok(Manifest {

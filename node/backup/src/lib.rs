@@ -8,6 +8,7 @@ mod error;
 mod location;
 mod lock;
 mod manifest;
+mod order;
 mod prune;
 mod repository;
 mod restore;

@@ -13,6 +13,7 @@ use tokio::time::{Instant, sleep};
 use crate::cluster::Session;
 use crate::lock::{Purpose, locked};
 use crate::manifest::StreamBackup;
+use crate::order::waves;
 use crate::verify::read_or_mark;
 use crate::{BackupId, CONCURRENCY, Cluster, Reason, Repository, Result, Selection, StreamName};
 
@@ -106,28 +107,7 @@ async fn restore_all(repository: &Repository, cluster: &Cluster, plan: &RestoreP
         }
         names.push(name);
     }
-    // A bad stream does not keep the others from being restored, but an outage ends the run.
-    let (mut first_failure, mut results) = (
-        None,
-        stream::iter(&uploads)
-            .map(|(backup, name, options)| async move {
-                let sending = async {
-                    let transfer = cluster.begin_restore(name, options).await?;
-                    cluster.attend(&transfer, async |session| upload(repository, session, backup).await).await
-                };
-                sending.await.map(|()| name).map_err(|error| error.about(format_args!("stream {name}")))
-            })
-            .buffer_unordered(CONCURRENCY),
-    );
-    while let Some(result) = results.next().await {
-        match result {
-            Ok(name) => tracing::info!("created stream {name}"),
-            Err(error) if error.reason.is_transient() => return Err(error),
-            Err(error) if first_failure.is_some() => tracing::error!("{error}"),
-            Err(error) => first_failure = Some(error),
-        }
-    }
-    first_failure.map_or(Ok(()), Err)?;
+    upload_all(repository, cluster, uploads).await?;
     let (uploaded, mut restored) = (Instant::now(), Restored { id, streams: names.len(), messages: 0, bytes: 0 });
     for name in &names {
         let status = until_ready(cluster, name, || uploaded.elapsed() >= plan.wait).await?;
@@ -135,6 +115,40 @@ async fn restore_all(repository: &Repository, cluster: &Cluster, plan: &RestoreP
         restored.bytes += status.bytes;
     }
     Ok(restored)
+}
+
+/// A bad stream does not keep the others from being restored, but an outage ends the run.
+async fn upload_all(
+    repository: &Repository,
+    cluster: &Cluster,
+    uploads: Vec<(&StreamBackup, StreamName, RestoreOptions)>,
+) -> Result<()> {
+    // An origin stops keeping messages for a mirror or source that does not exist, so those come first.
+    let mut pairs = Vec::new();
+    for (_, name, options) in &uploads {
+        let origins = options.config.origins().filter(|origin| origin.external.is_none());
+        pairs.extend(origins.map(|origin| (name.clone(), StreamName::new(&name.account, &origin.name))));
+    }
+    let mut first_failure = None;
+    for wave in waves(uploads, |(_, name, _)| name, &pairs) {
+        let results = stream::iter(&wave).map(|(backup, name, options)| async move {
+            let sending = async {
+                let transfer = cluster.begin_restore(name, options).await?;
+                cluster.attend(&transfer, async |session| upload(repository, session, backup).await).await
+            };
+            sending.await.map(|()| name).map_err(|error| error.about(format_args!("stream {name}")))
+        });
+        let mut results = results.buffer_unordered(CONCURRENCY);
+        while let Some(result) = results.next().await {
+            match result {
+                Ok(name) => tracing::info!("created stream {name}"),
+                Err(error) if error.reason.is_transient() => return Err(error),
+                Err(error) if first_failure.is_some() => tracing::error!("{error}"),
+                Err(error) => first_failure = Some(error),
+            }
+        }
+    }
+    first_failure.map_or(Ok(()), Err)
 }
 
 async fn upload(repository: &Repository, session: &Session<'_>, backup: &StreamBackup) -> Result<()> {

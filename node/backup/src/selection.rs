@@ -16,15 +16,19 @@ pub struct StreamName {
     pub name: String,
 }
 
+impl StreamName {
+    pub(crate) fn new(account: &str, name: &str) -> Self {
+        Self { account: account.to_owned(), name: name.to_owned() }
+    }
+}
+
 impl FromStr for StreamName {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let (account, name) = text.split_once('/').unwrap_or((GLOBAL_ACCOUNT, text));
         let is_valid = is_valid_name(account) && is_valid_name(name);
-        is_valid
-            .then(|| Self { account: account.to_owned(), name: name.to_owned() })
-            .ok_or("expected NAME or ACCOUNT/NAME")
+        is_valid.then(|| Self::new(account, name)).ok_or("expected NAME or ACCOUNT/NAME")
     }
 }
 

@@ -327,6 +327,11 @@ impl Router {
         })
     }
 
+    /// Whether somebody subscribes to exactly `subject`, without a wildcard.
+    pub fn has_literal_interest(&self, subject: &[u8]) -> bool {
+        self.inner.interest.lock().index.filters.literal(subject).is_some_and(|all| !all.has_only_streams())
+    }
+
     pub(super) fn route_from_peer(&self, routed: &Routed<'_>) {
         let Routed { to, plain, queues, msg } = routed;
         self.inner.walk(Envelope { to, msg, source: Source::Peer { plain: *plain }, queues });

@@ -18,7 +18,7 @@
 mod contents;
 mod restore;
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
@@ -31,6 +31,7 @@ use super::dedup::{DedupWindow, IdQueue};
 use super::digest::Digest;
 use super::headers;
 use super::limits::Settings;
+use super::origin::{Cursor, OriginId};
 use super::schedule::Schedules;
 use super::state::StreamState;
 use crate::codec::{DecodeError, Reader, Writer};
@@ -87,6 +88,10 @@ struct Head {
     ordinal: Ordinal,
     applied: LogPosition,
     removed: bool,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    cursors: BTreeMap<OriginId, Cursor>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    restored_from: Option<Cursor>,
 }
 
 #[derive(Debug)]
@@ -222,6 +227,8 @@ impl StreamState {
             ordinal: self.ordinal,
             applied: self.applied,
             removed: self.removed,
+            cursors: self.cursors.clone(),
+            restored_from: self.restored_from,
         };
         ImageCapture {
             head,
@@ -302,6 +309,8 @@ impl StreamState {
             ordinal: head.ordinal,
             applied: head.applied,
             removed: head.removed,
+            cursors: head.cursors,
+            restored_from: head.restored_from,
             damaged: None,
             rebuild: Some(Box::new(RebuildCounts { ids: ids.into(), ..RebuildCounts::default() })),
             applying: None,

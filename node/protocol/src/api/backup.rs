@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::error::ApiError;
 use super::stream::StreamState;
-use super::stream_config::StreamConfig;
+use super::stream_config::{Retention, StreamConfig};
 
 /// The most archive bytes that one request to the admin API carries.
 pub const WRITE_BYTES_MAX: usize = 1 << 20;
@@ -89,6 +89,10 @@ pub struct InventoryEntry {
     pub account: String,
     /// Its name.
     pub name: String,
+    /// The streams of its account that it mirrors or sources.
+    pub origins: Vec<String>,
+    /// Unless this is `limits`, copying a message can remove it.
+    pub retention: Retention,
     /// The id of the restore that created it.
     pub restore_id: Option<String>,
 }

@@ -3,6 +3,10 @@
 //! The texts are nats-server's where it refuses the same thing.
 
 mod features;
+mod graph;
+mod origins;
+
+pub use graph::check_origins;
 
 use crate::api::error::{self, ApiError};
 use crate::api::stream_config::{
@@ -56,10 +60,6 @@ pub fn validate_stream_config(config: StreamConfig, context: &Context) -> Result
         check_name(&config)?;
         return invalid("stream configuration for create can not be sealed");
     }
-    if config.mirror_direct && config.mirror.is_none() {
-        check_name(&config)?;
-        return invalid("stream has no mirror but does have mirror direct");
-    }
     normalized(config, context)
 }
 
@@ -74,8 +74,12 @@ pub fn validate_stream_update(
     context: &Context,
 ) -> Result<StreamConfig, ApiError> {
     let mut wanted = wanted;
-    if current.mirror != wanted.mirror && current.mirror.is_some() && wanted.mirror.is_some() {
+    if current.mirror != wanted.mirror && wanted.mirror.is_some() && !ends_import(current, &wanted) {
         return Err(error::MIRROR_NOT_UPDATABLE);
+    }
+    if current.mirror.is_some() && wanted.mirror.is_none() {
+        // A promotion that edits the current configuration still has what the mirror inherited.
+        wanted.mirror_direct = false;
     }
     keep_unnamed_settings(&mut wanted.metadata, &current.metadata);
     if wanted.first_seq == 0 {
@@ -103,6 +107,12 @@ fn seal(config: &mut StreamConfig) {
     config.allow_rollup_hdrs = false;
 }
 
+/// Whether an update gives an imported stream its real settings, which may include another mirror.
+fn ends_import(current: &StreamConfig, next: &StreamConfig) -> bool {
+    let imports = |config: &StreamConfig| config.origins().any(|origin| origin.is_import());
+    imports(current) && !imports(next) && !current.sealed
+}
+
 fn check_transition(current: &StreamConfig, next: &StreamConfig) -> Result<(), ApiError> {
     let update = |what: &str| invalid(format_args!("stream configuration update can not {what}"));
     if current.name != next.name {
@@ -110,6 +120,9 @@ fn check_transition(current: &StreamConfig, next: &StreamConfig) -> Result<(), A
     }
     if current.storage != next.storage {
         return update("change storage type");
+    }
+    if ends_import(current, next) {
+        return Ok(());
     }
     if current.retention != next.retention
         && (current.retention == Retention::WorkQueue || next.retention == Retention::WorkQueue)
@@ -156,6 +169,7 @@ fn check_name(config: &StreamConfig) -> Result<(), ApiError> {
 
 fn normalized(mut config: StreamConfig, context: &Context) -> Result<StreamConfig, ApiError> {
     check_name(&config)?;
+    origins::check(&config)?;
     unsupported::check_stream(&config)?;
     if config.description.len() > DESCRIPTION_BYTES_MAX {
         return invalid(format_args!("stream description is too long, maximum allowed is {DESCRIPTION_BYTES_MAX}"));
@@ -210,6 +224,9 @@ fn put_windows_right(config: &mut StreamConfig, pedantic: bool) -> Result<(), Ap
         return invalid("duplicates window can not be negative");
     }
     if config.duplicate_window == 0 {
+        if config.has_origins() {
+            return Ok(());
+        }
         let bounded_by_age = config.max_age > 0 && config.max_age < DEFAULT_DUPLICATE_WINDOW_NS;
         if bounded_by_age && pedantic {
             return Err(error::pedantic("duplicate window cannot be bigger than max age"));
@@ -275,7 +292,7 @@ fn check_policies(config: &StreamConfig) -> Result<(), ApiError> {
 }
 
 fn check_subjects(config: &mut StreamConfig) -> Result<(), ApiError> {
-    if config.subjects.is_empty() {
+    if config.subjects.is_empty() && !config.has_origins() {
         config.subjects.push(config.name.clone());
     }
     let mut earlier = FilterSet::new();

@@ -64,7 +64,8 @@ pub(super) async fn restore_status(
     Path((account, stream)): Path<(String, String)>,
     _call: Call,
 ) -> Result<Json<RestoreStatus>, Refusal> {
-    let state = backups.replicated_info(&check_account(&account, &stream)?, &stream).await.map(|info| info.state);
+    let state =
+        backups.replicated_info(&check_account(&account, &stream)?, &stream).await.map(|found| found.info.state);
     let status = state.map(|state| RestoreStatus { is_ready: true, messages: state.messages, bytes: state.bytes });
     Ok(Json(status.unwrap_or_default()))
 }

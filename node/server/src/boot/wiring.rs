@@ -56,6 +56,9 @@ use crate::jetstream::backup::nats::SnapshotApi;
 use crate::jetstream::backup::{Backups, Transfers};
 use crate::jetstream::client_api::{ApiStats, ClientApi};
 use crate::jetstream::consumers::ConsumerApi;
+use crate::jetstream::copy::remotes::Remotes;
+use crate::jetstream::copy::requests::CopyApi;
+use crate::jetstream::copy::supervisor::{CopySupervisor, delete_abandoned_consumers};
 use crate::jetstream::endpoints::Endpoints;
 use crate::jetstream::ingress::Ingress;
 use crate::jetstream::removals::Removals;
@@ -174,7 +177,9 @@ pub(super) fn assemble(
     // jetstream
     let api_stats = ApiStats::new();
     let ingress = Ingress::new(&transport, &broker, &meta, &shard, &shutdown);
-    let stream_catalog = StreamCatalog::new(&meta, &nodes, &accounts, &formats, &placer, &advisories, &config.budget);
+    let remotes = Remotes::new(&config);
+    let stream_catalog =
+        StreamCatalog::new(&meta, &nodes, &accounts, &formats, &placer, &advisories, &config.budget, &remotes);
     let stream_infos = StreamInfos::new(&transport, &meta, &nodes, &shard, &config.budget);
     let stream_api = StreamApi::new(&meta, &nodes, &shard, &balancer, &stream_catalog, &stream_infos, &config.budget);
     let consumer_api = ConsumerApi::new(&broker, &meta, &nodes, &accounts, &formats, &shard);
@@ -217,7 +222,9 @@ pub(super) fn assemble(
         &removals,
     );
     let api_relay = ApiRelay::new(&transport, &meta, &nodes, &shard, &endpoints);
-    let client_api = ClientApi::new(&broker, &advisories, &catch_up, &shard, &api_relay, &api_stats, &config.budget);
+    let copy_api = CopyApi::new(&transport, &meta, &shard, &remotes);
+    let client_api =
+        ClientApi::new(&broker, &advisories, &catch_up, &shard, &api_relay, &copy_api, &api_stats, &config.budget);
 
     // admin
     let admin_relay = AdminRelay::new(&transport, &meta, &nodes);
@@ -279,6 +286,8 @@ pub(super) fn assemble(
         Box::pin(Arc::clone(&space_watch).run(shutdown.clone())),
         Box::pin(Arc::clone(&account_watch).run(shutdown.clone())),
         Box::pin(scrubber.run()),
+        Box::pin(CopySupervisor::new(&copy_api, &shard, &shutdown).run()),
+        Box::pin(delete_abandoned_consumers(Arc::clone(&meta), Arc::clone(&shard), shutdown.clone())),
         Box::pin(Arc::clone(&backups).sweep(shutdown.clone())),
         Box::pin(watch_memory(pressure, Arc::clone(&config.budget), Arc::clone(&space_watch), shutdown.clone())),
     ];
@@ -318,6 +327,7 @@ pub(super) fn assemble(
         account_watch,
         account_api,
         api_relay,
+        copy_api,
         ingress,
         stream_infos,
         repairs,

@@ -19,6 +19,7 @@ use headwater_protocol::api::{error, level, stream_rules};
 use headwater_replica::config::config_of;
 
 use super::account_limits;
+use super::copy::remotes::Remotes;
 use super::placement::{check_update, required_tags};
 use crate::meta::accounts::Accounts;
 use crate::meta::formats::Formats;
@@ -39,7 +40,8 @@ pub(crate) struct StreamCatalog {
     placer: Arc<Placer>,
     advisories: Arc<Advisories>,
     budget: Arc<MemoryBudget>,
-    /// Held by a creation near the limit on streams, and by changes in an account with limits.
+    remotes: Arc<Remotes>,
+    /// Held by a creation near the limit on streams, and by changes in an account with limits or to a stream with origins.
     creating: tokio::sync::Mutex<()>,
 }
 
@@ -85,6 +87,7 @@ pub(crate) struct Created {
 }
 
 impl StreamCatalog {
+    #[expect(clippy::too_many_arguments, reason = "one for each component")]
     pub(crate) fn new(
         meta: &Arc<Meta>,
         nodes: &Arc<Nodes>,
@@ -93,6 +96,7 @@ impl StreamCatalog {
         placer: &Arc<Placer>,
         advisories: &Arc<Advisories>,
         budget: &Arc<MemoryBudget>,
+        remotes: &Arc<Remotes>,
     ) -> Arc<Self> {
         Arc::new(Self {
             meta: Arc::clone(meta),
@@ -102,6 +106,7 @@ impl StreamCatalog {
             placer: Arc::clone(placer),
             advisories: Arc::clone(advisories),
             budget: Arc::clone(budget),
+            remotes: Arc::clone(remotes),
             creating: tokio::sync::Mutex::default(),
         })
     }
@@ -116,7 +121,7 @@ impl StreamCatalog {
         fence: Option<FenceNumber>,
     ) -> Result<Created, ChangeError> {
         self.await_nodes(config.num_replicas).await;
-        let config = stream_rules::validate_stream_config(config, &self.rules(pedantic))?;
+        let mut config = stream_rules::validate_stream_config(config, &self.rules(pedantic))?;
         headwater_replica::config::durability(&config).map_err(error::stream_invalid_config)?;
         self.require_format_level(&config).await?;
         let key = StreamKey::new(account.as_str(), config.name.clone());
@@ -129,16 +134,23 @@ impl StreamCatalog {
         }
         let limits = self.accounts.limits(account.as_str()).filter(|limits| !limits.lacks_jetstream);
         let limits = limits.ok_or(error::NOT_ENABLED_FOR_ACCOUNT)?;
-        let depends_on_others = self.budget.is_near(Limit::Streams, count()) || account_limits::are_shared(&limits);
+        let depends_on_others =
+            self.budget.is_near(Limit::Streams, count()) || account_limits::are_shared(&limits) || config.has_origins();
         let _one_at_a_time = if depends_on_others { Some(self.creating.lock().await) } else { None };
         self.check_lease()?;
+        let as_asked = config.clone();
+        if owner.is_none() {
+            self.inherit_mirror_direct(account, &mut config, pedantic)?;
+        }
         if let Some(entry) = self.meta.read(|c| c.stream_by_name(&key).cloned()) {
-            return if config.is_same_request(&config_of(&entry)) {
+            let current = config_of(&entry);
+            return if config.is_same_request(&current) || as_asked.is_same_request(&current) {
                 Ok(Created { entry, is_new: false })
             } else {
                 Err(CatalogRefusal::StreamExists.into())
             };
         }
+        self.check_origins(account, &config)?;
         self.budget.admit_stream(count())?;
         self.meta.read(|c| account_limits::check(c, &key, &limits, None, &config))?;
         let mut stored = config.clone();
@@ -201,7 +213,9 @@ impl StreamCatalog {
         let size = |config| serde_json::to_vec(config).map_or(0, |json| json.len());
         self.budget.admit_stream_update(size(&current), size(&next))?;
         let limits = self.accounts.limits(account.as_str()).unwrap_or_default();
-        let _one_at_a_time = if account_limits::are_shared(&limits) { Some(self.creating.lock().await) } else { None };
+        let depends_on_others = account_limits::are_shared(&limits) || next.has_origins();
+        let _one_at_a_time = if depends_on_others { Some(self.creating.lock().await) } else { None };
+        self.check_origins(account, &next)?;
         self.meta.read(|c| account_limits::check(c, &key, &limits, Some(&current), &next))?;
         let mut stored = next.clone();
         level::stamp_stored(&mut stored.metadata, next.required_level());
@@ -247,6 +261,41 @@ impl StreamCatalog {
                 Ok(())
             }
         }
+    }
+
+    fn config_named(&self, account: &Account, stream: &str) -> Option<StreamConfig> {
+        self.meta.read(|c| c.stream_by_name(&StreamKey::new(account.as_str(), stream)).map(config_of))
+    }
+
+    fn check_origins(&self, account: &Account, config: &StreamConfig) -> Result<(), ApiError> {
+        let current = std::cell::LazyCell::new(|| self.config_named(account, &config.name));
+        for external in config.origins().filter(|origin| !origin.is_import()).flat_map(|origin| &origin.external) {
+            // A stream whose remote was removed can still be updated.
+            let is_in_use =
+                |current: &StreamConfig| current.origins().any(|own| own.external.as_ref() == Some(external));
+            if let Err(unknown) = self.remotes.endpoint(account, external.remote().unwrap_or_default())
+                && !current.as_ref().is_some_and(is_in_use)
+            {
+                return Err(unknown);
+            }
+        }
+        stream_rules::check_origins(config, |name| self.config_named(account, name))
+    }
+
+    /// As in nats-server, a client's new mirror answers its origin's direct gets exactly if the origin allows them.
+    fn inherit_mirror_direct(
+        &self,
+        account: &Account,
+        config: &mut StreamConfig,
+        pedantic: bool,
+    ) -> Result<(), ApiError> {
+        let mirror = config.mirror.as_ref().filter(|mirror| mirror.external.is_none());
+        let Some(origin) = mirror.and_then(|mirror| self.config_named(account, &mirror.name)) else { return Ok(()) };
+        if pedantic && config.mirror_direct != origin.allow_direct {
+            return Err(error::pedantic("mirror_direct must equal the origin's allow_direct"));
+        }
+        config.mirror_direct = origin.allow_direct;
+        Ok(())
     }
 
     /// After a wait, another node may lead and have a newer catalog.

@@ -1,6 +1,7 @@
 //! Typed messages between nodes. Raft, the broker and the replicas define their own.
 
 pub(crate) mod backup;
+pub(crate) mod copy;
 pub(crate) mod messages;
 pub(crate) mod requests;
 #[cfg(test)]

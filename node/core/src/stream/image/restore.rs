@@ -1,6 +1,6 @@
 //! Builds a new stream's state from an archive, which may be forged.
 
-use super::{ConsumerSet, Head, Settings, Span, StreamState};
+use super::{ConsumerSet, Cursor, Head, Settings, Span, StreamState};
 use crate::archive::ArchiveError;
 use crate::codec::{DecodeError, Reader};
 use crate::durability::{Durability, DurabilityState};
@@ -121,6 +121,7 @@ impl Restoration {
             created,
             generation: Generation::default(),
             durability: DurabilityState::new(Durability::default(), Generation::default()),
+            restored_from: Some(Cursor { incarnation: state.created.get(), seq: state.last_seq }),
             age_from: state.age_from.min(state.last_seq.next()),
             term: Term::default(),
             ordinal: Ordinal::default(),

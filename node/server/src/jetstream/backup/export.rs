@@ -27,7 +27,8 @@ impl Backups {
         with_consumers: bool,
     ) -> Result<PinnedStream, ApiError> {
         let replica = leader_of(&self.meta, &self.shard, &caller.account(), stream)?;
-        let live = self.stream_infos.serve_info(&caller.account(), stream).await.ok_or(CLUSTER_NOT_AVAILABLE)?.state;
+        let live =
+            self.stream_infos.serve_info(&caller.account(), stream).await.ok_or(CLUSTER_NOT_AVAILABLE)?.info.state;
         if !self.budget.admit(Growth::Reader) {
             return Err(unavailable("the stream's leader is near its memory limit"));
         }

@@ -8,6 +8,7 @@ use headwater_core::ids::{Account, GroupId, StreamId};
 use headwater_core::memory::{Growth, Limit, NO_MEMORY_FOR_STREAM};
 use headwater_protocol::api::backup::{RestoreOptions, Transfer, rejected, unavailable};
 use headwater_protocol::api::error::{ApiError, CLUSTER_NOT_AVAILABLE};
+use headwater_protocol::api::origins::WithOrigins;
 use headwater_protocol::api::stream::StreamInfo;
 
 use super::staging::{Limits, Staging};
@@ -106,7 +107,7 @@ impl Backups {
     }
 
     /// Describes a stream once a quorum of its replicas, and all that are up, have its data.
-    pub(crate) async fn replicated_info(&self, account: &Account, stream: &str) -> Option<StreamInfo> {
+    pub(crate) async fn replicated_info(&self, account: &Account, stream: &str) -> Option<WithOrigins<StreamInfo>> {
         let entry = self.meta.read(|c| c.stream_by_name(&StreamKey::new(account.as_str(), stream)).cloned())?;
         let learners = || entry.rejoined.values().filter(|member| !member.votes);
         let is_replicated = entry.replicas.len() >= entry.wanted_replicas()

@@ -121,8 +121,18 @@ impl Backups {
 
     async fn inventory(&self) -> Inventory {
         let streams = self.meta.scan_streams(|_, entry| {
-            let restore_id = entry.config["metadata"][META_RESTORE].as_str().map(str::to_owned);
-            Some(InventoryEntry { account: entry.key.account.clone(), name: entry.key.name.clone(), restore_id })
+            let config = headwater_replica::config::config_of(entry);
+            Some(InventoryEntry {
+                account: entry.key.account.clone(),
+                name: entry.key.name.clone(),
+                origins: config
+                    .origins()
+                    .filter(|origin| origin.external.is_none())
+                    .map(|origin| origin.name.clone())
+                    .collect(),
+                retention: config.retention,
+                restore_id: config.metadata.get(META_RESTORE).cloned(),
+            })
         });
         // The nodes of a new cluster may not all have registered yet.
         let nodes =

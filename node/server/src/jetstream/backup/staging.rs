@@ -156,7 +156,10 @@ impl Staging {
         }
         // The stream may have changed since the consumer was created, and that must not fail a disaster recovery.
         if !self.caller.is_admin {
-            config = validate_consumer_config(config, stream, true)?;
+            // Clients cannot create the implicit consumer of a mirror or source, so only that flag is exempt.
+            let sourcing = std::mem::take(&mut config.sourcing);
+            let valid = validate_consumer_config(config, stream, true)?;
+            config = ConsumerConfig { sourcing, ..valid };
         }
         let config_json = serde_json::to_string(&config).expect("a configuration is plain data");
         config.name.clone_from(name);

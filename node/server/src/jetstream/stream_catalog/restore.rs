@@ -3,7 +3,7 @@
 use headwater_core::account::storage::StreamSize;
 use headwater_core::catalog::{CatalogCommand, CatalogRefusal, CatalogResponse, RestoreCommand, StreamKey};
 use headwater_core::ids::{Account, StreamId, Timestamp};
-use headwater_protocol::api::backup::{STREAM_EXISTS, unavailable};
+use headwater_protocol::api::backup::{STREAM_EXISTS, rejected, unavailable};
 use headwater_protocol::api::error::{self, ApiError};
 use headwater_protocol::api::stream_config::{Storage, StreamConfig};
 use headwater_protocol::api::stream_rules;
@@ -78,7 +78,9 @@ impl StreamCatalog {
     fn admit_restore(&self, key: &StreamKey, config: &StreamConfig) -> Result<(), ApiError> {
         self.check_lease().map_err(ChangeError::from)?;
         let limits = self.accounts.limits(&key.account).filter(|limits| !limits.lacks_jetstream);
-        let limits = limits.ok_or(error::NOT_ENABLED_FOR_ACCOUNT)?;
+        let limits = limits
+            .ok_or_else(|| rejected(format_args!("account {} does not exist or lacks JetStream", key.account)))?;
+        self.check_origins(&Account::new(&key.account), config)?;
         self.meta.read(|catalog| {
             catalog.check_vacant(key, &config.subjects).map_err(refusal)?;
             self.budget.admit_stream(catalog.stream_count())?;

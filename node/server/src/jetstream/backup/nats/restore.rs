@@ -12,6 +12,7 @@ use headwater_protocol::api::backup::{
 };
 use headwater_protocol::api::envelope::{self, ResponseType};
 use headwater_protocol::api::error::{ApiError, STREAM_NOT_FOUND};
+use headwater_protocol::api::origins::WithOrigins;
 use headwater_protocol::api::route::ApiRoute;
 use headwater_protocol::api::stream::StreamCreateResponse;
 use headwater_protocol::api::{parse_body, stream_rules};
@@ -92,7 +93,7 @@ impl Receiver {
         self.session.api.backups.step(&self.transfer, Step::Write { offset }, data.into()).await.map(drop)
     }
 
-    async fn finish(&self) -> Result<StreamCreateResponse, ApiError> {
+    async fn finish(&self) -> Result<WithOrigins<StreamCreateResponse>, ApiError> {
         let Session { api, account, .. } = &self.session;
         self.decoder.finish().map_err(bad_archive)?;
         api.backups.step(&self.transfer, Step::Commit, Bytes::new()).await?;
@@ -100,7 +101,7 @@ impl Receiver {
         let committed = Instant::now();
         while committed.elapsed() < REPLICATION_TIMEOUT {
             if let Some(info) = api.backups.replicated_info(account, &self.stream).await {
-                return Ok(StreamCreateResponse { info, did_create: true });
+                return Ok(info.map(|info| StreamCreateResponse { info, did_create: true }));
             }
             if committed.elapsed() > CATALOG_LAG_MAX && api.backups.meta.stream_id(account, &self.stream).is_none() {
                 return Err(STREAM_NOT_FOUND);

@@ -24,8 +24,8 @@ use crate::runtime::blocking;
 const CHUNK_BYTES_MIN: usize = 1 << 10;
 const CHUNK_BYTES_DEFAULT: usize = 128 << 10;
 const WINDOW_BYTES_MAX: usize = 1 << 20;
-/// Clients subscribe only after the response.
-const INTEREST_TIMEOUT: Duration = Duration::from_secs(2);
+/// Clients subscribe only after the response, and the wildcard of their reply inbox would discard chunks until then.
+const INTEREST_TIMEOUT: Duration = Duration::from_secs(5);
 const INTEREST_POLL: Duration = Duration::from_millis(5);
 const ACK_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -86,7 +86,7 @@ impl Sender {
 
     async fn send_archive(&mut self, pinned: &PinnedStream) -> Result<(), ApiError> {
         let subscribed = async {
-            while !self.session.router.has_interest(self.to.as_bytes()) {
+            while !self.session.router.has_literal_interest(self.to.as_bytes()) {
                 sleep(INTEREST_POLL).await;
             }
         };
