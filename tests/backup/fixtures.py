@@ -66,10 +66,10 @@ def cluster(count: int, *flags: str) -> Iterator[Site]:
 class Storage:
     """Runs `headwater backup` on one storage. S3 always has a loopback endpoint and the test's own keys."""
 
-    def __init__(self, url: object, port: int = 0, **environment: str) -> None:
+    def __init__(self, url: object, port: int = 0, scheme: str = "http", **environment: str) -> None:
         assert port or not str(url).startswith("s3:")
         self.flags = [f"--storage={url}", "--json"]
-        self.flags += [f"--s3-endpoint=http://127.0.0.1:{port}"] if port else []
+        self.flags += [f"--s3-endpoint={scheme}://127.0.0.1:{port}"] if port else []
         self.environment = KEYS | environment
 
     @contextlib.contextmanager

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from servers import free_port
-from world import eventually
+from world import Authority, eventually
 
 KEYS = {"AWS_ACCESS_KEY_ID": "test-key-id", "AWS_SECRET_ACCESS_KEY": "test-secret-key"}
 BUCKET = "backups"
@@ -19,6 +19,8 @@ BUCKET = "backups"
 class S3:
     port: int
     filer_port: int
+    tls_port: int
+    ca_file: Path
 
     def file(self, method: str, key: str, data: bytes | None = None) -> bytes:
         """Reaches an object through SeaweedFS's file API, which needs no signature."""
@@ -36,8 +38,12 @@ def serve(weed: str, directory: Path) -> Iterator[S3]:
     (directory / "s3.json").write_text(json.dumps({"identities": [identity]}))
     parts = ("master", "volume", "filer", "s3")
     ports = {f"{part}.{kind}": free_port() for part in parts for kind in ("port", "port.grpc")}
+    ports["s3.port.https"], authority = free_port(), Authority(directory)
+    certificate = authority.sign("s3", "IP:127.0.0.1")
     flags = {
         **ports,
+        "s3.cert.file": certificate,
+        "s3.key.file": certificate.with_suffix(".key"),
         "dir": directory,
         "ip": "127.0.0.1",
         "ip.bind": "127.0.0.1",
@@ -56,9 +62,11 @@ def serve(weed: str, directory: Path) -> Iterator[S3]:
         subprocess.Popen(command, cwd=directory, stdout=log, stderr=log) as server,
     ):
         try:
-            s3 = S3(ports["s3.port"], ports["filer.port"])
+            s3 = S3(ports["s3.port"], ports["filer.port"], ports["s3.port.https"], authority.certificate)
             eventually(lambda: s3.file("PUT", "ready", b"ready"), 60)
             eventually(lambda: urllib.request.urlopen(f"http://127.0.0.1:{s3.port}/status", timeout=5).close() or True)
             yield s3
         finally:
             server.kill()
+            for part in parts:
+                Path(f"/tmp/seaweedfs-{part}-grpc-{ports[f'{part}.port.grpc']}.sock").unlink(missing_ok=True)

@@ -97,6 +97,25 @@ class Directory(unittest.TestCase):
         eventually(lambda: sizes() == [6, 12, 0])
         self.assertEqual(ledger(self.client, "MIRROR")["messages"], ledger(self.client, "LOG")["messages"])
 
+    def test_buckets(self):
+        def nats(*args, code=0):
+            return run(self.site.cli("", *args), code)
+
+        file, contents = self.enterContext(scratch()) / "file", os.urandom(300_000)
+        file.write_bytes(contents)
+        nats("object", "add", "FILES")
+        nats("object", "put", "FILES", file, "--name=file", "--no-progress")
+        nats("kv", "add", "KEYS", "--history=2", "--marker-ttl=1h")
+        nats("kv", "create", "KEYS", "key", "value", "--ttl=1h")
+        self.backup("create", self.url)
+        for name in names(self.client):
+            self.client.api(f"STREAM.DELETE.{name}")
+        file.unlink()
+        self.backup("restore", self.url)
+        nats("object", "get", "FILES", "file", f"--output={file}", "--no-progress")
+        self.assertEqual((file.read_bytes(), nats("kv", "get", "KEYS", "key", "--raw")), (contents, "value"))
+        self.assertIn("wrong last sequence", nats("kv", "create", "KEYS", "key", "other", code=1))
+
     def test_a_restore_never_overwrites(self):
         self.assertIn("no streams", self.backup("create", self.url, fails="NotFound"))
         for name in "AB":

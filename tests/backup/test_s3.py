@@ -1,5 +1,6 @@
 """A real S3 server: credentials, long listings, outages, and kills in mid-run."""
 
+import atexit
 import contextlib
 import shutil
 import unittest
@@ -15,11 +16,19 @@ WEED = shutil.which("weed", path=tools_path()) or shutil.which("weed")
 MESSAGES = 112
 
 
+def load_tests(_loader, tests, _pattern):
+    """SeaweedFS holds writes for its first 15 seconds, so it starts before the other modules' tests."""
+    if WEED and tests.countTestCases():
+        stack = contextlib.ExitStack()
+        ObjectStorage.s3 = stack.enter_context(s3.serve(WEED, stack.enter_context(scratch()) / "s3"))
+        atexit.register(stack.close)
+    return tests
+
+
 @unittest.skipUnless(WEED, "SeaweedFS is not installed: run tests/tools/install s3")
 class ObjectStorage(unittest.TestCase):
     @classmethod
     def setUpClass(cls):
-        cls.s3 = cls.enterClassContext(s3.serve(WEED, cls.enterClassContext(scratch()) / "s3"))
         cls.site = cls.enterClassContext(cluster(1))
         cls.url = cls.site.admin()
         with cls.site.client(0) as client:
@@ -48,6 +57,11 @@ class ObjectStorage(unittest.TestCase):
                 Storage(self.storage, self.s3.port, **{variable: "wrong"})(*verb, fails="AccessDenied")
             self.assertIn(variable, Storage(self.storage, self.s3.port, **{variable: ""})("list", fails="AccessDenied"))
         self.assertIn("NoSuchBucket", Storage("s3://no-such-bucket", self.s3.port)("list", fails="NotFound"))
+
+    def test_tls_needs_a_trusted_certificate(self):
+        secure = Storage(self.storage, self.s3.tls_port, "https")
+        self.assertTrue(secure("verify", f"--s3-ca-file={self.s3.ca_file}")["verified"])
+        self.assertIn("certificate", secure("list", "--s3-retry-for=0s", fails="StorageUnavailable"))
 
     def test_listings_past_a_thousand_objects(self):
         # These sort before the real objects, which are then on the second page.
