@@ -119,6 +119,20 @@ class Probe:
         """Both members are maps, whose keys are no part of the interface."""
         return {name: {"*": next(iter(entries.values()))} for name, entries in self.call("GET", "/v1/memory").items()}
 
+    def origins(self) -> None:
+        def scrape() -> list[metrics.Metric]:
+            text = self.leader_metrics()
+            if 'origins_failing{stream="S"' not in text:
+                raise NotYet("the leader does not know the source")
+            return [metric for metric in metrics.scraped(text) if "_stream_origin" in metric.family]
+
+        config = {"name": "S", "subjects": ["S"], "num_replicas": 3, "sources": [{"name": "absent"}]}
+        self.servers.wait(
+            lambda: self.change("PUT", STREAM, config=config, generation=self.ensure_stream()["generation"])
+        )
+        self.metrics = [metric for metric in self.metrics if "_stream_origin" not in metric.family]
+        self.metrics += self.servers.wait(scrape)
+
     def last_recovery(self) -> None:
         def scrape() -> list[metrics.Metric]:
             text = request(self.all_http[2], "GET", "/metrics")[1]
@@ -222,6 +236,7 @@ class Probe:
         self.monitoring()
         self.jetstream()
         self.cli()
+        self.origins()
         self.last_recovery()
         self.changes()
         self.unhealthy()

@@ -69,6 +69,7 @@ NATS = {
     "stream-list-request": "StreamListRequest",
     "stream-list-response": "StreamListResponse",
     "stream-names-response": "StreamNamesResponse",
+    "stream-origins-response": "OriginsInfo",
     "stream-purge-request": "PurgeRequest",
     "stream-purge-response": "PurgeResponse",
     "success-response": "Success",

@@ -6,7 +6,7 @@ mod features;
 mod graph;
 mod origins;
 
-pub use graph::check_origins;
+pub use graph::{check_consumers, check_origins};
 
 use crate::api::error::{self, ApiError};
 use crate::api::stream_config::{

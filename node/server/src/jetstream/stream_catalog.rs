@@ -25,6 +25,7 @@ use crate::meta::nodes::Nodes;
 use crate::meta::placer::Placer;
 use crate::meta::{Meta, MetaError};
 use crate::shard::advisories::Advisories;
+use crate::shard::copies::has_origins;
 
 /// How long a new cluster's nodes take at most to be written down.
 const FOUNDERS_TIMEOUT: Duration = Duration::from_secs(3);
@@ -276,6 +277,10 @@ impl StreamCatalog {
             {
                 return Err(unknown);
             }
+        }
+        if config.origins().any(|origin| origin.consumer.is_some()) {
+            let copies = |entry: &&StreamEntry| entry.key.account == account.as_str() && has_origins(entry);
+            self.meta.read(|c| stream_rules::check_consumers(config, c.streams().filter(copies).map(config_of)))?;
         }
         stream_rules::check_origins(config, |name| self.config_named(account, name))
     }

@@ -14,6 +14,11 @@ use headwater_replica::config::config_of;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::Notify;
 
+/// Does not parse the configuration.
+pub(crate) fn has_origins(entry: &StreamEntry) -> bool {
+    ["mirror", "sources"].iter().any(|field| entry.config.get(field).is_some())
+}
+
 /// What the leader last learned from an origin.
 #[derive(Clone, Default)]
 pub(crate) struct Progress {
@@ -73,7 +78,7 @@ pub(crate) struct Copies {
 
 impl Copies {
     pub(super) fn update(&self, account: &Account, entry: &StreamEntry) {
-        if ["mirror", "sources"].iter().all(|field| entry.config.get(field).is_none()) {
+        if !has_origins(entry) {
             return self.remove(entry.id);
         }
         let (config, old) = (config_of(entry), self.get(entry.id));

@@ -50,6 +50,22 @@ pub fn check_origins(config: &StreamConfig, find: impl Fn(&str) -> Option<Stream
     Ok(())
 }
 
+/// Checks that none of the account's `streams` copies through a consumer that `config` names. Each would skip what the
+/// other has acknowledged.
+///
+/// # Errors
+/// `10052`, naming the other stream.
+pub fn check_consumers(config: &StreamConfig, streams: impl Iterator<Item = StreamConfig>) -> Result<(), ApiError> {
+    let named = |origin: &StreamSource| Some((origin.name.clone(), origin.consumer.as_ref()?.name.clone()));
+    let own: BTreeSet<_> = config.origins().filter_map(named).collect();
+    for other in streams.filter(|other| other.name != config.name) {
+        if let Some((origin, consumer)) = other.origins().filter_map(named).find(|pair| own.contains(pair)) {
+            return invalid(format_args!("consumer {consumer:?} of {origin:?} already feeds stream {:?}", other.name));
+        }
+    }
+    Ok(())
+}
+
 /// Whether a message that `stream` copies through `start` may come back through it.
 fn feeds_itself(upstream: &Upstream, stream: &str, start: &StreamSource, steps: &mut usize) -> Result<bool, ApiError> {
     let (mut seen, mut open) = (BTreeSet::new(), vec![start]);

@@ -38,6 +38,8 @@ pub(super) struct LocalReader {
     api: Arc<CopyApi>,
     account: Account,
     stream: String,
+    /// As configured.
+    start_seq: u64,
     fetch: Fetch,
 }
 
@@ -58,12 +60,26 @@ impl LocalReader {
             bytes_max: 0,
             waits: false,
         };
-        Self { api: Arc::clone(api), account: copier.account.clone(), stream: source.name.clone(), fetch }
+        Self {
+            api: Arc::clone(api),
+            account: copier.account.clone(),
+            stream: source.name.clone(),
+            start_seq: source.opt_start_seq,
+            fetch,
+        }
     }
 
     async fn next(&mut self, stored: StreamSeq, bytes_max: usize) -> Result<Batch, ApiError> {
         let verb = CopyVerb::Fetch(Box::new(Fetch { stored, bytes_max, ..self.fetch.clone() }));
         let batch = self.api.call(&self.account, &CopyRequest { stream: self.stream.clone(), verb }).await?;
+        // Times never go back, so a start time needs no more searches once a message has passed it.
+        if batch.incarnation != self.fetch.after.incarnation {
+            self.fetch.start_seq = self.start_seq;
+        } else if let (0, Some(_), Some(first)) = (self.fetch.start_seq, self.fetch.start_ns, batch.messages.first())
+            && stored == self.fetch.after.seq
+        {
+            self.fetch.start_seq = first.seq;
+        }
         self.fetch.after = Cursor { incarnation: batch.incarnation, seq: StreamSeq::new(batch.through) };
         self.fetch.waits = batch.pending == 0;
         Ok(batch)
