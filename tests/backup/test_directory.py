@@ -191,6 +191,17 @@ class Directory(unittest.TestCase):
         for name in "ca":
             self.backup("verify", f"--id={name}")
 
+    def test_a_reinstalled_cluster_does_not_prune_its_predecessors_last_backup(self):
+        create(self.client, "S", 3)
+        for name in "ab":
+            self.backup("create", self.url, f"--id={name}")
+        with cluster(1) as site, site.client(0) as client:
+            create(client, "S")
+            for name in "cd":
+                self.backup("create", site.admin(), f"--id={name}", "--verify", "--keep-last=1")
+        self.assertEqual(self.backup.ids(), ["b", "d"])
+        self.assertEqual(self.backup("verify", "--id=b")["messages"], 3)
+
     def test_a_backup_waits_for_a_prune(self):
         create(self.client, "S", 1)
         lock = self.path / "locks" / "0.prune"

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use headwater_core::ids::StreamSeq;
 use headwater_core::stream::{Span, StreamState};
-use headwater_protocol::api::backup::{InventoryEntry, PinnedStream};
+use headwater_protocol::api::backup::{Inventory, InventoryEntry, PinnedStream};
 use headwater_protocol::api::stream_config::Retention;
 use headwater_protocol::rfc3339::ApiTime;
 
@@ -110,7 +110,8 @@ impl<'a> Uploader<'a> {
 
     async fn back_up_all(&self, cluster: &Cluster, selection: &Selection) -> Result<Manifest> {
         let now = || ApiTime::from_ns(headwater_host::clock::now().get());
-        let (started, all) = (now(), cluster.inventory().await?.streams);
+        let started = now();
+        let Inventory { cluster: cluster_id, streams: all, .. } = cluster.inventory().await?;
         let names = all.iter().map(|entry| StreamName::new(&entry.account, &entry.name)).collect();
         let mut streams = Vec::new();
         for wave in waves(selection.pick(names, |name| name, "the cluster")?, |name| name, &capture_order(&all)) {
@@ -120,6 +121,7 @@ impl<'a> Uploader<'a> {
         let mut streams = selection.pick(streams, |backup: &StreamBackup| &backup.stream, "the cluster")?;
         streams.sort_by(|a, b| a.stream.cmp(&b.stream));
         Ok(Manifest {
+            cluster: cluster_id,
             started,
             finished: now(),
             uploaded_bytes: self.uploaded_bytes.get(),

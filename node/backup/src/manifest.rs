@@ -50,6 +50,7 @@ impl fmt::Display for BackupId {
 
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Manifest {
+    pub(crate) cluster: String,
     pub(crate) started: ApiTime,
     pub(crate) finished: ApiTime,
     pub(crate) uploaded_bytes: u64,
@@ -89,6 +90,7 @@ pub(crate) struct Block {
 #[derive(Debug, Serialize)]
 pub struct Summary {
     pub id: BackupId,
+    pub cluster: String,
     pub started: ApiTime,
     pub finished: ApiTime,
     pub streams: usize,
@@ -116,6 +118,7 @@ impl Manifest {
         let (messages, bytes) = (total(|stream| stream.messages), total(|stream| stream.bytes));
         Summary {
             id: id.clone(),
+            cluster: self.cluster.clone(),
             started,
             finished,
             streams: self.streams.len(),

@@ -76,6 +76,8 @@ pub struct RestoreResponse {
 /// The streams of all accounts, as the catalog's leader knows them.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Inventory {
+    /// The cluster's id. A reinstalled cluster has another.
+    pub cluster: String,
     /// Nodes that can take a replica.
     pub nodes: usize,
     /// Every stream.

@@ -37,7 +37,7 @@ pub(super) enum Verb {
     },
     /// Create streams from a backup; existing streams are never overwritten
     Restore(Box<RestoreArgs>),
-    /// Delete old backups, except the latest and the latest verified
+    /// Delete old backups, except each cluster's latest and latest verified
     #[command(mut_group("RetentionArgs", |group| group.required(true)))]
     Prune {
         #[command(flatten)]

@@ -137,7 +137,8 @@ impl Backups {
         // The nodes of a new cluster may not all have registered yet.
         let nodes =
             self.meta.read(|c| c.active_nodes().count() + self.nodes.seed_count().saturating_sub(c.nodes().count()));
-        Inventory { nodes, streams: streams.await }
+        let cluster = self.meta.read(|c| c.cluster_id().unwrap_or_default().to_owned());
+        Inventory { cluster, nodes, streams: streams.await }
     }
 }
 
