@@ -89,8 +89,7 @@ class Clusters(unittest.TestCase):
         publish(self.client, "S", 5)
         first = self.backup("create", self.site.admin(), "--stream=S")
         old = leader(self.client, "S")
-        eventually(lambda: self.client.api("STREAM.LEADER.STEPDOWN.S"))
-        eventually(lambda: leader(self.client, "S") != old)
+        eventually(lambda: self.client.api("STREAM.LEADER.STEPDOWN.S") and leader(self.client, "S") != old)
         second = self.backup("create", self.site.admin(old), "--stream=S", "--verify")
         self.assertLess(second["uploaded_bytes"], first["uploaded_bytes"] / 100)
 

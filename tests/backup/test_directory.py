@@ -97,6 +97,25 @@ class Directory(unittest.TestCase):
         eventually(lambda: sizes() == [6, 12, 0])
         self.assertEqual(ledger(self.client, "MIRROR")["messages"], ledger(self.client, "LOG")["messages"])
 
+    def test_a_mirror_can_be_restored_as_an_ordinary_stream(self):
+        create(self.client, "S", 5)
+        create(self.client, "M", subjects=[], mirror={"name": "S"}, republish={"src": "S.>", "dest": "out.>"})
+        eventually(lambda: self.client.api("STREAM.INFO.M")["state"]["messages"] == 5)
+        self.backup("create", self.url, "--stream=M")
+        self.assertEqual(list(self.restore_as("COPY", "--no-origins", "--up-to-seq=2")["messages"]), [1, 2])
+        self.assertEqual(self.client.request("COPY.x")["seq"], 3)
+        self.assertNotIn("republish", self.client.api("STREAM.INFO.COPY")["config"])
+
+    def test_an_interest_origin_is_not_restored_without_its_source(self):
+        create(self.client, "S", retention="interest")
+        create(self.client, "ALL", sources=[{"name": "S"}])
+        create(self.client, "OTHER")
+        self.backup("create", self.url)
+        with cluster(1) as site, site.client(0) as client:
+            create(client, "RIVAL", subjects=["ALL.>"])
+            self.assertIn("stream ALL", self.backup("restore", site.admin(), fails="Rejected"))
+            self.assertEqual(names(client), ["OTHER", "RIVAL"])
+
     def test_buckets(self):
         def nats(*args, code=0):
             return run(self.site.cli("", *args), code)
@@ -200,6 +219,7 @@ class Directory(unittest.TestCase):
             for name in "cd":
                 self.backup("create", site.admin(), f"--id={name}", "--verify", "--keep-last=1")
         self.assertEqual(self.backup.ids(), ["b", "d"])
+        self.assertIn("several clusters", self.backup("restore", self.url, fails="Rejected"))
         self.assertEqual(self.backup("verify", "--id=b")["messages"], 3)
 
     def test_a_backup_waits_for_a_prune(self):
@@ -249,7 +269,9 @@ class Directory(unittest.TestCase):
             file.seek(50_000)
             file.write(b"!!!!")
         self.assertIn(block.name, self.backup("create", self.url, fails="ClusterUnavailable"))
-        self.assertEqual(self.backup.ids(), ["good"])
+        create(self.client, "OTHER", 1)
+        self.assertEqual(self.backup("create", self.url, "--id=rest", "--exclude=S", "--keep-last=1")["streams"], 1)
+        self.assertEqual(self.backup.ids(), ["good", "rest"])
 
     def test_a_node_killed_at_each_disk_operation_has_the_whole_stream_or_none(self):
         create(self.client, "S", 10)

@@ -121,6 +121,7 @@ impl<'a> Uploader<'a> {
         let mut streams = selection.pick(streams, |backup: &StreamBackup| &backup.stream, "the cluster")?;
         streams.sort_by(|a, b| a.stream.cmp(&b.stream));
         Ok(Manifest {
+            selection: selection.clone(),
             cluster: cluster_id,
             started,
             finished: now(),
@@ -138,7 +139,10 @@ impl<'a> Uploader<'a> {
                 Ok(pinned) => {
                     cluster.attend(&pinned.transfer, async |session| self.copy(session, name, &pinned).await).await
                 }
-                Err(error) if error.reason == Reason::NotFound => return Ok(None),
+                Err(error) if error.reason == Reason::NotFound => {
+                    tracing::warn!("stream {name} was deleted during the backup");
+                    return Ok(None);
+                }
                 Err(error) => Err(error),
             };
             match result.map_err(|error| error.about(format_args!("stream {name}"))) {

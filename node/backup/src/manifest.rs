@@ -11,7 +11,7 @@ use headwater_protocol::rfc3339::{self, ApiTime};
 use ring::digest::{Context, SHA256};
 use serde::{Deserialize, Serialize};
 
-use crate::{Reason, Result, StreamName};
+use crate::{Reason, Result, Selection, StreamName};
 
 const MAGIC: &str = "headwater-backup";
 const VERSION: &str = "1";
@@ -51,6 +51,7 @@ impl fmt::Display for BackupId {
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Manifest {
     pub(crate) cluster: String,
+    pub(crate) selection: Selection,
     pub(crate) started: ApiTime,
     pub(crate) finished: ApiTime,
     pub(crate) uploaded_bytes: u64,
@@ -91,6 +92,8 @@ pub(crate) struct Block {
 pub struct Summary {
     pub id: BackupId,
     pub cluster: String,
+    #[serde(skip)]
+    pub selection: Selection,
     pub started: ApiTime,
     pub finished: ApiTime,
     pub streams: usize,
@@ -118,6 +121,7 @@ impl Manifest {
         let (messages, bytes) = (total(|stream| stream.messages), total(|stream| stream.bytes));
         Summary {
             id: id.clone(),
+            selection: self.selection.clone(),
             cluster: self.cluster.clone(),
             started,
             finished,

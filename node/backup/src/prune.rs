@@ -1,6 +1,6 @@
 //! Removes expired backups, and then the objects that no remaining backup needs.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::Path;
 use std::time::Duration;
@@ -15,8 +15,9 @@ use crate::{Listing, Reason, Repository, Result, Summary, blocking};
 /// The lock is checked between batches. S3 takes this many in one request.
 const DELETE_BATCH: usize = 1000;
 
-/// A backup stays if either rule keeps it. Each cluster's latest and latest verified always stay, so that a reinstalled
-/// cluster cannot prune what it has yet to restore.
+/// A backup stays if either rule keeps it. The latest and the latest verified always stay.
+///
+/// Each cluster and selection counts separately, so that no backup replaces one of other data.
 pub struct Retention {
     pub last: usize,
     pub within: Duration,
@@ -32,13 +33,15 @@ pub struct Pruned {
 impl Retention {
     /// Splits backups, which are oldest first, into those to keep and those to remove.
     fn split<'a>(&self, backups: &'a [Summary], now_ns: u64) -> (Vec<&'a Summary>, Vec<&'a Summary>) {
-        let mut kept: BTreeSet<_> = backups.iter().rev().take(self.last).map(|backup| &backup.id).collect();
-        let (mut has_latest, mut has_verified) = (BTreeSet::new(), BTreeSet::new());
+        let (mut kept, mut newer, mut has_verified) = (BTreeSet::new(), BTreeMap::new(), BTreeSet::new());
         for backup in backups.iter().rev() {
-            let is_latest_verified = backup.verified && has_verified.insert(&backup.cluster);
-            if has_latest.insert(&backup.cluster) || is_latest_verified {
+            let series = (&backup.cluster, &backup.selection);
+            let is_latest_verified = backup.verified && has_verified.insert(series);
+            let newer = newer.entry(series).or_insert(0);
+            if *newer < self.last.max(1) || is_latest_verified {
                 kept.insert(&backup.id);
             }
+            *newer += 1;
         }
         let age = |backup: &Summary| Duration::from_nanos(now_ns.saturating_sub(backup.started.ns().unwrap_or(0)));
         backups.iter().partition(|backup| kept.contains(&backup.id) || age(backup) < self.within)

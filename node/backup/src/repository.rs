@@ -111,6 +111,11 @@ impl Repository {
                 if let Some(error) = unreadable.pop() {
                     return Err(error.about("cannot tell which backup is the latest, so name one with --id"));
                 }
+                if backups.windows(2).any(|pair| pair[0].cluster != pair[1].cluster) {
+                    return Err(
+                        Reason::Rejected.error("the storage has backups of several clusters, so name one with --id")
+                    );
+                }
                 backups.pop().ok_or_else(|| Reason::NotFound.error("the storage has no backups"))?.id
             }
         };

@@ -1,12 +1,13 @@
 //! Sends a backup's streams to a cluster. Each appears whole or not at all.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use headwater_core::archive;
 use headwater_protocol::api::backup::{RestoreOptions, RestoreStatus, WRITE_BYTES_MAX};
+use headwater_protocol::api::stream_config::Retention;
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
@@ -29,6 +30,7 @@ pub struct RestorePlan {
     pub subjects: Vec<String>,
     pub replicas: Option<u8>,
     pub drops_placement: bool,
+    pub drops_origins: bool,
     pub skips_existing: bool,
     /// How long the replicas may take to catch up after the uploads.
     pub wait: Duration,
@@ -64,6 +66,12 @@ impl RestorePlan {
         if !self.subjects.is_empty() {
             config.subjects.clone_from(&self.subjects);
         }
+        if self.drops_origins {
+            (config.mirror, config.sources, config.mirror_direct) = (None, Vec::new(), false);
+        }
+        if name.account == backup.stream.account && name != backup.stream && config.republish.take().is_some() {
+            tracing::warn!("stream {name} does not republish, because that would reach the original's subscribers");
+        }
         config.placement.take_if(|_| self.drops_placement);
         Ok((name, RestoreOptions { config, ..self.options.clone() }))
     }
@@ -89,7 +97,7 @@ async fn restore_all(repository: &Repository, cluster: &Cluster, plan: &RestoreP
         .into_iter()
         .map(|entry| (StreamName { account: entry.account, name: entry.name }, entry.restore_id));
     let existing: BTreeMap<_, _> = existing.collect();
-    let (mut names, mut uploads) = (Vec::new(), Vec::new());
+    let (mut names, mut skipped, mut uploads) = (Vec::new(), Vec::new(), Vec::new());
     for backup in &backups {
         let (name, options) = plan.target(backup, inventory.nodes)?;
         match existing.get(&name) {
@@ -97,6 +105,7 @@ async fn restore_all(repository: &Repository, cluster: &Cluster, plan: &RestoreP
             Some(by) if by.is_some() && *by == options.restore_id => {}
             Some(_) if plan.skips_existing => {
                 tracing::info!("skipping stream {name}, which exists");
+                skipped.push(name);
                 continue;
             }
             Some(_) => {
@@ -114,6 +123,10 @@ async fn restore_all(repository: &Repository, cluster: &Cluster, plan: &RestoreP
         restored.messages += status.messages;
         restored.bytes += status.bytes;
     }
+    // An interrupted restore may have created them.
+    for name in &skipped {
+        until_ready(cluster, name, || uploaded.elapsed() >= plan.wait).await?;
+    }
     Ok(restored)
 }
 
@@ -129,19 +142,26 @@ async fn upload_all(
         let origins = options.config.origins().filter(|origin| origin.external.is_none());
         pairs.extend(origins.map(|origin| (name.clone(), StreamName::new(&name.account, &origin.name))));
     }
-    let mut first_failure = None;
+    let (mut first_failure, mut failed) = (None, BTreeSet::new());
     for wave in waves(uploads, |(_, name, _)| name, &pairs) {
+        let orphaned: &BTreeSet<_> =
+            &pairs.iter().filter(|(copier, _)| failed.contains(copier)).map(|(_, origin)| origin).collect();
         let results = stream::iter(&wave).map(|(backup, name, options)| async move {
             let sending = async {
+                if options.config.retention == Retention::Interest && orphaned.contains(name) {
+                    return Err(Reason::Rejected
+                        .error("not restored: it would drop messages that a failed stream has yet to copy"));
+                }
                 let transfer = cluster.begin_restore(name, options).await?;
                 cluster.attend(&transfer, async |session| upload(repository, session, backup).await).await
             };
-            sending.await.map(|()| name).map_err(|error| error.about(format_args!("stream {name}")))
+            (name, sending.await.map_err(|error| error.about(format_args!("stream {name}"))))
         });
         let mut results = results.buffer_unordered(CONCURRENCY);
-        while let Some(result) = results.next().await {
+        while let Some((name, result)) = results.next().await {
+            failed.extend(result.is_err().then(|| name.clone()));
             match result {
-                Ok(name) => tracing::info!("created stream {name}"),
+                Ok(()) => tracing::info!("created stream {name}"),
                 Err(error) if error.reason.is_transient() => return Err(error),
                 Err(error) if first_failure.is_some() => tracing::error!("{error}"),
                 Err(error) => first_failure = Some(error),
@@ -179,7 +199,7 @@ async fn upload(repository: &Repository, session: &Session<'_>, backup: &StreamB
 }
 
 async fn until_ready(cluster: &Cluster, name: &StreamName, is_late: impl Fn() -> bool) -> Result<RestoreStatus> {
-    let pending = format!("stream {name} is restored, but not known to be on all of its replicas");
+    let pending = format!("stream {name} exists, but is not known to be on all of its replicas");
     loop {
         match cluster.restore_status(name).await.map_err(|error| error.about(&pending))? {
             status if status.is_ready => return Ok(status),

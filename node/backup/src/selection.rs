@@ -42,9 +42,11 @@ impl fmt::Display for StreamName {
 }
 
 /// The named streams and all streams of the named accounts; everything if both lists are empty.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Selection {
     pub streams: Vec<StreamName>,
     pub accounts: Vec<String>,
+    pub excluded: Vec<StreamName>,
 }
 
 impl Selection {
@@ -53,6 +55,7 @@ impl Selection {
         if !self.streams.is_empty() || !self.accounts.is_empty() {
             all.retain(|item| self.streams.contains(name(item)) || self.accounts.contains(&name(item).account));
         }
+        all.retain(|item| !self.excluded.contains(name(item)));
         let missing =
             if let Some(stream) = self.streams.iter().find(|stream| all.iter().all(|item| name(item) != *stream)) {
                 format!("stream {stream}")

@@ -104,6 +104,7 @@ async fn restore(args: RestoreArgs) -> Result<(Value, String)> {
         subjects: args.subject,
         replicas,
         drops_placement: args.no_placement,
+        drops_origins: args.no_origins,
         skips_existing: args.skip_existing,
         wait,
         options: RestoreOptions { up_to_seq, up_to_time, no_consumers, restore_id, ..RestoreOptions::default() },
@@ -117,10 +118,12 @@ async fn restore(args: RestoreArgs) -> Result<(Value, String)> {
 }
 
 fn table(backups: &[Summary]) -> String {
-    let mut table = Table::kubectl(&["ID", "STARTED", "STREAMS", "MESSAGES", "SIZE", "UPLOADED", "VERIFIED"]);
+    let mut table =
+        Table::kubectl(&["ID", "CLUSTER", "STARTED", "STREAMS", "MESSAGES", "SIZE", "UPLOADED", "VERIFIED"]);
     for backup in backups {
         table.row(vec![
             backup.id.to_string(),
+            backup.cluster.chars().take(8).collect(),
             rfc3339::format(backup.started.ns().map_or(0, |ns| ns - ns % 1_000_000_000)),
             backup.streams.to_string(),
             backup.messages.to_string(),
@@ -151,7 +154,10 @@ impl ClusterArgs {
         let client = token
             .and_then(|token| Ok(AdminClient::new(token)?))
             .map_err(|error| Reason::Rejected.error(format_args!("{error:#}")))?;
-        Ok((Cluster::new(client, base_url(&self.url)), Selection { streams: self.stream, accounts: self.account }))
+        Ok((
+            Cluster::new(client, base_url(&self.url)),
+            Selection { streams: self.stream, accounts: self.account, excluded: self.exclude },
+        ))
     }
 }
 

@@ -37,7 +37,7 @@ pub(super) enum Verb {
     },
     /// Create streams from a backup; existing streams are never overwritten
     Restore(Box<RestoreArgs>),
-    /// Delete old backups, except each cluster's latest and latest verified
+    /// Delete old backups, except the latest and latest verified of each cluster and selection
     #[command(mut_group("RetentionArgs", |group| group.required(true)))]
     Prune {
         #[command(flatten)]
@@ -83,6 +83,9 @@ pub(super) struct ClusterArgs {
     /// Include all streams of this account; repeatable
     #[arg(long)]
     pub(super) account: Vec<String>,
+    /// Leave out this stream; repeatable
+    #[arg(long, value_name = "NAME")]
+    pub(super) exclude: Vec<StreamName>,
 }
 
 #[derive(clap::Args)]
@@ -141,6 +144,9 @@ pub(super) struct RestoreArgs {
     /// Drop placement tags, for a cluster that lacks them
     #[arg(long)]
     pub(super) no_placement: bool,
+    /// Restore mirrors and streams with sources as ordinary streams
+    #[arg(long)]
+    pub(super) no_origins: bool,
     /// Leave existing streams as they are, and restore the others
     #[arg(long)]
     pub(super) skip_existing: bool,

@@ -45,7 +45,7 @@ impl Restoration {
         if head.removed || head.first_seq == StreamSeq::ZERO || head.last_ts.max(head.log_time) > TIME_MAX {
             return Err(DecodeError::Unknown("state image: head").into());
         }
-        let state = StreamState::from_image_within(image, memory_max)?;
+        let state = StreamState::from_image_within(image, memory_max.saturating_mul(DELETED_PER_BYTE))?;
         if state.consumers.iter().any(|(_, consumer)| !consumer.delivered().consumer.is_countable()) {
             return Err(DecodeError::Unknown("state image: consumers").into());
         }
