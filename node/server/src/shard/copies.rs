@@ -14,6 +14,11 @@ use headwater_replica::config::config_of;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::Notify;
 
+/// Does not parse the configuration.
+pub(crate) fn has_origins(entry: &StreamEntry) -> bool {
+    ["mirror", "sources"].iter().any(|field| entry.config.get(field).is_some())
+}
+
 /// What the leader last learned from an origin.
 #[derive(Clone, Default)]
 pub(crate) struct Progress {
@@ -73,7 +78,7 @@ pub(crate) struct Copies {
 
 impl Copies {
     pub(super) fn update(&self, account: &Account, entry: &StreamEntry) {
-        if ["mirror", "sources"].iter().all(|field| entry.config.get(field).is_none()) {
+        if !has_origins(entry) {
             return self.remove(entry.id);
         }
         let (config, old) = (config_of(entry), self.get(entry.id));
@@ -84,7 +89,9 @@ impl Copies {
         });
         let stands_in = config.mirror_direct
             && config.subject_transform.is_none()
-            && config.origins().all(|mirror| mirror.takes_everything() && mirror.subject_transforms.is_empty());
+            && config.origins().all(|mirror| {
+                mirror.takes_everything() && mirror.consumer.is_none() && mirror.subject_transforms.is_empty()
+            });
         let copier = Copier { account: account.clone(), name: config.name.clone(), feeds: feeds.collect(), stands_in };
         let mut table = self.table.write();
         table.remove(entry.id);
