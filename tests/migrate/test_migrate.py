@@ -2,6 +2,7 @@
 
 import hashlib
 import itertools
+import os
 import random
 import struct
 import unittest
@@ -130,8 +131,9 @@ class FromNats(Pair):
         self.assertEqual([int(record.payload) for record in new.ledger("ALL").values()], list(range(6)))
 
 
-class FromHeadwater(FromNats):
+class FromHeadwater(FromNats if os.environ.get("HEADWATER_LONG") else Pair):
     kind = "headwater"
+    test_consumers_continue = FromNats.test_consumers_continue
 
 
 class Guards(Pair):
@@ -222,6 +224,13 @@ class Guards(Pair):
         self.old.store(numbered("age.x", 100))
         self.migrate("--cut-over")
         eventually(lambda: list(self.new.dump("TTL")) == [3] and not self.new.dump("AGE"))
+
+    def test_more_consumers_than_one_page(self):
+        self.old.create("S", storage="memory", max_consumers=2000)
+        for n in range(1100):
+            self.old.durable("S", f"c{n}")
+        self.migrate("--cut-over")
+        self.assertEqual(self.new.stream("S")["state"]["consumer_count"], 1100)
 
     def test_a_message_beyond_the_targets_limit_names_the_flag(self):
         self.old.create("S")

@@ -23,7 +23,8 @@ def records(count):
 
 def until_error(client, stream, text):
     def has_it():
-        assert text in (mirror := str(client.stream(stream).get("mirror"))), mirror
+        mirror = str(client.stream(stream).get("mirror"))
+        assert text in mirror, mirror
         return mirror
 
     return eventually(has_it)
@@ -107,7 +108,8 @@ class Remotes(unittest.TestCase):
         run([find_nats_cli(), "auth", "nkey", "gen", "user", "--output", seed])
         nkey = run([find_nats_cli(), "auth", "nkey", "show", seed]).strip()
         config = f"""
-            tls {{cert_file: "{own}", key_file: "{own.with_suffix(".key")}", ca_file: "{authority.certificate}", verify: true}}
+            tls {{cert_file: "{own}", key_file: "{own.with_suffix(".key")}"
+                ca_file: "{authority.certificate}", verify: true}}
             authorization {{users: [
                 {{user: app, password: pw-app}}
                 {{nkey: {nkey}, permissions: {{publish: ["$JS.API.STREAM.INFO.S", "$JS.API.STREAM.MSG.GET.S"]}}}}

@@ -1,10 +1,11 @@
 //! JetStream requests over a client connection that is opened on demand.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use async_nats::connection::State;
-use async_nats::{Client, ConnectErrorKind, Event, RequestErrorKind, ServerInfo};
+use async_nats::{Client, ConnectErrorKind, Event, Request, RequestErrorKind, ServerInfo};
 use bytes::Bytes;
 use headwater_protocol::api::error::ApiError;
 use serde::Deserialize;
@@ -15,6 +16,9 @@ use tokio::time::Instant;
 use crate::{Endpoint, Error};
 
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+/// Bytes a second. A large request gets more time, or a slow link would never complete one.
+const UPLOAD_RATE_MIN: u64 = 64 << 10;
+const LOSS_POLL: Duration = Duration::from_millis(100);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const PING_INTERVAL: Duration = Duration::from_secs(5);
 /// For this long after a failed dial, requests fail with its error.
@@ -80,10 +84,16 @@ impl Connection {
     /// Sends one request to `$JS.API.<api>`.
     pub async fn request<T: DeserializeOwned>(&self, api: &str, body: impl Into<Bytes>) -> Result<T, Error> {
         let _in_flight = self.requests.acquire().await;
-        let reply = self.client().await?.request(format!("$JS.API.{api}"), body.into()).await;
+        let (client, body): (_, Bytes) = (self.client().await?, body.into());
+        let timeout = REQUEST_TIMEOUT + Duration::from_secs(body.len() as u64 / UPLOAD_RATE_MIN);
+        let request = Request::new().payload(body).timeout(Some(timeout));
+        let reply = tokio::select! {
+            reply = client.send_request(format!("$JS.API.{api}"), request) => reply.map_err(|error| error.kind()),
+            () = until_lost(&client) => Err(RequestErrorKind::Other),
+        };
         // Further tokens may be a part of a message.
         let shown = || api.split('.').take(if api.starts_with("STREAM.IMPORT") { 3 } else { 4 }).collect::<Vec<_>>();
-        let reply = reply.map_err(|error| self.unanswered(&shown().join("."), error.kind()))?;
+        let reply = reply.map_err(|kind| self.unanswered(&shown().join("."), kind))?;
         let invalid = |why| Error::Invalid(format!("unexpected response to {}: {why}", shown().join(".")));
         match serde_json::from_slice::<Envelope>(&reply.payload).map_err(invalid)?.error {
             Some(Failure { code, err_code, description }) => {
@@ -135,7 +145,6 @@ impl Connection {
         let options = options
             .name(&self.name)
             .connection_timeout(CONNECT_TIMEOUT)
-            .request_timeout(Some(REQUEST_TIMEOUT))
             .ping_interval(PING_INTERVAL)
             // Addresses that a cluster advertises for its own network can name other servers in this one.
             .ignore_discovered_servers()
@@ -155,5 +164,14 @@ impl Connection {
                 _ => Error::Unavailable(text),
             }
         })
+    }
+}
+
+/// The library lets a request wait for its timeout even when the connection that carried it is gone.
+pub(crate) async fn until_lost(client: &Client) {
+    let connects = || client.statistics().connects.load(Ordering::Relaxed);
+    let first = connects();
+    while client.connection_state() == State::Connected && connects() == first {
+        tokio::time::sleep(LOSS_POLL).await;
     }
 }

@@ -15,7 +15,7 @@ use serde_json::json;
 use tokio::time::{Instant, timeout};
 
 use super::Origin;
-use crate::connection::REQUEST_TIMEOUT;
+use crate::connection::{REQUEST_TIMEOUT, until_lost};
 use crate::{Error, StreamInfo};
 
 /// How the names of a reader's temporary consumers begin.
@@ -118,7 +118,8 @@ impl Consumer {
     async fn pull(&mut self, origin: &Origin) -> Result<(Vec<Message>, Vec<usize>), Error> {
         let client = origin.connection.client().await?;
         let inbox = client.new_inbox();
-        let mut replies = client.subscribe(inbox.clone()).await.map_err(failed)?;
+        let replies = client.subscribe(inbox.clone()).await.map_err(failed)?;
+        let mut replies = std::pin::pin!(replies.take_until(until_lost(&client)));
         let mut bytes_left = origin.read_bytes;
         let body = json!({"batch": PULL_MESSAGES, "max_bytes": bytes_left, "no_wait": true}).to_string();
         let subject = format!("$JS.API.CONSUMER.MSG.NEXT.{}.{}", origin.stream, self.name);

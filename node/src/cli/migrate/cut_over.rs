@@ -13,6 +13,8 @@ use super::{MigrateArgs, Migration};
 
 /// The source is watched for at least this long, however little there is to compare.
 const IDLE_MIN: Duration = Duration::from_secs(1);
+/// A source's lag is as of its last contact with its origin, which must be this recent.
+const SILENCE_NS_MAX: u64 = 5_000_000_000;
 
 impl Migration {
     pub(super) async fn cut_over(&self, args: &MigrateArgs, plans: &mut [Plan]) -> anyhow::Result<()> {
@@ -54,7 +56,9 @@ impl Migration {
 
     async fn check_idle(&self, args: &MigrateArgs, plan: &Plan) -> anyhow::Result<()> {
         for source in self.check_not_written(plan).await?.sources {
-            let is_current = source["lag"] == 0 && source["error"].is_null() && source["active"].as_i64() >= Some(0);
+            let is_current = source["lag"] == 0
+                && source["error"].is_null()
+                && source["active"].as_u64().is_some_and(|ns| ns < SILENCE_NS_MAX);
             ensure!(is_current, "at the source, it has not caught up with stream {}", source["name"]);
         }
         let mut now = self.consumers(args, plan.name()).await?;
