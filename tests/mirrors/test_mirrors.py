@@ -168,7 +168,7 @@ class Origins(Nodes):
         self.api("CONSUMER.CREATE.busy.W", stream_name="busy", config={"durable_name": "W", "ack_policy": "explicit"})
         self.request("busy", "job")
         self.stream("rival", mirror={"name": "busy"})
-        self.fails_with("rival", "workqueue")
+        self.fails_with("rival", "another consumer of the work queue")
         self.holds("busy", 1)
 
     def test_a_named_consumer_gives_its_filter_and_keeps_the_position(self):

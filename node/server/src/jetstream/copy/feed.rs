@@ -76,7 +76,10 @@ impl FeedTask {
             }
             {
                 let mut progress = progress.lock();
-                (progress.lag, progress.error) = (pending.saturating_add(unstored), None);
+                progress.lag = pending.saturating_add(unstored);
+                if progress.error.take().is_some() {
+                    tracing::info!(stream = self.copier.name, origin = origin.source.name, "copying resumed");
+                }
             }
             tokio::task::yield_now().await;
         }

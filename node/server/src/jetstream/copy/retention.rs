@@ -104,7 +104,8 @@ async fn create(replica: &Replica, fetch: &Fetch, start: StreamSeq) -> Result<()
     replica.read(|view| {
         let consumers = view.state.consumers();
         if view.state.settings().retention == Retention::WorkQueue {
-            consumers.check_work_queue(&config)?;
+            let description = "another consumer of the work queue takes some of the same subjects".into();
+            consumers.check_work_queue(&config).map_err(|why| ApiError { description, ..why })?;
         }
         view.budget().admit_consumer(consumers.len(), true, config_json.len())
     })?;
