@@ -12,12 +12,11 @@ import re
 import shutil
 import socket
 import subprocess
-import sys
 import tempfile
 import time
 from pathlib import Path
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "conformance"))
+import bench
 from servers import Cluster, find_headwater, js_api, stream_leader
 
 BATCH_BYTES = 4 << 20
@@ -103,6 +102,7 @@ def main() -> None:
     parser.add_argument("--nodes", type=int, choices=(1, 3), default=1, help="also the number of replicas")
     parser.add_argument("--target", help="directory for the backup (default: beside the nodes' stores)")
     args = parser.parse_args()
+    bench.touch_memory(min(int(3 * args.gigabytes), bench.available_gigabytes() * 2 // 3))
     with tempfile.TemporaryDirectory() as home, tempfile.TemporaryDirectory(dir=args.target) as target:
         measure(Path(home), Path(target), args.nodes, int(args.gigabytes * 1e9 / args.size), args.size)
 

@@ -112,7 +112,8 @@ impl<'a> Uploader<'a> {
         let now = || ApiTime::from_ns(headwater_host::clock::now().get());
         let started = now();
         let Inventory { cluster: cluster_id, streams: all, .. } = cluster.inventory().await?;
-        let names = all.iter().map(|entry| StreamName::new(&entry.account, &entry.name)).collect();
+        let names: Vec<_> = all.iter().map(|entry| StreamName::new(&entry.account, &entry.name)).collect();
+        selection.warn_of_unknown_exclusions(|name| names.contains(name));
         let mut streams = Vec::new();
         for wave in waves(selection.pick(names, |name| name, "the cluster")?, |name| name, &capture_order(&all)) {
             let copies = stream::iter(&wave).map(|name| self.back_up(cluster, name)).buffer_unordered(CONCURRENCY);

@@ -55,6 +55,12 @@ impl RestorePlan {
         };
         let name = name.map_err(|why| Reason::Rejected.error(format_args!("--as: {why}")))?;
         let mut config = backup.config.clone();
+        if name.name != config.name && ["KV_", "OBJ_"].iter().any(|prefix| name.name.starts_with(prefix)) {
+            tracing::warn!(
+                "bucket {name} will appear empty, because its messages keep the subjects of {}",
+                backup.stream
+            );
+        }
         config.name.clone_from(&name.name);
         config.num_replicas = self.replicas.map_or(config.num_replicas.min(nodes as i64), i64::from);
         if self.replicas.is_none() && config.num_replicas < backup.config.num_replicas {
@@ -85,6 +91,7 @@ pub async fn restore(repository: &Repository, cluster: &Cluster, plan: &RestoreP
 
 async fn restore_all(repository: &Repository, cluster: &Cluster, plan: &RestorePlan) -> Result<Restored> {
     let (id, manifest) = repository.resolve(plan.id.as_ref()).await?;
+    plan.selection.warn_of_unknown_exclusions(|name| manifest.streams.iter().any(|backup| backup.stream == *name));
     let backups = plan.selection.pick(manifest.streams, |backup| &backup.stream, &format!("backup {id}"))?;
     if backups.len() > 1 && (plan.rename.is_some() || !plan.subjects.is_empty() || plan.options.up_to_seq.is_some()) {
         return Err(

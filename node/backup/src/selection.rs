@@ -50,6 +50,13 @@ pub struct Selection {
 }
 
 impl Selection {
+    /// It is no error, because scheduled backups must continue after an excluded stream is deleted.
+    pub(crate) fn warn_of_unknown_exclusions(&self, exists: impl Fn(&StreamName) -> bool) {
+        for name in self.excluded.iter().filter(|name| !exists(name)) {
+            tracing::warn!("--exclude {name} matches no stream");
+        }
+    }
+
     /// Fails if a name matches nothing in `place`, or if nothing is selected.
     pub(crate) fn pick<T>(&self, mut all: Vec<T>, name: fn(&T) -> &StreamName, place: &str) -> Result<Vec<T>> {
         if !self.streams.is_empty() || !self.accounts.is_empty() {
