@@ -14,6 +14,7 @@ cluster: {}
   #   peerTLS: {enabled: true}
   #   adminTLS: {enabled: true}
   #   tokenForReads: true
+  # remotes: {secretName: remotes}
 
 # Needs the Prometheus Operator. Scrapes nodes with cluster.security.adminTLS or tokenForReads, which the PodMonitor of the
 # operator's chart cannot.

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::jetstream::default_duplicate_window;
 use crate::{
-    AdoptionPolicy, ClusterRef, DeletionPolicy, Discard, Placement, Republish, Storage, Stream, StreamSpec,
+    AdoptionPolicy, ClusterRef, DeletionPolicy, Discard, Origin, Placement, Republish, Storage, Stream, StreamSpec,
     StreamStatus, SyncMode, UpdatePolicy, units,
 };
 
@@ -106,6 +106,15 @@ pub struct KeyValueSpec {
     /// Publish each change again on another subject. `{}` means no republishing. Default: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub republish: Option<Republish>,
+
+    /// Keep a read-only copy of the bucket `name`. Fixed at creation. Removing the field promotes the copy to a
+    /// writable bucket, which cannot be undone.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub mirror: Option<Origin>,
+
+    /// Buckets whose keys are copied into this one. With `subjectTransforms`, `name` is that of a stream.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sources: Option<Vec<Origin>>,
 
     /// When this object is deleted, `Retain` keeps the bucket and `Delete` deletes it with its keys. Default: Retain.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -278,7 +287,9 @@ impl Bucket for KeyValue {
         let bucket = self.bucket_name();
         let spec = StreamSpec {
             name: Some(format!("KV_{bucket}")),
-            subjects: Some(vec![format!("$KV.{bucket}.>")]),
+            subjects: self.spec.mirror.is_none().then(|| vec![format!("$KV.{bucket}.>")]),
+            mirror: self.spec.mirror.as_ref().map(Origin::of_bucket),
+            sources: self.spec.sources.as_ref().map(|all| all.iter().map(|each| each.feeding_bucket(bucket)).collect()),
             max_msgs_per_subject: self.spec.history,
             max_msg_size: self.spec.max_value_size,
             subject_delete_marker_ttl: self.spec.limit_marker_ttl.clone(),
@@ -294,6 +305,8 @@ impl Bucket for KeyValue {
             discard: Some(Discard::New),
             allow_direct: Some(true),
             deny_delete: Some(true),
+            duplicate_window: Some(default_duplicate_window(spec.max_age.as_deref().unwrap_or("0s"))),
+            mirror_direct: spec.mirror.as_ref().map(|_| true),
             ..spec
         }
     }

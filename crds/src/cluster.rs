@@ -18,8 +18,8 @@ mod topology;
 
 pub use limits::CountLimits;
 pub use managed::{
-    AuthSource, ImagePullPolicy, NetworkPolicySettings, NodeConfig, Quantity, QuantityError, RawObject, Resources,
-    Rollout, RolloutStrategy, SecretName, TlsSource, Toleration, VolumeSettings,
+    AuthSource, ImagePullPolicy, NetworkPolicySettings, NodeConfig, Quantity, QuantityError, RawObject, RemotesSource,
+    Resources, Rollout, RolloutStrategy, SecretName, TlsSource, Toleration, VolumeSettings,
 };
 pub use overrides::{MetadataOverride, ObjectOverride};
 pub use revision::{RolloutFailure, RolloutStatus};
@@ -119,7 +119,7 @@ pub use topology::{BalanceMode, TopologySettings};
 )]
 #[x_kube(
     validation = Rule::new(
-        "!has(self.external) || !(has(self.replicas) || has(self.image) || has(self.imagePullPolicy) || has(self.imagePullSecrets) || has(self.storage) || has(self.resources) || has(self.affinity) || has(self.nodeSelector) || has(self.tolerations) || has(self.topology) || has(self.topologySpreadConstraints) || has(self.podLabels) || has(self.podAnnotations) || has(self.config) || has(self.tls) || has(self.auth) || has(self.users) || has(self.rollout) || has(self.networkPolicy) || has(self.podTemplate) || has(self.service) || has(self.security))"
+        "!has(self.external) || !(has(self.replicas) || has(self.image) || has(self.imagePullPolicy) || has(self.imagePullSecrets) || has(self.storage) || has(self.resources) || has(self.affinity) || has(self.nodeSelector) || has(self.tolerations) || has(self.topology) || has(self.topologySpreadConstraints) || has(self.podLabels) || has(self.podAnnotations) || has(self.config) || has(self.tls) || has(self.auth) || has(self.users) || has(self.rollout) || has(self.networkPolicy) || has(self.podTemplate) || has(self.service) || has(self.security) || has(self.remotes))"
     ).message("external excludes every other field: nodes that run elsewhere are not the operator's to run").field_path(".external"),
     validation = Rule::new(
         "!has(self.users) || !self.users.enabled || has(self.users.allowAnonymous) \
@@ -246,6 +246,10 @@ pub struct StreamClusterSpec {
     /// TLS between nodes, and protection of the admin port. Nodes of release 0.1.0 support none of it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub security: Option<SecuritySettings>,
+
+    /// Other clusters that mirrors and sources may copy from. Setting it triggers a rolling restart. Default: none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub remotes: Option<RemotesSource>,
 
     /// Rolling restart settings.
     #[serde(default, skip_serializing_if = "Option::is_none")]

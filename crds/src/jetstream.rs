@@ -5,6 +5,7 @@
 //! Keys of the server's configuration that `StreamSpec` has no field for are never touched.
 
 mod features;
+mod origins;
 
 pub use headwater_admin::config::{
     FieldChange, META_ALLOW_ASYNC_FLUSH, META_SYNC_INTERVAL, META_SYNC_MODE, allow_async_flush, sync_interval_ms,
@@ -12,6 +13,7 @@ pub use headwater_admin::config::{
 };
 use serde_json::{Map, Value, json};
 
+pub use self::origins::META_DECLARED;
 use crate::duration::{DurationError, GoDuration};
 use crate::stream::{StreamSpec, SyncMode};
 
@@ -48,7 +50,7 @@ fn default_window_nanos(max_age: i64) -> i64 {
 pub fn stream_config(metadata_name: &str, spec: &StreamSpec) -> Result<Value, BadDuration> {
     let mut config = set_keys(&spec.defaults(metadata_name))?;
     config.insert("name".into(), spec.defaults(metadata_name).name.into());
-    Ok(features::complete(Value::Object(config), spec))
+    Ok(origins::apply(features::complete(Value::Object(config), spec), spec, &Value::Null))
 }
 
 /// The configuration an own stream should have, given what the server has: managed keys from the
@@ -62,12 +64,12 @@ pub fn own_config(metadata_name: &str, spec: &StreamSpec, server: &Value) -> Res
     };
     let mut wish = set_keys(&filled)?;
     wish.insert("name".into(), filled.name.into());
-    Ok(features::complete(overlay(server, wish, Unset::Removes), spec))
+    Ok(origins::apply(features::complete(overlay(server, wish, Unset::Removes), spec), spec, server))
 }
 
 /// The configuration an adopted stream should have: keys the spec sets, the others as they are.
 pub fn adopted_config(spec: &StreamSpec, server: &Value) -> Result<Value, BadDuration> {
-    Ok(features::complete(overlay(server, set_keys(spec)?, Unset::Keeps), spec))
+    Ok(origins::apply(features::complete(overlay(server, set_keys(spec)?, Unset::Keeps), spec), spec, server))
 }
 
 /// What a metadata key that the spec does not name means.
@@ -189,6 +191,7 @@ fn canonical(key: &str, config: &Value) -> Value {
             let age = config.get("max_age").and_then(Value::as_i64).unwrap_or(0);
             match value.as_i64() {
                 Some(window) if window > 0 => Value::from(window),
+                _ if origins::copies(config) => Value::from(0),
                 _ => Value::from(default_window_nanos(age)),
             }
         }
@@ -199,12 +202,13 @@ fn canonical(key: &str, config: &Value) -> Value {
             // Order carries no meaning; comparing it would make an update of every reordering.
             let mut subjects: Vec<String> =
                 value.as_array().into_iter().flatten().filter_map(|s| s.as_str().map(str::to_owned)).collect();
-            if subjects.is_empty() {
+            if subjects.is_empty() && !origins::copies(config) {
                 subjects.extend(config.get("name").and_then(Value::as_str).map(str::to_owned));
             }
             subjects.sort();
             Value::from(subjects)
         }
+        _ if origins::KEYS.contains(&key) => origins::canonical(key, &value),
         _ => features::canonical(key, config),
     }
 }
@@ -237,6 +241,7 @@ pub fn differences(server: &Value, wanted: &Value) -> Vec<FieldChange> {
     let mut changes: Vec<FieldChange> = COMPARED
         .iter()
         .chain(&features::KEYS)
+        .chain(&origins::KEYS)
         .filter_map(|key| {
             let (from, to) = (canonical(key, server), canonical(key, wanted));
             (from != to).then(|| FieldChange { field: (*key).to_owned(), from, to })

@@ -33,12 +33,12 @@ pub use consumer::{Consumer, ConsumerSpec, ConsumerStatus};
 pub use duration::GoDuration;
 pub use headwater_admin::{conditions, duration};
 pub use status::{
-    DurabilityStatus, FlushMode, FlushStatus, LastApplied, OperationStatus, ReplicaPhase, ReplicaRole, ReplicaStatus,
-    SnapshotStatus, StreamStatus,
+    DurabilityStatus, FlushMode, FlushStatus, LastApplied, OperationStatus, OriginStatus, ReplicaPhase, ReplicaRole,
+    ReplicaStatus, SnapshotStatus, StreamStatus,
 };
 pub use stream::{
-    AdoptionPolicy, ClusterRef, DeletionPolicy, Discard, Placement, Republish, Retention, Storage, Stream, StreamSpec,
-    SubjectTransform, SyncMode, UpdatePolicy,
+    AdoptionPolicy, ClusterRef, DeletionPolicy, Discard, Origin, OriginTransform, Placement, Republish, Retention,
+    Storage, Stream, StreamSpec, SubjectTransform, SyncMode, UpdatePolicy,
 };
 pub use user::{User, UserSpec};
 

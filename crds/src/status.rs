@@ -60,6 +60,13 @@ pub struct StreamStatus {
     /// Voting replicas that have recovered, out of the configured number, such as `2/3`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ready_replicas: Option<String>,
+    /// Progress of a mirror. Absent without a leader.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub mirror: Option<OriginStatus>,
+    /// Progress of each source, up to 256. Absent without a leader.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 256))]
+    pub sources: Vec<OriginStatus>,
     /// One entry per replica, by node.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 16))]
@@ -80,6 +87,23 @@ pub struct StreamStatus {
     #[schemars(length(max = 16))]
     #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]
     pub conditions: Vec<Condition>,
+}
+
+/// How far a stream has copied from one origin.
+#[derive(Serialize, Deserialize, JsonSchema, Clone, Debug, Default, PartialEq, Eq)]
+pub struct OriginStatus {
+    /// Name of the origin stream.
+    pub name: String,
+    /// The remote that holds it. Absent for a stream in this cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub remote: Option<String>,
+    /// Messages left to copy at the last contact. Up to ten minutes old, or about one minute after a tenfold change.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 0))]
+    pub lag: Option<i64>,
+    /// Why copying fails.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub error: Option<String>,
 }
 
 /// Durability settings: when a publish is acknowledged, and whether the store may lag behind the WAL.

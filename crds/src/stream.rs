@@ -3,6 +3,7 @@
 #![expect(unreachable_pub, reason = "the schema derive repeats each type, with its visibility, inside a function")]
 
 mod mapping;
+mod origin;
 mod placement;
 
 use std::collections::BTreeMap;
@@ -13,6 +14,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 pub use self::mapping::{Republish, SubjectTransform};
+pub use self::origin::{Origin, OriginTransform};
 pub use self::placement::Placement;
 use crate::duration::GoDuration;
 use crate::status::StreamStatus;
@@ -157,7 +159,20 @@ use crate::units;
          || (has(self.discard) && self.discard == 'new') \
          || (has(self.retention) && self.retention != 'limits'))"
     ).message("allowMsgCounter cannot be combined with allowMsgTtl, subjectDeleteMarkerTtl, allowMsgSchedules, \
-         discard: new or a retention other than limits").field_path(".allowMsgCounter")
+         discard: new or a retention other than limits").field_path(".allowMsgCounter"),
+    validation = Rule::new("!has(self.mirror) || !has(self.sources) || size(self.sources) == 0")
+        .message("mirror cannot be combined with sources").field_path(".mirror"),
+    validation = Rule::new("!has(self.mirror) || !has(self.subjects)")
+        .message("a mirror has no subjects; remove mirror to promote the stream").field_path(".subjects"),
+    validation = Rule::new("has(self.mirror) || !has(self.mirrorDirect) || !self.mirrorDirect")
+        .message("mirrorDirect needs mirror").field_path(".mirrorDirect"),
+    validation = Rule::new("!has(self.mirror) || !has(self.firstSequence) || self.firstSequence <= 1")
+        .message("firstSequence cannot be combined with mirror").field_path(".firstSequence"),
+    validation = Rule::new("!has(self.mirror) || !has(self.allowMsgCounter) || !self.allowMsgCounter")
+        .message("allowMsgCounter cannot be combined with mirror").field_path(".allowMsgCounter"),
+    validation = Rule::new(
+        "!(has(self.allowMsgSchedules) && self.allowMsgSchedules) || !(has(self.mirror) || (has(self.sources) && size(self.sources) > 0))"
+    ).message("allowMsgSchedules cannot be combined with mirror or sources").field_path(".allowMsgSchedules")
 )]
 #[serde(rename_all = "camelCase")]
 pub struct StreamSpec {
@@ -181,7 +196,8 @@ pub struct StreamSpec {
     #[schemars(length(max = 4096))]
     pub description: Option<String>,
 
-    /// Subjects the stream stores; wildcards `*` and `>` are allowed. Default: the stream's name.
+    /// Subjects the stream stores; wildcards `*` and `>` are allowed. Default: the stream's name, or none with
+    /// `mirror` or `sources`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(
         length(min = 1, max = 256),
@@ -242,7 +258,7 @@ pub struct StreamSpec {
     pub discard_per_subject: Option<bool>,
 
     /// Deduplication window for message IDs: at least `100ms` and at most `maxAge`. Default: 2m, or `maxAge` if that is
-    /// shorter.
+    /// shorter; none with `mirror` or `sources`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 2, max = 32), regex(pattern = units::DURATION))]
     #[x_kube(validation = Rule::new("self.contains('d') || duration(self) >= duration('100ms')").message("duplicateWindow must be at least 100ms"))]
@@ -263,6 +279,20 @@ pub struct StreamSpec {
     /// Serve direct gets, from any replica. Default: false.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub allow_direct: Option<bool>,
+
+    /// Keep a read-only copy of another stream, with its sequences. Fixed at creation. Removing the field promotes the
+    /// copy to a writable stream, which cannot be undone.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub mirror: Option<Origin>,
+
+    /// Let the mirror serve direct gets for its origin. Default: as the server decides.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub mirror_direct: Option<bool>,
+
+    /// Streams whose messages are appended to this one. If the field was never set, sources that a client added stay.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 256))]
+    pub sources: Option<Vec<Origin>>,
 
     /// Restrict the replicas to certain nodes. `{}` means any node. Default: any node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -437,12 +467,15 @@ impl StreamSpec {
     pub fn defaults(&self, metadata_name: &str) -> Self {
         let name = self.name.clone().unwrap_or_else(|| metadata_name.to_owned());
         let max_age = self.max_age.clone().unwrap_or_else(|| "0s".to_owned());
+        let copies = self.mirror.is_some() || self.has_sources();
         let (markers, schedules) = (self.has_delete_markers(), self.allow_msg_schedules.unwrap_or(false));
         Self {
             cluster_ref: self.cluster_ref.clone(),
             account: self.account.clone(),
             description: Some(self.description.clone().unwrap_or_default()),
-            subjects: Some(self.subjects.clone().unwrap_or_else(|| vec![name.clone()])),
+            subjects: Some(
+                self.subjects.clone().unwrap_or_else(|| if copies { Vec::new() } else { vec![name.clone()] }),
+            ),
             storage: Some(self.storage.unwrap_or_default()),
             retention: Some(self.retention.unwrap_or_default()),
             replicas: Some(self.replicas.unwrap_or(1)),
@@ -452,14 +485,17 @@ impl StreamSpec {
             max_msgs_per_subject: Some(self.max_msgs_per_subject.unwrap_or(-1)),
             discard: Some(self.discard.unwrap_or_default()),
             discard_per_subject: Some(self.discard_per_subject.unwrap_or(false)),
-            duplicate_window: Some(
-                self.duplicate_window.clone().unwrap_or_else(|| crate::jetstream::default_duplicate_window(&max_age)),
-            ),
+            duplicate_window: Some(self.duplicate_window.clone().unwrap_or_else(|| {
+                if copies { "0s".to_owned() } else { crate::jetstream::default_duplicate_window(&max_age) }
+            })),
             max_age: Some(max_age),
             deny_delete: Some(self.deny_delete.unwrap_or(false)),
             deny_purge: Some(self.deny_purge.unwrap_or(false)),
             allow_rollup: Some(self.allow_rollup.unwrap_or(markers || schedules)),
             allow_direct: Some(self.allow_direct.unwrap_or(false)),
+            mirror: self.mirror.clone(),
+            mirror_direct: self.mirror_direct,
+            sources: self.sources.clone(),
             placement: Some(self.placement.clone().unwrap_or_default()),
             first_sequence: Some(self.first_sequence.unwrap_or(1)),
             subject_transform: Some(self.subject_transform.clone().unwrap_or_default()),
@@ -484,6 +520,11 @@ impl StreamSpec {
     /// The account that holds the stream.
     pub fn account(&self) -> &str {
         self.account.as_deref().unwrap_or(crate::account::GLOBAL)
+    }
+
+    /// Whether it names at least one source.
+    pub fn has_sources(&self) -> bool {
+        self.sources.as_ref().is_some_and(|sources| !sources.is_empty())
     }
 
     /// Whether `subjectDeleteMarkerTtl` is a duration above zero.

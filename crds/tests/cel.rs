@@ -323,3 +323,27 @@ fn an_open_cluster_is_not_closed_by_accident() {
     ];
     check_changes(&crd::cluster(), &changes);
 }
+
+#[test]
+fn rules_of_mirrors_and_sources() {
+    let shared = [
+        ("mirror: {name: x, remote: east}", "", ""),
+        ("sources: [{name: A}]", "sources: [{name: A, filterSubject: a}, {name: B, optStartSeq: 2}]", ""),
+        ("", "mirror: {name: A}, sources: [{name: B}]", "mirror cannot be combined with sources"),
+        ("", "mirror: {name: A, remote: a, externalApiPrefix: $JS.a.API}", "remote cannot be"),
+        ("", "sources: [{name: A, optStartSeq: 2, optStartTime: '2030-01-01T00:00:00Z'}]", "optStartTime cannot be"),
+        ("", "sources: [{name: A, filterSubject: a, subjectTransforms: [{source: b}]}]", "filterSubject cannot be"),
+    ];
+    check_changes(&crd::stream(), &shared);
+    check_changes(&crd::key_value(), &shared);
+    check_changes(&crd::key_value(), &[("mirror: {name: other}", "", "mirror cannot be removed")]);
+    let streams = [
+        ("mirror: {name: A}, mirrorDirect: true", "subjects: [a]", ""),
+        ("", "mirror: {name: A}, subjects: [a]", "a mirror has no subjects"),
+        ("", "mirrorDirect: true", "mirrorDirect needs mirror"),
+        ("", "mirror: {name: A}, firstSequence: 2", "firstSequence cannot be combined"),
+        ("", "mirror: {name: A}, allowMsgCounter: true", "allowMsgCounter cannot be combined with mirror"),
+        ("", "sources: [{name: A}], allowMsgSchedules: true", "mirror or sources"),
+    ];
+    check_changes(&crd::stream(), &streams);
+}

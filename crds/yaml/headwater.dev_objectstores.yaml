@@ -363,6 +363,26 @@ spec:
                 format: int64
                 minimum: 0.0
                 type: integer
+              mirror:
+                description: Progress of a mirror. Absent without a leader.
+                properties:
+                  error:
+                    description: Why copying fails.
+                    type: string
+                  lag:
+                    description: Messages left to copy at the last contact. Up to ten minutes old, or about one minute after a tenfold change.
+                    format: int64
+                    minimum: 0.0
+                    type: integer
+                  name:
+                    description: Name of the origin stream.
+                    type: string
+                  remote:
+                    description: The remote that holds it. Absent for a stream in this cluster.
+                    type: string
+                required:
+                - name
+                type: object
               name:
                 description: Name of the stream in JetStream.
                 type: string
@@ -612,6 +632,30 @@ spec:
                 x-kubernetes-list-map-keys:
                 - node
                 x-kubernetes-list-type: map
+              sources:
+                description: Progress of each source, up to 256. Absent without a leader.
+                items:
+                  description: How far a stream has copied from one origin.
+                  properties:
+                    error:
+                      description: Why copying fails.
+                      type: string
+                    lag:
+                      description: Messages left to copy at the last contact. Up to ten minutes old, or about one minute after a tenfold change.
+                      format: int64
+                      minimum: 0.0
+                      type: integer
+                    name:
+                      description: Name of the origin stream.
+                      type: string
+                    remote:
+                      description: The remote that holds it. Absent for a stream in this cluster.
+                      type: string
+                  required:
+                  - name
+                  type: object
+                maxItems: 256
+                type: array
               subjects:
                 description: Subjects of the stream, as last seen on the server. Absent if there are more than 256.
                 items:

@@ -290,6 +290,15 @@ pub struct AuthSource {
     pub secret_name: String,
 }
 
+/// Source of the remotes file.
+#[derive(Serialize, Deserialize, JsonSchema, Clone, Debug, PartialEq, Eq)]
+#[serde(rename_all = "camelCase")]
+pub struct RemotesSource {
+    /// Secret with the key `remotes.toml`. All its keys are mounted in `/etc/headwater-remotes`, and reloaded on change.
+    #[schemars(length(min = 1, max = 253))]
+    pub secret_name: String,
+}
+
 /// How changes reach the pods: one at a time, the next only when the last has recovered.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]

@@ -22,7 +22,19 @@ pub fn consumer() -> CustomResourceDefinition {
 
 /// The CRD of `KeyValue`.
 pub fn key_value() -> CustomResourceDefinition {
-    derive(KeyValue::crd(), "bucket", &[], copy_columns)
+    derive(KeyValue::crd(), "bucket", &[], |version, stream| {
+        copy_columns(version, stream);
+        let rules = version["schema"]["openAPIV3Schema"][RULES].as_array_mut().expect("it has the rules for names");
+        let bucket = "(has(self.spec.bucket) ? self.spec.bucket : self.metadata.name)";
+        rules.push(json!({
+            "rule": format!(
+                "has(self.spec.mirror) || !has(oldSelf.spec.mirror) || has(oldSelf.spec.mirror.subjectTransforms) \
+                 || oldSelf.spec.mirror.name == {bucket} || oldSelf.spec.mirror.name == 'KV_' + {bucket}"
+            ),
+            "message": "spec.mirror cannot be removed: the keys are stored under the origin's name, where clients of \
+                        this bucket would not find them",
+        }));
+    })
 }
 
 /// The CRD of `ObjectStore`.

@@ -142,6 +142,8 @@ words! {
         MemoryPressure,
         /// The stream's `maxBytes` exceeds the volume of one of its nodes.
         VolumeTooSmall,
+        /// The stream cannot copy from its mirror's origin or from one of its sources.
+        CopyFailing,
     }
 }
 

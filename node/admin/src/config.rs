@@ -1,5 +1,6 @@
 //! What planners read from a stream's JetStream configuration.
 
+use headwater_protocol::api::stream_config::StreamSource;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -68,6 +69,7 @@ impl FieldChange {
     pub fn is_impossible(&self, wanted: &Value) -> bool {
         match self.field.as_str() {
             "storage" | "first_seq" | "allow_msg_counter" => true,
+            "mirror" => !self.to.is_null(),
             "retention" => self.from == "workqueue" || self.to == "workqueue",
             // A rollup purges, so no stream has both.
             "allow_rollup_hdrs" | "deny_purge"
@@ -114,6 +116,18 @@ pub fn has_delete_markers(config: &Value) -> bool {
 /// Whether the server turns `allow_rollup_hdrs` on in this configuration, whatever was requested.
 pub fn requires_rollup(config: &Value) -> bool {
     (has_delete_markers(config) || config["allow_msg_schedules"] == true) && config["sealed"] != true
+}
+
+/// A mirror or source in a form that is equal whenever the meaning is. Any other value is returned as it is.
+pub fn canonical_origin(origin: &Value) -> Value {
+    let Ok(mut origin) = StreamSource::deserialize(origin) else { return origin.clone() };
+    for transform in origin.subject_transforms.iter_mut().filter(|transform| transform.src.is_empty()) {
+        transform.src.push('>');
+    }
+    if let Some(external) = &mut origin.external {
+        external.deliver.clear();
+    }
+    serde_json::json!(origin)
 }
 
 /// Where a stream with this configuration keeps its messages.

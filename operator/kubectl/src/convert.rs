@@ -5,6 +5,7 @@
 
 mod fields;
 mod kinds;
+mod origins;
 #[cfg(test)]
 mod tests;
 mod yaml;
@@ -230,12 +231,19 @@ impl Work<'_> {
                     }
                 }
                 Fate::LeftOut(why) => self.warn(place, &field, format!("left out: {why}")),
-                Fate::Refused(why) => self.lose(place, &field, why),
+                Fate::Origins => {
+                    if let Some(value) = self.origins(kind, place, &field, value) {
+                        self.copy(kind, place, key, value, &mut spec);
+                    }
+                }
                 Fate::Nanoseconds(ns) => {
                     self.copy(kind, place, key, GoDuration::from_nanos(ns).to_string().into(), &mut spec)
                 }
                 Fate::Unknown => self.problem(place, &field, format!("is no field of NACK's {}", kind.name())),
             }
+        }
+        if !spec.contains_key("mirror") && spec.shift_remove("mirrorDirect").is_some() {
+            self.warn(place, "spec.mirrorDirect", "left out: it has no effect without mirror".to_owned());
         }
         match kind {
             Kind::Stream => self.drop_overridden(place, &mut spec),

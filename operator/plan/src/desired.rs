@@ -2,6 +2,7 @@
 
 mod bucket;
 mod features;
+mod origins;
 
 use std::fmt;
 
@@ -183,12 +184,24 @@ impl Desired {
         let Source::Manifest { metadata_name, spec, if_adopted, .. } = &self.source else {
             return server.config.clone();
         };
+        let mut stored = server.config.clone();
+        // What another object declared is not this one's to remove.
+        if !self.manages(server)
+            && let Some(Value::Object(metadata)) = stored.get_mut("metadata")
+        {
+            metadata.remove(jetstream::META_DECLARED);
+        }
         let wish = if adopted {
-            jetstream::adopted_config(if_adopted.as_ref().unwrap_or(spec), &server.config)
+            jetstream::adopted_config(if_adopted.as_ref().unwrap_or(spec), &stored)
         } else {
-            jetstream::own_config(metadata_name, spec, &server.config)
+            jetstream::own_config(metadata_name, spec, &stored)
         };
-        wish.expect("from_stream has built this configuration once")
+        let mut config = wish.expect("from_stream has built this configuration once");
+        // A bucket's subjects are implied, and a mirror has none.
+        if if_adopted.is_some() && server.config["mirror"].is_object() && config["mirror"].is_object() {
+            config["subjects"] = Value::Array(Vec::new());
+        }
+        config
     }
 
     /// Replicas wanted of a new stream.
@@ -279,11 +292,12 @@ fn validate(metadata_name: &str, spec: &StreamSpec) -> Vec<Problem> {
         found.add("preventUpdate", "contradicts updatePolicy: Enforce");
     }
     for key in spec.metadata.iter().flatten().map(|(key, _)| key) {
-        if key.starts_with("headwater.") || key.starts_with("_nats.") {
+        if key.starts_with("headwater.") || key.starts_with("_nats.") || key == jetstream::META_DECLARED {
             found.add("metadata", &format!("key {key:?} is reserved; use the spec's own field"));
         }
     }
     found.check_features(spec);
+    found.check_origins(name, spec);
     found.0
 }
 

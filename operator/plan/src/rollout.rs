@@ -6,7 +6,7 @@
 
 pub(crate) use headwater_admin::rollout::acting;
 use headwater_admin::rollout::durability;
-use headwater_crds::jetstream::{FieldChange, differences};
+use headwater_crds::jetstream::{FieldChange, META_DECLARED, differences};
 use headwater_crds::{DeletionPolicy, UpdatePolicy};
 use serde_json::Value;
 
@@ -105,10 +105,12 @@ fn configuration(desired: &Desired, observed: &Observed, server: &ServerStream) 
 }
 
 pub(crate) fn drift(changes: &[FieldChange]) -> Vec<WaitingOn> {
-    if changes.is_empty() {
+    let is_setting = |field: &String| field.strip_prefix("metadata.") != Some(META_DECLARED);
+    let fields: Vec<String> = changes.iter().map(|change| change.field.clone()).filter(is_setting).collect();
+    if fields.is_empty() {
         return Vec::new();
     }
-    vec![WaitingOn::DriftIgnored { fields: changes.iter().map(|change| change.field.clone()).collect() }]
+    vec![WaitingOn::DriftIgnored { fields }]
 }
 
 /// The first change that no server makes.

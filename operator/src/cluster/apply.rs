@@ -229,7 +229,9 @@ fn named_secrets(spec: &StreamClusterSpec) -> Vec<(&'static str, &str, Vec<&'sta
         ("tls", tls.secret_name.as_str(), keys)
     });
     let auth = spec.auth.iter().map(|auth| ("auth", auth.secret_name.as_str(), vec!["auth.toml"]));
-    tls.chain(auth).collect()
+    let remotes =
+        spec.remotes.iter().map(|remotes| ("remotes", remotes.secret_name.as_str(), vec![resources::REMOTES_KEY]));
+    tls.chain(auth).chain(remotes).collect()
 }
 
 #[cfg(test)]

@@ -8,6 +8,7 @@ mod network;
 mod overrides;
 mod platform;
 mod pods;
+mod remotes;
 mod revision;
 mod secrets;
 mod security;
@@ -28,6 +29,7 @@ pub(crate) use network::policy_name;
 pub(crate) use overrides::check_overrides;
 pub(crate) use platform::Platform;
 pub(crate) use pods::{claim_size, founders};
+pub(crate) use remotes::REMOTES_KEY;
 pub(crate) use revision::WantedSet;
 pub(crate) use secrets::{GeneratedSecret, admin_secret, generated_secrets, retained_metadata};
 

@@ -108,6 +108,7 @@ impl Observation {
                 .filter(|(node, _)| computed.replicas.iter().any(|replica| replica.node == *node))
                 .collect();
             let previous = previous.map_or(&[][..], |status| &status.conditions);
+            computed.conditions.extend(status::copy_warning(&computed, previous, now()));
             let max_bytes = stream.config["max_bytes"].as_u64();
             computed.conditions.extend(status::resource_warnings(
                 &nodes,

@@ -333,25 +333,29 @@ fn unreadable<K: Kind>(key: &Value, value: &Value) -> Vec<String> {
 /// Fields of `spec` that the kind does not have. An API server would refuse them, too.
 fn unknown_fields(object: &impl Kind, written: &Value) -> Vec<String> {
     let known = serde_yaml::to_value(object).unwrap_or_default();
-    let known = &known["spec"];
-    let mut unknown = unknown_keys(&written["spec"], known);
-    for field in ["subjectTransform", "republish", "placement"] {
-        let nested = unknown_keys(&written["spec"][field], &known[field]);
-        unknown.extend(nested.iter().map(|key| format!("{field}.{key}")));
-    }
-    unknown
+    let paths = unknown_paths(&written["spec"], &known["spec"]);
+    paths.iter().map(|path| path.trim_start_matches('.').to_owned()).collect()
 }
 
-fn unknown_keys(written: &Value, known: &Value) -> Vec<String> {
-    let (Some(written), Some(known)) = (written.as_mapping(), known.as_mapping()) else {
-        return Vec::new();
-    };
-    written
-        .iter()
-        // What was read is written again under its name; null is as good as absent.
-        .filter(|(key, value)| !value.is_null() && !known.contains_key(*key))
-        .filter_map(|(key, _)| Some(key.as_str()?.to_owned()))
-        .collect()
+/// What was read is written again under its name, so any other key is unknown. Null is as good as absent.
+fn unknown_paths(written: &Value, known: &Value) -> Vec<String> {
+    let mut paths = Vec::new();
+    match (written, known) {
+        (Value::Mapping(written), Value::Mapping(known)) => {
+            for (key, value) in written.iter().filter(|(_, value)| !value.is_null()) {
+                let Some(name) = key.as_str() else { continue };
+                let below = known.get(key).map_or_else(|| vec![String::new()], |known| unknown_paths(value, known));
+                paths.extend(below.iter().map(|rest| format!(".{name}{rest}")));
+            }
+        }
+        (Value::Sequence(written), Value::Sequence(known)) => {
+            for (i, (written, known)) in written.iter().zip(known).enumerate() {
+                paths.extend(unknown_paths(written, known).iter().map(|rest| format!("[{i}]{rest}")));
+            }
+        }
+        _ => {}
+    }
+    paths
 }
 
 #[cfg(test)]
@@ -374,6 +378,13 @@ mod tests {
         assert_eq!(orders.streams[0].name, "ORDERS");
         let external = read(include_str!("../../../../examples/external-cluster.yaml"));
         assert!(external.streams.is_empty() && !external.remarks[0].is_error, "{:?}", external.remarks);
+    }
+
+    #[test]
+    fn a_misspelled_field_of_a_source_is_an_error() {
+        let spec = "{sources: [{name: A}, {name: B, subjectTransforms: [{src: b}]}]}";
+        let found = read(&format!("{HEAD}metadata: {{name: s}}\nspec: {spec}\n"));
+        assert_eq!(found.remarks[0].text, "spec.sources[1].subjectTransforms[0].src: unknown");
     }
 
     #[test]

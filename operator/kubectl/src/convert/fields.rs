@@ -19,8 +19,8 @@ pub(super) enum Fate {
     Becomes(&'static str, &'static str, Option<&'static str>),
     /// It goes, and the stream keeps the same messages without it.
     LeftOut(&'static str),
-    /// Without it the stream would keep other messages, or clients would fail.
-    Refused(&'static str),
+    /// A mirror, or a list of sources.
+    Origins,
     /// NACK has no such field.
     Unknown,
 }
@@ -97,8 +97,8 @@ fn of_stream(field: &str, value: &Value) -> Fate {
         ("maxConsumers" | "noAck" | "sealed" | "consumerLimits" | "allowAtomicPublish", _) => Fate::LeftOut(BY_CLIENT),
         ("placement", _) => Fate::Nested(&[("tags", "tags")]),
         ("compression", _) => Fate::LeftOut("large payloads are always compressed"),
-        ("mirrorDirect", _) => Fate::LeftOut("there are no mirrors"),
-        ("mirror" | "sources", _) => Fate::Refused("the stream would stay empty"),
+        ("mirrorDirect", _) => Fate::Same,
+        ("mirror" | "sources", _) => Fate::Origins,
         ("subjectTransform", _) => Fate::Nested(&[("source", "source"), ("dest", "dest")]),
         ("republish", _) => {
             Fate::Nested(&[("source", "source"), ("destination", "destination"), ("headers_only", "headersOnly")])

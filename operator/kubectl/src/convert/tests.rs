@@ -176,8 +176,8 @@ spec:
   name: JOBS
   subjects: [jobs]
   storage: file
-  mirror: {name: OLD}
-  sources: [{name: OTHER}]
+  mirror: {name: OLD, externalApiPrefix: imported}
+  sources: [{name: OTHER, externalApiPrefix: imported}]
   compression: s2
   placement: {tags: [ssd]}
   persistMode: async
@@ -189,12 +189,12 @@ spec:
 fn what_would_make_another_stream_of_it_is_an_error_unless_accepted() {
     insta::assert_snapshot!(run(LOSSY, false), @r"
     ERRORS
-    document 1 (Stream jobs), spec.mirror: has no counterpart: the stream would stay empty; --accept-loss converts the rest
-    document 1 (Stream jobs), spec.sources: has no counterpart: the stream would stay empty; --accept-loss converts the rest
+    document 1 (Stream jobs), spec.mirror: has no counterpart: accounts import nothing; use a remote; --accept-loss converts the rest
+    document 1 (Stream jobs), spec.sources[0]: has no counterpart: accounts import nothing; use a remote; --accept-loss converts the rest
     ");
     insta::assert_snapshot!(run(LOSSY, true), @r"
-    # spec.mirror: left out: the stream would stay empty
-    # spec.sources: left out: the stream would stay empty
+    # spec.mirror: left out: accounts import nothing; use a remote
+    # spec.sources[0]: left out: accounts import nothing; use a remote
     # spec.compression: left out: large payloads are always compressed
     # spec.persistMode: is syncMode: noWait here: confirmed before it is written
     # spec.noAck: left out: set it with a NATS client, such as `nats stream edit`, once the stream exists; the operator leaves it alone
@@ -216,8 +216,8 @@ fn what_would_make_another_stream_of_it_is_an_error_unless_accepted() {
       syncMode: noWait
       deletionPolicy: Delete
     ======
-    document 1 (Stream jobs), spec.mirror: left out: the stream would stay empty
-    document 1 (Stream jobs), spec.sources: left out: the stream would stay empty
+    document 1 (Stream jobs), spec.mirror: left out: accounts import nothing; use a remote
+    document 1 (Stream jobs), spec.sources[0]: left out: accounts import nothing; use a remote
     document 1 (Stream jobs), spec.compression: left out: large payloads are always compressed
     document 1 (Stream jobs), spec.persistMode: is syncMode: noWait here: confirmed before it is written
     document 1 (Stream jobs), spec.noAck: left out: set it with a NATS client, such as `nats stream edit`, once the stream exists; the operator leaves it alone
@@ -338,6 +338,16 @@ fn consumers_and_buckets_keep_their_meaning() {
     for (kind, theirs, ours) in [
         ("KeyValue", "bucket: B, history: 0, limitMarkerTtl: 90000000000", "bucket: B, limitMarkerTtl: 1m30s"),
         ("KeyValue", "history: 5, placement: {cluster: c, tags: [a]}", "history: 5, placement: {tags: [a]}"),
+        (
+            "KeyValue",
+            "mirror: {name: A, filterSubject: '', externalApiPrefix: $JS.hub.API, externalDeliverPrefix: d}",
+            "mirror: {name: A, remote: hub}",
+        ),
+        (
+            "KeyValue",
+            "sources: [{name: A, optStartSeq: 4, subjectTransforms: [{source: a, dest: ''}]}]",
+            "sources: [{name: A, optStartSeq: 4, subjectTransforms: [{source: a}]}]",
+        ),
         ("ObjectStore", "ttl: 1h, compression: true, servers: [], preventDelete: false", "ttl: 1h"),
         ("Consumer", "streamName: S, ackWait: 1ns, optStartSeq: 7", "streamName: S, ackPolicy: none"),
         (
@@ -356,7 +366,11 @@ fn consumers_and_buckets_keep_their_meaning() {
 
 #[test]
 fn an_object_is_dropped_only_if_the_loss_is_accepted() {
-    for lossy in [nack("Account", ""), nack("StreamTemplate", ""), nack("KeyValue", "mirror: {name: A}")] {
+    for lossy in [
+        nack("Account", ""),
+        nack("StreamTemplate", ""),
+        nack("KeyValue", "mirror: {name: A, externalApiPrefix: imported}"),
+    ] {
         let text = nack("ObjectStore", "") + &lossy;
         let (strict, lenient) = (run(&text, false), run(&text, true));
         assert!(strict.starts_with("ERRORS\ndocument 2") && strict.contains("--accept-loss"), "{strict}");

@@ -30,7 +30,13 @@ impl Found {
         self.check_combinations(spec);
     }
 
-    fn check_mapping(&mut self, field: &str, source: Option<&str>, destination_key: &str, destination: Option<&str>) {
+    pub(super) fn check_mapping(
+        &mut self,
+        field: &str,
+        source: Option<&str>,
+        destination_key: &str,
+        destination: Option<&str>,
+    ) {
         let source = source.unwrap_or(">");
         if !subject::is_valid(source.as_bytes()) {
             return self.add(&format!("{field}.source"), &format!("{source:?} is not a valid subject filter"));
@@ -60,7 +66,7 @@ impl Found {
     }
 
     /// Each setting is its name and whether the spec has it.
-    fn exclude(&mut self, (field, is_set): (&str, bool), others: &[(&str, bool)]) {
+    pub(super) fn exclude(&mut self, (field, is_set): (&str, bool), others: &[(&str, bool)]) {
         for (other, _) in others.iter().filter(|(_, is_also_set)| is_set && *is_also_set) {
             self.add(field, &format!("cannot be combined with {other}"));
         }

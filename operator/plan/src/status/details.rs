@@ -1,13 +1,17 @@
-//! Recovery records, subjects and message counts in `Stream.status`.
+//! Recovery records, subjects, message counts and origins in `Stream.status`.
 
-use headwater_crds::{ReplicaPhase, ReplicaRole, ReplicaStatus, StreamStatus};
+use headwater_crds::{OriginStatus, ReplicaPhase, ReplicaRole, ReplicaStatus, StreamStatus};
 
 use super::index;
 use crate::StreamView;
-use crate::wire::ReplicaDetails;
+use crate::wire::{OriginReport, ReplicaDetails};
 
 /// The CRD's bound on `status.subjects`.
 const SUBJECTS_MAX: usize = 256;
+/// The same for `status.sources`.
+const SOURCES_MAX: usize = 256;
+/// An error can quote a remote server, and must not make the object too large to store.
+const ERROR_CHARS_MAX: usize = 512;
 
 /// Adds the subjects that Users' grants follow. The last known ones stay during an outage, so that it revokes nothing.
 pub fn add_subjects(status: &mut StreamStatus, stream: &StreamView, previous: Option<&StreamStatus>) {
@@ -21,18 +25,27 @@ pub fn add_subjects(status: &mut StreamStatus, stream: &StreamView, previous: Op
     };
 }
 
-/// Adds each replica's last recovery and the leader's counts. `details` looks up the stream's replica on a node.
+/// Adds each replica's last recovery and the leader's counts and origins.
+/// `details` looks up the stream's replica on a node.
 pub fn add_details(status: &mut StreamStatus, details: impl Fn(&str) -> Option<ReplicaDetails>) {
     for replica in &status.replicas {
         if let Some(record) = details(&replica.node).and_then(|details| details.last_recovery) {
             status.last_recoveries.insert(replica.node.clone(), record.into());
         }
     }
-    if let Some(contents) = status.leader.as_deref().and_then(|leader| details(leader)?.contents) {
+    let Some(leader) = status.leader.as_deref().and_then(details) else { return };
+    status.mirror = leader.mirror.map(origin);
+    status.sources = leader.sources.into_iter().take(SOURCES_MAX).map(origin).collect();
+    if let Some(contents) = leader.contents {
         status.messages = Some(index(contents.messages));
         status.bytes = Some(index(contents.bytes));
         status.consumers = Some(index(contents.consumers));
     }
+}
+
+fn origin(OriginReport { name, remote, lag, error }: OriginReport) -> OriginStatus {
+    let error = error.map(|error| error.chars().take(ERROR_CHARS_MAX).collect());
+    OriginStatus { name, remote, lag: lag.map(index), error }
 }
 
 /// Carries recovery records over from the previous status. Only a leader can tell that a replica has left, so without

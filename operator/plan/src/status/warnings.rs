@@ -1,7 +1,8 @@
-//! Conditions that warn of scarce memory or disk space. They are present only while true, and do not affect `Ready`.
+//! Conditions that warn of scarce resources or a failing origin.
+//! They are present only while true, and do not affect `Ready`.
 
 use headwater_crds::conditions::Warning;
-use headwater_crds::{Condition, ConditionStatus};
+use headwater_crds::{Condition, ConditionStatus, StreamStatus};
 
 use crate::Now;
 use crate::wire::NodeResources;
@@ -15,21 +16,42 @@ pub fn resource_warnings(
     now: Now,
 ) -> Vec<Condition> {
     let condition = |(warning, reason, message): (Warning, &str, Option<String>)| {
-        let known = previous.iter().find(|old| old.r#type == warning.as_str());
-        Some(Condition {
-            message: message?,
-            r#type: warning.to_string(),
-            status: ConditionStatus::True,
-            observed_generation: Some(generation),
-            last_transition_time: known.map_or_else(|| now.to_string(), |old| old.last_transition_time.clone()),
-            reason: reason.to_owned(),
-        })
+        Some(raised(warning, reason, message?, generation, previous, now))
     };
     let candidates = [
         (Warning::MemoryPressure, "NearMemoryLimit", memory(nodes)),
         (Warning::VolumeTooSmall, "MaxBytesExceedsVolume", max_bytes.and_then(|max| volume(nodes, max))),
     ];
     candidates.into_iter().filter_map(condition).collect()
+}
+
+/// The warning for a stream that cannot copy from one of its origins.
+pub fn copy_warning(status: &StreamStatus, previous: &[Condition], now: Now) -> Option<Condition> {
+    let mut failing = status.mirror.iter().chain(&status.sources).filter_map(|each| Some((each, each.error.as_ref()?)));
+    let (origin, error) = failing.next()?;
+    let place = origin.remote.as_ref().map(|remote| format!(" at remote {remote}")).unwrap_or_default();
+    let others = if failing.next().is_some() { "; see status.sources for more" } else { "" };
+    let message = format!("cannot copy from {}{place}: {error}{others}", origin.name);
+    Some(raised(Warning::CopyFailing, "OriginError", message, status.observed_generation.unwrap_or(0), previous, now))
+}
+
+fn raised(
+    warning: Warning,
+    reason: &str,
+    message: String,
+    generation: i64,
+    previous: &[Condition],
+    now: Now,
+) -> Condition {
+    let known = previous.iter().find(|old| old.r#type == warning.as_str());
+    Condition {
+        message,
+        r#type: warning.to_string(),
+        status: ConditionStatus::True,
+        observed_generation: Some(generation),
+        last_transition_time: known.map_or_else(|| now.to_string(), |old| old.last_transition_time.clone()),
+        reason: reason.to_owned(),
+    }
 }
 
 fn memory(nodes: &[(&str, NodeResources)]) -> Option<String> {

@@ -25,7 +25,9 @@ pub fn write_due(old: &StreamStatus, new: &StreamStatus, since_ms: i64) -> bool 
         || new.flush.as_ref().is_some_and(|flush| flush.mode == FlushMode::Draining);
     let pause = match busy {
         true => INDEX_WRITE_BUSY_MS,
-        false if lag(old) != lag(new) || counts_jumped(old, new) => INDEX_WRITE_LAG_MS,
+        false if lag(old) != lag(new) || counts_jumped(old, new) || origin_lags(old).ne(origin_lags(new)) => {
+            INDEX_WRITE_LAG_MS
+        }
         false => INDEX_WRITE_STEADY_MS,
     };
     since_ms >= pause
@@ -44,6 +46,11 @@ fn lag(status: &StreamStatus) -> Option<u32> {
     Some(status.max_persist_lag?.checked_ilog10().unwrap_or(0) / 3)
 }
 
+/// The order of magnitude of each origin's lag. Zero has its own.
+fn origin_lags(status: &StreamStatus) -> impl Iterator<Item = Option<u32>> {
+    status.mirror.iter().chain(&status.sources).map(|origin| origin.lag?.checked_ilog10())
+}
+
 /// The status without when it was seen: that alone is no news, and a stream at rest is not written.
 fn dateless(status: &StreamStatus) -> StreamStatus {
     let mut status = status.clone();
@@ -59,6 +66,10 @@ fn quiet(status: &StreamStatus) -> StreamStatus {
     // That a count has become known, or unknown, is written at once.
     for count in [&mut status.messages, &mut status.bytes, &mut status.consumers] {
         *count = count.and(Some(0));
+    }
+    for origin in status.mirror.iter_mut().chain(&mut status.sources) {
+        origin.lag = origin.lag.and(Some(0));
+        origin.error.iter_mut().for_each(without_digits);
     }
     for replica in &mut status.replicas {
         replica.applied_index = None;

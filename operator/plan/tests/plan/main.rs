@@ -4,6 +4,7 @@ mod access;
 mod features;
 mod kinds;
 mod lint;
+mod origins;
 mod properties;
 mod records;
 mod replace;

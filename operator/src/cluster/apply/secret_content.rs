@@ -1,4 +1,4 @@
-//! Validates the content of a TLS or auth Secret with the node's own parsers, before any pod is restarted with it.
+//! Validates the content of a TLS, auth or remotes Secret with the node's own parsers, before any pod is restarted with it.
 
 use std::collections::BTreeMap;
 
@@ -18,6 +18,7 @@ pub(crate) fn validate(field: &str, keys: &[&str], data: &BTreeMap<String, ByteS
     }
     let parsed = match field {
         "tls" => tls_files::server_config(&texts).map(|_| ()),
+        "remotes" => texts.concat().parse::<toml::Table>().map(drop).map_err(|_| (0, "is not TOML".to_owned())),
         _ => auth_file::parse(&texts.concat()).map(|_| ()).map_err(|why| (0, why.to_string())),
     };
     parsed.map_err(|(file, why)| format!("{}: {why}", keys.get(file).copied().unwrap_or(field)))

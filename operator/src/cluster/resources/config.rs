@@ -7,7 +7,7 @@ use toml::{Table, Value};
 use headwater_crds::cluster::{Quantity, QuantityError};
 use headwater_plan::access::auth_file_secret;
 
-use super::{Blueprint, CLIENT_PORT, CLUSTER_PORT, HTTP_PORT, secrets, security};
+use super::{Blueprint, CLIENT_PORT, CLUSTER_PORT, HTTP_PORT, remotes, secrets, security};
 
 /// Name of the file.
 pub(super) const FILE: &str = "headwater.toml";
@@ -38,6 +38,9 @@ pub(super) fn settings(cluster: &Blueprint<'_>) -> Result<String, ConfigProblem>
     }
     for (key, value) in security::settings(cluster) {
         set(key, value);
+    }
+    if let Some(path) = remotes::path(cluster) {
+        set("remotes-file", path.into());
     }
     let config = cluster.spec.config.clone().unwrap_or_default();
     let bytes = |field, quantity: Option<Quantity>| {

@@ -13,7 +13,8 @@ use headwater_plan::roll::Budget;
 use super::config::{self, FILE, FOLDER};
 use super::overrides::overridden;
 use super::{
-    Blueprint, CLIENT_PORT, CLUSTER_LABEL, CLUSTER_PORT, HTTP_PORT, Manifest, labels, match_labels, merge, security,
+    Blueprint, CLIENT_PORT, CLUSTER_LABEL, CLUSTER_PORT, HTTP_PORT, Manifest, labels, match_labels, merge, remotes,
+    security,
 };
 
 /// Where a node keeps its data.
@@ -26,7 +27,7 @@ const VOLUME_SIZE_ANNOTATION: &str = "headwater.dev/volume-size";
 /// The user of distroless images; no other is in the image.
 const USER: u32 = 65532;
 /// Settings, secrets among them: for the group only.
-const FILE_MODE: u32 = 0o440;
+pub(super) const FILE_MODE: u32 = 0o440;
 /// How long a node may take to hand over what it leads and to write down what it has (s).
 const GRACE_SECONDS: u32 = 60;
 /// How long a terminating pod keeps serving, so that Services stop sending it new connections first (s).
@@ -87,7 +88,7 @@ pub(super) fn stateful_set(cluster: &Blueprint<'_>, settings: &str) -> Manifest 
         // Which pod is restarted when is the operator's to decide.
         "updateStrategy": {"type": "OnDelete"},
         "persistentVolumeClaimRetentionPolicy": {"whenDeleted": "Retain", "whenScaled": "Retain"},
-        "template": overridden(template(cluster, settings), cluster.spec.pod_template.as_ref()),
+        "template": overridden(remotes::mounted(cluster, template(cluster, settings)), cluster.spec.pod_template.as_ref()),
         "volumeClaimTemplates": [claim],
     });
     let annotations = json!({

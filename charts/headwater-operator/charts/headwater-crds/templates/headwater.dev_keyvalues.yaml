@@ -188,6 +188,73 @@ spec:
                 x-kubernetes-validations:
                 - message: metadata keys starting with headwater. or _nats. are reserved
                   rule: self.all(k, !k.startsWith('headwater.') && !k.startsWith('_nats.'))
+              mirror:
+                description: |-
+                  Keep a read-only copy of the bucket `name`. Fixed at creation. Removing the field promotes the copy to a
+                  writable bucket, which cannot be undone.
+                properties:
+                  externalApiPrefix:
+                    description: 'NACK-compatible alias: `$JS.NAME.API` means `remote: NAME`.'
+                    maxLength: 72
+                    pattern: ^\$JS\.[A-Za-z0-9_-]+\.API$
+                    type: string
+                  filterSubject:
+                    description: Copy only the messages that match this filter.
+                    maxLength: 255
+                    minLength: 1
+                    pattern: ^[^\s.]+(\.[^\s.]+)*$
+                    type: string
+                  name:
+                    description: Name of the origin on its server.
+                    maxLength: 255
+                    minLength: 1
+                    pattern: ^[^\s.*>/\\]+$
+                    type: string
+                  optStartSeq:
+                    description: 'First sequence to copy. Default: the origin''s first.'
+                    format: int64
+                    minimum: 0.0
+                    type: integer
+                  optStartTime:
+                    description: Copy the messages stored at or after this time (RFC 3339).
+                    format: date-time
+                    maxLength: 64
+                    type: string
+                  remote:
+                    description: 'The entry of the cluster''s remotes file that leads to the origin. Default: this cluster and account.'
+                    maxLength: 64
+                    minLength: 1
+                    pattern: ^[A-Za-z0-9_-]+$
+                    type: string
+                  subjectTransforms:
+                    description: Copy only the messages that match one of these, and rewrite their subjects.
+                    items:
+                      description: A filter with an optional subject mapping.
+                      properties:
+                        dest:
+                          description: 'The subject to store the message under, in NATS subject mapping syntax. Default: unchanged.'
+                          maxLength: 1024
+                          minLength: 1
+                          type: string
+                        source:
+                          description: 'Filter for the origin''s subjects. Default: `>`.'
+                          maxLength: 255
+                          minLength: 1
+                          pattern: ^[^\s.]+(\.[^\s.]+)*$
+                          type: string
+                      type: object
+                    maxItems: 64
+                    type: array
+                required:
+                - name
+                type: object
+                x-kubernetes-validations:
+                - message: remote cannot be combined with externalApiPrefix
+                  rule: '!has(self.remote) || !has(self.externalApiPrefix)'
+                - message: optStartTime cannot be combined with optStartSeq
+                  rule: '!has(self.optStartTime) || !has(self.optStartSeq) || self.optStartSeq == 0'
+                - message: filterSubject cannot be combined with subjectTransforms
+                  rule: '!has(self.filterSubject) || !has(self.subjectTransforms) || size(self.subjectTransforms) == 0'
               placement:
                 description: 'Restrict the replicas to certain nodes. `{}` means any node. Default: any node.'
                 properties:
@@ -233,6 +300,75 @@ spec:
                 x-kubernetes-validations:
                 - message: republish.destination is required
                   rule: has(self.destination) || !(has(self.source) || has(self.headersOnly))
+              sources:
+                description: Buckets whose keys are copied into this one. With `subjectTransforms`, `name` is that of a stream.
+                items:
+                  description: A stream to copy messages from.
+                  properties:
+                    externalApiPrefix:
+                      description: 'NACK-compatible alias: `$JS.NAME.API` means `remote: NAME`.'
+                      maxLength: 72
+                      pattern: ^\$JS\.[A-Za-z0-9_-]+\.API$
+                      type: string
+                    filterSubject:
+                      description: Copy only the messages that match this filter.
+                      maxLength: 255
+                      minLength: 1
+                      pattern: ^[^\s.]+(\.[^\s.]+)*$
+                      type: string
+                    name:
+                      description: Name of the origin on its server.
+                      maxLength: 255
+                      minLength: 1
+                      pattern: ^[^\s.*>/\\]+$
+                      type: string
+                    optStartSeq:
+                      description: 'First sequence to copy. Default: the origin''s first.'
+                      format: int64
+                      minimum: 0.0
+                      type: integer
+                    optStartTime:
+                      description: Copy the messages stored at or after this time (RFC 3339).
+                      format: date-time
+                      maxLength: 64
+                      type: string
+                    remote:
+                      description: 'The entry of the cluster''s remotes file that leads to the origin. Default: this cluster and account.'
+                      maxLength: 64
+                      minLength: 1
+                      pattern: ^[A-Za-z0-9_-]+$
+                      type: string
+                    subjectTransforms:
+                      description: Copy only the messages that match one of these, and rewrite their subjects.
+                      items:
+                        description: A filter with an optional subject mapping.
+                        properties:
+                          dest:
+                            description: 'The subject to store the message under, in NATS subject mapping syntax. Default: unchanged.'
+                            maxLength: 1024
+                            minLength: 1
+                            type: string
+                          source:
+                            description: 'Filter for the origin''s subjects. Default: `>`.'
+                            maxLength: 255
+                            minLength: 1
+                            pattern: ^[^\s.]+(\.[^\s.]+)*$
+                            type: string
+                        type: object
+                      maxItems: 64
+                      type: array
+                  required:
+                  - name
+                  type: object
+                  x-kubernetes-validations:
+                  - message: remote cannot be combined with externalApiPrefix
+                    rule: '!has(self.remote) || !has(self.externalApiPrefix)'
+                  - message: optStartTime cannot be combined with optStartSeq
+                    rule: '!has(self.optStartTime) || !has(self.optStartSeq) || self.optStartSeq == 0'
+                  - message: filterSubject cannot be combined with subjectTransforms
+                    rule: '!has(self.filterSubject) || !has(self.subjectTransforms) || size(self.subjectTransforms) == 0'
+                maxItems: 256
+                type: array
               storage:
                 description: '`memory` is accepted, but data is always stored in files. Immutable. Default: file.'
                 enum:
@@ -278,6 +414,9 @@ spec:
             - fieldPath: .account
               message: account is immutable
               rule: '(has(self.account) ? self.account : ''$G'') == (has(oldSelf.account) ? oldSelf.account : ''$G'')'
+            - fieldPath: .mirror
+              message: mirror cannot be combined with sources
+              rule: '!has(self.mirror) || !has(self.sources) || size(self.sources) == 0'
             - fieldPath: .preventDelete
               message: 'preventDelete: true contradicts deletionPolicy: Delete'
               rule: '!(has(self.preventDelete) && self.preventDelete && has(self.deletionPolicy) && self.deletionPolicy == ''Delete'')'
@@ -428,6 +567,26 @@ spec:
                 format: int64
                 minimum: 0.0
                 type: integer
+              mirror:
+                description: Progress of a mirror. Absent without a leader.
+                properties:
+                  error:
+                    description: Why copying fails.
+                    type: string
+                  lag:
+                    description: Messages left to copy at the last contact. Up to ten minutes old, or about one minute after a tenfold change.
+                    format: int64
+                    minimum: 0.0
+                    type: integer
+                  name:
+                    description: Name of the origin stream.
+                    type: string
+                  remote:
+                    description: The remote that holds it. Absent for a stream in this cluster.
+                    type: string
+                required:
+                - name
+                type: object
               name:
                 description: Name of the stream in JetStream.
                 type: string
@@ -677,6 +836,30 @@ spec:
                 x-kubernetes-list-map-keys:
                 - node
                 x-kubernetes-list-type: map
+              sources:
+                description: Progress of each source, up to 256. Absent without a leader.
+                items:
+                  description: How far a stream has copied from one origin.
+                  properties:
+                    error:
+                      description: Why copying fails.
+                      type: string
+                    lag:
+                      description: Messages left to copy at the last contact. Up to ten minutes old, or about one minute after a tenfold change.
+                      format: int64
+                      minimum: 0.0
+                      type: integer
+                    name:
+                      description: Name of the origin stream.
+                      type: string
+                    remote:
+                      description: The remote that holds it. Absent for a stream in this cluster.
+                      type: string
+                  required:
+                  - name
+                  type: object
+                maxItems: 256
+                type: array
               subjects:
                 description: Subjects of the stream, as last seen on the server. Absent if there are more than 256.
                 items:
@@ -693,6 +876,8 @@ spec:
           rule: '(has(self.spec.bucket) ? self.spec.bucket : self.metadata.name) == (has(oldSelf.spec.bucket) ? oldSelf.spec.bucket : oldSelf.metadata.name)'
         - message: spec.bucket is required when metadata.name contains a dot
           rule: has(self.spec.bucket) || !self.metadata.name.contains('.')
+        - message: 'spec.mirror cannot be removed: the keys are stored under the origin''s name, where clients of this bucket would not find them'
+          rule: 'has(self.spec.mirror) || !has(oldSelf.spec.mirror) || has(oldSelf.spec.mirror.subjectTransforms) || oldSelf.spec.mirror.name == (has(self.spec.bucket) ? self.spec.bucket : self.metadata.name) || oldSelf.spec.mirror.name == ''KV_'' + (has(self.spec.bucket) ? self.spec.bucket : self.metadata.name)'
     selectableFields:
     - jsonPath: .spec.clusterRef.name
     served: true

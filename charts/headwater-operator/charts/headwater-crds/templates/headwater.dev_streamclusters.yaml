@@ -340,6 +340,17 @@ spec:
                     type: object
                     x-kubernetes-preserve-unknown-fields: true
                 type: object
+              remotes:
+                description: 'Other clusters that mirrors and sources may copy from. Setting it triggers a rolling restart. Default: none.'
+                properties:
+                  secretName:
+                    description: Secret with the key `remotes.toml`. All its keys are mounted in `/etc/headwater-remotes`, and reloaded on change.
+                    maxLength: 253
+                    minLength: 1
+                    type: string
+                required:
+                - secretName
+                type: object
               replicas:
                 description: 'Number of nodes: 1, 3 or 5. Default: 3.'
                 format: int32
@@ -614,7 +625,7 @@ spec:
             x-kubernetes-validations:
             - fieldPath: .external
               message: 'external excludes every other field: nodes that run elsewhere are not the operator''s to run'
-              rule: '!has(self.external) || !(has(self.replicas) || has(self.image) || has(self.imagePullPolicy) || has(self.imagePullSecrets) || has(self.storage) || has(self.resources) || has(self.affinity) || has(self.nodeSelector) || has(self.tolerations) || has(self.topology) || has(self.topologySpreadConstraints) || has(self.podLabels) || has(self.podAnnotations) || has(self.config) || has(self.tls) || has(self.auth) || has(self.users) || has(self.rollout) || has(self.networkPolicy) || has(self.podTemplate) || has(self.service) || has(self.security))'
+              rule: '!has(self.external) || !(has(self.replicas) || has(self.image) || has(self.imagePullPolicy) || has(self.imagePullSecrets) || has(self.storage) || has(self.resources) || has(self.affinity) || has(self.nodeSelector) || has(self.tolerations) || has(self.topology) || has(self.topologySpreadConstraints) || has(self.podLabels) || has(self.podAnnotations) || has(self.config) || has(self.tls) || has(self.auth) || has(self.users) || has(self.rollout) || has(self.networkPolicy) || has(self.podTemplate) || has(self.service) || has(self.security) || has(self.remotes))'
             - fieldPath: .users
               message: 'this cluster admits clients without credentials: set users.allowAnonymous to true to keep them, or to false to lock them out'
               rule: '!has(self.users) || !self.users.enabled || has(self.users.allowAnonymous) || has(oldSelf.auth) || (has(oldSelf.users) && oldSelf.users.enabled)'

@@ -183,7 +183,7 @@ spec:
               duplicateWindow:
                 description: |-
                   Deduplication window for message IDs: at least `100ms` and at most `maxAge`. Default: 2m, or `maxAge` if that is
-                  shorter.
+                  shorter; none with `mirror` or `sources`.
                 maxLength: 32
                 minLength: 2
                 pattern: ^([1-9][0-9]{0,4}d)?([0-9]+(\.[0-9]+)?(ns|us|ms|s|m|h))*$
@@ -242,6 +242,76 @@ spec:
                 x-kubernetes-validations:
                 - message: metadata keys starting with headwater. or _nats. are reserved
                   rule: self.all(k, !k.startsWith('headwater.') && !k.startsWith('_nats.'))
+              mirror:
+                description: |-
+                  Keep a read-only copy of another stream, with its sequences. Fixed at creation. Removing the field promotes the
+                  copy to a writable stream, which cannot be undone.
+                properties:
+                  externalApiPrefix:
+                    description: 'NACK-compatible alias: `$JS.NAME.API` means `remote: NAME`.'
+                    maxLength: 72
+                    pattern: ^\$JS\.[A-Za-z0-9_-]+\.API$
+                    type: string
+                  filterSubject:
+                    description: Copy only the messages that match this filter.
+                    maxLength: 255
+                    minLength: 1
+                    pattern: ^[^\s.]+(\.[^\s.]+)*$
+                    type: string
+                  name:
+                    description: Name of the origin on its server.
+                    maxLength: 255
+                    minLength: 1
+                    pattern: ^[^\s.*>/\\]+$
+                    type: string
+                  optStartSeq:
+                    description: 'First sequence to copy. Default: the origin''s first.'
+                    format: int64
+                    minimum: 0.0
+                    type: integer
+                  optStartTime:
+                    description: Copy the messages stored at or after this time (RFC 3339).
+                    format: date-time
+                    maxLength: 64
+                    type: string
+                  remote:
+                    description: 'The entry of the cluster''s remotes file that leads to the origin. Default: this cluster and account.'
+                    maxLength: 64
+                    minLength: 1
+                    pattern: ^[A-Za-z0-9_-]+$
+                    type: string
+                  subjectTransforms:
+                    description: Copy only the messages that match one of these, and rewrite their subjects.
+                    items:
+                      description: A filter with an optional subject mapping.
+                      properties:
+                        dest:
+                          description: 'The subject to store the message under, in NATS subject mapping syntax. Default: unchanged.'
+                          maxLength: 1024
+                          minLength: 1
+                          type: string
+                        source:
+                          description: 'Filter for the origin''s subjects. Default: `>`.'
+                          maxLength: 255
+                          minLength: 1
+                          pattern: ^[^\s.]+(\.[^\s.]+)*$
+                          type: string
+                      type: object
+                    maxItems: 64
+                    type: array
+                required:
+                - name
+                type: object
+                x-kubernetes-validations:
+                - message: remote cannot be combined with externalApiPrefix
+                  rule: '!has(self.remote) || !has(self.externalApiPrefix)'
+                - message: optStartTime cannot be combined with optStartSeq
+                  rule: '!has(self.optStartTime) || !has(self.optStartSeq) || self.optStartSeq == 0'
+                - message: filterSubject cannot be combined with subjectTransforms
+                  rule: '!has(self.filterSubject) || !has(self.subjectTransforms) || size(self.subjectTransforms) == 0'
+              mirrorDirect:
+                description: 'Let the mirror serve direct gets for its origin. Default: as the server decides.'
+                type: boolean
               name:
                 description: 'Name of the stream in JetStream. Immutable. Default: the object''s own name.'
                 maxLength: 255
@@ -304,6 +374,75 @@ spec:
                 - interest
                 - workqueue
                 type: string
+              sources:
+                description: Streams whose messages are appended to this one. If the field was never set, sources that a client added stay.
+                items:
+                  description: A stream to copy messages from.
+                  properties:
+                    externalApiPrefix:
+                      description: 'NACK-compatible alias: `$JS.NAME.API` means `remote: NAME`.'
+                      maxLength: 72
+                      pattern: ^\$JS\.[A-Za-z0-9_-]+\.API$
+                      type: string
+                    filterSubject:
+                      description: Copy only the messages that match this filter.
+                      maxLength: 255
+                      minLength: 1
+                      pattern: ^[^\s.]+(\.[^\s.]+)*$
+                      type: string
+                    name:
+                      description: Name of the origin on its server.
+                      maxLength: 255
+                      minLength: 1
+                      pattern: ^[^\s.*>/\\]+$
+                      type: string
+                    optStartSeq:
+                      description: 'First sequence to copy. Default: the origin''s first.'
+                      format: int64
+                      minimum: 0.0
+                      type: integer
+                    optStartTime:
+                      description: Copy the messages stored at or after this time (RFC 3339).
+                      format: date-time
+                      maxLength: 64
+                      type: string
+                    remote:
+                      description: 'The entry of the cluster''s remotes file that leads to the origin. Default: this cluster and account.'
+                      maxLength: 64
+                      minLength: 1
+                      pattern: ^[A-Za-z0-9_-]+$
+                      type: string
+                    subjectTransforms:
+                      description: Copy only the messages that match one of these, and rewrite their subjects.
+                      items:
+                        description: A filter with an optional subject mapping.
+                        properties:
+                          dest:
+                            description: 'The subject to store the message under, in NATS subject mapping syntax. Default: unchanged.'
+                            maxLength: 1024
+                            minLength: 1
+                            type: string
+                          source:
+                            description: 'Filter for the origin''s subjects. Default: `>`.'
+                            maxLength: 255
+                            minLength: 1
+                            pattern: ^[^\s.]+(\.[^\s.]+)*$
+                            type: string
+                        type: object
+                      maxItems: 64
+                      type: array
+                  required:
+                  - name
+                  type: object
+                  x-kubernetes-validations:
+                  - message: remote cannot be combined with externalApiPrefix
+                    rule: '!has(self.remote) || !has(self.externalApiPrefix)'
+                  - message: optStartTime cannot be combined with optStartSeq
+                    rule: '!has(self.optStartTime) || !has(self.optStartSeq) || self.optStartSeq == 0'
+                  - message: filterSubject cannot be combined with subjectTransforms
+                    rule: '!has(self.filterSubject) || !has(self.subjectTransforms) || size(self.subjectTransforms) == 0'
+                maxItems: 256
+                type: array
               storage:
                 description: '`memory` is accepted, but messages are always stored in files. Immutable. Default: file.'
                 enum:
@@ -340,7 +479,9 @@ spec:
                 - message: subjectTransform.dest is required
                   rule: has(self.dest) || !has(self.source)
               subjects:
-                description: 'Subjects the stream stores; wildcards `*` and `>` are allowed. Default: the stream''s name.'
+                description: |-
+                  Subjects the stream stores; wildcards `*` and `>` are allowed. Default: the stream's name, or none with
+                  `mirror` or `sources`.
                 items:
                   maxLength: 255
                   minLength: 1
@@ -433,6 +574,24 @@ spec:
             - fieldPath: .allowMsgCounter
               message: 'allowMsgCounter cannot be combined with allowMsgTtl, subjectDeleteMarkerTtl, allowMsgSchedules, discard: new or a retention other than limits'
               rule: '!(has(self.allowMsgCounter) && self.allowMsgCounter) || !((has(self.allowMsgTtl) && self.allowMsgTtl) || (has(self.subjectDeleteMarkerTtl) && (self.subjectDeleteMarkerTtl.contains(''d'') || duration(self.subjectDeleteMarkerTtl) > duration(''0s''))) || (has(self.allowMsgSchedules) && self.allowMsgSchedules) || (has(self.discard) && self.discard == ''new'') || (has(self.retention) && self.retention != ''limits''))'
+            - fieldPath: .mirror
+              message: mirror cannot be combined with sources
+              rule: '!has(self.mirror) || !has(self.sources) || size(self.sources) == 0'
+            - fieldPath: .subjects
+              message: a mirror has no subjects; remove mirror to promote the stream
+              rule: '!has(self.mirror) || !has(self.subjects)'
+            - fieldPath: .mirrorDirect
+              message: mirrorDirect needs mirror
+              rule: has(self.mirror) || !has(self.mirrorDirect) || !self.mirrorDirect
+            - fieldPath: .firstSequence
+              message: firstSequence cannot be combined with mirror
+              rule: '!has(self.mirror) || !has(self.firstSequence) || self.firstSequence <= 1'
+            - fieldPath: .allowMsgCounter
+              message: allowMsgCounter cannot be combined with mirror
+              rule: '!has(self.mirror) || !has(self.allowMsgCounter) || !self.allowMsgCounter'
+            - fieldPath: .allowMsgSchedules
+              message: allowMsgSchedules cannot be combined with mirror or sources
+              rule: '!(has(self.allowMsgSchedules) && self.allowMsgSchedules) || !(has(self.mirror) || (has(self.sources) && size(self.sources) > 0))'
           status:
             default:
               conditions:
@@ -571,6 +730,26 @@ spec:
                 format: int64
                 minimum: 0.0
                 type: integer
+              mirror:
+                description: Progress of a mirror. Absent without a leader.
+                properties:
+                  error:
+                    description: Why copying fails.
+                    type: string
+                  lag:
+                    description: Messages left to copy at the last contact. Up to ten minutes old, or about one minute after a tenfold change.
+                    format: int64
+                    minimum: 0.0
+                    type: integer
+                  name:
+                    description: Name of the origin stream.
+                    type: string
+                  remote:
+                    description: The remote that holds it. Absent for a stream in this cluster.
+                    type: string
+                required:
+                - name
+                type: object
               name:
                 description: Name of the stream in JetStream.
                 type: string
@@ -820,6 +999,30 @@ spec:
                 x-kubernetes-list-map-keys:
                 - node
                 x-kubernetes-list-type: map
+              sources:
+                description: Progress of each source, up to 256. Absent without a leader.
+                items:
+                  description: How far a stream has copied from one origin.
+                  properties:
+                    error:
+                      description: Why copying fails.
+                      type: string
+                    lag:
+                      description: Messages left to copy at the last contact. Up to ten minutes old, or about one minute after a tenfold change.
+                      format: int64
+                      minimum: 0.0
+                      type: integer
+                    name:
+                      description: Name of the origin stream.
+                      type: string
+                    remote:
+                      description: The remote that holds it. Absent for a stream in this cluster.
+                      type: string
+                  required:
+                  - name
+                  type: object
+                maxItems: 256
+                type: array
               subjects:
                 description: Subjects of the stream, as last seen on the server. Absent if there are more than 256.
                 items:
