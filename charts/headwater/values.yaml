@@ -44,6 +44,13 @@ accounts: {}
 users: {}
   # checkout: {grants: {publish: [orders]}}
 
+# Backup objects, in the same form.
+backups: {}
+  # nightly:
+  #   schedule: 0 3 * * *
+  #   storage: {s3: {bucket: backups, prefix: nightly, secretName: s3}}
+  #   retention: {keepWithin: 30d}
+
 # The pod of `helm test`: it publishes to the cluster and reads back what was confirmed.
 test:
   # Default: the cluster's image, else headwater with the chart's appVersion.

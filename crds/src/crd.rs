@@ -7,11 +7,11 @@ use kube::CustomResourceExt;
 use serde_json::{Value, json};
 
 pub use self::derived::{account, consumer, key_value, object_store, user};
-use crate::{Stream, StreamCluster};
+use crate::{Backup, Restore, Stream, StreamCluster};
 
 /// Every CRD, in the order in which they are installed.
 pub fn all() -> Vec<CustomResourceDefinition> {
-    vec![cluster(), stream(), consumer(), key_value(), object_store(), account(), user()]
+    vec![cluster(), stream(), consumer(), key_value(), object_store(), account(), user(), backup(), restore()]
 }
 
 /// The CRD of `StreamCluster`.
@@ -24,11 +24,22 @@ pub fn stream() -> CustomResourceDefinition {
     finish(Stream::crd())
 }
 
+/// The CRD of `Backup`.
+pub fn backup() -> CustomResourceDefinition {
+    finish(Backup::crd())
+}
+
+/// The CRD of `Restore`.
+pub fn restore() -> CustomResourceDefinition {
+    finish(Restore::crd())
+}
+
 /// What the derive cannot say.
 ///
 /// * `nullable` goes, so that the API server drops explicit nulls, and rules see "absent" only.
 /// * `status` gets a default: an object nobody has looked at says so, instead of counting as done.
 /// * So does `spec`: who applies an empty one takes back what was in it, which would leave null, and that is refused.
+///   A spec with required fields cannot be empty, and gets none.
 fn finish(crd: CustomResourceDefinition) -> CustomResourceDefinition {
     let mut value = serde_json::to_value(&crd).expect("a CRD is plain data");
     drop_nullable(&mut value);
@@ -36,7 +47,9 @@ fn finish(crd: CustomResourceDefinition) -> CustomResourceDefinition {
     for version in versions {
         for (part, default) in [("status", initial_status()), ("spec", json!({}))] {
             let schema = version.pointer_mut(&format!("/schema/openAPIV3Schema/properties/{part}"));
-            if let Some(schema) = schema.and_then(Value::as_object_mut) {
+            if let Some(schema) =
+                schema.and_then(Value::as_object_mut).filter(|schema| !schema.contains_key("required"))
+            {
                 schema.insert("default".into(), default);
             }
         }

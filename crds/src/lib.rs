@@ -1,5 +1,5 @@
 //! The Kubernetes kinds of Headwater: [`StreamCluster`], [`Stream`], [`Consumer`], [`KeyValue`], [`ObjectStore`],
-//! [`Account`] and [`User`].
+//! [`Account`], [`User`], [`Backup`] and [`Restore`].
 //!
 //! This crate holds the types, their validation rules (CEL, evaluated by the API server) and the
 //! translation of a `Stream` into a JetStream stream configuration. It does no IO and links no
@@ -10,6 +10,7 @@
 
 pub mod access;
 pub mod account;
+pub mod backup;
 pub mod bucket;
 pub mod cluster;
 pub mod consumer;
@@ -23,6 +24,7 @@ pub mod values;
 
 pub use access::{AccessStatus, UserSettings};
 pub use account::{Account, AccountSpec};
+pub use backup::{Backup, BackupSpec, Restore, RestoreSpec};
 pub use bucket::{Bucket, KeyValue, KeyValueSpec, ObjectStore, ObjectStoreSpec};
 pub use cluster::{
     ClusterOperation, ClusterOperationType, ClusterStep, ExternalCluster, NodeStatus, PodStatus, Rollout,

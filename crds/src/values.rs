@@ -27,6 +27,7 @@ pub fn schema() -> String {
             "objectStores": objects(&crd::object_store()),
             "accounts": objects(&crd::account()),
             "users": objects(&crd::user()),
+            "backups": objects(&crd::backup()),
             "test": {
                 "type": "object",
                 "additionalProperties": false,

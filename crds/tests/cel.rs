@@ -262,7 +262,7 @@ fn the_number_of_rules_is_the_number_tested() {
             _ => 0,
         }
     }
-    assert_eq!(count(&schema(&crd::stream())), 29);
+    assert_eq!(count(&schema(&crd::stream())), 41);
     assert_eq!(count(&schema(&crd::cluster())), 24);
 }
 
@@ -346,4 +346,26 @@ fn rules_of_mirrors_and_sources() {
         ("", "sources: [{name: A}], allowMsgSchedules: true", "mirror or sources"),
     ];
     check_changes(&crd::stream(), &streams);
+}
+
+#[test]
+fn rules_of_backups_and_restores() {
+    let shared = [
+        ("storage: {s3: {bucket: abc}}", "storage: {s3: {bucket: abc}}", ""),
+        ("", "streams: [A]", "immutable"),
+        ("", "storage: {}", "exactly one of s3"),
+        ("", "storage: {s3: {}, persistentVolumeClaim: {}}", "exactly one of s3"),
+        ("", "streams: [A], accounts: [a]", "cannot be combined"),
+    ];
+    check_changes(&crd::backup(), &shared);
+    check_changes(&crd::restore(), &shared);
+    let backups = [
+        ("schedule: a", "schedule: b, suspend: true, retention: {keepLast: 1}", ""),
+        ("schedule: a", "", "cannot be removed"),
+        ("schedule: a", "schedule: a, retention: {}", "retention needs"),
+        ("", "suspend: true", "need a schedule"),
+    ];
+    check_changes(&crd::backup(), &backups);
+    let renamed = "streams: [A], newName: B";
+    check_changes(&crd::restore(), &[(renamed, renamed, ""), ("", "newName: B", "exactly one entry")]);
 }

@@ -10,6 +10,7 @@ use clap::Parser;
 use tracing_subscriber::EnvFilter;
 
 mod access;
+mod backup;
 mod bucket;
 mod cli;
 mod cluster;

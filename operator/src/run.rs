@@ -22,7 +22,7 @@ use crate::stop::{self, until_stopped};
 use crate::telemetry::events::Events;
 use crate::telemetry::http::{self, Probes};
 use crate::telemetry::metrics::Metrics;
-use crate::{access, cluster, reconciler};
+use crate::{access, backup, cluster, reconciler};
 
 /// Longest wait for an answer of the API server to a call that must not be retried.
 const QUICK_TIMEOUT: Duration = Duration::from_secs(5);
@@ -138,8 +138,9 @@ async fn lead(
 async fn controllers(context: Arc<Context>, stop: watch::Receiver<bool>) -> anyhow::Result<()> {
     let streams = reconciler::controller::run(Arc::clone(&context), stop.clone());
     let access = Box::pin(access::controller::run(Arc::clone(&context), stop.clone()));
+    let backups = Box::pin(backup::controller::run(Arc::clone(&context), stop.clone()));
     let clusters = cluster::controller::run(context, stop.clone());
-    futures::future::join3(streams, access, clusters).await;
+    futures::future::join4(streams, access, backups, clusters).await;
     if *stop.borrow() {
         info!("controllers stopped");
         Ok(())

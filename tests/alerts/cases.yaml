@@ -103,3 +103,8 @@
   within: 615
   series:
     'headwater_operator_conditions{kind="streamcluster",condition="Stalled",status="True",reason="PodFailed"}': [0, 1]
+- alert: HeadwaterBackupOverdue
+  within: 615
+  series:
+    'headwater_operator_backup_age_seconds{backup_namespace="store",backup="nightly"}': [86400, 129601+15]
+    'headwater_operator_backup_max_age_seconds{backup_namespace="store",backup="nightly"}': [129600, 129600]

@@ -157,7 +157,7 @@ def prepare(world):
 def crds_install_without_a_warning(world):
     """the CRDs install under strict validation without a warning"""
     files = sorted((ROOT / "crds/yaml").glob("*.yaml"))
-    expect(len(files) == 7, f"seven files in crds/yaml, found {files}")
+    expect(len(files) == 9, f"nine files in crds/yaml, found {files}")
     for file in files:
         _, err = kubectl("apply", "--server-side", "--validate=strict", "-f", file)
         expect("Warning" not in err, f"{file.name}: {err}")
@@ -1113,6 +1113,8 @@ def alerts_and_panels_ask_for_what_is_exported(world):
     """every metric and label that an alert or a panel asks for is exported by a node or the operator"""
     # These have samples only with TLS: tests/alerts and certificates.py scrape them.
     exported = {f"headwater_{part}certificate_expiry_time_seconds": set() for part in ("", "operator_")}
+    # And these only with a scheduled Backup: backups.py scrapes them.
+    exported |= {f"headwater_operator_backup_{part}age_seconds": set() for part in ("", "max_")}
     for port in (world.operator.port, *(node.http for node in world.nodes)):
         for name, labels in re.findall(r"(?m)^(headwater_\w+)(?:\{(.*)\})? ", world.http(port, "/metrics")):
             exported.setdefault(name, set()).update(re.findall(r'(\w+)="', labels))

@@ -76,6 +76,7 @@ headwater:
     toolbox.env: [[{name: NATS_USER, value: me}], Deployment env.name="NATS_USER"]
     toolbox.resources: [{limits: {memory: 64Mi}}, Deployment limits.memory="64Mi"]
   - accounts: [{a: {maxStorage: 1Gi}}, Account spec.maxStorage="1Gi"]
+    backups: [{a: {storage: {s3: {bucket: abc, secretName: s}}}}, Backup spec.storage.s3.bucket="abc"]
     users: [{a: {grants: {publish: [s]}}}, User spec.grants.publish="s"]
     cluster: [{users: {enabled: true}}, Pod secretName="headwater-auth-file", Pod --auth-file]
     toolbox.enabled: [true, Deployment secretKeyRef.name="headwater-auth-file", Deployment env.name="NATS_PASSWORD"]

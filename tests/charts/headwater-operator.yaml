@@ -18,10 +18,10 @@ rules:
     # patch adds and removes the finalizer; nothing here creates or deletes any of these, or a StreamCluster.
     verbs: [get, list, watch, patch]
   - apiGroups: [headwater.dev]
-    resources: [streamclusters, accounts, users]
+    resources: [streamclusters, accounts, users, backups, restores]
     verbs: [get, list, watch]
   - apiGroups: [headwater.dev]
-    resources: [streams/status, consumers/status, keyvalues/status, objectstores/status, streamclusters/status, accounts/status, users/status]
+    resources: [streams/status, consumers/status, keyvalues/status, objectstores/status, streamclusters/status, accounts/status, users/status, backups/status, restores/status]
     verbs: [get, patch, update]
   - apiGroups: [headwater.dev]
     # Owner references that block deletion need the last one where the API server enforces their permission.
@@ -45,6 +45,13 @@ rules:
     resources: [persistentvolumeclaims]
     # patch grows a volume; no claim is ever deleted.
     verbs: [list, patch]
+  # Backups and Restores run in Jobs, which are deleted with their owners.
+  - apiGroups: [batch]
+    resources: [jobs]
+    verbs: [get, list, watch, create, patch]
+  - apiGroups: [batch]
+    resources: [cronjobs]
+    verbs: [get, create, patch]
   # The roll: pods leave through evictions; delete is for those that cannot run and would block their own repair.
   - apiGroups: [""]
     resources: [pods]

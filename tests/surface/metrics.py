@@ -28,7 +28,7 @@ def scraped(text: str) -> Iterator[Metric]:
 
 def of_operator(source: Path) -> Iterator[Metric]:
     """Reads the source, because most families have no samples until the operator reconciles against Kubernetes."""
-    code = rust(source, "operator/src/**/metrics.rs", "operator/src/**/census.rs")
+    code = rust(source, "operator/src/**/metrics.rs", "operator/src/**/census.rs", "operator/src/telemetry/backups.rs")
     structs = dict(re.findall(r"struct (\w+) \{(.*?)\}", code, re.S))
     call = r'registry\.register\w*\(\s*"(\w+)",\s*"(.*)",\s*(?:Unit::(\w+),\s*)?(?:self\.)?(\w+)'
     calls = re.findall(call, code)

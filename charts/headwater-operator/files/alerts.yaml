@@ -148,7 +148,7 @@ groups:
           summary: The operator cannot work on {{ $labels.kind }} objects
           description: The Kubernetes API refuses it or does not answer.
       - alert: HeadwaterObjectBlocked
-        expr: sum by (namespace, kind, reason) (headwater_operator_conditions{condition="Reconciling", status="True"}) > 0
+        expr: sum by (namespace, kind, reason) (headwater_operator_conditions{condition="Reconciling", status="True", reason!="Running"}) > 0
         for: 15m
         labels: {severity: warning}
         annotations:
@@ -161,3 +161,10 @@ groups:
         annotations:
           summary: "A {{ $labels.kind }} needs a person: {{ $labels.reason }}"
           description: "The condition Stalled of {{ $value }} objects gives this reason, and its message says what to change."
+      - alert: HeadwaterBackupOverdue
+        expr: headwater_operator_backup_age_seconds > headwater_operator_backup_max_age_seconds
+        for: 10m
+        labels: {severity: critical}
+        annotations:
+          summary: Backup {{ $labels.backup_namespace }}/{{ $labels.backup }} is overdue
+          description: The messages of the last {{ $value | humanizeDuration }} are in no backup of this schedule.

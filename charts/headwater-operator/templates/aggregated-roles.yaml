@@ -11,7 +11,7 @@ metadata:
     rbac.authorization.k8s.io/aggregate-to-admin: "true"
 rules:
   - apiGroups: [headwater.dev]
-    resources: [streams, consumers, keyvalues, objectstores, streamclusters, accounts, users]
+    resources: [streams, consumers, keyvalues, objectstores, streamclusters, accounts, users, backups, restores]
     verbs: [get, list, watch]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
@@ -24,7 +24,7 @@ metadata:
     rbac.authorization.k8s.io/aggregate-to-admin: "true"
 rules:
   - apiGroups: [headwater.dev]
-    resources: [streams, consumers, keyvalues, objectstores, streamclusters, accounts, users]
+    resources: [streams, consumers, keyvalues, objectstores, streamclusters, accounts, users, backups, restores]
     verbs: [create, update, patch, delete, deletecollection]
   - apiGroups: [headwater.dev]
     resources: [streamclusters/scale]

@@ -1,4 +1,4 @@
-{{- range $kind, $key := dict "Stream" "streams" "Consumer" "consumers" "KeyValue" "keyValues" "ObjectStore" "objectStores" "Account" "accounts" "User" "users" }}
+{{- range $kind, $key := dict "Stream" "streams" "Consumer" "consumers" "KeyValue" "keyValues" "ObjectStore" "objectStores" "Account" "accounts" "User" "users" "Backup" "backups" }}
 {{- range $name, $spec := get $.Values $key | default dict }}
 ---
 apiVersion: headwater.dev/v1alpha1

@@ -303,3 +303,34 @@ words! {
         SecretUnavailable,
     }
 }
+
+words! {
+    /// Reasons in the conditions of a `Backup` or a `Restore`.
+    #[non_exhaustive]
+    RunReason {
+        /// The last run succeeded.
+        Succeeded,
+        /// The schedule has not completed a run yet.
+        Scheduled,
+        /// The schedule starts no runs.
+        Suspended,
+        /// A Job is running.
+        Running,
+        /// A Job has no running pod: it is starting, cannot start, or waits to retry.
+        Pending,
+        /// The last run failed.
+        Failed,
+        /// The last successful backup is too old.
+        Overdue,
+        /// The StreamCluster does not exist.
+        ClusterNotFound,
+        /// The StreamCluster is not ready.
+        ClusterNotReady,
+        /// A Job or CronJob of another owner has the name.
+        NameTaken,
+        /// The operator or Kubernetes rejects the Job or CronJob that the spec leads to.
+        Refused,
+        /// Of a stream or bucket: it is not created while a Restore may bring it back.
+        AwaitingRestore,
+    }
+}

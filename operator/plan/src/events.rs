@@ -46,6 +46,8 @@ pub enum Reason {
     ReplicaRecovering,
     ReplicaFailed,
     LeftToAnother,
+    RunSucceeded,
+    RunFailed,
 }
 
 impl Reason {
@@ -89,6 +91,8 @@ impl Reason {
             Self::ReplicaRecovering => "ReplicaRecovering",
             Self::ReplicaFailed => "ReplicaFailed",
             Self::LeftToAnother => "LeftToAnother",
+            Self::RunSucceeded => "RunSucceeded",
+            Self::RunFailed => "RunFailed",
         }
     }
 
@@ -113,6 +117,7 @@ impl Reason {
             | Self::VolumeReplaced
             | Self::ReplaceBlocked
             | Self::CanaryFailed
+            | Self::RunFailed
             | Self::ReplicaFailed => true,
             Self::StreamCreated
             | Self::ConfigApplied
@@ -137,6 +142,7 @@ impl Reason {
             | Self::NodeLeaving
             | Self::NodeRemoved
             | Self::ReplicaRecovering
+            | Self::RunSucceeded
             | Self::LeftToAnother => false,
         }
     }

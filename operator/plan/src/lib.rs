@@ -15,6 +15,7 @@
 #![warn(clippy::unwrap_used, clippy::iter_over_hash_type)]
 
 pub mod access;
+pub mod backup;
 pub mod cluster;
 pub mod consumer;
 pub mod cordon;

@@ -24,7 +24,9 @@ use crate::step::{Plan, Step, WaitingOn};
 use crate::time::Now;
 use crate::wire::{Durability, LossKind};
 
-pub use blocked::{account_not_found, cluster_not_found, cluster_trouble, invalid, refused, unreachable};
+pub use blocked::{
+    account_not_found, awaiting_restore, cluster_not_found, cluster_trouble, invalid, refused, unreachable,
+};
 pub use details::{add_details, add_subjects};
 pub use warnings::{copy_warning, resource_warnings};
 pub use write::{INDEX_WRITE_BUSY_MS, INDEX_WRITE_LAG_MS, INDEX_WRITE_STEADY_MS, write_due};

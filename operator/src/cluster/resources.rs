@@ -24,11 +24,11 @@ use headwater_plan::cluster::security::SecurityPlan;
 use headwater_plan::roll::Budget;
 
 pub(crate) use config::ConfigProblem;
-pub(crate) use headwater_plan::cluster::names::{CLUSTER_LABEL, selector};
+pub(crate) use headwater_plan::cluster::names::{CLUSTER_LABEL, HTTP_PORT, selector};
 pub(crate) use network::policy_name;
 pub(crate) use overrides::check_overrides;
 pub(crate) use platform::Platform;
-pub(crate) use pods::{claim_size, founders};
+pub(crate) use pods::{claim_size, founders, security_context};
 pub(crate) use remotes::REMOTES_KEY;
 pub(crate) use revision::WantedSet;
 pub(crate) use secrets::{GeneratedSecret, admin_secret, generated_secrets, retained_metadata};
@@ -38,8 +38,6 @@ pub(crate) const MANAGED_BY: (&str, &str) = ("app.kubernetes.io/managed-by", "he
 
 /// For the other nodes.
 const CLUSTER_PORT: u16 = 6222;
-/// For probes, metrics and administration.
-pub(crate) const HTTP_PORT: u16 = 8222;
 
 /// One object, to be applied as it is.
 #[derive(Clone, Debug, PartialEq)]
@@ -147,7 +145,7 @@ fn merge(object: &mut Value, more: Value) {
 }
 
 /// What is not given is not applied, and so left to its default.
-fn drop_nulls(value: &mut Value) {
+pub(crate) fn drop_nulls(value: &mut Value) {
     match value {
         Value::Object(map) => {
             map.retain(|_, value| !value.is_null());

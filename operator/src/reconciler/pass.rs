@@ -12,8 +12,9 @@ use tokio::time::Instant;
 use headwater_crds::conditions::{AccessReason, find};
 use headwater_crds::{ConditionType, StreamCluster, StreamStatus};
 use headwater_plan::events::object_events;
-use headwater_plan::{Plan, StreamView, WaitingOn, status};
+use headwater_plan::{Plan, Step, StreamView, WaitingOn, status};
 
+use crate::backup::hold::awaited_restore;
 use crate::cluster::claim::Claim;
 use crate::kubernetes::definitions;
 use crate::kubernetes::writes::write_status;
@@ -23,7 +24,7 @@ use crate::reconciler::finalizer::{self, ClusterObject, Finality};
 use crate::reconciler::kind::{Freshness, Object, Status, Target};
 use crate::reconciler::owner;
 use crate::reconciler::requeue::Next;
-use crate::telemetry::metrics::Outcome;
+use crate::telemetry::metrics::{Kind, Outcome};
 
 /// Pause after a step, before looking at what it did.
 const AFTER_STEP: Duration = Duration::from_millis(400);
@@ -31,6 +32,8 @@ const AFTER_STEP: Duration = Duration::from_millis(400);
 const ACTIVE_POLL: Duration = Duration::from_secs(2);
 /// Pause while the cluster object is missing; its appearance triggers a reconcile anyway.
 const WITHOUT_CLUSTER: Duration = Duration::from_secs(15);
+/// Pause while a Restore may bring the stream back.
+const DURING_RESTORE: Duration = Duration::from_secs(5);
 /// How long a refused step is not tried again, as long as it stays the same step.
 const REFUSED_PAUSE: Duration = Duration::from_secs(60);
 /// How old the nodes' answers may be for a stream about which nothing is to be done. Its cluster's own looks are closer.
@@ -128,6 +131,14 @@ impl<T: Target, K: Object<Target = T>> Pass<'_, K> {
                 observed = self.observe(&target, &live, &observation, Freshness::Current).await;
                 planned = self.plan(&target, &observed);
             }
+        }
+        if K::KIND != Kind::Consumer
+            && matches!(planned.step, Some(Step::CreateStream { .. }))
+            && let Some(restore) = awaited_restore(&self.context.client, self.object.cluster(), target.object()).await?
+        {
+            let shared = status::awaiting_restore(self.generation(), &restore, self.shared().as_deref(), now());
+            self.publish_unplanned(shared).await?;
+            return Ok(Next::new(Outcome::Blocked, DURING_RESTORE));
         }
         if target.object().deleting && planned.is_done() {
             return self.finish_deletion(&target, T::entry(&mut observed)).await;

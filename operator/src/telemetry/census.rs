@@ -10,12 +10,13 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
-use headwater_crds::conditions::AccessReason;
+use headwater_crds::conditions::{AccessReason, RunReason};
 use headwater_crds::{
-    ClusterReason, Condition, ConditionType, Reason, StreamCluster, StreamClusterSpec, StreamClusterStatus,
+    Backup, ClusterReason, Condition, ConditionType, Reason, StreamCluster, StreamClusterSpec, StreamClusterStatus,
 };
 
 use crate::reconciler::requeue::Guarded;
+use crate::telemetry::backups::BackupGauges;
 use crate::telemetry::metrics::Kind;
 
 /// The names in `status.security.certificates`.
@@ -58,6 +59,7 @@ pub(crate) struct Census {
     operations: Family<OperationLabels, Gauge>,
     pods: Family<PodLabels, Gauge>,
     expiries: Family<CertificateLabels, Gauge>,
+    backups: BackupGauges,
 }
 
 impl std::fmt::Debug for Census {
@@ -68,6 +70,7 @@ impl std::fmt::Debug for Census {
 
 impl Census {
     pub(crate) fn register(&self, registry: &mut Registry) {
+        self.backups.register(registry);
         registry.register("conditions", "Objects by condition, status and reason", self.conditions.clone());
         registry.register("operations", "Clusters by operation in progress and step", self.operations.clone());
         registry.register(
@@ -98,6 +101,12 @@ impl Census {
                     census.count_conditions(kind, conditions);
                 }
             }
+        }));
+    }
+
+    pub(crate) fn follow_backups(&self, backups: Store<Guarded<Backup>>) {
+        self.kinds.lock().unwrap_or_else(PoisonError::into_inner).push(Box::new(move |census: &Self| {
+            census.backups.set(backups.state().iter().filter_map(|backup| backup.0.as_ref().ok()));
         }));
     }
 
@@ -156,9 +165,17 @@ impl Census {
 /// The reason, if it is one that this operator writes.
 fn reason(kind: Kind, text: &str) -> &'static str {
     let known = match kind {
-        Kind::Stream | Kind::Consumer | Kind::KeyValue | Kind::ObjectStore | Kind::Account | Kind::User => {
+        Kind::Stream
+        | Kind::Consumer
+        | Kind::KeyValue
+        | Kind::ObjectStore
+        | Kind::Account
+        | Kind::User
+        | Kind::Backup
+        | Kind::Restore => {
+            let runs = RunReason::ALL.iter().map(|reason| reason.as_str());
             let access = AccessReason::ALL.iter().map(|reason| reason.as_str());
-            Reason::ALL.iter().map(|reason| reason.as_str()).chain(access).find(|reason| *reason == text)
+            Reason::ALL.iter().map(|reason| reason.as_str()).chain(access).chain(runs).find(|reason| *reason == text)
         }
         // What keeps both has the words of both.
         Kind::StreamCluster => {

@@ -1,4 +1,4 @@
-//! The catalogue of the operator's own metrics. Labels come from closed sets only: never an object's name or an error's text.
+//! The catalogue of the operator's own metrics. Labels come from closed sets, except for the names of scheduled Backups.
 
 use std::fmt::Write as _;
 use std::time::Duration;
@@ -38,6 +38,8 @@ label_values! {
         ObjectStore = "objectstore",
         Account = "account",
         User = "user",
+        Backup = "backup",
+        Restore = "restore",
     }
 }
 

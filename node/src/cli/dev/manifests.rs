@@ -127,6 +127,7 @@ impl Manifests {
                 "StreamCluster" => {
                     self.note(place, "a StreamCluster is for Kubernetes; this command runs its own".to_owned())
                 }
+                "Backup" | "Restore" => self.note(place, format!("this {kind} is skipped: use `headwater backup`")),
                 "Account" | "User" => {
                     self.note(place, format!("this {kind} is skipped: this command's nodes have no authentication"))
                 }

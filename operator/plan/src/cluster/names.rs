@@ -45,3 +45,11 @@ pub fn admin_tls_name(namespace: &str, cluster: &str) -> String {
 pub fn admin_ca(cluster: &str) -> String {
     format!("{cluster}-admin-ca")
 }
+
+/// The port for probes, metrics and administration.
+pub const HTTP_PORT: u16 = 8222;
+
+/// Name of the Secret with the token that administrative calls carry.
+pub fn admin_secret(cluster: &str) -> String {
+    format!("{cluster}-admin")
+}

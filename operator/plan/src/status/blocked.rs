@@ -1,6 +1,6 @@
 //! Status of objects that are not planned at all: what is wrong, and what would help.
 
-use headwater_crds::conditions::{AccessReason, find};
+use headwater_crds::conditions::{AccessReason, RunReason, find};
 use headwater_crds::{Condition, ConditionStatus, ConditionType, Reason, StreamStatus};
 
 use super::keep_data_lost;
@@ -39,6 +39,12 @@ pub fn account_not_found(generation: i64, account: &str, previous: Option<&Strea
     let text =
         format!("spec.account: the nodes have no account {account} yet; an Account or their auth file must define it");
     blocked(generation, (ConditionStatus::False, AccessReason::AccountNotFound.as_str(), &text), None, previous, now)
+}
+
+/// The status of an object whose stream is not created, because a Restore may bring it back.
+pub fn awaiting_restore(generation: i64, restore: &str, previous: Option<&StreamStatus>, now: Now) -> StreamStatus {
+    let text = format!("waiting for Restore {restore} to succeed; delete it to start with an empty stream");
+    blocked(generation, (ConditionStatus::False, RunReason::AwaitingRestore.as_str(), &text), None, previous, now)
 }
 
 /// What the StreamCluster says is wrong with it, for a stream that cannot be asked for: whoever looks at the stream should

@@ -1,6 +1,7 @@
 //! The planner against a model of a cluster: transcripts to read, properties to try to break.
 
 mod access;
+mod backup;
 mod features;
 mod kinds;
 mod lint;

@@ -4,6 +4,8 @@ use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use serde_json::{Value, json};
 
+use headwater_plan::backup::CLIENT_LABEL;
+
 use super::overrides::overridden;
 use super::{Blueprint, CLIENT_PORT, CLUSTER_LABEL, CLUSTER_PORT, HTTP_PORT, Manifest, match_labels};
 
@@ -43,6 +45,7 @@ pub(crate) fn policy_name(cluster: &str) -> &str {
 pub(super) fn policy(cluster: &Blueprint<'_>) -> Option<Manifest> {
     let wanted = cluster.spec.network_policy.as_ref().and_then(|policy| policy.enabled).unwrap_or(true);
     let nodes = json!({"podSelector": match_labels(cluster.name)});
+    let jobs = json!({"podSelector": {"matchLabels": {CLIENT_LABEL: cluster.name}}});
     let anywhere =
         |app: &str| json!({"namespaceSelector": {}, "podSelector": {"matchLabels": {"app.kubernetes.io/name": app}}});
     let port = |port: u16| json!([{"protocol": "TCP", "port": port}]);
@@ -50,7 +53,7 @@ pub(super) fn policy(cluster: &Blueprint<'_>) -> Option<Manifest> {
         {"ports": port(CLIENT_PORT)},
         {"ports": port(CLUSTER_PORT), "from": [nodes]},
         // Changes need the token as well.
-        {"ports": port(HTTP_PORT), "from": [nodes, anywhere("headwater-operator"), anywhere("prometheus")]},
+        {"ports": port(HTTP_PORT), "from": [nodes, anywhere("headwater-operator"), anywhere("prometheus"), jobs]},
     ]);
     let spec = json!({"podSelector": match_labels(cluster.name), "policyTypes": ["Ingress"], "ingress": ingress});
     wanted.then(|| cluster.manifest::<NetworkPolicy>(policy_name(cluster.name), json!({"spec": spec})))

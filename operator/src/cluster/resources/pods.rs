@@ -6,6 +6,7 @@ use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use kube_client::ResourceExt as _;
 use serde_json::{Value, json};
 
+use headwater_crds::StreamClusterSpec;
 use headwater_crds::cluster::{Quantity, RawObject, Resources};
 use headwater_plan::cluster::security::PEER_TLS_DEFAULT_ANNOTATION;
 use headwater_plan::roll::Budget;
@@ -115,14 +116,7 @@ fn template(cluster: &Blueprint<'_>, settings: &str) -> Value {
         // Their names would begin with HEADWATER_, as a node's settings do.
         "enableServiceLinks": false,
         "terminationGracePeriodSeconds": GRACE_SECONDS,
-        "securityContext": {
-            "runAsNonRoot": true,
-            "runAsUser": USER,
-            "runAsGroup": USER,
-            "fsGroup": USER,
-            "fsGroupChangePolicy": "OnRootMismatch",
-            "seccompProfile": {"type": "RuntimeDefault"},
-        },
+        "securityContext": default_security_context(),
         "affinity": affinity(cluster),
         "nodeSelector": spec.node_selector,
         "tolerations": spec.tolerations,
@@ -130,6 +124,23 @@ fn template(cluster: &Blueprint<'_>, settings: &str) -> Value {
         "containers": [security::secured(cluster, container(cluster))],
         "volumes": [{"name": "settings", "projected": {"defaultMode": FILE_MODE, "sources": config::sources(cluster)}}],
     }})
+}
+
+fn default_security_context() -> Value {
+    json!({
+        "runAsNonRoot": true,
+        "runAsUser": USER,
+        "runAsGroup": USER,
+        "fsGroup": USER,
+        "fsGroupChangePolicy": "OnRootMismatch",
+        "seccompProfile": {"type": "RuntimeDefault"},
+    })
+}
+
+/// The security context of the nodes' pods, after the spec's overrides.
+pub(crate) fn security_context(spec: &StreamClusterSpec) -> Value {
+    let template = json!({"spec": {"securityContext": default_security_context()}});
+    overridden(template, spec.pod_template.as_ref())["spec"]["securityContext"].take()
 }
 
 fn container(cluster: &Blueprint<'_>) -> Value {

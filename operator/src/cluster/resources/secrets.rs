@@ -7,6 +7,8 @@ use k8s_openapi::api::core::v1::Secret;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use rand::RngCore as _;
 
+pub(crate) use headwater_plan::cluster::names::admin_secret;
+
 use super::labels;
 
 /// Key of the token that administrative calls carry.
@@ -15,11 +17,6 @@ pub(super) const ADMIN_KEY: &str = "token";
 pub(super) const PEERS_KEY: &str = "secret";
 /// 256 bits.
 const SECRET_BYTES: usize = 32;
-
-/// Name of the Secret with the token that administrative calls carry.
-pub(crate) fn admin_secret(cluster: &str) -> String {
-    format!("{cluster}-admin")
-}
 
 /// Name of the Secret that the nodes prove to each other to know.
 pub(super) fn peers_secret(cluster: &str) -> String {

@@ -1,0 +1,115 @@
+//! Watches Backups, Restores and their Jobs.
+
+use std::fmt::Debug;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::{FutureExt as _, StreamExt as _};
+use k8s_openapi::NamespaceResourceScope;
+use k8s_openapi::api::batch::v1::Job;
+use kube_client::{Resource, ResourceExt as _};
+use kube_runtime::controller::{Action, Config, Controller};
+use kube_runtime::reflector::{self, ObjectRef, store::Writer};
+use kube_runtime::{WatchStreamExt as _, watcher};
+use serde::de::DeserializeOwned;
+use tokio::sync::watch;
+use tracing::debug;
+
+use headwater_crds::{Backup, Restore};
+use headwater_plan::backup::{NAME_LABEL, Task};
+
+use super::pass;
+use crate::cluster::detect;
+use crate::cluster::resources::Platform;
+use crate::kubernetes::{definitions, watches};
+use crate::reconciler::context::Context;
+use crate::reconciler::controller::shrink;
+use crate::reconciler::requeue::{Failure, Guarded, after_failure, readable, within};
+use crate::stop::until_stopped;
+use crate::telemetry::metrics::Kind;
+
+/// Objects of one kind reconciled at a time.
+const CONCURRENCY: u16 = 8;
+const DEADLINE: Duration = Duration::from_secs(30);
+
+/// A kind that runs in Jobs.
+pub(super) trait Runnable:
+    Resource<DynamicType = (), Scope = NamespaceResourceScope> + Clone + Debug + DeserializeOwned + Send + Sync + 'static
+{
+    const KIND: Kind;
+
+    fn task(&self) -> Task<'_>;
+}
+
+impl Runnable for Backup {
+    const KIND: Kind = Kind::Backup;
+
+    fn task(&self) -> Task<'_> {
+        self.into()
+    }
+}
+
+impl Runnable for Restore {
+    const KIND: Kind = Kind::Restore;
+
+    fn task(&self) -> Task<'_> {
+        self.into()
+    }
+}
+
+/// Runs until `stop`. A pass can be interrupted anywhere.
+pub(crate) async fn run(context: Arc<Context>, stop: watch::Receiver<bool>) {
+    let (backups, backup_writer) = reflector::store::<Guarded<Backup>>();
+    let (restores, restore_writer) = reflector::store::<Guarded<Restore>>();
+    let census = &context.metrics.census;
+    census.follow(Kind::Backup, backups.clone(), |it| Some(&it.status.as_ref()?.conditions));
+    census.follow(Kind::Restore, restores, |it| Some(&it.status.as_ref()?.conditions));
+    census.follow_backups(backups);
+    let both = async {
+        let platform = detect::platform(&context.quick).await;
+        futures::future::join(
+            control(&context, platform, backup_writer).boxed_local(),
+            control(&context, platform, restore_writer).boxed_local(),
+        )
+        .await;
+    };
+    tokio::select! {
+        () = both => {}
+        () = until_stopped(stop) => {}
+    }
+}
+
+async fn control<K: Runnable>(context: &Arc<Context>, platform: Platform, writer: Writer<Guarded<K>>) {
+    definitions::until_listable(context.api::<K>()).await;
+    let reader = writer.as_reader();
+    let objects = watches::watch(context.api::<Guarded<K>>(), watcher::Config::default())
+        .modify(shrink)
+        .reflect(writer)
+        .applied_objects();
+    let jobs = watches::watch(context.api::<Job>(), watcher::Config::default().labels(NAME_LABEL)).touched_objects();
+    Controller::for_stream(objects, reader)
+        .with_config(Config::default().concurrency(CONCURRENCY))
+        .watches_stream(jobs, |job| Some(ObjectRef::new(job.labels().get(NAME_LABEL)?).within(&job.namespace()?)))
+        .run(
+            move |object, context| reconcile(object, context, platform),
+            |object, failure, context| after_failure::<K>(K::KIND, &object, failure, &context),
+            Arc::clone(context),
+        )
+        .for_each(|ended| async move {
+            if let Err(error) = ended {
+                // Failed reconciles and watches are logged where they happen.
+                debug!(kind = ?K::KIND, %error, "controller");
+            }
+        })
+        .await;
+}
+
+async fn reconcile<K: Runnable>(
+    object: Arc<Guarded<K>>,
+    context: Arc<Context>,
+    platform: Platform,
+) -> Result<Action, Failure> {
+    let Some(object) = readable::<K>(&context, K::KIND, &object) else { return Ok(Action::requeue(context.resync)) };
+    let uid = object.uid().unwrap_or_default();
+    within(DEADLINE, &context, K::KIND, &uid, pass::reconcile(&context, platform, object).boxed()).await
+}
