@@ -81,7 +81,7 @@ pub struct RestoreSpec {
     #[schemars(range(min = 1))]
     pub up_to_sequence: Option<i64>,
 
-    /// Restore a single stream under this name, as `NAME` or `ACCOUNT/NAME`.
+    /// Restore a single stream under this name: `NAME` in its own account, or `ACCOUNT/NAME`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 320), regex(pattern = STREAM))]
     pub new_name: Option<String>,
@@ -94,4 +94,15 @@ pub struct RestoreSpec {
     /// Settings of the Jobs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub job: Option<JobSettings>,
+}
+
+impl RestoreSpec {
+    /// `newName`, with the account of the original unless it names one. A bare name would mean the global account.
+    pub fn qualified_new_name(&self) -> Option<String> {
+        let name = self.new_name.as_ref()?;
+        Some(match self.streams.iter().flatten().find_map(|original| original.split_once('/')) {
+            Some((account, _)) if !name.contains('/') => format!("{account}/{name}"),
+            _ => name.clone(),
+        })
+    }
 }

@@ -20,9 +20,6 @@ pub fn holds_creation(restore: &Restore, cluster: &str, account: &str, stream: &
     let Some(streams) = &spec.streams else {
         return spec.accounts.as_ref().is_none_or(|accounts| accounts.iter().any(|each| each == account));
     };
-    streams.iter().any(|selected| {
-        let original = selected.split_once('/').unwrap_or((ACCOUNT, selected));
-        let renamed = spec.new_name.as_deref().map(|name| name.split_once('/').unwrap_or((original.0, name)));
-        renamed.unwrap_or(original) == (account, stream)
-    })
+    let is_meant = |name: &String| name.split_once('/').unwrap_or((ACCOUNT, name)) == (account, stream);
+    spec.qualified_new_name().as_ref().map_or_else(|| streams.iter().any(is_meant), is_meant)
 }

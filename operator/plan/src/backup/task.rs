@@ -80,7 +80,7 @@ impl<'a> From<&'a Restore> for Task<'a> {
         args.add("replicas", spec.replicas);
         args.add("up-to-time", spec.up_to_time.as_ref());
         args.add("up-to-seq", spec.up_to_sequence);
-        args.add("as", spec.new_name.as_ref());
+        args.add("as", spec.qualified_new_name());
         args.add("subject", spec.subjects.iter().flatten());
         args.switch("no-consumers", spec.consumers == Some(false));
         let (status, settings) = (status.clone().unwrap_or_default(), spec.job.clone().unwrap_or_default());

@@ -149,6 +149,7 @@ fn a_restore_holds_back_only_the_streams_that_it_may_create() {
         ("streams: [A, shop/S]", true),
         ("streams: [S]", false),
         ("streams: [shop/S], newName: COPY", false),
+        ("streams: [shop/A], newName: S", true),
         ("streams: [A], newName: shop/S", true),
     ] {
         assert_eq!(holds_creation(&restore(spec), "headwater", "shop", "S"), expected, "{spec}");
