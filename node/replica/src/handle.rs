@@ -2,6 +2,7 @@
 
 mod consumers;
 mod copies;
+mod export;
 mod reads;
 mod report;
 mod transfer;

@@ -106,6 +106,8 @@ kinds! {
     AccountUsage = 0x52,
     /// Fetches messages for a mirror or source, or imports them. Format level 3.
     Copy = 0x58,
+    /// A step of a backup or restore. Format level 3.
+    Backup = 0x5c,
 }
 
 impl Kind {

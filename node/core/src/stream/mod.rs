@@ -38,7 +38,7 @@ pub use command::{
 };
 pub use consumers::StreamView;
 pub use dedup::DedupWindow;
-pub use image::{IMAGE_VERSION, ImageCapture, Lost, Mismatch};
+pub use image::{IMAGE_VERSION, ImageCapture, Lost, Mismatch, Restoration, RestorePoint, Span};
 pub use limits::{Discard, Limits, Retention, Settings, StorageKind, stored_len};
 pub use origin::{Advance, Cursor, Origin, OriginId};
 pub use queries::StreamCounts;
