@@ -105,16 +105,22 @@ spec:
                     type: string
                 type: object
               newName:
-                description: Restore a single stream under this name, as `NAME` or `ACCOUNT/NAME`.
+                description: 'Restore a single stream under this name: `NAME` in its own account, or `ACCOUNT/NAME`.'
                 maxLength: 320
                 pattern: ^((\$G|[A-Za-z0-9_-]+)/)?[^\s.*>/\\]+$
                 type: string
+              placement:
+                description: 'Keep the placement tags. Set it to false for a cluster that lacks them. Default: true.'
+                type: boolean
               replicas:
                 description: 'Replicas of each stream. Default: as backed up, and at most the cluster''s size.'
                 format: int32
                 maximum: 5.0
                 minimum: 1.0
                 type: integer
+              skipExisting:
+                description: 'Leave existing streams as they are and restore the others, instead of failing. Default: false.'
+                type: boolean
               storage:
                 description: Where the backups are kept.
                 properties:

@@ -54,6 +54,9 @@ def a_restore_never_overwrites(world: World) -> None:
     apply_all(manifest("Restore", "part", storage=VOLUME, consumers=False, **part))
     succeeds(world, "Restore", "part")
     expect(stream_info(world, "part")["state"]["messages"] == 2, "upToSequence had no effect")
+    js(world, "STREAM.DELETE.ORIGIN")
+    apply_all(manifest("Restore", "rest", storage=VOLUME, skipExisting=True, placement=False))
+    expect(succeeds(world, "Restore", "rest")["streams"] == 1, "not only the missing stream was restored")
     expect(not get("job", "once-backup"), "the finished Backup ran again")
 
 

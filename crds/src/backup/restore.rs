@@ -71,6 +71,14 @@ pub struct RestoreSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub consumers: Option<bool>,
 
+    /// Keep the placement tags. Set it to false for a cluster that lacks them. Default: true.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub placement: Option<bool>,
+
+    /// Leave existing streams as they are and restore the others, instead of failing. Default: false.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub skip_existing: Option<bool>,
+
     /// Omit the messages stored after this time (RFC 3339).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 64), extend("format" = "date-time"))]

@@ -83,6 +83,8 @@ impl<'a> From<&'a Restore> for Task<'a> {
         args.add("as", spec.qualified_new_name());
         args.add("subject", spec.subjects.iter().flatten());
         args.switch("no-consumers", spec.consumers == Some(false));
+        args.switch("no-placement", spec.placement == Some(false));
+        args.switch("skip-existing", spec.skip_existing == Some(true));
         let (status, settings) = (status.clone().unwrap_or_default(), spec.job.clone().unwrap_or_default());
         Self {
             kind: "Restore",
