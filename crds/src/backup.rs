@@ -89,8 +89,8 @@ pub struct BackupSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub suspend: Option<bool>,
 
-    /// Age of the last successful backup at which the schedule is overdue, such as `3h`. Default: 36h for a schedule
-    /// that runs every day, 8d for one that runs every week, otherwise 32d.
+    /// Age of the last successful backup at which the schedule is overdue, such as `3h`. Default: 3h, 36h, 8d or 32d
+    /// for a schedule that runs every hour, day, week or month; 1.5 intervals plus 1h for `@every`; otherwise 367d.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 8), regex(pattern = SPAN))]
     pub overdue_after: Option<String>,

@@ -164,6 +164,8 @@ use crate::units;
         .message("mirror cannot be combined with sources").field_path(".mirror"),
     validation = Rule::new("!has(self.mirror) || !has(self.subjects)")
         .message("a mirror has no subjects; remove mirror to promote the stream").field_path(".subjects"),
+    validation = Rule::new("has(self.mirror) || !has(oldSelf.mirror) || has(self.subjects)")
+        .message("removing mirror promotes the stream, which then needs subjects").field_path(".subjects"),
     validation = Rule::new("has(self.mirror) || !has(self.mirrorDirect) || !self.mirrorDirect")
         .message("mirrorDirect needs mirror").field_path(".mirrorDirect"),
     validation = Rule::new("!has(self.mirror) || !has(self.firstSequence) || self.firstSequence <= 1")
@@ -280,8 +282,8 @@ pub struct StreamSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub allow_direct: Option<bool>,
 
-    /// Keep a read-only copy of another stream, with its sequences. Fixed at creation. Removing the field promotes the
-    /// copy to a writable stream, which cannot be undone.
+    /// Keep a read-only copy of another stream, with its sequences. Fixed at creation. Replacing the field with
+    /// `subjects` promotes the copy to a writable stream, which cannot be undone.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mirror: Option<Origin>,
 

@@ -262,7 +262,7 @@ fn the_number_of_rules_is_the_number_tested() {
             _ => 0,
         }
     }
-    assert_eq!(count(&schema(&crd::stream())), 41);
+    assert_eq!(count(&schema(&crd::stream())), 42);
     assert_eq!(count(&schema(&crd::cluster())), 24);
 }
 
@@ -327,7 +327,7 @@ fn an_open_cluster_is_not_closed_by_accident() {
 #[test]
 fn rules_of_mirrors_and_sources() {
     let shared = [
-        ("mirror: {name: x, remote: east}", "", ""),
+        ("mirror: {name: x, remote: east}", "subjects: [a]", ""),
         ("sources: [{name: A}]", "sources: [{name: A, filterSubject: a}, {name: B, optStartSeq: 2}]", ""),
         ("", "mirror: {name: A}, sources: [{name: B}]", "mirror cannot be combined with sources"),
         ("", "mirror: {name: A, remote: a, externalApiPrefix: $JS.a.API}", "remote cannot be"),
@@ -336,10 +336,14 @@ fn rules_of_mirrors_and_sources() {
     ];
     check_changes(&crd::stream(), &shared);
     check_changes(&crd::key_value(), &shared);
-    check_changes(&crd::key_value(), &[("mirror: {name: other}", "", "mirror cannot be removed")]);
+    check_changes(
+        &crd::key_value(),
+        &[("mirror: {name: other, subjectTransforms: []}", "", "mirror cannot be removed")],
+    );
     let streams = [
         ("mirror: {name: A}, mirrorDirect: true", "subjects: [a]", ""),
         ("", "mirror: {name: A}, subjects: [a]", "a mirror has no subjects"),
+        ("mirror: {name: A}", "", "then needs subjects"),
         ("", "mirrorDirect: true", "mirrorDirect needs mirror"),
         ("", "mirror: {name: A}, firstSequence: 2", "firstSequence cannot be combined"),
         ("", "mirror: {name: A}, allowMsgCounter: true", "allowMsgCounter cannot be combined with mirror"),

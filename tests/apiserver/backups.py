@@ -26,6 +26,7 @@ def succeeds(world: World, kind: str, name: str, job: str = "") -> Any:
 def a_restore_never_overwrites(world: World) -> None:
     """a Backup runs once; a Restore fails on an existing stream, is retried, and keeps a manifest from creating it"""
     create(world, "saved")
+    create(world, "second")
     publish(world, "saved", 5)
     apply_all(manifest("Backup", "once", storage=VOLUME, accounts=["$G"]))
     taken = succeeds(world, "Backup", "once")
@@ -40,11 +41,14 @@ def a_restore_never_overwrites(world: World) -> None:
     expect(stream_info(world, "saved")["state"]["messages"] == 6, "the stream was overwritten")
 
     js(world, "STREAM.DELETE.saved")
-    kubectl("delete", "job", "back-restore")
-    reaches("Restore", "back", "Ready", "False", "Pending")
     apply_all(manifest("Stream", "saved"), manifest("Stream", "unrelated"))
     reaches("Stream", "saved", "Ready", "False", "AwaitingRestore", "Restore back")
     converged("Stream", "unrelated")
+    apply_all(manifest("Backup", "held", storage=VOLUME, schedule="0 0 31 2 *"))
+    reaches("Backup", "held", "Ready", "False", "AwaitingRestore")
+    suspended = ("get", "cronjob", "held-backup", "-o", "jsonpath={.spec.suspend}")
+    expect(kubectl(*suspended)[0] == "true", "the schedule runs during the restore")
+    kubectl("delete", "job", "back-restore")
     expect(succeeds(world, "Restore", "back")["messages"] == 5, "the status has another count")
     poke("Stream", "saved")
     converged("Stream", "saved")
@@ -54,9 +58,10 @@ def a_restore_never_overwrites(world: World) -> None:
     apply_all(manifest("Restore", "part", storage=VOLUME, consumers=False, **part))
     succeeds(world, "Restore", "part")
     expect(stream_info(world, "part")["state"]["messages"] == 2, "upToSequence had no effect")
-    js(world, "STREAM.DELETE.ORIGIN")
+    js(world, "STREAM.DELETE.second")
     apply_all(manifest("Restore", "rest", storage=VOLUME, skipExisting=True, placement=False))
     expect(succeeds(world, "Restore", "rest")["streams"] == 1, "not only the missing stream was restored")
+    wait_until(TIMEOUT, "the schedule resumes", lambda: kubectl(*suspended)[0] == "false")
     expect(not get("job", "once-backup"), "the finished Backup ran again")
 
 

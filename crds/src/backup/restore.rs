@@ -59,7 +59,7 @@ pub struct RestoreSpec {
 
     /// The backup to restore, as in a Backup's `status.lastSuccess.id`. Default: the newest in `storage`.
     #[serde(rename = "backupID", default, skip_serializing_if = "Option::is_none")]
-    #[schemars(length(max = 128), regex(pattern = r"^[A-Za-z0-9._-]+$"))]
+    #[schemars(length(max = 128), regex(pattern = r"^[A-Za-z0-9][A-Za-z0-9._-]*$"))]
     pub backup_id: Option<String>,
 
     /// Replicas of each stream. Default: as backed up, and at most the cluster's size.
@@ -105,7 +105,7 @@ pub struct RestoreSpec {
 }
 
 impl RestoreSpec {
-    /// `newName`, with the account of the original unless it names one. A bare name would mean the global account.
+    /// `newName`, with the account of the original unless it names one.
     pub fn qualified_new_name(&self) -> Option<String> {
         let name = self.new_name.as_ref()?;
         Some(match self.streams.iter().flatten().find_map(|original| original.split_once('/')) {

@@ -28,7 +28,8 @@ pub fn key_value() -> CustomResourceDefinition {
         let bucket = "(has(self.spec.bucket) ? self.spec.bucket : self.metadata.name)";
         rules.push(json!({
             "rule": format!(
-                "has(self.spec.mirror) || !has(oldSelf.spec.mirror) || has(oldSelf.spec.mirror.subjectTransforms) \
+                "has(self.spec.mirror) || !has(oldSelf.spec.mirror) || (has(oldSelf.spec.mirror.subjectTransforms) \
+                 && oldSelf.spec.mirror.subjectTransforms.exists(t, has(t.dest))) \
                  || oldSelf.spec.mirror.name == {bucket} || oldSelf.spec.mirror.name == 'KV_' + {bucket}"
             ),
             "message": "spec.mirror cannot be removed: the keys are stored under the origin's name, where clients of \

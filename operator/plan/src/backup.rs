@@ -6,7 +6,7 @@ mod status;
 mod task;
 mod workload;
 
-pub use hold::holds_creation;
+pub use hold::{holds_creation, holds_schedules};
 pub use status::{Obstacle, report};
 pub use task::{Schedule, Task};
 pub use workload::{CLIENT_LABEL, NAME_LABEL, OWNER_LABEL, workload};

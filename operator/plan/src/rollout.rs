@@ -91,7 +91,13 @@ fn configuration(desired: &Desired, observed: &Observed, server: &ServerStream) 
         (Allowed::Report, _) => return Decision::Settled(drift(&changes)),
         (Allowed::Nothing { owner }, _) => Plan::wait(vec![WaitingOn::AdoptionRefused { owner }]),
         (Allowed::Adopt { previous, unchanged: true }, _) => {
-            Plan::step(Step::Adopt { config: server.config.clone(), changes: Vec::new(), generation, previous })
+            let mut stored = server.config.clone();
+            if config["metadata"][META_DECLARED].is_null()
+                && let Some(Value::Object(metadata)) = stored.get_mut("metadata")
+            {
+                metadata.remove(META_DECLARED);
+            }
+            Plan::step(Step::Adopt { config: stored, changes: Vec::new(), generation, previous })
         }
         (_, Some(fixed)) => Plan::wait(vec![fixed]),
         (Allowed::Adopt { previous, .. }, None) => {

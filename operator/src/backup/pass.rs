@@ -12,10 +12,11 @@ use serde_json::Value;
 use headwater_crds::backup::RunStatus;
 use headwater_crds::conditions::{RunReason, find};
 use headwater_crds::{ConditionStatus, ConditionType, StreamCluster};
-use headwater_plan::backup::{OWNER_LABEL, Obstacle, Task, report, workload};
+use headwater_plan::backup::{OWNER_LABEL, Obstacle, Task, holds_schedules, report, workload};
 use headwater_plan::events::Reason;
 
 use super::controller::Runnable;
+use super::hold::awaited_restore;
 use crate::cluster::claim::Claim;
 use crate::cluster::resources::{Platform, drop_nulls, security_context};
 use crate::kubernetes::writes::{code, error_message, write_status};
@@ -54,6 +55,7 @@ pub(super) async fn reconcile<K: Runnable>(context: &Context, platform: Platform
     let mut obstacle = None;
     if task.schedule.is_some() || jobs.is_empty() {
         obstacle = match wanted(context, platform, &task, cluster) {
+            Ok(manifest) if task.schedule.is_some() => apply_schedule(client, &namespace, &task, manifest).await?,
             Ok(manifest) => apply(client, &namespace, &task, &manifest).await?,
             Err(obstacle) => Some(obstacle),
         };
@@ -89,6 +91,22 @@ fn wanted(
     let mut manifest = workload(task, &cluster, &context.node_image, &security_context(&cluster.spec))?;
     drop_nulls(&mut manifest);
     Ok(manifest)
+}
+
+/// Applies the CronJob, suspended while the cluster is being restored.
+async fn apply_schedule(
+    client: &Client,
+    namespace: &str,
+    task: &Task<'_>,
+    mut manifest: Value,
+) -> Result<Option<Obstacle>> {
+    let restore = awaited_restore(client, namespace, |restore| holds_schedules(restore, task.cluster)).await?;
+    if restore.is_some() {
+        manifest["spec"]["suspend"] = true.into();
+    }
+    let held = restore
+        .map(|name| (RunReason::AwaitingRestore, format!("suspended until Restore {name} succeeds or is deleted")));
+    Ok(apply(client, namespace, task, &manifest).await?.or(held))
 }
 
 /// Applies the Job or CronJob, unless its name belongs to another.

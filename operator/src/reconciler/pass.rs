@@ -10,7 +10,8 @@ use kube_client::{Api, ResourceExt as _};
 use tokio::time::Instant;
 
 use headwater_crds::conditions::{AccessReason, find};
-use headwater_crds::{ConditionType, StreamCluster, StreamStatus};
+use headwater_crds::{ConditionType, Restore, StreamCluster, StreamStatus};
+use headwater_plan::backup::holds_creation;
 use headwater_plan::events::object_events;
 use headwater_plan::{Plan, Step, StreamView, WaitingOn, status};
 
@@ -132,9 +133,11 @@ impl<T: Target, K: Object<Target = T>> Pass<'_, K> {
                 planned = self.plan(&target, &observed);
             }
         }
+        let stream = target.object();
+        let holds = |restore: &Restore| holds_creation(restore, self.object.cluster(), &stream.account, &stream.name);
         if K::KIND != Kind::Consumer
             && matches!(planned.step, Some(Step::CreateStream { .. }))
-            && let Some(restore) = awaited_restore(&self.context.client, self.object.cluster(), target.object()).await?
+            && let Some(restore) = awaited_restore(&self.context.client, &stream.owner.namespace, holds).await?
         {
             let shared = status::awaiting_restore(self.generation(), &restore, self.shared().as_deref(), now());
             self.publish_unplanned(shared).await?;

@@ -1,20 +1,25 @@
-//! A restore never overwrites a stream, so a manifest must not create an empty one ahead of it.
+//! What waits for an unfinished Restore.
 
 use headwater_crds::Restore;
 
 use crate::ACCOUNT;
 
-/// Whether this Restore may yet create the stream.
-///
-/// One that failed can be retried, and still holds. The exception is one that found its streams in place: that cluster
-/// is in use.
+/// One that failed can be retried, and so is unfinished too.
+fn is_unfinished(restore: &Restore, cluster: &str) -> bool {
+    restore.spec.cluster_ref.name == cluster
+        && restore.metadata.deletion_timestamp.is_none()
+        && restore.status.as_ref().is_none_or(|status| status.last_success.is_none())
+}
+
+/// Whether schedules must pause: a backup of a partly restored cluster would become the newest, and prune others.
+pub fn holds_schedules(restore: &Restore, cluster: &str) -> bool {
+    is_unfinished(restore, cluster) && restore.spec.new_name.is_none()
+}
+
+/// Whether this Restore may yet create the stream. It never overwrites one, so a manifest must not create it first.
 pub fn holds_creation(restore: &Restore, cluster: &str, account: &str, stream: &str) -> bool {
     let spec = &restore.spec;
-    let is_over = restore.status.as_ref().is_some_and(|status| {
-        let has_collided = status.last_failure.as_ref().is_some_and(|run| run.reason == "StreamExists");
-        status.last_success.is_some() || (has_collided && status.active_job.is_none())
-    });
-    if is_over || spec.cluster_ref.name != cluster || restore.metadata.deletion_timestamp.is_some() {
+    if !is_unfinished(restore, cluster) {
         return false;
     }
     let Some(streams) = &spec.streams else {

@@ -121,9 +121,12 @@ impl Task<'_> {
     pub fn max_age_seconds(&self) -> Option<i64> {
         let schedule = self.schedule.filter(|schedule| !schedule.is_suspended)?;
         let default = match schedule.cron.split_whitespace().collect::<Vec<_>>()[..] {
-            ["@hourly" | "@daily" | "@midnight"] | [_, _, "*" | "?", "*", "*" | "?"] => 36 * HOUR,
+            ["@every", interval] => seconds(Some(interval)).unwrap_or(DAY) * 3 / 2 + HOUR,
+            ["@hourly"] | [_, "*", "*" | "?", "*", "*" | "?"] => 3 * HOUR,
+            ["@daily" | "@midnight"] | [_, _, "*" | "?", "*", "*" | "?"] => 36 * HOUR,
             ["@weekly"] | [_, _, "*" | "?", "*", _] => 8 * DAY,
-            _ => 32 * DAY,
+            ["@monthly"] | [_, _, _, "*", _] => 32 * DAY,
+            _ => 367 * DAY,
         };
         Some(seconds(schedule.overdue_after).unwrap_or(default))
     }

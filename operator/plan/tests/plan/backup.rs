@@ -116,9 +116,13 @@ fn a_schedule_remembers_runs_whose_jobs_and_pods_are_gone() {
 
 #[test]
 fn a_schedule_that_never_ran_becomes_overdue_unless_suspended() {
-    for (schedule, hours) in
-        [("'@hourly'", 36), ("0 3 * * 0", 192), ("0 3 1 * *", 768), ("'@daily', overdueAfter: 2d", 48)]
-    {
+    for (schedule, hours) in [
+        ("'@hourly'", 3),
+        ("'@every 2h'", 4),
+        ("0 3 * * 0", 192),
+        ("0 3 1 * *", 768),
+        ("'@daily', overdueAfter: 2d", 48),
+    ] {
         let backup = &mut backup(&format!("schedule: {schedule}"));
         assert!(observe(backup, &[], hours).starts_with("Scheduled"), "{schedule}");
         assert!(observe(backup, &[], hours + 1).starts_with("Overdue"), "{schedule}");
@@ -158,7 +162,7 @@ fn a_restore_holds_back_only_the_streams_that_it_may_create() {
         from_value(json!({"lastFailure": {"job": "", "finishedAt": "", "reason": reason, "message": ""}})).unwrap()
     };
     let succeeded = RunStatus { last_success: Some(Default::default()), ..RunStatus::default() };
-    for (status, expected) in [(failed("AccessDenied"), true), (failed("StreamExists"), false), (succeeded, false)] {
+    for (status, expected) in [(failed("AccessDenied"), true), (failed("StreamExists"), true), (succeeded, false)] {
         assert_eq!(
             holds_creation(&Restore { status: Some(status), ..restore("") }, "headwater", "shop", "S"),
             expected

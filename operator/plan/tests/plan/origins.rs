@@ -61,10 +61,12 @@ fn apply(world: &mut World, spec: &str) -> StreamConfig {
 
 #[test]
 fn removing_a_declared_mirror_promotes_the_stream() {
-    for promoted in ["", "subjects: [a]"] {
+    for promoted in ["subjects: [a]", "subjects: [a], sources: [{name: B}]"] {
         let mut adopted = unowned(MIRROR);
         assert_eq!(apply(&mut adopted, MIRROR).mirror.unwrap().external.unwrap().api, "$JS.east.API");
         for mut world in [created(MIRROR), adopted] {
+            let pruned = wish("").config_for(world.stream.as_ref().unwrap(), false);
+            assert!(pruned["mirror"].is_object());
             let stored = apply(&mut world, promoted);
             assert_eq!((stored.mirror, stored.mirror_direct, stored.subjects.len()), (None, false, 1));
         }
@@ -82,6 +84,14 @@ fn a_manifest_keeps_the_origins_that_it_never_named() {
             assert_eq!(after, StreamConfig { max_msgs, metadata: after.metadata.clone(), ..before.clone() });
         }
     }
+}
+
+#[test]
+fn a_recreated_object_does_not_inherit_what_its_predecessor_declared() {
+    let mut world = created(SOURCES);
+    world.stream.as_mut().unwrap().owner.as_mut().unwrap().uid = "earlier".into();
+    apply(&mut world, "updatePolicy: CreateOnly");
+    assert_eq!(apply(&mut world, "maxMsgs: 5").sources.len(), 2);
 }
 
 #[test]

@@ -1,4 +1,5 @@
-//! Validates the content of a TLS, auth or remotes Secret with the node's own parsers, before any pod is restarted with it.
+//! Validates the content of a TLS or auth Secret with the node's own parsers, before any pod is restarted with it.
+//! Of a remotes file only the syntax is checked, because its parser opens the files that it names.
 
 use std::collections::BTreeMap;
 

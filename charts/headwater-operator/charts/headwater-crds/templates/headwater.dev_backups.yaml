@@ -120,8 +120,8 @@ spec:
                 type: object
               overdueAfter:
                 description: |-
-                  Age of the last successful backup at which the schedule is overdue, such as `3h`. Default: 36h for a schedule
-                  that runs every day, 8d for one that runs every week, otherwise 32d.
+                  Age of the last successful backup at which the schedule is overdue, such as `3h`. Default: 3h, 36h, 8d or 32d
+                  for a schedule that runs every hour, day, week or month; 1.5 intervals plus 1h for `@every`; otherwise 367d.
                 maxLength: 8
                 pattern: ^[1-9][0-9]{0,4}[smhd]$
                 type: string

@@ -877,7 +877,7 @@ spec:
         - message: spec.bucket is required when metadata.name contains a dot
           rule: has(self.spec.bucket) || !self.metadata.name.contains('.')
         - message: 'spec.mirror cannot be removed: the keys are stored under the origin''s name, where clients of this bucket would not find them'
-          rule: 'has(self.spec.mirror) || !has(oldSelf.spec.mirror) || has(oldSelf.spec.mirror.subjectTransforms) || oldSelf.spec.mirror.name == (has(self.spec.bucket) ? self.spec.bucket : self.metadata.name) || oldSelf.spec.mirror.name == ''KV_'' + (has(self.spec.bucket) ? self.spec.bucket : self.metadata.name)'
+          rule: 'has(self.spec.mirror) || !has(oldSelf.spec.mirror) || (has(oldSelf.spec.mirror.subjectTransforms) && oldSelf.spec.mirror.subjectTransforms.exists(t, has(t.dest))) || oldSelf.spec.mirror.name == (has(self.spec.bucket) ? self.spec.bucket : self.metadata.name) || oldSelf.spec.mirror.name == ''KV_'' + (has(self.spec.bucket) ? self.spec.bucket : self.metadata.name)'
     selectableFields:
     - jsonPath: .spec.clusterRef.name
     served: true

@@ -74,7 +74,7 @@ spec:
               backupID:
                 description: 'The backup to restore, as in a Backup''s `status.lastSuccess.id`. Default: the newest in `storage`.'
                 maxLength: 128
-                pattern: ^[A-Za-z0-9._-]+$
+                pattern: ^[A-Za-z0-9][A-Za-z0-9._-]*$
                 type: string
               clusterRef:
                 default:

@@ -244,8 +244,8 @@ spec:
                   rule: self.all(k, !k.startsWith('headwater.') && !k.startsWith('_nats.'))
               mirror:
                 description: |-
-                  Keep a read-only copy of another stream, with its sequences. Fixed at creation. Removing the field promotes the
-                  copy to a writable stream, which cannot be undone.
+                  Keep a read-only copy of another stream, with its sequences. Fixed at creation. Replacing the field with
+                  `subjects` promotes the copy to a writable stream, which cannot be undone.
                 properties:
                   externalApiPrefix:
                     description: 'NACK-compatible alias: `$JS.NAME.API` means `remote: NAME`.'
@@ -580,6 +580,9 @@ spec:
             - fieldPath: .subjects
               message: a mirror has no subjects; remove mirror to promote the stream
               rule: '!has(self.mirror) || !has(self.subjects)'
+            - fieldPath: .subjects
+              message: removing mirror promotes the stream, which then needs subjects
+              rule: has(self.mirror) || !has(oldSelf.mirror) || has(self.subjects)
             - fieldPath: .mirrorDirect
               message: mirrorDirect needs mirror
               rule: has(self.mirror) || !has(self.mirrorDirect) || !self.mirrorDirect
