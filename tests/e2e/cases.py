@@ -17,7 +17,9 @@ import time
 from pathlib import Path
 
 import bad_changes
+import disaster
 import encryption
+import remotes
 import spreading
 import user_objects
 from client import Client, LoginRefused, certificate, takes_changes
@@ -742,6 +744,17 @@ if os.environ.get("HEADWATER_LONG"):
     under_load(encryption.encryption_survives_a_new_ca)
 # It leaves HTTPS on, until the next case reinstalls the cluster.
 under_load(encryption.encryption_of_the_admin_port_and_renewal)
+
+
+@case
+@on_our_own
+def a_backup_outlives_the_namespace_and_its_volumes(world):
+    """after the namespace and the nodes' volumes are deleted, a Restore over HTTPS brings back every message and a consumer's position"""
+    security = {"adminTLS": {"enabled": True}, "tokenForReads": True}
+    note = disaster.back_up_and_restore(world, lambda: install(world, security=security, remotes=remotes.create_secret()))
+    # Here, remotes cost no rolling restart.
+    remotes.mirror_reaches_its_origin()
+    return note
 
 
 @case
