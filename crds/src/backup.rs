@@ -75,6 +75,11 @@ pub struct BackupSpec {
     #[schemars(length(min = 1, max = 256), inner(length(max = 64), regex(pattern = crate::account::NAME)))]
     pub accounts: Option<Vec<String>>,
 
+    /// Streams to leave out, as `NAME` or `ACCOUNT/NAME`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 256), inner(length(max = 320), regex(pattern = STREAM)))]
+    pub exclude: Option<Vec<String>>,
+
     /// When to run, as for a CronJob, such as `0 3 * * *` or `@hourly`. Default: once, now.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 128))]
@@ -99,7 +104,7 @@ pub struct BackupSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub verify: Option<bool>,
 
-    /// The backups to keep after each successful run, of all those in `storage`. Default: all.
+    /// The backups to keep after each successful run, of those with the same cluster ID and selection. Default: all.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[x_kube(validation = Rule::new("has(self.keepLast) || has(self.keepWithin)").message("retention needs keepLast or keepWithin"))]
     pub retention: Option<BackupRetention>,

@@ -73,6 +73,14 @@ spec:
                     minLength: 1
                     type: string
                 type: object
+              exclude:
+                description: Streams to leave out, as `NAME` or `ACCOUNT/NAME`.
+                items:
+                  maxLength: 320
+                  pattern: ^((\$G|[A-Za-z0-9_-]+)/)?[^\s.*>/\\]+$
+                  type: string
+                maxItems: 256
+                type: array
               job:
                 description: Settings of the Jobs.
                 properties:
@@ -110,7 +118,7 @@ spec:
                 pattern: ^[1-9][0-9]{0,4}[smhd]$
                 type: string
               retention:
-                description: 'The backups to keep after each successful run, of all those in `storage`. Default: all.'
+                description: 'The backups to keep after each successful run, of those with the same cluster ID and selection. Default: all.'
                 properties:
                   keepLast:
                     description: Keep this many of the newest backups.

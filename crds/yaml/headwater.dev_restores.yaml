@@ -56,7 +56,9 @@ spec:
                 minItems: 1
                 type: array
               backupID:
-                description: 'The backup to restore, as in a Backup''s `status.lastSuccess.id`. Default: the newest in `storage`.'
+                description: |-
+                  The backup to restore, as in a Backup's `status.lastSuccess.id`. Required if `storage` has backups of several
+                  clusters. Default: the newest.
                 maxLength: 128
                 pattern: ^[A-Za-z0-9][A-Za-z0-9._-]*$
                 type: string
@@ -109,6 +111,9 @@ spec:
                 maxLength: 320
                 pattern: ^((\$G|[A-Za-z0-9_-]+)/)?[^\s.*>/\\]+$
                 type: string
+              origins:
+                description: 'Keep mirrors and sources. With false they become ordinary streams, as when their remote is gone. Default: true.'
+                type: boolean
               placement:
                 description: 'Keep the placement tags. Set it to false for a cluster that lacks them. Default: true.'
                 type: boolean

@@ -106,5 +106,5 @@
 - alert: HeadwaterBackupOverdue
   within: 615
   series:
-    'headwater_operator_backup_age_seconds': [86400, 129601+15]
-    'headwater_operator_backup_max_age_seconds': [129600, 129600]
+    'headwater_operator_backup_age_seconds{backup_namespace="namespace",backup="backup"}': [86400, 129601+15]
+    'headwater_operator_backup_max_age_seconds{backup_namespace="namespace",backup="backup"}': [129600, 129600]

@@ -57,7 +57,8 @@ pub struct RestoreSpec {
     #[schemars(length(min = 1, max = 256), inner(length(max = 64), regex(pattern = crate::account::NAME)))]
     pub accounts: Option<Vec<String>>,
 
-    /// The backup to restore, as in a Backup's `status.lastSuccess.id`. Default: the newest in `storage`.
+    /// The backup to restore, as in a Backup's `status.lastSuccess.id`. Required if `storage` has backups of several
+    /// clusters. Default: the newest.
     #[serde(rename = "backupID", default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 128), regex(pattern = r"^[A-Za-z0-9][A-Za-z0-9._-]*$"))]
     pub backup_id: Option<String>,
@@ -74,6 +75,10 @@ pub struct RestoreSpec {
     /// Keep the placement tags. Set it to false for a cluster that lacks them. Default: true.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub placement: Option<bool>,
+
+    /// Keep mirrors and sources. With false they become ordinary streams, as when their remote is gone. Default: true.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub origins: Option<bool>,
 
     /// Leave existing streams as they are and restore the others, instead of failing. Default: false.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -45,6 +45,7 @@ impl<'a> From<&'a Backup> for Task<'a> {
         let mut args = Args(["backup", "create", "--id=$(JOB_NAME)-$(JOB_UID)"].map(str::to_owned).into());
         args.add("stream", spec.streams.iter().flatten());
         args.add("account", spec.accounts.iter().flatten());
+        args.add("exclude", spec.exclude.iter().flatten());
         args.switch("verify", spec.verify != Some(false));
         if let Some(retention) = &spec.retention {
             args.add("keep-last", retention.keep_last);
@@ -84,6 +85,7 @@ impl<'a> From<&'a Restore> for Task<'a> {
         args.add("subject", spec.subjects.iter().flatten());
         args.switch("no-consumers", spec.consumers == Some(false));
         args.switch("no-placement", spec.placement == Some(false));
+        args.switch("no-origins", spec.origins == Some(false));
         args.switch("skip-existing", spec.skip_existing == Some(true));
         let (status, settings) = (status.clone().unwrap_or_default(), spec.job.clone().unwrap_or_default());
         Self {
