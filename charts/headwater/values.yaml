@@ -14,6 +14,7 @@ cluster: {}
   #   peerTLS: {enabled: true}
   #   adminTLS: {enabled: true}
   #   tokenForReads: true
+  # remotes: {secretName: remotes}
 
 # Needs the Prometheus Operator. Scrapes nodes with cluster.security.adminTLS or tokenForReads, which the PodMonitor of the
 # operator's chart cannot.
@@ -42,6 +43,13 @@ accounts: {}
   # shop: {maxStorage: 100Gi}
 users: {}
   # checkout: {grants: {publish: [orders]}}
+
+# Backup objects, in the same form.
+backups: {}
+  # nightly:
+  #   schedule: 0 3 * * *
+  #   storage: {s3: {bucket: backups, prefix: nightly, secretName: s3}}
+  #   retention: {keepWithin: 30d}
 
 # The pod of `helm test`: it publishes to the cluster and reads back what was confirmed.
 test:

@@ -1,5 +1,5 @@
 //! The Kubernetes kinds of Headwater: [`StreamCluster`], [`Stream`], [`Consumer`], [`KeyValue`], [`ObjectStore`],
-//! [`Account`] and [`User`].
+//! [`Account`], [`User`], [`Backup`] and [`Restore`].
 //!
 //! This crate holds the types, their validation rules (CEL, evaluated by the API server) and the
 //! translation of a `Stream` into a JetStream stream configuration. It does no IO and links no
@@ -10,6 +10,7 @@
 
 pub mod access;
 pub mod account;
+pub mod backup;
 pub mod bucket;
 pub mod cluster;
 pub mod consumer;
@@ -23,6 +24,7 @@ pub mod values;
 
 pub use access::{AccessStatus, UserSettings};
 pub use account::{Account, AccountSpec};
+pub use backup::{Backup, BackupSpec, Restore, RestoreSpec};
 pub use bucket::{Bucket, KeyValue, KeyValueSpec, ObjectStore, ObjectStoreSpec};
 pub use cluster::{
     ClusterOperation, ClusterOperationType, ClusterStep, ExternalCluster, NodeStatus, PodStatus, Rollout,
@@ -33,12 +35,12 @@ pub use consumer::{Consumer, ConsumerSpec, ConsumerStatus};
 pub use duration::GoDuration;
 pub use headwater_admin::{conditions, duration};
 pub use status::{
-    DurabilityStatus, FlushMode, FlushStatus, LastApplied, OperationStatus, ReplicaPhase, ReplicaRole, ReplicaStatus,
-    SnapshotStatus, StreamStatus,
+    DurabilityStatus, FlushMode, FlushStatus, LastApplied, OperationStatus, OriginStatus, ReplicaPhase, ReplicaRole,
+    ReplicaStatus, SnapshotStatus, StreamStatus,
 };
 pub use stream::{
-    AdoptionPolicy, ClusterRef, DeletionPolicy, Discard, Placement, Republish, Retention, Storage, Stream, StreamSpec,
-    SubjectTransform, SyncMode, UpdatePolicy,
+    AdoptionPolicy, ClusterRef, DeletionPolicy, Discard, Origin, OriginTransform, Placement, Republish, Retention,
+    Storage, Stream, StreamSpec, SubjectTransform, SyncMode, UpdatePolicy,
 };
 pub use user::{User, UserSpec};
 

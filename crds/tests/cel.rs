@@ -262,7 +262,7 @@ fn the_number_of_rules_is_the_number_tested() {
             _ => 0,
         }
     }
-    assert_eq!(count(&schema(&crd::stream())), 29);
+    assert_eq!(count(&schema(&crd::stream())), 42);
     assert_eq!(count(&schema(&crd::cluster())), 24);
 }
 
@@ -322,4 +322,54 @@ fn an_open_cluster_is_not_closed_by_accident() {
         ("external: {}", "external: {}, users: {enabled: false}", "external excludes"),
     ];
     check_changes(&crd::cluster(), &changes);
+}
+
+#[test]
+fn rules_of_mirrors_and_sources() {
+    let shared = [
+        ("mirror: {name: x, remote: east}", "subjects: [a]", ""),
+        ("sources: [{name: A}]", "sources: [{name: A, filterSubject: a}, {name: B, optStartSeq: 2}]", ""),
+        ("", "mirror: {name: A}, sources: [{name: B}]", "mirror cannot be combined with sources"),
+        ("", "mirror: {name: A, remote: a, externalApiPrefix: $JS.a.API}", "remote cannot be"),
+        ("", "sources: [{name: A, optStartSeq: 2, optStartTime: '2030-01-01T00:00:00Z'}]", "optStartTime cannot be"),
+        ("", "sources: [{name: A, filterSubject: a, subjectTransforms: [{source: b}]}]", "filterSubject cannot be"),
+    ];
+    check_changes(&crd::stream(), &shared);
+    check_changes(&crd::key_value(), &shared);
+    check_changes(
+        &crd::key_value(),
+        &[("mirror: {name: other, subjectTransforms: []}", "", "mirror cannot be removed")],
+    );
+    let streams = [
+        ("mirror: {name: A}, mirrorDirect: true", "subjects: [a]", ""),
+        ("", "mirror: {name: A}, subjects: [a]", "a mirror has no subjects"),
+        ("mirror: {name: A}", "", "then needs subjects"),
+        ("", "mirrorDirect: true", "mirrorDirect needs mirror"),
+        ("", "mirror: {name: A}, firstSequence: 2", "firstSequence cannot be combined"),
+        ("", "mirror: {name: A}, allowMsgCounter: true", "allowMsgCounter cannot be combined with mirror"),
+        ("", "sources: [{name: A}], allowMsgSchedules: true", "mirror or sources"),
+    ];
+    check_changes(&crd::stream(), &streams);
+}
+
+#[test]
+fn rules_of_backups_and_restores() {
+    let shared = [
+        ("storage: {s3: {bucket: abc}}", "storage: {s3: {bucket: abc}}", ""),
+        ("", "streams: [A]", "immutable"),
+        ("", "storage: {}", "exactly one of s3"),
+        ("", "storage: {s3: {}, persistentVolumeClaim: {}}", "exactly one of s3"),
+        ("", "streams: [A], accounts: [a]", "cannot be combined"),
+    ];
+    check_changes(&crd::backup(), &shared);
+    check_changes(&crd::restore(), &shared);
+    let backups = [
+        ("schedule: a", "schedule: b, suspend: true, retention: {keepLast: 1}", ""),
+        ("schedule: a", "", "cannot be removed"),
+        ("schedule: a", "schedule: a, retention: {}", "retention needs"),
+        ("", "suspend: true", "need a schedule"),
+    ];
+    check_changes(&crd::backup(), &backups);
+    let renamed = "streams: [A], newName: B";
+    check_changes(&crd::restore(), &[(renamed, renamed, ""), ("", "newName: B", "exactly one entry")]);
 }

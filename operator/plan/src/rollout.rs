@@ -6,7 +6,7 @@
 
 pub(crate) use headwater_admin::rollout::acting;
 use headwater_admin::rollout::durability;
-use headwater_crds::jetstream::{FieldChange, differences};
+use headwater_crds::jetstream::{FieldChange, META_DECLARED, differences};
 use headwater_crds::{DeletionPolicy, UpdatePolicy};
 use serde_json::Value;
 
@@ -91,7 +91,13 @@ fn configuration(desired: &Desired, observed: &Observed, server: &ServerStream) 
         (Allowed::Report, _) => return Decision::Settled(drift(&changes)),
         (Allowed::Nothing { owner }, _) => Plan::wait(vec![WaitingOn::AdoptionRefused { owner }]),
         (Allowed::Adopt { previous, unchanged: true }, _) => {
-            Plan::step(Step::Adopt { config: server.config.clone(), changes: Vec::new(), generation, previous })
+            let mut stored = server.config.clone();
+            if config["metadata"][META_DECLARED].is_null()
+                && let Some(Value::Object(metadata)) = stored.get_mut("metadata")
+            {
+                metadata.remove(META_DECLARED);
+            }
+            Plan::step(Step::Adopt { config: stored, changes: Vec::new(), generation, previous })
         }
         (_, Some(fixed)) => Plan::wait(vec![fixed]),
         (Allowed::Adopt { previous, .. }, None) => {
@@ -105,10 +111,12 @@ fn configuration(desired: &Desired, observed: &Observed, server: &ServerStream) 
 }
 
 pub(crate) fn drift(changes: &[FieldChange]) -> Vec<WaitingOn> {
-    if changes.is_empty() {
+    let is_setting = |field: &String| field.strip_prefix("metadata.") != Some(META_DECLARED);
+    let fields: Vec<String> = changes.iter().map(|change| change.field.clone()).filter(is_setting).collect();
+    if fields.is_empty() {
         return Vec::new();
     }
-    vec![WaitingOn::DriftIgnored { fields: changes.iter().map(|change| change.field.clone()).collect() }]
+    vec![WaitingOn::DriftIgnored { fields }]
 }
 
 /// The first change that no server makes.

@@ -6,6 +6,7 @@ use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use kube_client::ResourceExt as _;
 use serde_json::{Value, json};
 
+use headwater_crds::StreamClusterSpec;
 use headwater_crds::cluster::{Quantity, RawObject, Resources};
 use headwater_plan::cluster::security::PEER_TLS_DEFAULT_ANNOTATION;
 use headwater_plan::roll::Budget;
@@ -13,7 +14,8 @@ use headwater_plan::roll::Budget;
 use super::config::{self, FILE, FOLDER};
 use super::overrides::overridden;
 use super::{
-    Blueprint, CLIENT_PORT, CLUSTER_LABEL, CLUSTER_PORT, HTTP_PORT, Manifest, labels, match_labels, merge, security,
+    Blueprint, CLIENT_PORT, CLUSTER_LABEL, CLUSTER_PORT, HTTP_PORT, Manifest, labels, match_labels, merge, remotes,
+    security,
 };
 
 /// Where a node keeps its data.
@@ -26,7 +28,7 @@ const VOLUME_SIZE_ANNOTATION: &str = "headwater.dev/volume-size";
 /// The user of distroless images; no other is in the image.
 const USER: u32 = 65532;
 /// Settings, secrets among them: for the group only.
-const FILE_MODE: u32 = 0o440;
+pub(super) const FILE_MODE: u32 = 0o440;
 /// How long a node may take to hand over what it leads and to write down what it has (s).
 const GRACE_SECONDS: u32 = 60;
 /// How long a terminating pod keeps serving, so that Services stop sending it new connections first (s).
@@ -87,7 +89,7 @@ pub(super) fn stateful_set(cluster: &Blueprint<'_>, settings: &str) -> Manifest 
         // Which pod is restarted when is the operator's to decide.
         "updateStrategy": {"type": "OnDelete"},
         "persistentVolumeClaimRetentionPolicy": {"whenDeleted": "Retain", "whenScaled": "Retain"},
-        "template": overridden(template(cluster, settings), cluster.spec.pod_template.as_ref()),
+        "template": overridden(remotes::mounted(cluster, template(cluster, settings)), cluster.spec.pod_template.as_ref()),
         "volumeClaimTemplates": [claim],
     });
     let annotations = json!({
@@ -114,14 +116,7 @@ fn template(cluster: &Blueprint<'_>, settings: &str) -> Value {
         // Their names would begin with HEADWATER_, as a node's settings do.
         "enableServiceLinks": false,
         "terminationGracePeriodSeconds": GRACE_SECONDS,
-        "securityContext": {
-            "runAsNonRoot": true,
-            "runAsUser": USER,
-            "runAsGroup": USER,
-            "fsGroup": USER,
-            "fsGroupChangePolicy": "OnRootMismatch",
-            "seccompProfile": {"type": "RuntimeDefault"},
-        },
+        "securityContext": default_security_context(),
         "affinity": affinity(cluster),
         "nodeSelector": spec.node_selector,
         "tolerations": spec.tolerations,
@@ -129,6 +124,23 @@ fn template(cluster: &Blueprint<'_>, settings: &str) -> Value {
         "containers": [security::secured(cluster, container(cluster))],
         "volumes": [{"name": "settings", "projected": {"defaultMode": FILE_MODE, "sources": config::sources(cluster)}}],
     }})
+}
+
+fn default_security_context() -> Value {
+    json!({
+        "runAsNonRoot": true,
+        "runAsUser": USER,
+        "runAsGroup": USER,
+        "fsGroup": USER,
+        "fsGroupChangePolicy": "OnRootMismatch",
+        "seccompProfile": {"type": "RuntimeDefault"},
+    })
+}
+
+/// The security context of the nodes' pods, after the spec's overrides.
+pub(crate) fn security_context(spec: &StreamClusterSpec) -> Value {
+    let template = json!({"spec": {"securityContext": default_security_context()}});
+    overridden(template, spec.pod_template.as_ref())["spec"]["securityContext"].take()
 }
 
 fn container(cluster: &Blueprint<'_>) -> Value {
