@@ -8,8 +8,8 @@ from collections.abc import Callable, Iterator
 
 
 @contextlib.contextmanager
-def proxy(port: int, passes: Callable[[bytes], bool]) -> Iterator[str]:
-    """Yields its URL. `passes` gets each MSG or HMSG with its control line."""
+def proxy(port: int, passes: Callable[[bytes], bool | bytes]) -> Iterator[str]:
+    """Yields its URL. `passes` gets each MSG or HMSG with its control line, and may return a replacement."""
 
     def upstream(client: socket.socket, server: socket.socket) -> None:
         with contextlib.suppress(OSError):
@@ -27,8 +27,8 @@ def proxy(port: int, passes: Callable[[bytes], bool]) -> Iterator[str]:
                 with server.makefile("rb") as reader:
                     while (line := reader.readline()).endswith(b"\n"):
                         body = reader.read(int(line.split()[-1]) + 2) if line.startswith((b"MSG", b"HMSG")) else b""
-                        if not body or passes(line + body):
-                            self.request.sendall(line + body)
+                        if verdict := not body or passes(line + body):
+                            self.request.sendall(verdict if isinstance(verdict, bytes) else line + body)
 
     with socketserver.ThreadingTCPServer(("127.0.0.1", 0), Handler) as listener:
         listener.daemon_threads = True

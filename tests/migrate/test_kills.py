@@ -32,7 +32,8 @@ def publish_until(stop, nodes):
     for n in itertools.count():
         record = Record("live.x", b"%d" % n, headers(b"Nats-Msg-Id: %d" % n))
         ledger |= anew(nodes, lambda client, record=record: client.store([record]), timeout=2)
-        if stop.wait(0.01):
+        # LIVE stays below the sequences that trigger faults.
+        if stop.wait(0.05 if n < 390 else None):
             break
     return ledger
 
@@ -61,6 +62,11 @@ class Kills(unittest.TestCase):
             deleted = [*range(200, 900, 7), *range(1000, 1200), ORDERS]
             old.delete("ORDERS", deleted)
             old.ack(old.fetch("ORDERS", "billing", 40).values())
+            old.durable("KV_settings", "recent", deliver_policy="last")
+            pending = old.fetch("KV_settings", "recent", 1)
+            report = migrate(source.urls, target.urls, "--cut-over", code=1)
+            self.assertIn("shows no start position", report["KV_settings"]["blockers"][0])
+            old.ack(pending.values())
 
         stop, pool = threading.Event(), self.enterContext(ThreadPoolExecutor())
         self.addCleanup(stop.set)

@@ -115,6 +115,8 @@ class FromNats(Pair):
         # An application repeats its create request when it starts.
         new.durable("S", "new", deliver_policy="new")
         new.create("S")
+        old.fetch("S", "done", 1)
+        self.assertIn("used since", self.migrate("--cut-over", code=1)["S"]["blockers"][0])
 
     def test_mirrors_and_sources_continue(self):
         old, new = self.old, self.new
@@ -160,10 +162,12 @@ class Guards(Pair):
     def test_no_stream_is_promoted_while_the_source_is_in_use(self):
         old = self.old
         old.create("IDLE")
-        old.create("S")
+        old.create("S", max_age=3600 * SECOND)
         old.durable("S", "c")
         old.store(numbered("s.x", 3))
         uses = {"its publishers": lambda: old.store([Record("s.x")]), "consumer c": lambda: old.fetch("S", "c", 1)}
+        uses["4 to 3 messages"] = lambda: old.api("STREAM.MSG.DELETE.S", {"seq": 2})
+        uses["configuration"] = lambda: old.api("STREAM.UPDATE.S", {**old.stream("S")["config"], "max_msgs": 99})
         for why, use in uses.items():
 
             def use_after_the_comparison(message, use=use):
@@ -224,6 +228,41 @@ class Guards(Pair):
         self.old.store(numbered("age.x", 100))
         self.migrate("--cut-over")
         eventually(lambda: list(self.new.dump("TTL")) == [3] and not self.new.dump("AGE"))
+
+    def test_a_read_error_is_not_taken_for_a_gap(self):
+        self.old.create("S")
+        ledger = self.old.store(numbered("s.x", 9))
+        error = b'{"error":{"code":404,"err_code":10037}}'
+        for unreadable in ([5], range(5, 10)):
+
+            def fail(message, unreadable=unreadable):
+                if not any(b'"seq":%d,' % seq in message for seq in unreadable):
+                    return True
+                return b"%s %d\r\n%s\r\n" % (b" ".join(message.split()[:3]), len(error), error)
+
+            with proxy(self.source.client_ports[0], fail) as url:
+                self.assertIn("after 4", migrate(url, self.target.urls, "--retry-for=0s", code=1)["error"])
+        self.migrate()
+        assert_same(self.new.ledger("S"), ledger)
+
+    def test_what_could_lose_messages_blocks_the_cut_over(self):
+        old = self.old
+        old.create("I", retention="interest")
+        old.durable("I", "expiring", inactive_threshold=600 * SECOND)
+        old.durable("I", "named", durable_name="", inactive_threshold=600 * SECOND)
+        old.create("Q", retention="workqueue")
+        old.durable("Q", "worker")
+        old.create("RIVAL", sources=[{"name": "Q"}])
+        old.create("S")
+        old.store(numbered("s.x", 3))
+        old.create("M", mirror={"name": "S"})
+        eventually(lambda: old.stream("M")["state"]["messages"] == 3)
+        report = self.migrate("--cut-over", code=1)
+        self.assertRegex(str(report["I"]["blockers"]), "expiring can expire.*named has no durable name")
+        self.assertIn("consumer worker", report["RIVAL"]["blockers"][0])
+        with proxy(self.source.client_ports[0], lambda message: message.replace(b'"lag":0', b'"lag":7')) as url:
+            report = migrate(url, self.target.urls, "--cut-over", "--stream=S", "--stream=M", "--retry-for=1s", code=1)
+        self.assertIn("not caught up", report["error"])
 
     def test_more_consumers_than_one_page(self):
         self.old.create("S", storage="memory", max_consumers=2000)

@@ -14,6 +14,7 @@ pub struct StreamInfo {
     /// The state of each of the stream's own sources.
     #[serde(default)]
     pub sources: Vec<Value>,
+    pub mirror: Option<Value>,
     created: ApiTime,
     cluster: Option<Cluster>,
 }
@@ -24,6 +25,8 @@ pub struct StreamState {
     pub messages: u64,
     pub bytes: u64,
     pub first_seq: u64,
+    #[serde(default)]
+    pub first_ts: ApiTime,
     pub last_seq: u64,
 }
 

@@ -120,9 +120,7 @@ impl Reader {
         if through < last {
             messages = self.fetch(&info, through).await?;
             if messages.is_empty() {
-                // nats-server also answers "no message found" while its store closes.
-                info = self.unchanged(&info, true).await?;
-                messages.extend(self.origin.first_from(through + 1).await?);
+                messages.extend(self.confirm_gap(&info, through).await?);
             }
             info = self.unchanged(&info, messages.is_empty()).await?;
             through = messages.last().map_or(last, |message| message.seq);
@@ -145,6 +143,23 @@ impl Reader {
         };
         self.pulls.observe(&messages);
         Ok(messages)
+    }
+
+    /// nats-server answers "no message found" for any error of its store, so a gap at the end needs more evidence.
+    /// Returns the next message if there is one after all.
+    async fn confirm_gap(&self, info: &StreamInfo, after: u64) -> Result<Option<Message>, Error> {
+        let newest = self.origin.newest().await?;
+        if let Some(message) = self.origin.first_from(after + 1).await? {
+            return Ok(Some(message));
+        }
+        let now = self.unchanged(info, true).await?.state;
+        let outside_gap = (after + 1).saturating_sub(now.first_seq.max(1)) + (now.last_seq - info.state.last_seq);
+        if newest.is_some_and(|newest| newest.seq > after) || (self.origin.filter == ">" && now.messages > outside_gap)
+        {
+            let stream = &self.origin.stream;
+            return Err(Error::Unavailable(format!("stream {stream} does not return its messages after {after}")));
+        }
+        Ok(None)
     }
 
     /// Checks that what was read since `before` came from the same stream and, for a gap, from the same leader.

@@ -7,6 +7,7 @@ mod compare;
 mod consumers;
 mod copy;
 mod cut_over;
+mod hazards;
 mod interest;
 mod plan;
 mod progress;
@@ -56,6 +57,7 @@ pub(crate) async fn run(args: MigrateArgs) -> anyhow::Result<ExitCode> {
 impl Migration {
     async fn run(&self, args: &MigrateArgs, plans: &mut Vec<Plan>) -> anyhow::Result<()> {
         *plans = Box::pin(self.survey(args)).await?;
+        hazards::check(plans, args.cut_over);
         let blocked = plans.iter().filter(|plan| !plan.report.blockers.is_empty()).count();
         ensure!(
             blocked == 0,

@@ -29,7 +29,14 @@ struct Found {
 
 impl Origin {
     pub(super) async fn first_from(&self, from: u64) -> Result<Option<Message>, Error> {
-        let body = json!({"seq": from, "next_by_subj": self.filter}).to_string();
+        self.get(json!({"seq": from, "next_by_subj": self.filter}).to_string(), from).await
+    }
+
+    pub(super) async fn newest(&self) -> Result<Option<Message>, Error> {
+        self.get(json!({"last_by_subj": self.filter}).to_string(), 0).await
+    }
+
+    async fn get(&self, body: String, from: u64) -> Result<Option<Message>, Error> {
         let StoredMessage { subject, seq, headers, payload, time } =
             match self.connection.request(&format!("STREAM.MSG.GET.{}", self.stream), body).await {
                 Ok(Found { message }) => message,

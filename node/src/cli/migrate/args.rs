@@ -80,6 +80,9 @@ impl MigrateArgs {
 
 fn endpoint(flag: &str, urls: &str, tls_dir: Option<&PathBuf>, mut settings: Settings) -> Result<Endpoint, String> {
     settings.urls = urls.split(',').map(str::to_owned).collect();
+    if urls.contains('@') && settings.urls.len() > 1 && !settings.urls.iter().all(|url| url.contains("://")) {
+        return Err(format!("{flag}: give each URL a scheme, and write a comma in a password as %2C"));
+    }
     if let Some(dir) = tls_dir {
         [settings.ca_file, settings.cert_file, settings.key_file] =
             ["ca.crt", "tls.crt", "tls.key"].map(|name| Some(dir.join(name)).filter(|path| path.exists()));

@@ -14,7 +14,7 @@ use super::{MigrateArgs, Migration};
 
 #[derive(Clone, Copy, PartialEq, Deserialize)]
 pub(super) struct Sequences {
-    consumer_seq: u64,
+    pub(super) consumer_seq: u64,
     pub(super) stream_seq: u64,
 }
 
@@ -54,6 +54,13 @@ impl Consumer {
         let before_start = self.config["opt_start_seq"].as_u64().unwrap_or(0).saturating_sub(1);
         let stream_seq = settled.stream_seq.max(before_start.min(self.delivered.stream_seq));
         Position { stream_seq, consumer_seq: self.delivered.consumer_seq, exhausted: Vec::new() }
+    }
+
+    /// A replicated consumer of nats-server has a floor of zero until its first message is acknowledged.
+    pub(super) fn has_unknown_start(&self) -> bool {
+        self.position().stream_seq == 0
+            && self.delivered.stream_seq > self.delivered.consumer_seq
+            && !matches!(self.config["deliver_policy"].as_str(), Some("all" | "by_start_sequence"))
     }
 
     /// The source's mirrors and sources read through such consumers.

@@ -4,7 +4,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::{bail, ensure};
-use headwater_remote::StreamInfo;
+use headwater_host::clock;
+use headwater_protocol::api::level::META_SERVER_PREFIX;
+use headwater_remote::{Error, StreamInfo};
+use serde_json::Value;
+use tokio::time::Instant;
 
 use super::consumers::Consumer;
 use super::plan::Plan;
@@ -13,12 +17,10 @@ use super::{MigrateArgs, Migration};
 
 /// The source is watched for at least this long, however little there is to compare.
 const IDLE_MIN: Duration = Duration::from_secs(1);
-/// A source's lag is as of its last contact with its origin, which must be this recent.
-const SILENCE_NS_MAX: u64 = 5_000_000_000;
 
 impl Migration {
     pub(super) async fn cut_over(&self, args: &MigrateArgs, plans: &mut [Plan]) -> anyhow::Result<()> {
-        let idle = tokio::time::sleep(IDLE_MIN);
+        let began = Instant::now();
         let ends: BTreeMap<_, _> =
             plans.iter().map(|plan| (plan.name().to_owned(), plan.source.state.last_seq)).collect();
         // This fails before the long steps if a client is obviously still there.
@@ -26,8 +28,15 @@ impl Migration {
         self.each("copy", plans, async |plan| self.copy(plan).await).await?;
         self.each("compare", plans, async |plan| self.compare(plan).await).await?;
         self.each("copy consumers", plans, async |plan| self.copy_consumers(plan).await).await?;
-        idle.await;
-        self.each("check again", plans, async |plan| self.check_idle(args, plan).await).await?;
+        tokio::time::sleep_until(began + IDLE_MIN).await;
+        self.each("check again", plans, async |plan| {
+            self.check_caught_up(plan, began).await?;
+            self.check_idle(args, plan).await?;
+            let consumers = self.target.names(&format!("CONSUMER.NAMES.{}", plan.name()), "consumers").await?;
+            ensure!(consumers.len() == plan.consumers.len(), "a consumer of the copy has expired or was added");
+            Ok(())
+        })
+        .await?;
         if let Some(name) = self.select(args).await?.iter().find(|name| !ends.contains_key(*name)) {
             bail!("stream {name} was created at the source during the cut-over; run it again");
         }
@@ -46,7 +55,7 @@ impl Migration {
             now.last_seq
         );
         ensure!(
-            now.messages == before.messages || plan.expires(),
+            now.messages == before.messages || plan.expires(clock::now().get()),
             "the source is still in use: it went from {} to {} messages; stop its clients",
             before.messages,
             now.messages
@@ -54,13 +63,27 @@ impl Migration {
         Ok(info)
     }
 
+    /// The lag of a mirror or source is as of its last contact with its origin, which must be after `began`.
+    async fn check_caught_up(&self, plan: &Plan, began: Instant) -> anyhow::Result<()> {
+        let attempt = async || {
+            let idle = began.elapsed();
+            let info = self.source.connection.stream_info(plan.name()).await?;
+            let is_current = |origin: &Value| {
+                origin["lag"] == 0
+                    && origin["error"].is_null()
+                    && origin["active"].as_u64().is_some_and(|ns| Duration::from_nanos(ns) < idle)
+            };
+            match info.mirror.iter().chain(&info.sources).find(|origin| !is_current(origin)) {
+                Some(origin) => Err(Error::Unavailable(format!("not caught up with stream {}", origin["name"]))),
+                None => Ok(()),
+            }
+        };
+        self.source.retry(attempt).await
+    }
+
     async fn check_idle(&self, args: &MigrateArgs, plan: &Plan) -> anyhow::Result<()> {
-        for source in self.check_not_written(plan).await?.sources {
-            let is_current = source["lag"] == 0
-                && source["error"].is_null()
-                && source["active"].as_u64().is_some_and(|ns| ns < SILENCE_NS_MAX);
-            ensure!(is_current, "at the source, it has not caught up with stream {}", source["name"]);
-        }
+        let config = self.check_not_written(plan).await?.config;
+        ensure!(settings(&config) == settings(&plan.source.config), "its configuration changed at the source");
         let mut now = self.consumers(args, plan.name()).await?;
         now.retain(Consumer::is_durable);
         let before = plan.source_consumers.iter().filter(|consumer| consumer.is_durable());
@@ -69,7 +92,8 @@ impl Migration {
             "the source is still in use: a consumer was created or deleted"
         );
         for (now, before) in now.iter().zip(before) {
-            let is_used = now.has_clients() || now.has_moved(before, plan.expires());
+            ensure!(settings(&now.config) == settings(&before.config), "consumer {} changed at the source", now.name);
+            let is_used = now.has_clients() || now.has_moved(before, plan.expires(clock::now().get()));
             ensure!(!is_used, "the source is still in use: stop the clients of consumer {}", now.name);
         }
         Ok(())
@@ -85,4 +109,13 @@ impl Migration {
         plan.report.stage = Stage::Promoted;
         Ok(())
     }
+}
+
+/// A configuration without the metadata that depends on which server answers.
+fn settings(config: &Value) -> Value {
+    let mut config = config.clone();
+    if let Some(metadata) = config.get_mut("metadata").and_then(Value::as_object_mut) {
+        metadata.retain(|key, _| !key.starts_with(META_SERVER_PREFIX));
+    }
+    config
 }

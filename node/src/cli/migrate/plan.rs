@@ -1,5 +1,6 @@
 //! Decides what a stream becomes on the target, and what cannot be carried over. No I/O.
 
+use base64::prelude::{BASE64_STANDARD, Engine};
 use headwater_protocol::api::consumer_config::ConsumerConfig;
 use headwater_protocol::api::consumer_position::CreateAtRequest;
 use headwater_protocol::api::consumer_rules::validate_consumer_config;
@@ -10,6 +11,7 @@ use headwater_protocol::api::stream_config::{
 use headwater_protocol::api::stream_rules::{Context, validate_stream_config, validate_stream_update};
 use headwater_protocol::copy::IMPORT_API;
 use headwater_remote::StreamInfo;
+use ring::digest::{SHA256, digest};
 use serde::Deserialize;
 
 use super::consumers::Consumer;
@@ -19,6 +21,10 @@ use super::report::{Report, Stage};
 const META_ORIGIN: &str = "_nats.headwater.migrated_from";
 /// Metadata of a promoted copy: the last sequence of its origin at the cut-over.
 const META_THROUGH: &str = "_nats.headwater.migrated_through";
+/// Metadata of a promoted copy: a digest of how far its origin was consumed at the cut-over.
+const META_USAGE: &str = "_nats.headwater.migrated_usage";
+/// How far the source's clock may be ahead of this one.
+const SKEW_NS: u64 = 60_000_000_000;
 
 /// What the plans of all streams share.
 pub(super) struct Setting<'a> {
@@ -70,9 +76,20 @@ impl Plan {
         &self.report.name
     }
 
-    /// Whether messages disappear from the source even when nobody uses it.
-    pub(super) fn expires(&self) -> bool {
-        self.config.max_age > 0 || self.config.allow_msg_ttl
+    /// Whether messages may have expired at the source between the start of the run and `now_ns`.
+    pub(super) fn expires(&self, now_ns: u64) -> bool {
+        let age = (now_ns + SKEW_NS).saturating_sub(self.source.state.first_ts.ns().unwrap_or(0));
+        self.config.allow_msg_ttl || (1..=age).contains(&self.config.max_age.unsigned_abs())
+    }
+
+    /// Changes when a client consumes or deletes at the source.
+    fn usage(&self) -> String {
+        let config = &self.source.config;
+        let is_stable = config["max_age"] == 0 && config["allow_msg_ttl"] != true;
+        let durables = self.source_consumers.iter().filter(|own| own.is_durable());
+        let deliveries: Vec<_> = durables.map(|own| (&own.name, own.delivered.consumer_seq)).collect();
+        let usage = serde_json::json!([is_stable.then_some(self.source.state.messages), deliveries]).to_string();
+        BASE64_STANDARD.encode(digest(&SHA256, usage.as_bytes()))
     }
 
     /// The configuration until promotion. It has no limit that could remove a message which the source keeps.
@@ -81,6 +98,7 @@ impl Plan {
         let external = Some(ExternalStream { api: IMPORT_API.to_owned(), deliver: String::new() });
         let mut metadata = config.metadata.clone();
         metadata.remove(META_THROUGH);
+        metadata.remove(META_USAGE);
         StreamConfig {
             name: config.name.clone(),
             mirror: Some(StreamSource { name: config.name.clone(), external, ..StreamSource::default() }),
@@ -104,7 +122,10 @@ impl Plan {
         if existing.config["mirror"]["external"]["api"] != IMPORT_API {
             return match number(META_THROUGH).filter(|_| is_same_origin) {
                 None => Err("the target already has a stream of this name".to_owned()),
-                Some(through) if through == last => Ok(Stage::Promoted),
+                Some(through) if through == last && existing.config["metadata"][META_USAGE] == self.usage() => {
+                    Ok(Stage::Promoted)
+                }
+                Some(through) if through == last => Err("it was cut over, but the source was used since".to_owned()),
                 Some(through) => Err(format!("it was cut over at sequence {through}, but the source is now at {last}")),
             };
         }
@@ -121,9 +142,11 @@ impl Plan {
         self.config = StreamConfig::deserialize(&self.source.config).map_err(unsupported)?;
         self.config.num_replicas = replicas.unwrap_or(self.config.num_replicas);
         self.report.notes = notes(&self.config, setting);
+        let usage = self.usage();
         let config = &mut self.config;
         config.placement = None;
         config.metadata.retain(|key, _| !key.starts_with(META_SERVER_PREFIX));
+        config.metadata.insert(META_USAGE.to_owned(), usage);
         config.metadata.insert(META_ORIGIN.to_owned(), self.source.incarnation().to_string());
         config.metadata.insert(META_THROUGH.to_owned(), self.source.state.last_seq.to_string());
         for StreamSource { name, external, consumer, .. } in config.mirror.iter().chain(&config.sources) {
@@ -212,6 +235,10 @@ fn notes(config: &StreamConfig, setting: &Setting<'_>) -> Vec<String> {
         (config.storage == Storage::Memory, "Headwater stores memory streams in files"),
         (config.compression != Compression::None, "s2 compression has no effect, so the copy can need more disk space"),
         (config.allow_msg_schedules, "stored schedules are copied but do not run; publish them again"),
+        (
+            config.allow_msg_schedules || config.subject_delete_marker_ttl > 0,
+            "a schedule or delete marker that fires at the source fails the cut-over; turn them off first",
+        ),
         (!config.sources.is_empty(), "each source gets an opt_start_seq, so that it continues where it stopped"),
     ];
     notes.into_iter().filter(|(applies, _)| *applies).map(|(_, note)| note.to_owned()).collect()

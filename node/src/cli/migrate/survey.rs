@@ -4,7 +4,6 @@ use anyhow::{Context, ensure};
 use futures::{StreamExt, TryStreamExt};
 
 use super::plan::{Plan, Setting};
-use super::report::Stage;
 use super::{MigrateArgs, Migration, STREAMS_AT_ONCE};
 
 impl Migration {
@@ -27,9 +26,6 @@ impl Migration {
             let mut plan = Plan::new(name, info, consumers, existing.as_ref(), &setting);
             if !taken.is_empty() {
                 self.check_subjects(&mut plan).await?;
-            }
-            if !plan.report.blockers.is_empty() {
-                plan.report.stage = Stage::Blocked;
             }
             anyhow::Ok(plan)
         };

@@ -16,6 +16,8 @@ use super::remotes::Remotes;
 /// At the origin's end, the pause between polls doubles within these bounds until a message arrives.
 const POLL_MIN: Duration = Duration::from_millis(10);
 const POLL_MAX: Duration = Duration::from_millis(500);
+/// With many idle readers of one remote, the pause grows so that together they poll about this often.
+const POLL_SHARED: Duration = Duration::from_millis(2);
 
 pub(super) struct RemoteReader {
     remotes: Arc<Remotes>,
@@ -25,6 +27,7 @@ pub(super) struct RemoteReader {
     before_start: u64,
     after: Cursor,
     pause: Duration,
+    pause_max: Duration,
     reader: Option<Box<Reader>>,
 }
 
@@ -46,6 +49,7 @@ impl RemoteReader {
             before_start: source.opt_start_seq.saturating_sub(1),
             after,
             pause: Duration::ZERO,
+            pause_max: POLL_MAX,
             reader: None,
         })
     }
@@ -56,6 +60,9 @@ impl RemoteReader {
         }
         let after = self.after.seq.get();
         let (batch, last) = self.read(after.max(self.before_start), bytes_max).await?;
+        if batch.incarnation < self.after.incarnation {
+            return Err(error::stream_general("the remote's stream is older than the one that was copied"));
+        }
         let batch = if ![0, batch.incarnation].contains(&self.after.incarnation) {
             // The copier decides whether it can start over.
             self.reader = None;
@@ -70,7 +77,7 @@ impl RemoteReader {
         };
         self.after = Cursor { incarnation: batch.incarnation, seq: StreamSeq::new(batch.through) };
         self.pause = match (batch.pending, batch.messages.len()) {
-            (0, 0) => (self.pause * 2).clamp(POLL_MIN, POLL_MAX),
+            (0, 0) => (self.pause * 2).clamp(POLL_MIN, self.pause_max),
             (0, _) => POLL_MIN,
             _ => Duration::ZERO,
         };
@@ -80,6 +87,7 @@ impl RemoteReader {
     /// A batch and the origin's last sequence.
     async fn read(&mut self, after: u64, bytes_max: usize) -> Result<(Batch, u64), ApiError> {
         let connection = self.remotes.connection(&self.account, &self.remote)?;
+        self.pause_max = POLL_MAX.max(POLL_SHARED * Arc::strong_count(&connection) as u32);
         let reader = self.reader.take().filter(|reader| reader.uses(&connection));
         let mut reader = reader.unwrap_or_else(|| Box::new(Reader::new(&connection, self.selection.clone())));
         let runtime = self.remotes.runtime().map_err(error::stream_general)?;
