@@ -1,5 +1,6 @@
 """Runs the unittest modules of a directory as one tier of `make test`."""
 
+import os
 import sys
 import time
 import unittest
@@ -25,5 +26,8 @@ def run_tests(directory: Path) -> int:
     runner = unittest.TextTestRunner(sys.stdout, verbosity=2, resultclass=TimedResult)  # type: ignore[arg-type, unused-ignore]
     result = runner.run(loader.discover(str(directory)))
     failed = len(result.failures) + len(result.errors)
-    print(f"{directory.name}: {max(result.testsRun - failed, 0)} passed, {failed} failed")
+    passed = max(result.testsRun - failed - len(result.skipped), 0)
+    if os.environ.get("CI") == "true":
+        failed += len(result.skipped)
+    print(f"{directory.name}: {passed} passed, {failed} failed")
     return 1 if failed or not result.testsRun else 0
