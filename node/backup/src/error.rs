@@ -52,7 +52,9 @@ impl From<ClientError> for Error {
             _ if code == Some(BAD_ARCHIVE) => Reason::Corrupt,
             _ if code == Some(STREAM_EXISTS.err_code) => Reason::StreamExists,
             FailureClass::Transient | FailureClass::Overtaken => Reason::ClusterUnavailable,
-            FailureClass::Credentials => Reason::AccessDenied,
+            FailureClass::Credentials => {
+                return Reason::AccessDenied.error(format_args!("{error}; check --admin-token-file"));
+            }
             FailureClass::NotFound => Reason::NotFound,
             FailureClass::Terminal => Reason::Rejected,
         };
