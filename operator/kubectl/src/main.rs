@@ -94,7 +94,7 @@ async fn ask(cli: &Cli) -> anyhow::Result<ExitCode> {
         Command::Replace(args) => print(&Box::pin(replace::run(&kubernetes, args)).await?)?,
         Command::Roll(args) => roll(&kubernetes, args).await?,
         Command::DiscardLost(args) => print(&discard_lost::run(&kubernetes, args).await?)?,
-        Command::TransferLeader(args) => print(&transfer::run(&kubernetes, args).await?)?,
+        Command::TransferLeader(args) => print(&Box::pin(transfer::run(&kubernetes, args)).await?)?,
         Command::Convert(args) => return convert(args),
     }
     Ok(ExitCode::SUCCESS)

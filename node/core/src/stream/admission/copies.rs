@@ -159,8 +159,11 @@ impl Admission {
         if ends_in_gap {
             self.skip_through(state, cursor.seq)?;
         }
-        let is_far = !origin.is_mirror() && cursor.seq.get() > state.cursor(origin.id).seq.get() + UNLOGGED_MAX;
-        if ends_in_gap || is_far || !is_covered {
+        let unlogged = state.cursor(origin.id).seq.get()..cursor.seq.get();
+        // An update may drop the start position, which must not bring back what precedes it.
+        let reaches_start = origin.source.opt_start_seq.checked_sub(2).is_some_and(|seq| unlogged.contains(&seq));
+        let is_due = !origin.is_mirror() && (reaches_start || unlogged.end > unlogged.start + UNLOGGED_MAX);
+        if ends_in_gap || is_due || !is_covered {
             self.log_cursor(state, origin, cursor, now)?;
         }
         self.copies.cursors.insert(origin.id, cursor);

@@ -114,6 +114,14 @@ fn a_source_moves_past_duplicates_and_replaces_the_source_header() {
 }
 
 #[test]
+fn a_source_logs_its_start_position_without_a_message() {
+    let (mut w, origin) = world(r#"{"sources":[{"name":"O","opt_start_seq":6}]}"#, Settings::default());
+    copy(&mut w, &origin, &batch(0, &[], 5)).unwrap();
+    assert_eq!(w.leader.state.cursor(origin.id).seq.get(), 5);
+    assert_eq!(admit(&mut w, &origin, &batch(5, &[], 5)), Ok(Copied::All(None)));
+}
+
+#[test]
 fn a_recreated_origin_restarts_a_source_and_stops_a_mirror() {
     for (config, result, stored) in [(SOURCE, Ok(()), &[1, 2, 1][..]), (MIRROR, Err(CopyError::Recreated), &[1, 2])] {
         let (mut w, origin) = world(config, Settings::default());
