@@ -39,6 +39,8 @@ use headwater_transport::{Asked, Kind, NodeId, Rejection, RequestError, Transpor
 
 /// A replication stream with no answer for this long is dead.
 const STREAM_IDLE: Duration = Duration::from_secs(10);
+/// The pauses between them double from 2 ms, and add up to a quarter of a second.
+const FIRST_VOTE_RETRIES: u32 = 7;
 /// Appends in flight on one stream.
 const STREAM_WINDOW: usize = 128;
 /// Bytes that a stream reads from the log and sends before other tasks run.
@@ -250,8 +252,18 @@ impl RaftNetworkV2<TypeConfig> for Client {
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         let mut out = self.head();
         codec::put_vote_request(&mut out, &rpc);
-        let mut r = self.unary(Kind::Vote, &[out.freeze()], &option).await?;
-        codec::read_vote_response(&mut r).map_err(bad)
+        // A new group's first candidate can ask before the others have opened. Giving up costs an election timeout.
+        let retries = if rpc.vote.leader_id().term == 1 { FIRST_VOTE_RETRIES } else { 0 };
+        let (request, mut pauses) = ([out.freeze()], (0..retries).map(|nth| Duration::from_millis(2 << nth)));
+        loop {
+            match self.unary(Kind::Vote, &request, &option).await {
+                Ok(mut r) => return codec::read_vote_response(&mut r).map_err(bad),
+                Err(error) => {
+                    let pause = pauses.next().ok_or(error)?;
+                    sleep(pause).await;
+                }
+            }
+        }
     }
 
     async fn pre_vote(

@@ -3,6 +3,7 @@
 //! The invariants hold throughout each scenario, and every stream is audited at its end.
 
 mod crashes;
+mod creation;
 mod damage;
 mod durability;
 mod partitions;
