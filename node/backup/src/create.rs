@@ -195,7 +195,7 @@ impl<'a> Uploader<'a> {
             });
             let uploads =
                 reads.map_ok(|(parts, span)| async move { Ok(Block { object: self.store(parts).await?, span }) });
-            blocks.extend(uploads.try_buffered(CONCURRENCY).try_collect::<Vec<_>>().await?);
+            blocks.extend(uploads.try_buffered(2 * CONCURRENCY).try_collect::<Vec<_>>().await?);
             blocks.extend(next.cloned());
             from = next.map_or(from, |next| next.span.last.next());
         }

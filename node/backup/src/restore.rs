@@ -192,14 +192,18 @@ async fn upload(repository: &Repository, session: &Session<'_>, backup: &StreamB
         Result::<()>::Ok(())
     };
     let writing = async {
-        let mut offset = 0;
+        // One write travels while the node stores the one before.
+        let (mut offset, mut writes) = (0, stream::FuturesOrdered::new());
         while let Some(bytes) = downloaded.recv().await {
             for part in bytes.chunks(WRITE_BYTES_MAX) {
-                session.write(offset, bytes.slice_ref(part)).await?;
+                writes.push_back(session.write(offset, bytes.slice_ref(part)));
                 offset += part.len();
+                if writes.len() == 2 {
+                    writes.try_next().await?;
+                }
             }
         }
-        Ok(())
+        writes.try_collect::<()>().await
     };
     tokio::try_join!(reading, writing)?;
     session.commit().await

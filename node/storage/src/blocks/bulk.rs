@@ -33,6 +33,8 @@ pub struct BlockWriter {
     stream: StreamId,
     closed: Vec<BlockExtent>,
     open: Option<Filling>,
+    /// The last closed block. Its fsync waits for the next one, by when the device has had time for it.
+    unsynced: Option<Arc<dyn DiskFile>>,
 }
 
 struct Filling {
@@ -48,7 +50,7 @@ impl BlockWriter {
     pub fn create(disk: Arc<dyn Disk>, dir: &Path, stream: StreamId) -> io::Result<Self> {
         let blocks_dir = dir.join("blocks");
         disk.create_dir_all(&blocks_dir)?;
-        Ok(Self { disk, blocks_dir, stream, closed: Vec::new(), open: None })
+        Ok(Self { disk, blocks_dir, stream, closed: Vec::new(), open: None, unsynced: None })
     }
 
     /// Appends a frame of any stream as one of this stream. Sequences must ascend.
@@ -70,6 +72,7 @@ impl BlockWriter {
         if let Some(last) = self.open.take() {
             self.close(last)?;
         }
+        self.unsynced.map_or(Ok(()), |file| file.sync_data())?;
         self.disk.sync_dir(&self.blocks_dir)?;
         Ok(self.closed)
     }
@@ -87,7 +90,7 @@ impl BlockWriter {
 
     fn close(&mut self, mut block: Filling) -> io::Result<()> {
         block.write()?;
-        block.file.sync_data()?;
+        self.unsynced.replace(block.file).map_or(Ok(()), |file| file.sync_data())?;
         self.closed.push(block.extent);
         let index = block.index.finish(block.extent.valid_bytes);
         index.map_or(Ok(()), |index| index::write(&*self.disk, &self.blocks_dir, block.extent, &index))

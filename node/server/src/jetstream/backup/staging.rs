@@ -11,7 +11,7 @@ use headwater_core::consumer::{ConsumerSet, ConsumerState, UpdateConsumer};
 use headwater_core::frame::Frame;
 use headwater_core::ids::{GroupId, StreamId, StreamSeq, Timestamp};
 use headwater_core::stream::{BATCH_BYTES_MAX, Restoration, RestorePoint};
-use headwater_protocol::api::backup::{RestoreOptions, bad_archive, rejected, unavailable};
+use headwater_protocol::api::backup::{RestoreOptions, WRITE_BYTES_MAX, bad_archive, rejected, unavailable};
 use headwater_protocol::api::consumer_config::ConsumerConfig;
 use headwater_protocol::api::consumer_rules::validate_consumer_config;
 use headwater_protocol::api::error::{self, ApiError};
@@ -44,6 +44,8 @@ pub(super) struct Staging {
     options: RestoreOptions,
     limits: Limits,
     received: u64,
+    /// A write that overtook the one before it, with its offset.
+    early: Option<(u64, Vec<u8>)>,
     decoder: Decoder,
     /// `None` until the image has arrived.
     restoration: Option<Restoration>,
@@ -79,7 +81,19 @@ impl Staging {
         let dir = StagedDir { disk: Arc::clone(store.disk()), path, is_sealed: false };
         let blocks = BlockWriter::create(Arc::clone(&dir.disk), &dir.path, stream).map_err(not_written)?;
         let decoder = Decoder::new(limits.item_bytes.max(2 * BATCH_BYTES_MAX as u64));
-        Ok(Self { stream, group, caller, options, limits, received: 0, decoder, restoration: None, blocks, dir })
+        Ok(Self {
+            stream,
+            group,
+            caller,
+            options,
+            limits,
+            received: 0,
+            early: None,
+            decoder,
+            restoration: None,
+            blocks,
+            dir,
+        })
     }
 
     /// Bytes of the messages so far.
@@ -92,6 +106,10 @@ impl Staging {
     }
 
     pub(super) fn write(&mut self, offset: u64, data: &[u8]) -> Result<(), ApiError> {
+        if self.early.is_none() && (1..=WRITE_BYTES_MAX as u64).contains(&offset.saturating_sub(self.received)) {
+            self.early = Some((offset, data.to_vec()));
+            return Ok(());
+        }
         if offset != self.received {
             return Err(rejected(format_args!("the archive continues at offset {}, not {offset}", self.received)));
         }
@@ -103,7 +121,7 @@ impl Staging {
                 Item::Frame(frame) => self.add(frame)?,
             }
         }
-        Ok(())
+        self.early.take().map_or(Ok(()), |(offset, data)| self.write(offset, &data))
     }
 
     fn add(&mut self, frame: Frame) -> Result<(), ApiError> {
