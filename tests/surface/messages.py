@@ -84,6 +84,8 @@ SCALARS = {
     "bool": "boolean",
     "String|ApiTime": "string",
     "Value": "object",
+    "Cow<'static, str>": "string",
+    "IgnoredAny": "object",
 }
 STRING_CODECS = ("id_text", "json::base64_bytes")
 ATTRIBUTES = r"((?:#\[[^\]]*\]\s*)*)(?:pub(?:\(\w+\))? )?"
