@@ -15,6 +15,9 @@ use headwater_server::config;
 /// A durable, replicated stream store that speaks the NATS protocol and the JetStream API.
 #[derive(Parser)]
 #[command(name = "headwater", version, disable_help_subcommand = true)]
+#[command(
+    after_help = "Without a command, nats-server's flags start a node, as in `headwater -js -sd DIR`; see -help."
+)]
 struct Cli {
     #[command(subcommand)]
     command: Command,
@@ -50,6 +53,9 @@ enum Command {
 
 /// Does what the command line says.
 pub fn main() -> ExitCode {
+    if let Some(code) = cli::nats_server::run_if_meant() {
+        return code;
+    }
     match Cli::parse().command {
         Command::Node(args) => cli::node(*args),
         Command::Dev(args) => cli::run(cli::dev::run(args)),

@@ -20,9 +20,12 @@ contents of token, secret, credential and certificate files are reloaded while t
 # headwater node --config node.toml
 name = "n1"
 store-dir = "/var/lib/headwater"
-max-payload = 8388608
+max-payload = "8MiB"
 scrub-every = "12h"
 ```
+
+Sizes take binary units: `8MiB`, `8Mi` and `8MB` are the same. `peers` and `tags` may be lists, and a path may start
+with `~/`. A node also [starts with nats-server's flags and file](../nats-server-config.md).
 
 On Kubernetes, configure nodes through the [StreamCluster](crds.md#streamcluster) instead."""
 
@@ -36,7 +39,7 @@ Both programs log to standard error. These settings are environment variables on
 | Operator | `RUST_LOG` | `info` | Log filter. |
 
 A filter is a comma-separated list of `LEVEL` and `MODULE=LEVEL` directives. The levels are `off`, `error`, `warn`,
-`info`, `debug` and `trace`; release builds omit the last two.
+`info`, `debug` and `trace`; release builds omit the last two. An invalid filter causes a warning, and the default applies.
 Your filter replaces the whole default, so include `openraft=error` to keep the Raft
 library quiet:
 

@@ -55,7 +55,7 @@ pub use router::Router;
 pub use system::SystemRequests;
 
 use crate::client::credentials::Credentials;
-use crate::client::tls::{self, ClientTls, Handshake};
+use crate::client::tls::{ClientTls, Handshake};
 use headwater_host::watched_files::Watched;
 use headwater_transport::Transport;
 
@@ -141,6 +141,8 @@ pub struct ClientLimits {
     pub write_deadline: Duration,
     /// A client that must log in has this long for it.
     pub login_deadline: Duration,
+    /// A client has this long for its TLS handshake.
+    pub tls_deadline: Duration,
 }
 
 impl Default for ClientLimits {
@@ -155,6 +157,7 @@ impl Default for ClientLimits {
             pings_unanswered_max: 2,
             write_deadline: Duration::from_secs(10),
             login_deadline: Duration::from_secs(2),
+            tls_deadline: Duration::from_secs(2),
         }
     }
 }
@@ -236,7 +239,7 @@ impl Broker {
         limits.connections_max = limits.connections_max.min(server.budget.limits().max(Limit::Connections));
         if server.tls.is_some() {
             // It has to shake hands before.
-            limits.login_deadline += tls::HANDSHAKE_DEADLINE;
+            limits.login_deadline += limits.tls_deadline;
             if let Handshake::FirstWithin(delay) = server.handshake {
                 limits.login_deadline += delay;
             }

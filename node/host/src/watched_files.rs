@@ -121,6 +121,29 @@ impl<T: Send + Sync + 'static> Watched<T> {
         })
     }
 
+    /// A value that has no file of its own. Only [`Self::replace`] changes it.
+    pub fn given(flag: &str, value: T) -> Watched<T> {
+        let report = LoadedFiles { flags: vec![flag.to_owned()], loaded_unix_ms: unix_ms(), ..LoadedFiles::default() };
+        Watched(Arc::new(Inner {
+            files: Vec::new(),
+            parse: Arc::new(|_: &[String]| unreachable!("without files, no change is ever seen")),
+            loaded: Mutex::default(),
+            report: Mutex::new(report),
+            now: watch::Sender::new(Arc::new(value)),
+        }))
+    }
+
+    /// Records a reload. After an error, the previous value stays in force.
+    pub fn replace(&self, new: Result<T, String>) {
+        let error = new.map(|new| self.0.now.send_replace(Arc::new(new))).err();
+        let mut report = self.0.report.lock();
+        if error.is_none() {
+            report.loaded_unix_ms = unix_ms();
+            report.reloads += 1;
+        }
+        report.reload_error = error;
+    }
+
     fn from_texts(
         files: Vec<WatchedFile>,
         parse: Arc<dyn Parse<T>>,
@@ -164,7 +187,7 @@ impl<T: Send + Sync + 'static> Watched<T> {
         let is_restored = self.report().reload_error.is_some();
         let mut seen: Texts = Ok(if is_restored { Vec::new() } else { self.0.loaded.lock().clone() });
         let mut judged = seen.clone();
-        loop {
+        while !self.0.files.is_empty() {
             tokio::time::sleep(LOOK_EVERY).await;
             let inner = Arc::clone(&self.0);
             // A volume that hangs must hold up nobody.
@@ -180,22 +203,18 @@ impl<T: Send + Sync + 'static> Watched<T> {
     }
 
     fn judge(&self, texts: &Texts) {
-        let Inner { files, parse, now, report, loaded } = &*self.0;
+        let Inner { files, parse, loaded, .. } = &*self.0;
         let blame = |unusable: Unusable| files[unusable.file].blame(unusable.why);
         match texts.as_ref().map_err(FileError::clone).and_then(|texts| parse(texts).map_err(blame)) {
             Ok(new) => {
                 let flags: Vec<&str> = files.iter().map(|file| file.flag).collect();
                 tracing::info!(files = flags.join(" "), "read again after a change");
-                now.send_replace(Arc::new(new));
                 *loaded.lock() = texts.clone().unwrap_or_default();
-                let mut report = report.lock();
-                report.loaded_unix_ms = unix_ms();
-                report.reloads += 1;
-                report.reload_error = None;
+                self.replace(Ok(new));
             }
             Err(why) => {
                 tracing::error!(%why, "a changed file cannot be used: what it held before stays in force");
-                report.lock().reload_error = Some(why.to_string());
+                self.replace(Err(why.to_string()));
             }
         }
     }

@@ -26,10 +26,12 @@ const TARGETS: &[(&str, &[&str])] = &[
 pub(super) fn expand(filter: &str) -> String {
     // The filter would take `warning` for the name of a module, and log nothing.
     let spelled = |directive: &str| {
-        if directive.trim().eq_ignore_ascii_case("warning") { "warn".to_owned() } else { directive.to_owned() }
+        let (module, level) = directive.split_at(directive.rfind('=').map_or(0, |at| at + 1));
+        format!("{module}{}", if level.eq_ignore_ascii_case("warning") { "warn" } else { level })
     };
-    let mut directives: Vec<String> = filter.split(',').map(spelled).collect();
-    for path in filter.split(',').filter_map(|directive| directive.trim().strip_prefix("headwater::")) {
+    let given: Vec<String> = filter.split(',').map(str::trim).map(spelled).collect();
+    let mut directives = given.clone();
+    for path in given.iter().filter_map(|directive| directive.strip_prefix("headwater::")) {
         let (module, rest) = path.split_at(path.find([':', '=', '[']).unwrap_or(path.len()));
         match TARGETS.iter().find(|(name, _)| *name == module) {
             Some((_, targets)) => directives.extend(targets.iter().map(|target| format!("headwater_{target}{rest}"))),

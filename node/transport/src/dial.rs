@@ -71,6 +71,8 @@ pub(super) struct Dialer {
     target: Mutex<Target>,
     /// The peer behind this target, once known: linked here, or through the dialer of another target.
     reached: Mutex<Option<NodeId>>,
+    /// The configured address that last answered, and the name of the node there.
+    answered: Mutex<Option<Target>>,
     /// The link to that peer is this dialer's.
     linked: AtomicBool,
     pub(super) stop: CancellationToken,
@@ -97,7 +99,13 @@ impl From<io::Error> for NoLink {
 
 impl Dialer {
     pub(super) fn new(target: Target, stop: CancellationToken) -> Arc<Dialer> {
-        Arc::new(Dialer { target: Mutex::new(target), reached: Mutex::new(None), linked: AtomicBool::new(false), stop })
+        Arc::new(Dialer {
+            target: Mutex::new(target),
+            reached: Mutex::new(None),
+            answered: Mutex::new(None),
+            linked: AtomicBool::new(false),
+            stop,
+        })
     }
 
     pub(super) fn target(&self) -> Target {
@@ -110,6 +118,10 @@ impl Dialer {
 
     pub(super) fn reached(&self) -> Option<NodeId> {
         *self.reached.lock()
+    }
+
+    pub(super) fn name_at(&self, addr: &str) -> Option<String> {
+        self.answered.lock().as_ref().filter(|target| target.addr == addr).map(|target| target.name.clone())
     }
 
     pub(super) fn linked(&self) -> bool {
@@ -198,6 +210,9 @@ impl Dialer {
             return Err(io::Error::other("another node answers at this address").into());
         }
         *self.reached.lock() = Some(peer.node_id);
+        if !is_dial_back {
+            *self.answered.lock() = Some(Target { name: peer.node_name.clone(), addr: target.addr.clone() });
+        }
         let claim = Claim::new(inner, peer.node_id).filter(|_| peer.node_id != local.node_id);
         let Some(claim) = claim else {
             hello::decline(stream).await?;

@@ -108,6 +108,8 @@ kinds! {
     Copy = 0x58,
     /// A step of a backup or restore. Format level 3.
     Backup = 0x5c,
+    /// Answered with where the receiver's routes lead and whom it is linked to, as JSON.
+    Routes = 0x60,
 }
 
 impl Kind {

@@ -382,6 +382,11 @@ impl Transport {
         peers
     }
 
+    /// The name of the node, which may be this one, that last answered at a target's address.
+    pub fn name_at(&self, addr: &str) -> Option<String> {
+        self.inner.dialers.lock().iter().find_map(|dialer| dialer.name_at(addr))
+    }
+
     /// What the nodes said that have a link to this one.
     pub fn callers(&self) -> Vec<PeerHello> {
         self.inner.incoming.lock().values().map(|(peer, ..)| peer.clone()).collect()

@@ -93,9 +93,10 @@ fn forbidden_edges_are_absent() {
 }
 
 /// The crates of the server, and which of the workspace's crates each may depend on directly.
-const ALLOWED: [(&str, &str); 13] = [
+const ALLOWED: [(&str, &str); 14] = [
     ("protocol", ""),
     ("credentials", "protocol"),
+    ("nats-config", "credentials protocol"),
     ("remote", "credentials protocol"),
     ("runtime", ""),
     ("core", "protocol"),
@@ -106,7 +107,7 @@ const ALLOWED: [(&str, &str); 13] = [
     ("raft", "core runtime storage transport"),
     ("broker", "core credentials host protocol transport"),
     ("replica", "admin core protocol raft runtime storage"),
-    ("server", "admin broker core credentials host protocol raft remote replica storage transport"),
+    ("server", "admin broker core credentials host nats-config protocol raft remote replica storage transport"),
 ];
 
 /// Every dependency that a workspace crate declares for its normal build, as (crate, dependency).

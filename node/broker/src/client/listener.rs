@@ -122,20 +122,22 @@ fn accept(
                 }
             }
         }
-        (Some(conn), Some((thread, tls))) => match thread.carry(stream, &tls.now(), broker.inner.handshake) {
-            Ok((plain, tunnel)) => {
-                let (read, write) = tokio::io::split(plain);
-                let session = async move {
-                    session::run(read, write, conn, tunnel.certificate(), broker, pool, shutdown).await;
-                    tunnel.close().await;
-                };
-                sessions.spawn_on(session, runtime);
+        (Some(conn), Some((thread, tls))) => {
+            match thread.carry(stream, &tls.now(), broker.inner.handshake, broker.limits().tls_deadline) {
+                Ok((plain, tunnel)) => {
+                    let (read, write) = tokio::io::split(plain);
+                    let session = async move {
+                        session::run(read, write, conn, tunnel.certificate(), broker, pool, shutdown).await;
+                        tunnel.close().await;
+                    };
+                    sessions.spawn_on(session, runtime);
+                }
+                Err(error) => {
+                    tracing::debug!(%error, "client gone before it was served");
+                    broker.disconnect(&conn);
+                }
             }
-            Err(error) => {
-                tracing::debug!(%error, "client gone before it was served");
-                broker.disconnect(&conn);
-            }
-        },
+        }
         (None, _) => {
             let linger = sessions.len() < broker.inner.conns.lock().len() + LINGERING_MAX;
             sessions.spawn(async move {

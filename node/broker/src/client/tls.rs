@@ -25,8 +25,6 @@ use tokio_rustls::TlsAcceptor;
 
 use headwater_host::watched_files::Unusable;
 
-/// A client has this long for its handshake.
-pub(crate) const HANDSHAKE_DEADLINE: Duration = Duration::from_secs(2);
 /// What the session has written still reaches a client that takes it within this time.
 const CLOSING_MAX: Duration = Duration::from_secs(2);
 /// Bytes in each direction between the two threads, and in each buffer before and behind them: a client holds four of these
@@ -130,6 +128,7 @@ impl TlsThread {
         stream: TcpStream,
         tls: &ClientTls,
         handshake: Handshake,
+        deadline: Duration,
     ) -> io::Result<(DuplexStream, Tunnel)> {
         let (near, far) = tokio::io::duplex(PIPE_BYTES);
         let remote = stream.peer_addr()?;
@@ -139,7 +138,7 @@ impl TlsThread {
         let certificate = PeerCertificate::default();
         let seen = Arc::clone(&certificate);
         let carrying = self.runtime.spawn(async move {
-            if let Err(error) = carry(stream, far, acceptor, handshake, seen).await {
+            if let Err(error) = carry(stream, far, acceptor, handshake, deadline, seen).await {
                 match error.kind() {
                     // What a client does that goes, or that only looks whether the port is open.
                     io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe => {
@@ -158,6 +157,7 @@ async fn carry(
     mut plain: DuplexStream,
     acceptor: TlsAcceptor,
     handshake: Handshake,
+    deadline: Duration,
     certificate: PeerCertificate,
 ) -> io::Result<()> {
     let mut stream = TcpStream::from_std(stream)?;
@@ -177,12 +177,12 @@ async fn carry(
     }
     let slow = |_| io::Error::new(io::ErrorKind::TimedOut, "the handshake took too long");
     let mut first = [0];
-    match timeout(HANDSHAKE_DEADLINE, stream.peek(&mut first)).await.map_err(slow)?? {
+    match timeout(deadline, stream.peek(&mut first)).await.map_err(slow)?? {
         0 => return Ok(()),
         _ if first[0] != TLS_HANDSHAKE => return refuse(stream).await,
         _ => {}
     }
-    let mut tls = timeout(HANDSHAKE_DEADLINE, acceptor.accept(stream)).await.map_err(slow)??;
+    let mut tls = timeout(deadline, acceptor.accept(stream)).await.map_err(slow)??;
     if let Some([leaf, ..]) = tls.get_ref().1.peer_certificates() {
         certificate.get_or_init(|| leaf.to_vec());
     }

@@ -5,5 +5,6 @@ pub mod admission;
 pub mod bootstrap;
 pub mod membership;
 pub mod placement;
+pub mod routes;
 #[cfg(test)]
 mod tests;

@@ -22,6 +22,13 @@ pub struct InvalidAuthFile {
     why: String,
 }
 
+impl InvalidAuthFile {
+    /// The message without its line.
+    pub fn reason(&self) -> &str {
+        &self.why
+    }
+}
+
 /// An error at a byte offset.
 pub(super) struct Problem {
     offset: Option<usize>,
@@ -46,7 +53,8 @@ impl Problem {
             && let Some((found, expected)) = message.rsplit_once(", expected ")
         {
             // The value follows its type, in quotes or backticks.
-            format!("{}, expected {expected}", found.split(['"', '`']).next().unwrap_or_default().trim_end())
+            let advice = if expected == "a string" { "; put the value in quotes" } else { "" };
+            format!("{}, expected {expected}{advice}", found.split(['"', '`']).next().unwrap_or_default().trim_end())
         } else {
             message.chars().map(|c| if c.is_control() { ' ' } else { c }).collect()
         };

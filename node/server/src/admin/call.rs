@@ -90,6 +90,11 @@ fn authorize(tokens: Option<&AdminTokens>, headers: &HeaderMap, peer: Option<Soc
             ))
         };
     };
+    if tokens.is_empty() {
+        return Err(Refusal::forbidden(
+            "this port is read-only; start the node with HEADWATER_ADMIN_TOKEN_FILE to accept changes",
+        ));
+    }
     let given = headers.get(header::AUTHORIZATION).and_then(|v| str::from_utf8(v.as_bytes()).ok());
     let Some((scheme, given)) = given.and_then(|v| v.split_once(' ')) else {
         return Err(Refusal::unauthorized("this call needs the header Authorization: Bearer <admin token>"));

@@ -128,6 +128,10 @@ impl Probes {
         })
     }
 
+    pub(crate) fn is_serving(&self) -> bool {
+        self.is_serving.load(Ordering::Acquire)
+    }
+
     /// The client listener is open.
     pub(crate) fn mark_serving(&self) {
         self.is_serving.store(true, Ordering::Release);
@@ -189,7 +193,7 @@ impl Probes {
 
 /// Whether the node takes clients and can serve them: its catalog works, and the catalog or a stream has a leader.
 /// A failed replica of a stream does not take the node out of service: its streams are served by the others.
-pub(super) async fn readyz(
+pub(crate) async fn readyz(
     State(meta): State<Arc<Meta>>,
     State(nodes): State<Arc<Nodes>>,
     State(probes): State<Arc<Probes>>,

@@ -26,7 +26,7 @@ use crate::config::NodeConfig;
 use crate::jetstream::client_api::ApiStats;
 use crate::meta::Meta;
 use crate::meta::accounts::Accounts;
-use crate::meta::nodes::{CLUSTER_NAME, Nodes};
+use crate::meta::nodes::Nodes;
 use crate::runtime::TimeSlice;
 use crate::shard::Shard;
 use crate::store::space::Space;
@@ -181,7 +181,7 @@ impl Jsz {
     pub(super) fn meta_cluster(&self) -> Value {
         let Some(state) = self.meta.state() else { return Value::Null };
         json!({
-            "name": CLUSTER_NAME,
+            "name": self.nodes.cluster_name(),
             "leader": state.leader.and_then(|id| self.nodes.name_of(id)),
             "peer": format!("{:x}", self.nodes.own_id()),
             "cluster_size": state.members.nodes.len(),
@@ -233,10 +233,11 @@ impl Jsz {
     /// Dashboards divide `storage` by `max_storage`, so that is the size at which the node stops accepting messages.
     pub(super) fn limits(&self, usage: &Usage) -> Value {
         let free = self.space.report().map(|space| space.free_bytes.saturating_sub(space.min_free_bytes));
+        let memory_cap = self.config.nats.max_memory_store.unwrap_or(u64::MAX);
         let cap = self.config.max_store_size.unwrap_or(u64::MAX);
         json!({
             "store_dir": self.config.store_dir.display().to_string(),
-            "max_memory": i64::try_from(Pressure::High.threshold(self.config.budget.limit())).unwrap_or(-1),
+            "max_memory": i64::try_from(Pressure::High.threshold(self.config.budget.limit()).min(memory_cap)).unwrap_or(-1),
             "max_storage": free.and_then(|free| i64::try_from(free.saturating_add(usage.storage).min(cap)).ok()).unwrap_or(-1),
         })
     }
@@ -294,7 +295,7 @@ impl Jsz {
             "name": replica.spec().name,
             "created": ApiTime::from_ns(created.get()),
             "cluster": {
-                "name": CLUSTER_NAME,
+                "name": self.nodes.cluster_name(),
                 "raft_group": group,
                 "leader": leader,
                 "replicas": peers,

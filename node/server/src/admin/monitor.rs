@@ -22,7 +22,7 @@ use super::maintenance::MaintenanceMode;
 use super::{process, query};
 use crate::config::NodeConfig;
 use crate::meta::Meta;
-use crate::meta::nodes::{CLUSTER_NAME, Nodes};
+use crate::meta::nodes::Nodes;
 use crate::runtime::blocking;
 
 const INDEX: &str = "livez healthz readyz metrics varz jsz connz subsz routez accountz accstatz v1/config v1/memory v1/recovery v1/restart-check";
@@ -123,7 +123,7 @@ impl Varz {
             "out_bytes": stats.out_bytes,
             "slow_consumers": stats.slow_consumers,
             "cluster": {
-                "name": self.nodes.is_clustered().then(|| CLUSTER_NAME.to_owned()),
+                "name": self.nodes.is_clustered().then(|| self.nodes.cluster_name().to_owned()),
                 "addr": config.cluster_listen.ip().to_string(),
                 "cluster_port": config.cluster_listen.port(),
                 "urls": peers.iter().map(|p| p.cluster_addr.as_str()).collect::<Vec<_>>(),
@@ -150,6 +150,10 @@ impl Varz {
         out["ping_max"] = limits.pings_unanswered_max.into();
         out["write_deadline"] = json!(limits.write_deadline.as_nanos());
         out["auth_timeout"] = limits.login_deadline.as_secs_f64().into();
+        if let Some(launch) = &config.nats.launch {
+            out["config_load_time"] = json!(launch.loaded_at());
+            out["tls_timeout"] = limits.tls_deadline.as_secs_f64().into();
+        }
         if self.nodes.is_clustered() || !peers.is_empty() {
             out["connect_urls"] = self.connect_urls().into();
         }
@@ -226,7 +230,7 @@ fn route(
         "remote_id": format!("HW{:X}", peer.node_id),
         "remote_name": peer.node_name,
         "did_solicit": true,
-        "is_configured": config.peers.iter().any(|seed| seed.name == peer.node_name),
+        "is_configured": config.seeds().iter().any(|seed| seed.name == peer.node_name),
         "ip": ip,
         "port": port.parse::<u16>().unwrap_or(0),
         "pending_size": transport.queued_bytes(peer.node_id),

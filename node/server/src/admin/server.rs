@@ -27,6 +27,9 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 /// Serves until the task is dropped. A failure to listen ends the API, not the node.
 pub(crate) async fn serve(listener: std::net::TcpListener, config: Arc<NodeConfig>, mut router: Router) {
+    if config.nats.no_http {
+        return;
+    }
     if let Some(tokens) = config.admin_tokens.clone().filter(|_| config.admin_port.reads_need_token) {
         router = router.layer(axum::middleware::from_fn_with_state(tokens, super::call::require_token));
     }

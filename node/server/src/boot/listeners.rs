@@ -10,7 +10,6 @@ use headwater_transport::NodeId;
 
 use crate::admin::health::Probes;
 use crate::config::NodeConfig;
-use crate::meta::nodes::CLUSTER_NAME;
 use crate::runtime::Shutdown;
 use crate::shard::catch_up::CatchUp;
 
@@ -32,6 +31,21 @@ impl Listeners {
             cluster: bind("cluster-listen", config.cluster_listen)?,
         })
     }
+
+    /// Replaces each port 0 with the one that was bound.
+    pub(super) fn record_ports(&self, config: &mut NodeConfig) -> std::io::Result<()> {
+        config.listen = self.clients.local_addr()?;
+        config.http = self.http.local_addr()?;
+        config.cluster_listen = self.cluster.local_addr()?;
+        for (advertised, bound) in
+            [(&mut config.client_advertise, config.listen), (&mut config.cluster_advertise, config.cluster_listen)]
+        {
+            if let Some(host) = advertised.strip_suffix(":0") {
+                *advertised = format!("{host}:{}", bound.port());
+            }
+        }
+        Ok(())
+    }
 }
 
 pub(super) fn start_broker(config: &NodeConfig, node_id: NodeId) -> Broker {
@@ -39,11 +53,12 @@ pub(super) fn start_broker(config: &NodeConfig, node_id: NodeId) -> Broker {
     info.host = config.listen.ip().to_string();
     info.port = config.listen.port();
     info.client_advertise = Some(config.client_advertise.clone());
-    if !config.peers.is_empty() {
-        CLUSTER_NAME.clone_into(&mut info.cluster);
+    if config.is_clustered() {
+        config.cluster_name().clone_into(&mut info.cluster);
     }
     info.jetstream = true;
     info.budget = Arc::clone(&config.budget);
+    info.limits = config.nats.client_limits;
     info.limits.payload_bytes_max = config.max_payload;
     info.limits.connections_max = DescriptorBudget::of_process().clients.min(info.limits.connections_max);
     info.credentials.clone_from(&config.credentials);

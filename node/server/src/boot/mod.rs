@@ -1,6 +1,7 @@
 //! Builds a node from its components, and starts and stops them in order.
 
 mod listeners;
+mod nats_process;
 mod peer_router;
 mod process;
 mod stop;
@@ -30,16 +31,20 @@ pub use self::process::{process_start, stop_signal};
 const FULL_DISK_RETRY: Duration = Duration::from_secs(1);
 
 /// Runs a node until SIGTERM or Ctrl-C.
-pub async fn run(config: NodeConfig) -> anyhow::Result<ExitCode> {
+pub async fn run(mut config: NodeConfig) -> anyhow::Result<ExitCode> {
     process::die_with_parent();
     process::make_files_private(&config.store_dir);
     headwater_raft::timing::set_max_round_trip(config.max_round_trip_ms);
-    let (config, shutdown) = (Arc::new(config), Shutdown::new(stop_signal()?));
+    let shutdown = Shutdown::new(stop_signal()?);
+    nats_process::handle_signals(&config, &shutdown)?;
     let pressure = start_memory_monitor(&config)?;
     let (listeners, store, origin) = tokio::select! {
         opened = open_or_repair(&config) => opened?,
         () = shutdown.requested.cancelled() => return Ok(ExitCode::SUCCESS),
     };
+    listeners.record_ports(&mut config).context("cannot read the bound ports")?;
+    let _until_the_end = nats_process::ProcessFiles::write(&config)?;
+    let config = Arc::new(config);
     let (node_id, boot) = (store.identity().node_id(), store.identity().boot_epoch());
     tracing::info!(node = config.name, node_id = node_id.get(), boot, store = %config.store_dir.display(), "starting");
     let pool = ReadPool::start().context("no threads for the read pool")?;

@@ -35,7 +35,7 @@ use crate::meta::Meta;
 use crate::meta::nodes::Nodes;
 use crate::peer::copy::CopyReply;
 use crate::peer::messages::{Claim, Leads, Leaving, TransferStep};
-use crate::peer::requests::{ApiCall, AppliedQuery, InfoQuery, StandingQuery, UsageQuery};
+use crate::peer::requests::{ApiCall, AppliedQuery, InfoQuery, RoutesQuery, StandingQuery, UsageQuery};
 use crate::peer::{receive, serve};
 use crate::shard::Shard;
 use crate::shard::held::Lane;
@@ -239,6 +239,7 @@ fn route_request(to: Arc<Recipients>, from: NodeId, kind: Kind, body: Bytes, res
         Kind::CatalogWrite => serve(body, respond, |r| async move { to.meta.serve_write(r).await }),
         Kind::CatalogApplied => serve(body, respond, |AppliedQuery| async move { Ok(to.meta.read(Catalog::applied)) }),
         Kind::Join => serve(body, respond, |r| async move { or_reject(to.joiner.serve_join(r).await) }),
+        Kind::Routes => serve(body, respond, |RoutesQuery {}| async move { Ok(to.joiner.discovery.describe().await) }),
         Kind::Bootstrap => serve(body, respond, |r| async move { or_reject(to.joiner.accept(r).await) }),
         Kind::FormatLevel => serve(body, respond, |r| async move { or_reject(to.level_raiser.serve(r).await) }),
         Kind::GroupStanding => {

@@ -13,6 +13,7 @@ use headwater_replica::ports::{Env, Node};
 use headwater_transport::Transport;
 
 use super::listeners::{Listeners, serve_clients, start_broker};
+use super::nats_process::announce;
 use super::peer_router::{PeerRouter, Recipients};
 use super::process::process_start;
 use super::stop::Stopper;
@@ -39,6 +40,7 @@ use crate::cluster::admission::Admission;
 use crate::cluster::balance::Balancer;
 use crate::cluster::balance::holds::Holds;
 use crate::cluster::balance::mover::Mover;
+use crate::cluster::discovery::Discovery;
 use crate::cluster::follow::{CatalogFollower, dial_targets};
 use crate::cluster::join::Joiner;
 use crate::cluster::level_raiser::LevelRaiser;
@@ -118,10 +120,11 @@ pub(super) fn assemble(
 ) -> Assembled {
     let (node_id, wal) = (store.identity().node_id(), store.wal().clone());
     let space = Arc::new(Space::new(node_id, config.min_free_space, config.max_store_size));
-    let memory = Memory::new(node_id, &config.budget);
+    let memory = Memory::new(node_id, &config.budget, config.nats.max_memory_store);
     let admission = Admission::new(&config, &store, &meta_replica);
     let peer_router = PeerRouter::new(&admission, &config.budget);
-    let transport = Transport::start(listeners.cluster, Arc::<PeerRouter>::clone(&peer_router));
+    let transport =
+        Transport::start_with(listeners.cluster, Arc::<PeerRouter>::clone(&peer_router), config.nats.peer_timing);
     let broker = start_broker(&config, node_id);
 
     // meta
@@ -179,7 +182,7 @@ pub(super) fn assemble(
     let ingress = Ingress::new(&transport, &broker, &meta, &shard, &shutdown);
     let remotes = Remotes::new(&config);
     let stream_catalog =
-        StreamCatalog::new(&meta, &nodes, &accounts, &formats, &placer, &advisories, &config.budget, &remotes);
+        StreamCatalog::new(&meta, &nodes, &accounts, &formats, &placer, &advisories, &config, &remotes);
     let stream_infos = StreamInfos::new(&transport, &meta, &nodes, &shard, &config.budget);
     let stream_api = StreamApi::new(&meta, &nodes, &shard, &balancer, &stream_catalog, &stream_infos, &config.budget);
     let consumer_api = ConsumerApi::new(&broker, &meta, &nodes, &accounts, &formats, &shard);
@@ -286,11 +289,13 @@ pub(super) fn assemble(
         Box::pin(Arc::clone(&space_watch).run(shutdown.clone())),
         Box::pin(Arc::clone(&account_watch).run(shutdown.clone())),
         Box::pin(scrubber.run()),
+        Box::pin(Discovery::new(&config, &transport, &meta, &nodes).run(shutdown.clone())),
         Box::pin(CopySupervisor::new(&copy_api, &shard, &shutdown).run()),
         Box::pin(delete_abandoned_consumers(Arc::clone(&meta), Arc::clone(&shard), shutdown.clone())),
         Box::pin(Arc::clone(&backups).sweep(shutdown.clone())),
         Box::pin(watch_memory(pressure, Arc::clone(&config.budget), Arc::clone(&space_watch), shutdown.clone())),
     ];
+    tokio::spawn(announce(Arc::clone(&config), Arc::clone(&meta), Arc::clone(&nodes), Arc::clone(&probes)));
     let assembled = Assembled {
         http: Box::pin(admin::server::serve(listeners.http, Arc::clone(&config), admin_routes.clone())),
         clients: Box::pin(serve_clients(

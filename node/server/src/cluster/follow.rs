@@ -55,7 +55,9 @@ impl CatalogFollower {
         loop {
             self.hang_up_on_removed();
             self.transport.set_targets(dial_targets(&self.config, &self.meta, &self.transport));
-            self.broker.set_connect_urls(self.meta.read(connect_urls));
+            if !self.config.nats.no_advertise {
+                self.broker.set_connect_urls(self.meta.read(connect_urls));
+            }
             if let Some(why) = self.meta.replica().failure() {
                 return self.quarantine.enter(&why).await;
             }
@@ -86,10 +88,12 @@ impl CatalogFollower {
 /// their address in the catalog, or on their own link, which a newcomer opens first.
 pub(crate) fn dial_targets(config: &NodeConfig, meta: &Meta, transport: &Transport) -> Vec<Target> {
     let mut targets = BTreeMap::new();
+    let gossip = config.nats.routes.as_ref().map(|routes| routes.gossip.lock().clone()).unwrap_or_default();
     meta.read(|c| {
         for node in c.nodes().filter(|node| node.state != NodeState::Removed) {
             targets.insert(node.name.to_string(), node.addresses.cluster.clone());
         }
+        targets.extend(gossip);
         for caller in transport.callers() {
             // Of two nodes with one name, the one that is running keeps it.
             let known = c.node(&NodeName::new(&*caller.node_name)).map(|node| node.incarnation);
@@ -98,7 +102,10 @@ pub(crate) fn dial_targets(config: &NodeConfig, meta: &Meta, transport: &Transpo
             }
         }
     });
-    targets.extend(config.peers.iter().map(|peer| (peer.name.clone(), peer.addr.clone())));
+    if let Some(routes) = &config.nats.routes {
+        routes.learn(transport);
+    }
+    targets.extend(config.seeds().into_iter().map(|peer| (peer.name, peer.addr)));
     targets.remove(&config.name);
     targets.into_iter().map(|(name, addr)| Target { name, addr }).collect()
 }

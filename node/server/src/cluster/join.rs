@@ -14,6 +14,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
+use super::discovery::Discovery;
 use super::follow::dial_targets;
 use super::level_raiser::LevelRaiser;
 use super::meta_member::MetaMember;
@@ -44,6 +45,7 @@ pub(crate) struct Joiner {
     meta_member: Arc<MetaMember>,
     heard: Mutex<BTreeMap<String, Heard>>,
     wake: Notify,
+    pub(crate) discovery: Discovery,
 }
 
 /// Why a node was not taken in.
@@ -86,6 +88,7 @@ impl Joiner {
             meta_member: Arc::clone(meta_member),
             heard: Mutex::default(),
             wake: Notify::default(),
+            discovery: Discovery::new(config, transport, meta, nodes),
         })
     }
 
@@ -96,26 +99,41 @@ impl Joiner {
         let mut warn_at = Instant::now() + WARN_EVERY;
         // An invitation sets the cluster id.
         while self.nodes.cluster_id().is_none() {
-            let next = decide(self.nodes.own_name(), self.nodes.own_id(), &seeds, &self.heard.lock());
+            let next = match &self.config.nats.routes {
+                Some(routes) => self.discovery.next_move(routes).await,
+                None => Ok(decide(self.nodes.own_name(), self.nodes.own_id(), &seeds, &self.heard.lock())),
+            };
+            if self.nodes.cluster_id().is_some() {
+                break;
+            }
             if last_move.as_ref() != Some(&next) {
-                tracing::info!(?next, "the disk is empty");
+                match &next {
+                    Ok(next) => tracing::info!(?next, "the disk is empty"),
+                    Err(why) => tracing::info!("waiting to form a cluster: {why}"),
+                }
                 last_move = Some(next.clone());
             }
             if Instant::now() >= warn_at {
-                tracing::warn!(
-                    ?next,
-                    "still part of no cluster: to join one, --peers must list a running member; to bootstrap one, \
-                     all listed nodes must run with the same --peers"
-                );
+                match &next {
+                    Ok(next) if self.config.nats.routes.is_some() => tracing::warn!(?next, "still part of no cluster"),
+                    Ok(next) => tracing::warn!(
+                        ?next,
+                        "still part of no cluster: to join one, --peers must list a running member; to bootstrap one, \
+                         all listed nodes must run with the same --peers"
+                    ),
+                    Err(why) => tracing::warn!("still part of no cluster: {why}"),
+                }
                 warn_at += WARN_EVERY;
             }
             match next {
-                Move::Found { voters } => return self.bootstrap(voters).await,
-                Move::Join { .. } | Move::AwaitCluster => {
+                Ok(Move::Found { voters }) => return self.bootstrap(voters).await,
+                Ok(Move::Join { .. } | Move::AwaitCluster) => {
                     stop_requested.run_until_cancelled(self.ask_to_join(&mut last_error)).await;
                 }
-                Move::Refuse { clusters } => bail!("the peers belong to different clusters: {}", clusters.join(", ")),
-                Move::AwaitFounder { .. } | Move::Ask { .. } => {}
+                Ok(Move::Refuse { clusters }) => {
+                    bail!("the peers belong to different clusters: {}", clusters.join(", "))
+                }
+                Ok(Move::AwaitFounder { .. } | Move::Ask { .. }) | Err(_) => {}
             }
             tokio::select! {
                 () = self.wake.notified() => {}

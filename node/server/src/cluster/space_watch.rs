@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use headwater_core::memory::Reading;
 use headwater_core::space::Room;
+use headwater_core::stream::StorageKind;
 use headwater_replica::Replica;
 use headwater_transport::{NodeId, Transport};
 
@@ -104,6 +105,9 @@ impl SpaceWatch {
     }
 
     async fn measure(&self) {
+        if let Some(max) = self.memory.store_max {
+            self.memory.set_store_full(self.shard.bytes_in(StorageKind::Memory).await >= max);
+        }
         match self.store.with_files(|_, dir| rustix::fs::statvfs(dir)).await {
             Ok(volume) => {
                 let bytes = |blocks: u64| blocks.saturating_mul(volume.f_frsize);

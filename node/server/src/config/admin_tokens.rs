@@ -16,6 +16,15 @@ impl AdminTokens {
         Ok(Self(tokens.into_iter().map(|(_, token)| token.to_owned()).collect()))
     }
 
+    /// Admits nobody.
+    pub(crate) fn none() -> Self {
+        Self(Vec::new())
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     /// Whether a caller who gives this may change things.
     pub(crate) fn admit(&self, given: &str) -> bool {
         // All are compared, so that the time taken does not tell which it is.

@@ -1,16 +1,31 @@
 //! Merges the configuration file with the flags.
 
+use std::io::Read as _;
 use std::path::Path;
 
-use super::args::{NUMBERS, SWITCHES};
+use headwater_credentials::credential_file;
+
+use super::args::{LISTS, NUMBERS, SWITCHES};
 use super::validate::validate;
 use super::{NodeArgs, NodeConfig};
 
+pub(super) const DEFAULT_NAME: &str = "n1";
+const DEFAULT_STORE: &str = "headwater-data";
+const FILE_BYTES_MAX: u64 = 16 << 20;
+
 /// Reads the file, if one is named, beneath the flags. `Err` lists every problem.
 pub fn load(args: NodeArgs) -> Result<NodeConfig, Vec<String>> {
-    let Some(path) = args.config.clone() else { return validate(args) };
-    let File { settings, mut problems, bad } = from_file(&path);
-    match validate(overlay(args, settings)) {
+    let File { settings, mut problems, bad } = args.config.as_deref().map(from_file).unwrap_or_default();
+    let mut args = overlay(args, settings);
+    expand_home(&mut args, &mut problems);
+    if args.peers.is_none() {
+        args.name.get_or_insert_with(|| DEFAULT_NAME.to_owned());
+        // A service must not depend on its working directory by accident.
+        if args.config.is_none() {
+            args.store_dir.get_or_insert_with(|| DEFAULT_STORE.to_owned());
+        }
+    }
+    match validate(args) {
         Ok(config) if problems.is_empty() => Ok(config),
         Ok(_) => Err(problems),
         Err(others) => {
@@ -44,8 +59,8 @@ struct Bad {
 
 fn from_file(path: &Path) -> File {
     let mut file = File::default();
-    let text = read_file(path).map_err(|e| e.to_string());
-    let table = text.and_then(|text| text.parse::<toml::Table>().map_err(|e| locate(&e, &text)));
+    let text = read_text(path);
+    let table = text.and_then(|text| text.parse::<toml::Table>().map_err(|e| locate(&e, &text) + advice(&text)));
     let shown = path.display();
     let table = match table {
         Ok(table) => table,
@@ -59,7 +74,7 @@ fn from_file(path: &Path) -> File {
         let mut fields = file.settings.fields();
         let known = fields.iter().map(|(name, _)| *name).collect::<Vec<_>>().join(", ");
         let Some((name, field)) = fields.iter_mut().find(|(name, _)| *name == key) else {
-            file.problems.push(format!("--config {shown}: {key}: unknown key; there are {known}"));
+            file.problems.push(format!("--config {shown}: {}: unknown key; there are {known}", key.escape_debug()));
             continue;
         };
         match value {
@@ -67,6 +82,9 @@ fn from_file(path: &Path) -> File {
             // What is wrong with the number is told with all the rest.
             toml::Value::Integer(number) if NUMBERS.contains(name) => **field = Some(number.to_string()),
             toml::Value::Boolean(is_on) if SWITCHES.contains(name) => **field = Some(is_on.to_string()),
+            toml::Value::Array(items) if LISTS.contains(name) && items.iter().all(toml::Value::is_str) => {
+                **field = Some(items.iter().filter_map(toml::Value::as_str).collect::<Vec<_>>().join(","));
+            }
             other => {
                 let kind = if NUMBERS.contains(name) { "a number" } else { "text in quotes" };
                 file.problems.push(format!("--config {shown}: {key}: must be {kind}, not {}", other.type_str()));
@@ -83,9 +101,37 @@ fn locate(error: &toml::de::Error, text: &str) -> String {
     format!("{}{}", error.span().map(|span| format!("line {}: ", line(span))).unwrap_or_default(), error.message())
 }
 
-#[expect(clippy::disallowed_methods, reason = "settings are read once at start, not through the store's disk")]
-fn read_file(path: &Path) -> std::io::Result<String> {
-    std::fs::read_to_string(path)
+fn advice(text: &str) -> &'static str {
+    let keys = ["port", "listen", "server_name", "jetstream", "cluster", "authorization", "accounts", "tls"];
+    let is_nats = |line: &str| line.split_once([':', '{']).is_some_and(|(key, _)| keys.contains(&key.trim()));
+    if text.lines().any(is_nats) {
+        "; this is nats-server's format, not TOML: run `headwater -c FILE`, without `node`"
+    } else {
+        ""
+    }
+}
+
+pub(super) fn read_text(path: &Path) -> Result<String, String> {
+    let mut bytes = Vec::new();
+    let read = std::fs::File::open(path).and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes));
+    if read.map_err(|why| why.to_string())? as u64 > FILE_BYTES_MAX {
+        return Err(format!("the file is larger than {} MiB", FILE_BYTES_MAX >> 20));
+    }
+    credential_file::decode(&bytes).map_err(|why| why.to_string())
+}
+
+/// No shell expands `~` in a file, in a variable or after `=`.
+pub(super) fn expand_home(args: &mut NodeArgs, problems: &mut Vec<String>) {
+    for (key, field) in args.fields().into_iter().filter(|(key, _)| key.ends_with("-dir") || key.ends_with("-file")) {
+        // Release 0.1.0 took the path literally, and may have left a store there.
+        let Some(path) = field.as_mut().filter(|path| path.starts_with('~') && !Path::new(path).exists()) else {
+            continue;
+        };
+        match (std::env::home_dir(), Path::new(path).strip_prefix("~")) {
+            (Some(home), Ok(rest)) => *path = home.join(rest).display().to_string(),
+            _ => problems.push(format!("--{key} {path:?}: cannot expand ~; give the full path")),
+        }
+    }
 }
 
 fn overlay(mut top: NodeArgs, mut base: NodeArgs) -> NodeArgs {

@@ -1,7 +1,6 @@
 //! The node's memory limit and count limits.
 
 use headwater_core::memory::{Limit, Limits};
-use headwater_protocol::size;
 
 use super::NodeArgs;
 
@@ -11,7 +10,7 @@ const MEMORY_LIMIT_MIN: u64 = 64 << 20;
 /// `--memory-limit` in bytes, with `u64::MAX` for no limit. `None` leaves it to the cgroup.
 pub(super) fn memory_limit(args: &NodeArgs, problems: &mut Vec<String>) -> Option<u64> {
     let text = args.memory_limit.as_deref()?;
-    match size::parse(text) {
+    match super::validate::size(text) {
         Some(0) => Some(u64::MAX),
         Some(bytes) if bytes >= MEMORY_LIMIT_MIN => Some(bytes),
         _ => {
@@ -55,7 +54,8 @@ mod tests {
             ("4GiB", Some(4 << 30)),
             ("0", Some(u64::MAX)),
             ("256", None),
-            ("4GB", None),
+            ("4GB", Some(4 << 30)),
+            ("4G", None),
             ("-1", None),
             ("99999999999TiB", None),
         ] {

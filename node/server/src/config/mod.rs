@@ -5,8 +5,10 @@ mod args;
 mod file;
 mod http;
 mod memory;
+pub mod nats;
 mod peer_tls;
 mod remotes;
+mod routes;
 pub(crate) mod secrets_backup;
 mod spread;
 #[cfg(test)]
@@ -31,6 +33,7 @@ pub use self::args::NodeArgs;
 pub use self::file::load;
 pub(crate) use self::http::HttpSettings;
 pub(crate) use self::peer_tls::PeerTlsSettings;
+pub(crate) use self::routes::Routes;
 use self::spread::SpreadSettings;
 
 /// One seed: a name and where to dial it.
@@ -80,4 +83,22 @@ pub struct NodeConfig {
     /// Bytes; `None` follows the cgroup.
     pub(crate) memory_limit: Option<u64>,
     pub(crate) budget: Arc<MemoryBudget>,
+    pub(crate) nats: nats::NatsSettings,
+}
+
+impl NodeConfig {
+    pub(crate) fn is_clustered(&self) -> bool {
+        !self.peers.is_empty() || self.nats.routes.is_some()
+    }
+
+    /// The cluster's name, as clients see it.
+    pub(crate) fn cluster_name(&self) -> &str {
+        self.nats.cluster_name.as_deref().unwrap_or("headwater")
+    }
+
+    /// The nodes of `--peers`, or those of the routes.
+    pub(crate) fn seeds(&self) -> Vec<Peer> {
+        let routes = self.nats.routes.iter().flat_map(|routes| routes.targets());
+        routes.map(|(name, addr)| Peer { name, addr }).chain(self.peers.iter().cloned()).collect()
+    }
 }

@@ -11,7 +11,7 @@ fn every_problem_is_told_at_once_and_names_its_flag() {
         client_advertise: Some("x".into()),
         store_dir: Some(String::new()),
         max_payload: Some("-5".into()),
-        min_free_space: Some("1GB".into()),
+        min_free_space: Some("1 lot".into()),
         scrub_rate: Some("-1".into()),
         scrub_every: Some("0s".into()),
         format_level: Some("0".into()),
@@ -130,7 +130,7 @@ fn a_negative_number_is_a_value_and_told_with_the_rest() {
         #[command(flatten)]
         node: NodeArgs,
     }
-    let cli = Cli::try_parse_from(["headwater", "--max-payload", "-1", "--listen", "x"]).unwrap();
+    let cli = Cli::try_parse_from(["headwater", "--max-payload", "-1", "--listen", "x", "--peers", "a=b:1"]).unwrap();
     let problems = load(cli.node).unwrap_err();
     for flag in ["--max-payload \"-1\"", "--listen \"x\"", "--name"] {
         assert!(problems.iter().any(|p| p.starts_with(flag)), "{flag} in {problems:?}");

@@ -91,20 +91,20 @@ pub(super) fn validate(args: NodeArgs) -> Result<NodeConfig, Vec<String>> {
     }
 
     let store_dir = args.store_dir.filter(|dir| !dir.is_empty()).map(PathBuf::from).unwrap_or_else(|| {
-        problems.push("--store-dir: missing; name the folder that holds the node's data".to_owned());
+        problems.push("--store-dir: missing; name the directory that holds the node's data".to_owned());
         PathBuf::new()
     });
-    let mut advertise = |flag: &str, given: Option<String>, default: String| match given {
-        Some(a) if !host_port(&a) => {
+    let mut advertise = |flag: &str, given: Option<String>, bound: SocketAddr, default: String| match given {
+        Some(a) if !(host_port(&a) || bound.port() == 0 && a.ends_with(":0")) => {
             problems.push(format!("{flag} {a:?}: not HOST:PORT"));
             a
         }
         Some(a) => a,
         None => default,
     };
-    let client_advertise = advertise("--client-advertise", args.client_advertise, listen.to_string());
+    let client_advertise = advertise("--client-advertise", args.client_advertise, listen, listen.to_string());
     let own_seed = peers.iter().find(|p| p.name == name).map_or_else(|| cluster_listen.to_string(), |p| p.addr.clone());
-    let cluster_advertise = advertise("--cluster-advertise", args.cluster_advertise, own_seed);
+    let cluster_advertise = advertise("--cluster-advertise", args.cluster_advertise, cluster_listen, own_seed);
 
     let cluster_secret = args.cluster_secret_file.map(|path| {
         let file = WatchedFile { flag: "--cluster-secret-file", path: path.into() };
@@ -158,7 +158,7 @@ pub(super) fn validate(args: NodeArgs) -> Result<NodeConfig, Vec<String>> {
     let cluster_secret = opened(cluster_secret, &mut problems);
     let credentials = opened(credentials, &mut problems);
     let tls = opened(tls, &mut problems);
-    let max_payload = args.max_payload.as_deref().map_or(Some(1 << 20), |text| text.parse::<u64>().ok());
+    let max_payload = args.max_payload.as_deref().map_or(Some(1 << 20), size);
     let max_payload = max_payload.filter(|bytes| (1..=MAX_PAYLOAD_LIMIT).contains(bytes)).unwrap_or_else(|| {
         let given = args.max_payload.as_deref().unwrap_or_default();
         problems.push(format!("--max-payload {given:?}: use a number from 1 to {MAX_PAYLOAD_LIMIT} (bytes)"));
@@ -166,21 +166,21 @@ pub(super) fn validate(args: NodeArgs) -> Result<NodeConfig, Vec<String>> {
     });
 
     let min_free_space = args.min_free_space.as_deref().and_then(|text| {
-        let bytes = text.parse::<u64>().ok();
+        let bytes = size(text);
         if bytes.is_none() {
             problems.push(format!("--min-free-space {text:?}: use a number of bytes, 0 for no limit"));
         }
         bytes
     });
     let max_store_size = args.max_store_size.as_deref().and_then(|text| {
-        let bytes = text.parse::<u64>().ok().filter(|bytes| *bytes > 0);
+        let bytes = size(text).filter(|bytes| *bytes > 0);
         if bytes.is_none() {
             problems.push(format!("--max-store-size {text:?}: use a positive number of bytes, or omit it"));
         }
         bytes
     });
     let scrub_rate = args.scrub_rate.map_or(SCRUB_RATE, |text| {
-        text.parse().unwrap_or_else(|_| {
+        size(&text).unwrap_or_else(|| {
             problems.push(format!("--scrub-rate {text:?}: use a number of bytes a second, 0 for never"));
             0
         })
@@ -241,12 +241,19 @@ pub(super) fn validate(args: NodeArgs) -> Result<NodeConfig, Vec<String>> {
             threads,
             format_level,
             spread,
+            nats: super::nats::NatsSettings::default(),
             memory_limit,
             budget: MemoryBudget::new(memory_limit.unwrap_or_else(headwater_host::memory::available_bytes), limits),
         })
     } else {
         Err(problems)
     }
+}
+
+/// Bytes, alone or with a unit. As in nats-server, `8MB` is the same as `8MiB`.
+pub(super) fn size(text: &str) -> Option<u64> {
+    let binary = || headwater_protocol::size::parse(&format!("{}i", text.to_uppercase().strip_suffix('B')?));
+    headwater_protocol::size::parse(text).or_else(binary)
 }
 
 fn parse_handshake(text: &str) -> Option<Handshake> {

@@ -10,7 +10,7 @@ use headwater_protocol::api::stream_config::{Placement, StreamConfig};
 use headwater_replica::Replica;
 
 use crate::meta::Meta;
-use crate::meta::nodes::{CLUSTER_NAME, Nodes};
+use crate::meta::nodes::Nodes;
 
 /// The tags to place a stream by, provided that enough nodes match. A standalone node has no choice to make, and
 /// accepts any placement as nats-server does.
@@ -18,14 +18,15 @@ pub(super) fn required_tags(meta: &Meta, nodes: &Nodes, config: &StreamConfig) -
     let Some(placement) = config.placement.as_ref().filter(|_| nodes.is_clustered()) else {
         return Ok(BTreeSet::new());
     };
-    let tags = tags_of(placement)?;
+    let tags = tags_of(placement, nodes)?;
     meta.read(|c| check_tags(c, &tags, usize::try_from(config.num_replicas).unwrap_or(1)))?;
     Ok(tags)
 }
 
-fn tags_of(placement: &Placement) -> Result<BTreeSet<String>, ApiError> {
-    if !placement.cluster.is_empty() && placement.cluster != CLUSTER_NAME {
-        return Err(no_peers(&format!(", this cluster is named '{CLUSTER_NAME}', not '{}'", placement.cluster)));
+fn tags_of(placement: &Placement, nodes: &Nodes) -> Result<BTreeSet<String>, ApiError> {
+    let own = nodes.cluster_name();
+    if !placement.cluster.is_empty() && placement.cluster != own {
+        return Err(no_peers(&format!(", this cluster is named '{own}', not '{}'", placement.cluster)));
     }
     Ok(placement.tags.iter().cloned().collect())
 }
@@ -74,7 +75,7 @@ pub(super) fn successor(
     if !placement.preferred.is_empty() {
         return Ok(Some(NodeName::new(placement.preferred.as_str())));
     }
-    let tags = tags_of(placement)?;
+    let tags = tags_of(placement, nodes)?;
     if tags.is_empty() {
         return Ok(None);
     }

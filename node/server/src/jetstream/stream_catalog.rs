@@ -9,11 +9,12 @@ use std::time::Duration;
 use headwater_core::catalog::{
     CatalogCommand, CatalogRefusal, CatalogResponse, FenceNumber, Owner, StreamEntry, StreamKey,
 };
+use headwater_core::durability::{SYNC_INTERVAL_KEY, SYNC_MODE_KEY};
 use headwater_core::format_level::FormatLevel;
 use headwater_core::ids::{Account, Generation};
 use headwater_core::memory::{Limit, MemoryBudget};
 use headwater_protocol::api::error::ApiError;
-use headwater_protocol::api::stream_config::StreamConfig;
+use headwater_protocol::api::stream_config::{PersistMode, Storage, StreamConfig};
 use headwater_protocol::api::stream_rules::Context as Rules;
 use headwater_protocol::api::{error, level, stream_rules};
 use headwater_replica::config::config_of;
@@ -21,6 +22,7 @@ use headwater_replica::config::config_of;
 use super::account_limits;
 use super::copy::remotes::Remotes;
 use super::placement::{check_update, required_tags};
+use crate::config::NodeConfig;
 use crate::meta::accounts::Accounts;
 use crate::meta::formats::Formats;
 use crate::meta::nodes::Nodes;
@@ -41,6 +43,7 @@ pub(crate) struct StreamCatalog {
     placer: Arc<Placer>,
     advisories: Arc<Advisories>,
     budget: Arc<MemoryBudget>,
+    sync_interval: Option<Duration>,
     remotes: Arc<Remotes>,
     /// Held by a creation near the limit on streams, and by changes in an account with limits or to a stream with origins.
     creating: tokio::sync::Mutex<()>,
@@ -96,7 +99,7 @@ impl StreamCatalog {
         formats: &Arc<Formats>,
         placer: &Arc<Placer>,
         advisories: &Arc<Advisories>,
-        budget: &Arc<MemoryBudget>,
+        config: &NodeConfig,
         remotes: &Arc<Remotes>,
     ) -> Arc<Self> {
         Arc::new(Self {
@@ -106,7 +109,8 @@ impl StreamCatalog {
             formats: Arc::clone(formats),
             placer: Arc::clone(placer),
             advisories: Arc::clone(advisories),
-            budget: Arc::clone(budget),
+            budget: Arc::clone(&config.budget),
+            sync_interval: config.nats.sync_interval,
             remotes: Arc::clone(remotes),
             creating: tokio::sync::Mutex::default(),
         })
@@ -154,6 +158,9 @@ impl StreamCatalog {
         self.check_origins(account, &config)?;
         self.budget.admit_stream(count())?;
         self.meta.read(|c| account_limits::check(c, &key, &limits, None, &config))?;
+        if owner.is_none() {
+            self.apply_sync_interval(&mut config);
+        }
         let mut stored = config.clone();
         level::stamp_stored(&mut stored.metadata, config.required_level());
         let wanted = usize::try_from(config.num_replicas).unwrap_or(1);
@@ -301,6 +308,15 @@ impl StreamCatalog {
         }
         config.mirror_direct = origin.allow_direct;
         Ok(())
+    }
+
+    /// Records the node's `sync_interval` in a new file stream that chooses no sync mode.
+    fn apply_sync_interval(&self, config: &mut StreamConfig) {
+        let has_chosen = config.metadata.contains_key(SYNC_MODE_KEY) || config.persist_mode == PersistMode::Async;
+        if let Some(interval) = self.sync_interval.filter(|_| !has_chosen && config.storage == Storage::File) {
+            config.metadata.insert(SYNC_MODE_KEY.to_owned(), "interval".to_owned());
+            config.metadata.insert(SYNC_INTERVAL_KEY.to_owned(), format!("{}ms", interval.as_millis()));
+        }
     }
 
     /// After a wait, another node may lead and have a newer catalog.

@@ -29,7 +29,7 @@ use tokio::sync::Semaphore;
 use super::api::{Answer, ok};
 use super::streams::leader_of;
 use crate::meta::Meta;
-use crate::meta::nodes::{CLUSTER_NAME, Nodes};
+use crate::meta::nodes::Nodes;
 use crate::peer;
 use crate::peer::requests::InfoQuery;
 use crate::runtime::join_sliced;
@@ -188,7 +188,8 @@ impl StreamInfos {
         let mirrors = self.shard.copies().mirror_names(&Account::new(&spec.account), &spec.name);
         if self.nodes.is_clustered() && !mirrors.is_empty() {
             let names = [spec.name.clone()].into_iter().chain(mirrors);
-            origins.alternates = names.map(|name| Alternate { name, cluster: CLUSTER_NAME.to_owned() }).collect();
+            origins.alternates =
+                names.map(|name| Alternate { name, cluster: self.nodes.cluster_name().to_owned() }).collect();
         }
         origins
     }

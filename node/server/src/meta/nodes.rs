@@ -17,14 +17,13 @@ use super::Meta;
 use crate::config::NodeConfig;
 use crate::runtime::Shutdown;
 
-/// The cluster's name, as clients see it.
-pub(crate) const CLUSTER_NAME: &str = "headwater";
-
 /// Combines the catalog's nodes with the state of the links.
 pub(crate) struct Nodes {
     own_id: NodeId,
     own_name: String,
     seed_count: usize,
+    has_routes: bool,
+    cluster_name: String,
     started: Instant,
     identity: Arc<Identity>,
     meta: Arc<Meta>,
@@ -48,6 +47,8 @@ impl Nodes {
             own_id: identity.node_id(),
             own_name: config.name.clone(),
             seed_count: config.peers.len(),
+            has_routes: config.nats.routes.is_some(),
+            cluster_name: config.cluster_name().to_owned(),
             started: Instant::now(),
             identity: Arc::clone(identity),
             meta: Arc::clone(meta),
@@ -80,13 +81,17 @@ impl Nodes {
         self.identity.cluster_id()
     }
 
-    /// The number of nodes in `--peers`.
+    /// The number of nodes in `--peers`, or of those that routes have led to.
     pub(crate) fn seed_count(&self) -> usize {
-        self.seed_count
+        if self.has_routes { 1 + self.transport.peers().len() } else { self.seed_count }
     }
 
     pub(crate) fn is_clustered(&self) -> bool {
-        self.seed_count > 0
+        self.has_routes || self.seed_count > 0
+    }
+
+    pub(crate) fn cluster_name(&self) -> &str {
+        &self.cluster_name
     }
 
     /// Whether it is this node, or the link to it is up.

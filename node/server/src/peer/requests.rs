@@ -1,6 +1,6 @@
 //! Requests and their replies. All integers are little endian.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
 
 use bytes::{BufMut as _, Bytes, BytesMut};
@@ -41,6 +41,29 @@ impl JsonPayload for Invitation {}
 impl Request for Invitation {
     const KIND: Kind = Kind::Bootstrap;
     type Reply = ();
+}
+
+/// A node with routes asks a peer whom it knows.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct RoutesQuery {}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct RoutesReply {
+    pub(crate) cluster_id: Option<String>,
+    pub(crate) cluster_name: Option<String>,
+    /// The nodes that an empty node's routes lead to, once all have answered.
+    pub(crate) routes: Option<BTreeSet<String>>,
+    /// The addresses of the linked nodes, by name.
+    pub(crate) peers: BTreeMap<String, String>,
+}
+
+impl JsonPayload for RoutesQuery {}
+
+impl JsonPayload for RoutesReply {}
+
+impl Request for RoutesQuery {
+    const KIND: Kind = Kind::Routes;
+    type Reply = RoutesReply;
 }
 
 /// An encoded catalog entry, for the leader to propose.

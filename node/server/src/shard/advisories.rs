@@ -13,7 +13,7 @@ use headwater_replica::Replica;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
-use crate::meta::nodes::{CLUSTER_NAME, Nodes};
+use crate::meta::nodes::Nodes;
 
 const DELETIONS_MAX: usize = 256;
 
@@ -61,7 +61,7 @@ impl Advisories {
         if self.nodes.is_clustered() {
             self.publish_for_cluster("DOMAIN.LEADER_ELECTED", "domain_leader_elected", || {
                 let replicas = self.members(&raft.state());
-                json!({ "leader": self.nodes.own_name(), "replicas": replicas, "cluster": CLUSTER_NAME })
+                json!({ "leader": self.nodes.own_name(), "replicas": replicas, "cluster": self.nodes.cluster_name() })
             });
         }
     }
@@ -69,7 +69,7 @@ impl Advisories {
     /// This node's free space has fallen below its minimum.
     pub(crate) fn out_of_storage(&self) {
         self.publish_for_cluster("SERVER.OUT_OF_STORAGE", "server_out_of_space", || {
-            let cluster = if self.nodes.is_clustered() { CLUSTER_NAME.to_owned() } else { String::new() };
+            let cluster = if self.nodes.is_clustered() { self.nodes.cluster_name().to_owned() } else { String::new() };
             let id = format!("HW{:X}", self.nodes.own_id());
             json!({ "server": self.nodes.own_name(), "server_id": id, "cluster": cluster })
         });
@@ -88,7 +88,7 @@ impl Advisories {
             let mut client = from.map_or_else(|| json!({}), ConnHandle::client_info);
             client["server"] = json!(server);
             if self.nodes.is_clustered() {
-                client["cluster"] = json!(CLUSTER_NAME);
+                client["cluster"] = json!(self.nodes.cluster_name());
             }
             let (subject, response) = (text(request.subject), text(response));
             let mut fields = json!({ "server": server, "client": client, "subject": subject, "response": response });

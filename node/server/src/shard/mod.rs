@@ -174,12 +174,15 @@ impl Shard {
 
     /// Bytes of messages in file-backed replicas.
     pub(crate) async fn stored_bytes(&self) -> u64 {
+        self.bytes_in(StorageKind::File).await
+    }
+
+    /// Bytes of messages in the replicas with this kind of storage.
+    pub(crate) async fn bytes_in(&self, storage: StorageKind) -> u64 {
         let mut bytes = 0;
         self.for_each_replica(|replica| {
-            bytes += replica.read(|view| match view.state.settings().storage {
-                StorageKind::File => view.state.counts().bytes,
-                StorageKind::Memory => 0,
-            });
+            bytes += replica
+                .read(|view| if view.state.settings().storage == storage { view.state.counts().bytes } else { 0 });
         })
         .await;
         bytes

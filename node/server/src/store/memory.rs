@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use headwater_core::memory::{MemoryBudget, PeerMemory, Pressure, Reading};
 use headwater_transport::NodeId;
@@ -12,11 +13,30 @@ pub(crate) struct Memory {
     own: NodeId,
     budget: Arc<MemoryBudget>,
     peers: Mutex<BTreeMap<NodeId, PeerMemory>>,
+    /// Bytes of messages in memory-backed replicas.
+    pub(crate) store_max: Option<u64>,
+    is_store_full: AtomicBool,
 }
 
 impl Memory {
-    pub(crate) fn new(own: NodeId, budget: &Arc<MemoryBudget>) -> Arc<Self> {
-        Arc::new(Self { own, budget: Arc::clone(budget), peers: Mutex::default() })
+    pub(crate) fn new(own: NodeId, budget: &Arc<MemoryBudget>, store_max: Option<u64>) -> Arc<Self> {
+        Arc::new(Self {
+            own,
+            budget: Arc::clone(budget),
+            peers: Mutex::default(),
+            store_max,
+            is_store_full: (store_max == Some(0)).into(),
+        })
+    }
+
+    pub(crate) fn is_store_full(&self) -> bool {
+        self.is_store_full.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_store_full(&self, is_full: bool) {
+        if !self.is_store_full.swap(is_full, Ordering::Relaxed) && is_full {
+            tracing::warn!("memory streams have reached max_memory_store and reject messages: purge them or raise it");
+        }
     }
 
     pub(crate) fn budget(&self) -> &MemoryBudget {

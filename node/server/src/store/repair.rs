@@ -90,7 +90,7 @@ pub(crate) async fn run(config: &NodeConfig, corruption: &anyhow::Error) -> anyh
 
 /// Asks the nodes in `--peers`, because an empty node can rejoin only through them. The error says why not.
 async fn obtain(config: &NodeConfig, state: &HardState, streams: Vec<StreamId>) -> Result<(), NotPermitted> {
-    let peers: Vec<_> = config.peers.iter().filter(|peer| peer.name != config.name).collect();
+    let peers: Vec<_> = config.seeds().into_iter().filter(|peer| peer.name != config.name).collect();
     if peers.is_empty() {
         return Err(NotPermitted::NoPeers);
     }

@@ -140,7 +140,8 @@ impl Inner {
             nodes.retain(|node| node.incarnation == self.nodes.own_id());
         }
         nodes.retain(|node| {
-            target.server.is_none_or(|id| server_id(node) == id) && options.selects(node, self.nodes.is_clustered())
+            let cluster = if self.nodes.is_clustered() { self.nodes.cluster_name() } else { "" };
+            target.server.is_none_or(|id| server_id(node) == id) && options.selects(node, cluster)
         });
         let answer_for = async |node: &NodeEntry| {
             let (server, page, is_scoped) = (self.describe(node), target.page, target.account.is_some());

@@ -4,8 +4,6 @@ use headwater_core::catalog::NodeEntry;
 use headwater_credentials::auth_file::SYSTEM_ACCOUNT;
 use serde_json::{Map, Value};
 
-use crate::meta::nodes::CLUSTER_NAME;
-
 /// What is asked for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Page {
@@ -91,7 +89,7 @@ impl Options {
     }
 
     /// Whether the filters on servers select a node.
-    pub(super) fn selects(&self, node: &NodeEntry, is_clustered: bool) -> bool {
+    pub(super) fn selects(&self, node: &NodeEntry, cluster: &str) -> bool {
         let matches = |key: &str, own: &str| {
             let wanted = self.0.get(key).and_then(Value::as_str);
             wanted.is_none_or(
@@ -100,7 +98,7 @@ impl Options {
         };
         let mut tags = self.0.get("tags").and_then(Value::as_array).into_iter().flatten();
         matches("server_name", node.name.as_str())
-            && matches("cluster", if is_clustered { CLUSTER_NAME } else { "" })
+            && matches("cluster", cluster)
             && matches("host", host_of(node))
             && matches("domain", "")
             && tags.all(|tag| node.tags.iter().any(|own| tag.as_str().is_some_and(|tag| own.eq_ignore_ascii_case(tag))))

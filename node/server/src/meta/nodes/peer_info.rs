@@ -7,7 +7,7 @@ use headwater_protocol::api::stream::{ClusterInfo, PeerInfo};
 use headwater_raft::{GroupState, Role};
 use headwater_replica::{Replica, ReplicaSpec};
 
-use super::{CLUSTER_NAME, Nodes};
+use super::Nodes;
 
 /// A follower that is at most this many entries behind counts as current.
 const LAG_ENTRIES_MAX: u64 = 256;
@@ -31,7 +31,7 @@ impl Nodes {
             self.peers(state, &ids)
         });
         ClusterInfo {
-            name: CLUSTER_NAME.to_owned(),
+            name: self.cluster_name().to_owned(),
             raft_group: format!("S-{}", leader.group),
             leader: self.own_name.clone(),
             leader_since: None,

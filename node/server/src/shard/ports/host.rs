@@ -79,6 +79,9 @@ impl Host for HostPort {
     }
 
     fn account_room(&self, replica: &ReplicaSpec, storage: StorageKind) -> Option<u64> {
+        if storage == StorageKind::Memory && self.memory.is_store_full() {
+            return Some(0);
+        }
         self.accounts.room(&replica.account, storage == StorageKind::Memory, replica.stream)
     }
 

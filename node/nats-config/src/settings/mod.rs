@@ -1,0 +1,115 @@
+//! Translates a parsed configuration into the settings of a node.
+
+mod auth;
+mod cluster;
+mod permissions;
+mod server;
+mod tls;
+mod values;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+pub(crate) use self::cluster::RouteUrl;
+use self::values::each;
+use crate::syntax::Entry;
+use crate::{Origin, Report};
+
+/// One setting.
+#[derive(Clone)]
+pub struct Given {
+    /// Sizes are in bytes, times in milliseconds, and lists have commas.
+    pub text: String,
+    /// Its key or flag.
+    pub origin: Origin,
+}
+
+/// What a configuration asks for, without defaults.
+#[derive(Clone, Default)]
+pub struct Settings {
+    /// A setting that `headwater node` has too goes by the name of that flag.
+    values: BTreeMap<&'static str, Given>,
+    /// The users and accounts as a valid auth file, if clients must log in.
+    pub auth_file: Option<String>,
+}
+
+impl Settings {
+    /// A setting, if it is given.
+    pub fn get(&self, name: &str) -> Option<&Given> {
+        self.values.get(name)
+    }
+
+    /// Its value.
+    pub fn text(&self, name: &str) -> Option<&str> {
+        self.get(name).map(|given| given.text.as_str())
+    }
+
+    /// The value of a number or a switch.
+    pub fn parsed<T: std::str::FromStr>(&self, name: &str) -> Option<T> {
+        self.text(name)?.parse().ok()
+    }
+
+    /// Whether a switch is given, and on.
+    pub fn is_on(&self, name: &str) -> bool {
+        self.parsed(name) == Some(true)
+    }
+
+    /// The settings that differ, apart from users and accounts.
+    pub fn changes_from<'a>(&'a self, before: &'a Self) -> impl Iterator<Item = &'a Origin> {
+        let names: BTreeSet<_> = self.values.keys().chain(before.values.keys()).collect();
+        let changed = names.into_iter().filter(|name| self.text(name) != before.text(name));
+        changed.filter_map(|name| self.get(name).or_else(|| before.get(name))).map(|given| &given.origin)
+    }
+
+    /// An empty value stands for the default.
+    fn set(&mut self, name: &'static str, value: impl ToString, entry: &Entry) {
+        match value.to_string() {
+            text if text.is_empty() => self.values.remove(name),
+            text => self.values.insert(name, Given { text, origin: entry.origin.clone() }),
+        };
+    }
+
+    /// So does 0.
+    fn set_number(&mut self, name: &'static str, number: i64, entry: &Entry) {
+        self.set(name, if number == 0 { String::new() } else { number.to_string() }, entry);
+    }
+
+    fn set_listen(&mut self, host_name: &'static str, port_name: &'static str, entry: &Entry) -> values::Checked {
+        let (host, port) = entry.listen()?;
+        if !host.is_empty() {
+            self.set(host_name, host, entry);
+        }
+        self.set_number(port_name, port, entry);
+        Ok(())
+    }
+
+    fn require(&self, given: &str, needed: &[&str], why: &str, report: &mut Report) {
+        if let Some(given) = self.get(given).filter(|_| needed.iter().any(|name| self.get(name).is_none())) {
+            report.error(&given.origin, why);
+        }
+    }
+}
+
+/// A later layer overrides an earlier one.
+pub(crate) fn translate(layers: &[&[Entry]], report: &mut Report) -> Settings {
+    let (mut settings, mut auth, mut routes) = (Settings::default(), auth::Auth::default(), Vec::new());
+    for layer in layers {
+        each(layer, report, |key, entry, report| {
+            match key {
+                "authorization" => auth.read_authorization(entry, &mut settings, report)?,
+                "accounts" => auth.read_accounts(entry, report)?,
+                "no_auth_user" => auth.no_auth_user = Some((entry.text()?, entry)),
+                "system_account" | "system" => auth.system_account = Some((entry.text()?, entry)),
+                "cluster" => cluster::read(entry, &mut settings, &mut routes, report)?,
+                "tls" => tls::read(entry, &mut settings, report)?,
+                "jetstream" => server::read_jetstream(entry, &mut settings, report)?,
+                _ => server::read(key, entry, &mut settings)?,
+            }
+            Ok(())
+        });
+    }
+    server::finish(&settings, report);
+    tls::finish(&mut settings, report);
+    cluster::finish(&mut settings, &routes, report);
+    settings.auth_file = auth.finish(settings.get("map-certificates").filter(|it| it.text == "true"), report);
+    settings
+}

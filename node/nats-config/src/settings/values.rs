@@ -1,0 +1,129 @@
+//! Reads an entry's value as the type that its key takes.
+
+use headwater_protocol::duration;
+
+use crate::Report;
+use crate::syntax::{Entry, Value};
+
+/// What to write instead. It never quotes the value.
+pub(super) type Checked<T = ()> = Result<T, &'static str>;
+
+/// Keys of nats-server, and why each is rejected.
+const UNSUPPORTED: &[(&str, &str)] = &[
+    ("leaf leafnodes", "leaf nodes are not supported"),
+    ("gateway", "gateways are not supported"),
+    ("websocket ws mqtt", "WebSocket and MQTT are not supported"),
+    ("operator operators resolver resolver_preload trusted trusted_keys", "JWT operator mode is not supported"),
+    ("auth_callout auth_hook", "auth callout is not supported"),
+    ("exports imports", "exports and imports between accounts are not supported"),
+    ("mappings maps", "subject mappings are not supported; a stream can have a subject transform"),
+    ("domain default_js_domain", "JetStream domains are not supported"),
+    ("key ek encryption_key prev_key cipher tpm", "encryption at rest is not supported; encrypt the volume"),
+    ("lame_duck_duration lame_duck_grace_period", "not supported; remove it: a node always stops gracefully"),
+    ("connect_retries connect_backoff", "not supported; remove it: routes are retried forever"),
+    ("unique_tag", "not supported; replicas spread over the values of HEADWATER_TOPOLOGY_ZONE"),
+    ("signal", "not supported; use kill -HUP to reload and kill -TERM to stop"),
+];
+
+impl Entry {
+    pub(super) fn text(&self) -> Checked<&str> {
+        if let Value::Text(text) = &self.value { Ok(text) } else { Err("use text, in quotes") }
+    }
+
+    pub(super) fn switch(&self) -> Checked<bool> {
+        if let Value::Bool(is_on) = self.value { Ok(is_on) } else { Err("use true or false") }
+    }
+
+    pub(super) fn integer(&self) -> Checked<i64> {
+        if let Value::Integer(number) = self.value { Ok(number) } else { Err("use a whole number, without quotes") }
+    }
+
+    pub(super) fn map(&self) -> Checked<&[Entry]> {
+        if let Value::Map(entries) = &self.value { Ok(entries) } else { Err("use a block in { }") }
+    }
+
+    pub(super) fn list(&self) -> Checked<&[Entry]> {
+        if let Value::List(items) = &self.value { Ok(items) } else { Err("use a list in [ ]") }
+    }
+
+    /// One text, or a list of them.
+    pub(super) fn texts(&self) -> Checked<Vec<&str>> {
+        self.list().unwrap_or(std::slice::from_ref(self)).iter().map(Self::text).collect()
+    }
+
+    /// The short forms of a `jetstream` block.
+    pub(super) fn is_enabled(&self) -> Checked<bool> {
+        match self.text().map(str::to_ascii_lowercase).as_deref() {
+            Ok("enabled" | "enable") => Ok(true),
+            Ok("disabled" | "disable") => Ok(false),
+            _ => self.switch().map_err(|_| "use enabled, disabled or a block in { }"),
+        }
+    }
+
+    /// Bytes. In quotes, `"1G"` is binary.
+    pub(super) fn store_size(&self) -> Checked<i64> {
+        let quoted = || i64::try_from(headwater_protocol::size::parse(&format!("{}i", self.text().ok()?))?).ok();
+        self.integer().ok().or_else(quoted).ok_or("use a size like 10GB, without quotes")
+    }
+
+    /// A Go duration or a number of seconds. An unquoted `2m` is two million, which the upper bound catches.
+    pub(super) fn milliseconds(&self) -> Checked<u64> {
+        let ms = match &self.value {
+            Value::Text(text) => duration::parse_unsigned(text).map(|ns| ns / 1_000_000),
+            Value::Integer(seconds) => u64::try_from(seconds.saturating_mul(1000)).ok(),
+            Value::Float(seconds) => Some((seconds * 1000.0).round() as u64),
+            _ => None,
+        };
+        ms.filter(|ms| (1..=86_400_000).contains(ms)).ok_or("use a time from 1ms to 24h, in quotes, like \"2m\"")
+    }
+
+    /// It may have a port. Later errors quote it, so a URL with a password must not pass.
+    pub(super) fn host(&self) -> Checked<&str> {
+        self.text().ok().filter(|text| is_host(text)).ok_or("use a host name or an address, not a URL")
+    }
+
+    pub(super) fn port(&self) -> Checked<i64> {
+        check_port(self.integer().ok())
+    }
+
+    /// `HOST:PORT`, `:PORT` or a number.
+    pub(super) fn listen(&self) -> Checked<(&str, i64)> {
+        self.text().map_or_else(|_| Ok(("", self.port()?)), host_and_port)
+    }
+
+    /// The verdict on a key that its block does not have.
+    pub(super) fn unknown(&self) -> Checked {
+        let is_listed = |keys: &str| keys.split(' ').any(|key| key.eq_ignore_ascii_case(&self.key));
+        match UNSUPPORTED.iter().find(|(keys, _)| is_listed(keys)) {
+            // A setting that is also used as a variable still asks for its feature.
+            Some((_, why)) if !self.is_variable || self.key == self.key.to_ascii_lowercase() => Err(why),
+            _ if self.is_variable => Ok(()),
+            _ => Err("not supported, misspelled, or a variable that nothing uses; correct or remove it"),
+        }
+    }
+}
+
+fn is_host(text: &str) -> bool {
+    text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_:[]%".contains(&byte))
+}
+
+fn check_port(port: Option<i64>) -> Checked<i64> {
+    port.filter(|port| (-1..=65535).contains(port)).ok_or("use a port up to 65535, or -1 for a free one")
+}
+
+pub(super) fn host_and_port(text: &str) -> Checked<(&str, i64)> {
+    let (host, port) = text.rsplit_once(':').filter(|(host, _)| is_host(host)).ok_or("use HOST:PORT")?;
+    Ok((host, check_port(port.parse().ok())?))
+}
+
+/// Visits entries with their keys in lower case, and reports each that fails.
+pub(super) fn each<'a>(
+    entries: &'a [Entry],
+    report: &mut Report,
+    mut visit: impl FnMut(&str, &'a Entry, &mut Report) -> Checked,
+) {
+    for entry in entries.iter().filter(|entry| !matches!(entry.value, Value::Unresolved)) {
+        let result = visit(&entry.key.to_ascii_lowercase(), entry, report);
+        report.check(&entry.origin, result);
+    }
+}

@@ -1,0 +1,120 @@
+//! What supervisors and test harnesses expect of a nats-server process: signals, files and log lines.
+
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use axum::extract::State;
+use serde_json::json;
+use tokio::signal::unix::{SignalKind, signal};
+
+use crate::admin::health::{Probes, readyz};
+use crate::config::NodeConfig;
+use crate::meta::Meta;
+use crate::meta::nodes::Nodes;
+use crate::runtime::{Shutdown, blocking};
+
+const READY_POLL: Duration = Duration::from_millis(10);
+
+/// SIGHUP reloads and SIGUSR2 stops. SIGUSR1 asks to reopen the log file, which every line does anyway.
+pub(super) fn handle_signals(config: &NodeConfig, shutdown: &Shutdown) -> anyhow::Result<()> {
+    let Some(launch) = config.nats.launch.clone() else { return Ok(()) };
+    let catch = |kind| signal(kind).context("cannot catch signals");
+    let (mut reload, mut lame_duck) = (catch(SignalKind::hangup())?, catch(SignalKind::user_defined2())?);
+    let _stays_caught = catch(SignalKind::user_defined1())?;
+    let (credentials, stop) = (config.credentials.clone(), shutdown.requested.clone());
+    tokio::spawn(async move {
+        while reload.recv().await.is_some() {
+            let (launch, credentials) = (Arc::clone(&launch), credentials.clone());
+            blocking(move || launch.reload(credentials.as_ref())).await;
+        }
+    });
+    tokio::spawn(async move {
+        lame_duck.recv().await;
+        stop.cancel();
+    });
+    Ok(())
+}
+
+/// Deletes what must not outlast the process when it is dropped.
+#[derive(Default)]
+pub(super) struct ProcessFiles {
+    files: Vec<PathBuf>,
+    store: Option<PathBuf>,
+}
+
+impl ProcessFiles {
+    /// Writes the PID file and the ports file.
+    pub(super) fn write(config: &NodeConfig) -> anyhow::Result<Self> {
+        let Some(launch) = &config.nats.launch else { return Ok(Self::default()) };
+        let (mut written, pid) =
+            (Self { files: Vec::new(), store: launch.disposable_store.clone() }, std::process::id());
+        if let Some(file) = launch.settings.get("pid-file") {
+            written.add(file.text.clone().into(), &pid.to_string()).context(file.origin.to_string())?;
+        }
+        if let Some(directory) = launch.settings.get("ports-file-dir") {
+            let mut ports = json!({"nats": [url(if config.tls.is_some() { "tls" } else { "nats" }, config.listen)]});
+            if !config.nats.no_http {
+                ports["monitoring"] = json!([url(config.admin_port.scheme(), config.http)]);
+            }
+            if config.is_clustered() {
+                ports["cluster"] = json!([url("nats", config.cluster_listen)]);
+            }
+            let program = PathBuf::from(std::env::args_os().next().unwrap_or_default());
+            let name = format!("{}_{pid}.ports", program.file_name().unwrap_or_default().display());
+            written
+                .add(Path::new(&directory.text).join(name), &ports.to_string())
+                .context(directory.origin.to_string())?;
+        }
+        Ok(written)
+    }
+
+    #[expect(clippy::disallowed_methods, reason = "no file of the store")]
+    fn add(&mut self, path: PathBuf, text: &str) -> anyhow::Result<()> {
+        std::fs::write(&path, text).with_context(|| format!("cannot write {}", path.display()))?;
+        // Not /dev/null, for example.
+        if path.symlink_metadata().is_ok_and(|found| found.is_file()) {
+            self.files.push(path);
+        }
+        Ok(())
+    }
+}
+
+impl Drop for ProcessFiles {
+    fn drop(&mut self) {
+        let removals =
+            self.files.iter().map(std::fs::remove_file).chain(self.store.iter().map(std::fs::remove_dir_all));
+        for error in removals.filter_map(Result::err) {
+            tracing::warn!(%error, "cannot delete the PID file, the ports file or the temporary store");
+        }
+    }
+}
+
+fn url(scheme: &str, mut address: SocketAddr) -> String {
+    if address.ip().is_unspecified() {
+        address.set_ip(Ipv4Addr::LOCALHOST.into());
+    }
+    format!("{scheme}://{address}")
+}
+
+/// Logs the lines that harnesses wait for. A single node first waits until it can create streams. A cluster's node does
+/// not, because the harness may start the next node only then.
+pub(super) async fn announce(config: Arc<NodeConfig>, meta: Arc<Meta>, nodes: Arc<Nodes>, probes: Arc<Probes>) {
+    if config.nats.launch.is_none() {
+        return;
+    }
+    let ready = || readyz(State(Arc::clone(&meta)), State(Arc::clone(&nodes)), State(Arc::clone(&probes)));
+    while !(probes.is_serving() && (config.is_clustered() || ready().await.0.is_success())) {
+        tokio::time::sleep(READY_POLL).await;
+    }
+    if !config.nats.no_http {
+        tracing::info!("Starting {} monitor on {}", config.admin_port.scheme(), config.http);
+    }
+    if config.is_clustered() {
+        tracing::info!("Listening for route connections on {}", config.cluster_listen);
+    }
+    tracing::info!("Listening for client connections on {}", config.listen);
+    tracing::info!("Server is ready");
+}

@@ -1,0 +1,132 @@
+//! Finds the other nodes through routes, by asking each peer whom it knows.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use headwater_core::cluster::bootstrap::Move;
+use headwater_core::cluster::membership::META_VOTERS_MAX;
+use headwater_core::cluster::routes::{RouteGraph, seeds};
+use headwater_transport::{NodeId, Transport};
+
+use super::follow::dial_targets;
+use crate::config::{NodeConfig, Routes};
+use crate::meta::Meta;
+use crate::meta::nodes::Nodes;
+use crate::peer;
+use crate::peer::requests::{RoutesQuery, RoutesReply};
+use crate::runtime::Shutdown;
+
+const CALL_TIMEOUT: Duration = Duration::from_secs(2);
+const POLL: Duration = Duration::from_secs(1);
+/// Longer than the pause between two dials, so that a running cluster reaches a lone seed that has lost its store.
+const LONE_SEED_DELAY: Duration = Duration::from_secs(3);
+
+pub(crate) struct Discovery {
+    config: Arc<NodeConfig>,
+    transport: Transport,
+    meta: Arc<Meta>,
+    nodes: Arc<Nodes>,
+}
+
+impl Discovery {
+    pub(crate) fn new(config: &Arc<NodeConfig>, transport: &Transport, meta: &Arc<Meta>, nodes: &Arc<Nodes>) -> Self {
+        Self {
+            config: Arc::clone(config),
+            transport: transport.clone(),
+            meta: Arc::clone(meta),
+            nodes: Arc::clone(nodes),
+        }
+    }
+
+    /// What this node knows.
+    pub(crate) async fn describe(&self) -> RoutesReply {
+        let routes = match &self.config.nats.routes {
+            Some(routes) if self.nodes.cluster_id().is_none() && shared_name(routes).await.is_none() => routes.names(),
+            _ => None,
+        };
+        RoutesReply {
+            cluster_id: self.nodes.cluster_id(),
+            cluster_name: self.config.nats.cluster_name.clone(),
+            routes,
+            peers: self.transport.peers().into_iter().map(|peer| (peer.node_name, peer.cluster_addr)).collect(),
+        }
+    }
+
+    /// Finds members whose addresses have changed, which they cannot register without a link to the meta leader.
+    pub(crate) async fn run(self, shutdown: Shutdown) {
+        let Some(routes) = &self.config.nats.routes else { return };
+        while shutdown.sleep(POLL).await {
+            if self.meta.leader().is_none() || self.meta.current_nodes().iter().any(|node| !self.nodes.is_up(*node)) {
+                self.survey(routes).await;
+            } else {
+                routes.gossip.lock().clear();
+            }
+        }
+    }
+
+    /// Asks every peer, and dials the nodes that they name.
+    async fn survey(&self, routes: &Routes) -> BTreeMap<String, (NodeId, RoutesReply)> {
+        let calls = self.transport.peers().into_iter().map(|peer| async move {
+            let reply = peer::call(&self.transport, peer.node_id, &RoutesQuery {}, CALL_TIMEOUT).await.ok()?;
+            Some((peer.node_name, (peer.node_id, reply)))
+        });
+        let replies: BTreeMap<_, _> = join_all(calls).await.into_iter().flatten().collect();
+        *routes.gossip.lock() = replies.values().flat_map(|(_, reply)| reply.peers.clone()).collect();
+        self.transport.set_targets(dial_targets(&self.config, &self.meta, &self.transport));
+        replies
+    }
+
+    /// The next move of an empty node, or why it must wait.
+    pub(super) async fn next_move(&self, routes: &Routes) -> Result<Move, String> {
+        let replies = self.survey(routes).await;
+        for (peer, (_, reply)) in &replies {
+            if let (Some(own), Some(other)) = (&self.config.nats.cluster_name, &reply.cluster_name)
+                && own != other
+            {
+                return Err(format!(
+                    "{peer} has the cluster name {other:?}, not {own:?}; correct the name or the routes"
+                ));
+            }
+        }
+        let clusters: BTreeSet<_> = replies.values().filter_map(|(_, reply)| reply.cluster_id.clone()).collect();
+        match clusters.first() {
+            Some(_) if clusters.len() > 1 => return Ok(Move::Refuse { clusters: clusters.into_iter().collect() }),
+            Some(cluster_id) => return Ok(Move::Join { cluster_id: cluster_id.clone() }),
+            None => {}
+        }
+        if let Some(route) = shared_name(routes).await {
+            return Err(format!("the route {route} has several addresses; give each node a route of its own"));
+        }
+        let own = self.nodes.own_name();
+        let known = dial_targets(&self.config, &self.meta, &self.transport);
+        let mut graph: RouteGraph = known.into_iter().map(|target| (target.name, None)).collect();
+        graph.extend(replies.iter().map(|(name, (_, reply))| (name.clone(), reply.routes.clone())));
+        graph.insert(own.to_owned(), routes.names());
+        let seeds = seeds(&graph).map_err(|wait| wait.to_string())?;
+        if let Some(founder) = seeds.first().filter(|first| **first != own) {
+            return Ok(Move::AwaitFounder { founder: (*founder).to_owned() });
+        }
+        if seeds.len() == 1 && self.nodes.uptime() < LONE_SEED_DELAY {
+            return Err("members of an existing cluster may still connect".to_owned());
+        }
+        let others = replies.into_iter().map(|(name, (id, _))| (name, id));
+        let voters = [(own.to_owned(), self.nodes.own_id())].into_iter().chain(others);
+        Ok(Move::Found { voters: voters.take(META_VOTERS_MAX).collect() })
+    }
+}
+
+/// A route whose host name stands for several nodes. It leads each caller elsewhere, so pairs could bootstrap apart.
+async fn shared_name(routes: &Routes) -> Option<String> {
+    for (_, route) in routes.targets().into_iter().filter(|(name, route)| name != route) {
+        let found = tokio::time::timeout(CALL_TIMEOUT, tokio::net::lookup_host(route.clone())).await;
+        let addresses = found.into_iter().flatten().flatten().map(|address| address.ip());
+        let (v4, v6): (BTreeSet<_>, BTreeSet<_>) = addresses.partition(IpAddr::is_ipv4);
+        if v4.len().max(v6.len()) > 1 {
+            return Some(route);
+        }
+    }
+    None
+}

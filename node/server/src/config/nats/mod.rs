@@ -1,0 +1,183 @@
+//! A node that is started with nats-server's flags and configuration file.
+//!
+//! A flag overrides the file, the file overrides the `HEADWATER_*` variables, and those override nats-server's defaults.
+
+mod defaults;
+mod launch;
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use headwater_broker::ClientLimits;
+use headwater_broker::client::credentials::Credentials;
+use headwater_host::watched_files::Watched;
+use headwater_nats_config::{Flags, Report, Settings, Sources};
+use headwater_transport::{ClusterSecret, Timing};
+
+pub(crate) use self::launch::Launch;
+use super::{AdminTokens, NodeArgs, NodeConfig, Routes};
+
+/// The settings that `headwater node` has no flags for. It runs with their defaults.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct NatsSettings {
+    pub(crate) launch: Option<Arc<Launch>>,
+    /// In place of `--peers`.
+    pub(crate) routes: Option<Arc<Routes>>,
+    pub(crate) cluster_name: Option<String>,
+    /// Clients are not told of other nodes.
+    pub(crate) no_advertise: bool,
+    pub(crate) no_http: bool,
+    pub(crate) client_limits: ClientLimits,
+    pub(crate) peer_timing: Timing,
+    /// For new streams that choose no sync mode.
+    pub(crate) sync_interval: Option<Duration>,
+    /// Bytes of messages in memory-backed replicas.
+    pub(crate) max_memory_store: Option<u64>,
+}
+
+/// A valid configuration.
+pub struct Loaded {
+    pub config: NodeConfig,
+    /// For the caller, which sets up logging.
+    pub settings: Settings,
+    pub warnings: Vec<String>,
+}
+
+struct Host;
+
+impl Sources for Host {
+    fn file(&self, path: &Path) -> Result<String, String> {
+        super::file::read_text(path)
+    }
+
+    fn variable(&self, name: &str) -> Option<String> {
+        std::env::var(name).ok()
+    }
+}
+
+/// Reads and validates everything, and writes nothing. `Err` lists every problem.
+pub fn load(flags: Flags) -> Result<Loaded, Vec<String>> {
+    let (settings, mut report) = headwater_nats_config::load(&flags, &Host);
+    let mut args = NodeArgs::default();
+    for (key, field) in args.fields() {
+        *field = settings.text(key).map(str::to_owned).or_else(|| Host.variable(&variable_of(key)));
+    }
+    reject_conflicts(&settings, &mut report);
+    let no_http = args.http.is_none() && settings.get("http-port").is_none();
+    let has_peer_port = args.cluster_listen.is_some() || settings.get("cluster-port").is_some();
+    if args.peers.is_some() && !has_peer_port {
+        report.errors.push("HEADWATER_PEERS: needs a cluster port, like --cluster nats://0.0.0.0:6222".to_owned());
+    }
+    let disposable_store = defaults::fill(&mut args, &settings, &mut report);
+    let mut config = match super::validate::validate(args) {
+        Ok(config) if report.errors.is_empty() => config,
+        other => {
+            // What is missing may be in the part that could not be read.
+            let is_complete = report.errors.is_empty();
+            let problems = other.err().into_iter().flatten().filter(|it| is_complete || !it.contains(": missing"));
+            report.errors.extend(problems.map(|problem| reword(&problem, &settings)));
+            return Err(report.errors);
+        }
+    };
+    let launch = Launch::new(flags, settings.clone(), disposable_store);
+    config.nats = NatsSettings { launch: Some(Arc::new(launch)), no_http, ..NatsSettings::of(&settings, &config) };
+    protect(&mut config, &settings, has_peer_port, &mut report).map_err(|why| vec![why])?;
+    if settings.get("jetstream").is_none() {
+        report.warnings.push("JetStream is on although it was not asked for: it cannot be turned off".to_owned());
+    }
+    Ok(Loaded { config, settings, warnings: report.warnings })
+}
+
+impl NatsSettings {
+    fn of(settings: &Settings, config: &NodeConfig) -> Self {
+        let time = |name| settings.parsed(name).map(Duration::from_millis);
+        let (limits, timing) = (ClientLimits::default(), Timing::default());
+        let has_routes = settings.get("cluster-port").is_some() && config.peers.is_empty();
+        let handshake_max = time("cluster-auth-timeout").max(time("cluster-tls-timeout"));
+        Self {
+            routes: has_routes.then(|| Arc::new(Routes::new(routes(settings)))),
+            cluster_name: settings.text("cluster-name").map(str::to_owned),
+            no_advertise: settings.is_on("no-advertise"),
+            client_limits: ClientLimits {
+                control_line_bytes_max: settings.parsed("max-control-line").unwrap_or(limits.control_line_bytes_max),
+                pending_bytes_max: settings.parsed("max-pending").unwrap_or(limits.pending_bytes_max),
+                pings_unanswered_max: settings.parsed("ping-max").unwrap_or(limits.pings_unanswered_max),
+                ping_interval: time("ping-interval").unwrap_or(limits.ping_interval),
+                write_deadline: time("write-deadline").unwrap_or(limits.write_deadline),
+                login_deadline: time("auth-timeout").unwrap_or(limits.login_deadline),
+                tls_deadline: time("tls-timeout").unwrap_or(limits.tls_deadline),
+                ..limits
+            },
+            peer_timing: Timing { handshake_max: handshake_max.unwrap_or(timing.handshake_max), ..timing },
+            sync_interval: time("sync-interval"),
+            max_memory_store: settings.parsed("max-memory-store"),
+            ..Self::default()
+        }
+    }
+}
+
+fn routes(settings: &Settings) -> impl Iterator<Item = &str> {
+    settings.text("routes").unwrap_or_default().split_terminator(',')
+}
+
+fn variable_of(key: &str) -> String {
+    format!("HEADWATER_{}", key.to_uppercase().replace('-', "_"))
+}
+
+fn reject_conflicts(settings: &Settings, report: &mut Report) {
+    for (key, conflicts, with) in [
+        ("config", true, "nats-server's flags"),
+        ("peers", settings.get("routes").is_some(), "routes"),
+        ("auth-file", settings.auth_file.is_some(), "authorization or accounts"),
+        ("cluster-secret-file", settings.get("cluster-secret").is_some(), "the cluster's authorization"),
+    ] {
+        if conflicts && Host.variable(&variable_of(key)).is_some() {
+            report.errors.push(format!("{}: cannot be combined with {with}; remove one", variable_of(key)));
+        }
+    }
+}
+
+/// Installs the credentials, and closes what nats-server would not have opened.
+fn protect(
+    config: &mut NodeConfig,
+    settings: &Settings,
+    has_peer_port: bool,
+    report: &mut Report,
+) -> Result<(), String> {
+    if let Some(text) = &settings.auth_file {
+        config.credentials = Some(Watched::given("-c", Credentials::parse(text).map_err(|unusable| unusable.why)?));
+    }
+    config.admin_tokens.get_or_insert_with(|| Watched::given("--admin-token-file", AdminTokens::none()));
+    let unguessable = (!has_peer_port).then(|| format!("{:032x}", rand::random::<u128>()));
+    if let Some(secret) = settings.text("cluster-secret").or(unguessable.as_deref()) {
+        let secret = ClusterSecret::parse(secret).map_err(|why| why.to_string())?;
+        config.cluster_secret.get_or_insert_with(|| Watched::given("--cluster", secret));
+    }
+    if config.cluster_secret.is_none() && config.peer_tls.is_none() && !config.cluster_listen.ip().is_loopback() {
+        report.warnings.push(format!(
+            "whoever reaches the cluster port {} can join, and read or change all data: set authorization or tls in \
+             the cluster block, or HEADWATER_CLUSTER_SECRET_FILE",
+            config.cluster_listen
+        ));
+    }
+    Ok(())
+}
+
+/// Replaces each flag of `headwater node` in a message with the place that set it, or with its variable.
+fn reword(problem: &str, settings: &Settings) -> String {
+    let keys = NodeArgs::default().fields().map(|(key, _)| key);
+    let word = |word: &str| {
+        let flag = word.trim_end_matches([':', ';', ',']);
+        let key = flag.strip_prefix("--").filter(|key| keys.contains(key))?;
+        let names: &[&str] = match key {
+            "listen" => &["host", "port"],
+            "http" => &["http-host", "http-port"],
+            "cluster-listen" => &["cluster-host", "cluster-port"],
+            _ => &[key],
+        };
+        let given = names.iter().find_map(|name| settings.get(name));
+        Some(given.map_or_else(|| variable_of(key), |given| given.origin.to_string()) + &word[flag.len()..])
+    };
+    problem.split(' ').map(|it| word(it).unwrap_or_else(|| it.to_owned())).collect::<Vec<_>>().join(" ")
+}

@@ -1,0 +1,67 @@
+//! Sets up the log. A mistake in `HEADWATER_LOG` or `HEADWATER_LOG_FORMAT` causes a warning, never silence.
+
+use std::fs::File;
+use std::io::{self, IsTerminal as _, Write};
+use std::path::{Path, PathBuf};
+
+use tracing::level_filters::{LevelFilter, STATIC_MAX_LEVEL};
+use tracing_subscriber::EnvFilter;
+
+use super::log_filter;
+
+#[derive(Default)]
+pub(super) struct Output {
+    /// In place of standard error. It is opened for each line, so it can be rotated at any time.
+    pub(super) file: Option<PathBuf>,
+    pub(super) omits_time: bool,
+}
+
+pub(super) fn open(path: &Path) -> io::Result<File> {
+    File::options().create(true).append(true).open(path)
+}
+
+pub(super) fn start(default: &str, Output { file, omits_time }: Output) {
+    let variable = |name| std::env::var(name).ok().map(|text| text.trim().to_owned()).filter(|text| !text.is_empty());
+    let given = variable("HEADWATER_LOG").map(|text| parse_filter(&text));
+    let is_invalid = matches!(given, Some(None));
+    let fallback = || EnvFilter::new(format!("{default},async_nats=off,{}", headwater_raft::LOG_FILTER));
+    let filter = given.flatten().unwrap_or_else(fallback);
+    let is_compiled_out = filter.max_level_hint().is_some_and(|level| level > STATIC_MAX_LEVEL);
+    let builder = tracing_subscriber::fmt()
+        .with_env_filter(filter)
+        .with_ansi(file.is_none() && io::stderr().is_terminal())
+        .with_writer(move || -> Box<dyn Write> {
+            match file.as_deref().map(open) {
+                Some(Ok(file)) => Box::new(file),
+                _ => Box::new(io::stderr()),
+            }
+        })
+        // It would say so on stderr, and panic if that fails too: a full disk under the log is no reason to end.
+        .log_internal_errors(false)
+        .with_target(false);
+    let format = variable("HEADWATER_LOG_FORMAT").map(|format| format.to_lowercase());
+    match format.as_deref() {
+        Some("json") => builder.json().init(),
+        _ if omits_time => builder.without_time().init(),
+        _ => builder.init(),
+    }
+    if is_invalid {
+        tracing::warn!(
+            "HEADWATER_LOG is ignored: use off, error, warn, info, debug or trace, alone or as MODULE=LEVEL"
+        );
+    }
+    if !matches!(format.as_deref(), None | Some("json" | "text")) {
+        tracing::warn!("HEADWATER_LOG_FORMAT is ignored: use text or json");
+    }
+    if is_compiled_out {
+        tracing::warn!("release builds have no debug or trace lines: logging at info level");
+    }
+}
+
+/// The library takes any unknown word for a module, and then logs nothing else.
+fn parse_filter(text: &str) -> Option<EnvFilter> {
+    let text = log_filter::expand(text);
+    let is_module = |word: &str| ["headwater", "openraft", "audit", "async_nats"].iter().any(|it| word.starts_with(it));
+    let selects = |word: &str| word.contains(['=', '[']) || word.parse::<LevelFilter>().is_ok() || is_module(word);
+    EnvFilter::try_new(&text).ok().filter(|_| text.split(',').filter(|word| !word.is_empty()).any(selects))
+}

@@ -1,0 +1,86 @@
+//! `headwater` with nats-server's flags in place of a command.
+
+use std::ffi::OsString;
+use std::io::Write as _;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use headwater_nats_config::{Action, Flags};
+use headwater_server::config::nats::{self, Loaded};
+
+use super::logging::{self, Output};
+
+const HELP: &str = "\
+Run a node with nats-server's flags. `headwater --help` lists the other commands.
+
+  -c, --config FILE           Configuration file in nats-server's format; flags override it
+  -t                          Check the configuration and exit
+  -a, --addr HOST             Listen address [default: 0.0.0.0]
+  -p, --port PORT             Client port; -1 picks a free one [default: 4222]
+  -m, --http_port PORT        Monitoring port; -ms serves HTTPS
+  -n, --name NAME             Node name
+  -js, --jetstream            JetStream, which is always on
+  -sd, --store_dir DIR        Data directory [default: a temporary one]
+  --client_advertise ADDR     Address advertised to clients
+  --user NAME --pass TEXT     Login that clients must give
+  --auth TOKEN                Token that clients must give
+  --tls                       Require TLS, with --tlscert FILE and --tlskey FILE
+  --tlsverify                 Require client certificates signed by --tlscacert FILE
+  --cluster URL               Listen address for other nodes, like nats://0.0.0.0:6222
+  --routes URL,...            Other nodes
+  --cluster_name NAME         Cluster name
+  --cluster_advertise ADDR    Address advertised to other nodes
+  --no_advertise              Do not tell clients of other nodes
+  -P, --pid FILE              Write the process id
+  --ports_file_dir DIR        Write the ports to PROGRAM_PID.ports
+  -l, --log FILE              Append the log to a file
+  -T=false                    Log without timestamps
+  -D, -DV                     Log at debug level
+  -v                          Print the version";
+
+/// Runs a command line that is meant for nats-server: it starts with a flag, or the program has that name.
+pub(crate) fn run_if_meant() -> Option<ExitCode> {
+    let mut arguments = std::env::args_os();
+    let has_its_name = Path::new(&arguments.next()?).ends_with("nats-server");
+    let arguments: Vec<OsString> = arguments.collect();
+    let is_meant = match arguments.first().and_then(|first| first.to_str()) {
+        None | Some("-h" | "--help" | "--version") => false,
+        // Alone it prints the version, and among nats-server's flags it asks for traces.
+        Some("-V") => arguments.len() > 1,
+        Some(first) => first.starts_with('-'),
+    };
+    (is_meant || has_its_name).then(|| run(arguments).unwrap_or_else(|problems| super::reject(&problems, 1)))
+}
+
+fn run(arguments: Vec<OsString>) -> Result<ExitCode, Vec<String>> {
+    headwater_server::boot::process_start();
+    let arguments: Result<Vec<_>, _> = arguments.into_iter().map(OsString::into_string).collect();
+    let flags = Flags::parse(&arguments.map_err(|_| vec!["an argument is not UTF-8".to_owned()])?);
+    let text = match flags.action {
+        Action::Run => return serve(nats::load(flags)?),
+        Action::Help => HELP.to_owned(),
+        Action::Version => format!("headwater: v{}", env!("CARGO_PKG_VERSION")),
+        Action::Test => {
+            let file = flags.config.as_ref().map(|path| format!(" file {}", path.display())).unwrap_or_default();
+            for warning in nats::load(flags)?.warnings {
+                eprintln!("headwater: warning: {warning}");
+            }
+            format!("headwater: configuration{file} is valid")
+        }
+    };
+    let _reader_left = writeln!(std::io::stdout(), "{text}");
+    Ok(ExitCode::SUCCESS)
+}
+
+fn serve(Loaded { config, settings, warnings }: Loaded) -> Result<ExitCode, Vec<String>> {
+    if let Some(file) = settings.get("log-file") {
+        logging::open(file.text.as_ref()).map_err(|why| vec![format!("{}: {}: {why}", file.origin, file.text)])?;
+    }
+    let filter = if settings.is_on("debug") || settings.is_on("trace") { "info,headwater=debug" } else { "info" };
+    let file = settings.text("log-file").map(PathBuf::from);
+    logging::start(filter, Output { file, omits_time: settings.parsed("log-time") == Some(false) });
+    for warning in warnings {
+        tracing::warn!("{warning}");
+    }
+    Ok(super::serve(config))
+}
