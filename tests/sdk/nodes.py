@@ -9,17 +9,14 @@ import signal
 import socket
 import subprocess
 import time
-from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-import nats_config
 from certificates import Tls
 
-# Headwater has no setting for this name, so the oracle is given the same.
-CLUSTER_NAME = "headwater"
+CLUSTER_NAME = "sdk"
 START_TIMEOUT = 25
 STOP_TIMEOUT = 30
 # The network namespace is private and these are below the ephemeral range, so every one is free.
@@ -45,7 +42,7 @@ def reap(process: subprocess.Popen[bytes]) -> float:
     return usage.ru_utime + usage.ru_stime
 
 
-class Node(ABC):
+class Node:
     ready_path: str
 
     def __init__(self, binary: Path, settings: Settings, directory: Path, log: Path) -> None:
@@ -60,20 +57,45 @@ class Node(ABC):
         self.crash: str | None = None
         self._process: subprocess.Popen[bytes] | None = None
 
-    @abstractmethod
     def command(self) -> list[str]:
-        """Writes the files that `settings` call for, and returns the command that reads them."""
+        snippets = self.settings.snippets
+        lines = [f"server_name: {self.name}", f"listen: 127.0.0.1:{self.port}", f"http: 127.0.0.1:{self.http_port}"]
+        lines += [body for section, body in snippets.items() if section != "jetstream"]
+        if self.settings.jetstream:
+            lines += ["jetstream {", f'store_dir: "{self.store}"', snippets.get("jetstream", ""), "}"]
+        if len(self.cluster) > 1:
+            routes = ", ".join(f'"nats://127.0.0.1:{node.cluster_port}"' for node in self.cluster)
+            listen = f"127.0.0.1:{self.cluster_port}"
+            lines.append(f"cluster {{ name: {CLUSTER_NAME}, listen: {listen}, routes: [{routes}] }}")
+        if tls := self.tls:
+            lines += ["tls {", f'cert_file: "{tls.certificate}"', f'key_file: "{tls.key}"', f'ca_file: "{tls.ca}"']
+            lines += [f"verify: {tls.mutual}", f"handshake_first: {tls.handshake_first}", "}"]
+        text = "\n".join(lines) + "\n"
+        for name, port in self.named_ports.items():
+            text = text.replace("{{ .Ports." + name + " }}", str(port))
+        config = self.store.with_suffix(".conf")
+        config.write_text(text, encoding="utf-8")
+        return [str(self.binary), "--config", str(config)]
 
-    @abstractmethod
     def reload(self) -> None:
-        """Returns once the running server has loaded its changed `settings`."""
+        if not self._process:
+            raise RequestError(f"{self.name} is not running")
+        before = self._page("/varz")["config_load_time"]
+        self.command()
+        os.kill(self._process.pid, signal.SIGHUP)
+        self._wait_until("reload", lambda: self._page("/varz")["config_load_time"] != before)
 
     def start(self) -> None:
         if self._process:
             raise RequestError(f"{self.name} is already running")
         env = {key: value for key, value in os.environ.items() if not key.startswith("HEADWATER_")}
+        env["TMPDIR"] = str(self.store)
+        command = self.command()
+        checked = subprocess.run([*command, "-t"], env=env, capture_output=True, text=True)
+        if checked.returncode:
+            raise RequestError(" ".join(checked.stderr.split()))
         with self.log.open("ab") as log:
-            self._process = subprocess.Popen(self.command(), env=env, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+            self._process = subprocess.Popen(command, env=env, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
 
     def wait_listening(self) -> None:
         self._wait_until("start listening", lambda: self._probe() is not None)
@@ -127,69 +149,6 @@ class Node(ABC):
 class Headwater(Node):
     ready_path = "/readyz"
 
-    def command(self) -> list[str]:
-        try:
-            auth = nats_config.auth_file(nats_config.parse("\n".join(self.settings.snippets.values())))
-        except nats_config.Unsupported as asked:
-            raise RequestError(f"no Headwater equivalent of this configuration: {asked}") from asked
-        command = [
-            str(self.binary),
-            "node",
-            f"--name={self.name}",
-            f"--listen=127.0.0.1:{self.port}",
-            f"--http=127.0.0.1:{self.http_port}",
-            f"--cluster-listen=127.0.0.1:{self.cluster_port}",
-            f"--store-dir={self.store}",
-        ]
-        if auth:
-            # Renamed into place, because a running node may read it at any time.
-            self.store.with_suffix(".new").write_text(auth, encoding="utf-8")
-            self.store.with_suffix(".new").replace(self.store.with_suffix(".auth"))
-            command.append(f"--auth-file={self.store.with_suffix('.auth')}")
-        if len(self.cluster) > 1:
-            command += ["--peers", ",".join(f"{node.name}=127.0.0.1:{node.cluster_port}" for node in self.cluster)]
-        if tls := self.tls:
-            command += [f"--tls-cert-file={tls.certificate}", f"--tls-key-file={tls.key}"]
-            command += [f"--tls-ca-file={tls.ca}"] if tls.mutual else []
-            command += ["--tls-handshake-first"] if tls.handshake_first else []
-        return command
-
-    def reload(self) -> None:
-        def reloads() -> int:
-            return sum(files["reloads"] for files in self._page("/v1/config")["files"])
-
-        before = reloads()
-        self.command()
-        self._wait_until("reload", lambda: reloads() > before)
-
 
 class NatsServer(Node):
     ready_path = "/healthz"
-
-    def command(self) -> list[str]:
-        snippets = self.settings.snippets
-        lines = [f"server_name: {self.name}", f"listen: 127.0.0.1:{self.port}", f"http: 127.0.0.1:{self.http_port}"]
-        lines += [body for section, body in snippets.items() if section != "jetstream"]
-        if self.settings.jetstream:
-            lines += ["jetstream {", f'store_dir: "{self.store}"', snippets.get("jetstream", ""), "}"]
-        if len(self.cluster) > 1:
-            routes = ", ".join(f'"nats://127.0.0.1:{node.cluster_port}"' for node in self.cluster)
-            listen = f"127.0.0.1:{self.cluster_port}"
-            lines.append(f"cluster {{ name: {CLUSTER_NAME}, listen: {listen}, routes: [{routes}] }}")
-        if tls := self.tls:
-            lines += ["tls {", f'cert_file: "{tls.certificate}"', f'key_file: "{tls.key}"', f'ca_file: "{tls.ca}"']
-            lines += [f"verify: {tls.mutual}", f"handshake_first: {tls.handshake_first}", "}"]
-        text = "\n".join(lines) + "\n"
-        for name, port in self.named_ports.items():
-            text = text.replace("{{ .Ports." + name + " }}", str(port))
-        config = self.store.with_suffix(".conf")
-        config.write_text(text, encoding="utf-8")
-        return [str(self.binary), "--config", str(config)]
-
-    def reload(self) -> None:
-        if not self._process:
-            raise RequestError(f"{self.name} is not running")
-        before = self._page("/varz")["config_load_time"]
-        self.command()
-        os.kill(self._process.pid, signal.SIGHUP)
-        self._wait_until("reload", lambda: self._page("/varz")["config_load_time"] != before)
