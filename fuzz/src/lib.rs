@@ -15,6 +15,7 @@ mod erasure;
 mod files;
 mod frame;
 mod input;
+mod nats_config;
 mod peers;
 mod requests;
 mod sample;
@@ -139,6 +140,12 @@ pub const TARGETS: &[Target] = &[
         about: "auth files and their permissions",
         seeds: access::auth_seeds,
         run: access::auth,
+    },
+    Target {
+        name: "nats-config",
+        about: "nats-server's flags and configuration files",
+        seeds: nats_config::seeds,
+        run: nats_config::run,
     },
     Target {
         name: "login",
