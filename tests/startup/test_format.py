@@ -17,6 +17,7 @@ VALID = [
     "authorization { token: (\n a)\n)\n}",
     "authorization { user: a, password: $2a$11$W2zko751KUvVy59mUTWmpOdWjpEm5qhcCZRd05GjI/sSOT.xtiHyG }",
     "accounts: [A, B]",
+    "authorization { PASS: p, ALL = {publish: '>'}, users: [{user: a, password: $PASS, permissions: $ALL}] }",
     "accounts { $SYS { users = [ { user: a, pass: b } ] } }",
     "cluster { port: 6222, authorization { user: r, password: p, timeout: 2 }, routes = [] }",
 ]

@@ -39,7 +39,8 @@ Both programs log to standard error. These settings are environment variables on
 | Operator | `RUST_LOG` | `info` | Log filter. |
 
 A filter is a comma-separated list of `LEVEL` and `MODULE=LEVEL` directives. The levels are `off`, `error`, `warn`,
-`info`, `debug` and `trace`; release builds omit the last two. An invalid filter causes a warning, and the default applies.
+`info`, `debug` and `trace`; release builds omit the last two.
+An invalid filter causes a warning, and the default applies.
 Your filter replaces the whole default, so include `openraft=error` to keep the Raft
 library quiet:
 

@@ -173,8 +173,9 @@ impl<'a> Auth<'a> {
                 table.extend(password.map(|(password, _)| ("password".into(), password.into())));
                 self.users.push(User { table, account: GLOBAL_ACCOUNT, origin: &entry.origin });
             }
-            (None, Some((_, entry))) => report.error(&entry.origin, "needs a user"),
-            (None, None) => {}
+            // `PASS` is a common name for a variable beside a list of users.
+            (None, Some((_, entry))) if !entry.is_variable => report.error(&entry.origin, "needs a user"),
+            (None, _) => {}
         }
     }
 

@@ -108,7 +108,8 @@ fn is_host(text: &str) -> bool {
 }
 
 fn check_port(port: Option<i64>) -> Checked<i64> {
-    port.filter(|port| (-1..=65535).contains(port)).ok_or("use a port up to 65535, or -1 for a free one")
+    port.filter(|port| (-1..=65535).contains(port))
+        .ok_or("use a port up to 65535, or -1 for a free one, without quotes")
 }
 
 pub(super) fn host_and_port(text: &str) -> Checked<(&str, i64)> {
