@@ -5,6 +5,8 @@ use bytes::{Buf, BufMut, Bytes};
 /// The `mirror.external.api` of a mirror that a client fills with `STREAM.IMPORT` requests.
 pub const IMPORT_API: &str = "$JS.import.API";
 
+/// How far the clock of an origin may be ahead.
+const SKEW_NS_MAX: u64 = 5_000_000_000;
 const VERSION: u8 = 1;
 const BATCH_HEAD_LEN: usize = 33;
 const MESSAGE_HEAD_LEN: usize = 28;
@@ -25,6 +27,11 @@ pub struct Message {
 }
 
 impl Message {
+    /// Whether its time is too far in the future for a mirror to keep.
+    pub fn is_ahead_of(&self, now_ns: u64) -> bool {
+        self.time_ns.saturating_sub(now_ns) > SKEW_NS_MAX
+    }
+
     /// The bytes that it adds to an encoded batch.
     pub fn encoded_len(&self) -> usize {
         MESSAGE_HEAD_LEN + self.subject.len() + self.headers.len() + self.payload.len()

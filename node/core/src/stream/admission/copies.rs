@@ -259,7 +259,9 @@ impl Admission {
             flags = flags.with(RecordFlags::HAS_MSG_ID);
         }
         let (headers, ts) = if origin.is_mirror() {
-            (None, Timestamp::new(message.time_ns).max(self.copies.last_ts))
+            // Messages expire by the latest time in the log, so one from the future would remove the others.
+            let ts = if message.is_ahead_of(now.get()) { now } else { Timestamp::new(message.time_ns) };
+            (None, ts.max(self.copies.last_ts))
         } else {
             (Some(origin.sourced_headers(message)), now.max(self.last_ts))
         };
