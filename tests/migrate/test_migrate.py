@@ -9,7 +9,7 @@ import unittest
 
 from proxy import proxy
 from streams import Record, Streams, assert_same, cluster, command, headers, migrate, until_same
-from world import eventually, run
+from world import eventually, run, user
 
 SECOND = 10**9
 
@@ -70,6 +70,7 @@ class FromNats(Pair):
         self.assertEqual(report["RAW"]["digest"], digest.hexdigest())
         self.assertEqual(new.request_all([add])[0]["val"], "6")
         self.assertEqual(self.migrate()["COUNT"]["stage"], "promoted")
+        self.assertIn("Nothing to do", run(command(self.source.urls, self.target.urls, "--cut-over")))
         old.store([add])
         self.assertIn(
             "cut over at sequence 2, but the source is now at 3", self.migrate(code=1)["COUNT"]["blockers"][0]
@@ -253,6 +254,9 @@ class Guards(Pair):
         old.create("Q", retention="workqueue")
         old.durable("Q", "worker")
         old.create("RIVAL", sources=[{"name": "Q"}])
+        old.create("SHARED", retention="workqueue")
+        for name, subject in {"A": "shared.a.*", "A1": "shared.a.1", "B": "shared.b"}.items():
+            old.create(name, sources=[{"name": "SHARED", "filter_subject": subject}])
         old.create("S")
         old.store(numbered("s.x", 3))
         old.create("M", mirror={"name": "S"})
@@ -260,9 +264,26 @@ class Guards(Pair):
         report = self.migrate("--cut-over", code=1)
         self.assertRegex(str(report["I"]["blockers"]), "expiring can expire.*named has no durable name")
         self.assertIn("consumer worker", report["RIVAL"]["blockers"][0])
+        self.assertIn("stream A1", report["A"]["blockers"][0])
+        self.assertEqual(report["B"]["blockers"], [])
         with proxy(self.source.client_ports[0], lambda message: message.replace(b'"lag":0', b'"lag":7')) as url:
             report = migrate(url, self.target.urls, "--cut-over", "--stream=S", "--stream=M", "--retry-for=1s", code=1)
         self.assertIn("not caught up", report["error"])
+
+    def test_a_timestamp_from_the_future_expires_nothing(self):
+        self.old.create("S", max_age=3600 * SECOND)
+        ledger, stored = self.old.store(numbered("s.x", 3)), self.old.dump("S")
+
+        def add_a_century(message):
+            return message.replace(b'"time":"20', b'"time":"21') if b'"seq":3,' in message else True
+
+        with proxy(self.source.client_ports[0], add_a_century) as url:
+            report = migrate(url, self.target.urls, "--cut-over")
+        ledger |= self.new.store([Record("s.x")])
+        assert_same(self.new.ledger("S"), ledger)
+        self.assertEqual(self.new.dump("S")[2], stored[2])
+        self.assertLess(self.new.dump("S")[4][1], "2100")
+        self.assertIn("1 timestamps were in the future", str(report["S"]["notes"]))
 
     def test_more_consumers_than_one_page(self):
         self.old.create("S", storage="memory", max_consumers=2000)
@@ -293,3 +314,38 @@ class Guards(Pair):
             self.assertIn(why, self.new.request(f"$JS.API.CONSUMER.CREATE.{stream}.c", body)["error"]["description"])
             self.assertEqual(self.new.stream(stream)["state"]["consumer_count"], 0)
         self.assertIn("base64url", self.new.request("$JS.API.STREAM.IMPORT.COPY.!")["error"]["description"])
+
+
+class Limits(unittest.TestCase):
+    def test_the_dry_run_checks_the_targets_account(self):
+        auth = user("a", 'account = "A"') + "[accounts.A]\nmax_streams = 2\nmax_consumers = 1\n"
+        source, target = self.enterContext(cluster("nats-server")), self.enterContext(cluster("headwater", auth=auth))
+        old, url = self.enterContext(Streams(source.client_ports[0])), target.urls.replace("//", "//a:pw-a@")
+        for name in "ABC":
+            old.create(name)
+            old.durable(name, "one")
+        old.durable("B", "two")
+        migrate(source.urls, url, "--stream=A")
+        report = migrate(source.urls, url, "--dry-run", code=1)
+        self.assertEqual(report["B"]["blockers"], ["it has 2 consumers, and the target's max_consumers is 1"])
+        self.assertEqual(report["C"]["blockers"], ["the target would have 3 streams, and its max_streams is 2"])
+        migrate(source.urls, url, "--cut-over", "--exclude=C", "--exclude=B.two")
+
+    def copy(self, config, records, **stream):
+        """Migrates a stream, and returns the number of requests that it took."""
+        source = self.enterContext(cluster("nats-server", auth=config))
+        target = self.enterContext(cluster("headwater", 1, "--max-payload=4194304"))
+        old, new = (self.enterContext(Streams(nodes.client_ports[0])) for nodes in (source, target))
+        old.create("S", **stream)
+        ledger, before = old.store(records), source.page(0, "/varz")["in_msgs"]
+        migrate(source.urls, target.urls)
+        assert_same(new.ledger("S"), ledger)
+        return source.page(0, "/varz")["in_msgs"] - before
+
+    def test_the_last_consumers_of_the_source_are_left_to_its_applications(self):
+        config = "accounts {A {jetstream {max_consumers: 2}, users: [{user: a, password: a}]}}\nno_auth_user: a"
+        self.assertGreaterEqual(self.copy(config, numbered("s.x", 2100)), 2100)
+
+    def test_a_message_larger_than_a_pull_does_not_end_the_pulls(self):
+        records = [*numbered("s.x", 100), Record("s.x", bytes(3 << 20)), *numbered("s.x", 2100)]
+        self.assertLess(self.copy("max_payload: 4MB", records, max_consumers=100), 100)

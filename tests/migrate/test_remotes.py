@@ -1,9 +1,14 @@
 """Mirrors and sources of streams in another cluster."""
 
 import json
+import os
+import threading
 import unittest
+from unittest import mock
 
-from servers import find_headwater, find_nats_cli
+from jwts import Key, operator_mode
+from proxy import proxy
+from servers import find_headwater
 from streams import Record, Streams, cluster, headers, migrate, until_same
 from world import Authority, eventually, replace, run, scratch, user
 
@@ -44,7 +49,12 @@ class Remotes(unittest.TestCase):
 
     def test_a_mirror_survives_kills_and_is_promoted(self):
         far = self.enterContext(cluster("nats-server"))
-        near = self.local(remote(far.urls), 3)
+        killed = threading.Event()
+        self.addCleanup(killed.set)
+        # The copy cannot pass this message before the kills.
+        held = (b"\r\n1500\r\n", b'"seq":1501,')
+        url = self.enterContext(proxy(far.client_ports[0], lambda m: not any(x in m for x in held) or killed.wait()))
+        near = self.local(remote(url), 3)
         old, new = self.connect(far), self.connect(near)
         old.create("S")
         old.store(records(3000))
@@ -55,8 +65,10 @@ class Remotes(unittest.TestCase):
         leader = int(new.stream("M")["cluster"]["leader"][1:]) - 1
         near.kill(leader)
         far.kill(0)
+        killed.set()
         new = self.connect(near, node=(leader + 1) % 3)
         until_error(new, "M", "remote east: cannot connect")
+        self.assertLess(eventually(lambda: new.stream("M"))["state"]["last_seq"], 1501)
         far.start(0)
         far.until_healthy()
         old = self.connect(far)
@@ -104,9 +116,7 @@ class Remotes(unittest.TestCase):
 
     def test_tls_logins_accounts_and_reloads(self):
         authority = Authority(self.directory)
-        own, seed = authority.sign("tls", "IP:127.0.0.1"), self.directory / "seed"
-        run([find_nats_cli(), "auth", "nkey", "gen", "user", "--output", seed])
-        nkey = run([find_nats_cli(), "auth", "nkey", "show", seed]).strip()
+        own, nkey = authority.sign("tls", "IP:127.0.0.1"), Key(self.directory / "seed", "user").public
         config = f"""
             tls {{cert_file: "{own}", key_file: "{own.with_suffix(".key")}"
                 ca_file: "{authority.certificate}", verify: true}}
@@ -118,7 +128,7 @@ class Remotes(unittest.TestCase):
         far = self.enterContext(cluster("nats-server", auth=config))
         old = self.connect(far, "app", tls=authority.trusted_by(own))
         old.create("S")
-        old.store(records(5))
+        old.store(records(2100))
         common = {"account": "A", "ca_file": "ca.crt", "cert_file": "tls.crt", "key_file": "tls.key"}
         auth = user("a", 'account = "A"') + user("b", 'account = "B"')
         near = self.local(remote(far.urls, user="app", password="hunter2", **common), auth=auth)
@@ -130,10 +140,12 @@ class Remotes(unittest.TestCase):
 
         replace(self.file, remote(far.urls, nkey_file="seed", **common))
         until_same(new, "M", old.dump("S"))
+        new.create("DENIED", mirror=origin("T"))
+        until_error(new, "DENIED", "Permissions Violation")
         replace(self.file, "")
         source, target = far.urls.replace("//", "//app:pw%2Dapp@"), near.urls.replace("//", "//b:pw-b@")
         tls = f"--from-tls-dir={self.directory}"
-        self.assertEqual(migrate(source, target, tls)["S"]["copied"], 5)
+        self.assertEqual(migrate(source, target, tls)["S"]["copied"], 2100)
         error = migrate(source.replace("pw%2D", "hunter2"), target, tls, code=1)["error"]
         self.assertRegex(error, "^source: .*authorization violation")
         self.assertNotIn("hunter2", error)
@@ -144,18 +156,71 @@ class Remotes(unittest.TestCase):
         eventually(lambda: far.page(0, "/connz")["num_connections"] == 1)
         new.api("STREAM.UPDATE.M", {**new.stream("M")["config"], "max_msgs": 9})
 
+    def check_backlog(self, far, old, **settings):
+        """A backlog arrives unchanged and through a consumer, whose connection is then closed."""
+        odd = [b"A:1 ", b"A:\t1", b"Latin: \xe9", b"no colon", b"A: 1\r2", b"Z: 1\r\nA: 2\r\nZ: 3"]
+        blocks = [*map(headers, odd), headers(), b"NATS/1.0 404 No Messages\r\n\r\n"]
+        old.create("S")
+        old.store(Record("s.x", b"%d" % n, blocks[n % len(blocks)]) for n in range(2100))
+        stored, before = old.dump("S"), far.page(0, "/varz")["in_msgs"]
+        new = self.connect(self.local(remote(far.urls, **settings)))
+        new.create("M", mirror=origin("S"))
+        until_same(new, "M", stored)
+        self.assertLess(far.page(0, "/varz")["in_msgs"] - before, 500)
+        eventually(lambda: far.page(0, "/connz")["num_connections"] == 2)
+        eventually(lambda: old.stream("S")["state"]["consumer_count"] == 0)
+
+    def test_a_backlog_from_headwater_with_a_password(self):
+        far = self.enterContext(cluster("headwater", auth=user("app")))
+        self.check_backlog(far, self.connect(far, "app"), user="app", password="pw-app")
+
+    def test_a_backlog_with_a_credentials_file(self):
+        config, jwt = operator_mode(creds := self.directory / "app.creds")
+        far = self.enterContext(cluster("nats-server", auth=config))
+        self.check_backlog(far, self.connect(far, jwt=jwt), credentials_file="app.creds")
+        target, flags = self.enterContext(cluster("headwater")), ["--dry-run", f"--from-creds={creds}"]
+        text = creds.read_text()
+        creds.write_text(text.strip(), encoding="utf-8-sig", newline="\r\n")
+        self.assertEqual(migrate(far.urls, target.urls, *flags)["S"]["messages"], 2100)
+        creds.write_text(text[:-50])
+        self.assertIn("app.creds: not a NATS credentials file", migrate(far.urls, target.urls, *flags, code=1)["error"])
+
+    def with_tls(self, option, authorization):
+        authority = Authority(self.directory)
+        own = authority.sign("tls", "IP:127.0.0.1")
+        files = f'cert_file: "{own}", key_file: "{own.with_suffix(".key")}", ca_file: "{authority.certificate}"'
+        config = f"tls {{{files}, {option}: true}}\nauthorization {{{authorization}}}"
+        return self.enterContext(cluster("nats-server", auth=config)), authority.trusted_by(own)
+
+    def test_a_backlog_with_a_token_and_tls_first(self):
+        far, tls = self.with_tls("handshake_first", "token: hunter2")
+        old = self.connect(far, tls=tls, tls_first=True, auth_token="hunter2")
+        self.check_backlog(far, old, token="hunter2", tls_first=True, ca_file="ca.crt")
+        source, target = far.urls.replace("//", "//hunter2@"), self.enterContext(cluster("headwater")).urls
+        report = migrate(source, target, "--dry-run", "--from-tls-first", f"--from-tls-dir={self.directory}")
+        self.assertEqual(report["S"]["messages"], 2100)
+
+    def test_a_backlog_with_an_nkey_a_certificate_and_the_systems_cas(self):
+        nkey = Key(self.directory / "seed", "user").public
+        far, tls = self.with_tls("verify", f"users: [{{user: app, password: pw-app}}, {{nkey: {nkey}}}]")
+        self.enterContext(mock.patch.dict(os.environ, SSL_CERT_FILE=str(self.directory / "ca.crt")))
+        self.check_backlog(
+            far, self.connect(far, "app", tls=tls), nkey_file="seed", cert_file="tls.crt", key_file="tls.key"
+        )
+
     def test_a_bad_file_is_explained_without_its_secrets(self):
         url = "nats://127.0.0.1:1"
         for text, why in [
             (remote(url) + "password = hunter2", "line 4"),
-            (remote(url, token=["hunter2"]), "remote 1: token: must be text"),
+            (remote(url, token=["hunter2"]), "line 4: token: must be text"),
             (remote(url, pasword="hunter2"), "pasword: unknown key"),
             (remote(url, password="hunter2"), "given together"),
             (remote(url, token="hunter2", nkey_file="x"), "more than one login"),
             (remote("nats://a:hunter2/@127.0.0.1"), "URL 1"),
             (remote(url, name="import"), "reserved"),
             (remote(url, name="a.b"), "name: must be"),
-            (remote(url) * 2, "remote 2: account $G already has"),
+            (remote(url) * 2, "line 4: remote east: account $G already has"),
+            ("\n[[remotes]]", "line 2: this remote has no name"),
             ("[remotes.east]", "[[remotes]]"),
         ]:
             self.file.write_text(text)

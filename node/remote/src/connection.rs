@@ -1,19 +1,22 @@
 //! JetStream requests over a client connection that is opened on demand.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use async_nats::connection::State;
-use async_nats::{Client, ConnectErrorKind, Event, Request, RequestErrorKind, ServerInfo};
+use async_nats::{AuthError, Client, ConnectErrorKind, ConnectOptions, Event, Request, RequestErrorKind, ServerInfo};
 use bytes::Bytes;
 use headwater_protocol::api::error::ApiError;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
-use tokio::sync::{Mutex, Semaphore};
+use tokio::sync::{Mutex, Semaphore, broadcast};
 use tokio::time::Instant;
 
-use crate::{Endpoint, Error};
+use crate::login::Login;
+use crate::reader::SharedPulls;
+use crate::socket::Socket;
+use crate::{Endpoint, Error, Settings};
 
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// Bytes a second. A large request gets more time, or a slow link would never complete one.
@@ -35,15 +38,17 @@ pub struct Connection {
     link: Mutex<Link>,
     requests: Semaphore,
     pub(crate) reads: Semaphore,
-    /// A server reports a denied subject outside of the request, which then times out.
-    violation: Arc<parking_lot::Mutex<Option<String>>>,
+    pub(crate) pulls: parking_lot::Mutex<Weak<SharedPulls>>,
+    /// A server reports a denied subject outside of the request, which gets no response.
+    violations: broadcast::Sender<String>,
 }
 
 #[derive(Default)]
 struct Link {
     client: Option<Client>,
     failure: Option<(Instant, Error)>,
-    dials: usize,
+    /// The URL that is in use, or is tried next.
+    url: usize,
 }
 
 #[derive(Deserialize)]
@@ -68,7 +73,8 @@ impl Connection {
             link: Mutex::default(),
             requests: Semaphore::new(REQUESTS_MAX),
             reads: Semaphore::new(READS_MAX),
-            violation: Arc::default(),
+            pulls: parking_lot::Mutex::default(),
+            violations: broadcast::Sender::new(REQUESTS_MAX),
         })
     }
 
@@ -89,11 +95,12 @@ impl Connection {
         let request = Request::new().payload(body).timeout(Some(timeout));
         let reply = tokio::select! {
             reply = client.send_request(format!("$JS.API.{api}"), request) => reply.map_err(|error| error.kind()),
+            violation = self.until_denied(api) => return Err(Error::Denied(violation)),
             () = until_lost(&client) => Err(RequestErrorKind::Other),
         };
         // Further tokens may be a part of a message.
         let shown = || api.split('.').take(if api.starts_with("STREAM.IMPORT") { 3 } else { 4 }).collect::<Vec<_>>();
-        let reply = reply.map_err(|kind| self.unanswered(&shown().join("."), kind))?;
+        let reply = reply.map_err(|kind| unanswered(&shown().join("."), kind))?;
         let invalid = |why| Error::Invalid(format!("unexpected response to {}: {why}", shown().join(".")));
         match serde_json::from_slice::<Envelope>(&reply.payload).map_err(invalid)?.error {
             Some(Failure { code, err_code, description }) => {
@@ -103,19 +110,27 @@ impl Connection {
         }
     }
 
-    fn unanswered(&self, api: &str, kind: RequestErrorKind) -> Error {
-        let is_about = |text: &mut String| text.contains(api) || text.contains("_INBOX");
-        if let Some(violation) = self.violation.lock().take_if(is_about) {
-            return Error::Denied(violation);
-        }
-        match kind {
-            RequestErrorKind::TimedOut | RequestErrorKind::NoResponders => Error::Unavailable(format!("{api}: {kind}")),
-            RequestErrorKind::Other => Error::Unavailable(format!("{api}: connection lost")),
-            _ => Error::Invalid(format!("{api}: {kind}")),
+    fn until_denied(&self, api: &str) -> impl Future<Output = String> {
+        let mut violations = self.violations.subscribe();
+        async move {
+            loop {
+                if let Ok(text) = violations.recv().await
+                    && (text.contains(&format!("\"$JS.API.{api}\"")) || text.contains("_INBOX"))
+                {
+                    return text;
+                }
+            }
         }
     }
 
-    pub(crate) async fn client(&self) -> Result<Client, Error> {
+    /// A further connection to the server that is in use.
+    pub(crate) async fn socket(&self) -> std::io::Result<Socket> {
+        let settings = self.endpoint.settings();
+        let url = &settings.urls[self.link.lock().await.url];
+        tokio::time::timeout(CONNECT_TIMEOUT, Box::pin(Socket::open(url, settings, &self.name))).await?
+    }
+
+    async fn client(&self) -> Result<Client, Error> {
         let mut link = self.link.lock().await;
         if let Some(client) = link.client.as_ref().filter(|client| client.connection_state() == State::Connected) {
             return Ok(client.clone());
@@ -123,16 +138,17 @@ impl Connection {
         if let Some((_, error)) = link.failure.as_ref().filter(|(at, _)| at.elapsed() < REDIAL_DELAY) {
             return Err(error.clone());
         }
-        link.client = None;
-        let urls = self.endpoint.urls();
+        let urls = &self.endpoint.settings().urls;
+        if link.client.take().is_some() {
+            link.url = (link.url + 1) % urls.len();
+        }
         let mut failures = Vec::new();
         for _ in urls {
-            let url = &urls[link.dials % urls.len()];
-            link.dials += 1;
-            match Box::pin(self.dial(url)).await {
+            match Box::pin(self.dial(&urls[link.url])).await {
                 Ok(client) => return Ok(link.client.insert(client).clone()),
                 Err(error) => failures.push(error),
             }
+            link.url = (link.url + 1) % urls.len();
         }
         let error = failures.into_iter().min_by_key(Error::is_transient).expect("an endpoint has a URL");
         link.failure = Some((Instant::now(), error.clone()));
@@ -140,9 +156,9 @@ impl Connection {
     }
 
     async fn dial(&self, url: &str) -> Result<Client, Error> {
-        let violation = Arc::clone(&self.violation);
-        let options = self.endpoint.options().map_err(Error::Denied)?;
-        let options = options
+        let violations = self.violations.clone();
+        let options = options(self.endpoint.settings())
+            .map_err(Error::Denied)?
             .name(&self.name)
             .connection_timeout(CONNECT_TIMEOUT)
             .ping_interval(PING_INTERVAL)
@@ -152,7 +168,7 @@ impl Connection {
             .max_reconnects(1)
             .event_callback(move |event| {
                 if let Event::ServerError(error) = event {
-                    *violation.lock() = Some(error.to_string());
+                    let _nobody_waits = violations.send(error.to_string());
                 }
                 std::future::ready(())
             });
@@ -167,8 +183,32 @@ impl Connection {
     }
 }
 
+fn options(settings: &Settings) -> Result<ConnectOptions, String> {
+    let mut options = match settings.login()? {
+        Login::Anonymous => ConnectOptions::new(),
+        Login::Password { user, password } => ConnectOptions::with_user_and_password(user, password),
+        Login::Token(token) => ConnectOptions::with_token(token),
+        Login::Nkey(key) => ConnectOptions::with_nkey(key.seed().map_err(|why| why.to_string())?),
+        Login::Jwt(jwt, key) => {
+            ConnectOptions::with_jwt(jwt, move |nonce| std::future::ready(key.sign(&nonce).map_err(AuthError::new)))
+        }
+    };
+    if settings.requires_tls() {
+        options = options.require_tls(true).tls_client_config(settings.tls()?);
+    }
+    Ok(if settings.tls_first { options.tls_first() } else { options })
+}
+
+fn unanswered(api: &str, kind: RequestErrorKind) -> Error {
+    match kind {
+        RequestErrorKind::TimedOut | RequestErrorKind::NoResponders => Error::Unavailable(format!("{api}: {kind}")),
+        RequestErrorKind::Other => Error::Unavailable(format!("{api}: connection lost")),
+        _ => Error::Invalid(format!("{api}: {kind}")),
+    }
+}
+
 /// The library lets a request wait for its timeout even when the connection that carried it is gone.
-pub(crate) async fn until_lost(client: &Client) {
+async fn until_lost(client: &Client) {
     let connects = || client.statistics().connects.load(Ordering::Relaxed);
     let first = connects();
     while client.connection_state() == State::Connected && connects() == first {

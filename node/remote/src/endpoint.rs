@@ -1,10 +1,9 @@
 //! Where another cluster is, and how to log in to it.
 
 use std::fmt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
-use async_nats::{ConnectOptions, ServerAddr};
-use headwater_credentials::{credential_file, tls_files};
+use async_nats::ServerAddr;
 use percent_encoding::percent_decode_str;
 
 /// An endpoint as an administrator gives it. `docs/remotes.md` describes the fields.
@@ -53,7 +52,10 @@ impl Endpoint {
             (urls.is_empty(), "no URL is given"),
             (user.is_some() != password.is_some(), "a user and a password must be given together"),
             (cert_file.is_some() != key_file.is_some(), "a certificate and its key must be given together"),
-            (logins > 1, "more than one login is given"),
+            (
+                logins > 1,
+                "more than one login is given: use one of a password, a token, an nkey and a credentials file",
+            ),
         ];
         if let Some((_, why)) = problems.into_iter().find(|(applies, _)| *applies) {
             return Err(why.to_owned());
@@ -66,43 +68,15 @@ impl Endpoint {
         Ok(Self(settings))
     }
 
-    pub(crate) fn urls(&self) -> &[String] {
-        &self.0.urls
-    }
-
-    /// Reads the files, so that each new connection uses their current content.
-    pub(crate) fn options(&self) -> Result<ConnectOptions, String> {
-        let Settings { urls, user, password, token, nkey_file, credentials_file, .. } = &self.0;
-        let Settings { ca_file, cert_file, key_file, tls_first, .. } = &self.0;
-        let mut options = ConnectOptions::new();
-        if let (Some(user), Some(password)) = (user, password) {
-            options = options.user_and_password(user.clone(), password.clone());
-        } else if let Some(token) = token {
-            options = options.token(token.clone());
-        } else if let Some(path) = nkey_file {
-            options = options.nkey(read(path)?.trim().to_owned());
-        } else if let Some(path) = credentials_file {
-            let parsed = options.credentials(&read(path)?);
-            options = parsed.map_err(|_| format!("{}: not a NATS credentials file", path.display()))?;
-        }
-        if let Some(ca) = ca_file {
-            let paths = [cert_file, key_file, ca_file].map(Option::as_deref);
-            let texts: Result<Vec<_>, _> = paths.iter().map(|path| path.map_or(Ok(String::new()), read)).collect();
-            let config = tls_files::client_config(&texts?)
-                .map_err(|(file, why)| format!("{}: {why}", paths[file].unwrap_or(ca).display()))?;
-            options = options.tls_client_config(config);
-        } else if let (Some(cert), Some(key)) = (cert_file, key_file) {
-            options = options.add_client_certificate(cert.clone(), key.clone());
-        }
-        let needs_tls = ca_file.is_some() || cert_file.is_some() || urls.iter().any(|url| url.starts_with("tls:"));
-        Ok(if *tls_first { options.tls_first() } else { options.require_tls(needs_tls) })
+    pub(crate) fn settings(&self) -> &Settings {
+        &self.0
     }
 }
 
 /// A user and a password, or a token alone.
-type Login = (String, Option<String>);
+type UserInfo = (String, Option<String>);
 
-fn split_login(url: &str) -> Option<(String, Option<Login>)> {
+fn split_login(url: &str) -> Option<(String, Option<UserInfo>)> {
     let url = url.trim().parse::<ServerAddr>().ok()?.into_inner();
     // An unescaped `/`, `?` or `#` in a password would turn a part of it into the host, which errors show.
     let has_more = url.path().len() > 1 || url.query().is_some() || url.fragment().is_some();
@@ -112,9 +86,4 @@ fn split_login(url: &str) -> Option<(String, Option<Login>)> {
     let decode = |text: &str| percent_decode_str(text).decode_utf8_lossy().into_owned();
     let login = (!url.username().is_empty()).then(|| (decode(url.username()), url.password().map(decode)));
     Some((format!("{}://{}:{}", url.scheme(), url.host_str()?, url.port().unwrap_or(4222)), login))
-}
-
-fn read(path: &Path) -> Result<String, String> {
-    let bytes = std::fs::read(path).map_err(|why| format!("{}: {why}", path.display()))?;
-    credential_file::decode(&bytes).map_err(|why| format!("{}: {why}", path.display()))
 }

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use headwater_credentials::auth_file::is_account_name;
-use toml::{Table, Value};
+use toml::Spanned;
+use toml::de::{DeTable, DeValue};
 
 use crate::{Endpoint, Settings};
 
@@ -12,6 +13,11 @@ const DEFAULT_ACCOUNT: &str = "$G";
 const NAME_BYTES_MAX: usize = 64;
 const KEYS: &str =
     "name, account, urls, user, password, token, nkey_file, credentials_file, ca_file, cert_file, key_file, tls_first";
+
+const EXPECTED_TABLES: &str = "begin each remote with [[remotes]]";
+
+/// An offset in the file, and what is wrong there.
+type Problem = (usize, String);
 
 /// The clusters that each local account may copy from.
 #[derive(Debug, Default)]
@@ -23,21 +29,23 @@ impl RemotesFile {
     /// # Errors
     /// What is wrong and where, without quoting a secret.
     pub fn parse(text: &str, directory: &Path) -> Result<Self, String> {
-        let mut file: Table = text.parse().map_err(|error: toml::de::Error| {
-            let before = text.bytes().take(error.span().map_or(0, |span| span.start));
-            format!("line {}: {}", 1 + before.filter(|byte| *byte == b'\n').count(), error.message())
-        })?;
-        let entries = file.remove("remotes").map_or(Ok(Vec::new()), Value::try_into::<Vec<Table>>);
-        let entries = entries.map_err(|_| "remotes: begin each remote with [[remotes]]")?;
-        if let Some(key) = file.keys().next() {
-            return Err(format!("{key}: unknown key; begin each remote with [[remotes]]"));
-        }
+        Self::read(text, directory).map_err(|(offset, why)| {
+            format!("line {}: {why}", 1 + text.bytes().take(offset).filter(|byte| *byte == b'\n').count())
+        })
+    }
+
+    fn read(text: &str, directory: &Path) -> Result<Self, Problem> {
+        let file =
+            DeTable::parse(text).map_err(|why| (why.span().map_or(0, |span| span.start), why.message().to_owned()))?;
         let mut remotes = BTreeMap::new();
-        for (index, entry) in entries.into_iter().enumerate() {
-            let at = |why: String| format!("remote {}: {why}", index + 1);
-            let (account, name, endpoint) = remote(entry, directory).map_err(at)?;
-            if remotes.insert((account.clone(), name.clone()), endpoint).is_some() {
-                return Err(at(format!("account {account} already has a remote named {name}")));
+        for (key, value) in file.get_ref() {
+            let entries = value.get_ref().as_array().filter(|_| key.get_ref() == "remotes");
+            for entry in entries.ok_or_else(|| (key.span().start, EXPECTED_TABLES.to_owned()))? {
+                let Remote { account, name, settings } = Remote::read(entry, directory)?;
+                let at = |why: String| (entry.span().start, format!("remote {name}: {why}"));
+                if remotes.insert((account.clone(), name.clone()), Endpoint::new(settings).map_err(at)?).is_some() {
+                    return Err(at(format!("account {account} already has a remote of this name")));
+                }
             }
         }
         Ok(Self(remotes))
@@ -49,15 +57,35 @@ impl RemotesFile {
     }
 }
 
-fn remote(entry: Table, directory: &Path) -> Result<(String, String, Endpoint), String> {
-    let (mut account, mut name, mut settings) = (DEFAULT_ACCOUNT.to_owned(), String::new(), Settings::default());
-    for (key, value) in entry {
-        let text = || value.as_str().map(str::to_owned).ok_or_else(|| format!("{key}: must be text in quotes"));
+struct Remote {
+    account: String,
+    name: String,
+    settings: Settings,
+}
+
+impl Remote {
+    fn read(entry: &Spanned<DeValue<'_>>, directory: &Path) -> Result<Self, Problem> {
+        let at_start = |why: &str| (entry.span().start, why.to_owned());
+        let mut remote =
+            Self { account: DEFAULT_ACCOUNT.to_owned(), name: String::new(), settings: Settings::default() };
+        for (key, value) in entry.get_ref().as_table().ok_or_else(|| at_start(EXPECTED_TABLES))? {
+            let at_key = |why| (key.span().start, format!("{}: {why}", key.get_ref()));
+            remote.set(key.get_ref(), value.get_ref(), directory).map_err(at_key)?;
+        }
+        if remote.name.is_empty() { Err(at_start("this remote has no name")) } else { Ok(remote) }
+    }
+
+    fn set(&mut self, key: &str, value: &DeValue<'_>, directory: &Path) -> Result<(), String> {
+        let text = || value.as_str().map(str::to_owned).ok_or("must be text in quotes");
         let path = || text().map(|path| Some(directory.join(path)));
-        match key.as_str() {
-            "name" => name = text()?,
-            "account" => account = text()?,
-            "urls" => settings.urls = value.try_into().map_err(|_| "urls: must be a list of URLs in quotes")?,
+        let list =
+            || value.as_array()?.iter().map(|item| item.get_ref().as_str().map(str::to_owned)).collect::<Option<_>>();
+        let is_account = |name: &String| name == DEFAULT_ACCOUNT || is_account_name(name);
+        let settings = &mut self.settings;
+        match key {
+            "name" => self.name = checked_name(text()?)?,
+            "account" => self.account = Some(text()?).filter(is_account).ok_or("not a valid account name")?,
+            "urls" => settings.urls = list().ok_or(r#"must be a list such as ["nats://HOST:4222"]"#)?,
             "user" => settings.user = Some(text()?),
             "password" => settings.password = Some(text()?),
             "token" => settings.token = Some(text()?),
@@ -66,19 +94,20 @@ fn remote(entry: Table, directory: &Path) -> Result<(String, String, Endpoint), 
             "ca_file" => settings.ca_file = path()?,
             "cert_file" => settings.cert_file = path()?,
             "key_file" => settings.key_file = path()?,
-            "tls_first" => settings.tls_first = value.as_bool().ok_or("tls_first: must be true or false")?,
-            _ => return Err(format!("{key}: unknown key; there are {KEYS}")),
+            "tls_first" => settings.tls_first = value.as_bool().ok_or("must be true or false, without quotes")?,
+            _ => return Err(format!("unknown key; expected one of {KEYS}")),
         }
+        Ok(())
     }
+}
+
+fn checked_name(name: String) -> Result<String, String> {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"_-".contains(&byte);
     if !(1..=NAME_BYTES_MAX).contains(&name.len()) || !name.bytes().all(is_allowed) {
-        return Err(format!("name: must be 1 to {NAME_BYTES_MAX} letters, digits, `_` or `-`"));
+        Err(format!("must be 1 to {NAME_BYTES_MAX} letters, digits, `_` or `-`"))
+    } else if name == "import" {
+        Err("`import` is reserved for headwater migrate".to_owned())
+    } else {
+        Ok(name)
     }
-    if name == "import" {
-        return Err("name: `import` is reserved for headwater migrate".to_owned());
-    }
-    if account != DEFAULT_ACCOUNT && !is_account_name(&account) {
-        return Err("account: not a valid account name".to_owned());
-    }
-    Ok((account, name, Endpoint::new(settings)?))
 }

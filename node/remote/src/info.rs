@@ -1,4 +1,6 @@
-//! Stream info, read leniently: the other cluster can be of any version.
+//! Stream and account info, read leniently: the other cluster can be of any version.
+
+use std::collections::BTreeMap;
 
 use headwater_protocol::rfc3339::ApiTime;
 use serde::Deserialize;
@@ -28,6 +30,8 @@ pub struct StreamState {
     #[serde(default)]
     pub first_ts: ApiTime,
     pub last_seq: u64,
+    #[serde(default)]
+    pub consumer_count: u64,
 }
 
 #[derive(Clone, Debug, Deserialize)]
@@ -47,7 +51,37 @@ impl StreamInfo {
     }
 }
 
+/// The response to `INFO`.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub struct AccountInfo {
+    pub streams: u64,
+    limits: Value,
+    /// nats-server can have limits for each replica count.
+    tiers: BTreeMap<String, AccountInfo>,
+}
+
+impl AccountInfo {
+    /// The limit for each stream.
+    pub fn max_consumers(&self) -> Option<u64> {
+        self.limit("max_consumers")
+    }
+
+    pub fn max_streams(&self) -> Option<u64> {
+        self.limit("max_streams")
+    }
+
+    fn limit(&self, name: &str) -> Option<u64> {
+        self.tiers.values().chain([self]).filter_map(|tier| tier.limits[name].as_u64()).filter(|max| *max > 0).min()
+    }
+}
+
 impl Connection {
+    /// Describes the user's account.
+    pub async fn account_info(&self) -> Result<AccountInfo, Error> {
+        self.request("INFO", "").await
+    }
+
     /// Describes a stream as its leader sees it.
     pub async fn stream_info(&self, stream: &str) -> Result<StreamInfo, Error> {
         let info: StreamInfo = self.request(&format!("STREAM.INFO.{stream}"), "").await?;

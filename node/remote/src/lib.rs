@@ -7,12 +7,13 @@ mod endpoint;
 mod error;
 mod file;
 mod info;
+mod login;
 mod reader;
-mod split;
+mod socket;
 
 pub use connection::Connection;
 pub use endpoint::{Endpoint, Settings};
 pub use error::Error;
 pub use file::RemotesFile;
-pub use info::{StreamInfo, StreamState};
-pub use reader::{CONSUMER_PREFIX, Reader, Selection};
+pub use info::{AccountInfo, StreamInfo, StreamState};
+pub use reader::{CONSUMER_PREFIX, READ_BYTES, Reader, Selection};

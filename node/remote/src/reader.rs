@@ -5,7 +5,6 @@
 mod gets;
 mod pulls;
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 
 use headwater_protocol::copy::{Batch, Message};
@@ -14,10 +13,11 @@ use headwater_protocol::subject;
 use self::gets::Gets;
 pub use self::pulls::CONSUMER_PREFIX;
 use self::pulls::Pulls;
-use crate::split::split;
+pub(crate) use self::pulls::SharedPulls;
 use crate::{Connection, Error, StreamInfo};
 
-const READ_BYTES_MAX: usize = 2 << 20;
+/// The size at which a batch ends.
+pub const READ_BYTES: usize = 2 << 20;
 
 /// The messages to read.
 #[derive(Clone, Debug, Default)]
@@ -51,8 +51,6 @@ struct Origin {
     connection: Arc<Connection>,
     stream: String,
     filter: String,
-    /// The bytes that one read aims for.
-    read_bytes: usize,
 }
 
 /// Reads one stream. It may be used again after an error.
@@ -63,33 +61,31 @@ pub struct Reader {
     pulls: Pulls,
     /// The stream after the last read, if that succeeded.
     info: Option<StreamInfo>,
-    /// The rest of the last read.
-    ready: VecDeque<Batch>,
 }
 
 impl Reader {
     pub fn new(connection: &Arc<Connection>, selection: Selection) -> Self {
         let (stream, filter) = (selection.stream.clone(), selection.covering_filter());
         Self {
-            origin: Origin { connection: Arc::clone(connection), stream, filter, read_bytes: READ_BYTES_MAX },
+            origin: Origin { connection: Arc::clone(connection), stream, filter },
             selection,
             gets: Gets::default(),
             pulls: Pulls::default(),
             info: None,
-            ready: VecDeque::new(),
         }
     }
 
     /// The batch that follows sequence `after`. It does not wait: `through` equals `after` if nothing is new.
     ///
     /// `pending` is an upper bound, and zero only at the end of the stream.
-    /// A batch encodes to at most `batch_bytes`, unless it holds a single message.
-    pub async fn next(&mut self, after: u64, batch_bytes: usize) -> Result<Batch, Error> {
-        self.origin.read_bytes = batch_bytes.saturating_mul(2).clamp(1, READ_BYTES_MAX);
-        if self.ready.front().is_none_or(|batch| batch.after != after) {
-            self.ready = split(Box::pin(self.read(after)).await?, batch_bytes);
-        }
-        Ok(self.ready.pop_front().expect("a split has at least one part"))
+    pub async fn next(&mut self, after: u64) -> Result<Batch, Error> {
+        Box::pin(self.read(after)).await
+    }
+
+    /// An empty batch, whose `pending` shows whether anything follows sequence `after`.
+    pub async fn peek(&mut self, after: u64) -> Result<Batch, Error> {
+        let info = self.origin.connection.stream_info(&self.origin.stream).await?;
+        Ok(self.batch(info, after, after, Vec::new()))
     }
 
     pub fn uses(&self, connection: &Arc<Connection>) -> bool {
@@ -126,23 +122,24 @@ impl Reader {
             through = messages.last().map_or(last, |message| message.seq);
             messages.retain(|message| self.selection.contains(message));
         }
-        let pending = info.state.last_seq.saturating_sub(through).min(info.state.messages.max(1));
-        if pending == 0 {
+        if through >= info.state.last_seq {
             self.close().await;
         }
-        let incarnation = self.info.insert(info).incarnation();
-        Ok(Batch { incarnation, after, through, pending, messages })
+        Ok(self.batch(info, after, through, messages))
+    }
+
+    fn batch(&mut self, info: StreamInfo, after: u64, through: u64, messages: Vec<Message>) -> Batch {
+        let pending = info.state.last_seq.saturating_sub(through).min(info.state.messages.max(1));
+        Batch { incarnation: self.info.insert(info).incarnation(), after, through, pending, messages }
     }
 
     /// The next messages, with none left out in between. Empty if the server found none.
     async fn fetch(&mut self, info: &StreamInfo, after: u64) -> Result<Vec<Message>, Error> {
         let _reading = self.origin.connection.reads.acquire().await;
-        let messages = match self.pulls.read(&self.origin, info, after).await {
-            Some(messages) => messages,
-            None => self.gets.read(&self.origin, after, info.state.last_seq).await?,
-        };
-        self.pulls.observe(&messages);
-        Ok(messages)
+        match self.pulls.read(&self.origin, info, after).await {
+            Some(messages) => Ok(messages),
+            None => self.gets.read(&self.origin, after, info.state.last_seq).await,
+        }
     }
 
     /// nats-server answers "no message found" for any error of its store, so a gap at the end needs more evidence.

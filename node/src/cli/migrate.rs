@@ -13,6 +13,7 @@ mod plan;
 mod progress;
 mod report;
 mod side;
+mod split;
 mod survey;
 
 use std::process::ExitCode;
@@ -57,14 +58,18 @@ pub(crate) async fn run(args: MigrateArgs) -> anyhow::Result<ExitCode> {
 impl Migration {
     async fn run(&self, args: &MigrateArgs, plans: &mut Vec<Plan>) -> anyhow::Result<()> {
         *plans = Box::pin(self.survey(args)).await?;
-        hazards::check(plans, args.cut_over);
+        let account = self.target.retry(async || self.target.connection.account_info().await).await?;
+        hazards::check(plans, &account, args.cut_over);
         let blocked = plans.iter().filter(|plan| !plan.report.blockers.is_empty()).count();
         ensure!(
             blocked == 0,
-            "{blocked} of {} streams cannot be migrated, so nothing was changed: fix them or use --exclude",
+            "{blocked} of {} streams cannot be migrated, so this run changed nothing: resolve their blockers or use --exclude",
             plans.len()
         );
-        if args.dry_run {
+        if plans.iter().all(|plan| plan.report.stage == Stage::Promoted) {
+            self.progress.say("Nothing to do: an earlier run has cut over every stream.");
+            Ok(())
+        } else if args.dry_run {
             Ok(())
         } else if args.cut_over {
             Box::pin(self.cut_over(args, plans)).await

@@ -1,23 +1,26 @@
-//! Reading with `STREAM.MSG.GET`, which works on every stream and returns header bytes as they are stored.
+//! Reading with `STREAM.MSG.GET`, which works on every stream.
 //!
 //! Each request asks for the first message from a sequence on, so its response also proves the gap before it. To have
 //! many in flight without knowing the gaps, the range ahead is cut into lanes that are walked concurrently.
 
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
-use futures::future::try_join_all;
+use futures::TryStreamExt;
+use futures::stream::FuturesUnordered;
 use headwater_protocol::api::error::NO_MESSAGE_FOUND;
 use headwater_protocol::api::message::StoredMessage;
 use headwater_protocol::copy::Message;
 use serde::Deserialize;
 use serde_json::json;
 
-use super::Origin;
+use super::{Origin, READ_BYTES};
 use crate::Error;
 
-pub(super) const LANES_MAX: usize = 128;
+/// If each finds a message of 1 MiB, the responses stay below the 64 MiB at which a server drops a slow client.
+const LANES_MAX: usize = 32;
 /// The messages that a lane should find. In a sparse range, its last response is one that the next lane gets too.
-const LANE_MESSAGES: usize = 8;
+const LANE_MESSAGES: usize = 16;
+const LANE_MESSAGES_MIN: usize = 4;
 const LANE_MESSAGES_MAX: usize = 4 * LANE_MESSAGES;
 /// How much the number and the width of lanes can grow from one read to the next.
 const GROWTH: usize = 4;
@@ -64,18 +67,17 @@ impl Origin {
         Ok(after)
     }
 
-    async fn walk(&self, after: u64, end: u64, bytes: &AtomicUsize) -> Result<Lane, Error> {
-        let mut lane = Lane { after, through: after, messages: Vec::new() };
+    async fn walk(&self, lane: &mut Lane, bytes: &AtomicUsize) -> Result<(), Error> {
         while let Some(message) = self.first_from(lane.through + 1).await? {
             let len = message.encoded_len();
-            let is_over_budget = bytes.fetch_add(len, Relaxed) + len > 2 * self.read_bytes;
+            let is_over_budget = bytes.fetch_add(len, Relaxed) + len > READ_BYTES;
             lane.through = message.seq;
             lane.messages.push(message);
-            if lane.through >= end || is_over_budget || lane.messages.len() == LANE_MESSAGES_MAX {
+            if lane.through >= lane.end || is_over_budget || lane.messages.len() == LANE_MESSAGES_MAX {
                 break;
             }
         }
-        Ok(lane)
+        Ok(())
     }
 }
 
@@ -83,6 +85,7 @@ impl Origin {
 struct Lane {
     after: u64,
     through: u64,
+    end: u64,
     messages: Vec<Message>,
 }
 
@@ -94,7 +97,7 @@ pub(super) struct Gets {
 
 impl Default for Gets {
     fn default() -> Self {
-        Self { lanes: 2, width: LANE_MESSAGES as u64 }
+        Self { lanes: 1, width: LANE_MESSAGES as u64 }
     }
 }
 
@@ -105,13 +108,21 @@ impl Gets {
         let Self { lanes, width } = std::mem::take(self);
         let width = width.min((last - after).div_ceil(lanes as u64));
         let bytes = AtomicUsize::new(0);
-        let (mut walks, mut start) = (Vec::new(), after);
-        while start < last && walks.len() < lanes {
+        let (mut walked, mut start) = (Vec::new(), after);
+        while start < last && walked.len() < lanes {
             let end = start.saturating_add(width).min(last);
-            walks.push(origin.walk(start, end, &bytes));
+            walked.push(Lane { after: start, through: start, end, messages: Vec::new() });
             start = end;
         }
-        let walked = try_join_all(walks).await?;
+        let (first, others) = walked.split_first_mut().expect("the range is not empty");
+        let is_within_budget = || bytes.load(Relaxed) <= READ_BYTES;
+        // Beyond the budget, only the first lane waits for its response. The others' are dropped as they arrive.
+        let others = async {
+            let mut walks: FuturesUnordered<_> = others.iter_mut().map(|lane| origin.walk(lane, &bytes)).collect();
+            while walks.try_next().await?.is_some() && is_within_budget() {}
+            Ok(())
+        };
+        tokio::try_join!(origin.walk(first, &bytes), others)?;
         let responses: usize = walked.iter().map(|lane| lane.messages.len()).sum();
         let (mut messages, mut through) = (Vec::new(), after);
         for lane in walked {
@@ -121,10 +132,11 @@ impl Gets {
             messages.extend(lane.messages.into_iter().filter(|message| message.seq > through));
             through = through.max(lane.through);
         }
-        if !messages.is_empty() {
-            let lane_bytes = LANE_MESSAGES * bytes.load(Relaxed) / responses;
-            self.lanes = (origin.read_bytes / lane_bytes).clamp(1, LANES_MAX.min(lanes * GROWTH));
-            let fitting = (through - after).saturating_mul(LANE_MESSAGES as u64) / messages.len() as u64;
+        if !messages.is_empty() && is_within_budget() {
+            let wanted = (READ_BYTES / 2 * responses).div_ceil(bytes.load(Relaxed));
+            self.lanes = wanted.div_ceil(LANE_MESSAGES_MIN).min(LANES_MAX).min(lanes * GROWTH);
+            let in_each = (wanted / self.lanes).min(LANE_MESSAGES);
+            let fitting = (through - after).saturating_mul(in_each as u64) / messages.len() as u64;
             self.width = fitting.min(width.saturating_mul(GROWTH as u64));
         }
         Ok(messages)

@@ -286,7 +286,7 @@ pub(super) fn assemble(
         Box::pin(Arc::clone(&space_watch).run(shutdown.clone())),
         Box::pin(Arc::clone(&account_watch).run(shutdown.clone())),
         Box::pin(scrubber.run()),
-        Box::pin(CopySupervisor::new(&copy_api, &shard, &shutdown).run()),
+        Box::pin(CopySupervisor::new(&config, &copy_api, &shard, &shutdown).run()),
         Box::pin(delete_abandoned_consumers(Arc::clone(&meta), Arc::clone(&shard), shutdown.clone())),
         Box::pin(Arc::clone(&backups).sweep(shutdown.clone())),
         Box::pin(watch_memory(pressure, Arc::clone(&config.budget), Arc::clone(&space_watch), shutdown.clone())),

@@ -26,6 +26,9 @@ pub(crate) struct Fetch {
     pub(crate) consumer: FeedConsumer,
     /// A batch ends with the message that reaches this size.
     pub(crate) bytes_max: usize,
+    /// Whether it ends before that message instead, even if it is then empty.
+    #[serde(default)]
+    pub(crate) is_strict: bool,
     /// Whether the origin waits a moment if it has no messages.
     pub(crate) waits: bool,
 }

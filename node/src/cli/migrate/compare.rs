@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use super::Migration;
 use super::interest::Unclaimed;
-use super::plan::Plan;
+use super::plan::{Plan, SKEW_NS};
 use super::report::Stage;
 use super::side::{REQUESTS_AT_ONCE, Side};
 
@@ -25,6 +25,7 @@ struct Tally {
     /// Messages whose TTL ended on the target first.
     expired: u64,
     later_times: u64,
+    future_times: u64,
     replaced_subjects: u64,
     /// Sequences that only the copy has.
     surplus: Vec<Range<u64>>,
@@ -33,13 +34,24 @@ struct Tally {
 impl Tally {
     fn new() -> Self {
         let digest = digest::Context::new(&digest::SHA256);
-        Self { digest, equal: 0, expired: 0, later_times: 0, replaced_subjects: 0, surplus: Vec::new() }
+        Self {
+            digest,
+            equal: 0,
+            expired: 0,
+            later_times: 0,
+            future_times: 0,
+            replaced_subjects: 0,
+            surplus: Vec::new(),
+        }
     }
 
-    fn add_pair(&mut self, source: &Message, copy: &Message) -> anyhow::Result<()> {
+    /// `created_ns` is when the copy was created.
+    fn add_pair(&mut self, source: &Message, copy: &Message, created_ns: u64) -> anyhow::Result<()> {
         let parts = [&copy.subject, &copy.headers, &copy.payload];
         // Times never decrease in a Headwater stream, so one that went back at the source is raised.
-        let is_equal = [&source.subject, &source.headers, &source.payload] == parts && source.time_ns <= copy.time_ns;
+        // One from the future becomes the time of its import.
+        let is_time_valid = source.time_ns <= copy.time_ns || created_ns <= copy.time_ns + SKEW_NS;
+        let is_equal = [&source.subject, &source.headers, &source.payload] == parts && is_time_valid;
         ensure!(is_equal, "message {} differs between the source and the copy; {START_AGAIN}", copy.seq);
         self.digest.update(&copy.seq.to_le_bytes());
         for part in parts {
@@ -48,6 +60,7 @@ impl Tally {
         }
         self.equal += 1;
         self.later_times += u64::from(source.time_ns < copy.time_ns);
+        self.future_times += u64::from(source.time_ns > copy.time_ns);
         self.replaced_subjects += u64::from(String::from_utf8_lossy(&copy.subject).contains('\u{fffd}'));
         Ok(())
     }
@@ -85,6 +98,7 @@ impl Migration {
 
         let notes = [
             (tally.later_times, "timestamps were earlier than the one before, and were raised to it"),
+            (tally.future_times, "timestamps were in the future, and became the time at which they were copied"),
             (tally.replaced_subjects, "subjects contain U+FFFD, which replaces bytes that are not UTF-8"),
         ];
         let report = &mut plan.report;
@@ -98,6 +112,7 @@ impl Migration {
 
     async fn read_both(&self, plan: &mut Plan) -> anyhow::Result<Tally> {
         let (name, state) = (plan.name().to_owned(), plan.source.state);
+        let created_ns = self.target.info(&name).await?.incarnation();
         let bar = self.progress.stream(&name, state.messages);
         let [mut sources, mut copies] =
             [&self.source, &self.target].map(|side| Box::pin(messages(side, &name, state.last_seq)));
@@ -106,7 +121,7 @@ impl Migration {
         loop {
             match (&source, &copy) {
                 (Some(original), Some(copied)) if original.seq == copied.seq => {
-                    tally.add_pair(original, copied)?;
+                    tally.add_pair(original, copied, created_ns)?;
                     unclaimed.observe(plan, original);
                     bar.inc(1);
                     (source, copy) = tokio::try_join!(sources.try_next(), copies.try_next())?;
@@ -157,7 +172,7 @@ fn messages(side: &Side, stream: &str, last: u64) -> impl Stream<Item = anyhow::
         if after >= last {
             return anyhow::Ok(None);
         }
-        let batch = side.next_batch(&mut reader, after, usize::MAX).await?;
+        let batch = side.next_batch(&mut reader, after).await?;
         let wanted = batch.messages.into_iter().filter(move |message| message.seq <= last);
         Ok(Some((futures::stream::iter(wanted.map(Ok)), (reader, batch.through))))
     });

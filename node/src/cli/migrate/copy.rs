@@ -8,6 +8,7 @@ use serde_json::json;
 use super::Migration;
 use super::plan::Plan;
 use super::report::Stage;
+use super::split::split;
 
 const BATCH_BYTES: usize = 1 << 20;
 /// Batches that are read while the target stores an earlier one.
@@ -37,11 +38,13 @@ impl Migration {
         let read = async move {
             let mut after = copy.last_seq;
             while after < source.last_seq {
-                let batch = self.source.next_batch(&mut reader, after, BATCH_BYTES.min(max_payload)).await?;
+                let batch = self.source.next_batch(&mut reader, after).await?;
                 ensure!(batch.incarnation == incarnation, "the source's stream was recreated");
                 after = batch.through;
                 // A copy that becomes a mirror will meet its origin's incarnation on the target.
-                sender.send(Batch { incarnation: 0, ..batch }).await?;
+                for part in split(Batch { incarnation: 0, ..batch }, BATCH_BYTES.min(max_payload)) {
+                    sender.send(part).await?;
+                }
             }
             reader.close().await;
             anyhow::Ok(())

@@ -1,19 +1,36 @@
-//! Settings that the target accepts, but under which a cut-over would lose or repeat messages. No I/O.
+//! Valid settings under which a migration would fail halfway, or lose or repeat messages. No I/O.
 
 use headwater_protocol::api::stream_config::Retention;
 use headwater_protocol::subject;
+use headwater_remote::AccountInfo;
 
 use super::plan::Plan;
 use super::report::Stage;
 
 /// Adds notes and blockers to the plans, which are sorted by name.
-pub(super) fn check(plans: &mut [Plan], is_cut_over: bool) {
+pub(super) fn check(plans: &mut [Plan], target: &AccountInfo, is_cut_over: bool) {
+    check_limits(plans, target);
     let contested: Vec<_> = plans.iter().map(|plan| contested_queues(plan, plans)).collect();
     for (plan, contested) in plans.iter_mut().zip(contested) {
         plan.report.blockers.extend(contested);
         check_consumers(plan, is_cut_over);
         if !plan.report.blockers.is_empty() {
             plan.report.stage = Stage::Blocked;
+        }
+    }
+}
+
+fn check_limits(plans: &mut [Plan], target: &AccountInfo) {
+    let mut streams = target.streams;
+    for Plan { report, .. } in plans.iter_mut().filter(|plan| plan.report.stage != Stage::Promoted) {
+        let (consumers, is_new) =
+            (report.consumers as u64, report.stage == Stage::Planned && report.blockers.is_empty());
+        streams += u64::from(is_new);
+        if let Some(max) = target.max_streams().filter(|max| is_new && streams > *max) {
+            report.blockers.push(format!("the target would have {streams} streams, and its max_streams is {max}"));
+        }
+        if let Some(max) = target.max_consumers().filter(|max| consumers > *max) {
+            report.blockers.push(format!("it has {consumers} consumers, and the target's max_consumers is {max}"));
         }
     }
 }
@@ -46,12 +63,20 @@ fn contested_queues(plan: &Plan, all: &[Plan]) -> Vec<String> {
         let queue = &all[all.binary_search_by(|other| other.name().cmp(&origin.name)).ok()?];
         (queue.config.retention == Retention::WorkQueue).then_some(())?;
         let own = origin.filters();
-        let overlaps = |filter: &&str| own.iter().any(|own| subject::overlaps(own.as_bytes(), filter.as_bytes()));
-        let rival = queue.consumers.iter().map(|consumer| &consumer.config).find(|config| {
-            let filters = config.filters();
-            own.is_empty() || filters.is_empty() || filters.iter().any(overlaps)
-        })?;
-        Some(format!("it overlaps with consumer {} of the work queue {}", rival.name, origin.name))
+        let consumers = queue.consumers.iter().filter(|consumer| overlap(&own, &consumer.config.filters()));
+        let copies = all.iter().filter(|other| {
+            other.name() != plan.name()
+                && other.config.origins().any(|rival| rival.name == origin.name && overlap(&own, &rival.filters()))
+        });
+        let consumers = consumers.map(|consumer| format!("consumer {}", consumer.config.name));
+        let rival = consumers.chain(copies.map(|copy| format!("stream {}", copy.name()))).next()?;
+        Some(format!("it overlaps with {rival} in reading the work queue {}", origin.name))
     });
     contested.collect()
+}
+
+/// An empty list of filters selects every subject.
+fn overlap(own: &[String], others: &[impl AsRef<[u8]>]) -> bool {
+    let overlaps = |own: &String| others.iter().any(|other| subject::overlaps(own.as_bytes(), other.as_ref()));
+    own.is_empty() || others.is_empty() || own.iter().any(overlaps)
 }

@@ -23,8 +23,9 @@ const META_ORIGIN: &str = "_nats.headwater.migrated_from";
 const META_THROUGH: &str = "_nats.headwater.migrated_through";
 /// Metadata of a promoted copy: a digest of how far its origin was consumed at the cut-over.
 const META_USAGE: &str = "_nats.headwater.migrated_usage";
-/// How far the source's clock may be ahead of this one.
-const SKEW_NS: u64 = 60_000_000_000;
+/// How far the clocks of two machines may differ.
+pub(super) const SKEW_NS: u64 = 60_000_000_000;
+const AFTER_CUT_OVER: &str = "to keep the target's stream, --exclude it; to migrate it again, delete it on the target";
 
 /// What the plans of all streams share.
 pub(super) struct Setting<'a> {
@@ -125,8 +126,12 @@ impl Plan {
                 Some(through) if through == last && existing.config["metadata"][META_USAGE] == self.usage() => {
                     Ok(Stage::Promoted)
                 }
-                Some(through) if through == last => Err("it was cut over, but the source was used since".to_owned()),
-                Some(through) => Err(format!("it was cut over at sequence {through}, but the source is now at {last}")),
+                Some(through) if through == last => {
+                    Err(format!("it was cut over, but the source was used since; {AFTER_CUT_OVER}"))
+                }
+                Some(through) => Err(format!(
+                    "it was cut over at sequence {through}, but the source is now at {last}; {AFTER_CUT_OVER}"
+                )),
             };
         }
         if !is_same_origin {

@@ -92,8 +92,8 @@ impl Side {
     }
 
     /// The stream is known to reach beyond `after`. A leader that is still recovering may not show that yet.
-    pub(super) async fn next_batch(&self, reader: &mut Reader, after: u64, bytes: usize) -> anyhow::Result<Batch> {
-        self.retry(async || match reader.next(after, bytes).await? {
+    pub(super) async fn next_batch(&self, reader: &mut Reader, after: u64) -> anyhow::Result<Batch> {
+        self.retry(async || match reader.next(after).await? {
             batch if batch.through > after => Ok(batch),
             _ => Err(Error::Unavailable(format!("the stream has lost its sequences after {after}"))),
         })

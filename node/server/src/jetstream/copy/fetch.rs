@@ -46,8 +46,7 @@ pub(super) async fn serve(replica: &Replica, mut fetch: Fetch) -> Result<Batch, 
         // In this order, a message that arrives before a future start time is beyond `last`.
         let last = replica.read(|view| view.state.last_seq());
         let from = start_of(replica, &fetch).await?.max(after.next());
-        let batch =
-            read(replica, scan(replica, &fetch.filters, from, last, fetch.bytes_max).await?, fetch.bytes_max).await?;
+        let batch = read(replica, scan(replica, &fetch.filters, from, last, fetch.bytes_max).await?, &fetch).await?;
         if !batch.messages.is_empty() || batch.through < last.get() || !fetch.waits || Instant::now() >= deadline {
             // A message that a crash could still lose must not be copied (I-5).
             let batch = Batch { incarnation, after: fetch.after.seq.get(), ..batch };
@@ -87,15 +86,18 @@ pub(super) async fn scan(
 }
 
 /// Reads the first of the messages, up to `bytes_max`.
-async fn read(replica: &Replica, found: Scanned, bytes_max: usize) -> Result<Batch, ApiError> {
+async fn read(replica: &Replica, found: Scanned, fetch: &Fetch) -> Result<Batch, ApiError> {
     let (mut left, mut messages, mut bytes) = (found.seqs.as_slice(), Vec::new(), 0);
     let reading = replica.read_in_slices(|view, _| {
-        while let Some((&seq, rest)) = left.split_first().filter(|_| bytes < bytes_max) {
+        while let Some((&seq, rest)) = left.split_first().filter(|_| bytes < fetch.bytes_max) {
             if view.state.is_live(seq) {
                 view.store.is_ready(seq).then_some(())?;
                 let Ok(Some(record)) = view.store.record(seq) else { return Some(Err(Damaged { seq })) };
                 let message = record.to_message();
                 bytes += message.encoded_len();
+                if fetch.is_strict && bytes >= fetch.bytes_max {
+                    break;
+                }
                 messages.push(message);
             }
             left = rest;

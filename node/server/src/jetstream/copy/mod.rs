@@ -7,4 +7,5 @@ mod remote_origin;
 pub(crate) mod remotes;
 pub(crate) mod requests;
 mod retention;
+mod slots;
 pub(crate) mod supervisor;

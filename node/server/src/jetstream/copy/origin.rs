@@ -13,6 +13,10 @@ use super::requests::CopyApi;
 use crate::peer::copy::{CopyRequest, CopyVerb, FeedConsumer, Fetch};
 use crate::shard::copies::Copier;
 
+const BATCH_BYTES: usize = 1 << 20;
+/// What a task may fetch without a slot, so that one that keeps up does not wait behind those that do not.
+const SMALL_BATCH_BYTES: usize = 8 << 10;
+
 /// Returns consecutive batches. It is opened again after any error.
 pub(super) enum Reader {
     Local(LocalReader),
@@ -26,10 +30,12 @@ impl Reader {
     }
 
     /// The next batch, which is empty after about a second without messages. `stored` is durable at the copier.
-    pub(super) async fn next(&mut self, stored: StreamSeq, bytes_max: usize) -> Result<Batch, ApiError> {
+    ///
+    /// Without a slot the batch is small, and may only show that messages are pending.
+    pub(super) async fn next(&mut self, stored: StreamSeq, has_slot: bool) -> Result<Batch, ApiError> {
         match self {
-            Self::Local(reader) => reader.next(stored, bytes_max).await,
-            Self::Remote(reader) => reader.next(bytes_max).await,
+            Self::Local(reader) => reader.next(stored, has_slot).await,
+            Self::Remote(reader) => reader.next(has_slot).await,
         }
     }
 }
@@ -58,6 +64,7 @@ impl LocalReader {
                 None => FeedConsumer::Implicit(origin.consumer_name(&copier.name)),
             },
             bytes_max: 0,
+            is_strict: true,
             waits: false,
         };
         Self {
@@ -69,8 +76,9 @@ impl LocalReader {
         }
     }
 
-    async fn next(&mut self, stored: StreamSeq, bytes_max: usize) -> Result<Batch, ApiError> {
-        let verb = CopyVerb::Fetch(Box::new(Fetch { stored, bytes_max, ..self.fetch.clone() }));
+    async fn next(&mut self, stored: StreamSeq, has_slot: bool) -> Result<Batch, ApiError> {
+        let bytes_max = if has_slot { BATCH_BYTES } else { SMALL_BATCH_BYTES };
+        let verb = CopyVerb::Fetch(Box::new(Fetch { stored, bytes_max, is_strict: !has_slot, ..self.fetch.clone() }));
         let batch = self.api.call(&self.account, &CopyRequest { stream: self.stream.clone(), verb }).await?;
         // Times never go back, so a start time needs no more searches once a message has passed it.
         if batch.incarnation != self.fetch.after.incarnation {

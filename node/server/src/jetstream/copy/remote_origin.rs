@@ -54,12 +54,13 @@ impl RemoteReader {
         })
     }
 
-    pub(super) async fn next(&mut self, bytes_max: usize) -> Result<Batch, ApiError> {
-        if !self.pause.is_zero() {
+    /// Without a slot it only polls, because a request cannot limit the size of a message.
+    pub(super) async fn next(&mut self, has_slot: bool) -> Result<Batch, ApiError> {
+        if !has_slot && !self.pause.is_zero() {
             tokio::time::sleep(self.pause).await;
         }
         let after = self.after.seq.get();
-        let (batch, last) = self.read(after.max(self.before_start), bytes_max).await?;
+        let (batch, last) = self.read(after.max(self.before_start), has_slot).await?;
         if batch.incarnation < self.after.incarnation {
             return Err(error::stream_general("the remote's stream is older than the one that was copied"));
         }
@@ -78,20 +79,23 @@ impl RemoteReader {
         self.after = Cursor { incarnation: batch.incarnation, seq: StreamSeq::new(batch.through) };
         self.pause = match (batch.pending, batch.messages.len()) {
             (0, 0) => (self.pause * 2).clamp(POLL_MIN, self.pause_max),
-            (0, _) => POLL_MIN,
-            _ => Duration::ZERO,
+            (_, 0) => self.pause,
+            _ => POLL_MIN,
         };
         Ok(batch)
     }
 
     /// A batch and the origin's last sequence.
-    async fn read(&mut self, after: u64, bytes_max: usize) -> Result<(Batch, u64), ApiError> {
+    async fn read(&mut self, after: u64, has_slot: bool) -> Result<(Batch, u64), ApiError> {
         let connection = self.remotes.connection(&self.account, &self.remote)?;
         self.pause_max = POLL_MAX.max(POLL_SHARED * Arc::strong_count(&connection) as u32);
         let reader = self.reader.take().filter(|reader| reader.uses(&connection));
         let mut reader = reader.unwrap_or_else(|| Box::new(Reader::new(&connection, self.selection.clone())));
         let runtime = self.remotes.runtime().map_err(error::stream_general)?;
-        let read = runtime.spawn(async move { (reader.next(after, bytes_max).await, reader) });
+        let read = runtime.spawn(async move {
+            let batch = if has_slot { reader.next(after).await } else { reader.peek(after).await };
+            (batch, reader)
+        });
         let (batch, reader) = read.await.map_err(error::stream_general)?;
         let batch = batch.map_err(|why| {
             let cause = match why {

@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use headwater_core::consumer::{ConsumerId, ConsumerOp};
@@ -14,6 +13,8 @@ use tokio_util::sync::DropGuard;
 use super::feed::FeedTask;
 use super::requests::CopyApi;
 use super::retention;
+use super::slots::Slots;
+use crate::config::NodeConfig;
 use crate::meta::Meta;
 use crate::runtime::{Shutdown, TimeSlice};
 use crate::shard::Shard;
@@ -22,10 +23,6 @@ use crate::shard::routes::Owner;
 
 /// Not every change of leadership is signaled, so all copiers are checked this often.
 const RECHECK: Duration = Duration::from_secs(1);
-/// The bytes that all tasks of a node fetch at a time, and the bounds of one task's share (I-14).
-const NODE_BYTES: usize = 32 << 20;
-const BATCH_BYTES_MIN: usize = 16 << 10;
-const BATCH_BYTES_MAX: usize = 1 << 20;
 /// A consumer is deleted when two sweeps in a row find it abandoned, since this node's catalog can be behind.
 const SWEEP: Duration = Duration::from_secs(2);
 /// While the catalog does not change, only a new leader can find one.
@@ -42,19 +39,17 @@ pub(crate) struct CopySupervisor {
     shard: Arc<Shard>,
     shutdown: Shutdown,
     running: BTreeMap<StreamId, BTreeMap<OriginId, Running>>,
-    count: usize,
-    batch_bytes: Arc<AtomicUsize>,
+    slots: Arc<Slots>,
 }
 
 impl CopySupervisor {
-    pub(crate) fn new(api: &Arc<CopyApi>, shard: &Arc<Shard>, shutdown: &Shutdown) -> Self {
+    pub(crate) fn new(config: &NodeConfig, api: &Arc<CopyApi>, shard: &Arc<Shard>, shutdown: &Shutdown) -> Self {
         Self {
             api: Arc::clone(api),
             shard: Arc::clone(shard),
             shutdown: shutdown.clone(),
             running: BTreeMap::new(),
-            count: 0,
-            batch_bytes: Arc::default(),
+            slots: Slots::new(&config.budget, config.max_payload),
         }
     }
 
@@ -78,20 +73,17 @@ impl CopySupervisor {
 
     fn reconcile(&mut self, stream: StreamId) {
         let mut old = self.running.remove(&stream).unwrap_or_default();
-        self.count -= old.len();
         let (Some(copier), Owner::Here(replica)) = (self.shard.copies().get(stream), self.shard.leader(stream)) else {
             return;
         };
         let feeds = copier.feeds.iter().filter(|feed| !feed.origin.source.is_import());
-        let share = NODE_BYTES / (self.count + copier.feeds.len()).max(1);
-        self.batch_bytes.store(share.clamp(BATCH_BYTES_MIN, BATCH_BYTES_MAX), Ordering::Relaxed);
         let start = |feed: &Arc<Feed>| {
             let task = FeedTask {
                 api: Arc::clone(&self.api),
                 replica: replica.clone(),
                 copier: Arc::clone(&copier),
                 feed: Arc::clone(feed),
-                batch_bytes: Arc::clone(&self.batch_bytes),
+                slots: Arc::clone(&self.slots),
             };
             let (stop, threads) = (self.shutdown.stopped.child_token(), self.shard.threads());
             let until_stopped = stop.clone().run_until_cancelled_owned(Box::pin(task.run()));
@@ -103,7 +95,6 @@ impl CopySupervisor {
             (feed.origin.id, same.unwrap_or_else(|| start(feed)))
         });
         let tasks: BTreeMap<_, _> = tasks.collect();
-        self.count += tasks.len();
         self.running.insert(stream, tasks);
     }
 }

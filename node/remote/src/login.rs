@@ -1,0 +1,81 @@
+//! Reads the files of an endpoint. Each new connection does so, to use their current content.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use headwater_credentials::{credential_file, tls_files};
+use nkeys::KeyPair;
+use rustls::pki_types::PrivateKeyDer;
+use rustls::pki_types::pem::PemObject;
+use rustls::{ClientConfig, RootCertStore};
+
+use crate::Settings;
+
+pub(crate) enum Login {
+    Anonymous,
+    Password { user: String, password: String },
+    Token(String),
+    Nkey(KeyPair),
+    Jwt(String, KeyPair),
+}
+
+impl Settings {
+    pub(crate) fn login(&self) -> Result<Login, String> {
+        Ok(if let (Some(user), Some(password)) = (self.user.clone(), self.password.clone()) {
+            Login::Password { user, password }
+        } else if let Some(token) = &self.token {
+            Login::Token(token.clone())
+        } else if let Some(path) = &self.nkey_file {
+            Login::Nkey(key(&read(path)?).ok_or_else(|| at(path, "holds no user's nkey seed, which begins with SU"))?)
+        } else if let Some(path) = &self.credentials_file {
+            let text = read(path)?;
+            let found = line(&text, "eyJ").zip(key(&text));
+            let (jwt, key) = found.ok_or_else(|| at(path, "not a NATS credentials file with a user's JWT and seed"))?;
+            Login::Jwt(jwt.to_owned(), key)
+        } else {
+            Login::Anonymous
+        })
+    }
+
+    /// Otherwise the server decides.
+    pub(crate) fn requires_tls(&self) -> bool {
+        let has_files = self.ca_file.is_some() || self.cert_file.is_some();
+        self.tls_first || has_files || self.urls.iter().any(|url| url.starts_with("tls:"))
+    }
+
+    pub(crate) fn tls(&self) -> Result<ClientConfig, String> {
+        if let Some(ca) = &self.ca_file {
+            let paths = [&self.cert_file, &self.key_file, &self.ca_file].map(Option::as_deref);
+            let texts: Result<Vec<_>, _> = paths.iter().map(|path| path.map_or(Ok(String::new()), read)).collect();
+            return tls_files::client_config(&texts?).map_err(|(file, why)| at(paths[file].unwrap_or(ca), why));
+        }
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+        let builder = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
+        let builder = builder.with_safe_default_protocol_versions().map_err(|why| why.to_string())?;
+        let builder = builder.with_root_certificates(roots);
+        let (Some(cert), Some(key)) = (&self.cert_file, &self.key_file) else {
+            return Ok(builder.with_no_client_auth());
+        };
+        let chain = tls_files::certificates(&read(cert)?).map_err(|why| at(cert, why))?;
+        let der = PrivateKeyDer::from_pem_slice(read(key)?.as_bytes());
+        let der = der.map_err(|_| at(key, "holds no private key in PEM form"))?;
+        builder.with_client_auth_cert(chain, der).map_err(|why| at(key, why))
+    }
+}
+
+fn line<'a>(text: &'a str, prefix: &str) -> Option<&'a str> {
+    text.split(['\r', '\n']).map(str::trim).find(|line| line.starts_with(prefix))
+}
+
+fn key(text: &str) -> Option<KeyPair> {
+    KeyPair::from_seed(line(text, "SU")?).ok()
+}
+
+fn read(path: &Path) -> Result<String, String> {
+    credential_file::decode(&std::fs::read(path).map_err(|why| at(path, why))?).map_err(|why| at(path, why))
+}
+
+fn at(path: &Path, why: impl std::fmt::Display) -> String {
+    format!("{}: {why}", path.display())
+}
