@@ -59,6 +59,7 @@ soak: ## CYCLES=500 kills and power cuts of real nodes under load, audited (8 s 
 	@for threads in 1 4; do HEADWATER_THREADS=$$threads HEADWATER_BIN=$(TARGET_DIR)/debug/headwater \
 	  $(CARGO) test --workspace --locked -q --test cluster; done
 	@HEADWATER_BIN=$(TARGET_DIR)/debug/headwater HEADWATER_LONG=1 tests/mirrors/run
+	@HEADWATER_BIN=$(TARGET_DIR)/debug/headwater HEADWATER_LONG=1 tests/migrate/run
 	@HEADWATER_BIN=$(TARGET_DIR)/debug/headwater HEADWATER_LONG=1 tests/backup/run
 	@$(MAKE) --no-print-directory sweep
 	@$(MAKE) --no-print-directory floods
@@ -126,6 +127,7 @@ bench-mirrors: ## how fast mirrors and sources catch up, beside nats-server, abo
 	@$(CARGO) build --release --locked -q -p headwater
 	@tests/tools/install nats
 	@HEADWATER_BIN=$(TARGET_DIR)/release/headwater tests/bench/mirrors.py
+	@HEADWATER_BIN=$(TARGET_DIR)/release/headwater tests/bench/remotes.py
 
 bench-shards: ## one node with 1, 2, 4 and 8 threads, about 3 minutes; needs Go
 	@$(CARGO) build --release --locked -q -p headwater
