@@ -3,6 +3,7 @@
 mod consumers;
 mod copies;
 mod export;
+mod lag;
 mod reads;
 mod report;
 mod transfer;

@@ -183,6 +183,7 @@ fn print_header(cluster: &LocalCluster, dir: &Path) {
     println!();
     println!("  clients  {}", clients.join(","));
     println!("  admin    {}", admins.join(" "));
+    println!("  console  {admin}/ui");
     println!("  data     {}", dir.display());
     println!();
     println!("  nats --server {client} stream ls");

@@ -67,13 +67,15 @@ where
     }
 }
 
-/// Under `--admin-token-for-reads`, rejects every request without a token, except the probes that Kubernetes sends.
+/// Under `--admin-token-for-reads`, rejects every request without a token, except the probes that Kubernetes sends
+/// and the files of the console, which asks for the token.
 pub(super) async fn require_token(
     State(tokens): State<Watched<AdminTokens>>,
     request: Request,
     next: Next,
 ) -> Result<Response, Refusal> {
-    if !["/livez", "/readyz"].contains(&request.uri().path()) {
+    let path = request.uri().path();
+    if !["/livez", "/readyz"].contains(&path) && !super::console::assets::is_public(path) {
         authorize(Some(&tokens.now()), request.headers(), None)?;
     }
     Ok(next.run(request).await)

@@ -8,6 +8,7 @@ mod backup;
 mod call;
 mod clients;
 mod config;
+pub(crate) mod console;
 pub(crate) mod consumer_api;
 mod consumers;
 

@@ -25,7 +25,7 @@ use crate::meta::Meta;
 use crate::meta::nodes::{CLUSTER_NAME, Nodes};
 use crate::runtime::blocking;
 
-const INDEX: &str = "livez healthz readyz metrics varz jsz connz subsz routez accountz accstatz v1/config v1/memory v1/recovery v1/restart-check";
+const INDEX: &str = "livez healthz readyz metrics varz jsz connz subsz routez accountz accstatz v1/config v1/memory v1/recovery v1/restart-check ui";
 
 /// Builds `/varz`.
 pub(crate) struct Varz {

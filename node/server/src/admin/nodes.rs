@@ -45,12 +45,7 @@ pub(crate) struct NodeAdmin {
 
 /// `GET /v1/nodes`.
 pub(super) async fn list(State(meta): State<Arc<Meta>>, State(node_admin): State<Arc<NodeAdmin>>) -> Json<NodesReport> {
-    let names: Vec<NodeName> = meta.read(|c| c.nodes().map(|node| node.name.clone()).collect());
-    let (mut nodes, mut slice) = (Vec::new(), TimeSlice::start());
-    for name in names {
-        nodes.extend(node_admin.report(&name).ok());
-        slice.yield_if_spent().await;
-    }
+    let nodes = node_admin.reports().await;
     let current = meta.state().is_some_and(|state| state.leads_a_majority() && state.commit_known);
     let format_level = meta.read(|c| c.format_level().get());
     Json(NodesReport { nodes, current, format_level })
@@ -150,6 +145,16 @@ impl NodeAdmin {
                 Ok(())
             }
         }
+    }
+
+    pub(super) async fn reports(&self) -> Vec<NodeReport> {
+        let names: Vec<NodeName> = self.meta.read(|c| c.nodes().map(|node| node.name.clone()).collect());
+        let (mut nodes, mut slice) = (Vec::new(), TimeSlice::start());
+        for name in names {
+            nodes.extend(self.report(&name).ok());
+            slice.yield_if_spent().await;
+        }
+        nodes
     }
 
     fn report(&self, name: &NodeName) -> Result<NodeReport, Refusal> {

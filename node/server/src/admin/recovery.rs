@@ -15,7 +15,7 @@ use headwater_core::memory::Reading;
 use headwater_protocol::api::origins::SourceInfo;
 use headwater_protocol::rfc3339;
 use headwater_replica::config::config_of;
-use headwater_replica::report;
+use headwater_replica::{Replica, report};
 
 use super::relay::FromPeer;
 use crate::meta;
@@ -88,21 +88,23 @@ impl Reporter {
 
     /// The last recovery and the counts of every open replica.
     pub(super) async fn details(&self) -> NodeDetails {
-        let last_recovery = self.meta.replica().last_recovery();
-        let catalog = (meta::GROUP.get(), ReplicaDetails { last_recovery, ..Default::default() });
-        let mut details = NodeDetails::from([catalog]);
+        let mut details = NodeDetails::from([(meta::GROUP.get(), self.meta_details())]);
         self.shard
             .for_each_replica(|replica| {
-                let origins = self.shard.copies().describe(replica);
-                let (mirror, sources) =
-                    (origins.mirror.map(origin_report), origins.sources.into_iter().map(origin_report));
-                details.insert(
-                    replica.spec().group.get(),
-                    ReplicaDetails { mirror, sources: sources.collect(), ..replica.details() },
-                );
+                details.insert(replica.spec().group.get(), self.replica_details(replica));
             })
             .await;
         details
+    }
+
+    pub(super) fn meta_details(&self) -> ReplicaDetails {
+        ReplicaDetails { last_recovery: self.meta.replica().last_recovery(), ..Default::default() }
+    }
+
+    pub(super) fn replica_details(&self, replica: &Replica) -> ReplicaDetails {
+        let origins = self.shard.copies().describe(replica);
+        let sources = origins.sources.into_iter().map(origin_report).collect();
+        ReplicaDetails { mirror: origins.mirror.map(origin_report), sources, ..replica.details() }
     }
 
     /// The report of this node.
@@ -133,7 +135,7 @@ impl Reporter {
     }
 
     /// A replica whose files are being read, or could not be: nothing is known of it but that it is to be here.
-    fn unopened_report(&self, id: StreamId, why: Option<String>) -> Option<GroupReport> {
+    pub(super) fn unopened_report(&self, id: StreamId, why: Option<String>) -> Option<GroupReport> {
         let entry = self.meta.read(|c| c.stream(id).cloned())?;
         let desired = headwater_replica::config::durability(&config_of(&entry))
             .map(report::durability)
@@ -168,7 +170,7 @@ impl Reporter {
         })
     }
 
-    fn meta_report(&self) -> GroupReport {
+    pub(super) fn meta_report(&self) -> GroupReport {
         let name = |id: RaftNodeId| match self.nodes.name_of(id) {
             Some(name) => name,
             None if id == self.nodes.own_id() => self.nodes.own_name().to_owned(),

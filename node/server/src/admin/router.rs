@@ -10,6 +10,7 @@ use axum::routing::{delete, get, post, put};
 use headwater_broker::Broker;
 use headwater_transport::Transport;
 
+use super::console::{self, Console, Sampler};
 use super::consumer_api::AdminConsumers;
 use super::error::Refusal;
 use super::fence::Fences;
@@ -90,6 +91,8 @@ extractable! {
     admin_relay: Arc<AdminRelay>,
     replace_checker: Arc<ReplaceChecker>,
     steps: Arc<Steps>,
+    console: Arc<Console>,
+    sampler: Arc<Sampler>,
 }
 
 pub(crate) fn build(handlers: Handlers) -> Router {
@@ -107,6 +110,11 @@ pub(crate) fn build(handlers: Handlers) -> Router {
         .route("/accountz", get(clients::accountz))
         .route("/accstatz", get(clients::accstatz))
         .route("/routez", get(monitor::routez))
+        .route("/ui", get(console::assets::get))
+        .route("/ui/", get(console::assets::remove_slash))
+        .route("/ui/{file}", get(console::assets::get))
+        .route("/ui/api/view", get(console::get_view))
+        .route("/ui/api/sample", get(console::get_sample))
         .route("/v1/config", get(config::get))
         .route("/v1/memory", get(super::memory::get))
         .route("/v1/recovery", get(recovery::get))
@@ -144,7 +152,7 @@ pub(crate) fn build(handlers: Handlers) -> Router {
         .with_state(Shared(Arc::new(handlers)))
 }
 
-async fn unknown(uri: Uri) -> Response {
+pub(super) async fn unknown(uri: Uri) -> Response {
     // Not `not_found`: that word means that a stream or node does not exist.
     Refusal {
         status: StatusCode::NOT_FOUND,

@@ -236,6 +236,8 @@ pub(super) fn assemble(
     let probes = Probes::new(&transport, &meta, &nodes, &shard, &reporter);
     let jsz = Jsz::new(&config, &space, &meta, &nodes, &accounts, &shard, &api_stats);
     let steps = Steps::new(&nodes, &holds, &shard, &balancer, &fences);
+    let node_admin = NodeAdmin::new(&transport, &meta, &nodes, &formats, &admission, config.admin_port.scheme());
+    let sampler = admin::console::Sampler::new(&space, &memory, &broker, &nodes, &shard, &reporter);
     let admin_routes = admin::router::build(admin::router::Handlers {
         config: Arc::clone(&config),
         space: Arc::clone(&space),
@@ -260,7 +262,9 @@ pub(super) fn assemble(
         node_metrics: NodeMetrics::new(&config, &transport, &meta, &nodes, &formats, &maintenance, &repairs),
         store_metrics: StoreMetrics::new(&store, &space, &nodes, &scrubber, &repairs),
         varz: Varz::new(&config, &transport, &broker, &meta, &nodes, &jsz, &maintenance),
-        node_admin: NodeAdmin::new(&transport, &meta, &nodes, &formats, &admission, config.admin_port.scheme()),
+        console: admin::console::Console::new(&meta, &nodes, &node_admin, &sampler, &admin_relay),
+        sampler,
+        node_admin,
         reporter: Arc::clone(&reporter),
         admin_relay: Arc::clone(&admin_relay),
         replace_checker,

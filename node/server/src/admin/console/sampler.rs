@@ -1,0 +1,116 @@
+//! Reads this node's replicas. It sends no Raft message, so sleeping groups stay asleep.
+
+use std::sync::Arc;
+
+use headwater_broker::Broker;
+use headwater_core::ids::StreamId;
+use headwater_core::memory::Reading;
+use headwater_replica::Replica;
+
+use super::lag::LagCache;
+use super::recoveries;
+use super::sample::{Details, ReplicaSample, Summary, Traffic, Usage};
+use crate::admin::memory;
+use crate::admin::recovery::Reporter;
+use crate::meta::nodes::Nodes;
+use crate::runtime::{TimeSlice, blocking};
+use crate::shard::Shard;
+use crate::store::memory::Memory;
+use crate::store::space::Space;
+
+pub(crate) struct Sampler {
+    space: Arc<Space>,
+    memory: Arc<Memory>,
+    broker: Broker,
+    nodes: Arc<Nodes>,
+    shard: Arc<Shard>,
+    reporter: Arc<Reporter>,
+    lag: Arc<LagCache>,
+}
+
+impl Sampler {
+    pub(crate) fn new(
+        space: &Arc<Space>,
+        memory: &Arc<Memory>,
+        broker: &Broker,
+        nodes: &Arc<Nodes>,
+        shard: &Arc<Shard>,
+        reporter: &Arc<Reporter>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            space: Arc::clone(space),
+            memory: Arc::clone(memory),
+            broker: broker.clone(),
+            nodes: Arc::clone(nodes),
+            shard: Arc::clone(shard),
+            reporter: Arc::clone(reporter),
+            lag: LagCache::new(shard),
+        })
+    }
+
+    pub(super) async fn summary(&self) -> Summary {
+        let leaders: Vec<Replica> = self.shard.replicas().all().into_iter().filter(Replica::leads).collect();
+        self.lag.retain(&leaders);
+        self.lag.refresh(leaders).await;
+        let (mut replicas, mut records, mut bytes) = (Vec::new(), Vec::new(), 0);
+        let summarize = |sample: ReplicaSample| {
+            replicas.push(sample.brief());
+            records.extend(sample.details.last_recovery);
+            bytes += sample.details.contents.map_or(0, |contents| contents.bytes);
+        };
+        self.visit(&self.shard.replicas().known(), summarize).await;
+        Summary { replicas, recoveries: blocking(|| recoveries::merge(records)).await, stored_bytes: Some(bytes) }
+    }
+
+    pub(super) async fn details(&self, streams: &[u64]) -> Details {
+        let streams: Vec<StreamId> = streams.iter().copied().map(StreamId::new).collect();
+        let leaders = streams.iter().filter_map(|id| self.shard.replicas().get(*id)).filter(Replica::leads).collect();
+        self.lag.refresh(leaders).await;
+        let mut replicas = Vec::new();
+        self.visit(&streams, |sample| replicas.push(sample)).await;
+        Details { usage: self.usage(), replicas }
+    }
+
+    /// Samples the catalog and those of the streams that have a replica here.
+    async fn visit(&self, streams: &[StreamId], mut visit: impl FnMut(ReplicaSample)) {
+        visit(ReplicaSample { details: self.reporter.meta_details(), ..self.reporter.meta_report().into() });
+        let (unopened, mut slice) = (self.shard.replicas().unopened(), TimeSlice::start());
+        for id in streams {
+            if let Some(replica) = self.shard.replicas().get(*id) {
+                visit(self.sample(&replica));
+            } else if let Ok(at) = unopened.binary_search_by_key(id, |(id, _)| *id)
+                && let Some(report) = self.reporter.unopened_report(*id, unopened[at].1.clone())
+            {
+                visit(report.into());
+            }
+            slice.yield_if_spent().await;
+        }
+    }
+
+    fn sample(&self, replica: &Replica) -> ReplicaSample {
+        ReplicaSample {
+            report: replica.report(),
+            details: self.reporter.replica_details(replica),
+            is_asleep: replica.is_asleep(),
+            last_seq: Some(replica.read(|view| view.state.last_seq().get())),
+            lag: self.lag.get(replica.spec().stream).filter(|_| replica.leads()),
+        }
+    }
+
+    fn usage(&self) -> Usage {
+        let stats = self.broker.stats();
+        Usage {
+            space: self.space.report(),
+            capacity_bytes: self.space.capacity(),
+            memory: Some(memory::describe(Reading::of(self.memory.budget()))),
+            traffic: Some(Traffic {
+                uptime_seconds: self.nodes.uptime().as_secs_f64(),
+                connections: stats.connections,
+                in_msgs: stats.in_msgs,
+                in_bytes: stats.in_bytes,
+                out_msgs: stats.out_msgs,
+                out_bytes: stats.out_bytes,
+            }),
+        }
+    }
+}

@@ -1,0 +1,106 @@
+//! Classifies a group by comparing what its replicas report with what the catalog expects.
+
+use headwater_admin::observed::failed;
+use headwater_admin::safety::Acting;
+use headwater_admin::wire::{CatalogueRole, Durability, NodeReport};
+use headwater_admin::{config, qualified_name};
+use headwater_core::catalog::StreamEntry;
+use headwater_core::ids::StreamId;
+use serde::{Deserialize, Serialize};
+
+use super::sample::{Brief, LeaderBrief};
+
+/// Most urgent first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum Status {
+    Unavailable,
+    Damaged,
+    Degraded,
+    Recovering,
+    Changing,
+    Healthy,
+}
+
+/// What the catalog expects of a group.
+#[derive(Clone)]
+pub(super) struct Group {
+    pub(super) id: u64,
+    /// `None` for the catalog, as is `target`.
+    pub(super) stream: Option<StreamId>,
+    pub(super) name: String,
+    pub(super) members: Vec<Member>,
+    pub(super) target: Option<(Durability, Acting)>,
+    pub(super) is_moving: bool,
+    /// The commit index in the previous survey. A replica that has not received it yet is lagging.
+    pub(super) committed_before: u64,
+}
+
+#[derive(Clone)]
+pub(super) struct Member {
+    pub(super) node: String,
+    votes: bool,
+}
+
+impl Group {
+    pub(super) fn of_stream(entry: &StreamEntry) -> Self {
+        let members =
+            entry.members().map(|each| Member { node: each.node.to_string(), votes: entry.votes(each.raft_id) });
+        let members: Vec<Member> = members.collect();
+        let acting = Acting { storage: config::storage(&entry.config), replicas: entry.wanted_replicas() };
+        Self {
+            id: entry.group.get(),
+            stream: Some(entry.id),
+            name: qualified_name(&entry.key.account, &entry.key.name),
+            is_moving: members.len() != acting.replicas || members.iter().any(|member| !member.votes),
+            members,
+            target: Some((Durability::from_config(&entry.config), acting)),
+            committed_before: 0,
+        }
+    }
+
+    pub(super) fn of_catalog<'a>(nodes: impl Iterator<Item = &'a NodeReport>) -> Self {
+        let member =
+            |node: &NodeReport| Member { node: node.name.clone(), votes: node.catalogue == CatalogueRole::Voter };
+        Self {
+            id: crate::meta::GROUP.get(),
+            stream: None,
+            name: "Catalog".to_owned(),
+            members: nodes.map(member).collect(),
+            target: None,
+            is_moving: false,
+            committed_before: 0,
+        }
+    }
+
+    /// The status, and the leader with its position in `members`. `briefs` has one entry for each member.
+    pub(super) fn assess(&self, briefs: &[Option<Brief>]) -> (Status, Option<(usize, LeaderBrief)>) {
+        let reported = || briefs.iter().flatten();
+        let is_running = |brief: &Option<Brief>| brief.is_some_and(|brief| !failed(brief.phase));
+        let voters = || self.members.iter().zip(briefs).filter(|(member, _)| member.votes);
+        let has_quorum = 2 * voters().filter(|(_, brief)| is_running(brief)).count() > voters().count();
+        let term = reported().map(|brief| brief.term).max();
+        let leader = briefs.iter().enumerate().find_map(|(at, brief)| {
+            let brief = brief.filter(|brief| has_quorum && Some(brief.term) == term)?;
+            Some((at, brief.leader?))
+        });
+        let status = match leader {
+            None => Status::Unavailable,
+            _ if reported().any(|brief| brief.has_losses) => Status::Damaged,
+            Some((_, leader)) if leader.cannot_copy || !briefs.iter().all(is_running) => Status::Degraded,
+            _ if reported().any(|brief| !brief.phase.serves()) => Status::Recovering,
+            _ if reported().any(|brief| self.is_lagging(brief)) => Status::Degraded,
+            Some((_, leader)) if self.is_moving || self.changes_durability(&leader) => Status::Changing,
+            _ => Status::Healthy,
+        };
+        (status, leader)
+    }
+
+    pub(super) fn is_lagging(&self, brief: &Brief) -> bool {
+        brief.phase.serves() && brief.accepted < self.committed_before
+    }
+
+    pub(super) fn changes_durability(&self, leader: &LeaderBrief) -> bool {
+        self.target.is_some_and(|(target, acting)| leader.durability.is_none_or(|now| !acting.same(now, target)))
+    }
+}

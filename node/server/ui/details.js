@@ -1,0 +1,64 @@
+// What an expanded row adds: consumers, origins, and each replica's last recovery.
+
+import { el } from "./dom.js";
+import { UNKNOWN, dateTime, duration, exact, plural, visible, words } from "./format.js";
+
+/** @param {string[]} headings @param {string[][]} rows */
+function table(headings, rows) {
+  const lines = rows.map((cells) =>
+    el(
+      "tr",
+      cells.map((text) => el("td", visible(text))),
+    ),
+  );
+  return (
+    rows.length > 0 &&
+    el(
+      "table",
+      el(
+        "tr.muted",
+        headings.map((text) => el("th", text)),
+      ),
+      lines,
+    )
+  );
+}
+
+/** @param {Replica} replica */
+function lastRecovery({ node, state }) {
+  if (!state?.last_recovery) return null;
+  const { cause, started_at, duration_ms, entries_replayed, ...last } = state.last_recovery;
+  const parts = [
+    `recovered in ${duration(duration_ms)}`,
+    `${plural(entries_replayed, "entry", "entries")} replayed`,
+    last.snapshot_index && `${last.snapshot_async ? "async " : ""}snapshot at ${exact(last.snapshot_index)}`,
+    last.digest_verified && "digest verified",
+  ];
+  return el(
+    "p",
+    el("b", node),
+    ` ${words(cause)}, ${dateTime(new Date(started_at))}: ${parts.filter(Boolean).join(", ")}`,
+  );
+}
+
+/** @param {Row} row */
+export function details({ lag, contents, origins, replicas }) {
+  const consumers = (lag ?? []).map((each) => [
+    each.name,
+    ...[each.pending, each.ack_pending, each.redelivered].map(exact),
+  ]);
+  const omitted = (contents?.consumers ?? 0) - consumers.length;
+  const copies = origins.map((each) => [
+    each.remote ? `${each.name} at ${each.remote}` : each.name,
+    each.lag === undefined ? UNKNOWN : exact(each.lag),
+  ]);
+  const term = Math.max(...replicas.map(({ state }) => state?.term ?? 0), 0);
+  return el(
+    ".details",
+    table(["consumer", "pending", "unacknowledged", "redelivered"], consumers),
+    omitted > 0 && el("p.muted", `${plural(omitted, "consumer")} not shown.`),
+    table(["copies from", "messages behind"], copies),
+    replicas.map(lastRecovery),
+    el("p.muted", `Raft term ${term || UNKNOWN}`),
+  );
+}

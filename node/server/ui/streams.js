@@ -1,0 +1,94 @@
+// The list of streams, with its status filter and pages.
+
+import { details } from "./details.js";
+import { attrs, button, el } from "./dom.js";
+import { UNKNOWN, bytes, durability, exact, plural, short, visible } from "./format.js";
+import { legend, replicaLine } from "./replicas.js";
+import { TONES, counts, streamCount } from "./summary.js";
+
+/** @param {Row} row */
+function facts({ contents, rate, lag, is_asleep }) {
+  if (!contents) return null;
+  const worst = lag?.[0];
+  const speed = is_asleep ? "idle" : `${rate === null ? UNKNOWN : short(rate)} msg/s`;
+  return [
+    el("p.muted", `${speed} · ${short(contents.messages)} stored · ${bytes(contents.bytes)}`),
+    contents.consumers > 0 &&
+      el(
+        "p.muted",
+        `${plural(contents.consumers, "consumer")} · max lag `,
+        el("b.lag", worst ? exact(worst.pending) : UNKNOWN),
+      ),
+  ];
+}
+
+/** @param {Row} row */
+function notes({ status, problems, origins, change }) {
+  const failures = origins.flatMap(({ name, error }) => (error ? `Cannot copy from ${name}: ${error}` : []));
+  const all = [...(status === "unavailable" ? ["No leader with a quorum"] : []), ...problems, ...failures];
+  const what = change?.target ? `Changing durability to ${durability(change.target)}.` : "Changing replicas.";
+  return [
+    change &&
+      el("p.note.info", el("b", what), change.waiting.length > 0 && ` Waiting for ${change.waiting.join(" and ")}.`),
+    all.length > 0 && el(`p.note.${TONES[status]}`, visible(all.join(" · "))),
+  ];
+}
+
+/** @param {Row} row @param {string} key @param {Set<string>} expanded */
+function group(row, key, expanded) {
+  const name = attrs(button("button.name", "expand", key, visible(row.name)), {
+    "aria-expanded": `${expanded.has(key)}`,
+  });
+  const article = el(
+    "article.group",
+    el(".about", el(".title", name, el(`span.badge.status.${TONES[row.status]}`, row.status)), facts(row)),
+    el(
+      ".replicas",
+      row.replicas.map((replica) => replicaLine(replica, row)),
+      notes(row),
+      expanded.has(key) && details(row),
+    ),
+  );
+  return attrs(article, { "data-key": key });
+}
+
+/** @param {string} label */
+const heading = (label) => el(".group.heading", el(".about.muted", label), legend());
+
+/** @param {View} view @param {Set<string>} expanded */
+export function streamList(view, expanded) {
+  if (view.streams.length > 0) return [heading("stream"), ...view.streams.map((row) => group(row, row.name, expanded))];
+  if (streamCount(view) > 0) return el("p.empty.muted", "No stream matches.");
+  return el("p.empty.muted", "No streams yet. Apply a Stream manifest or run ", el("code", "nats stream add"), ".");
+}
+
+/** @param {View} view @param {Set<string>} expanded */
+export const catalog = (view, expanded) => [heading("cluster metadata"), group(view.catalog, "", expanded)];
+
+/** @param {View} view @param {string} chosen */
+export function statusFilter(view, chosen) {
+  /** @param {string} status @param {string} tone @param {number} count */
+  const chip = (status, tone, count) =>
+    attrs(button(`button.chip.${tone}`, "status", status, `${status || "all"} ${exact(count)}`), {
+      "aria-pressed": `${status === chosen}`,
+    });
+  return [
+    chip("", "muted", streamCount(view)),
+    ...counts(view).map(([status, count]) => chip(status, TONES[status], count)),
+    chosen && !(chosen in view.counts) && chip(chosen, "muted", 0),
+  ];
+}
+
+/** @param {View} view */
+export function pager({ paging: { page, pages, matches }, survey_seconds }) {
+  /** @param {string} label @param {number} to */
+  const step = (label, to) =>
+    attrs(button("button", "page", `${to}`, label), to < 1 || to > pages ? { disabled: "" } : {});
+  const isSlow = survey_seconds >= 2;
+  return [
+    pages > 1 && step("Previous", page - 1),
+    pages > 1 && step("Next", page + 1),
+    pages > 1 && el("span", `Page ${page} of ${pages}, ${plural(matches, "stream")}`),
+    isSlow && el("span.muted", `Totals, rates and order refresh every ${Math.round(survey_seconds)} s.`),
+  ];
+}
