@@ -11,6 +11,7 @@ import subprocess
 import time
 from concurrent.futures import ThreadPoolExecutor
 
+from console import check_console
 from harness import BEFORE_RESYNC, ROOT, TIMEOUT, Failed, Node, Watch, apply, condition, expect, get, helm_template, kubectl, told, wait_until, with_ports
 from manifests import REFUSED, REFUSED_CHANGES, REFUSED_CLUSTER_CHANGES, cluster, pods, stream
 
@@ -367,6 +368,12 @@ def the_plugin_tells_hands_over_and_converts(world):
     converted, warnings = kubectl("headwater", "convert", "-", stdin=NACK)
     expect("spec.storage" in warnings and "deletionPolicy: Retain" in converted, warnings + converted)
     kubectl("apply", "--dry-run=server", "--validate=strict", "-f", "-", stdin=converted)
+
+
+@case
+def the_plugin_opens_the_console(world):
+    """`kubectl headwater console` relays the console and nothing else"""
+    check_console()
 
 
 @case

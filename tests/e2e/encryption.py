@@ -18,6 +18,7 @@ from world import (
     Failed,
     Watch,
     World,
+    check_console,
     condition,
     expect,
     forwarded,
@@ -165,6 +166,7 @@ def encryption_of_the_admin_port_and_renewal(world: World) -> None:
             bad_changes.patch({"rollout": {"canaryDuration": "1s"}})
         world.settled(ROLL_SECONDS)
     expect(len(secured()) == 3, f"only {secured()} have HTTPS")
+    check_console("-n", SPACE)
 
     pods, old = uids(world), stored()
     bad_changes.patch({"security": {"certificateDuration": "30d"}})

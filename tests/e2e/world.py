@@ -15,6 +15,7 @@ HERE = Path(__file__).resolve().parent
 ROOT = HERE.parent.parent
 sys.path.insert(1, str(ROOT / "tests/apiserver"))  # after this directory: both have a `cases`
 
+from console import check_console  # noqa: E402, F401
 from harness import TIMEOUT, Failed, Watch, condition, expect, get, kubectl, say, told, wait_until  # noqa: E402
 
 CLUSTER_TOOL = HERE / "cluster"

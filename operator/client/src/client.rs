@@ -22,6 +22,8 @@ use crate::without_login;
 
 /// Longest wait for a read.
 const READ_DEADLINE: Duration = Duration::from_secs(3);
+/// Longest wait for a read for which the node asks its peers.
+const GATHER_DEADLINE: Duration = Duration::from_secs(7);
 /// Longest wait for a change: it passes a Raft log, and may wait for an election first. Two reads and two changes
 /// that run into their deadlines, 22 s, fit into one reconcile of the operator.
 const CHANGE_DEADLINE: Duration = Duration::from_secs(8);
@@ -349,6 +351,26 @@ impl AdminClient {
     ) -> Result<Vec<u8>, ClientError> {
         self.exchange(node, self.http.request(method, joined(node, path)?).body(body), limit, RAW_ANSWER_BYTES_MAX)
             .await
+    }
+
+    /// A `GET` whose response is returned whatever its status, for relaying the console.
+    ///
+    /// # Errors
+    /// [`ClientError::Unreachable`].
+    pub async fn get_raw(
+        &self,
+        node: &str,
+        path: &[&str],
+        query: Option<&str>,
+    ) -> Result<reqwest::Response, ClientError> {
+        let mut url = joined(node, path)?;
+        url.set_query(query);
+        let mut request = self.http.get(url).timeout(GATHER_DEADLINE);
+        if let Some(token) = &self.token {
+            request = request.bearer_auth(&token.0);
+        }
+        let unreachable = |e| ClientError::Unreachable { url: without_login(node), why: cause(&e, GATHER_DEADLINE) };
+        request.send().await.map_err(unreachable)
     }
 
     async fn exchange(

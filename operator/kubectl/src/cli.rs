@@ -37,6 +37,8 @@ pub(crate) enum Command {
     Roll(RollArgs),
     /// Replace a pod whose Kubernetes node is dead or whose store is unusable, keeping its old volume
     Replace(crate::replace::ReplaceArgs),
+    /// Open the web console of a cluster
+    Console(crate::console::ConsoleArgs),
     /// Transfer leadership of a stream, or of every group that a node leads
     TransferLeader(TransferArgs),
     /// Delete an R1 stream whose volume is lost, so that it can be recreated empty

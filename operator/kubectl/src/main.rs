@@ -2,6 +2,7 @@
 //! that is not enough.
 
 mod cli;
+mod console;
 mod convert;
 mod discard_lost;
 mod nodes;
@@ -93,6 +94,7 @@ async fn ask(cli: &Cli) -> anyhow::Result<ExitCode> {
         Command::Recovery(args) => return recovery(&kubernetes, args).await,
         Command::Replace(args) => print(&Box::pin(replace::run(&kubernetes, args)).await?)?,
         Command::Roll(args) => roll(&kubernetes, args).await?,
+        Command::Console(args) => Box::pin(console::run(kubernetes, args)).await?,
         Command::DiscardLost(args) => print(&discard_lost::run(&kubernetes, args).await?)?,
         Command::TransferLeader(args) => print(&Box::pin(transfer::run(&kubernetes, args)).await?)?,
         Command::Convert(args) => return convert(args),
