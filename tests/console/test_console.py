@@ -1,0 +1,226 @@
+import http.client
+import http.server
+import json
+import os
+import re
+import signal
+import threading
+import unittest
+
+from browser import chromium
+from client import Client
+from playwright.sync_api import expect
+from scene import RELAXED, Scene
+from world import eventually, replace, scratch, user
+
+
+def setUpModule():
+    global BROWSER
+    BROWSER = unittest.enterModuleContext(chromium())
+
+
+def get(scene, path, method="GET"):
+    """Sends the path as it is, and follows no redirect."""
+    connection = http.client.HTTPConnection("127.0.0.1", scene.ports[0][1], timeout=15)
+    connection.request(method, path, headers={"Connection": "close"})
+    response = connection.getresponse()
+    return response.status, response.headers, response.read()
+
+
+class Console(unittest.TestCase):
+    def start(self, nodes, *flags):
+        scene = self.enterContext(Scene(self.enterContext(scratch()), nodes, *flags))
+        eventually(lambda: all(scene.get(node, "/readyz") for node in range(nodes)))
+        return scene
+
+    def open(self, url):
+        """The test fails on a script error, a policy violation, or a request for anything but the console."""
+        self.page, self.requests, errors = self.enterContext(BROWSER.new_context()).new_page(), [], []
+        self.page.on("pageerror", errors.append)
+        self.page.on("console", lambda line: "Content Security" in line.text and errors.append(line.text))
+        self.page.on("request", lambda request: self.requests.append(request.url))
+        self.addCleanup(
+            lambda: self.assertEqual(errors + [r for r in self.requests if not r.startswith(url.rstrip("/"))], [])
+        )
+        self.page.goto(url)
+        return self.page
+
+    def sees(self, selector, text):
+        expect(self.page.locator(selector)).to_contain_text(text)
+
+    def lists(self, *names):
+        expect(self.page.locator("#streams .name")).to_have_text(list(names))
+
+    def shows_the_positions_of(self, scene, stream):
+        def agree(node):
+            report = scene.report(stream, node)
+            marks = report["watermarks"] | {"snapshot": report["snapshot"]["index"]}
+            shown = self.page.locator(f"[data-key={stream}] [data-key=n{node + 1}] .positions span").all_inner_texts()
+            self.assertEqual(
+                shown, [f"{marks[name]:,}" for name in ("purged", "persisted", "snapshot", "applied", "committed")]
+            )
+            return True
+
+        eventually(lambda: all(agree(node) for node in range(3)))
+
+    def test_a_kill_during_a_durability_change(self):
+        scene = self.start(3, "--threads=2")
+        scene.stream("ORDERS", metadata=RELAXED)
+        scene.consumer("ORDERS", "billing")
+        scene.publish("ORDERS", 25)
+        page = self.open(scene.url())
+        self.sees("#summary", "All healthy")
+        self.sees("#streams .lag", "25")
+        self.sees("#nodes", "1 of 1 stream")
+        self.shows_the_positions_of(scene, "ORDERS")
+        # The group falls asleep although it is being watched.
+        self.sees("#streams .about p >> nth=0", "idle")
+        bar = page.locator("#streams .bar").first
+        eventually(lambda: bar.locator(".applied").bounding_box() == bar.bounding_box())
+
+        first = scene.switch_one_follower("ORDERS")
+        self.sees("#streams .mode .badge", ["done" if node == first else "queued" for node in ("n1", "n2", "n3")])
+        self.sees(f"#streams [data-key={first}] .mode", "always")
+        self.sees("#streams", "Changing durability to always, async flush. Waiting for operator to switch n")
+        self.sees("#summary", "1 stream changing")
+
+        scene.kill(2)
+        self.sees("#summary", "n3 is unreachable · 1 stream degraded")
+        self.sees("#streams [data-key=n3]", "no report")
+        self.sees("#streams", "Waiting for n3 to come back.")
+
+        expect(page.locator("#streams [data-key=n3] .badge")).to_have_count(0)
+        scene.fence(0)
+        scene.start(2)
+        self.sees("#recoveries", re.compile(r"n3crash .* ago: 2 replicas in"))
+        self.sees("#summary", "All healthy")
+        self.sees("#streams article .mode", ["always"] * 3)
+        self.shows_the_positions_of(scene, "ORDERS")
+
+        scene.kill(2)
+        # A hung node keeps its link open.
+        scene.processes[1].send_signal(signal.SIGSTOP)
+        self.sees("#summary", "n1 cannot reach a majority")
+        self.sees("#streams .status", "unavailable")
+
+    def test_hostile_names_behind_a_proxy_with_a_prefix(self):
+        scene, prefix = self.start(1), "/api/v1/namespaces/default/pods/n1:8222/proxy"
+
+        class Proxy(http.server.BaseHTTPRequestHandler):
+            def do_GET(self):
+                status, headers, body = get(scene, self.path.removeprefix(prefix))
+                self.send_response_only(status)
+                for header in headers.items():
+                    self.send_header(*header)
+                self.end_headers()
+                self.wfile.write(body)
+
+        proxy = self.enterContext(http.server.ThreadingHTTPServer(("127.0.0.1", 0), Proxy))
+        threading.Thread(target=proxy.serve_forever, args=[0.02]).start()
+        self.addCleanup(proxy.shutdown)
+        markup = "\"'<img&amp;#%41+<script"
+        for name in (markup, "__proto__", "a\u202eb", "W" * 255):
+            scene.stream(name)
+        scene.consumer(markup, markup)
+        scene.publish(markup, 1, "confidential")
+        page = self.open(f"http://127.0.0.1:{proxy.server_port}{prefix}/ui/")
+        self.lists(markup, "__proto__", "a\\u{202e}b", "W" * 255)
+        page.set_viewport_size({"width": 375, "height": 700})
+        self.assertEqual(page.evaluate("document.documentElement.scrollWidth"), 375)
+        page.fill("#filter", markup)
+        self.lists(markup)
+        page.click("#streams .name")
+        expect(page.locator("td")).to_have_text([markup, "1", "0", "0"])
+        self.assertNotIn(b"confidential", get(scene, "/ui/api/view")[2])
+        with self.assertRaisesRegex(Exception, "TrustedHTML"):
+            page.evaluate("document.body.innerHTML = '<b>'")
+
+    def test_pages_filters_and_order(self):
+        scene, names = self.start(1), [f"S{number:02}" for number in range(22)]
+        for name in names:
+            scene.stream(name)
+        scene.stream("Z", mirror={"name": "MISSING"})
+        reader = scene.api(
+            "CONSUMER.CREATE.S21", stream_name="S21", config={"ack_policy": "none", "inactive_threshold": 10**12}
+        )
+        scene.publish("S21", 3)
+        scene.publish("S20", 1, "x" * 1000)
+        page = self.open(scene.url())
+        self.lists("Z", *names[:19])
+        self.sees("#streams", "Cannot copy from MISSING")
+        page.click("#pause")
+        self.sees("#updated", "Paused")
+        page.click("#pause")
+        self.sees("#updated", "Live")
+        page.click("text=Next")
+        self.lists(*names[19:])
+        page.select_option("#sort", "lag")
+        self.lists("S21", *names[:19])
+        self.sees("#streams .lag", "3")
+        # This delivery is not written to the log.
+        with Client(scene.client_ports[0]) as client:
+            client.request(f"$JS.API.CONSUMER.MSG.NEXT.S21.{reader['name']}")
+        self.sees("#streams .lag", "2")
+        page.click("text=degraded 1")
+        self.lists("Z")
+
+        def first(query):
+            return scene.admin(f"/ui/api/view?{query}")["streams"][0]["name"]
+
+        self.assertEqual([first(query) for query in ("sort=size", "filter=s1", "page=99")], ["S20", "S10", "S19"])
+        eventually(lambda: scene.publish("S07", 1) or first("sort=rate") == "S07")
+        for key in ("page", "sort", "status", "unknown"):
+            status, _, body = get(scene, f"/ui/api/view?{key}=-1")
+            self.assertEqual(status, 400)
+            self.assertIn(key, json.loads(body)["message"])
+        self.assertEqual(get(scene, "/ui/api/view", "POST")[0], 405)
+        self.assertEqual(get(scene, "/ui/api/sample")[0], 403)
+
+    def test_read_protection_and_a_restart_of_the_serving_node(self):
+        files, token = self.enterContext(scratch()), "sésame-0123456789abcdef"
+        (files / "token").write_text(token)
+        (files / "auth").write_text(user("shop", 'account = "SHOP"'))
+        scene = self.start(
+            1, f"--admin-token-file={files}/token", "--admin-token-for-reads", f"--auth-file={files}/auth"
+        )
+        for path in ("/ui/api/view", "/ui/api/sample", "/ui/../varz", "/ui/main.js/../api/view", "/ui/types.d.ts"):
+            self.assertEqual(get(scene, path)[0], 401, path)
+        page = self.open(scene.url())
+        page.fill("#token", "wrong")
+        page.keyboard.press("Enter")
+        expect(page.locator("#rejected")).to_be_visible()
+        page.fill("#token", token)
+        page.keyboard.press("Enter")
+        self.sees("#streams", "No streams yet")
+        with Client(scene.client_ports[0], "shop") as client:
+            client.api("STREAM.CREATE.A", {"name": "A"})
+
+        scene.kill(0)
+        self.sees("#failure", "Cannot reach n1")
+        expect(page.locator("#summary")).to_be_hidden()
+        scene.start(0)
+        self.lists("SHOP/A")
+        expect(page.locator("#failure")).to_be_empty()
+        stored = page.evaluate("JSON.stringify([localStorage, sessionStorage, document.cookie, location.href])")
+        self.assertNotIn(token[-16:], f"{self.requests}{stored}{(scene.directory / 'n1/log').read_text()}")
+
+        replace(files / "token", "another-0123456789abcdef")
+        expect(page.locator("#login")).to_be_visible()
+        expect(page.locator("main")).to_be_hidden()
+
+    if os.environ.get("HEADWATER_FORMER_BIN"):
+
+        def test_peers_of_a_release_without_a_console(self):
+            scene = Scene(self.enterContext(scratch()), 3)
+            new, scene.binary = scene.binary, os.environ["HEADWATER_FORMER_BIN"]
+            self.enterContext(scene).wait_ready()
+            scene.stream("ORDERS")
+            scene.publish("ORDERS", 5)
+            scene.kill(0, signal.SIGTERM)
+            scene.binary = new
+            scene.start(0)
+            eventually(lambda: scene.get(0, "/readyz"))
+            self.open(scene.url())
+            self.sees("#summary", "All healthy")
+            self.sees("#nodes [data-key=n2]", "older release")
+            self.shows_the_positions_of(scene, "ORDERS")
