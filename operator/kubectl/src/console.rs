@@ -75,12 +75,12 @@ pub(crate) async fn run(kubernetes: Kubernetes, args: &ConsoleArgs) -> anyhow::R
     }
 }
 
+/// Uses the first of the programs that is installed.
 fn open_browser(url: &str) {
-    let default = if cfg!(target_os = "macos") { "open" } else { "xdg-open" };
-    let program = std::env::var("BROWSER").ok().filter(|name| !name.is_empty()).unwrap_or_else(|| default.to_owned());
-    let ended = Command::new(&program).arg(url).stdin(Stdio::null()).stderr(Stdio::null()).status();
-    if !ended.is_ok_and(|status| status.success()) {
-        crate::tell(&format!("warning: {program} did not open a browser; open the address yourself\n"));
+    let chosen = std::env::var("BROWSER").unwrap_or_default();
+    let run = |program| Command::new(program).arg(url).stdin(Stdio::null()).stderr(Stdio::null()).status().ok();
+    if ![chosen.as_str(), "xdg-open", "open"].into_iter().find_map(run).is_some_and(|status| status.success()) {
+        crate::tell("warning: cannot start a browser; open the address yourself, or set BROWSER\n");
     }
 }
 
