@@ -14,7 +14,7 @@ use headwater_server::config;
 
 /// A durable, replicated stream store that speaks the NATS protocol and the JetStream API.
 #[derive(Parser)]
-#[command(name = "headwater", version, disable_help_subcommand = true)]
+#[command(name = "headwater", version)]
 struct Cli {
     #[command(subcommand)]
     command: Command,
@@ -46,6 +46,11 @@ enum Command {
     Migrate(Box<cli::migrate::MigrateArgs>),
     /// Print the contents of a data directory as text
     Inspect(cli::inspect::InspectArgs),
+    /// Print a shell completion script
+    Completions {
+        /// Shell that will load the script
+        shell: clap_complete::Shell,
+    },
 }
 
 /// Does what the command line says.
@@ -61,5 +66,6 @@ pub fn main() -> ExitCode {
         Command::Check(args) => cli::run(cli::check::run(args)),
         Command::Migrate(args) => cli::run(cli::migrate::run(*args)),
         Command::Inspect(args) => cli::inspect::run(&args),
+        Command::Completions { shell } => cli::completions::run(shell),
     }
 }

@@ -13,7 +13,7 @@ static ALLOCATOR: &stats_alloc::StatsAlloc<std::alloc::System> = &stats_alloc::I
 fn main() -> ExitCode {
     // Every stream has queues that are nearly empty. With huge pages the first byte of each takes 2 MiB, which also have to
     // be zeroed. A kernel that cannot leave them out goes on with them.
-    let _unsupported = rustix::thread::disable_transparent_huge_pages(true);
+    headwater_platform::platform().disable_huge_pages();
     let code = headwater::main();
     #[cfg(feature = "count-allocations")]
     {

@@ -1,4 +1,4 @@
-//! Command line: `run` and `crds`, and the check that reports every bad value at once.
+//! Command line: the subcommands, and the check that reports every bad value at once.
 
 use std::net::SocketAddr;
 
@@ -32,6 +32,11 @@ pub(crate) enum Command {
     Run(RunArgs),
     /// Print the CustomResourceDefinitions as YAML
     Crds,
+    /// Print a shell completion script
+    Completions {
+        /// Shell that will load the script
+        shell: clap_complete::Shell,
+    },
 }
 
 /// Flags of `run` as typed. [`RunArgs::validate`] turns them into [`Settings`].
@@ -148,10 +153,9 @@ fn check_label(name: &str, flag: &str, problems: &mut Vec<String>) {
 }
 
 /// Unique per process start, so that a restarted operator never takes its predecessor's Lease for its own.
-#[expect(clippy::disallowed_methods, reason = "the host's name is read once at start, before any runtime")]
 fn default_identity() -> String {
-    let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
-    let host = host.trim();
+    let system = rustix::system::uname();
+    let host = system.nodename().to_str().unwrap_or_default();
     let host = if host.is_empty() { "operator" } else { host };
     let started = jiff::Timestamp::now().as_millisecond();
     format!("{host}-{}-{started:x}", std::process::id())

@@ -6,7 +6,7 @@
 use std::io::{IsTerminal, Write};
 use std::process::ExitCode;
 
-use clap::Parser;
+use clap::{CommandFactory, Parser};
 use tracing_subscriber::EnvFilter;
 
 mod access;
@@ -28,6 +28,7 @@ use cli::{Cli, Command, LogFormat, Settings};
 fn main() -> ExitCode {
     match Cli::parse().command {
         Command::Crds => print(&crds()),
+        Command::Completions { shell } => print(&completions(shell)),
         Command::Run(args) => match args.validate() {
             Ok(settings) => run_until_stopped(&settings),
             Err(problems) => {
@@ -44,6 +45,13 @@ fn main() -> ExitCode {
 fn crds() -> String {
     let documents: Vec<String> = headwater_crds::crd::all().iter().map(headwater_crds::crd::yaml).collect();
     documents.join("---\n")
+}
+
+fn completions(shell: clap_complete::Shell) -> String {
+    let mut script = Vec::new();
+    clap_complete::generate(shell, &mut Cli::command(), env!("CARGO_BIN_NAME"), &mut script);
+    // The bash generator escapes a hyphen in the program's name in two ways, so no subcommand would match.
+    String::from_utf8_lossy(&script).replace("headwater__subcmd__operator", "headwater__operator")
 }
 
 fn run_until_stopped(settings: &Settings) -> ExitCode {
@@ -85,6 +93,7 @@ fn start_log(format: LogFormat) {
 fn print(text: &str) -> ExitCode {
     match std::io::stdout().lock().write_all(text.as_bytes()) {
         Ok(()) => ExitCode::SUCCESS,
+        Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => ExitCode::SUCCESS,
         Err(error) => {
             complain(&format!("cannot write: {error}"));
             ExitCode::FAILURE

@@ -1,6 +1,6 @@
 //! Divides the process's limit of open files, so that no user of descriptors can starve another.
 
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use rustix::process::{Resource, getrlimit};
 
 /// More open block files would save no measurable time.
 const BLOCK_FILES_MAX: usize = 4096;
@@ -22,10 +22,7 @@ pub struct DescriptorBudget {
 impl DescriptorBudget {
     /// Raises the soft limit to the hard limit, and divides it.
     pub fn of_process() -> Self {
-        let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
-        if current != maximum
-            && let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum })
-        {
+        if let Err(error) = headwater_platform::platform().raise_open_files_limit() {
             tracing::warn!(%error, "the limit of open files cannot be raised");
         }
         let limit = getrlimit(Resource::Nofile).current;

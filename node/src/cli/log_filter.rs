@@ -9,7 +9,7 @@ const TARGETS: &[(&str, &[&str])] = &[
     ("identity", &["server::store::open"]),
     ("jetstream", &["server::jetstream", "server::shard::forwards", "server::shard::held"]),
     ("join", &["server::cluster::join", "server::cluster::members", "server::cluster::meta_member"]),
-    ("mount", &["server::store::mount"]),
+    ("mount", &["server::store::mount", "platform::linux::mount"]),
     ("node", &["server::boot", "server::cluster::follow", "server::cluster::quarantine"]),
     ("planner", &["server::admin::planner"]),
     ("raft", &["raft"]),

@@ -19,7 +19,6 @@ use std::sync::Arc;
 #[cfg(debug_assertions)]
 mod faulty;
 mod guard;
-mod journal;
 mod real;
 #[cfg(any(test, feature = "sim"))]
 mod sim;
@@ -27,7 +26,6 @@ mod uncached;
 
 pub(crate) use guard::allow_blocking;
 pub use guard::{NonBlocking, may_block};
-pub use journal::Journal;
 pub use real::{NoSyncs, RealDisk};
 #[cfg(any(test, feature = "sim"))]
 pub use sim::{Fault, SimDisk};

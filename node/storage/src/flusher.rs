@@ -135,9 +135,7 @@ fn commit_round(disk: &dyn Disk, first: Work, queue: &Receiver<Work>, checkpoint
 }
 
 fn run_checkpoint(disk: &dyn Disk, wal: &Wal, queue: &Receiver<Work>) {
-    // Linux keeps this by the thread; elsewhere it would be the whole process.
-    #[cfg(target_os = "linux")]
-    let _always_allowed = rustix::process::nice(CHECKPOINT_NICE);
+    headwater_platform::platform().lower_thread_priority(CHECKPOINT_NICE);
     while let Ok(work) = queue.recv() {
         checkpoint_job(disk, wal, work);
     }

@@ -43,6 +43,11 @@ pub(crate) enum Command {
     DiscardLost(crate::discard_lost::DiscardLostArgs),
     /// Convert NACK manifests (jetstream.nats.io) to Headwater manifests
     Convert(ConvertArgs),
+    /// Print a shell completion script
+    Completions {
+        /// Shell that will load the script
+        shell: clap_complete::Shell,
+    },
 }
 
 #[derive(Args, Clone, Copy, Debug)]

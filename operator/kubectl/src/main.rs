@@ -17,7 +17,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use clap::Parser as _;
+use clap::{CommandFactory as _, Parser as _};
 
 use cli::{Cli, Command, ConvertArgs, RecoveryArgs, RollArgs};
 use objects::Kubernetes;
@@ -29,6 +29,7 @@ fn main() -> ExitCode {
     let cli = Cli::parse();
     let result = match &cli.command {
         Command::Convert(args) => convert(args),
+        Command::Completions { shell } => print(&completions(*shell)).map(|()| ExitCode::SUCCESS),
         _ => run(&cli),
     };
     match result {
@@ -65,6 +66,13 @@ fn print(text: &str) -> anyhow::Result<()> {
     std::io::stdout().write_all(text.as_bytes()).context("standard output is closed")
 }
 
+fn completions(shell: clap_complete::Shell) -> String {
+    let mut script = Vec::new();
+    clap_complete::generate(shell, &mut Cli::command(), env!("CARGO_BIN_NAME"), &mut script);
+    // The bash generator escapes a hyphen in the program's name in two ways, so no subcommand would match.
+    String::from_utf8_lossy(&script).replace("kubectl__subcmd__headwater", "kubectl__headwater")
+}
+
 fn run(cli: &Cli) -> anyhow::Result<ExitCode> {
     // The HTTP clients take the process-wide provider; nobody else has installed one.
     let _ = rustls::crypto::ring::default_provider().install_default();
@@ -96,6 +104,7 @@ async fn ask(cli: &Cli) -> anyhow::Result<ExitCode> {
         Command::DiscardLost(args) => print(&discard_lost::run(&kubernetes, args).await?)?,
         Command::TransferLeader(args) => print(&Box::pin(transfer::run(&kubernetes, args)).await?)?,
         Command::Convert(args) => return convert(args),
+        Command::Completions { shell } => print(&completions(*shell))?,
     }
     Ok(ExitCode::SUCCESS)
 }

@@ -93,20 +93,21 @@ fn forbidden_edges_are_absent() {
 }
 
 /// The crates of the server, and which of the workspace's crates each may depend on directly.
-const ALLOWED: [(&str, &str); 13] = [
+const ALLOWED: [(&str, &str); 14] = [
     ("protocol", ""),
     ("credentials", "protocol"),
     ("remote", "credentials protocol"),
+    ("platform", ""),
     ("runtime", ""),
     ("core", "protocol"),
     ("admin", "protocol"),
-    ("storage", "core"),
-    ("host", "admin core credentials storage"),
+    ("storage", "core platform"),
+    ("host", "admin core credentials platform storage"),
     ("transport", "core credentials runtime"),
     ("raft", "core runtime storage transport"),
-    ("broker", "core credentials host protocol transport"),
+    ("broker", "core credentials host platform protocol transport"),
     ("replica", "admin core protocol raft runtime storage"),
-    ("server", "admin broker core credentials host protocol raft remote replica storage transport"),
+    ("server", "admin broker core credentials host platform protocol raft remote replica storage transport"),
 ];
 
 /// Every dependency that a workspace crate declares for its normal build, as (crate, dependency).

@@ -46,6 +46,44 @@ fn only_the_disk_module_names_std_fs_in_storage() {
     assert!(offenders.is_empty(), "std::fs belongs to disk/real.rs: {offenders:?}");
 }
 
+/// The items of rustix that shipped code may use outside `node/platform`. Add one only if macOS has it with the same meaning.
+const PORTABLE: &str = "fs FlockOperation Mode flock stat statvfs io Errno pwritev param page_size system uname process Pid \
+    Resource Signal getpid getppid getrlimit kill_process umask";
+
+/// The first text in `code` that ties it to an operating system.
+fn platform_specific(code: &str) -> Option<&str> {
+    let banned = ["\"/proc", "\"/sys", "target_os", "target_vendor", "os::linux", "libc::", "socket2", "custom_flags"];
+    let mut items = code.split("rustix::").skip(1).flat_map(|rest| {
+        let is_in_word = |c: char| c.is_alphanumeric() || c == '_' || c == '*';
+        let path = rest.split(|c| !is_in_word(c) && c != ':').next().unwrap_or_default();
+        // A list of imports, or else a module and one item.
+        let (text, count) = if path.is_empty() || path.ends_with(':') { (rest, usize::MAX) } else { (path, 2) };
+        let words = text.split(';').next().unwrap_or_default().split(move |c| !is_in_word(c));
+        words.filter(|word| !word.is_empty()).take(count)
+    });
+    let unlisted = items.find(|item| !PORTABLE.split(' ').any(|portable| portable == *item));
+    unlisted.or_else(|| banned.into_iter().find(|text| code.contains(text)))
+}
+
+#[test]
+fn only_the_platform_crate_depends_on_the_operating_system() {
+    assert_eq!(platform_specific("use rustix::fs::{\n    flock, fallocate,\n};"), Some("fallocate"));
+    assert_eq!(platform_specific("rustix::fs::fsync(file)"), Some("fsync"));
+    assert_eq!(platform_specific("read(\"/proc/self/stat\")"), Some("\"/proc"));
+    let is_checked = |name: &str| {
+        ["node/", "operator/", "crds/", "tests/audit/"].iter().any(|dir| name.starts_with(dir))
+            && name.ends_with(".rs")
+            && !name.contains("/tests")
+            && !name.starts_with("node/platform/")
+    };
+    let mut found = Vec::new();
+    for (name, text) in tracked().iter().filter(|(name, _)| is_checked(name)) {
+        let shipped = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
+        found.extend(platform_specific(shipped).map(|text| format!("{name}: {text}")));
+    }
+    assert!(found.is_empty(), "move these behind `Platform` in node/platform:\n{}", found.join("\n"));
+}
+
 #[test]
 fn every_invariant_is_mentioned_by_code() {
     let files = tracked();

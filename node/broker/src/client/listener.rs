@@ -1,6 +1,7 @@
 //! Accepts client connections.
 
 use std::io;
+use std::os::fd::AsFd as _;
 use std::time::Duration;
 
 use headwater_host::shard_threads::ShardThreads;
@@ -24,7 +25,6 @@ const CLOSE_PATIENCE: Duration = Duration::from_secs(5);
 const LINGERING_MAX: usize = 16;
 /// A cgroup is charged for socket buffers, up to 4 MiB for each slow reader. This keeps the backlog in the outbox, where
 /// it is counted. It does not limit the bytes in flight.
-#[cfg(target_os = "linux")]
 const UNSENT_BYTES_MAX: u32 = 64 << 10;
 
 /// Where a session runs.
@@ -97,10 +97,7 @@ fn accept(
         tracing::debug!(%error, "client gone before it was served");
         return;
     }
-    #[cfg(target_os = "linux")]
-    if let Err(error) = socket2::SockRef::from(&stream).set_tcp_notsent_lowat(UNSENT_BYTES_MAX) {
-        tracing::debug!(%error, "the kernel does not limit unsent bytes");
-    }
+    headwater_platform::platform().limit_unsent_bytes(stream.as_fd(), UNSENT_BYTES_MAX);
     let conn = broker.connect(stream.peer_addr().ok(), cut_off.child_token());
     let (broker, pool, shutdown) = (broker.clone(), pool.clone(), shutdown.clone());
     match (conn, tls.as_ref().zip(broker.tls())) {

@@ -1,13 +1,12 @@
 //! The thread that measures the process for the budget. A busy data thread cannot delay it.
 
-use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use headwater_core::memory::{MemoryBudget, Pool, Pressure};
+use headwater_platform::{MemoryGroup, platform};
 use tokio::sync::watch;
 
-use super::cgroup::Cgroup;
 use super::{anonymous_bytes, available_in, release_free_pages};
 
 /// The next sample is due before growth at this rate, 1 GB/s, can reach a level that rejects.
@@ -27,7 +26,7 @@ const RELEASE_INTERVAL_UNDER_PRESSURE: Duration = Duration::from_millis(250);
 pub struct Monitor {
     budget: Arc<MemoryBudget>,
     configured_limit: Option<u64>,
-    cgroup: Option<Cgroup>,
+    cgroup: Option<Box<dyn MemoryGroup>>,
     /// Whether the cgroup's limit is near enough for the kernel's charges to matter.
     is_confined: bool,
     overhead: u64,
@@ -46,7 +45,7 @@ impl Monitor {
         let mut monitor = Self {
             budget,
             configured_limit,
-            cgroup: Cgroup::find(Path::new("/")),
+            cgroup: platform().memory_group(),
             is_confined: false,
             overhead: 0,
             overhead_read: None,
@@ -69,12 +68,13 @@ impl Monitor {
         // Without a free file descriptor nothing can be read, which must not look like free memory.
         let Some(mut anonymous) = anonymous_bytes() else { return before };
         if is_due(&mut self.limit_read, LIMIT_INTERVAL) {
-            let limit = self.configured_limit.unwrap_or_else(|| available_in(self.cgroup.as_ref()));
-            self.is_confined = self.cgroup.as_ref().and_then(Cgroup::limit).is_some_and(|hard| hard / 2 <= limit);
+            let limit = self.configured_limit.unwrap_or_else(|| available_in(self.cgroup.as_deref()));
+            self.is_confined =
+                self.cgroup.as_deref().and_then(MemoryGroup::limit).is_some_and(|hard| hard / 2 <= limit);
             self.budget.set_limit(limit);
         }
         if is_due(&mut self.overhead_read, OVERHEAD_INTERVAL) {
-            let cgroup = self.cgroup.as_ref().filter(|_| self.is_confined);
+            let cgroup = self.cgroup.as_deref().filter(|_| self.is_confined);
             self.overhead = cgroup.map_or(0, |cgroup| cgroup.overhead(anonymous));
         }
         let reserved = self.budget.charged(Pool::Reserved) as u64;

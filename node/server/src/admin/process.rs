@@ -2,25 +2,18 @@
 
 use std::time::{Duration, Instant};
 
+use headwater_platform::platform;
 use parking_lot::Mutex;
 
 /// CPU time has a resolution of 10 ms, so a shorter interval gives noise.
 const INTERVAL_MIN: Duration = Duration::from_millis(500);
 
 pub(super) fn resident_bytes() -> u64 {
-    let statm = std::fs::read("/proc/self/statm").unwrap_or_default();
-    let text = String::from_utf8_lossy(&statm);
-    let pages = text.split(' ').nth(1).and_then(|pages| pages.parse::<u64>().ok()).unwrap_or(0);
-    pages.saturating_mul(rustix::param::page_size() as u64)
+    platform().process_memory().map_or(0, |memory| memory.resident)
 }
 
 fn cpu_seconds() -> f64 {
-    let stat = std::fs::read("/proc/self/stat").unwrap_or_default();
-    let text = String::from_utf8_lossy(&stat);
-    // The command name may contain spaces. `utime` and `stime` are the 12th and 13th fields after it.
-    let fields = text.rsplit(')').next().unwrap_or_default().split_whitespace();
-    let ticks: u64 = fields.skip(11).take(2).filter_map(|ticks| ticks.parse::<u64>().ok()).sum();
-    ticks as f64 / rustix::param::clock_ticks_per_second() as f64
+    platform().cpu_time().unwrap_or_default().as_secs_f64()
 }
 
 struct Sample {

@@ -28,7 +28,7 @@ pub fn stop_signal() -> anyhow::Result<CancellationToken> {
 /// `dev` and `demo` start nodes that must not outlive them.
 pub(super) fn die_with_parent() {
     let Some(parent) = std::env::var("HEADWATER_PARENT").ok().and_then(|p| p.parse::<i32>().ok()) else { return };
-    if let Err(error) = rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::TERM)) {
+    if let Err(error) = headwater_platform::platform().terminate_with_parent() {
         tracing::warn!(%error, "this node may outlive the command that started it");
     }
     // The parent may have gone before the line above.

@@ -4,9 +4,10 @@ use std::fmt::Debug;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
-use std::{fs, io, thread};
+use std::{io, thread};
 
 use headwater_host::shard_threads::ShardThreads;
+use headwater_platform::{ThreadProbe, ThreadState, platform};
 use tokio_util::sync::CancellationToken;
 
 /// How often the data thread shows that it goes on, and how often that is looked at.
@@ -26,8 +27,8 @@ pub(crate) async fn start(threads: &ShardThreads, stopping: &CancellationToken) 
 
 fn watch_this_thread(shard: usize, stopping: CancellationToken) -> io::Result<()> {
     let signs = Arc::new(AtomicU64::new(0));
-    let (seen, thread) = (Arc::downgrade(&signs), rustix::thread::gettid().as_raw_nonzero().get());
-    thread::Builder::new().name("watchdog".into()).spawn(move || watch(&seen, shard, thread))?;
+    let (seen, probe) = (Arc::downgrade(&signs), platform().probe_this_thread());
+    thread::Builder::new().name("watchdog".into()).spawn(move || watch(&seen, shard, &probe))?;
     tokio::spawn(stopping.run_until_cancelled_owned(async move {
         loop {
             signs.fetch_add(1, Ordering::Relaxed);
@@ -37,13 +38,13 @@ fn watch_this_thread(shard: usize, stopping: CancellationToken) -> io::Result<()
     Ok(())
 }
 
-fn watch(signs: &Weak<AtomicU64>, shard: usize, thread: i32) {
+fn watch(signs: &Weak<AtomicU64>, shard: usize, probe: &ThreadProbe) {
     let mut still = Still::default();
     let mut last = Instant::now();
     while let Some(now) = signs.upgrade().map(|signs| signs.load(Ordering::Relaxed)) {
         match still.look(now) {
             Some(Told::Stands) => {
-                let (state, waits_in) = place(thread);
+                let ThreadState { state, waits_in } = probe();
                 tracing::warn!(state, waits_in, shard, "this node stands still, and answers nobody");
             }
             Some(Told::GoesOn) => {
@@ -85,17 +86,6 @@ impl Still {
     }
 }
 
-/// What the kernel says of a thread: its state, where `D` is a wait for a disk, and the kernel's function that it waits in.
-/// See proc(5); without the right to know, the function is `0`.
-fn place(thread: i32) -> (String, String) {
-    #[expect(clippy::disallowed_methods, reason = "this asks the kernel, not a disk")]
-    let read = |file: &str| fs::read_to_string(format!("/proc/self/task/{thread}/{file}")).unwrap_or_default();
-    // The name before the state may hold anything but a newline, and ends with the last parenthesis.
-    let state =
-        read("stat").rsplit(')').next().and_then(|rest| rest.split_whitespace().next()).unwrap_or("?").to_owned();
-    (state, read("wchan"))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -108,21 +98,5 @@ mod tests {
         expected[7] = Some(Told::Stands);
         expected[10] = Some(Told::GoesOn);
         assert_eq!(told, expected);
-    }
-
-    #[test]
-    fn a_thread_that_sleeps_is_seen_to() {
-        let (tell, told) = std::sync::mpsc::channel();
-        let (stop, stopped) = std::sync::mpsc::channel::<()>();
-        let sleeper = thread::spawn(move || {
-            tell.send(rustix::thread::gettid().as_raw_nonzero().get()).unwrap();
-            stopped.recv().ok();
-        });
-        let thread = told.recv().unwrap();
-        while place(thread).0 != "S" {
-            thread::yield_now();
-        }
-        drop(stop);
-        sleeper.join().unwrap();
     }
 }

@@ -9,6 +9,7 @@ use headwater_core::ban::Ban;
 use headwater_core::format_level::FormatLevel;
 use headwater_core::ids::LogIndex;
 use headwater_core::recovery::{Doubts, Stop};
+use headwater_platform::platform;
 use headwater_replica::log_check;
 use headwater_storage::disk::real_disk;
 use headwater_storage::failure_note::FailureNote;
@@ -45,12 +46,6 @@ impl LastRunFacts {
 /// The next boot's number: later than the last, and not the same in two boots of two copies of one disk.
 fn next_epoch(last: u64) -> u64 {
     (last + 1).max(headwater_host::clock::now().get() / 1_000_000)
-}
-
-fn os_boot_id() -> String {
-    #[expect(clippy::disallowed_methods, reason = "the kernel's boot id is no file of the store")]
-    let id = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
-    id.trim().to_owned()
 }
 
 /// Locks the store, finds or makes its identity, and opens its log. `last` is how the node stopped last; filled in by the first
@@ -96,7 +91,7 @@ pub(crate) fn open_store(config: &NodeConfig, last: &mut Option<LastRunFacts>) -
     if let Some(why) = &log_failure {
         tracing::warn!(why, "the log had failed: what was written and not synced may be gone");
     }
-    let (boot, mount) = (os_boot_id(), super::mount::identity(&store).unwrap_or_default());
+    let (boot, mount) = (platform().boot_id().unwrap_or_default(), super::mount::identity(&store).unwrap_or_default());
     if mount.is_empty() {
         tracing::warn!(store = shown, "cannot identify the store's mount: every crash will count as a power loss");
     }

@@ -1,16 +1,16 @@
 //! The real disk.
 
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, IoSlice, IoSliceMut};
+use std::io::{self, IoSlice};
 use std::marker::PhantomData;
-use std::num::NonZeroU64;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use rustix::fs::{Advice, FallocateFlags, FlockOperation, fadvise, fallocate, fdatasync, flock, fsync, statvfs};
-use rustix::io::{Errno, ReadWriteFlags, preadv2};
+use headwater_platform::platform;
+use rustix::fs::{FlockOperation, flock, statvfs};
+use rustix::io::Errno;
 
 use super::{Disk, DiskEntry, DiskFile, LockGuard, guard, uncached};
 
@@ -48,13 +48,13 @@ impl Drop for NoSyncs {
 }
 
 /// No loop around `EINTR`: these calls do not return it, and a failed sync is never repeated.
-fn counted(sync: impl FnOnce() -> Result<(), Errno>) -> io::Result<()> {
+fn counted(sync: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
     #[cfg(debug_assertions)]
     assert!(FORBIDDEN.get() == 0, "a sync that others wait for");
     SYNCS.fetch_add(1, Ordering::Relaxed);
     let result = sync();
     SYNCS.fetch_sub(1, Ordering::Relaxed);
-    Ok(result?)
+    result
 }
 
 /// The operating system's files.
@@ -162,7 +162,7 @@ impl Disk for RealDisk {
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
         guard::check("sync_dir");
         let dir = File::open(dir)?;
-        counted(|| fsync(&dir))
+        counted(|| platform().sync_dir(&dir))
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn LockGuard>> {
@@ -231,20 +231,17 @@ impl DiskFile for RealFile {
     }
 
     fn try_read_at(&self, offset: u64, buf: &mut [u8]) -> bool {
-        // A file system without `RWF_NOWAIT` fails every call, so all its reads go to the pool.
-        let len = buf.len();
-        preadv2(self.file(), &mut [IoSliceMut::new(buf)], offset, ReadWriteFlags::NOWAIT) == Ok(len)
+        platform().read_cached(self.file(), offset, buf)
     }
 
     fn sync_data(&self) -> io::Result<()> {
         guard::check("sync_data");
-        counted(|| fdatasync(self.file()))
+        counted(|| platform().sync_data(self.file()))
     }
 
     fn begin_writeback(&self, offset: u64, len: u64) {
         guard::check("begin_writeback");
-        // Linux begins to write what is dirty there, and drops what is not: this part was written just now.
-        let _hint = fadvise(self.file(), offset, NonZeroU64::new(len), Advice::DontNeed);
+        platform().begin_writeback(self.file(), offset, len);
     }
 
     fn len(&self) -> io::Result<u64> {
@@ -259,24 +256,14 @@ impl DiskFile for RealFile {
 
     fn reserve(&self, len: u64) -> io::Result<()> {
         guard::check("reserve");
-        match fallocate(self.file(), FallocateFlags::empty(), 0, len) {
-            Ok(()) => Ok(()),
-            // The file system cannot reserve; a sparse file is the best it offers.
-            Err(Errno::OPNOTSUPP | Errno::NOSYS) => {
-                if self.len()? < len {
-                    self.set_len(len)?;
-                }
-                Ok(())
-            }
-            Err(errno) => Err(errno.into()),
-        }
+        platform().preallocate(self.file(), len)
     }
 }
 
 impl RealFile {
     fn new(file: File) -> Self {
         // Updating the access time would make a cached read wait for the journal.
-        let _needs_ownership = rustix::fs::fcntl_setfl(&file, rustix::fs::OFlags::NOATIME);
+        platform().skip_access_time(&file);
         Self(Some(file))
     }
 

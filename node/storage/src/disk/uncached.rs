@@ -4,16 +4,13 @@
 //! write has to read the disk. The parts are written in order, so a killed process still leaves a prefix.
 
 use std::cell::RefCell;
-use std::fs::{File, OpenOptions};
+use std::fs::File;
 use std::io::{self, IoSlice};
-use std::os::fd::AsRawFd;
-use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::time::{Duration, Instant};
 
-use rustix::fs::{OFlags, SeekFrom, seek};
+use headwater_platform::{Journal, platform};
 use rustix::io::Errno;
-
-use super::Journal;
 
 /// Below this size, waiting for the device costs more than the pages of the cache do.
 pub(crate) const UNCACHED_BYTES_MIN: usize = 96 << 10;
@@ -44,10 +41,9 @@ impl Writer {
     fn is_safe(&mut self, file: &File, offset: u64, len: usize) -> io::Result<bool> {
         let device = file.metadata()?.dev();
         if self.journal.is_none_or(|(known, _)| known != device) {
-            self.journal = Some((device, Journal::of(file)?));
+            self.journal = Some((device, platform().journal(file)?));
         }
-        Ok(self.journal == Some((device, Journal::Present))
-            || seek(file, SeekFrom::Hole(offset)).is_ok_and(|hole| hole >= offset + len as u64))
+        Ok(self.journal == Some((device, Journal::Present)) || platform().is_written(file, offset, len as u64))
     }
 }
 
@@ -63,9 +59,7 @@ pub(super) fn write(file: &File, offset: u64, slices: &[IoSlice<'_>]) -> io::Res
             return Ok(false);
         }
         // The flag belongs to a descriptor, and readers share the caller's.
-        let mut options = OpenOptions::new();
-        options.write(true).custom_flags(OFlags::DIRECT.bits().cast_signed());
-        let Ok(direct) = options.open(format!("/proc/self/fd/{}", file.as_raw_fd())) else {
+        let Some(direct) = platform().reopen_direct(file) else {
             writer.cached_until = Some(begun + BACKOFF_MAX);
             return Ok(false);
         };

@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use super::{field, read};
+use crate::MemoryGroup;
 
 /// cgroup v1 writes "no limit" as a number just below 2^63.
 const UNLIMITED_FROM: u64 = 1 << 62;
@@ -24,7 +25,7 @@ pub(super) struct Cgroup {
 impl Cgroup {
     /// Finds it in the file system at `root`. A machine that mounts both versions has the controller in v1.
     pub(super) fn find(root: &Path) -> Option<Self> {
-        let (memberships, mounts) = (read(&root.join("proc/self/cgroup")), read(&root.join("proc/self/mountinfo")));
+        let (memberships, mounts) = (read(root.join("proc/self/cgroup")), read(root.join("proc/self/mountinfo")));
         [Version::V1, Version::V2].into_iter().find_map(|version| {
             let path = memberships.lines().find_map(|line| membership(line, version))?;
             let candidates = mounts.lines().filter_map(|line| mount(line, version));
@@ -37,8 +38,13 @@ impl Cgroup {
         })
     }
 
-    /// The lowest limit of this cgroup and its ancestors.
-    pub(super) fn limit(&self) -> Option<u64> {
+    fn stat(&self) -> String {
+        read(self.directory.join("memory.stat"))
+    }
+}
+
+impl MemoryGroup for Cgroup {
+    fn limit(&self) -> Option<u64> {
         let (files, inherited) = match self.version {
             // The statistic also covers ancestors outside the mount.
             Version::V1 => (&["memory.limit_in_bytes"][..], field(&self.stat(), "hierarchical_memory_limit")),
@@ -46,13 +52,11 @@ impl Cgroup {
             Version::V2 => (&["memory.max", "memory.high"][..], None),
         };
         let visible = self.directory.ancestors().take_while(|directory| directory.starts_with(&self.mount_point));
-        let limits = visible.flat_map(|dir| files.iter().filter_map(|file| read(&dir.join(file)).trim().parse().ok()));
+        let limits = visible.flat_map(|dir| files.iter().filter_map(|file| read(dir.join(file)).trim().parse().ok()));
         limits.chain(inherited).filter(|limit| (1..UNLIMITED_FROM).contains(limit)).min()
     }
 
-    /// Unreclaimable bytes that the kernel charges beyond the process's own `anonymous` bytes: socket buffers, kernel
-    /// objects and tmpfs files. In a shared cgroup, a process answers for its share of the anonymous memory.
-    pub(super) fn overhead(&self, anonymous: u64) -> u64 {
+    fn overhead(&self, anonymous: u64) -> u64 {
         let (all_anonymous, charges) = match self.version {
             // v1 keeps socket buffers outside the limit, and does not tell which kernel memory is reclaimable.
             Version::V1 => ("rss", &["shmem"][..]),
@@ -62,10 +66,6 @@ impl Cgroup {
         let total: u64 = charges.iter().filter_map(|name| field(&stat, name)).sum();
         let all_anonymous = field(&stat, all_anonymous).unwrap_or(0).max(anonymous).max(1);
         (u128::from(total) * u128::from(anonymous) / u128::from(all_anonymous)) as u64
-    }
-
-    fn stat(&self) -> String {
-        read(&self.directory.join("memory.stat"))
     }
 }
 
