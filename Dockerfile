@@ -1,6 +1,6 @@
 # One image with both programs: `docker build -t headwater .`, about 10 minutes on 4 cores.
 # It holds them with their libraries and a CA bundle, and no shell. It runs as 65532 or any other UID, and writes only
-# to /data.
+# to /data and /tmp.
 #
 # Meant to be the same whenever it is built: dependencies are locked, and tests/tools/rootfs gives all files one time.
 # By itself it is not, for two reasons:
@@ -22,4 +22,6 @@ FROM scratch
 COPY --from=build /rootfs /
 USER 65532:65532
 ENV PATH=/bin
+EXPOSE 4222 6222 8222
 ENTRYPOINT ["/bin/headwater"]
+CMD ["-js", "-m", "8222", "-sd", "/data"]

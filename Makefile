@@ -8,7 +8,7 @@ TARGET_DIR = $(abspath $(or $(CARGO_TARGET_DIR),target))
 TOOLS_PATH = $(shell tests/tools/install path)
 export CARGO_TERM_COLOR ?= auto
 
-.PHONY: help demo test check upgrade e2e sim mutants soak sweep powerloss burst floods fuzz bench bench-quick bench-apps bench-access bench-backup bench-mirrors bench-cli bench-settings bench-shards bench-features bench-stalls scale micro restart fix generate tools
+.PHONY: help demo dist check-macos test check upgrade e2e sim mutants soak sweep powerloss burst floods fuzz bench bench-quick bench-apps bench-access bench-backup bench-mirrors bench-cli bench-settings bench-shards bench-features bench-stalls scale micro restart fix generate tools
 
 help: ## list the targets
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## (.*)/  make \1\t\2/' | expand -t 22
@@ -18,6 +18,14 @@ demo: ## three nodes, 100 000 messages, two kill -9, one durability change; coun
 	@echo "building headwater; the first build takes about 5 minutes on 2 cores, up to 15 on busy ones"
 	@$(CARGO) build --profile demo --locked -q -p headwater
 	@$${CARGO_TARGET_DIR:-target}/demo/headwater demo
+
+dist: ## release archive, OCI image, charts and checksums in target/dist; needs Linux, Helm and Python
+	@tests/tools/rust-toolchain
+	@$(CARGO) build --release --locked -p headwater -p headwater-operator -p kubectl-headwater
+	@PATH="$$PATH:$(TOOLS_PATH)" packaging/package "$(TARGET_DIR)/release" "$(TARGET_DIR)/dist"
+
+check-macos: ## type-check the platform crate for macOS; needs `rustup target add aarch64-apple-darwin`
+	@$(CARGO) clippy --locked --target aarch64-apple-darwin -p headwater-platform -- -D warnings
 
 test: ## every tier: Rust, cluster, SDK, conformance, Kubernetes (docs/testing.md)
 	@tests/run all

@@ -1,0 +1,37 @@
+"""The programs under test, and the tools that check them."""
+
+import contextlib
+import os
+import shutil
+import subprocess
+import unittest
+from collections.abc import Iterator, Mapping, Sequence
+from pathlib import Path
+
+from servers import ROOT, find_headwater, tools_path
+from world import eventually, run
+
+BINARIES = Path(find_headwater()).resolve().parent
+HEADWATER = BINARIES / "headwater"
+PACKAGING = ROOT / "packaging"
+PATH = f"{tools_path()}:{os.environ['PATH']}"
+
+
+def tool(name: str) -> str:
+    found = shutil.which(name, path=PATH)
+    if not found:
+        raise unittest.SkipTest(f"{name} is missing: run tests/tools/install all")
+    return found
+
+
+@contextlib.contextmanager
+def serving(command: Sequence[str | Path], env: Mapping[str, str] | None = None) -> Iterator[subprocess.Popen[bytes]]:
+    with subprocess.Popen(command, env={"HEADWATER_LOG": "error,openraft=off", **(env or {})}) as process:
+        try:
+            yield process
+        finally:
+            process.kill()
+
+
+def stores_messages(port: int, replicas: int = 1) -> None:
+    eventually(lambda: run([HEADWATER, "check", f"--server=nats://127.0.0.1:{port}", f"--replicas={replicas}"]))
