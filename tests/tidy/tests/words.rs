@@ -48,7 +48,7 @@ fn only_the_disk_module_names_std_fs_in_storage() {
 
 /// The items of rustix that shipped code may use outside `node/platform`. Add one only if macOS has it with the same meaning.
 const PORTABLE: &str = "fs FlockOperation Mode flock stat statvfs io Errno pwritev param page_size system uname process Pid \
-    Resource Signal getpid getppid getrlimit kill_process umask";
+    Resource Signal geteuid getpid getppid getrlimit kill_process umask";
 
 /// The first text in `code` that ties it to an operating system.
 fn platform_specific(code: &str) -> Option<&str> {
@@ -62,6 +62,8 @@ fn platform_specific(code: &str) -> Option<&str> {
         words.filter(|word| !word.is_empty()).take(count)
     });
     let unlisted = items.find(|item| !PORTABLE.split(' ').any(|portable| portable == *item));
+    // Both branches of a `cfg!` compile on every system.
+    let code = code.replace("cfg!(target_os", "");
     unlisted.or_else(|| banned.into_iter().find(|text| code.contains(text)))
 }
 
