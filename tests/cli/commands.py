@@ -171,10 +171,10 @@ def demo(t, binary, directory):
         t.record("demo", [str(failed)], "")
         return
     problems = [f"exit status {done.returncode}"] if done.returncode else []
-    figures = dict(re.findall(r"(?m)^  (confirmed|lost|duplicated|reordered|seconds) +([\d. ]+)$", done.stdout))
+    figures = dict(re.findall(r"(?m)^  (acked|lost|duplicated|reordered|seconds) +([\d. ]+)$", done.stdout))
     numbers = {key: float(text.replace(" ", "")) for key, text in figures.items()}
     problems += [f"{key} is {numbers.get(key)}" for key in ("lost", "duplicated", "reordered") if numbers.get(key) != 0]
-    if numbers.get("confirmed", 0) < 100_000 or not 0 < numbers.get("seconds", 0) <= 90:
+    if numbers.get("acked", 0) < 100_000 or not 0 < numbers.get("seconds", 0) <= 90:
         problems.append(f"figures {figures}")
     t.record("demo", problems, done.stdout)
     left = processes_of(home) + [str(path) for path in home.iterdir()]

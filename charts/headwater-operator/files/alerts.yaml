@@ -1,6 +1,6 @@
 # Prometheus rules, as they are: `promtool check rules` reads this file.
 # Each alert has its runbook in docs/runbooks/alerts.md, under its own name; tests/charts compares the two.
-# `stream` is empty for the catalogue, which every node keeps; `streamcluster` comes from the chart's PodMonitor.
+# `stream` is empty for the catalog, which every node keeps; `streamcluster` comes from the chart's PodMonitor.
 groups:
   # These fire within a minute: 3 s to notice, a scrape interval of up to 30 s, 5 s to evaluate and 20 s pending.
   - name: headwater-outages
@@ -56,27 +56,27 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $value }} messages of {{ $labels.stream }} cannot be read"
-          description: The only copy of {{ $labels.stream }}, on {{ $labels.pod }}, has damaged blocks.
+          description: The R1 stream {{ $labels.stream }}, on {{ $labels.pod }}, has damaged blocks.
       - alert: HeadwaterMessagesUnsynced
         expr: max by (namespace, streamcluster, pod, stream) (headwater_replica_unsynced_losses) > 0
         labels: {severity: warning}
         annotations:
-          summary: Stream {{ $labels.stream }} may have lost confirmed messages
-          description: Nodes stopped before they had synced what the sync mode of {{ $labels.stream }} lets them confirm early.
+          summary: Stream {{ $labels.stream }} may have lost acknowledged messages
+          description: Nodes stopped before they had synced what the sync mode of {{ $labels.stream }} lets them acknowledge early.
       - alert: HeadwaterReplicaFailed
         expr: max by (namespace, streamcluster, pod, stream) (headwater_replica_phase{phase=~"Failed|Quarantined"}) == 1
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: A replica on {{ $labels.pod }} takes no part
-          description: The replica of {{ with $labels.stream }}{{ . }}{{ else }}the catalogue{{ end }} on {{ $labels.pod }} is failed or quarantined.
+          description: The replica of {{ with $labels.stream }}{{ . }}{{ else }}the catalog{{ end }} on {{ $labels.pod }} is failed or quarantined.
       - alert: HeadwaterReplicaRecovering
         expr: max by (namespace, streamcluster, pod, stream) (headwater_replica_phase{phase=~"LoadingSnapshot|ReplayingLog|CatchingUp|Persisting|Repairing"}) == 1
         for: 30m
         labels: {severity: warning}
         annotations:
           summary: A replica on {{ $labels.pod }} has been recovering for 30 minutes
-          description: The replica of {{ with $labels.stream }}{{ . }}{{ else }}the catalogue{{ end }} on {{ $labels.pod }} has not recovered; no pod is rolled meanwhile.
+          description: The replica of {{ with $labels.stream }}{{ . }}{{ else }}the catalog{{ end }} on {{ $labels.pod }} has not recovered; no pod is rolled meanwhile.
       - alert: HeadwaterDurabilityPending
         expr: max by (namespace, streamcluster, stream) (headwater_replica_durability_moving) == 1
         for: 30m
@@ -114,7 +114,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: The volume of {{ $labels.pod }} is full
-          description: "{{ $labels.pod }} has less free space than its floor and takes in no new messages."
+          description: "{{ $labels.pod }} has less free space than its floor and rejects new messages."
       - alert: HeadwaterStoreFilling
         expr: predict_linear(headwater_store_free_bytes[6h], 86400) < headwater_store_min_free_bytes and headwater_store_low == 0
         for: 1h
@@ -139,7 +139,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: No Headwater operator acts
-          description: Clusters go on serving, but nothing is rolled, repaired or changed.
+          description: Clusters keep serving, but nothing is rolled, repaired or changed.
       - alert: HeadwaterOperatorErrors
         expr: sum by (namespace, kind) (increase(headwater_operator_reconciles_total{outcome="error"}[10m])) > 3
         for: 10m
@@ -159,7 +159,7 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "A {{ $labels.kind }} needs a person: {{ $labels.reason }}"
+          summary: "A {{ $labels.kind }} needs an administrator: {{ $labels.reason }}"
           description: "The condition Stalled of {{ $value }} objects gives this reason, and its message says what to change."
       - alert: HeadwaterBackupOverdue
         expr: headwater_operator_backup_age_seconds > headwater_operator_backup_max_age_seconds

@@ -272,7 +272,7 @@ impl Observed {
         let refused = self.leader().is_some_and(is_full) || full.len() * 2 >= self.voters().count().max(1);
         (refused && !full.is_empty()).then(|| {
             let full = full.join(", ");
-            format!("no new messages are taken in, for want of room on the volumes of {full}: enlarge them, or remove messages")
+            format!("new messages are rejected, because free space is low on the volumes of {full}: enlarge them, or remove messages")
         })
     }
 

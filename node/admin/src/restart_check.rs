@@ -99,7 +99,7 @@ fn fitness<'a>(
 /// Why a voter cannot be counted on.
 #[derive(Debug, thiserror::Error)]
 enum Unfit<'a> {
-    #[error("the catalogue does not know it")]
+    #[error("the catalog does not know it")]
     Unknown,
     #[error("no report: {0}")]
     NoReport(&'a FetchError),

@@ -309,7 +309,7 @@ impl fmt::Display for WaitingOn {
             ),
             Self::ImmutableField { field, server, wanted } => write!(
                 f,
-                "{field} is {server} and cannot become {wanted}; correct the manifest, or delete the stream to create it anew"
+                "{field} is {server} and cannot become {wanted}; correct the manifest, or delete the stream to recreate it"
             ),
             Self::DriftIgnored { fields } => {
                 write!(f, "not corrected, by updatePolicy: {}", fields.join(", "))
@@ -339,7 +339,7 @@ impl fmt::Display for WaitingOn {
             Self::TransferTarget { leader } => {
                 write!(f, "no follower is fit to take leadership over from {leader}")
             }
-            Self::PodRestart { pod } => write!(f, "{pod} is being restarted; this goes on once it has recovered"),
+            Self::PodRestart { pod } => write!(f, "{pod} is being restarted; this continues once it has recovered"),
             Self::ReplicasChange => f.write_str(
                 "the number of replicas changes once every voter answers and the durability change is complete",
             ),

@@ -123,11 +123,13 @@ pub enum RepairReason {
 impl std::fmt::Display for RepairReason {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {
-            Self::LogCorrupt => "its log has a bad record",
+            Self::LogCorrupt => "its Raft log has a bad record",
             Self::CheckpointCorrupt => "its checkpoint is lost or damaged",
             Self::BlocksDiffer => "its blocks are not what its checkpoint says",
-            Self::LogGap => "its checkpoint, or its whole folder, is older than what is left of its log, or gone",
-            Self::LogShort => "its log ends before what its checkpoint covers",
+            Self::LogGap => {
+                "its checkpoint, or its whole directory, is older than what is left of its Raft log, or gone"
+            }
+            Self::LogShort => "its Raft log ends before what its checkpoint covers",
         })
     }
 }
@@ -341,7 +343,7 @@ impl PhaseLatch {
                 Phase::Quarantined { why: "its disk is older than what others remember".to_owned() }
             }
             RecoveryPlan::Refuse { why: RefuseReason::OnlyCopyDamaged(why) } => {
-                Phase::Failed { why: format!("the only copy is damaged: {why:?}") }
+                Phase::Failed { why: format!("the R1 stream is damaged: {why:?}") }
             }
         };
         Self { phase, log_last, target: None, barrier: None }

@@ -41,7 +41,7 @@ pub enum RegroupRefusal {
     #[error("a majority of the group answers: {0}")]
     MajorityAnswers(Names),
     /// The order names nobody.
-    #[error("the order names no voter to go on from")]
+    #[error("no voter to recover from is named; list the surviving nodes in --voters")]
     NobodyNamed,
     /// A name that is no member.
     #[error("{0} has no replica in this group")]
@@ -53,13 +53,13 @@ pub enum RegroupRefusal {
     #[error("{0} is up: name it too, or stop it")]
     StillUp(NodeName),
     /// A named one has nothing that the group could go on from.
-    #[error("{0} has no copy to go on from: it is a new member that had not caught up")]
+    #[error("{0} has no replica to recover from: it is a new member that had not caught up")]
     Empty(NodeName),
     /// A named one cannot use what it has.
     #[error("the copy on {0} is damaged")]
     Damaged(NodeName),
     /// One that is not named has more.
-    #[error("{node} answers too, and its log reaches further: entry {} of term {}", last.index, last.term)]
+    #[error("{node} answers too, and its Raft log reaches further: entry {} of term {}", last.index, last.term)]
     OtherHasMore {
         /// Its node.
         node: NodeName,
@@ -145,14 +145,14 @@ impl Known {
     pub fn may_be_lost(&self) -> String {
         let newest = match self.heard_ms {
             Some(ms) => format!(
-                "what others confirmed in the last {:.1} s, when it heard nothing from the group",
+                "what others acknowledged in the last {:.1} s, when it heard nothing from the group",
                 ms as f64 / 1e3
             ),
-            None => "what was confirmed without it: it has heard nothing from the group since it started".to_owned(),
+            None => "what was acknowledged without it: it has heard nothing from the group since it started".to_owned(),
         };
         match self.missing() {
             0 => newest,
-            n => format!("at least the last {n} entries that were confirmed, and {newest}"),
+            n => format!("at least the last {n} entries that were acknowledged, and {newest}"),
         }
     }
 }
@@ -247,9 +247,9 @@ mod tests {
         };
         assert_eq!(
             known(90, Some(2_340)),
-            "what others confirmed in the last 2.3 s, when it heard nothing from the group"
+            "what others acknowledged in the last 2.3 s, when it heard nothing from the group"
         );
-        assert!(known(80, Some(1)).starts_with("at least the last 10 entries that were confirmed, and what others"));
+        assert!(known(80, Some(1)).starts_with("at least the last 10 entries that were acknowledged, and what others"));
         assert!(known(95, None).contains("since it started"));
     }
 }

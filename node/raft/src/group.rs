@@ -101,7 +101,7 @@ pub struct GroupParams {
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     #[error(
-        "the log of group {group} was purged up to {purged}, past the store's {persisted}: entries between are gone with \
+        "the Raft log of group {group} was purged up to {purged}, past the store's {persisted}: entries between are gone with \
          the checkpoint that covered them"
     )]
     PurgedPastPersisted { group: GroupId, purged: u64, persisted: u64 },
@@ -196,11 +196,11 @@ fn drop_contradicted(wal: &Wal, group: GroupId, at: LogPos) -> std::io::Result<b
     if log.purged.is_some_and(|purged| purged.index >= at.index) || log.last.is_none_or(|last| last.index < at.index) {
         return Ok(false);
     }
-    let missing = || std::io::Error::other(format!("the log of group {group} has no entry {}", at.index));
+    let missing = || std::io::Error::other(format!("the Raft log of group {group} has no entry {}", at.index));
     if wal.position(group, at.index).ok_or_else(missing)?.term == at.term {
         return Ok(false);
     }
-    tracing::warn!(%group, index = %at.index, "the log ends differently than the snapshot that came: it is cut");
+    tracing::warn!(%group, index = %at.index, "truncating the Raft log, which conflicts with the received snapshot");
     wal.truncate_after(group, at.index.get().checked_sub(1).map(LogIndex::new)).map_err(std::io::Error::other)?;
     wal.purge(group, at).map_err(std::io::Error::other)?;
     Ok(true)

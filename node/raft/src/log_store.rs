@@ -231,7 +231,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
                 match this.read(READ_BYTES_MAX, || (next, end)).await {
                     Ok(entries) => {
                         let Some(last) = entries.last() else {
-                            let hole = format!("the log of group {} has no entry {next}", this.group);
+                            let hole = format!("the Raft log of group {} has no entry {next}", this.group);
                             return Some((Err(io::Error::other(hole)), (end, Vec::new().into_iter())));
                         };
                         let after = from_log_id(&last.log_id()).index.get() + 1;
@@ -328,7 +328,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     async fn purge(&mut self, upto: LogId) -> io::Result<()> {
         // I-4. An asynchronous snapshot needs the log after `persisted` too, so this keeps that as well.
         let persisted = (self.persisted)();
-        assert!(upto.index() <= persisted.get(), "the log of {} purged to {upto} past {persisted}", self.group);
+        assert!(upto.index() <= persisted.get(), "the Raft log of {} purged to {upto} past {persisted}", self.group);
         {
             let mut shared = self.shared.lock();
             shared.purged = Some(upto);

@@ -489,7 +489,7 @@ where
         }
         if this.is_too_slow {
             this.has_ended = true;
-            return Poll::Ready(Some(Err(unreachable("it is too slow for the log to be kept for it").into())));
+            return Poll::Ready(Some(Err(unreachable("it is too slow for the Raft log to be kept for it").into())));
         }
         this.send_all(cx);
         // An error, and no end: an end has openraft take up the order that began the stream, which may be older than the

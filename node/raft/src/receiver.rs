@@ -52,7 +52,7 @@ pub(super) enum NotServed {
     Group(#[from] GroupError),
     #[error("member {target} of group {group} is not here")]
     NoMember { group: GroupId, target: RaftNodeId },
-    #[error("conflict at the start of the log")]
+    #[error("conflict at the start of the Raft log")]
     ConflictAtStart,
     #[error("the member has committed other entries")]
     Diverged,

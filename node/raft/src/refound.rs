@@ -28,14 +28,14 @@ pub fn copy_log(wal: &Wal, from: GroupId, to: GroupId, base: Option<LogPos>) -> 
     let Some(log) = wal.group(from) else { return Ok(()) };
     let purged = log.purged.map(|at| at.index);
     if purged > base.map(|at| at.index) {
-        return Err(io::Error::other(format!("the log of group {from} begins behind what the files hold")));
+        return Err(io::Error::other(format!("the Raft log of group {from} begins behind what the files hold")));
     }
     let Some(last) = log.last.filter(|last| Some(*last) > base) else { return Ok(()) };
     let mut next = base.map_or(log.first.unwrap_or(last.index), |base| base.index.next());
     while next <= last.index {
         let entries = wal.read(from, next..last.index.next(), COPY_BYTES).map_err(io::Error::other)?;
         let Some(end) = entries.last().map(|entry| entry.index) else {
-            return Err(io::Error::other(format!("the log of group {from} has no entry {next}")));
+            return Err(io::Error::other(format!("the Raft log of group {from} has no entry {next}")));
         };
         append(wal, to, entries)?;
         next = end.next();

@@ -37,16 +37,16 @@ pub(crate) enum OpenError {
     #[error("the membership in the checkpoint of {0} does not parse")]
     Members(String),
     #[error(
-        "{path} is gone, and with it the only copy of {stream}: put the folder back, or delete the stream", path = .folder.display()
+        "{path} is gone, and with it the R1 stream {stream}: restore the directory, or delete the stream", path = .folder.display()
     )]
     Gone { stream: String, folder: PathBuf },
     #[error("{} cannot be used: {}", .0.display(), .1)]
     Folder(PathBuf, io::Error),
-    #[error("the log of {0} could not be cleared: {1}")]
+    #[error("the Raft log of {0} could not be cleared: {1}")]
     Log(String, io::Error),
-    #[error("the log and the checkpoint of {0} could not be brought into its new group: {1}")]
+    #[error("the Raft log and the checkpoint of {0} could not be brought into its new group: {1}")]
     Regroup(String, io::Error),
-    #[error("{0} was to go on from the replica here, which is gone: put the store folder back")]
+    #[error("{0} was to be recovered from this node's replica, which is missing: restore the data directory")]
     NotTheSource(String),
     #[error("what an interrupted snapshot left of {0} could not be cleared away: {1}")]
     Settle(String, io::Error),

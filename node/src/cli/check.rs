@@ -63,13 +63,13 @@ pub(crate) async fn run(args: CheckArgs) -> anyhow::Result<ExitCode> {
     let max_age = u64::try_from(MESSAGES_LIVE.as_nanos())?;
     let config = json!({"name": name, "subjects": [name], "num_replicas": args.replicas, "max_age": max_age});
     let made = ask(&client, format!("$JS.API.STREAM.CREATE.{name}"), config.to_string()).await;
-    made.with_context(|| format!("cannot make a stream with {} replicas", args.replicas))?;
+    made.with_context(|| format!("cannot create a stream with {} replicas", args.replicas))?;
     let outcome = round_trip(&client, &name, args.msgs).await;
     let deleted = ask(&client, format!("$JS.API.STREAM.DELETE.{name}"), String::new()).await;
     let took = outcome?;
     deleted.with_context(|| format!("cannot delete the stream {name}"))?;
     let (took, replicas) = (took.as_millis(), args.replicas);
-    println!("{} messages confirmed and read back in {took} ms, replicas: {replicas}", args.msgs);
+    println!("{} messages acknowledged and read back in {took} ms, replicas: {replicas}", args.msgs);
     Ok(ExitCode::SUCCESS)
 }
 
@@ -80,15 +80,15 @@ async fn round_trip(client: &Client, stream: &str, msgs: u32) -> anyhow::Result<
     let publish = async |number: u32| {
         let ack = ask(client, stream.to_owned(), text(number)).await;
         let sequence = ack.and_then(|ack| ack["seq"].as_u64().context("the answer has no sequence"));
-        anyhow::Ok((number, sequence.with_context(|| format!("message {number} was not confirmed"))?))
+        anyhow::Ok((number, sequence.with_context(|| format!("message {number} was not acknowledged"))?))
     };
     let confirmed: Vec<_> = futures::stream::iter(0..msgs).map(publish).buffered(IN_FLIGHT).try_collect().await?;
     for (number, sequence) in confirmed {
         let found = ask(client, format!("$JS.API.STREAM.MSG.GET.{stream}"), json!({"seq": sequence}).to_string()).await;
-        let found = found.with_context(|| format!("message {number}, confirmed as {sequence}, cannot be read"))?;
+        let found = found.with_context(|| format!("message {number}, acknowledged as {sequence}, cannot be read"))?;
         ensure!(
             found["message"]["data"] == BASE64_STANDARD.encode(text(number)),
-            "message {number}, confirmed as {sequence}, came back as another one"
+            "message {number}, acknowledged as {sequence}, came back as another one"
         );
     }
     Ok(begun.elapsed())

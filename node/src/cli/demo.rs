@@ -83,7 +83,7 @@ pub(crate) async fn run(args: DemoArgs) -> anyhow::Result<ExitCode> {
 
 fn conclude(report: &Report, started: Instant) -> ExitCode {
     println!();
-    println!("  confirmed   {}", grouped(report.confirmed));
+    println!("  acked       {}", grouped(report.confirmed));
     println!("  lost        {}", report.lost);
     println!("  duplicated  {}", report.duplicated);
     println!("  reordered   {}", report.reordered);
@@ -126,16 +126,15 @@ async fn act(cluster: &mut LocalCluster, live: &mut Live, msgs: u64) -> anyhow::
     let mut stage = Stage { cluster, live, client: &client, ledger: &ledger, load: &load, msgs };
     tokio::time::timeout(LOAD_PATIENCE, stage.crashes()).await.map_err(|_| {
         anyhow::anyhow!(
-            "the load was not over after {} s: {} confirmed",
+            "the load was not over after {} s: {} acknowledged",
             LOAD_PATIENCE.as_secs(),
             grouped(ledger.confirmed())
         )
     })??;
-    let sum =
-        tokio::time::timeout(LOAD_PATIENCE, load.finish()).await.context("publishers did not come to their end")??;
+    let sum = tokio::time::timeout(LOAD_PATIENCE, load.finish()).await.context("the publishers did not finish")??;
     live.clear();
     live.say(&format!(
-        "{} confirmed, {} sent again after a crash, {} without an answer, {} refused; writes stood still for {:.1} s at most",
+        "{} acknowledged, {} sent again after a crash, {} without an answer, {} refused; writes stalled for {:.1} s at most",
         grouped(ledger.confirmed()),
         grouped(sum.retries),
         sum.unknown,
@@ -286,7 +285,7 @@ impl Stage<'_> {
         let name = self.cluster.nodes[i].name.clone();
         let confirmed = grouped(self.ledger.confirmed());
         self.cluster.kill9(i).with_context(|| format!("cannot kill {name}"))?;
-        self.live.say(&format!("kill -9 {name}, {who}, at {confirmed} confirmed"));
+        self.live.say(&format!("kill -9 {name}, {who}, at {confirmed} acknowledged"));
         let back = Instant::now() + ABSENCE;
         while Instant::now() < back {
             self.look_after()?;
@@ -295,7 +294,7 @@ impl Stage<'_> {
         }
         self.cluster.start_node(i)?;
         let restarted = Instant::now();
-        self.live.say(&format!("{name} is started again"));
+        self.live.say(&format!("{name} restarted"));
         loop {
             self.look_after()?;
             let seen = recovery::look(self.client, &members(self.cluster)).await;
@@ -303,7 +302,7 @@ impl Stage<'_> {
             if recovery::is_recovered(&seen, STREAM) {
                 let confirmed = grouped(self.ledger.confirmed());
                 let seconds = restarted.elapsed().as_secs_f64();
-                self.live.say(&format!("{name} has recovered after {seconds:.1} s, at {confirmed} confirmed"));
+                self.live.say(&format!("{name} has recovered after {seconds:.1} s, at {confirmed} acknowledged"));
                 return Ok(());
             }
             tokio::time::sleep(PACE).await;
@@ -313,7 +312,7 @@ impl Stage<'_> {
     /// Nobody but us may end nodes or publishers.
     fn look_after(&mut self) -> anyhow::Result<()> {
         if let Some((name, status)) = self.cluster.ended().into_iter().next() {
-            bail!("node {name} ended by itself: {status}");
+            bail!("node {name} exited unexpectedly: {status}");
         }
         ensure!(!self.load.has_ended(), "a publisher ended before the load was over");
         Ok(())

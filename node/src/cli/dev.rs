@@ -150,7 +150,7 @@ pub(crate) async fn wait_until_ready(cluster: &mut LocalCluster, client: &AdminC
     let deadline = Instant::now() + START_PATIENCE;
     loop {
         if let Some((name, status)) = cluster.ended().into_iter().next() {
-            bail!("node {name} ended while it started: {status}");
+            bail!("node {name} exited during startup: {status}");
         }
         let mut missing = Vec::new();
         for node in &cluster.nodes {
@@ -228,7 +228,7 @@ fn tend(cluster: &mut LocalCluster, nurses: &mut [Nurse]) -> anyhow::Result<()> 
         let nurse = cluster.nodes.iter().zip(nurses.iter_mut()).find(|(node, _)| node.name == name);
         if let Some((_, nurse)) = nurse {
             let pause = nurse.ended(now);
-            println!("{name} ended ({status}); it is started again in {} s", pause.as_secs());
+            println!("{name} exited ({status}); restarting it in {} s", pause.as_secs());
         }
     }
     for (i, nurse) in nurses.iter_mut().enumerate() {
@@ -244,7 +244,7 @@ fn default_dir() -> anyhow::Result<PathBuf> {
     absolute("XDG_DATA_HOME")
         .or_else(|| absolute("HOME").map(|home| home.join(".local/share")))
         .map(|data| data.join("headwater/dev"))
-        .context("neither XDG_DATA_HOME nor HOME is set: name a folder with --dir")
+        .context("neither XDG_DATA_HOME nor HOME is set: name a directory with --dir")
 }
 
 /// The data of three nodes is no use to one: that would be a cluster without its quorum.

@@ -16,7 +16,7 @@ pub(crate) fn run(args: &InspectArgs) -> ExitCode {
     // What a file belongs to is found by the folders above it.
     let path = std::path::absolute(&args.path).unwrap_or_else(|_| args.path.clone());
     if path.exists() && !path.is_file() && !path.is_dir() {
-        eprintln!("headwater: {}: neither a file nor a folder", args.path.display());
+        eprintln!("headwater: {}: neither a file nor a directory", args.path.display());
         return ExitCode::from(super::USAGE);
     }
     let dump = match headwater_storage::dump::inspect(&headwater_storage::disk::RealDisk, &path) {

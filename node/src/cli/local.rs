@@ -49,8 +49,9 @@ impl LocalCluster {
             };
             let (client_port, http_port, cluster_port) = (at(0)?, at(4000)?, at(2000)?);
             for taken in [client_port, http_port, cluster_port] {
-                std::net::TcpListener::bind(("127.0.0.1", taken))
-                    .with_context(|| format!("port {taken}, needed by node n{}, is not free", i + 1))?;
+                std::net::TcpListener::bind(("127.0.0.1", taken)).with_context(|| {
+                    format!("port {taken}, needed by node n{}, is not free; choose another --port", i + 1)
+                })?;
             }
             let name = format!("n{}", i + 1);
             nodes.push(LocalNode { dir: dir.join(&name), name, client_port, http_port, cluster_port, child: None });

@@ -68,7 +68,7 @@ pub(crate) async fn run(args: RecoverArgs) -> anyhow::Result<ExitCode> {
         }
     }
     if !done {
-        eprintln!("headwater: nothing was changed; --accept-loss does it");
+        eprintln!("headwater: nothing was changed; add --accept-loss to recover");
     }
     Ok(if done { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
@@ -94,7 +94,7 @@ async fn groups(client: &AdminClient, url: &str, stream: Option<&str>) -> Vec<u6
 
 /// Orders one group to go on, and waits until it has a leader. False if nothing was changed that should be.
 async fn order(client: &AdminClient, url: &str, group: u64, args: &RecoverArgs) -> anyhow::Result<bool> {
-    let name = if group == CATALOGUE { "the catalogue".to_owned() } else { format!("group {group}") };
+    let name = if group == CATALOGUE { "the catalog".to_owned() } else { format!("group {group}") };
     let order = GroupRecover { voters: args.voters.clone(), accept_loss: args.accept_loss, force: args.force };
     let deadline = tokio::time::Instant::now() + PATIENCE;
     let answer = loop {
@@ -143,7 +143,7 @@ async fn has_leader(client: &AdminClient, url: &str, group: u64, source: &str) -
 
 fn text(name: &str, answer: &GroupRecovered) -> String {
     let of = if answer.stream.is_empty() { name.to_owned() } else { format!("{} ({name})", escape(&answer.stream)) };
-    let verb = if answer.done { "goes" } else { "would go" };
+    let verb = if answer.done { "continues" } else { "would continue" };
     let as_group = match answer.goes_on_as {
         Some(group) if group != answer.group => format!(" as group {group}"),
         _ => String::new(),
@@ -153,11 +153,11 @@ fn text(name: &str, answer: &GroupRecovered) -> String {
         names => format!("  lost with their only replicas there: {names}\n"),
     };
     format!(
-        "{of} {verb} on{as_group} from {}, whose log ends at entry {} of term {}\n  given up: {}\n{lost_streams}  may be lost: {}\n",
+        "{of} {verb}{as_group} from {}, whose Raft log ends at entry {} of term {}\n  removed voters: {}\n{lost_streams}  may be lost: {}\n",
         answer.source,
         answer.last_index,
         answer.last_term,
-        if answer.given_up.is_empty() { "nobody".to_owned() } else { answer.given_up.join(", ") },
+        if answer.given_up.is_empty() { "none".to_owned() } else { answer.given_up.join(", ") },
         answer.may_be_lost
     )
 }
@@ -182,14 +182,12 @@ mod tests {
             heard_ms: Some(1200),
             may_be_lost: "a little".into(),
         };
-        let expected = "ORDERS (group 3) would go on from n1, whose log ends at entry 90 of term 4\n  given up: n2, n3\n  \
+        let expected = "ORDERS (group 3) would continue from n1, whose Raft log ends at entry 90 of term 4\n  removed voters: n2, n3\n  \
                         may be lost: a little\n";
         assert_eq!(text("group 3", &answer), expected);
         let with_streams = GroupRecovered { lost_streams: vec!["A".into(), "B".into()], ..answer.clone() };
-        assert!(
-            text("the catalogue", &with_streams).contains("n3\n  lost with their only replicas there: A, B\n  may")
-        );
+        assert!(text("the catalog", &with_streams).contains("n3\n  lost with their only replicas there: A, B\n  may"));
         let done = text("group 3", &GroupRecovered { done: true, goes_on_as: Some(7), ..answer });
-        assert!(done.starts_with("ORDERS (group 3) goes on as group 7 from n1"), "{done}");
+        assert!(done.starts_with("ORDERS (group 3) continues as group 7 from n1"), "{done}");
     }
 }

@@ -48,7 +48,7 @@ pub enum DumpError {
         path: PathBuf,
     },
     /// A folder in which no file is one of a store.
-    #[error("{} is no folder of a store: no file in it is one of a store", path.display())]
+    #[error("{} contains no store files; name a node's --store-dir or a path inside it", path.display())]
     UnknownFolder {
         /// The folder.
         path: PathBuf,
@@ -149,10 +149,8 @@ fn folder_note(name: &str) -> Option<&'static str> {
     let (stem, extension) = name.rsplit_once('.')?;
     let of_stream = !stem.is_empty() && stem.bytes().all(|byte| byte.is_ascii_digit());
     match extension {
-        "incoming" if of_stream => {
-            Some("a snapshot that was on its way; the next one goes on from what has arrived whole")
-        }
-        "incoming" if stem == "meta" => Some("the last snapshot of the catalogue that came; the next one replaces it"),
+        "incoming" if of_stream => Some("an interrupted snapshot transfer; the next one reuses its complete files"),
+        "incoming" if stem == "meta" => Some("the last snapshot of the catalog that came; the next one replaces it"),
         "replaced" if of_stream => {
             Some("what a snapshot replaces; a start puts it back if nothing whole is in its place")
         }
@@ -264,8 +262,8 @@ fn file(disk: &dyn Disk, path: &Path, kind: Kind, content: Content, page: &mut P
         Kind::Arrivals => files::arrivals(path, &bytes, page),
         Kind::Erased => files::erased(path, &bytes, page),
         Kind::Mark => files::mark(&bytes, page),
-        Kind::Spare => page.line("  waits for its next life; not read"),
-        Kind::Installed => page.line("  the state came as a snapshot from a peer: the log may end before it"),
+        Kind::Spare => page.line("  a recycled segment; not read"),
+        Kind::Installed => page.line("  the state came as a snapshot from a peer: the Raft log may end before it"),
         Kind::Lock => page.line("  locked while a process uses the store; holds nothing"),
         Kind::Leftover => page.line("  left by a crash before it got its name; never read"),
     }

@@ -132,7 +132,7 @@ async fn roll(kubernetes: &Kubernetes, args: &RollArgs) -> anyhow::Result<()> {
     }
     roll::check_managed(&cluster)?;
     kubernetes.pause(&args.cluster, args.what.pause).await?;
-    print(if args.what.pause { "paused; a pod that is away comes back\n" } else { "resumed\n" })
+    print(if args.what.pause { "paused; a restart in progress still finishes\n" } else { "resumed\n" })
 }
 
 #[expect(clippy::disallowed_methods, reason = "a manifest, not a store")]

@@ -29,7 +29,9 @@ pub(crate) struct Kubernetes {
 impl Kubernetes {
     pub(crate) async fn connect(place: &Place) -> anyhow::Result<Self> {
         let options = KubeConfigOptions { context: place.context.clone(), ..KubeConfigOptions::default() };
-        let config = Config::from_kubeconfig(&options).await.context("there is no usable kubeconfig")?;
+        let config = Config::from_kubeconfig(&options)
+            .await
+            .context("there is no usable kubeconfig; check KUBECONFIG and --context")?;
         let namespace = place.namespace.clone().unwrap_or_else(|| config.default_namespace.clone());
         let client = crate::proxy::client(config).context("the kubeconfig cannot be used")?;
         Ok(Self { client, namespace, context: place.context.clone() })

@@ -68,7 +68,7 @@ pub(crate) async fn dry_run(kubernetes: &Kubernetes, cluster: &StreamCluster) ->
 pub(crate) fn check_managed(cluster: &StreamCluster) -> anyhow::Result<()> {
     if cluster.spec.external.is_some() {
         let name = cluster.metadata.name.as_deref().unwrap_or_default();
-        bail!("StreamCluster {name} is external: whoever runs its nodes restarts them");
+        bail!("StreamCluster {name} is external: restart its nodes yourself");
     }
     Ok(())
 }
@@ -97,10 +97,10 @@ fn render(decision: &Decision) -> String {
         step => format!("next: {step}\n"),
     };
     if !decision.order.is_empty() {
-        text.push_str(&format!("order, as it looks now: {}\n", decision.order.join(", ")));
+        text.push_str(&format!("current order: {}\n", decision.order.join(", ")));
     }
     if let Some(streams) = decision.interrupted() {
-        text.push_str(&format!("away with that pod, for want of replicas: {streams}\n"));
+        text.push_str(&format!("unavailable during that restart (too few replicas): {streams}\n"));
     }
     text
 }

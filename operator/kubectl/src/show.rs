@@ -31,7 +31,7 @@ impl Objects {
         let found = !self.clusters.is_empty() || !self.streams.is_empty();
         let place = match self.everywhere {
             true => "any namespace".to_owned(),
-            false => format!("namespace {}; -A looks into every one", self.namespace),
+            false => format!("namespace {}; use -A for all namespaces", self.namespace),
         };
         (!found).then(|| format!("there is no StreamCluster and no Stream in {place}\n"))
     }

@@ -45,7 +45,7 @@ pub(crate) async fn run(kubernetes: &Kubernetes, args: &TransferArgs) -> anyhow:
     };
     client.send(&url, account, &server_name, &Request::Transfer(body)).await?;
     let to = args.to.as_deref().unwrap_or("the most caught up replica");
-    Ok(format!("{from} hands {server_name} over to {to}\n"))
+    Ok(format!("{from} is transferring leadership of {server_name} to {to}\n"))
 }
 
 async fn everything(kubernetes: &Kubernetes, cluster: &str, from: &str) -> anyhow::Result<String> {
@@ -55,7 +55,7 @@ async fn everything(kubernetes: &Kubernetes, cluster: &str, from: &str) -> anyho
     let url = find(&client, &ways, from).await?;
     let order = Maintenance { ttl_ms: MAINTENANCE_MS, fence: nodes::fence(&client, &url).await? };
     client.maintenance(&url, &order).await?;
-    Ok(format!("{from} hands over everything that it leads, and leads nothing for {} s\n", MAINTENANCE_MS / 1_000))
+    Ok(format!("{from} is transferring all leadership, and leads nothing for {} s\n", MAINTENANCE_MS / 1_000))
 }
 
 /// The address of a node; one of an external cluster is known by its own name only.

@@ -147,7 +147,7 @@ impl fmt::Display for ScaleStep {
                 write!(f, "start pods until there are {to}: the cluster has nodes there that have not left")
             }
             Self::Stay { node } => write!(f, "keep {node}, which was leaving"),
-            Self::Leave { node } => write!(f, "let {node} hand over what it keeps"),
+            Self::Leave { node } => write!(f, "move the replicas off {node}"),
             Self::Shrink { node, .. } => write!(f, "end {node}, which keeps nothing any more"),
             Self::Forget { node } => write!(f, "forget {node}"),
             Self::Wait { why, .. } => f.write_str(why),
@@ -267,7 +267,7 @@ fn keeps(node: &NodeReport) -> String {
         .map(|wait| format!("{}: {}", crate::qualified_name(&wait.account, &wait.stream), wait.why))
         .collect();
     match streams.as_slice() {
-        [] if *replicas == 0 => format!("{name} leaves: it still votes on the catalogue"),
+        [] if *replicas == 0 => format!("{name} leaves: it still votes on the catalog"),
         [] => format!("{name} leaves: it still has {replicas} replicas"),
         _ => format!("{name} leaves: it still has {replicas} replicas; {}", streams.join("; ")),
     }
@@ -336,10 +336,10 @@ mod tests {
             steps,
             [
                 "start pods until there are 5: the cluster has nodes there that have not left",
-                "let hw-4 hand over what it keeps",
+                "move the replicas off hw-4",
                 "end hw-4, which keeps nothing any more",
                 "forget hw-4",
-                "let hw-3 hand over what it keeps",
+                "move the replicas off hw-3",
                 "end hw-3, which keeps nothing any more",
                 "forget hw-3",
                 "as many nodes as there are to be",
@@ -406,11 +406,11 @@ mod tests {
         assert_eq!(
             steps,
             [
-                "let hw-4 hand over what it keeps",
+                "move the replicas off hw-4",
                 "hw-4 leaves: it still has 2 replicas",
                 "end hw-4, which keeps nothing any more",
                 "forget hw-4",
-                "let hw-3 hand over what it keeps",
+                "move the replicas off hw-3",
                 "end hw-3, which keeps nothing any more",
                 "forget hw-3",
                 "as many nodes as there are to be",

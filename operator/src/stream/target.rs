@@ -182,7 +182,7 @@ spec: {subjects: [ad.>, ae.>], maxMsgs: 1000, maxAge: 1h, discard: new, replicas
         do adopt the stream: max_msgs 1000 → 5
         do adopt the stream: max_msgs 1000 → 5
         do adopt the stream: nothing changes
-        wait: storage is file and cannot become memory; correct the manifest, or delete the stream to create it anew
+        wait: storage is file and cannot become memory; correct the manifest, or delete the stream to recreate it
         wait: the stream was there before; set adoptionPolicy: IfUnowned to take it over, or use another name
         do update at generation 1: subjects ["ad.>","ae.>"] → ["nat"], max_msgs 1000 → -1
         do update at generation 1: subjects ["ad.>","ae.>"] → ["nat"], max_msgs 1000 → -1

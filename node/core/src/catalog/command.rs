@@ -33,13 +33,13 @@ pub struct CatalogEntry {
 #[derive(Debug, Error)]
 pub enum MalformedCommand {
     /// Not the JSON it should be.
-    #[error("malformed catalogue entry")]
+    #[error("malformed catalog entry")]
     Json(#[from] serde_json::Error),
     /// A command, or something in it, that this program does not know.
-    #[error("a newer headwater wrote the catalogue entry: {0}")]
+    #[error("a newer headwater wrote the catalog entry: {0}")]
     Newer(String),
     /// From a newer version of this program.
-    #[error("catalogue entry has version {found}, this program knows {VERSION}")]
+    #[error("catalog entry has version {found}, this program knows {VERSION}")]
     Version {
         /// The entry's version.
         found: u32,
@@ -382,7 +382,7 @@ pub enum CatalogRefusal {
         incarnation: RaftNodeId,
     },
     /// The node reported a higher boot epoch before: its disk was rolled back.
-    #[error("its store was put back from an older copy: the copy remembers boot {given}, and boot {known} was seen")]
+    #[error("its store was restored from an older copy: the copy remembers boot {given}, and boot {known} was seen")]
     RolledBack {
         /// What it reports.
         given: u64,
@@ -390,7 +390,7 @@ pub enum CatalogRefusal {
         known: u64,
     },
     /// A person has declared the incarnation lost, and the cluster has gone on without it.
-    #[error("it was declared lost, and the cluster went on without it")]
+    #[error("it was declared lost, and the cluster continued without it")]
     NodeLost,
     /// The incarnation left, and was forgotten.
     #[error("it has left the cluster and was forgotten")]
@@ -412,7 +412,7 @@ pub enum CatalogRefusal {
         more: u64,
     },
     /// The replica that a group was to go on from is not one, or its disk is gone.
-    #[error("there is no replica {raft_id} to go on from")]
+    #[error("there is no replica {raft_id} to recover from")]
     NotAMember {
         /// Its Raft id.
         raft_id: RaftNodeId,

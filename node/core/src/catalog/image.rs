@@ -11,16 +11,16 @@ const VERSION: u32 = 1;
 #[derive(Debug, Error)]
 pub enum MalformedImage {
     /// Not the JSON it should be.
-    #[error("malformed catalogue image")]
+    #[error("malformed catalog image")]
     Json(#[from] serde_json::Error),
     /// From a newer version of this program.
-    #[error("catalogue image has version {found}, this program knows {VERSION}")]
+    #[error("catalog image has version {found}, this program knows {VERSION}")]
     Version {
         /// The image's version.
         found: u32,
     },
     /// Two streams have the same name, a stream's key in the map is not its id, or no counting leads to a number.
-    #[error("catalogue image contradicts itself")]
+    #[error("catalog image contradicts itself")]
     Contradiction,
 }
 

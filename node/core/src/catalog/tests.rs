@@ -222,7 +222,7 @@ fn a_command_of_a_newer_node_is_named() {
     let known = CatalogEntry::new(Timestamp::new(1), None, CatalogCommand::InitCluster { cluster_id: "c".into() });
     let newer = String::from_utf8(known.encode()).unwrap().replace("init_cluster", "merge_clusters");
     let error = CatalogEntry::decode(newer.as_bytes()).unwrap_err();
-    assert_eq!(error.to_string(), "a newer headwater wrote the catalogue entry: unknown variant `merge_clusters`");
+    assert_eq!(error.to_string(), "a newer headwater wrote the catalog entry: unknown variant `merge_clusters`");
     let more = String::from_utf8(known.encode()).unwrap().replace("{\"cluster_id", "{\"region\":\"eu\",\"cluster_id");
     assert_eq!(CatalogEntry::decode(more.as_bytes()).unwrap(), known, "a field that is not known is passed over");
 }

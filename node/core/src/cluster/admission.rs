@@ -99,7 +99,7 @@ fn lost_records(seen: WalSynced, peer: &Applicant<'_>) -> Option<Ban> {
     };
     (peer.boot_epoch != seen.boot_epoch && end < synced).then(|| {
         Ban::Quarantined(format!(
-            "its log ends at {}, and was synced up to {}: it was put back from an older copy, or has lost records",
+            "its WAL ends at {}, and was synced up to {}: it was restored from an older copy, or has lost records",
             at(end),
             at(synced)
         ))

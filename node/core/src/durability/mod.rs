@@ -88,11 +88,11 @@ impl NoEffect {
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::SingleReplica => {
-                "no effect: a stream with one replica has no log behind its store, so confirmations follow syncMode straight from the store"
+                "no effect: a stream with one replica has no Raft log, so acknowledgements follow syncMode straight from the store"
             }
             Self::MemoryStorage => "no effect: a memory stream has no files to flush",
             Self::NoWaitImpliesAsync => {
-                "no effect: syncMode noWait confirms before anything is written, which implies asynchronous flush"
+                "no effect: syncMode noWait acknowledges before anything is written, which implies asynchronous flush"
             }
         }
     }

@@ -115,7 +115,11 @@ pub(crate) fn load(
         found: m.found,
     })?;
     if let Some(lost) = &lost {
-        tracing::error!(stream = spec.name, ?lost, "messages of the only copy are gone with what is damaged");
+        tracing::error!(
+            stream = spec.name,
+            ?lost,
+            "an R1 stream lost the messages in its corrupt blocks; restore them from a backup if you need them"
+        );
     }
     if let Some(torn) = &scan.torn {
         tracing::warn!(stream = spec.name, path = %torn.path.display(), offset = torn.offset, bytes = torn.bytes, "a torn end was cut");

@@ -20,7 +20,9 @@ const INSTALLED: &str = "installed";
 
 /// Why the log is not what it was.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
-#[error("{what} is at entry {reached}, and the log of its group ends at {last}: entries that were synced are gone")]
+#[error(
+    "{what} is at entry {reached}, and the Raft log of its group ends at {last}: entries that were synced are gone"
+)]
 pub struct Lost {
     what: String,
     reached: LogIndex,
@@ -39,7 +41,7 @@ impl<F: Fn(GroupId) -> LogIndex> LogEnds for F {}
 pub fn check(disk: &dyn Disk, store: &Path, streams: bool, last: impl LogEnds) -> Result<(), Lost> {
     let dir = store.join("meta");
     if let Ok(Some(found)) = MetaCheckpoint::load(disk, &dir) {
-        held(disk, "the catalogue", &dir, last(GroupId::new(META_GROUP)), found.applied.index)?;
+        held(disk, "the catalog", &dir, last(GroupId::new(META_GROUP)), found.applied.index)?;
     }
     let folders = if streams { disk.list(&store.join("streams")).unwrap_or_default() } else { Vec::new() };
     for folder in folders.iter().filter(|folder| folder.name.bytes().all(|b| b.is_ascii_digit())) {

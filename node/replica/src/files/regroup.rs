@@ -45,7 +45,7 @@ pub(super) fn take_over(
         refound::copy_log(wal, regrouped.from, spec.group, base).map_err(failed)?;
         let founder = regrouped.founder.get();
         let at = refound::go_on_alone(wal, spec.group, RaftNodeId::new(founder), &[].into(), seen).map_err(failed)?;
-        tracing::info!(stream = spec.name, group = %spec.group, from = %regrouped.from, entry = %at.index, "founds its group");
+        tracing::info!(stream = spec.name, group = %spec.group, from = %regrouped.from, entry = %at.index, "bootstrapping its Raft group");
         if let Some(mut checkpoint) = checkpoint {
             checkpoint.state.group = spec.group;
             checkpoint.publish(&**disk, dir).map_err(failed)?;

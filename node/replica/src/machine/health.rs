@@ -108,7 +108,7 @@ impl Machine {
             (None, _) => {}
         }
         if may_be_short {
-            health.record_unsynced(state, "the only copy had stopped before it had it on disk", now);
+            health.record_unsynced(state, "the node of this R1 stream stopped before fsync", now);
         }
     }
 

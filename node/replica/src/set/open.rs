@@ -63,7 +63,7 @@ pub(super) fn open(
 
     let mut phase = PhaseLatch::new(&verdict.plan, log_last);
     if let Some(why) = verdict.quarantine {
-        phase.quarantined(format!("it may have lost what it confirmed ({why:?}); asks the other replicas"));
+        phase.quarantined(format!("it may have lost acknowledged entries ({why:?}); asks the other replicas"));
     }
     let fault = match (log_check::check_stream(disk, &dir, |_| log_last), verdict.plan) {
         (Err(short_log), _) => Some(short_log.to_string()),

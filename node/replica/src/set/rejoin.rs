@@ -135,9 +135,11 @@ impl Quarantine<'_> {
             Next::Stuck => "most replicas are unsound, and one that may reach further is damaged".to_owned(),
             _ if !is_catalog_current => "waits for the catalog to catch up".to_owned(),
             Next::Rejoin | Next::RejoinWithout(_) => "rejoins as a new member".to_owned(),
-            Next::Resume { .. } => "goes on with all others".to_owned(),
+            Next::Resume { .. } => "resuming with all other replicas".to_owned(),
         };
-        replica.0.turn(|machine, _| machine.show_quarantined(&format!("it may have lost what it confirmed; {waits}")));
+        replica
+            .0
+            .turn(|machine, _| machine.show_quarantined(&format!("it may have lost acknowledged entries; {waits}")));
     }
 
     /// The remaining files then belong to nobody, and are removed when the new member opens.

@@ -154,7 +154,7 @@ impl Probes {
         let mut failed = Vec::new();
         let mut add = |account: &str, stream: &str, why: &str| {
             let name = qualified_name(account, stream);
-            let why = format!("{}: {why}", query::text(&name).unwrap_or("the catalogue"));
+            let why = format!("{}: {why}", query::text(&name).unwrap_or("the catalog"));
             failed.push((account.to_owned(), stream.to_owned(), why));
         };
         for group in self.reporter.report().await.groups {
@@ -211,10 +211,10 @@ pub(super) async fn readyz(
 /// A copy that has failed may still remember a leader, so it is asked first.
 fn ready(failure: Option<String>, has_leader: bool, is_known: bool) -> Health {
     match failure {
-        Some(why) => unavailable(&format!("the catalogue has failed here: {why}")),
-        None if !has_leader => unavailable("the catalogue has no leader that a majority answers"),
+        Some(why) => unavailable(&format!("the catalog has failed here: {why}")),
+        None if !has_leader => unavailable("the catalog has no leader that a majority answers"),
         // No stream could be placed here yet.
-        None if !is_known => unavailable("the catalogue does not have this node yet"),
+        None if !is_known => unavailable("the catalog does not have this node yet"),
         None => ok(),
     }
 }
@@ -228,7 +228,7 @@ mod tests {
         for has_leader in [true, false] {
             let (status, body) = ready(Some("disk full".to_owned()), has_leader, true);
             assert_eq!(status, StatusCode::SERVICE_UNAVAILABLE);
-            assert_eq!(body.0["error"], "the catalogue has failed here: disk full");
+            assert_eq!(body.0["error"], "the catalog has failed here: disk full");
         }
         assert_eq!(ready(None, false, true).0, StatusCode::SERVICE_UNAVAILABLE);
         assert_eq!(ready(None, true, false).0, StatusCode::SERVICE_UNAVAILABLE);

@@ -126,13 +126,13 @@ impl MaintenanceMode {
 
     async fn hand_over_all(&self) {
         for (replica, why) in self.shard.transfer_all(None).await {
-            tracing::debug!(stream = replica.spec().name, %why, "still led here; tried again");
+            tracing::debug!(stream = replica.spec().name, %why, "still the leader; retrying the leadership transfer");
         }
         let Some(raft) = self.meta.raft_if_leader() else { return };
         let up = |id: &RaftNodeId| *id != self.nodes.own_id() && self.nodes.is_linked(*id);
         let Some(to) = raft.state().members.voters().into_iter().find(up) else { return };
         if let Err(why) = raft.transfer_leader(to, Duration::from_secs(2)).await {
-            tracing::debug!(%why, "the catalogue is still led here; tried again");
+            tracing::debug!(%why, "this node still leads the catalog; retrying the leadership transfer");
         }
     }
 

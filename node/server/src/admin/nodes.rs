@@ -98,7 +98,7 @@ pub(super) async fn forget(
     let body: NodeChange = call.parse()?;
     if let Ok(NodeReport { state: wire::NodeState::Leaving, up, catalogue, .. }) = node_admin.report(&node) {
         if catalogue == CatalogueRole::Voter {
-            let why = format!("{node} still votes on the catalogue: its vote is about to move");
+            let why = format!("{node} still votes on the catalog: its vote is about to move");
             return Err(Refusal::conflict("busy", why));
         }
         // It would come back at once, as a new one.
@@ -223,9 +223,9 @@ fn waits_for(catalog: &Catalog, stream: &StreamEntry, down: &BTreeSet<NodeName>)
     if voters.iter().filter(is_there).count() <= voters.len() / 2 {
         return match &voters[..] {
             [only] if !catalog.hosts(stream, only) => {
-                "its only copy was on a disk that is gone: delete the stream".to_owned()
+                "its only replica was on a disk that is gone: delete the stream".to_owned()
             }
-            [_] => "its only copy is there, and the node is down".to_owned(),
+            [_] => "its only replica is there, and the node is down: start the node, or delete the stream".to_owned(),
             _ => format!("most of its replicas are down; they are on {}", names(&mut stream.members())),
         };
     }

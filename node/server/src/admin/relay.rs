@@ -83,7 +83,7 @@ impl AdminRelay {
     pub(super) async fn forward(&self, call: &Call, node: NodeId) -> Result<Response, Refusal> {
         let entry = self.meta.read(|c| c.node_by_incarnation(node).cloned());
         let Some(NodeEntry { name, .. }) = entry.filter(|n| n.state != NodeState::Removed) else {
-            return Err(Refusal::no_leader(format!("node {node} leads, and the catalogue does not know it")));
+            return Err(Refusal::no_leader(format!("node {node} leads, and the catalog does not know it")));
         };
         if call.forwarded || node == self.nodes.own_id() {
             // Two nodes think of each other as the leader: that ends when the next one is elected.
@@ -106,7 +106,7 @@ impl AdminRelay {
     pub(super) async fn forward_to_meta_leader(&self, call: &Call) -> Result<Response, Refusal> {
         match self.meta.leader() {
             Some(leader) => self.forward(call, leader).await,
-            None => Err(Refusal::no_leader("the catalogue has no leader")),
+            None => Err(Refusal::no_leader("the catalog has no leader")),
         }
     }
 

@@ -45,7 +45,7 @@ pub async fn run(config: NodeConfig) -> anyhow::Result<ExitCode> {
     let pool = ReadPool::start().context("no threads for the read pool")?;
     store.wal().attach(&Resources::new(Arc::clone(&config.budget), DescriptorBudget::of_process().block_files, pool));
     follow_files(&config);
-    let meta_replica = MetaReplica::open(&store).context("the catalogue cannot be opened")?;
+    let meta_replica = MetaReplica::open(&store).context("the catalog cannot be opened")?;
     meta_replica.begin_recovery(store.last_run(), process_start());
 
     let threads = ShardThreads::start(config.threads)
@@ -105,7 +105,7 @@ async fn open_or_repair(config: &NodeConfig) -> anyhow::Result<(Listeners, Store
                 if listeners.take().is_some() {
                     tracing::error!(
                         error = format!("{error:#}"),
-                        "the disk is full: this node starts when there is room"
+                        "the disk is full: free some space or enlarge the volume, and this node will start"
                     );
                 }
                 tokio::time::sleep(FULL_DISK_RETRY).await;

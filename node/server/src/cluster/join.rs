@@ -183,12 +183,12 @@ impl Joiner {
 
     async fn bootstrap(&self, voters: Vec<(String, NodeId)>) -> anyhow::Result<()> {
         let cluster_id = format!("{:016x}", rand::random::<u64>());
-        tracing::info!(cluster_id, ?voters, "founding the cluster");
+        tracing::info!(cluster_id, ?voters, "bootstrapping the cluster");
         let raft = self.meta_member.open().await?;
         // First the membership in the log, then the cluster id in the hard state, then the invitations. A crash in
         // between leaves an empty node that bootstraps again, never a member of a cluster that does not exist.
         if let Err(why) = raft.initialize(voters.iter().map(|(_, id)| *id).collect()).await {
-            bail!("the meta group could not be founded: {why}");
+            bail!("the meta group could not be bootstrapped: {why}");
         }
         self.save_cluster_id(cluster_id.clone()).await?;
         for (_, node) in voters {

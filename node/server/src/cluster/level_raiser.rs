@@ -36,7 +36,7 @@ pub(crate) struct LevelRaiser {
 /// Why a node is not ready for a higher level.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum NotReady {
-    #[error("the catalogue has not recovered")]
+    #[error("the catalog has not recovered")]
     CatalogRecovering,
     #[error("the replica of stream {0} is not open")]
     NotOpen(StreamId),

@@ -101,7 +101,7 @@ impl MemberKeeper {
         match next_change(&state, &voters, &learners) {
             Some(Change::HandOver) => {
                 if let Err(why) = self.shard.leadership().transfer_meta(&raft, |node| voters.contains(&node)).await {
-                    tracing::warn!(%why, "this node is to leave, and nobody takes the catalogue over");
+                    tracing::warn!(%why, "this node is leaving, but cannot transfer leadership of the catalog; check `headwater nodes`");
                 }
             }
             Some(change) => carry_out(&raft, change, "meta").await,

@@ -59,7 +59,7 @@ impl MetaMember {
         let raft = RaftGroup::start(params).await.with_context(|| {
             let store = self.store.dir().display();
             format!(
-                "the catalogue in {store} cannot be opened; while its peers run, this node may join them as a new \
+                "the catalog in {store} cannot be opened; while its peers run, this node may join them as a new \
                  one, with {store} moved away"
             )
         })?;

@@ -67,7 +67,7 @@ impl Quarantine {
                 );
                 self.shutdown.restart()
             }
-            Ban::Forgotten => format!("{ban}, which its own copy of the catalogue does not confirm"),
+            Ban::Forgotten => format!("{ban}, which its own copy of the catalog does not confirm"),
         };
         tracing::error!(why, "the cluster refuses this node: it serves nothing");
         tokio::join!(self.enter(&why), self.record(Ban::Quarantined(why.clone())));

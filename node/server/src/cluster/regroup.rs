@@ -49,7 +49,7 @@ pub(crate) struct Regrouper {
 pub(crate) enum NotRegrouped {
     #[error("there is no group {0} here; it may have gone on as another")]
     NoSuchGroup(GroupId),
-    #[error("{0} has one replica, which goes on without others")]
+    #[error("{0} has one replica, which needs no quorum")]
     OneReplica(String),
     #[error(transparent)]
     Refused(#[from] RegroupRefusal),
@@ -59,11 +59,11 @@ pub(crate) enum NotRegrouped {
     ByCatalogue(CatalogRefusal),
     #[error("{0} could not write down who is lost: {1}")]
     NotDeclared(NodeName, String),
-    #[error("the log could not be changed: {0}")]
+    #[error("the Raft log could not be changed: {0}")]
     Log(String),
     #[error("another order is being carried out")]
     Busy,
-    #[error("the catalogue has no majority either, and has to go on first: --catalogue, or --all for everything")]
+    #[error("the catalog has no quorum either, and must be recovered first: --catalogue, or --all for everything")]
     NoMajority,
 }
 
@@ -143,7 +143,7 @@ impl Regrouper {
                     last = %plan.known.last.index,
                     missing = plan.known.missing(),
                     lost = plan.known.may_be_lost(),
-                    "by a person's order the stream goes on from one replica"
+                    "an administrator recovered the stream from one replica"
                 );
                 Ok(group)
             }
@@ -178,7 +178,7 @@ impl Regrouper {
             missing = plan.known.missing(),
             lost = plan.known.may_be_lost(),
             given_up = ?plan.given_up,
-            "by a person's order the catalogue goes on from this node"
+            "an administrator recovered the catalog from this node"
         );
         self.meta.stop_member().await;
         self.meta.replica().reopen();
@@ -189,7 +189,7 @@ impl Regrouper {
         })
         .await;
         if let Err(error) = self.meta_member.open().await {
-            tracing::error!(%error, "the catalogue cannot be opened again: this node restarts");
+            tracing::error!(%error, "the catalog cannot be reopened: this node restarts");
             self.shutdown.restart();
         }
         self.meta.replica().notify_changed();
@@ -201,7 +201,7 @@ impl Regrouper {
         if lost.contains(&self.nodes.own_id()) {
             return Err(NotRecorded::NamesThisNode);
         }
-        tracing::warn!(?lost, "a person has declared these incarnations lost");
+        tracing::warn!(?lost, "an administrator has declared these incarnations lost");
         Ok(self.store.update_identity(move |identity| identity.declare_lost(&lost)).await?)
     }
 

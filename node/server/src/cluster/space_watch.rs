@@ -122,10 +122,10 @@ impl SpaceWatch {
                 free,
                 floor,
                 why,
-                "too little room on the store's file system: no new messages are taken in"
+                "free space is low on the store's file system, so new messages are rejected; enlarge the volume or remove messages"
             );
         } else {
-            tracing::info!(free, floor, "there is room on the store's file system again");
+            tracing::info!(free, floor, "there is enough free space on the store's file system again");
         }
     }
 

@@ -185,7 +185,7 @@ impl MetaReplica {
         if inner.failed.is_some() {
             return;
         }
-        tracing::error!(why, "the catalogue stopped here: this node serves nothing until it is started again");
+        tracing::error!(why, "the catalog stopped here: this node serves nothing until it is started again");
         inner.phase.failed(why.clone());
         inner.failed = Some(why);
         drop(inner);
@@ -239,7 +239,7 @@ impl MetaReplica {
             };
             inner.leads = raft.leader == Some(own);
             if inner.phase.observe(progress) {
-                tracing::info!(phase = inner.phase.phase().as_str(), "recovery of the catalogue");
+                tracing::info!(phase = inner.phase.phase().as_str(), "recovery of the catalog");
             }
             if inner.phase.is_recovered() {
                 inner.finish_recovery(own);
@@ -301,11 +301,11 @@ impl MetaReplica {
             Ok(file) => (inner.persisted, inner.file) = (Some(head), file),
             // The log keeps everything meanwhile.
             Err(error) if passes(&error) => {
-                tracing::warn!(%error, "the catalogue's checkpoint waits for room on the disk");
+                tracing::warn!(%error, "the catalog's checkpoint waits for free disk space; enlarge the volume");
             }
             Err(error) => {
                 drop(inner);
-                self.fail(format!("the catalogue's checkpoint failed: {error}"));
+                self.fail(format!("the catalog's checkpoint failed: {error}"));
             }
         }
         self.persisted_moved.notify_one();

@@ -31,7 +31,7 @@ const SCAN_CHUNK: usize = 64;
 /// Why a catalogue write has no known result.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum MetaError {
-    #[error("the catalogue has no leader")]
+    #[error("the catalog has no leader")]
     NoLeader,
     #[error("the outcome is unknown: {0}")]
     Unknown(String),

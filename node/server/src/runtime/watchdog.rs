@@ -44,11 +44,16 @@ fn watch(signs: &Weak<AtomicU64>, shard: usize, thread: i32) {
         match still.look(now) {
             Some(Told::Stands) => {
                 let (state, waits_in) = place(thread);
-                tracing::warn!(state, waits_in, shard, "this node stands still, and answers nobody");
+                tracing::warn!(
+                    state,
+                    waits_in,
+                    shard,
+                    "this node is stalled and not responding; check its CPU limit and disk latency"
+                );
             }
             Some(Told::GoesOn) => {
                 let seconds = last.elapsed().as_secs();
-                tracing::warn!(seconds, shard, "this node goes on after it had stood still");
+                tracing::warn!(seconds, shard, "this node resumed after a stall");
             }
             None => {}
         }

@@ -51,7 +51,7 @@ pub(crate) struct Leadership {
 /// Why leadership did not move.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum TransferError {
-    #[error("a stream with one replica has nobody to hand over to")]
+    #[error("a stream with one replica cannot transfer leadership; add replicas first")]
     NotReplicated,
     #[error("no follower that is up can take over")]
     NoSuccessor,

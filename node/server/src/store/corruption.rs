@@ -20,7 +20,7 @@ const TRUNCATION_NOTE: &str = "wal-truncated";
 /// Corruption that the WAL's own scan does not find.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Corruption {
-    #[error("the catalogue cannot be opened: {0}")]
+    #[error("the catalog cannot be opened: {0}")]
     Checkpoint(FileError),
     #[error("{0}")]
     EntriesLost(Lost),

@@ -59,7 +59,7 @@ pub(crate) fn open_store(config: &NodeConfig, last: &mut Option<LastRunFacts>) -
     let disk = real_disk();
     let store = config.store_dir.clone();
     let shown = store.display().to_string();
-    disk.create_dir_all(&store).with_context(|| format!("--store-dir {shown}: the folder cannot be made"))?;
+    disk.create_dir_all(&store).with_context(|| format!("--store-dir {shown}: the directory cannot be created"))?;
     let lock = lock_store(&*disk, &store)
         .with_context(|| format!("--store-dir {shown}: cannot be locked; is another node using it?"))?;
     let found = HardState::load(&*disk, &store)
@@ -75,7 +75,7 @@ pub(crate) fn open_store(config: &NodeConfig, last: &mut Option<LastRunFacts>) -
     if let Some(Ban::Quarantined(why)) = ban {
         bail!(
             "--store-dir {shown}: the cluster has refused this store: {why}. Put the newest copy back, or move the \
-             folder away: then the node comes back empty and gets its data from its peers"
+             directory away: then the node comes back empty and gets its data from its peers"
         );
     }
     if let Some(level) = found.as_ref().map(|s| s.format_level).filter(|level| *level > config.format_level) {
@@ -92,9 +92,9 @@ pub(crate) fn open_store(config: &NodeConfig, last: &mut Option<LastRunFacts>) -
             .with_context(|| format!("--store-dir {shown}"))?;
     }
     let (note, log_failure) = FailureNote::open(&*disk, &store)
-        .with_context(|| format!("--store-dir {shown}: the note on the log cannot be opened"))?;
+        .with_context(|| format!("--store-dir {shown}: the WAL failure marker cannot be opened"))?;
     if let Some(why) = &log_failure {
-        tracing::warn!(why, "the log had failed: what was written and not synced may be gone");
+        tracing::warn!(why, "the WAL had failed: what was written and not synced may be gone");
     }
     let (boot, mount) = (os_boot_id(), super::mount::identity(&store).unwrap_or_default());
     if mount.is_empty() {
@@ -126,8 +126,8 @@ pub(crate) fn open_store(config: &NodeConfig, last: &mut Option<LastRunFacts>) -
             for left in DATA_FOLDERS {
                 if !disk.list(&store.join(left)).map_or(true, |l| l.is_empty()) {
                     bail!(
-                        "--store-dir {shown}: there is a {left} folder but no hard state; put the file {:?} back, or move \
-                         the folder away",
+                        "--store-dir {shown}: there is a {left} directory but no hard state; put the file {:?} back, or move \
+                         the directory away",
                         headwater_storage::hard_state::HARD_STATE_FILE
                     );
                 }
@@ -156,7 +156,7 @@ pub(crate) fn open_store(config: &NodeConfig, last: &mut Option<LastRunFacts>) -
         last_stop: last_run.last_stop(),
         on_failure: Some(Arc::new(move |failure: &WalFailure| {
             // Nothing more can be confirmed from here: peers go on, and a restart finds out what is on disk.
-            tracing::error!(%failure, "the log failed; this node stops");
+            tracing::error!(%failure, "the WAL failed; this node stops");
             if failure.may_have_cost_written() {
                 note_failure(&noted, &failure.to_string());
             }
@@ -169,14 +169,14 @@ pub(crate) fn open_store(config: &NodeConfig, last: &mut Option<LastRunFacts>) -
     // Looked at before it is opened, which begins a segment: the next start must find the same.
     if was_member {
         let newest = Wal::newest_on_disk(&*disk, &wal_dir)
-            .with_context(|| format!("--store-dir {shown}: the log's folder cannot be read"))?;
+            .with_context(|| format!("--store-dir {shown}: the WAL's directory cannot be read"))?;
         match newest {
-            None => bail!(lost_log(&shown, "the log is gone, and with it this node's votes")),
+            None => bail!(lost_log(&shown, "the WAL is gone, and with it this node's votes")),
             Some(newest) if newest.get() < state.log_segment => {
                 let had = state.log_segment;
                 bail!(lost_log(
                     &shown,
-                    &format!("the log ends with segment {newest}, and had segment {had} at the last start")
+                    &format!("the WAL ends with segment {newest}, and had segment {had} at the last start")
                 ));
             }
             Some(_) => {}
@@ -187,7 +187,7 @@ pub(crate) fn open_store(config: &NodeConfig, last: &mut Option<LastRunFacts>) -
         // The kernel tells once of what it could not write, be it for a process that is gone by now.
         note_failure(&note, &failure.to_string());
     }
-    let (wal, scan) = opened.with_context(|| format!("--store-dir {shown}: the log cannot be opened"))?;
+    let (wal, scan) = opened.with_context(|| format!("--store-dir {shown}: the WAL cannot be opened"))?;
     tracing::info!(end = ?scan.end, groups = scan.groups.len(), "log scanned");
     let last = |group| wal.group(group).and_then(|g| g.last).map_or(LogIndex::new(0), |p| p.index);
     if let Err(lost) = log_check::check(&*disk, &store, !last_run.weak_since, last) {
@@ -199,7 +199,7 @@ pub(crate) fn open_store(config: &NodeConfig, last: &mut Option<LastRunFacts>) -
     let state = HardState { os_boot_id: boot, mount_id: mount, log_segment: wal.newest_segment().get(), ..state };
     state.save(&*disk, &store).with_context(|| format!("--store-dir {shown}: the hard state cannot be written"))?;
     if log_failure.is_some() {
-        note.clear().with_context(|| format!("--store-dir {shown}: the note on the log cannot be cleared"))?;
+        note.clear().with_context(|| format!("--store-dir {shown}: the WAL failure marker cannot be cleared"))?;
     }
     let flushers = (0..config.threads).map(|_| Flusher::start(Arc::clone(&disk), wal.clone()));
     let flushers = flushers.collect::<Result<_, _>>().context("the flusher does not start")?;
@@ -218,7 +218,7 @@ fn note_failure(note: &FailureNote, why: &str) {
 /// A node that has lost part of its log may have voted, and confirmed, what it does not know of.
 fn lost_log(store: &str, why: &str) -> String {
     format!(
-        "--store-dir {store}: {why}. This node must not take part with what is left. Put the log back, or move the \
-         folder away: then the node comes back empty and gets its data from its peers"
+        "--store-dir {store}: {why}. This node must not take part with what is left. Put the WAL back, or move the \
+         directory away: then the node comes back empty and gets its data from its peers"
     )
 }

@@ -76,7 +76,7 @@ fn share(done: u64, wanted: u64, steps: u64) -> u64 {
 
 fn counts(acknowledged: u64, wanted: u64, elapsed: Duration) -> String {
     let rate = acknowledged as f64 / elapsed.as_secs_f64().max(0.001);
-    format!("{} of {} confirmed, {rate:.0} a second", grouped(acknowledged), grouped(wanted))
+    format!("{} of {} acknowledged, {rate:.0} a second", grouped(acknowledged), grouped(wanted))
 }
 
 /// Digits in groups of three.
@@ -111,7 +111,7 @@ mod tests {
         }
         assert_eq!(
             plain_line(100, 1_000, Duration::from_secs(2)),
-            "[###...........................] 100 of 1 000 confirmed, 50 a second"
+            "[###...........................] 100 of 1 000 acknowledged, 50 a second"
         );
     }
 }

@@ -77,7 +77,7 @@ impl Load {
         self.stop.store(true, Ordering::Relaxed);
         let mut sum = Sum::default();
         for task in std::mem::take(&mut self.tasks) {
-            let run = task.await.context("a publisher broke")??;
+            let run = task.await.context("a publisher failed")??;
             sum.refused += run.refused;
             sum.unknown += run.unknown;
             sum.retries += run.retries;

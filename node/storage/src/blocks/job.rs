@@ -54,7 +54,7 @@ pub enum FlushError {
         message: String,
     },
     /// The log that must be synced before a checkpoint is not.
-    #[error("the log could not be synced before the checkpoint")]
+    #[error("the WAL could not be synced before the checkpoint")]
     Log(#[source] WalFailure),
 }
 

@@ -76,7 +76,7 @@ fn stream_image(len: usize, state: &StreamState, page: &mut Page) {
 
 fn catalogue(found: &MetaCheckpoint, page: &mut Page) {
     let MetaCheckpoint { applied, membership, snapshot, image } = found;
-    page.line(&format!("  catalogue applied {}@{}", applied.index, applied.term));
+    page.line(&format!("  catalog applied {}@{}", applied.index, applied.term));
     opaque("membership", membership, page);
     opaque("snapshot", snapshot, page);
     let catalog = match Catalog::from_image(image) {

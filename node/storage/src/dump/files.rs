@@ -115,7 +115,7 @@ pub(super) fn mark(bytes: &[u8], page: &mut Page) {
     let (term, index, persisted) = (u64_at(bytes, 8), u64_at(bytes, 16), u64_at(bytes, 24));
     let from_log = match index.saturating_sub(persisted) {
         0 => String::new(),
-        entries => format!(", async: needs {entries} entries of the log"),
+        entries => format!(", async: needs {entries} entries of the Raft log"),
     };
     page.line(&format!("  state at {index}@{term}, digest {:016x}", u64_at(bytes, 32)));
     page.line(&format!("  persisted {persisted} when taken{from_log}"));
@@ -128,7 +128,7 @@ pub(super) fn replica(path: &Path, bytes: &[u8], page: &mut Page) {
             page.line(&format!("  member {raft_id}, weakest promise since the last orderly stop {}", weakest.as_str()));
             page.line(&format!("  judged in boot {judged}"));
             if may_have_lost {
-                page.line("  it may have lost what it confirmed, and is kept out of its group");
+                page.line("  it may have lost acknowledged entries, and is quarantined");
             }
             if leaves_group {
                 page.line("  the last one of its group, which it leaves");
@@ -179,8 +179,8 @@ pub(super) fn erased(path: &Path, bytes: &[u8], page: &mut Page) {
 /// The note that the log has failed.
 pub(super) fn failure_note(bytes: &[u8], page: &mut Page) {
     page.line(&match failure_note::noted(bytes) {
-        Some(why) => format!("  the log failed, and the next start knows: {why}"),
-        None => "  the log has not failed since the last start".to_owned(),
+        Some(why) => format!("  the WAL failed, and the next start knows: {why}"),
+        None => "  the WAL has not failed since the last start".to_owned(),
     });
 }
 

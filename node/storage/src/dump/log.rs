@@ -14,7 +14,7 @@ use crate::wal::{LastStop, ScanEnd, Wal, scan};
 pub(super) fn summary(disk: &dyn Disk, dir: &Path, page: &mut Page) {
     let scan = match Wal::scan(disk, dir, LastStop::PowerLost) {
         Ok(scan) => scan,
-        Err(error) => return page.damage(&format!("the log cannot be read: {}", chain(&error))),
+        Err(error) => return page.damage(&format!("the WAL cannot be read: {}", chain(&error))),
     };
     let end = match &scan.end {
         ScanEnd::Clean => "clean".to_owned(),
@@ -69,7 +69,7 @@ pub(super) fn segment(bytes: &[u8], page: &mut Page) {
         let what = what.unwrap_or_else(|| "no record".to_owned());
         page.damage(&format!("at {at}: {what}; synced up to {synced}, {later} whole records follow"));
     } else if let Some(what) = what {
-        page.line(&format!("  {at:>10} BAD record: {what}; the log as a whole says whether it is torn or damaged"));
+        page.line(&format!("  {at:>10} BAD record: {what}; the WAL as a whole says whether it is torn or damaged"));
     } else if later > 0 {
         page.line(&format!("  {at:>10} no record; {later} whole records follow"));
     } else {

@@ -215,11 +215,11 @@ hard-state.tmp (0 bytes)
 lock (0 bytes)
   locked while a process uses the store; holds nothing
 log-failed (24 bytes)
-  the log failed, and the next start knows: sync of 7.wal failed
+  the WAL failed, and the next start knows: sync of 7.wal failed
 meta/installed (0 bytes)
-  the state came as a snapshot from a peer: the log may end before it
+  the state came as a snapshot from a peer: the Raft log may end before it
 meta.incoming/
-  the last snapshot of the catalogue that came; the next one replaces it
+  the last snapshot of the catalog that came; the next one replaces it
 meta.incoming/checkpoint (40 bytes)
   not whole: /s/meta.incoming/checkpoint is damaged at offset 16: expected a body of 894 bytes, found 16 bytes
 other (0 bytes)
@@ -228,11 +228,11 @@ streams/7/checkpoint.tmp (0 bytes)
   left by a crash before it got its name; never read
 streams/7/snapshot (44 bytes)
   state at 90@3, digest 000000000000feed
-  persisted 70 when taken, async: needs 20 entries of the log
+  persisted 70 when taken, async: needs 20 entries of the Raft log
 streams/7/snapshot.new (2 bytes)
   left by a crash before it got its name; never read
 streams/7.incoming/
-  a snapshot that was on its way; the next one goes on from what has arrived whole
+  an interrupted snapshot transfer; the next one reuses its complete files
 streams/7.incoming/arrived (114 bytes)
   files of a snapshot that have arrived whole: 1, with 4096 bytes
 streams/7.incoming/checkpoint (30 bytes)
@@ -246,7 +246,7 @@ streams/8/snapshot (0 bytes)
   not whole: proves nothing, and costs nothing
 log of 0 segments, end clean
 wal/0000000002.spare (0 bytes)
-  waits for its next life; not read
+  a recycled segment; not read
 ";
     assert_eq!(text, expected);
     assert!(!is_damaged, "what a crash may leave is not damage: {text}");
@@ -317,7 +317,7 @@ fn what_is_no_part_of_a_store_is_refused_by_its_path() {
         refused("/etc/passwd"),
         "/etc/passwd is no file of a store: neither its name nor its first bytes say what it is"
     );
-    assert_eq!(refused("/etc"), "/etc is no folder of a store: no file in it is one of a store");
+    assert_eq!(refused("/etc"), "/etc contains no store files; name a node's --store-dir or a path inside it");
     let missing = refused("/nowhere");
     assert!(missing.starts_with("/nowhere cannot be read: "), "{missing}");
 }

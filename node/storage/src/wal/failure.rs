@@ -36,7 +36,7 @@ pub enum WalFailure {
         found: LogIndex,
     },
     /// The log was shut down.
-    #[error("the log is shut down")]
+    #[error("the WAL is shut down")]
     ShutDown,
 }
 
@@ -111,7 +111,7 @@ impl WalError {
 #[derive(Debug, thiserror::Error)]
 pub enum WalReadError {
     /// The range starts before the first entry that is still there.
-    #[error("group {group}: entry {wanted} is purged, the log starts at {first}")]
+    #[error("group {group}: entry {wanted} is purged, the Raft log starts at {first}")]
     Purged {
         /// The group.
         group: GroupId,

@@ -88,7 +88,7 @@ fn of_stream(field: &str, value: &Value) -> Fate {
             _,
         ) => Fate::Same,
         ("persistMode", Value::String(mode)) if mode == "async" => {
-            Fate::Becomes("syncMode", "noWait", Some("is syncMode: noWait here: confirmed before it is written"))
+            Fate::Becomes("syncMode", "noWait", Some("is syncMode: noWait here: acknowledged before it is written"))
         }
         ("maxConsumers", Value::Number(most)) if most.as_i64().is_some_and(|most| most <= 0) => Fate::Nothing,
         ("firstSequence", Value::Number(first)) if first.as_f64().is_some_and(|first| first <= 1.0) => Fate::Nothing,

@@ -196,7 +196,7 @@ fn what_would_make_another_stream_of_it_is_an_error_unless_accepted() {
     # spec.mirror: left out: accounts import nothing; use a remote
     # spec.sources[0]: left out: accounts import nothing; use a remote
     # spec.compression: left out: large payloads are always compressed
-    # spec.persistMode: is syncMode: noWait here: confirmed before it is written
+    # spec.persistMode: is syncMode: noWait here: acknowledged before it is written
     # spec.noAck: left out: set it with a NATS client, such as `nats stream edit`, once the stream exists; the operator leaves it alone
     # spec.servers: left out: the StreamCluster says where the stream is kept
     apiVersion: headwater.dev/v1alpha1
@@ -219,7 +219,7 @@ fn what_would_make_another_stream_of_it_is_an_error_unless_accepted() {
     document 1 (Stream jobs), spec.mirror: left out: accounts import nothing; use a remote
     document 1 (Stream jobs), spec.sources[0]: left out: accounts import nothing; use a remote
     document 1 (Stream jobs), spec.compression: left out: large payloads are always compressed
-    document 1 (Stream jobs), spec.persistMode: is syncMode: noWait here: confirmed before it is written
+    document 1 (Stream jobs), spec.persistMode: is syncMode: noWait here: acknowledged before it is written
     document 1 (Stream jobs), spec.noAck: left out: set it with a NATS client, such as `nats stream edit`, once the stream exists; the operator leaves it alone
     document 1 (Stream jobs), spec.servers: left out: the StreamCluster says where the stream is kept
     ");

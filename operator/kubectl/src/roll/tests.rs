@@ -16,14 +16,14 @@ fn the_next_pod_the_order_and_what_is_awaited_are_told() {
     let done = told(RollStep::Done, &[], &["a", "b", "c", "d", "e", "f", "g"]);
     insta::assert_snapshot!([next, waits, done].join("--\n"), @r"
     next: hw-2
-    order, as it looks now: hw-2, hw-0, hw-1
-    away with that pod, for want of replicas: AUDIT
+    current order: hw-2, hw-0, hw-1
+    unavailable during that restart (too few replicas): AUDIT
     --
     waits: hw-2 is being deleted
     waits: ORDERS has no leader
-    order, as it looks now: hw-1
+    current order: hw-1
     --
     every pod has the newest template
-    away with that pod, for want of replicas: a, b, c, d, e and 2 more
+    unavailable during that restart (too few replicas): a, b, c, d, e and 2 more
     ");
 }

@@ -66,7 +66,7 @@ fn status_has_a_line_for_each_object_and_what_it_waits_for() {
     ");
     assert_eq!(objects(false).nothing(), None);
     let nothing = Objects { namespace: "shop".to_owned(), ..Objects::default() }.nothing().unwrap();
-    assert_eq!(nothing, "there is no StreamCluster and no Stream in namespace shop; -A looks into every one\n");
+    assert_eq!(nothing, "there is no StreamCluster and no Stream in namespace shop; use -A for all namespaces\n");
 }
 
 #[test]

@@ -64,7 +64,7 @@ pub fn of_sizing(step: &ScaleStep) -> Option<ClusterEvent> {
             Some(ClusterEvent::new(Reason::ScaledOut, note))
         }
         ScaleStep::Leave { node } => {
-            Some(ClusterEvent::of(node, Reason::NodeLeaving, format!("{node} hands over what it keeps")))
+            Some(ClusterEvent::of(node, Reason::NodeLeaving, format!("{node} is moving its replicas to other nodes")))
         }
         ScaleStep::Shrink { node, .. } => Some(ClusterEvent::of(
             node,

@@ -81,7 +81,7 @@ pub fn between(old: &StreamStatus, new: &StreamStatus) -> Vec<(Reason, String)> 
         events.push((Reason::FlushDraining, format!("replicas persist what was written before{note}")));
     }
     if draining(old) && !draining(new) && new.flush.is_some() {
-        events.push((Reason::FlushDrained, "every replica persists before it confirms".to_owned()));
+        events.push((Reason::FlushDrained, "every replica persists before it acknowledges".to_owned()));
     }
     let missing = headwater_crds::Reason::ReplicaMissing.as_str();
     if reason_of(new, ConditionType::Reconciling) == Some(missing)

@@ -113,7 +113,7 @@ impl fmt::Display for RollStep {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Grant { pod } => write!(f, "choose {pod}"),
-            Self::TransferLeaders { pod, .. } => write!(f, "let {pod} hand over what it leads"),
+            Self::TransferLeaders { pod, .. } => write!(f, "transfer leadership away from {pod}"),
             Self::Evict { pod, .. } => write!(f, "restart {pod}"),
             Self::DeleteBroken { pod, why, .. } => write!(f, "replace {pod}, which does nothing: {why}"),
             Self::Wait { why } => {
@@ -241,7 +241,7 @@ pub enum RollWait {
 
 /// A stream in a sentence.
 pub(super) fn named(stream: &str) -> &str {
-    if stream.is_empty() { "the catalogue" } else { stream }
+    if stream.is_empty() { "the catalog" } else { stream }
 }
 
 impl fmt::Display for RollWait {
@@ -251,18 +251,18 @@ impl fmt::Display for RollWait {
             Self::Paused => f.write_str("the roll is paused by spec.rollout.paused"),
             Self::Manual { pod, leads } => write!(
                 f,
-                "{pod} leads {leads} groups, and rollout.strategy Manual leaves it to you to hand them over: kubectl headwater transfer-leader --from {pod}"
+                "{pod} leads {leads} groups, and rollout.strategy Manual leaves it to you to transfer leadership: kubectl headwater transfer-leader --from {pod}"
             ),
             Self::Busy { why } => f.write_str(why),
             Self::PodCount { have, want } => write!(f, "there are {have} of {want} pods"),
-            Self::Gone { pod } => write!(f, "{pod} is gone, and the StatefulSet has yet to make it anew"),
+            Self::Gone { pod } => write!(f, "{pod} is gone, and the StatefulSet has yet to recreate it"),
             Self::Terminating { pod } => write!(f, "{pod} is being deleted"),
             Self::Broken { pod, why } => {
                 write!(f, "nothing runs in {pod}, which has the newest template: {why}; correct the template")
             }
             Self::Unready { pod, why } => write!(f, "{pod} does not serve: {why}"),
             Self::Silent { pod, why } => write!(f, "{pod} does not answer: {why}"),
-            Self::SameBoot { pod } => write!(f, "{pod} has yet to answer as the node that was started anew"),
+            Self::SameBoot { pod } => write!(f, "{pod} has yet to answer since its restart"),
             Self::Recovery { pod, stream, phase, why, more } => {
                 write!(f, "{pod} recovers: {} is {}", named(stream), phase.as_str())?;
                 if let Some(why) = why {
@@ -274,7 +274,7 @@ impl fmt::Display for RollWait {
                 Ok(())
             }
             Self::Leader { stream } => write!(f, "{} has no leader", named(stream)),
-            Self::Voter { stream, node, why } => write!(f, "voter {node} of {} is away: {why}", named(stream)),
+            Self::Voter { stream, node, why } => write!(f, "voter {node} of {} is unavailable: {why}", named(stream)),
             Self::Members { stream, learners } => {
                 write!(f, "{} gets other replicas: {} learns", named(stream), learners.join(", "))
             }

@@ -315,7 +315,7 @@ fn what_cannot_change_is_said_and_nothing_is_done() {
     let mut script = script("replicas: 3, storage: memory, denyPurge: true", "replicas: 3, storage: file");
     script.round();
     insta::assert_snapshot!(script.text, @r"
-    wait: storage is memory and cannot become file; correct the manifest, or delete the stream to create it anew
+    wait: storage is memory and cannot become file; correct the manifest, or delete the stream to recreate it
     ");
 }
 
@@ -448,7 +448,7 @@ fn nothing_moves_while_a_pod_is_being_restarted() {
     insta::assert_snapshot!(text, @r"
     do update at generation 1: metadata.headwater.allow_async_flush true → false
     do propose durability always+sync as generation 2
-    wait: headwater-1 is being restarted; this goes on once it has recovered
+    wait: headwater-1 is being restarted; this continues once it has recovered
     do grant generation 2 to n2
     wait: n2 drains: persisted 1, barrier 2
     wait: n2 drains: persisted 1, barrier 2

@@ -70,8 +70,8 @@ fn a_pod_goes_only_if_nothing_speaks_against_it() {
     wait: hw-0 does not answer: timeout
     wait: hw-2 does not answer: timeout
     wait: hw-1 does not answer: node hw-7 answers in its place
-    wait: voter hw-1 of the catalogue is away: it came back with a new disk, and the vote of the old one is not replaced yet; voter hw-1 of ORDERS is away: it came back with a new disk, and the vote of the old one is not replaced yet
-    wait: voter hw-1 of ORDERS is away: it has no replica of it
+    wait: voter hw-1 of the catalog is unavailable: it came back with a new disk, and the vote of the old one is not replaced yet; voter hw-1 of ORDERS is unavailable: it came back with a new disk, and the vote of the old one is not replaced yet
+    wait: voter hw-1 of ORDERS is unavailable: it has no replica of it
     wait: hw-1 recovers: ORDERS is Persisting
     wait: hw-2 recovers: ORDERS is ReplayingLog
     choose hw-1
@@ -80,12 +80,12 @@ fn a_pod_goes_only_if_nothing_speaks_against_it() {
     wait: ORDERS has no leader
     wait: ORDERS gets other replicas: hw-1 learns
     wait: the durability of ORDERS is changing at hw-2
-    wait: voter hw-9 of ORDERS is away: there is no such pod
+    wait: voter hw-9 of ORDERS is unavailable: there is no such pod
     wait: ORDERS has no leader
     wait: without hw-2, ORDERS would not serve: told so
     wait: without hw-2, ORDERS would not serve: told so
     restart hw-2
-    wait: without hw-2, the catalogue would not serve: told so
+    wait: without hw-2, the catalog would not serve: told so
     wait: hw-2 does not answer: its restart check says no, and not why
     ");
 }
@@ -132,8 +132,8 @@ fn a_pod_that_went_is_back_only_as_another_start_that_has_all_its_replicas() {
         answers.push(format!("{}: {}", stage.as_str(), decision.step));
     }
     insta::assert_snapshot!(answers.join("\n"), @r"
-    WaitRecovered: wait: hw-2 has yet to answer as the node that was started anew
-    WaitRecovered: wait: voter hw-2 of ORDERS is away: it has no replica of it
+    WaitRecovered: wait: hw-2 has yet to answer since its restart
+    WaitRecovered: wait: voter hw-2 of ORDERS is unavailable: it has no replica of it
     WaitRecovered: wait: hw-2 recovers: ORDERS is CatchingUp
     Evict: choose hw-1
     ");
@@ -145,7 +145,7 @@ fn a_node_of_no_cluster_is_replaced_although_it_runs() {
     world.template(true);
     let mut view = world.view();
     for pod in 0..3 {
-        view.pods[pod].state = PodState::Unready { why: "the catalogue has no leader".into() };
+        view.pods[pod].state = PodState::Unready { why: "the catalog has no leader".into() };
         report(&mut view, pod).cluster_id.clear();
         report(&mut view, pod).groups.clear();
     }

@@ -18,20 +18,20 @@ fn one_pod_at_a_time_and_whoever_leads_goes_last_after_handing_over() {
     insta::assert_snapshot!(script.text, @r"
     choose hw-2
     restart hw-2
-    wait: hw-2 is gone, and the StatefulSet has yet to make it anew
+    wait: hw-2 is gone, and the StatefulSet has yet to recreate it
     wait: hw-2 does not answer: connection refused
-    wait: hw-2 recovers: the catalogue is CatchingUp, and 1 more
+    wait: hw-2 recovers: the catalog is CatchingUp, and 1 more
     choose hw-1
     restart hw-1
-    wait: hw-1 is gone, and the StatefulSet has yet to make it anew
+    wait: hw-1 is gone, and the StatefulSet has yet to recreate it
     wait: hw-1 does not answer: connection refused
-    wait: hw-1 recovers: the catalogue is CatchingUp, and 1 more
+    wait: hw-1 recovers: the catalog is CatchingUp, and 1 more
     choose hw-0
-    let hw-0 hand over what it leads
+    transfer leadership away from hw-0
     restart hw-0
-    wait: hw-0 is gone, and the StatefulSet has yet to make it anew
+    wait: hw-0 is gone, and the StatefulSet has yet to recreate it
     wait: hw-0 does not answer: connection refused
-    wait: hw-0 recovers: the catalogue is CatchingUp, and 1 more
+    wait: hw-0 recovers: the catalog is CatchingUp, and 1 more
     every pod has the newest template
     ");
 }
@@ -48,22 +48,22 @@ fn leadership_that_moves_meanwhile_is_counted_anew() {
     script.finish();
     insta::assert_snapshot!(script.text, @r"
     choose hw-1
-    let hw-1 hand over what it leads
+    transfer leadership away from hw-1
     restart hw-1
-    wait: hw-1 is gone, and the StatefulSet has yet to make it anew
+    wait: hw-1 is gone, and the StatefulSet has yet to recreate it
     wait: hw-1 does not answer: connection refused
     -- hw-1 gets every leadership
-    wait: hw-1 recovers: the catalogue is CatchingUp, and 4 more
+    wait: hw-1 recovers: the catalog is CatchingUp, and 4 more
     choose hw-2
     restart hw-2
-    wait: hw-2 is gone, and the StatefulSet has yet to make it anew
+    wait: hw-2 is gone, and the StatefulSet has yet to recreate it
     wait: hw-2 does not answer: connection refused
-    wait: hw-2 recovers: the catalogue is CatchingUp, and 4 more
+    wait: hw-2 recovers: the catalog is CatchingUp, and 4 more
     choose hw-0
     restart hw-0
-    wait: hw-0 is gone, and the StatefulSet has yet to make it anew
+    wait: hw-0 is gone, and the StatefulSet has yet to recreate it
     wait: hw-0 does not answer: connection refused
-    wait: hw-0 recovers: the catalogue is CatchingUp, and 4 more
+    wait: hw-0 recovers: the catalog is CatchingUp, and 4 more
     every pod has the newest template
     ");
 }
@@ -82,26 +82,26 @@ fn a_bad_image_costs_one_pod_and_the_next_good_one_mends_it() {
     insta::assert_snapshot!(script.text, @r"
     choose hw-2
     restart hw-2
-    wait: hw-2 is gone, and the StatefulSet has yet to make it anew
+    wait: hw-2 is gone, and the StatefulSet has yet to recreate it
     wait: nothing runs in hw-2, which has the newest template: ImagePullBackOff; correct the template
     -- a quarter of an hour later
     wait: nothing runs in hw-2, which has the newest template: ImagePullBackOff; correct the template (overdue)
     -- a good image
     replace hw-2, which does nothing: ImagePullBackOff
-    wait: hw-2 is gone, and the StatefulSet has yet to make it anew
+    wait: hw-2 is gone, and the StatefulSet has yet to recreate it
     wait: hw-2 does not answer: connection refused
-    wait: hw-2 recovers: the catalogue is CatchingUp, and 1 more
+    wait: hw-2 recovers: the catalog is CatchingUp, and 1 more
     choose hw-1
     restart hw-1
-    wait: hw-1 is gone, and the StatefulSet has yet to make it anew
+    wait: hw-1 is gone, and the StatefulSet has yet to recreate it
     wait: hw-1 does not answer: connection refused
-    wait: hw-1 recovers: the catalogue is CatchingUp, and 1 more
+    wait: hw-1 recovers: the catalog is CatchingUp, and 1 more
     choose hw-0
-    let hw-0 hand over what it leads
+    transfer leadership away from hw-0
     restart hw-0
-    wait: hw-0 is gone, and the StatefulSet has yet to make it anew
+    wait: hw-0 is gone, and the StatefulSet has yet to recreate it
     wait: hw-0 does not answer: connection refused
-    wait: hw-0 recovers: the catalogue is CatchingUp, and 1 more
+    wait: hw-0 recovers: the catalog is CatchingUp, and 1 more
     every pod has the newest template
     ");
 }
@@ -118,9 +118,9 @@ fn a_cluster_that_never_ran_is_mended_without_waiting_for_anybody() {
     replace hw-2, which does nothing: ImagePullBackOff
     replace hw-1, which does nothing: ImagePullBackOff
     replace hw-0, which does nothing: ImagePullBackOff
-    wait: hw-0 is gone, and the StatefulSet has yet to make it anew
+    wait: hw-0 is gone, and the StatefulSet has yet to recreate it
     wait: hw-0 does not answer: connection refused
-    wait: hw-0 recovers: the catalogue is CatchingUp, and 1 more
+    wait: hw-0 recovers: the catalog is CatchingUp, and 1 more
     every pod has the newest template
     ");
 }
@@ -135,26 +135,26 @@ fn a_template_that_changes_in_the_middle_is_the_new_aim() {
     insta::assert_snapshot!(script.text, @r"
     choose hw-2
     restart hw-2
-    wait: hw-2 is gone, and the StatefulSet has yet to make it anew
+    wait: hw-2 is gone, and the StatefulSet has yet to recreate it
     -- another template
     wait: hw-2 does not answer: connection refused
-    wait: hw-2 recovers: the catalogue is CatchingUp, and 1 more
+    wait: hw-2 recovers: the catalog is CatchingUp, and 1 more
     choose hw-2
     restart hw-2
-    wait: hw-2 is gone, and the StatefulSet has yet to make it anew
+    wait: hw-2 is gone, and the StatefulSet has yet to recreate it
     wait: hw-2 does not answer: connection refused
-    wait: hw-2 recovers: the catalogue is CatchingUp, and 1 more
+    wait: hw-2 recovers: the catalog is CatchingUp, and 1 more
     choose hw-1
     restart hw-1
-    wait: hw-1 is gone, and the StatefulSet has yet to make it anew
+    wait: hw-1 is gone, and the StatefulSet has yet to recreate it
     wait: hw-1 does not answer: connection refused
-    wait: hw-1 recovers: the catalogue is CatchingUp, and 1 more
+    wait: hw-1 recovers: the catalog is CatchingUp, and 1 more
     choose hw-0
-    let hw-0 hand over what it leads
+    transfer leadership away from hw-0
     restart hw-0
-    wait: hw-0 is gone, and the StatefulSet has yet to make it anew
+    wait: hw-0 is gone, and the StatefulSet has yet to recreate it
     wait: hw-0 does not answer: connection refused
-    wait: hw-0 recovers: the catalogue is CatchingUp, and 1 more
+    wait: hw-0 recovers: the catalog is CatchingUp, and 1 more
     every pod has the newest template
     ");
 }
@@ -184,20 +184,20 @@ fn a_pod_that_recovers_by_itself_is_waited_for() {
     choose hw-2
     restart hw-2
     -- hw-1 crashes while hw-2 is away
-    wait: hw-2 is gone, and the StatefulSet has yet to make it anew
+    wait: hw-2 is gone, and the StatefulSet has yet to recreate it
     wait: hw-2 does not answer: connection refused
-    wait: hw-2 recovers: the catalogue is CatchingUp, and 1 more
+    wait: hw-2 recovers: the catalog is CatchingUp, and 1 more
     choose hw-1
     restart hw-1
-    wait: hw-1 is gone, and the StatefulSet has yet to make it anew
+    wait: hw-1 is gone, and the StatefulSet has yet to recreate it
     wait: hw-1 does not answer: connection refused
-    wait: hw-1 recovers: the catalogue is CatchingUp, and 1 more
+    wait: hw-1 recovers: the catalog is CatchingUp, and 1 more
     choose hw-0
-    let hw-0 hand over what it leads
+    transfer leadership away from hw-0
     restart hw-0
-    wait: hw-0 is gone, and the StatefulSet has yet to make it anew
+    wait: hw-0 is gone, and the StatefulSet has yet to recreate it
     wait: hw-0 does not answer: connection refused
-    wait: hw-0 recovers: the catalogue is CatchingUp, and 1 more
+    wait: hw-0 recovers: the catalog is CatchingUp, and 1 more
     every pod has the newest template
     ");
 }
@@ -213,12 +213,12 @@ fn a_replica_that_has_stopped_for_good_is_restarted_first_and_blocks_if_that_doe
     insta::assert_snapshot!(script.text, @r"
     choose hw-1
     restart hw-1
-    wait: hw-1 is gone, and the StatefulSet has yet to make it anew
+    wait: hw-1 is gone, and the StatefulSet has yet to recreate it
     wait: hw-1 does not answer: connection refused
-    wait: hw-1 recovers: the catalogue is CatchingUp, and 1 more
+    wait: hw-1 recovers: the catalog is CatchingUp, and 1 more
     choose hw-2
     -- it stops again
-    wait: hw-1 recovers: the catalogue is Failed, and 1 more
+    wait: hw-1 recovers: the catalog is Failed, and 1 more
     ");
 }
 
@@ -231,21 +231,21 @@ fn an_only_replica_is_away_with_its_pod_and_that_is_said() {
     insta::assert_snapshot!(script.text, @r"
     choose hw-2, without ALONE, PAIR meanwhile
     restart hw-2, without ALONE, PAIR meanwhile
-    wait: hw-2 is gone, and the StatefulSet has yet to make it anew
+    wait: hw-2 is gone, and the StatefulSet has yet to recreate it
     wait: hw-2 does not answer: connection refused
-    wait: hw-2 recovers: the catalogue is CatchingUp, and 3 more
+    wait: hw-2 recovers: the catalog is CatchingUp, and 3 more
     choose hw-1, without PAIR meanwhile
-    let hw-1 hand over what it leads, without PAIR meanwhile
+    transfer leadership away from hw-1, without PAIR meanwhile
     restart hw-1, without PAIR meanwhile
-    wait: hw-1 is gone, and the StatefulSet has yet to make it anew
+    wait: hw-1 is gone, and the StatefulSet has yet to recreate it
     wait: hw-1 does not answer: connection refused
-    wait: hw-1 recovers: the catalogue is CatchingUp, and 2 more
+    wait: hw-1 recovers: the catalog is CatchingUp, and 2 more
     choose hw-0
-    let hw-0 hand over what it leads
+    transfer leadership away from hw-0
     restart hw-0
-    wait: hw-0 is gone, and the StatefulSet has yet to make it anew
+    wait: hw-0 is gone, and the StatefulSet has yet to recreate it
     wait: hw-0 does not answer: connection refused
-    wait: hw-0 recovers: the catalogue is CatchingUp, and 1 more
+    wait: hw-0 recovers: the catalog is CatchingUp, and 1 more
     every pod has the newest template
     ");
 }
@@ -257,11 +257,11 @@ fn a_single_node_rolls_with_downtime() {
     let mut script = Script::new(world);
     script.finish();
     insta::assert_snapshot!(script.text, @r"
-    choose hw-0, without the catalogue, ORDERS meanwhile
-    restart hw-0, without the catalogue, ORDERS meanwhile
-    wait: hw-0 is gone, and the StatefulSet has yet to make it anew
+    choose hw-0, without the catalog, ORDERS meanwhile
+    restart hw-0, without the catalog, ORDERS meanwhile
+    wait: hw-0 is gone, and the StatefulSet has yet to recreate it
     wait: hw-0 does not answer: connection refused
-    wait: hw-0 recovers: the catalogue is CatchingUp, and 1 more
+    wait: hw-0 recovers: the catalog is CatchingUp, and 1 more
     every pod has the newest template
     ");
 }
@@ -284,15 +284,15 @@ fn paused_means_still_even_with_a_pod_away() {
     -- resumed
     choose hw-1
     restart hw-1
-    wait: hw-1 is gone, and the StatefulSet has yet to make it anew
+    wait: hw-1 is gone, and the StatefulSet has yet to recreate it
     wait: hw-1 does not answer: connection refused
-    wait: hw-1 recovers: the catalogue is CatchingUp, and 1 more
+    wait: hw-1 recovers: the catalog is CatchingUp, and 1 more
     choose hw-0
-    let hw-0 hand over what it leads
+    transfer leadership away from hw-0
     restart hw-0
-    wait: hw-0 is gone, and the StatefulSet has yet to make it anew
+    wait: hw-0 is gone, and the StatefulSet has yet to recreate it
     wait: hw-0 does not answer: connection refused
-    wait: hw-0 recovers: the catalogue is CatchingUp, and 1 more
+    wait: hw-0 recovers: the catalog is CatchingUp, and 1 more
     every pod has the newest template
     ");
 }
@@ -308,21 +308,21 @@ fn strategy_manual_leaves_leadership_to_a_person() {
     insta::assert_snapshot!(script.text, @r"
     choose hw-2
     restart hw-2
-    wait: hw-2 is gone, and the StatefulSet has yet to make it anew
+    wait: hw-2 is gone, and the StatefulSet has yet to recreate it
     wait: hw-2 does not answer: connection refused
-    wait: hw-2 recovers: the catalogue is CatchingUp, and 1 more
+    wait: hw-2 recovers: the catalog is CatchingUp, and 1 more
     choose hw-1
     restart hw-1
-    wait: hw-1 is gone, and the StatefulSet has yet to make it anew
+    wait: hw-1 is gone, and the StatefulSet has yet to recreate it
     wait: hw-1 does not answer: connection refused
-    wait: hw-1 recovers: the catalogue is CatchingUp, and 1 more
-    wait: hw-0 leads 2 groups, and rollout.strategy Manual leaves it to you to hand them over: kubectl headwater transfer-leader --from hw-0
+    wait: hw-1 recovers: the catalog is CatchingUp, and 1 more
+    wait: hw-0 leads 2 groups, and rollout.strategy Manual leaves it to you to transfer leadership: kubectl headwater transfer-leader --from hw-0
     -- somebody hands over
     choose hw-0
     restart hw-0
-    wait: hw-0 is gone, and the StatefulSet has yet to make it anew
+    wait: hw-0 is gone, and the StatefulSet has yet to recreate it
     wait: hw-0 does not answer: connection refused
-    wait: hw-0 recovers: the catalogue is CatchingUp, and 1 more
+    wait: hw-0 recovers: the catalog is CatchingUp, and 1 more
     every pod has the newest template
     ");
 }

@@ -86,8 +86,8 @@ impl Pass<'_> {
         self.context.metrics.node_called(NodeCall::Maintenance, asked.is_ok());
         self.context.metrics.step(Kind::StreamCluster, "TransferLeaders", asked.is_ok());
         if let Err(error) = asked {
-            warn!(cluster = %self.name, pod, %error, "leadership not handed over yet");
-            let why = format!("{pod} does not hand over what it leads: {error}");
+            warn!(cluster = %self.name, pod, %error, "leadership not transferred yet");
+            let why = format!("{pod} has not transferred leadership: {error}");
             self.context.note(&self.uid, |note| note.step_refused = Some(why));
             return Ok(Next::new(Outcome::Blocked, ACTIVE_POLL));
         }
@@ -113,9 +113,9 @@ impl Pass<'_> {
             })
             .collect();
         for pod in cordon::hand_over(&places) {
-            info!(cluster = %self.name, pod, "its machine is cordoned: it hands over what it leads");
+            info!(cluster = %self.name, pod, "its Kubernetes node is cordoned: it is transferring leadership");
             if self.transfer(observation, pod, CORDONED_MS).await.is_ok() {
-                let note = format!("{pod} hands over what it leads: its machine is cordoned");
+                let note = format!("{pod} is transferring leadership: its Kubernetes node is cordoned");
                 self.publish_event(ClusterEvent::of(pod, Reason::LeaderTransferred, note)).await;
             }
         }

@@ -136,7 +136,7 @@ fn b12_lost_log_is_not_taken_part_with() {
         for _ in 0..2 {
             cluster.restart(node)?;
             let said = cluster.ended(node, RECOVERED).await?;
-            ensure!(said.contains("the log is gone"), "no log: {said}");
+            ensure!(said.contains("the WAL is gone"), "no log: {said}");
         }
         ensure!(!log.exists(), "a refused start made a new log");
 
@@ -259,7 +259,7 @@ fn b39_older_copy_is_refused_for_good() {
         let load = Load::start(cluster, "COPY", &ledger, LoadOptions::on("COPY")).await?;
         sleep(1000).await;
         load.finish().await?;
-        put_back_and_refused(cluster, node, &copy, "put back from an older copy").await?;
+        put_back_and_refused(cluster, node, &copy, "restored from an older copy").await?;
         cluster.wait_replicas("COPY").await?;
         cluster.audit_with(Verifier::new().ways(&DIRECT_VIEWS), "COPY", &ledger).await?;
         Ok(())

@@ -79,15 +79,15 @@ fn b12_two_of_three_nodes_lost_for_good() {
         refused(cluster, left, &["LEFT", "--voters", &lost, "--accept-loss"], "does not answer").await?;
         refused(cluster, left, &["LEFT", "--voters", "n9", "--accept-loss"], "n9 has no replica").await?;
         // Nor is it done later, when the catalogue has a majority again: see the group's number below.
-        refused(cluster, left, &["LEFT", "--voters", &name, "--accept-loss"], "the catalogue has no majority").await?;
+        refused(cluster, left, &["LEFT", "--voters", &name, "--accept-loss"], "the catalog has no quorum").await?;
         // Without a word about the loss it only says what it would do.
-        refused(cluster, left, &all, "may be lost: what others confirmed in the last").await?;
+        refused(cluster, left, &all, "may be lost: what others acknowledged in the last").await?;
         let before = ledger.confirmed();
         sleep(500).await;
         ensure!(ledger.confirmed() == before, "confirmed without a majority");
         let watch = Stopwatch::start();
         let said = recovered(cluster, left, &[all.as_slice(), &["--accept-loss"]].concat()).await?;
-        ensure!(said.contains("the catalogue has a leader") && said.contains("LEFT (group 1) goes on as"), "{said}");
+        ensure!(said.contains("the catalog has a leader") && said.contains("LEFT (group 1) goes on as"), "{said}");
         writes_go_on(cluster, &ledger, RECOVERED).await?;
         watch.within(Duration::from_secs(20), "going on")?;
         for i in &gone {

@@ -224,7 +224,7 @@ fn b34_only_copy_that_is_gone_is_not_an_empty_stream() {
         }
         cluster.restart(node)?;
         let said = cluster.ended(node, RECOVERED).await?;
-        ensure!(said.contains("there is a streams folder but no hard state"), "{said}");
+        ensure!(said.contains("there is a streams directory but no hard state"), "{said}");
         Ok(())
     });
 }

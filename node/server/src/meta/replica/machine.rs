@@ -56,7 +56,7 @@ impl Replica for Machine {
                 Err(error) => {
                     // A newer node wrote it: applying around it would make the catalogues differ.
                     drop(inner);
-                    self.0.fail(format!("catalogue entry {}: {:#}", at.index, anyhow::Error::from(error)));
+                    self.0.fail(format!("catalog entry {}: {:#}", at.index, anyhow::Error::from(error)));
                     Bytes::new()
                 }
             },
@@ -99,7 +99,7 @@ impl Replica for Machine {
             let read = tokio::task::spawn_blocking(move || {
                 let found = MetaCheckpoint::load(&*this.disk, &staged.dir)
                     .map_err(io::Error::other)?
-                    .ok_or_else(|| io::Error::other("the staged catalogue has no checkpoint"))?;
+                    .ok_or_else(|| io::Error::other("the staged catalog has no checkpoint"))?;
                 let catalog = read_catalog(&found)?;
                 log_check::mark_installed(&*this.disk, &this.dir)?;
                 found.publish(&*this.disk, &this.dir)?;
@@ -128,7 +128,7 @@ impl Replica for Machine {
 
     fn cannot_stage(&self, error: &io::Error) {
         // The catalogue is small, and needed as long as it can be read: it catches up when there is room.
-        tracing::warn!(%error, "a snapshot of the catalogue cannot be written");
+        tracing::warn!(%error, "a snapshot of the catalog cannot be written");
     }
 
     fn room(&self) -> Option<BoxFuture<'_, ()>> {
