@@ -50,7 +50,11 @@ enum Command {
 
 /// Does what the command line says.
 pub fn main() -> ExitCode {
-    match Cli::parse().command {
+    let command = match Cli::try_parse() {
+        Ok(parsed) => parsed.command,
+        Err(error) => return cli::terminal::usage(&error),
+    };
+    match command {
         Command::Node(args) => cli::node(*args),
         Command::Dev(args) => cli::run(cli::dev::run(args)),
         Command::Recovery(args) => cli::run(cli::recovery::run(args)),

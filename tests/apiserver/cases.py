@@ -355,7 +355,10 @@ def the_plugin_tells_hands_over_and_converts(world):
     expect("3 of 3 replicas have recovered" in kubectl("headwater", "recovery", "orders")[0], "not all have recovered")
     leader = get(STREAMS, "orders")["status"]["leader"]
     heir = next(node.name for node in world.nodes if node.name != leader)
-    kubectl("headwater", "transfer-leader", "orders", "--to", heir)
+    recovery = json.loads(kubectl("headwater", "recovery", "orders", "--json")[0])
+    expect(recovery["recovered"] and len(recovery["items"][0]["replicas"]) == 3, f"{recovery}")
+    transfer = json.loads(kubectl("headwater", "transfer-leader", "orders", "--to", heir, "--json")[0])
+    expect(transfer["to"] == heir, f"{transfer}")
     name = get(STREAMS, "orders")["status"]["name"]
     wait_until(TIMEOUT, f"{heir} leads", lambda: stream_info(world, name)["cluster"]["leader"] == heir)
     wait_until(TIMEOUT, "nothing is blocked", lambda: "nothing is blocked" in kubectl("headwater", "why-blocked")[0])

@@ -176,6 +176,8 @@ def demo(t, binary, directory):
     problems += [f"{key} is {numbers.get(key)}" for key in ("lost", "duplicated", "reordered") if numbers.get(key) != 0]
     if numbers.get("acked", 0) < 100_000 or not 0 < numbers.get("seconds", 0) <= 90:
         problems.append(f"figures {figures}")
+    if done.stdout.count("PERSISTED") != 1 or not re.search(r"(?m)^  n\d: leader, Recovered$", done.stdout):
+        problems.append("a log should have a line per event, and only the final table")
     t.record("demo", problems, done.stdout)
     left = processes_of(home) + [str(path) for path in home.iterdir()]
     t.record("demo leaves nothing behind", [f"left: {left}"] if left else [], done.stdout)

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, anyhow, bail, ensure};
-use async_nats::{Client, ConnectOptions};
+use async_nats::{Client, ConnectOptions, ServerAddr};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use futures::{StreamExt as _, TryStreamExt as _};
 use headwater_admin_client::without_login;
@@ -51,13 +51,25 @@ pub(crate) struct CheckArgs {
     /// Begin with the TLS handshake, for nodes with --tls-handshake-first
     #[arg(long)]
     tls_first: bool,
+    /// Print the result as JSON
+    #[arg(long)]
+    json: bool,
 }
 
 pub(crate) async fn run(args: CheckArgs) -> anyhow::Result<ExitCode> {
+    for (number, url) in (1..).zip(&args.server) {
+        // A malformed URL is not quoted, because its password cannot be located.
+        ensure!(
+            url.parse::<ServerAddr>().is_ok(),
+            "--server: URL {number} is invalid; use nats://HOST:PORT, and percent-encode , / ? and # in a password"
+        );
+    }
     let urls = args.server.iter().map(|url| without_login(url)).collect::<Vec<_>>().join(", ");
     let client = options(&args)?.connect(&args.server).await.with_context(|| format!("cannot connect to {urls}"))?;
     let server = client.server_info();
-    println!("connected to {} ({})", server.server_name, server.version);
+    if !args.json {
+        println!("connected to {} ({})", server.server_name, server.version);
+    }
 
     let name = format!("headwater_check_{:08x}", rand::random::<u32>());
     let max_age = u64::try_from(MESSAGES_LIVE.as_nanos())?;
@@ -69,7 +81,15 @@ pub(crate) async fn run(args: CheckArgs) -> anyhow::Result<ExitCode> {
     let took = outcome?;
     deleted.with_context(|| format!("cannot delete the stream {name}"))?;
     let (took, replicas) = (took.as_millis(), args.replicas);
-    println!("{} messages acknowledged and read back in {took} ms, replicas: {replicas}", args.msgs);
+    if args.json {
+        let result = json!({
+            "server": server.server_name, "version": server.version,
+            "messages": args.msgs, "replicas": replicas, "elapsed_ms": took,
+        });
+        println!("{result}");
+    } else {
+        println!("{} messages acknowledged and read back in {took} ms, replicas: {replicas}", args.msgs);
+    }
     Ok(ExitCode::SUCCESS)
 }
 

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, bail, ensure};
 use headwater_audit::{Ledger, Report, Verifier, Way};
 use headwater_crds::ReplicaRole;
+use headwater_manifest::File;
 use headwater_plan::ACCOUNT;
 
 use self::live::{Live, grouped};
@@ -50,6 +51,9 @@ pub(crate) struct DemoArgs {
     /// Number of acknowledged messages after which publishing stops
     #[arg(long, value_name = "N", default_value_t = 100_000, value_parser = clap::value_parser!(u64).range(1_000..=2_000_000))]
     msgs: u64,
+    /// Print the result as JSON, and the events on standard error
+    #[arg(long)]
+    json: bool,
 }
 
 pub(crate) async fn run(args: DemoArgs) -> anyhow::Result<ExitCode> {
@@ -58,7 +62,7 @@ pub(crate) async fn run(args: DemoArgs) -> anyhow::Result<ExitCode> {
     let dir = std::env::temp_dir().join(format!("headwater-demo-{}", std::process::id()));
     std::fs::create_dir(&dir).with_context(|| format!("cannot create {}", dir.display()))?;
     let mut cluster = LocalCluster::new(NODES, free_base_port(NODES)?, &dir, true)?;
-    let mut live = Live::new(args.msgs);
+    let mut live = Live::new(args.msgs, args.json);
 
     let outcome = tokio::select! {
         outcome = act(&mut cluster, &mut live, args.msgs) => Some(outcome),
@@ -68,13 +72,14 @@ pub(crate) async fn run(args: DemoArgs) -> anyhow::Result<ExitCode> {
     cluster.stop(STOP_PATIENCE).await;
     let code = match outcome {
         None => {
-            println!("interrupted");
+            live.say("interrupted");
             ExitCode::from(INTERRUPTED)
         }
         Some(Err(error)) => {
-            println!("\nfailed: {error:#}");
+            live.say(&format!("\nfailed: {error:#}"));
             ExitCode::FAILURE
         }
+        Some(Ok(report)) if args.json => conclude_as_json(&report, started),
         Some(Ok(report)) => conclude(&report, started),
     };
     clean_up(&dir, code != ExitCode::FAILURE);
@@ -98,11 +103,21 @@ fn conclude(report: &Report, started: Instant) -> ExitCode {
     ExitCode::FAILURE
 }
 
+fn conclude_as_json(report: &Report, started: Instant) -> ExitCode {
+    let findings: Vec<String> = report.findings.iter().map(ToString::to_string).collect();
+    let result = serde_json::json!({
+        "acknowledged": report.confirmed, "lost": report.lost, "duplicated": report.duplicated,
+        "reordered": report.reordered, "elapsed_ms": started.elapsed().as_millis(), "findings": findings,
+    });
+    println!("{result}");
+    if report.is_clean() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+}
+
 fn clean_up(dir: &Path, remove: bool) {
     if !remove {
-        println!("\nthe nodes' data and logs are in {}", dir.display());
+        eprintln!("\nthe nodes' data and logs are in {}", dir.display());
     } else if let Err(error) = std::fs::remove_dir_all(dir) {
-        println!("{} could not be removed: {error}", dir.display());
+        eprintln!("{} could not be removed: {error}", dir.display());
     }
 }
 
@@ -122,7 +137,7 @@ async fn act(cluster: &mut LocalCluster, live: &mut Live, msgs: u64) -> anyhow::
     let ledger = Ledger::new();
     let load = Load::start(&clients, STREAM, PREFIX, msgs, &ledger).await?;
     // The rate is measured from the first draw.
-    live.draw(0, String::new(), String::new());
+    live.draw(0, String::new(), Vec::new());
     let mut stage = Stage { cluster, live, client: &client, ledger: &ledger, load: &load, msgs };
     tokio::time::timeout(LOAD_PATIENCE, stage.crashes()).await.map_err(|_| {
         anyhow::anyhow!(
@@ -169,7 +184,7 @@ async fn act(cluster: &mut LocalCluster, live: &mut Live, msgs: u64) -> anyhow::
 /// Has the planner carry a manifest out, and says every step.
 async fn apply(keeper: &mut Keeper, manifest: &str, live: &Live) -> anyhow::Result<()> {
     let mut manifests = Manifests::default();
-    manifests.read(Path::new(MANIFEST_NAME), manifest);
+    manifests.read(&File { name: MANIFEST_NAME.to_owned(), content: Ok(manifest.into()) });
     if let Some(remark) = manifests.remarks.into_iter().find(|r| r.is_error) {
         bail!("{remark}");
     }
@@ -319,16 +334,16 @@ impl Stage<'_> {
     }
 
     fn draw(&mut self, seen: Option<&[Seen]>) {
-        let (table, key) = seen.map(|seen| (recovery::render(seen, Some(STREAM)), phases(seen))).unwrap_or_default();
-        self.live.draw(self.ledger.confirmed(), table, key);
+        let (table, states) = seen.map(|seen| (recovery::render(seen, Some(STREAM)), states(seen))).unwrap_or_default();
+        self.live.draw(self.ledger.confirmed(), table, states);
     }
 }
 
-/// The phases of all replicas: what of the table is news.
-fn phases(seen: &[Seen]) -> String {
-    let phase = |node: &Seen| match &node.report {
-        Ok(report) => report.stream(ACCOUNT, STREAM).map_or("none", |g| g.phase.as_str()),
-        Err(_) => "unreachable",
+/// One line for each replica, without the indexes that change all the time.
+fn states(seen: &[Seen]) -> Vec<String> {
+    let state = |node: &Seen| match node.report.as_ref().map(|report| report.stream(ACCOUNT, STREAM)) {
+        Ok(Some(group)) => format!("{}, {}", recovery::role(group.role), group.phase.as_str()),
+        Ok(None) | Err(_) => "unavailable".to_owned(),
     };
-    seen.iter().map(|node| format!(" {}", phase(node))).collect()
+    seen.iter().map(|node| format!("{}: {}", node.name, state(node))).collect()
 }

@@ -1,5 +1,6 @@
 //! `headwater dev`: a cluster on this machine that keeps streams as manifests say. Kubernetes is not needed.
 
+mod dry_run;
 pub(crate) mod keeper;
 mod kinds;
 pub(crate) mod manifests;
@@ -9,6 +10,7 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail};
+use headwater_manifest::Sources;
 
 use self::keeper::Keeper;
 use self::manifests::{ManifestFiles, Manifests};
@@ -43,13 +45,29 @@ pub(crate) struct DevArgs {
     /// Data directory [default: headwater/dev in the user's data directory]
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
-    /// File of Stream, Consumer, KeyValue and ObjectStore manifests, reloaded on change; repeatable. While any manifest
-    /// is invalid, none is applied: the cluster does not start or, if it is running, keeps its streams unchanged
-    #[arg(short, long = "file", value_name = "FILE")]
+    /// File or directory of Stream, Consumer, KeyValue and ObjectStore manifests, reloaded on change, or `-` for
+    /// standard input; repeatable. While any manifest is invalid, none is applied: the cluster does not start or, if it
+    /// is running, keeps its streams unchanged
+    #[arg(short, long = "file", alias = "filename", value_name = "FILE", num_args = 1..)]
     file: Vec<PathBuf>,
+    /// Also read the subdirectories of a directory
+    #[arg(short = 'R', long, requires = "file")]
+    recursive: bool,
+    /// Validate the manifests and exit, without starting nodes
+    #[arg(long, requires = "file")]
+    dry_run: bool,
+    /// Print the result of --dry-run as JSON
+    #[arg(long, requires = "dry_run")]
+    json: bool,
 }
 
 pub(crate) async fn run(args: DevArgs) -> anyhow::Result<ExitCode> {
+    // Before the signal handlers, so that Ctrl-C ends a wait for standard input.
+    let mut files = ManifestFiles::new(Sources::new(args.file, args.recursive));
+    let manifests = files.changed().unwrap_or_default();
+    if args.dry_run || manifests.has_errors() {
+        return Ok(dry_run::report(&manifests, args.json));
+    }
     let stop = headwater_server::boot::stop_signal()?;
     let dir = match args.dir {
         Some(dir) => dir,
@@ -57,14 +75,6 @@ pub(crate) async fn run(args: DevArgs) -> anyhow::Result<ExitCode> {
     };
     std::fs::create_dir_all(&dir).with_context(|| format!("--dir {}: cannot create it", dir.display()))?;
     same_size(&dir, args.nodes)?;
-    let mut files = ManifestFiles::new(args.file);
-    let manifests = files.changed().unwrap_or_default();
-    if manifests.has_errors() {
-        for remark in &manifests.remarks {
-            eprintln!("headwater: {remark}");
-        }
-        return Ok(ExitCode::from(super::USAGE));
-    }
     let mut cluster = LocalCluster::new(args.nodes, args.port, &dir, false)?;
     let client = AdminClient::new(None)?;
 
@@ -120,7 +130,7 @@ async fn work(
 
 fn take_over(keeper: &mut Keeper, manifests: Manifests) {
     for remark in &manifests.remarks {
-        println!("{}{remark}", if remark.is_error { "error: " } else { "note: " });
+        println!("{}: {remark}", remark.severity());
     }
     if manifests.has_errors() {
         // A half-written file must not look like one that no longer wants its streams.

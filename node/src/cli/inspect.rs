@@ -1,8 +1,10 @@
 //! `headwater inspect PATH`: a store folder or a file of one as text, damaged ones too.
 
-use std::io::Write as _;
 use std::path::PathBuf;
 use std::process::ExitCode;
+
+use headwater_storage::dump::Section;
+use serde_json::{Value, json};
 
 /// Arguments of `headwater inspect`.
 #[derive(clap::Args)]
@@ -10,6 +12,9 @@ use std::process::ExitCode;
 pub(crate) struct InspectArgs {
     /// A node's data directory, or a directory or file inside it
     path: PathBuf,
+    /// Print the result as JSON
+    #[arg(long)]
+    json: bool,
 }
 
 pub(crate) fn run(args: &InspectArgs) -> ExitCode {
@@ -19,23 +24,27 @@ pub(crate) fn run(args: &InspectArgs) -> ExitCode {
         eprintln!("headwater: {}: neither a file nor a directory", args.path.display());
         return ExitCode::from(super::USAGE);
     }
-    let dump = match headwater_storage::dump::inspect(&headwater_storage::disk::RealDisk, &path) {
-        Ok(dump) => dump,
+    let (dump, sections) = match headwater_storage::dump::inspect_sections(&headwater_storage::disk::RealDisk, &path) {
+        Ok(found) => found,
         Err(error) => {
             eprintln!("headwater: {:#}", anyhow::Error::new(error));
             return ExitCode::from(super::USAGE);
         }
     };
-    match std::io::stdout().lock().write_all(dump.text.as_bytes()) {
-        // `headwater inspect DIR | head` has seen enough.
-        Err(error) if error.kind() != std::io::ErrorKind::BrokenPipe => {
-            eprintln!("headwater: the text could not be written: {error}");
-            ExitCode::FAILURE
-        }
-        _ if dump.is_damaged => {
-            eprintln!("headwater: {}: damaged where the text says DAMAGED", args.path.display());
-            ExitCode::FAILURE
-        }
-        _ => ExitCode::SUCCESS,
+    if args.json {
+        let entries: Value = sections.iter().map(|section| entry(section, &dump.text)).collect();
+        println!("{}", json!({"damaged": dump.is_damaged, "entries": entries}));
+    } else {
+        print!("{}", dump.text);
     }
+    if dump.is_damaged {
+        eprintln!("headwater: {}: damaged where the text says DAMAGED", args.path.display());
+        return ExitCode::FAILURE;
+    }
+    super::terminal::exit_code(ExitCode::SUCCESS)
+}
+
+fn entry(section: &Section, text: &str) -> Value {
+    let lines: Vec<&str> = text[section.text.clone()].lines().collect();
+    json!({"path": section.path, "bytes": section.bytes, "damaged": section.is_damaged, "lines": lines})
 }

@@ -1,5 +1,7 @@
 //! The commands of the binary. Printing to the terminal is their purpose.
-#![expect(clippy::print_stdout, clippy::print_stderr, reason = "commands talk to the person who typed them")]
+
+#[macro_use]
+pub(crate) mod terminal;
 
 pub(crate) mod backup;
 pub(crate) mod check;
@@ -53,7 +55,7 @@ fn run_with(command: impl FnOnce(&tokio::runtime::Runtime) -> anyhow::Result<Exi
         Ok(runtime) => command(&runtime),
         Err(e) => Err(e.into()),
     };
-    outcome.unwrap_or_else(|error| {
+    outcome.map(terminal::exit_code).unwrap_or_else(|error| {
         eprintln!("headwater: {error:#}");
         ExitCode::FAILURE
     })

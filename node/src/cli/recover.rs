@@ -6,6 +6,7 @@ use std::time::Duration;
 use anyhow::{Context as _, bail};
 use headwater_admin::table::escape;
 use headwater_plan::wire::{GroupRecover, GroupRecovered};
+use serde_json::json;
 
 use super::recovery::{base_url, look, members};
 use crate::cli::planner::{AdminClient, AdminToken, ClientError};
@@ -28,7 +29,7 @@ pub(crate) struct RecoverArgs {
     #[arg(value_name = "STREAM", group = "what")]
     stream: Option<String>,
     /// Recover the catalog, which must have a quorum before any stream can be recovered
-    #[arg(long, group = "what")]
+    #[arg(long, alias = "catalog", group = "what")]
     catalogue: bool,
     /// Recover the catalog and every stream that has a replica on the named nodes
     #[arg(long, group = "what")]
@@ -48,6 +49,9 @@ pub(crate) struct RecoverArgs {
     /// File containing the admin token
     #[arg(long, value_name = "FILE")]
     admin_token_file: Option<String>,
+    /// Print JSON: one line per group
+    #[arg(long)]
+    json: bool,
 }
 
 pub(crate) async fn run(args: RecoverArgs) -> anyhow::Result<ExitCode> {
@@ -61,7 +65,7 @@ pub(crate) async fn run(args: RecoverArgs) -> anyhow::Result<ExitCode> {
     if !args.catalogue {
         let groups = groups(&client, &url, args.stream.as_deref()).await;
         if let (Some(name), []) = (&args.stream, groups.as_slice()) {
-            bail!("no node that answers has a replica of {name}");
+            bail!("no node that answers has a replica of {name}; `headwater recovery` lists the streams");
         }
         for group in groups {
             done &= order(&client, &url, group, &args).await?;
@@ -107,7 +111,10 @@ async fn order(client: &AdminClient, url: &str, group: u64, args: &RecoverArgs) 
             Err(ClientError::Refused { code, message, .. }) => {
                 let nothing_to_do = matches!(code.as_str(), "majority_answers" | "one_replica");
                 if nothing_to_do && args.all {
-                    println!("{name}: {message}");
+                    match args.json {
+                        true => println!("{}", json!({"group": group, "skipped": code, "message": message})),
+                        false => println!("{name}: {message}"),
+                    }
                     return Ok(true);
                 }
                 bail!("{name}: {message}");
@@ -115,7 +122,10 @@ async fn order(client: &AdminClient, url: &str, group: u64, args: &RecoverArgs) 
             Err(error) => return Err(error).context(name),
         }
     };
-    print!("{}", text(&name, &answer));
+    match args.json {
+        true => println!("{}", json!(answer)),
+        false => print!("{}", text(&name, &answer)),
+    }
     if !answer.done {
         return Ok(false);
     }
@@ -126,7 +136,9 @@ async fn order(client: &AdminClient, url: &str, group: u64, args: &RecoverArgs) 
         }
         tokio::time::sleep(RETRY).await;
     }
-    println!("{} has a leader", if group == CATALOGUE { name } else { format!("group {goes_on_as}") });
+    if !args.json {
+        println!("{} has a leader", if group == CATALOGUE { name } else { format!("group {goes_on_as}") });
+    }
     Ok(true)
 }
 

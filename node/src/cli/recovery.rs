@@ -1,12 +1,12 @@
 //! `headwater recovery`: every replica of every stream, as its own node sees it.
 
-use std::io::{IsTerminal as _, Write as _};
+use std::io::IsTerminal as _;
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use headwater_admin::table::{Table, escape};
+use headwater_admin::table::{Table, escape, printable};
 use headwater_admin_client::without_login;
 use headwater_crds::status::LastRecovery;
 use headwater_crds::{ReplicaPhase, ReplicaRole};
@@ -69,19 +69,14 @@ pub(crate) async fn run(args: RecoveryArgs) -> anyhow::Result<ExitCode> {
         }
         let text =
             if args.json { render_json(&detailed) } else { render(&seen, None) + render_records(&detailed).as_str() };
-        let mut out = std::io::stdout().lock();
-        let written = if args.watch && !args.json && out.is_terminal() {
-            // Home, text, and whatever stood below it away: no flicker.
-            let lines = text.replace('\n', "\x1b[K\n");
-            write!(out, "\x1b[H{lines}\x1b[J")
-        } else {
-            out.write_all(text.as_bytes())
-        };
-        if written.and_then(|()| out.flush()).is_err() {
-            // The reader has closed the pipe.
+        let mut text = printable(&text);
+        if args.watch && !args.json && std::io::stdout().is_terminal() {
+            // Overwriting the previous table avoids the flicker of clearing the screen.
+            text = format!("\x1b[H{}\x1b[J", text.replace('\n', "\x1b[K\n"));
+        }
+        if !super::terminal::write_raw(&text) && args.watch {
             return Ok(ExitCode::SUCCESS);
         }
-        drop(out);
         let answered = seen.iter().filter(|node| node.report.is_ok()).count();
         if let Some(name) = missing.filter(|_| answered > 0) {
             eprintln!("headwater: no node that answered ({answered} of {}) has a stream {name}", seen.len());
@@ -248,7 +243,7 @@ fn cells(node: &str, group: &GroupReport, committed: u64) -> Vec<String> {
     ]
 }
 
-fn role(role: ReplicaRole) -> &'static str {
+pub(super) fn role(role: ReplicaRole) -> &'static str {
     match role {
         ReplicaRole::Leader => "leader",
         ReplicaRole::Follower => "follower",

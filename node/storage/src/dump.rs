@@ -4,6 +4,7 @@
 
 use std::fmt::Write as _;
 use std::io;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use crate::arrivals::ARRIVALS_FILE;
@@ -27,6 +28,20 @@ pub struct Dump {
     pub text: String,
     /// Whether anything is not as it was written. A torn end, which a crash may leave, is not damage.
     pub is_damaged: bool,
+}
+
+/// The part of a [`Dump`] that describes one file or directory.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Section {
+    /// Relative to the inspected directory, which itself is `.`.
+    pub path: String,
+    /// `None` for a directory.
+    pub bytes: Option<u64>,
+    /// Whether this part reports damage. For WAL segments, their directory does.
+    pub is_damaged: bool,
+    /// Its range in [`Dump::text`].
+    pub text: Range<usize>,
 }
 
 /// Why there is nothing to show.
@@ -60,9 +75,18 @@ pub enum DumpError {
 /// # Errors
 /// If there is nothing at `path` that could be shown. Damage is no error: it is part of the text.
 pub fn inspect(disk: &dyn Disk, path: &Path) -> Result<Dump, DumpError> {
+    inspect_sections(disk, path).map(|(dump, _)| dump)
+}
+
+/// Like [`inspect`], and divides the text by file.
+///
+/// # Errors
+/// As for [`inspect`].
+pub fn inspect_sections(disk: &dyn Disk, path: &Path) -> Result<(Dump, Vec<Section>), DumpError> {
     let unreadable = |source| DumpError::Io { path: path.to_owned(), source };
     let mut page = Page::default();
     if disk.list(path).is_ok() {
+        page.begin(".", None);
         folder(disk, path, "", &mut page);
         if page.files == 0 {
             return Err(DumpError::UnknownFolder { path: path.to_owned() });
@@ -73,10 +97,12 @@ pub fn inspect(disk: &dyn Disk, path: &Path) -> Result<Dump, DumpError> {
         let kind = Kind::of_name(&name).filter(|kind| *kind != Kind::Leftover);
         let kind = kind.or_else(|| Kind::of_bytes(&bytes)).or_else(|| Kind::of_name(&name));
         let kind = kind.ok_or_else(|| DumpError::UnknownFile { path: path.to_owned() })?;
+        page.begin(&name, Some(bytes.len() as u64));
         page.line(&format!("{name} ({} bytes)", bytes.len()));
         file(disk, path, kind, Content { bytes, checkpoint }, &mut page);
     }
-    Ok(Dump { text: page.text, is_damaged: page.is_damaged })
+    let is_damaged = page.sections.iter().any(|section| section.is_damaged);
+    Ok((Dump { text: page.text, is_damaged }, page.sections))
 }
 
 /// The kinds of files that a store has.
@@ -162,7 +188,7 @@ fn folder_note(name: &str) -> Option<&'static str> {
 #[derive(Debug, Default)]
 struct Page {
     text: String,
-    is_damaged: bool,
+    sections: Vec<Section>,
     /// Files of a store.
     files: usize,
     /// Inside a folder that may hold half of what was to be in it.
@@ -170,12 +196,22 @@ struct Page {
 }
 
 impl Page {
+    fn begin(&mut self, path: &str, bytes: Option<u64>) {
+        let text = self.text.len()..self.text.len();
+        self.sections.push(Section { path: path.to_owned(), bytes, is_damaged: false, text });
+    }
+
+    fn section(&mut self) -> &mut Section {
+        self.sections.last_mut().expect("a section begins before the first line")
+    }
+
     fn line(&mut self, text: &str) {
         // Names and subjects must not steer the terminal.
         for c in text.chars() {
             if c.is_control() { self.text.extend(c.escape_default()) } else { self.text.push(c) }
         }
         self.text.push('\n');
+        self.section().text.end = self.text.len();
     }
 
     /// What is not as it was written.
@@ -183,7 +219,7 @@ impl Page {
         if self.unfinished {
             return self.line(&format!("  not whole: {what}"));
         }
-        self.is_damaged = true;
+        self.section().is_damaged = true;
         self.line(&format!("  DAMAGED: {what}"));
     }
 }
@@ -199,6 +235,7 @@ fn folder(disk: &dyn Disk, dir: &Path, prefix: &str, page: &mut Page) {
     for entry in entries {
         let path = dir.join(&entry.name);
         let name = if prefix.is_empty() { entry.name.clone() } else { format!("{prefix}/{}", entry.name) };
+        page.begin(&name, (!entry.is_dir).then_some(entry.len));
         if crate::set_aside::is_part(&entry.name) {
             page.line(&name);
             page.line("  part of a corrupt store that was set aside; not read");

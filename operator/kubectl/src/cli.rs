@@ -28,11 +28,11 @@ pub(crate) struct Place {
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     /// List clusters, streams, buckets and consumers, and what each is waiting for
-    Status(Wide),
+    Status(ListArgs),
     /// Show the recovery progress and the last recovery of every replica
     Recovery(RecoveryArgs),
     /// Explain why objects are unhealthy or blocked
-    WhyBlocked(Wide),
+    WhyBlocked(ListArgs),
     /// Preview, pause or resume a rolling restart
     Roll(RollArgs),
     /// Replace a pod whose Kubernetes node is dead or whose store is unusable, keeping its old volume
@@ -52,6 +52,27 @@ pub(crate) struct Wide {
     pub(crate) all_namespaces: bool,
 }
 
+#[derive(Args, Clone, Copy, Debug)]
+pub(crate) struct Output {
+    /// Print the result as JSON
+    #[arg(long)]
+    pub(crate) json: bool,
+}
+
+impl Output {
+    pub(crate) fn choose(self, text: String, json: &serde_json::Value) -> String {
+        if self.json { format!("{json}\n") } else { text }
+    }
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct ListArgs {
+    #[command(flatten)]
+    pub(crate) wide: Wide,
+    #[command(flatten)]
+    pub(crate) output: Output,
+}
+
 #[derive(Args, Debug)]
 pub(crate) struct RecoveryArgs {
     /// Show only this object: a Stream's name, keyvalue/NAME or objectstore/NAME
@@ -62,6 +83,8 @@ pub(crate) struct RecoveryArgs {
     /// Show every change until all replicas have recovered
     #[arg(short, long)]
     pub(crate) watch: bool,
+    #[command(flatten)]
+    pub(crate) output: Output,
 }
 
 #[derive(Args, Debug)]
@@ -71,6 +94,8 @@ pub(crate) struct RollArgs {
     pub(crate) cluster: String,
     #[command(flatten)]
     pub(crate) what: RollWhat,
+    #[command(flatten)]
+    pub(crate) output: Output,
 }
 
 #[derive(Args, Clone, Copy, Debug)]
@@ -101,20 +126,30 @@ pub(crate) struct TransferArgs {
     /// StreamCluster of the --from node
     #[arg(long, value_name = "NAME", default_value = headwater_crds::DEFAULT_CLUSTER)]
     pub(crate) cluster: String,
+    #[command(flatten)]
+    pub(crate) output: Output,
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct ConvertArgs {
-    /// Manifest file, or `-` for standard input; accepts the output of
+    /// Manifest files or directories, or `-` for standard input; accepts the output of
     /// `kubectl get streams.jetstream.nats.io -A -o yaml`
-    #[arg(value_name = "FILE")]
-    pub(crate) file: PathBuf,
+    #[arg(value_name = "FILE", required_unless_present = "filename")]
+    pub(crate) file: Vec<PathBuf>,
+    /// Same as FILE, in kubectl's spelling; repeatable
+    #[arg(short, long, value_name = "FILE")]
+    pub(crate) filename: Vec<PathBuf>,
+    /// Also read the subdirectories of a directory
+    #[arg(short = 'R', long)]
+    pub(crate) recursive: bool,
     /// StreamCluster that the converted streams refer to
     #[arg(long, default_value = headwater_crds::DEFAULT_CLUSTER, value_name = "NAME")]
     pub(crate) cluster: String,
     /// Drop objects and fields that have no counterpart, even if that changes behavior
     #[arg(long)]
     pub(crate) accept_loss: bool,
+    #[command(flatten)]
+    pub(crate) output: Output,
 }
 
 #[cfg(test)]

@@ -3,17 +3,18 @@
 //! What means the same keeps its name. What has no counterpart and does not change which messages a stream keeps is left
 //! out, and a comment and a warning say so. What does change that is an error, unless the caller accepts the loss.
 
+pub(crate) mod command;
 mod fields;
 mod kinds;
 mod origins;
 #[cfg(test)]
 mod tests;
-mod yaml;
 
 use std::fmt;
 
+use headwater_admin::table::escape;
 use headwater_crds::{GoDuration, StreamSpec};
-use serde::Deserialize as _;
+use headwater_manifest::{File, Finding, FindingKind, Object};
 use serde_yaml::{Mapping, Value};
 
 use fields::{Fate, fate, says_nothing};
@@ -33,6 +34,7 @@ pub(crate) struct Options {
 pub(crate) struct Converted {
     /// YAML, one document per object.
     pub(crate) yaml: String,
+    pub(crate) objects: Vec<Value>,
     /// What was left out or spelled out, and why.
     pub(crate) warnings: Vec<Remark>,
 }
@@ -40,7 +42,7 @@ pub(crate) struct Converted {
 /// Something to say about one field of one document.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Remark {
-    /// Which document, such as `document 2 (Stream shop/orders)`.
+    /// Which document, such as `a.yaml, document 2 (Stream shop/orders)`.
     pub(crate) place: String,
     /// Path of the field; empty for the whole document.
     pub(crate) field: String,
@@ -65,22 +67,22 @@ const STALE_ANNOTATIONS: [&str; 5] = [
     "stream.nats.io/state",
 ];
 
-/// Converts every NACK object in `text`, be it of manifests or what `kubectl get -o yaml` printed.
+/// Converts every NACK object in `files`, be it of manifests or what `kubectl get -o yaml` printed.
 ///
 /// # Errors
 /// Everything that is wrong, in all documents at once; then nothing is converted.
-pub(crate) fn convert(text: &str, options: &Options) -> Result<Converted, Vec<Remark>> {
+pub(crate) fn convert(files: &[File], options: &Options) -> Result<Converted, Vec<Remark>> {
     let mut work = Work { options, done: Converted::default(), problems: Vec::new() };
-    for (index, document) in serde_yaml::Deserializer::from_str(text).enumerate() {
-        let place = format!("document {}", index + 1);
-        match Value::deserialize(document) {
-            Ok(Value::Null) => {}
-            Ok(value) => work.object(&place, &value),
-            Err(why) => {
-                // What follows cannot be told from the rest of this one.
-                work.problem(&place, "", format!("is not YAML: {why}"));
-                break;
+    for object in files.iter().flat_map(headwater_manifest::read) {
+        match object {
+            Ok(object) => {
+                let before = work.problems.len();
+                work.object(&object);
+                for problem in &mut work.problems[before..] {
+                    problem.message.extend(object.line_of(&problem.field).map(|line| format!(" (line {line})")));
+                }
             }
+            Err(unreadable) => work.problem(&unreadable.place, "", unreadable.message),
         }
     }
     if work.problems.is_empty() && work.done.yaml.is_empty() {
@@ -91,6 +93,11 @@ pub(crate) fn convert(text: &str, options: &Options) -> Result<Converted, Vec<Re
         );
     }
     if work.problems.is_empty() { Ok(work.done) } else { Err(work.problems) }
+}
+
+/// YAML 1.1 also ends a comment at Unicode's line and paragraph separators.
+fn one_line(text: &str) -> String {
+    escape(&text.replace(['\n', '\u{2028}', '\u{2029}'], " "))
 }
 
 struct Work<'a> {
@@ -108,29 +115,20 @@ impl Work<'_> {
         self.done.warnings.push(Remark { place: place.to_owned(), field: field.to_owned(), message });
     }
 
-    fn object(&mut self, place: &str, value: &Value) {
-        let text = |key: &str| value.get(key).and_then(Value::as_str).unwrap_or_default();
-        let (group, kind) = (text("apiVersion").split('/').next().unwrap_or_default(), text("kind"));
-        if kind.ends_with("List")
-            && let Some(Value::Sequence(items)) = value.get("items")
-        {
-            for (index, item) in items.iter().enumerate() {
-                self.object(&format!("{place}, item {}", index + 1), item);
-            }
-            return;
-        }
-        let metadata = |key: &str| value.get("metadata").and_then(|metadata| metadata.get(key)).and_then(Value::as_str);
-        let name = match (metadata("namespace"), metadata("name")) {
+    fn object(&mut self, object: &Object) {
+        let (place, kind) = (&object.place, object.kind.as_str());
+        let name = match (object.metadata("namespace"), object.metadata("name")) {
             (Some(namespace), Some(name)) => format!("{namespace}/{name}"),
             (_, name) => name.unwrap_or("without a name").to_owned(),
         };
         let place = format!("{place} ({} {name})", if kind.is_empty() { "object" } else { kind });
-        let why = match (group, Kind::parse(kind)) {
-            ("jetstream.nats.io", Some(kind)) => return self.manifest(kind, &place, value),
+        let why = match (object.group(), Kind::parse(kind)) {
+            ("jetstream.nats.io", Some(kind)) => return self.manifest(kind, &place, object),
             ("jetstream.nats.io", None) if kind == "Account" => {
                 "NACK's Account holds connection settings, while Headwater's defines an account and its limits"
             }
             ("jetstream.nats.io", None) => "there is no such kind here",
+            ("", Some(_)) => return self.problem(&place, "apiVersion", "is missing".to_owned()),
             _ => return self.warn(&place, "", "left out: it is not NACK's".to_owned()),
         };
         self.lose(&place, "", why);
@@ -145,17 +143,39 @@ impl Work<'_> {
         }
     }
 
-    fn manifest(&mut self, kind: Kind, place: &str, value: &Value) {
+    /// Returns the wrong types within `spec` unreported. Those fields are NACK's, so [`Self::spec`] judges them.
+    fn read(&mut self, kind: Kind, place: &str, source: &Object) -> (Value, Vec<Finding>) {
+        let (value, findings) = source.conform(kind.nack_schema());
+        let mut wrong_types = Vec::new();
+        for finding in findings {
+            if finding.kind == FindingKind::Warning {
+                self.warn(place, &finding.field, finding.message);
+            } else if !finding.field.starts_with("spec.") || value.get(&finding.field).is_some() {
+                self.problem(place, &finding.field, finding.message);
+            } else if finding.kind == FindingKind::Invalid {
+                wrong_types.push(finding);
+            }
+        }
+        (value, wrong_types)
+    }
+
+    fn manifest(&mut self, kind: Kind, place: &str, source: &Object) {
         let problems = self.problems.len();
         let remarks = self.done.warnings.len();
+        let (value, wrong_types) = self.read(kind, place, source);
         let metadata = self.metadata(place, value.get("metadata"));
         let spec = match value.get("spec") {
             Some(Value::Mapping(spec)) => self.spec(kind, place, spec),
-            _ => {
-                self.problem(place, "spec", "is missing".to_owned());
-                return;
-            }
+            // `read` has reported the wrong type.
+            Some(_) => return,
+            None => return self.problem(place, "spec", "is missing".to_owned()),
         };
+        // Where both object to a field, the reader's message is clearer than serde's.
+        for problem in &mut self.problems[problems..] {
+            if let Some(finding) = wrong_types.iter().find(|finding| finding.field == problem.field) {
+                problem.message.clone_from(&finding.message);
+            }
+        }
         let mut object = Mapping::new();
         object.insert("apiVersion".into(), format!("{}/{}", headwater_crds::GROUP, headwater_crds::VERSION).into());
         object.insert("kind".into(), kind.name().into());
@@ -167,12 +187,13 @@ impl Work<'_> {
         }
         let comments: Vec<String> = self.done.warnings[remarks..]
             .iter()
-            .map(|remark| format!("# {}: {}\n", remark.field, remark.message.replace('\n', " ")))
+            .map(|remark| format!("# {}: {}\n", one_line(&remark.field), one_line(&remark.message)))
             .collect();
-        match yaml::to_string(&object) {
+        match headwater_manifest::to_yaml(&object) {
             Ok(yaml) => {
                 let divider = if self.done.yaml.is_empty() { "" } else { "---\n" };
                 self.done.yaml.push_str(&format!("{divider}{}{yaml}", comments.concat()));
+                self.done.objects.push(object);
             }
             Err(why) => self.problem(place, "", why.to_string()),
         }
@@ -203,6 +224,13 @@ impl Work<'_> {
             }
             kept.insert(key.into(), value);
         }
+        let list = |key: &str| metadata.and_then(|metadata| metadata[key].as_sequence()).into_iter().flatten();
+        if list("ownerReferences").next().is_some() {
+            self.warn(place, "metadata.ownerReferences", "left out: they own the NACK object".to_owned());
+        }
+        for finalizer in list("finalizers").filter_map(Value::as_str).filter(|name| !name.contains("nats.io")) {
+            self.warn(place, "metadata.finalizers", format!("left out: {finalizer} guards the NACK object"));
+        }
         if !kept.contains_key("name") && !kept.contains_key("generateName") {
             self.problem(place, "metadata.name", "is missing".to_owned());
         }
@@ -220,6 +248,8 @@ impl Work<'_> {
             match fate(kind, key, value) {
                 Fate::Nothing => {}
                 Fate::Same => self.copy(kind, place, key, value.clone(), &mut spec),
+                Fate::Nested(names) if says_nothing(value) => drop(self.nested(kind, place, &field, value, names)),
+                Fate::Origins if says_nothing(value) => drop(self.origins(kind, place, &field, value)),
                 Fate::Nested(names) => {
                     let value = self.nested(kind, place, &field, value, names);
                     self.copy(kind, place, key, value, &mut spec);
@@ -239,7 +269,10 @@ impl Work<'_> {
                 Fate::Nanoseconds(ns) => {
                     self.copy(kind, place, key, GoDuration::from_nanos(ns).to_string().into(), &mut spec)
                 }
-                Fate::Unknown => self.problem(place, &field, format!("is no field of NACK's {}", kind.name())),
+                Fate::Invalid(why) => self.problem(place, &field, why.to_owned()),
+                Fate::Unknown => {
+                    self.problem(place, &field, format!("is no field of NACK's {}; correct or remove it", kind.name()))
+                }
             }
         }
         if !spec.contains_key("mirror") && spec.shift_remove("mirrorDirect").is_some() {
@@ -252,7 +285,7 @@ impl Work<'_> {
         }
         if kind == Kind::Stream && !spec.contains_key("storage") {
             spec.insert("storage".into(), "memory".into());
-            let why = "was not set, which is memory to NACK and file here; with file, messages survive a restart of all nodes";
+            let why = "was not set, which is memory to NACK and file here; Headwater keeps both kinds in files";
             self.warn(place, "spec.storage", why.to_owned());
         }
         if !spec.contains_key("deletionPolicy") {
@@ -286,9 +319,11 @@ impl Work<'_> {
                 None if (field, key) == ("spec.placement", "cluster") => {
                     self.warn(place, "spec.placement.cluster", "left out: clusterRef selects the cluster".to_owned());
                 }
-                None => {
-                    self.problem(place, &format!("{field}.{key}"), format!("is no field of NACK's {}", kind.name()))
-                }
+                None => self.problem(
+                    place,
+                    &format!("{field}.{key}"),
+                    format!("is no field of NACK's {}; correct or remove it", kind.name()),
+                ),
             }
         }
         new.into()

@@ -6,7 +6,7 @@ use headwater_crds::StreamCluster;
 use headwater_plan::wire::{GroupReport, StreamDelete};
 use headwater_plan::{ACCOUNT, Request};
 
-use crate::cli::Wide;
+use crate::cli::{Output, Wide};
 use crate::nodes;
 use crate::objects::Kubernetes;
 
@@ -18,6 +18,8 @@ pub(crate) struct DiscardLostArgs {
     /// StreamCluster of the stream (default: the only one in the namespace)
     #[arg(long, value_name = "NAME")]
     cluster: Option<String>,
+    #[command(flatten)]
+    output: Output,
 }
 
 pub(crate) async fn run(kubernetes: &Kubernetes, args: &DiscardLostArgs) -> anyhow::Result<String> {
@@ -44,7 +46,8 @@ pub(crate) async fn run(kubernetes: &Kubernetes, args: &DiscardLostArgs) -> anyh
         let delete = StreamDelete { owner: entry.owner, generation: entry.generation, fence };
         client.send(url, account, stream, &Request::Delete(delete)).await?;
         nodes::release_fence(&client, url).await;
-        return Ok(format!("deleted the lost stream {name}; {next}\n"));
+        let result = serde_json::json!({"account": account, "stream": stream, "deleted": true});
+        return Ok(args.output.choose(format!("deleted the lost stream {name}; {next}\n"), &result));
     }
     bail!("no reachable node reports a JetStream stream {name} as lost; nothing was deleted")
 }

@@ -12,14 +12,15 @@ mod roll;
 mod show;
 mod transfer;
 
-use std::io::{Read as _, Write as _};
+use std::io::{ErrorKind, Write as _};
 use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::Context as _;
 use clap::Parser as _;
+use headwater_admin::table::printable;
 
-use cli::{Cli, Command, ConvertArgs, RecoveryArgs, RollArgs};
+use cli::{Cli, Command, ListArgs, RecoveryArgs, RollArgs};
 use objects::Kubernetes;
 
 /// Pause between two looks with `--watch`.
@@ -28,7 +29,7 @@ const PACE: Duration = Duration::from_secs(2);
 fn main() -> ExitCode {
     let cli = Cli::parse();
     let result = match &cli.command {
-        Command::Convert(args) => convert(args),
+        Command::Convert(args) => convert::command::run(args),
         _ => run(&cli),
     };
     match result {
@@ -58,11 +59,19 @@ fn said(error: &anyhow::Error) -> String {
 
 /// Writes to standard error; that nobody reads it is no reason to fail.
 fn tell(text: &str) {
-    let _ = std::io::stderr().write_all(text.as_bytes());
+    let _ = std::io::stderr().write_all(printable(text).as_bytes());
 }
 
+/// A closed pipe is no error: the reader has seen enough.
 fn print(text: &str) -> anyhow::Result<()> {
-    std::io::stdout().write_all(text.as_bytes()).context("standard output is closed")
+    print_if_open(text).map(drop)
+}
+
+fn print_if_open(text: &str) -> anyhow::Result<bool> {
+    match std::io::stdout().write_all(printable(text).as_bytes()) {
+        Err(error) if error.kind() == ErrorKind::BrokenPipe => Ok(false),
+        written => written.map(|()| true).context("cannot write to standard output"),
+    }
 }
 
 fn run(cli: &Cli) -> anyhow::Result<ExitCode> {
@@ -75,14 +84,20 @@ fn run(cli: &Cli) -> anyhow::Result<ExitCode> {
 async fn ask(cli: &Cli) -> anyhow::Result<ExitCode> {
     let kubernetes = Kubernetes::connect(&cli.place).await?;
     match &cli.command {
-        Command::Status(wide) => {
+        Command::Status(args) | Command::WhyBlocked(args) if args.output.json => {
+            let objects = kubernetes.read(args.wide).await?;
+            let (consumers, access) = (kubernetes.consumers(args.wide).await?, kubernetes.access(args.wide).await?);
+            let only_blocked = matches!(cli.command, Command::WhyBlocked(_));
+            print(&format!("{}\n", show::json::status(&objects, &consumers, &access, only_blocked)))?;
+        }
+        Command::Status(ListArgs { wide, .. }) => {
             let objects = kubernetes.read(*wide).await?;
             print(&objects.nothing().unwrap_or_else(|| show::status(&objects)))?;
             print(&show::consumers::status(&objects, &kubernetes.consumers(*wide).await?))?;
             let (accounts, users) = kubernetes.access(*wide).await?;
             print(&show::access::status(&objects, &accounts, &users))?;
         }
-        Command::WhyBlocked(wide) => {
+        Command::WhyBlocked(ListArgs { wide, .. }) => {
             let objects = kubernetes.read(*wide).await?;
             let mut blocked = objects.nothing().unwrap_or_else(|| show::blocked(&objects));
             blocked.push_str(&show::consumers::blocked(&objects, &kubernetes.consumers(*wide).await?));
@@ -95,7 +110,7 @@ async fn ask(cli: &Cli) -> anyhow::Result<ExitCode> {
         Command::Roll(args) => roll(&kubernetes, args).await?,
         Command::DiscardLost(args) => print(&discard_lost::run(&kubernetes, args).await?)?,
         Command::TransferLeader(args) => print(&Box::pin(transfer::run(&kubernetes, args)).await?)?,
-        Command::Convert(args) => return convert(args),
+        Command::Convert(args) => return convert::command::run(args),
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -114,11 +129,10 @@ async fn recovery(kubernetes: &Kubernetes, args: &RecoveryArgs) -> anyhow::Resul
             }
         }
         let (text, recovered) = show::recovery(&objects);
-        if text != last {
-            print(&text)?;
-            last = text;
-        }
-        if recovered || !args.watch {
+        let text = args.output.choose(text, &show::json::recovery(&objects, recovered));
+        let is_open = text == last || print_if_open(&text)?;
+        last = text;
+        if recovered || !args.watch || !is_open {
             return Ok(if recovered { ExitCode::SUCCESS } else { ExitCode::FAILURE });
         }
         tokio::time::sleep(PACE).await;
@@ -128,36 +142,10 @@ async fn recovery(kubernetes: &Kubernetes, args: &RecoveryArgs) -> anyhow::Resul
 async fn roll(kubernetes: &Kubernetes, args: &RollArgs) -> anyhow::Result<()> {
     let cluster = kubernetes.cluster(&args.cluster).await?;
     if args.what.dry_run {
-        return print(&roll::dry_run(kubernetes, &cluster).await?);
+        return print(&roll::dry_run(kubernetes, &cluster, args.output).await?);
     }
     roll::check_managed(&cluster)?;
     kubernetes.pause(&args.cluster, args.what.pause).await?;
-    print(if args.what.pause { "paused; a restart in progress still finishes\n" } else { "resumed\n" })
-}
-
-#[expect(clippy::disallowed_methods, reason = "a manifest, not a store")]
-fn convert(args: &ConvertArgs) -> anyhow::Result<ExitCode> {
-    let mut text = String::new();
-    if args.file.as_os_str() == "-" {
-        std::io::stdin().read_to_string(&mut text).context("standard input cannot be read")?;
-    } else {
-        text =
-            std::fs::read_to_string(&args.file).with_context(|| format!("{} cannot be read", args.file.display()))?;
-    }
-    let options = convert::Options { cluster: args.cluster.clone(), accept_loss: args.accept_loss };
-    match convert::convert(&text, &options) {
-        Ok(converted) => {
-            for warning in &converted.warnings {
-                tell(&format!("warning: {warning}\n"));
-            }
-            print(&converted.yaml)?;
-            Ok(ExitCode::SUCCESS)
-        }
-        Err(problems) => {
-            for problem in &problems {
-                tell(&format!("error: {problem}\n"));
-            }
-            Ok(ExitCode::FAILURE)
-        }
-    }
+    let text = if args.what.pause { "paused; a restart in progress still finishes\n" } else { "resumed\n" };
+    print(&args.output.choose(text.to_owned(), &serde_json::json!({"paused": args.what.pause})))
 }

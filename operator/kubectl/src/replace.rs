@@ -5,7 +5,9 @@ use clap::Args;
 use headwater_plan::redundancy::ReplaceCheck;
 use headwater_plan::replace::{Member, Trigger, decide};
 use headwater_replace::survey;
+use serde_json::json;
 
+use crate::cli::Output;
 use crate::nodes;
 use crate::objects::Kubernetes;
 
@@ -20,6 +22,8 @@ pub(crate) struct ReplaceArgs {
     /// Run the checks, but change nothing
     #[arg(long)]
     dry_run: bool,
+    #[command(flatten)]
+    output: Output,
 }
 
 /// Returns what was done.
@@ -50,13 +54,20 @@ pub(crate) async fn run(kubernetes: &Kubernetes, args: &ReplaceArgs) -> anyhow::
         "{pod} is not replaced, because data could be lost. To replace it anyway, add --accept-loss"
     );
     let volume = target.volume();
+    let at_risk = check.ok().map(|check| check.at_risk.iter().map(ToString::to_string).collect::<Vec<_>>());
+    let result = json!({"pod": pod, "replaced": !args.dry_run, "keptVolume": volume, "atRisk": at_risk});
     if args.dry_run {
-        return Ok(format!("{pod} would be replaced, and PersistentVolume {volume} kept\n"));
+        return Ok(args
+            .output
+            .choose(format!("{pod} would be replaced, and PersistentVolume {volume} kept\n"), &result));
     }
     target.replace(&kubernetes.client).await.context("the replacement did not finish, and can be repeated")?;
-    Ok(format!(
-        "{pod} restarts with an empty volume; PersistentVolume {volume} is kept\n\
+    Ok(args.output.choose(
+        format!(
+            "{pod} restarts with an empty volume; PersistentVolume {volume} is kept\n\
          Follow its recovery with: kubectl headwater recovery --watch -n {namespace}\n"
+        ),
+        &result,
     ))
 }
 

@@ -7,13 +7,16 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::bail;
 use futures::future::join_all;
+use serde_json::{Value, json};
 
 use headwater_admin_client::AdminClient;
+use headwater_crds::cluster::RolloutFailure;
 use headwater_crds::{RolloutStrategy, StreamCluster};
 use headwater_plan::Now;
 use headwater_plan::roll::revisions::Revisions;
 use headwater_plan::roll::{self, ClusterView, Decision, NodeAnswers, PodView, RollStep, Settings, Trial};
 
+use crate::cli::Output;
 use crate::nodes::{self, Node};
 use crate::objects::Kubernetes;
 
@@ -21,7 +24,11 @@ use crate::objects::Kubernetes;
 ///
 /// # Errors
 /// If the cluster's pods are not the operator's, or the API server does not answer.
-pub(crate) async fn dry_run(kubernetes: &Kubernetes, cluster: &StreamCluster) -> anyhow::Result<String> {
+pub(crate) async fn dry_run(
+    kubernetes: &Kubernetes,
+    cluster: &StreamCluster,
+    output: Output,
+) -> anyhow::Result<String> {
     check_managed(cluster)?;
     let name = cluster.metadata.name.as_deref().unwrap_or_default();
     let ways = nodes::all(kubernetes, cluster).await?;
@@ -53,6 +60,9 @@ pub(crate) async fn dry_run(kubernetes: &Kubernetes, cluster: &StreamCluster) ->
     let trial = Trial { view: &view, pods: &pods, canary_ms: rollout.canary_duration_ms(), written: &written, now };
     let planned = roll::decide(&trial.aim(&state), None, now);
     let decision = trial.gate(&mut state, planned, None);
+    if output.json {
+        return Ok(format!("{}\n", to_json(&decision, state.abandoned())));
+    }
     let Some(failure) = state.abandoned() else { return Ok(render(&decision)) };
     let rest = match decision.step {
         RollStep::Done => "every pod has the last good revision\n".to_owned(),
@@ -87,6 +97,21 @@ async fn ask(client: &AdminClient, node: &Node) -> NodeAnswers {
 fn now() -> Now {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     Now::from_unix_ms(i64::try_from(since.as_millis()).unwrap_or(i64::MAX))
+}
+
+fn to_json(decision: &Decision, failure: Option<&RolloutFailure>) -> Value {
+    let (next, waits) = match &decision.step {
+        RollStep::Done => (None, Vec::new()),
+        RollStep::Wait { why } => (None, why.iter().map(ToString::to_string).collect()),
+        RollStep::Grant { pod }
+        | RollStep::TransferLeaders { pod, .. }
+        | RollStep::Evict { pod, .. }
+        | RollStep::DeleteBroken { pod, .. } => (Some(pod), Vec::new()),
+    };
+    json!({
+        "done": matches!(decision.step, RollStep::Done), "next": next, "waits": waits,
+        "order": decision.order, "interrupts": decision.interrupts, "failure": failure,
+    })
 }
 
 fn render(decision: &Decision) -> String {

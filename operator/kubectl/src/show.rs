@@ -2,6 +2,7 @@
 
 pub(crate) mod access;
 pub(crate) mod consumers;
+pub(crate) mod json;
 #[cfg(test)]
 mod tests;
 

@@ -4,6 +4,7 @@ use anyhow::{Context as _, bail};
 use headwater_admin_client::AdminClient;
 use headwater_plan::Request;
 use headwater_plan::wire::{LeadershipTransfer, Maintenance};
+use serde_json::json;
 
 use crate::cli::TransferArgs;
 use crate::nodes::{self, Node};
@@ -15,7 +16,7 @@ const MAINTENANCE_MS: u64 = 60_000;
 /// Hands over; the text says what was asked for.
 pub(crate) async fn run(kubernetes: &Kubernetes, args: &TransferArgs) -> anyhow::Result<String> {
     let Some(name) = &args.stream else {
-        return everything(kubernetes, &args.cluster, args.from.as_deref().unwrap_or_default()).await;
+        return everything(kubernetes, args, args.from.as_deref().unwrap_or_default()).await;
     };
     let stream = kubernetes.stream(name).await?;
     let cluster = kubernetes.cluster(&stream.spec.cluster_ref.name).await?;
@@ -33,8 +34,9 @@ pub(crate) async fn run(kubernetes: &Kubernetes, args: &TransferArgs) -> anyhow:
         }
     }
     let (from, url) = leader.with_context(|| format!("no node that answers leads {server_name}"))?;
+    let result = json!({"account": account, "stream": server_name, "from": from, "to": args.to});
     if args.to.as_ref() == Some(&from) {
-        return Ok(format!("{from} leads {server_name} already\n"));
+        return Ok(args.output.choose(format!("{from} leads {server_name} already\n"), &result));
     }
     let body = LeadershipTransfer {
         account: account.to_owned(),
@@ -45,17 +47,21 @@ pub(crate) async fn run(kubernetes: &Kubernetes, args: &TransferArgs) -> anyhow:
     };
     client.send(&url, account, &server_name, &Request::Transfer(body)).await?;
     let to = args.to.as_deref().unwrap_or("the most caught up replica");
-    Ok(format!("{from} is transferring leadership of {server_name} to {to}\n"))
+    Ok(args.output.choose(format!("{from} is transferring leadership of {server_name} to {to}\n"), &result))
 }
 
-async fn everything(kubernetes: &Kubernetes, cluster: &str, from: &str) -> anyhow::Result<String> {
-    let cluster = kubernetes.cluster(cluster).await?;
+async fn everything(kubernetes: &Kubernetes, args: &TransferArgs, from: &str) -> anyhow::Result<String> {
+    let cluster = kubernetes.cluster(&args.cluster).await?;
     let client = nodes::admin(kubernetes, &cluster).await?;
     let ways = nodes::all(kubernetes, &cluster).await?;
     let url = find(&client, &ways, from).await?;
     let order = Maintenance { ttl_ms: MAINTENANCE_MS, fence: nodes::fence(&client, &url).await? };
     client.maintenance(&url, &order).await?;
-    Ok(format!("{from} is transferring all leadership, and leads nothing for {} s\n", MAINTENANCE_MS / 1_000))
+    let result = json!({"from": from, "maintenanceMs": MAINTENANCE_MS});
+    Ok(args.output.choose(
+        format!("{from} is transferring all leadership, and leads nothing for {} s\n", MAINTENANCE_MS / 1_000),
+        &result,
+    ))
 }
 
 /// The address of a node; one of an external cluster is known by its own name only.

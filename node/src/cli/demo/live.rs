@@ -1,5 +1,6 @@
 //! The demo's output: permanent lines on stdout, and below them a progress bar on stderr.
 
+use std::io::IsTerminal as _;
 use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressState, ProgressStyle};
@@ -7,41 +8,54 @@ use indicatif::{ProgressBar, ProgressState, ProgressStyle};
 /// The width of the bar in characters.
 const BAR: usize = 30;
 
-/// Without a terminal, progress is printed as plain lines when it changes significantly.
+/// Without a terminal, it prints one line per event.
 pub(super) struct Live {
     wanted: u64,
+    /// Leaves standard output to the JSON result.
+    to_stderr: bool,
     /// Exists from the first [`Live::draw`] until [`Live::clear`].
     bar: Option<ProgressBar>,
-    /// The tenth of the load and the key that were last printed without a terminal.
-    printed: Option<(u64, String)>,
+    /// The progress and the replicas' states that were last printed without a terminal.
+    quarters: u64,
+    states: Vec<String>,
 }
 
 impl Live {
     /// `wanted` is the number of messages to publish.
-    pub(super) fn new(wanted: u64) -> Self {
-        Self { wanted, bar: None, printed: None }
+    pub(super) fn new(wanted: u64, to_stderr: bool) -> Self {
+        Self { wanted, to_stderr, bar: None, quarters: 0, states: Vec::new() }
     }
 
     /// Prints a permanent line.
     pub(super) fn say(&self, line: &str) {
+        let write = || if self.to_stderr { eprintln!("{line}") } else { println!("{line}") };
         match &self.bar {
-            Some(bar) => bar.suspend(|| println!("{line}")),
-            None => println!("{line}"),
+            Some(bar) => bar.suspend(write),
+            None => write(),
         }
     }
 
-    /// Shows `table` above the bar. Without a terminal, it prints once per tenth of the load and when `key` changes.
-    pub(super) fn draw(&mut self, acknowledged: u64, table: String, key: String) {
-        let bar = self.bar.get_or_insert_with(|| ProgressBar::new(self.wanted).with_style(style()));
+    /// Shows `table` above the bar. Without a terminal, prints each quarter of the load and the `states` that changed.
+    pub(super) fn draw(&mut self, acknowledged: u64, table: String, states: Vec<String>) {
+        let bar = self.bar.get_or_insert_with(|| match std::io::stdout().is_terminal() {
+            true => ProgressBar::new(self.wanted).with_style(style()),
+            false => ProgressBar::hidden(),
+        });
         if !bar.is_hidden() {
             bar.set_position(acknowledged);
             bar.set_message(table);
             return;
         }
-        let state = Some((share(acknowledged, self.wanted, 10), key));
-        if self.printed != state {
-            self.printed = state;
-            println!("{table}{}", plain_line(acknowledged, self.wanted, bar.elapsed()));
+        let (quarters, elapsed) = ((acknowledged * 4 / self.wanted).min(4), bar.elapsed());
+        if std::mem::replace(&mut self.quarters, quarters) != quarters {
+            self.say(&format!("  {}", counts(acknowledged, self.wanted, elapsed)));
+        }
+        if !states.is_empty() {
+            let before = std::mem::replace(&mut self.states, states);
+            self.states
+                .iter()
+                .filter(|state| !before.contains(state))
+                .for_each(|state| self.say(&format!("  {state}")));
         }
     }
 
@@ -62,16 +76,6 @@ fn style() -> ProgressStyle {
         .expect("the template is constant")
         .progress_chars("#.")
         .with_key("counts", write_counts)
-}
-
-/// The progress line for a log file, to which indicatif does not draw.
-fn plain_line(acknowledged: u64, wanted: u64, elapsed: Duration) -> String {
-    let filled = "#".repeat(share(acknowledged, wanted, BAR as u64) as usize);
-    format!("[{filled:.<BAR$}] {}", counts(acknowledged, wanted, elapsed))
-}
-
-fn share(done: u64, wanted: u64, steps: u64) -> u64 {
-    (done.saturating_mul(steps) / wanted.max(1)).min(steps)
 }
 
 fn counts(acknowledged: u64, wanted: u64, elapsed: Duration) -> String {
@@ -101,17 +105,5 @@ mod tests {
         for (n, text) in [(0, "0"), (999, "999"), (1_000, "1 000"), (12_345_678, "12 345 678")] {
             assert_eq!(grouped(n), text);
         }
-    }
-
-    #[test]
-    fn the_bar_fills_up_and_stays_in_its_bounds() {
-        for (confirmed, full) in [(0, 0), (500, 15), (1_000, 30), (5_000, 30)] {
-            let text = plain_line(confirmed, 1_000, Duration::ZERO);
-            assert_eq!(text.matches('#').count(), full, "{text}");
-        }
-        assert_eq!(
-            plain_line(100, 1_000, Duration::from_secs(2)),
-            "[###...........................] 100 of 1 000 acknowledged, 50 a second"
-        );
     }
 }

@@ -5,7 +5,6 @@ use headwater_crds::{
 };
 use headwater_plan::consumer::DesiredConsumer;
 use headwater_plan::{Desired, Problems};
-use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 /// A validated manifest.
@@ -14,10 +13,8 @@ pub(super) enum Valid {
     Consumer(DesiredConsumer),
 }
 
-pub(super) trait Kind: Serialize + DeserializeOwned {
+pub(super) trait Kind: DeserializeOwned {
     type Spec: DeserializeOwned;
-
-    fn has_name(&self) -> bool;
 
     /// A missing name gets a placeholder, so that the other problems are found too.
     fn validate(self) -> Result<Valid, Problems>;
@@ -27,10 +24,6 @@ macro_rules! kind {
     ($kind:ty, $spec:ty, $validate:path, $valid:path) => {
         impl Kind for $kind {
             type Spec = $spec;
-
-            fn has_name(&self) -> bool {
-                self.metadata.name.is_some()
-            }
 
             fn validate(mut self) -> Result<Valid, Problems> {
                 self.metadata.name.get_or_insert_with(|| "unnamed".to_owned());

@@ -23,7 +23,7 @@ pub(super) fn summary(disk: &dyn Disk, dir: &Path, page: &mut Page) {
             format!("torn in segment {segment} at {offset}{later}")
         }
         ScanEnd::Corrupt(damage) => {
-            page.is_damaged = true;
+            page.section().is_damaged = true;
             format!("DAMAGED: {damage}")
         }
     };

@@ -21,6 +21,8 @@ pub(super) enum Fate {
     LeftOut(&'static str),
     /// A mirror, or a list of sources.
     Origins,
+    /// NACK would reject the value.
+    Invalid(&'static str),
     /// NACK has no such field.
     Unknown,
 }
@@ -31,18 +33,29 @@ const BY_CLIENT: &str =
 
 pub(super) fn fate(kind: Kind, field: &str, value: &Value) -> Fate {
     match (field, value) {
-        (_, Value::Null) => Fate::Nothing,
         ("preventDelete", Value::Bool(true)) => Fate::Becomes("deletionPolicy", "Retain", None),
         ("preventUpdate", Value::Bool(true)) => Fate::Becomes("updatePolicy", "CreateOnly", None),
+        ("preventDelete" | "preventUpdate", _) if says_nothing(value) => Fate::Nothing,
+        // Copying reports the wrong type.
+        ("preventDelete" | "preventUpdate", _) => Fate::Same,
         // An empty text is how NACK's CRD writes "unset".
-        (_, Value::String(text)) if text.is_empty() => Fate::Nothing,
+        (_, Value::String(text)) if text.is_empty() => match fate(kind, field, &Value::Bool(true)) {
+            Fate::Unknown => Fate::LeftOut("it is unknown, and empty"),
+            _ => Fate::Nothing,
+        },
         ("discardPerSubject" | "denyDelete" | "denyPurge" | "allowRollup" | "allowDirect", _)
             if kind == Kind::Stream =>
         {
             Fate::Same
         }
         ("description" | "metadata", _) => Fate::Same,
-        _ if says_nothing(value) && fate(kind, field, &Value::Bool(true)) != Fate::Unknown => Fate::Nothing,
+        // An object is walked even if it sets nothing, because it may have unknown fields.
+        _ if says_nothing(value)
+            && !is_walked(field, value)
+            && fate(kind, field, &Value::Bool(true)) != Fate::Unknown =>
+        {
+            Fate::Nothing
+        }
         ("account", _) => Fate::LeftOut("NACK's Account is a connection; set spec.account unless this belongs in $G"),
         ("creds" | "nkey" | "servers" | "tls" | "tlsFirst" | "jsDomain", _) => Fate::LeftOut(CONNECTION),
         _ => match kind {
@@ -51,6 +64,10 @@ pub(super) fn fate(kind: Kind, field: &str, value: &Value) -> Fate {
             Kind::KeyValue | Kind::ObjectStore => of_bucket(kind, field, value),
         },
     }
+}
+
+fn is_walked(field: &str, value: &Value) -> bool {
+    value.is_mapping() && matches!(field, "placement" | "republish" | "subjectTransform" | "mirror")
 }
 
 fn of_consumer(field: &str, value: &Value) -> Fate {
@@ -94,9 +111,12 @@ fn of_stream(field: &str, value: &Value) -> Fate {
         ("firstSequence", Value::Number(first)) if first.as_f64().is_some_and(|first| first <= 1.0) => Fate::Nothing,
         ("compression", Value::String(kind)) if kind == "none" => Fate::Nothing,
         ("persistMode", Value::String(mode)) if mode == "default" => Fate::Nothing,
+        ("persistMode", _) => Fate::Invalid("must be default or async"),
         ("maxConsumers" | "noAck" | "sealed" | "consumerLimits" | "allowAtomicPublish", _) => Fate::LeftOut(BY_CLIENT),
         ("placement", _) => Fate::Nested(&[("tags", "tags")]),
-        ("compression", _) => Fate::LeftOut("large payloads are always compressed"),
+        ("compression", _) => {
+            Fate::LeftOut("it has no effect; payloads of 1 KiB to 1 MiB are compressed if that saves space")
+        }
         ("mirrorDirect", _) => Fate::Same,
         ("mirror" | "sources", _) => Fate::Origins,
         ("subjectTransform", _) => Fate::Nested(&[("source", "source"), ("dest", "dest")]),

@@ -1,5 +1,7 @@
 //! The kinds that are converted, and their validation.
 
+use std::sync::LazyLock;
+
 use headwater_crds::{
     Consumer, ConsumerSpec, KeyValue, KeyValueSpec, ObjectStore, ObjectStoreSpec, Stream, StreamSpec,
 };
@@ -17,8 +19,10 @@ pub(super) enum Kind {
 }
 
 impl Kind {
+    const ALL: [Self; 4] = [Self::Stream, Self::Consumer, Self::KeyValue, Self::ObjectStore];
+
     pub(super) fn parse(name: &str) -> Option<Self> {
-        [Self::Stream, Self::Consumer, Self::KeyValue, Self::ObjectStore].into_iter().find(|kind| kind.name() == name)
+        Self::ALL.into_iter().find(|kind| kind.name() == name)
     }
 
     pub(super) fn name(self) -> &'static str {
@@ -28,6 +32,20 @@ impl Kind {
             Self::KeyValue => "KeyValue",
             Self::ObjectStore => "ObjectStore",
         }
+    }
+
+    /// Our schema, which tells the reader where NACK has strings too.
+    pub(super) fn nack_schema(self) -> &'static serde_json::Value {
+        static SCHEMAS: LazyLock<[serde_json::Value; 4]> = LazyLock::new(|| {
+            Kind::ALL.map(|kind| {
+                let mut schema = headwater_manifest::schema(kind.name()).expect("the kind has a CRD").clone();
+                if let Some(nanoseconds) = schema.pointer_mut("/properties/spec/properties/limitMarkerTtl/type") {
+                    *nanoseconds = "integer".into();
+                }
+                schema
+            })
+        });
+        &SCHEMAS[self as usize]
     }
 
     /// Checks the types of a spec's fields.

@@ -1,9 +1,13 @@
-use super::{Options, convert};
+use super::{Converted, File, Options, Remark};
+
+fn convert(text: &str, options: &Options) -> Result<Converted, Vec<Remark>> {
+    super::convert(&[File { name: "a.yaml".to_owned(), content: Ok(text.into()) }], options)
+}
 
 /// What `kubectl headwater convert` writes to both outputs.
 fn run(text: &str, accept_loss: bool) -> String {
     let options = Options { cluster: "headwater".to_owned(), accept_loss };
-    let lines = |remarks: &[super::Remark]| remarks.iter().map(|remark| format!("{remark}\n")).collect::<String>();
+    let lines = |remarks: &[Remark]| remarks.iter().map(|remark| format!("{remark}\n")).collect::<String>();
     match convert(text, &options) {
         Ok(converted) => format!("{}======\n{}", converted.yaml, lines(&converted.warnings)),
         Err(problems) => format!("ERRORS\n{}", lines(&problems)),
@@ -74,7 +78,7 @@ spec:
       updatePolicy: CreateOnly
       maxMsgsPerSubject: 0
     ======
-    document 2 (Stream shop/audit), spec.account: left out: NACK's Account is a connection; set spec.account unless this belongs in $G
+    a.yaml, document 2 (Stream shop/audit), spec.account: left out: NACK's Account is a connection; set spec.account unless this belongs in $G
     ");
 }
 
@@ -126,7 +130,7 @@ items:
   metadata: {name: other}
 "#;
     insta::assert_snapshot!(run(text, false), @r"
-    # spec.storage: was not set, which is memory to NACK and file here; with file, messages survive a restart of all nodes
+    # spec.storage: was not set, which is memory to NACK and file here; Headwater keeps both kinds in files
     apiVersion: headwater.dev/v1alpha1
     kind: Stream
     metadata:
@@ -162,9 +166,9 @@ items:
       ackPolicy: none
       deletionPolicy: Delete
     ======
-    document 1, item 1 (Stream web/clicks), spec.storage: was not set, which is memory to NACK and file here; with file, messages survive a restart of all nodes
-    document 1, item 2 (Consumer web/reader), spec.ackPolicy: was not set, so it keeps the NACK default, none; the default here is explicit
-    document 1, item 3 (ConfigMap other): left out: it is not NACK's
+    a.yaml, document 1, item 1 (Stream web/clicks), spec.storage: was not set, which is memory to NACK and file here; Headwater keeps both kinds in files
+    a.yaml, document 1, item 2 (Consumer web/reader), spec.ackPolicy: was not set, so it keeps the NACK default, none; the default here is explicit
+    a.yaml, document 1, item 3 (ConfigMap other): left out: it is not NACK's
     ");
 }
 
@@ -189,13 +193,13 @@ spec:
 fn what_would_make_another_stream_of_it_is_an_error_unless_accepted() {
     insta::assert_snapshot!(run(LOSSY, false), @r"
     ERRORS
-    document 1 (Stream jobs), spec.mirror: has no counterpart: accounts import nothing; use a remote; --accept-loss converts the rest
-    document 1 (Stream jobs), spec.sources[0]: has no counterpart: accounts import nothing; use a remote; --accept-loss converts the rest
+    a.yaml, document 1 (Stream jobs), spec.mirror: has no counterpart: accounts import nothing; use a remote; --accept-loss converts the rest (line 9)
+    a.yaml, document 1 (Stream jobs), spec.sources[0]: has no counterpart: accounts import nothing; use a remote; --accept-loss converts the rest (line 10)
     ");
     insta::assert_snapshot!(run(LOSSY, true), @r"
     # spec.mirror: left out: accounts import nothing; use a remote
     # spec.sources[0]: left out: accounts import nothing; use a remote
-    # spec.compression: left out: large payloads are always compressed
+    # spec.compression: left out: it has no effect; payloads of 1 KiB to 1 MiB are compressed if that saves space
     # spec.persistMode: is syncMode: noWait here: acknowledged before it is written
     # spec.noAck: left out: set it with a NATS client, such as `nats stream edit`, once the stream exists; the operator leaves it alone
     # spec.servers: left out: the StreamCluster says where the stream is kept
@@ -216,12 +220,12 @@ fn what_would_make_another_stream_of_it_is_an_error_unless_accepted() {
       syncMode: noWait
       deletionPolicy: Delete
     ======
-    document 1 (Stream jobs), spec.mirror: left out: accounts import nothing; use a remote
-    document 1 (Stream jobs), spec.sources[0]: left out: accounts import nothing; use a remote
-    document 1 (Stream jobs), spec.compression: left out: large payloads are always compressed
-    document 1 (Stream jobs), spec.persistMode: is syncMode: noWait here: acknowledged before it is written
-    document 1 (Stream jobs), spec.noAck: left out: set it with a NATS client, such as `nats stream edit`, once the stream exists; the operator leaves it alone
-    document 1 (Stream jobs), spec.servers: left out: the StreamCluster says where the stream is kept
+    a.yaml, document 1 (Stream jobs), spec.mirror: left out: accounts import nothing; use a remote
+    a.yaml, document 1 (Stream jobs), spec.sources[0]: left out: accounts import nothing; use a remote
+    a.yaml, document 1 (Stream jobs), spec.compression: left out: it has no effect; payloads of 1 KiB to 1 MiB are compressed if that saves space
+    a.yaml, document 1 (Stream jobs), spec.persistMode: is syncMode: noWait here: acknowledged before it is written
+    a.yaml, document 1 (Stream jobs), spec.noAck: left out: set it with a NATS client, such as `nats stream edit`, once the stream exists; the operator leaves it alone
+    a.yaml, document 1 (Stream jobs), spec.servers: left out: the StreamCluster says where the stream is kept
     ");
 }
 
@@ -251,14 +255,14 @@ spec: {storage: file, maxAge: 1w, replicas: 9}
 ";
     insta::assert_snapshot!(run(text, false), @r#"
     ERRORS
-    document 1 (Stream a), spec.replicas: invalid type: string "three", expected i32
-    document 1 (Stream a), spec.maxMsg: is no field of NACK's Stream
-    document 2 (Stream without a name), metadata.name: is missing
-    document 2 (Stream without a name), spec.storage: unknown variant `disk`, expected `file` or `memory`
-    document 3 (Stream c), spec: is missing
-    document 4 (Stream d), spec.replicas: must be between 1 and 5
-    document 4 (Stream d), spec.maxAge: "1w" has an unknown unit; the units are ns, us, ms, s, m, h and d (a day is 24h)
-    document 5: is not YAML: did not find expected ',' or ']' at line 22 column 1, while parsing a flow sequence at line 21 column 8
+    a.yaml, document 1 (Stream a), spec.replicas: must be a whole number, not "three" (line 5)
+    a.yaml, document 1 (Stream a), spec.maxMsg: is no field of NACK's Stream; correct or remove it (line 5)
+    a.yaml, document 2 (Stream without a name), metadata.name: is missing
+    a.yaml, document 2 (Stream without a name), spec.storage: must be one of file, memory, not "disk" (line 10)
+    a.yaml, document 3 (Stream c), spec: is missing
+    a.yaml, document 4 (Stream d), spec.replicas: must be between 1 and 5 (line 19)
+    a.yaml, document 4 (Stream d), spec.maxAge: "1w" has an unknown unit; the units are ns, us, ms, s, m, h and d (a day is 24h) (line 19)
+    a.yaml, document 5: is not YAML: did not find expected ',' or ']' at line 22 column 1, while parsing a flow sequence at line 21 column 8
     "#);
     insta::assert_snapshot!(run("# nothing\n", false), @r"
     ERRORS
@@ -321,7 +325,7 @@ fn settings_that_nats_server_overrides_are_left_out() {
 fn mistakes_in_subject_mappings_name_the_field() {
     for (spec, expected) in [
         ("republish: {dest: seen}", "spec.republish.dest: is no field of NACK's Stream"),
-        ("republish: seen", "spec.republish: invalid type"),
+        ("republish: seen", "spec.republish: must be a mapping"),
         ("subjectTransform: {source: jobs}", "spec.subjectTransform.dest: is required"),
     ] {
         let output = run_spec(spec);
@@ -373,7 +377,7 @@ fn an_object_is_dropped_only_if_the_loss_is_accepted() {
     ] {
         let text = nack("ObjectStore", "") + &lossy;
         let (strict, lenient) = (run(&text, false), run(&text, true));
-        assert!(strict.starts_with("ERRORS\ndocument 2") && strict.contains("--accept-loss"), "{strict}");
+        assert!(strict.starts_with("ERRORS\na.yaml, document 2") && strict.contains("--accept-loss"), "{strict}");
         assert!(lenient.contains("kind: ObjectStore") && lenient.contains("left out"), "{lenient}");
     }
     assert!(run(&nack("ObjectStore", "history: 2"), true).contains("spec.history: is no field of NACK's ObjectStore"));

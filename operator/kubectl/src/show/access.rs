@@ -5,7 +5,7 @@ use headwater_crds::{AccessStatus, Account, Condition, User};
 
 use super::{Objects, awaits, causes, ready};
 
-fn conditions(status: Option<&AccessStatus>) -> &[Condition] {
+pub(super) fn conditions(status: Option<&AccessStatus>) -> &[Condition] {
     status.map_or(&[], |status| &status.conditions)
 }
 

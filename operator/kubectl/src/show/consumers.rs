@@ -5,7 +5,7 @@ use headwater_crds::{Condition, Consumer};
 
 use super::{Objects, awaits, causes, ready};
 
-fn conditions(consumer: &Consumer) -> &[Condition] {
+pub(super) fn conditions(consumer: &Consumer) -> &[Condition] {
     consumer.status.as_ref().map_or(&[], |status| &status.conditions)
 }
 

@@ -87,7 +87,7 @@ fn b12_two_of_three_nodes_lost_for_good() {
         ensure!(ledger.confirmed() == before, "confirmed without a majority");
         let watch = Stopwatch::start();
         let said = recovered(cluster, left, &[all.as_slice(), &["--accept-loss"]].concat()).await?;
-        ensure!(said.contains("the catalog has a leader") && said.contains("LEFT (group 1) goes on as"), "{said}");
+        ensure!(said.contains("the catalog has a leader") && said.contains("LEFT (group 1) continues as"), "{said}");
         writes_go_on(cluster, &ledger, RECOVERED).await?;
         watch.within(Duration::from_secs(20), "going on")?;
         for i in &gone {

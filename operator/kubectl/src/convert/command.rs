@@ -1,0 +1,34 @@
+//! The input and output of `convert`.
+
+use std::process::ExitCode;
+
+use headwater_manifest::Sources;
+use serde_json::json;
+
+use super::{Options, convert};
+use crate::cli::ConvertArgs;
+use crate::{print, tell};
+
+pub(crate) fn run(args: &ConvertArgs) -> anyhow::Result<ExitCode> {
+    let loaded = Sources::new([&args.file[..], &args.filename].concat(), args.recursive).load();
+    for (path, why) in &loaded.skipped {
+        tell(&format!("warning: {path}: {why}\n"));
+    }
+    let options = Options { cluster: args.cluster.clone(), accept_loss: args.accept_loss };
+    match convert(&loaded.files, &options) {
+        Ok(converted) => {
+            for warning in &converted.warnings {
+                tell(&format!("warning: {warning}\n"));
+            }
+            let list = json!({"apiVersion": "v1", "kind": "List", "items": converted.objects});
+            print(&args.output.choose(converted.yaml, &list))?;
+            Ok(ExitCode::SUCCESS)
+        }
+        Err(problems) => {
+            for problem in &problems {
+                tell(&format!("error: {problem}\n"));
+            }
+            Ok(ExitCode::FAILURE)
+        }
+    }
+}

@@ -1,0 +1,213 @@
+//! Text to trees, with aliases expanded and merge keys applied. Scalars keep their spelling and nodes their line.
+
+use std::collections::HashMap;
+
+use granit_parser::{Event, Parser, ScalarStyle, StrInput};
+use serde::de::IgnoredAny;
+use serde_yaml::Value;
+
+use crate::scalar;
+
+/// Bounds the recursion of everything that walks a tree.
+const DEPTH_MAX: usize = 128;
+/// Memory that the anchors and aliases of one file may expand to.
+const EXPANSION_BYTES_MAX: usize = 64 << 20;
+
+#[derive(Clone, Debug)]
+pub(crate) struct Node {
+    /// For the value of a mapping, the line of its key.
+    pub(crate) line: usize,
+    pub(crate) data: Data,
+    /// Set where kubectl's reading is probably not what the author meant.
+    pub(crate) warning: Option<String>,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) enum Data {
+    Text(String),
+    /// A number, boolean or null, with its spelling.
+    Typed(Box<Value>, String),
+    List(Vec<Node>),
+    Map(Vec<(String, Node)>),
+}
+
+impl Node {
+    pub(crate) fn fields(&self) -> &[(String, Self)] {
+        if let Data::Map(fields) = &self.data { fields } else { &[] }
+    }
+
+    pub(crate) fn get(&self, key: &str) -> Option<&Self> {
+        self.fields().iter().find(|(name, _)| name == key).map(|(_, node)| node)
+    }
+
+    pub(crate) fn is_null(&self) -> bool {
+        matches!(&self.data, Data::Typed(value, _) if value.is_null())
+    }
+
+    /// The spelling of a scalar.
+    pub(crate) fn text(&self) -> Option<&str> {
+        if let Data::Text(text) | Data::Typed(_, text) = &self.data { Some(text) } else { None }
+    }
+
+    /// Deducts the size of a copy at `depth` from `budget`. `None` if that exceeds a limit.
+    fn charge(&self, budget: &mut usize, depth: usize) -> Option<()> {
+        let keys: usize = self.fields().iter().map(|(key, _)| key.len()).sum();
+        let texts: usize = [self.text(), self.warning.as_deref()].into_iter().flatten().map(str::len).sum();
+        *budget = budget.checked_sub(size_of::<Self>() + keys + texts).filter(|_| depth <= DEPTH_MAX)?;
+        match &self.data {
+            Data::List(items) => items.iter().try_for_each(|item| item.charge(budget, depth + 1)),
+            _ => self.fields().iter().try_for_each(|(_, field)| field.charge(budget, depth + 1)),
+        }
+    }
+}
+
+/// Appends the documents of `text` to `found`, up to the first error.
+pub(crate) fn documents(text: &str, found: &mut Vec<Node>) -> Result<(), String> {
+    let mut lines_before = 0;
+    for part in json_values(text).unwrap_or_else(|| vec![text]) {
+        let parser = Parser::new_from_str_with_options(part, granit_parser::options! { emit_comments: false });
+        let mut builder = Builder { parser, lines_before, anchors: HashMap::new(), budget: EXPANSION_BYTES_MAX };
+        while let Some(document) = builder.node(0)? {
+            found.push(document);
+        }
+        lines_before += part.matches('\n').count();
+    }
+    Ok(())
+}
+
+/// Splits concatenated JSON values, as `jq` prints them. Each is valid YAML, but their sequence is not.
+fn json_values(text: &str) -> Option<Vec<&str>> {
+    let mut values = serde_json::Deserializer::from_str(text).into_iter::<IgnoredAny>();
+    let (mut parts, mut start) = (Vec::new(), 0);
+    while let Some(value) = values.next() {
+        value.ok()?;
+        parts.push(&text[start..values.byte_offset()]);
+        start = values.byte_offset();
+    }
+    Some(parts)
+}
+
+struct Builder<'a> {
+    parser: Parser<'a, StrInput<'a>>,
+    lines_before: usize,
+    anchors: HashMap<usize, Node>,
+    budget: usize,
+}
+
+impl Builder<'_> {
+    /// The next node, or `None` at the end of the enclosing collection or of the input.
+    fn node(&mut self, depth: usize) -> Result<Option<Node>, String> {
+        while let Some(next) = self.parser.next() {
+            let (event, span) = next.map_err(|error| {
+                let (line, column) = (error.marker().line() + self.lines_before, error.marker().col() + 1);
+                format!("is not YAML: {} at line {line} column {column}", error.info())
+            })?;
+            let line = span.start.line() + self.lines_before;
+            let too_large = || format!("line {line}: nesting is too deep, or aliases expand to too much data");
+            let mut warning = None;
+            let (data, anchor) = match event {
+                _ if depth > DEPTH_MAX => return Err(too_large()),
+                Event::Scalar(text, style, anchor, tag) => {
+                    if let Some(tag) = tag.as_ref().map(|tag| tag.original()).filter(|tag| !tag.starts_with("!!")) {
+                        warning = Some(format!("the tag {tag} is ignored; quote a value that starts with !"));
+                    }
+                    let text: &str = &text;
+                    let value = match tag {
+                        Some(tag) => Some(scalar::tagged(text, &tag).map_err(|why| format!("line {line}: {why}"))?),
+                        None => scalar::resolve(text).filter(|_| style == ScalarStyle::Plain),
+                    };
+                    match value.unwrap_or_else(|| text.into()) {
+                        Value::String(text) => (Data::Text(text), anchor),
+                        value => (Data::Typed(Box::new(value), text.to_owned()), anchor),
+                    }
+                }
+                Event::SequenceStart(_, anchor, _) => {
+                    let items = std::iter::from_fn(|| self.node(depth + 1).transpose());
+                    (Data::List(items.collect::<Result<_, _>>()?), anchor)
+                }
+                Event::MappingStart(_, anchor, _) => (self.mapping(depth + 1)?, anchor),
+                Event::Alias(id) => {
+                    let node = self.anchors.get(&id).ok_or_else(|| format!("line {line}: an alias contains itself"))?;
+                    node.charge(&mut self.budget, depth).ok_or_else(too_large)?;
+                    return Ok(Some(Node { line, ..node.clone() }));
+                }
+                Event::SequenceEnd | Event::MappingEnd => break,
+                _ => continue,
+            };
+            let node = Node { line, data, warning };
+            if anchor != 0 {
+                node.charge(&mut self.budget, depth).ok_or_else(too_large)?;
+                self.anchors.insert(anchor, node.clone());
+            }
+            return Ok(Some(node));
+        }
+        Ok(None)
+    }
+
+    fn mapping(&mut self, depth: usize) -> Result<Data, String> {
+        let mut fields = Fields::default();
+        loop {
+            let is_plain = matches!(self.parser.peek(), Some(Ok((Event::Scalar(_, ScalarStyle::Plain, ..), _))));
+            let Some(key) = self.node(depth)? else { break };
+            let Some(mut value) = self.node(depth)? else { break };
+            value.line = key.line;
+            if is_plain && key.text() == Some("<<") { fields.merge(value)? } else { fields.add(&key, value)? }
+        }
+        Ok(Data::Map(fields.entries))
+    }
+}
+
+/// A mapping under construction.
+#[derive(Default)]
+struct Fields {
+    entries: Vec<(String, Node)>,
+    positions: HashMap<String, usize>,
+    /// The line of each key that was written out, as opposed to merged.
+    explicit: HashMap<String, usize>,
+}
+
+impl Fields {
+    fn add(&mut self, key: &Node, mut value: Node) -> Result<(), String> {
+        let line = key.line;
+        let name = key.text().ok_or_else(|| format!("line {line}: a key must be a string; render templates first"))?;
+        if let Some(first) = self.explicit.insert(name.to_owned(), line) {
+            let fix = if matches!(name, "apiVersion" | "kind") { "separate objects with ---" } else { "remove one" };
+            return Err(format!("duplicate key {name:?} at line {first} and line {line}; {fix}"));
+        }
+        if let Data::Typed(typed, _) = &key.data
+            && let Ok(theirs) = serde_json::to_string(typed)
+            && theirs != name
+        {
+            value.warning = Some(format!("the key is kept as written, but kubectl reads it as {theirs}; quote it"));
+        }
+        self.set(name.to_owned(), value);
+        Ok(())
+    }
+
+    /// In a list of mappings the first wins. Against the YAML specification, kubectl lets `<<` override earlier keys.
+    fn merge(&mut self, value: Node) -> Result<(), String> {
+        let line = value.line;
+        let sources = if let Data::List(items) = value.data { items } else { vec![value] };
+        for source in sources.into_iter().rev() {
+            let Data::Map(fields) = source.data else {
+                return Err(format!("line {line}: << needs a mapping or a list of mappings"));
+            };
+            for (name, mut field) in fields {
+                if let Some(&own) = self.explicit.get(&name) {
+                    field.line = own;
+                    field.warning = Some(format!("<< at line {line} overrides it, as in kubectl; put << first"));
+                }
+                self.set(name, field);
+            }
+        }
+        Ok(())
+    }
+
+    fn set(&mut self, name: String, value: Node) {
+        let position = *self.positions.entry(name.clone()).or_insert(self.entries.len());
+        match self.entries.get_mut(position) {
+            Some(entry) => entry.1 = value,
+            None => self.entries.push((name, value)),
+        }
+    }
+}

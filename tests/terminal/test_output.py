@@ -1,0 +1,150 @@
+"""JSON output, closed pipes, control characters and passwords, against one node and a mock API server."""
+
+import json
+import os
+import shutil
+import tempfile
+import threading
+import unittest
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+
+from binaries import HEADWATER, OPERATOR, PLUGIN, run
+from servers import ROOT, Cluster, free_port, js_api
+
+ESCAPES = "a\x1b[2J\x9bb"
+NACK = "{apiVersion: jetstream.nats.io/v1beta2, kind: Stream, metadata: {name: a}, spec: {}}"
+
+
+def kubernetes_object(name, ready):
+    condition = {
+        "type": "Ready",
+        "status": ready,
+        "reason": "Test",
+        "message": ESCAPES,
+        "lastTransitionTime": "2026-01-01T00:00:00Z",
+    }
+    return {"metadata": {"name": name, "namespace": "default"}, "spec": {}, "status": {"conditions": [condition]}}
+
+
+class ApiServer(BaseHTTPRequestHandler):
+    def do_GET(self):
+        resource = self.path.split("?")[0].split("/default/")[1]
+        lists = {"streams": [kubernetes_object("orders", "True")], "keyvalues": [kubernetes_object("carts", "False")]}
+        body = (
+            {"metadata": {"name": "headwater"}, "spec": {}}
+            if "/" in resource
+            else {"metadata": {}, "items": lists.get(resource, [])}
+        )
+        self.send_response(200)
+        self.end_headers()
+        self.wfile.write(json.dumps(body).encode())
+
+    def log_message(self, *_):
+        pass
+
+
+class Output(unittest.TestCase):
+    @classmethod
+    def setUpClass(cls):
+        cls.dir = Path(cls.enterClassContext(tempfile.TemporaryDirectory()))
+        with Cluster("headwater", HEADWATER, 1, cls.dir) as stopped:
+            stopped.wait_ready()
+            answer = js_api(stopped.client_ports[0], f"STREAM.CREATE.{ESCAPES}", {"name": ESCAPES, "subjects": ["a"]})
+            assert "error" not in answer, answer
+        cls.store = shutil.copytree(next(cls.dir.rglob("hard-state")).parent, cls.dir / "copy")
+        cls.node = cls.enterClassContext(Cluster("headwater", HEADWATER, 1, cls.dir))
+        cls.node.wait_ready()
+        cls.url = f"--url=http://127.0.0.1:{cls.node.ports[0][1]}"
+
+        api = cls.enterClassContext(ThreadingHTTPServer(("127.0.0.1", 0), ApiServer))
+        threading.Thread(target=api.serve_forever).start()
+        cls.addClassCleanup(api.shutdown)
+        (cls.dir / "kubeconfig").write_text(
+            f"clusters: [{{name: a, cluster: {{server: 'http://127.0.0.1:{api.server_port}'}}}}]\n"
+            "contexts: [{name: a, context: {cluster: a}}]\ncurrent-context: a\n"
+        )
+        cls.reports = [
+            [HEADWATER, "nodes", cls.url],
+            [HEADWATER, "recovery", cls.url],
+            [HEADWATER, "recover", "--all", "--voters=n1", cls.url],
+            [HEADWATER, "check", "--msgs=1", "--server", cls.node.urls],
+            [HEADWATER, "inspect", cls.store],
+            [HEADWATER, "dev", "--dry-run", "-f", ROOT / "examples/orders.yaml"],
+            [PLUGIN, "convert", "-"],
+            [PLUGIN, "status"],
+            [PLUGIN, "why-blocked"],
+            [PLUGIN, "recovery"],
+            [PLUGIN, "roll", "--dry-run"],
+        ]
+
+    def command(self, *args, **more):
+        return run(*args, stdin=NACK, kubeconfig=str(self.dir / "kubeconfig"), **more)
+
+    def closed_pipe(self):
+        reader, writer = os.pipe()
+        os.close(reader)
+        self.addCleanup(os.close, writer)
+        return writer
+
+    def test_every_report_has_json_and_no_control_characters(self):
+        for command in self.reports:
+            with self.subTest(command):
+                text, data = self.command(*command), self.command(*command, "--json")
+                self.assertEqual(text.returncode, data.returncode)
+                self.assertTrue([json.loads(line) for line in data.stdout.splitlines()], data.stderr)
+                self.assertNotRegex(text.stdout + text.stderr + data.stdout, "[\x1b\x9b]")
+        self.assertNotRegex(self.node.get(0, "/metrics") + (self.dir / "n1/log").read_text(), "[\x1b\x9b]")
+
+    def test_why_blocked_lists_only_objects_with_problems(self):
+        def items(command):
+            found = json.loads(self.command(PLUGIN, command, "--json").stdout)["items"]
+            return [(item["kind"], item["name"], [each["message"] for each in item["problems"]]) for item in found]
+
+        self.assertEqual(items("status"), [("Stream", "orders", []), ("KeyValue", "carts", [ESCAPES])])
+        self.assertEqual(items("why-blocked"), [("KeyValue", "carts", [ESCAPES])])
+
+    def test_inspect_names_the_damaged_file(self):
+        store = shutil.copytree(self.store, self.dir / "damaged")
+        (store / "hard-state").write_text("garbage")
+        done = run(HEADWATER, "inspect", store, "--json")
+        entries = json.loads(done.stdout)["entries"]
+        self.assertEqual(done.returncode, 1)
+        self.assertEqual([(each["path"], each["bytes"]) for each in entries if each["damaged"]], [("hard-state", 7)])
+        self.assertEqual(
+            [line for each in entries for line in each["lines"]], run(HEADWATER, "inspect", store).stdout.splitlines()
+        )
+
+    def test_a_closed_pipe_changes_no_exit_code(self):
+        others = [
+            [OPERATOR, "crds"],
+            [HEADWATER, "inspect", self.dir / "missing"],
+            [HEADWATER, "node", "--config", self.dir / "missing"],
+        ]
+        others += [[binary, flag] for binary in (HEADWATER, OPERATOR, PLUGIN) for flag in ("--help", "--wrong")]
+        pipe = self.closed_pipe()
+        for command in self.reports + others:
+            with self.subTest(command):
+                self.assertEqual(
+                    self.command(*command, stdout=pipe, stderr=pipe).returncode, self.command(*command).returncode
+                )
+
+    def test_a_closed_pipe_ends_a_watch(self):
+        for command in ([HEADWATER, "recovery", self.url], [PLUGIN, "recovery"]):
+            self.assertEqual(self.command(*command, "--watch", stdout=self.closed_pipe()).stderr, "")
+
+    def test_a_full_disk_is_an_error(self):
+        for command in self.reports:
+            with self.subTest(command), open("/dev/full", "w") as full:
+                done = self.command(*command, stdout=full)
+                self.assertEqual(done.returncode, 1)
+                self.assertIn("cannot write to standard output", done.stderr)
+
+    def test_errors_hide_the_password_of_a_url(self):
+        port = free_port()
+        for command in ("check", "check --msgs", "check --server", "nodes --url", "recovery --json --url", "dev -f"):
+            for password in ("SECRET", "SECRET/x", "SECRET,x", "x@SECRET"):
+                scheme = "nats" if "check" in command else "http"
+                done = run(HEADWATER, *command.split(), f"{scheme}://ann:{password}@127.0.0.1:{port}")
+                self.assertIn(done.returncode, (1, 2))
+                self.assertNotIn("SECRET", done.stdout + done.stderr)
