@@ -49,6 +49,7 @@ def saved_forms(api):
         text("maxBytes: 1e+09", "maxMsgs: 1_000_000", "allowDirect: yes", "replicas: 3.0"),
         text("maxBytes: 1Gi", "maxMsgs: &n 0x10", "maxMsgsPerSubject: *n"),
         text("<<: &defaults {maxAge: 1h, maxMsgs: 1}", "maxMsgs: 2"),
+        text('name: &a "NAME"#comment', "metadata:", "  *a: b", "subjects: [\n\t-,#comment\n\tc]"),
         text("maxMsgs: 2", "<<: {maxMsgs: 1}"),
         text("<<: [{maxMsgs: 1}, {maxMsgs: 2, <<: {maxAge: 1h}}]"),
         text("metadata: {a: !!str 1, b: !!binary aGk=, '<<': c, 5: d}", "maxMsgs: !!int '1'"),
@@ -164,7 +165,11 @@ class Manifests(unittest.TestCase):
             ("[{}]", "kind: List"),
             (stream("<<: 1"), "line 6: << needs a mapping"),
             (stream("name: {{ .Values.name }}"), "render templates"),
-            ("&a [*a]", "contains itself"),
+            ("&a [*a]", "no complete anchor"),
+            (stream("subjects: [!a, b]"), "starts with !"),
+            (stream("subjects: [*.new]"), "line 6 .*quote it"),
+            (good.replace("Version: ", "Version:\xa0"), "line 1 has a non-breaking space"),
+            (good.replace("  ", "\t"), "line 4 is indented with a tab"),
             ("[" * 200_000, "document 1"),
             (bomb, "aliases expand"),
             (deep, "too deep"),
@@ -210,6 +215,12 @@ class Manifests(unittest.TestCase):
             "storage replicas syncMode subjects[1] subjects[2] metadata.a clusterRef.nmae metadata.name maxAge",
         )
         self.assertEqual((done.returncode, list(self.dir.iterdir())), (2, []))
+
+    def test_convert_names_what_it_leaves_out(self):
+        source = stream("maxMsgs: no", "bogus: ''", api=NACK).replace("spec:", "  finalizers: [a/b]\nspec:")
+        warnings = run(PLUGIN, "convert", "-", stdin=source).stderr
+        for field in ("spec.maxMsgs", "spec.bogus", "metadata.finalizers"):
+            self.assertIn(f"{field}: left out", warnings)
 
     def test_directories(self):
         for name in ("b.yml", "a.yaml", "sub/c.yaml", "d.yaml.txt", ".e.yaml"):

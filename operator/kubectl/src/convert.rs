@@ -100,6 +100,10 @@ fn one_line(text: &str) -> String {
     escape(&text.replace(['\n', '\u{2028}', '\u{2029}'], " "))
 }
 
+fn alone(key: &str, value: Value) -> Mapping {
+    Mapping::from_iter([(key.into(), value)])
+}
+
 struct Work<'a> {
     options: &'a Options,
     done: Converted,
@@ -127,7 +131,7 @@ impl Work<'_> {
             ("jetstream.nats.io", None) if kind == "Account" => {
                 "NACK's Account holds connection settings, while Headwater's defines an account and its limits"
             }
-            ("jetstream.nats.io", None) => "there is no such kind here",
+            ("jetstream.nats.io", None) => "the kind is not Stream, Consumer, KeyValue or ObjectStore",
             ("", Some(_)) => return self.problem(&place, "apiVersion", "is missing".to_owned()),
             _ => return self.warn(&place, "", "left out: it is not NACK's".to_owned()),
         };
@@ -246,6 +250,10 @@ impl Work<'_> {
             let key = key.as_str().unwrap_or_default();
             let field = format!("spec.{key}");
             match fate(kind, key, value) {
+                // `maxAge: ""` is how NACK writes an unset field, but `maxMsgs: no` is a mistake.
+                Fate::Nothing if value.is_bool() && kind.parse_spec(alone(key, value.clone()).into()).is_err() => {
+                    self.warn(place, &field, "left out: it takes no boolean".to_owned());
+                }
                 Fate::Nothing => {}
                 Fate::Same => self.copy(kind, place, key, value.clone(), &mut spec),
                 Fate::Nested(names) if says_nothing(value) => drop(self.nested(kind, place, &field, value, names)),
@@ -297,7 +305,7 @@ impl Work<'_> {
 
     /// Parses the field by itself first, so that a wrong type is reported with its name.
     fn copy(&mut self, kind: Kind, place: &str, key: &str, value: Value, spec: &mut Mapping) {
-        let alone = Mapping::from_iter([(key.into(), value)]);
+        let alone = alone(key, value);
         match kind.parse_spec(alone.clone().into()) {
             Ok(()) => spec.extend(alone),
             Err(why) => {
@@ -316,6 +324,7 @@ impl Work<'_> {
             match names.iter().find(|(theirs, ours)| key == *theirs || key == *ours) {
                 Some(_) if says_nothing(value) => {}
                 Some(&(_, ours)) => drop(new.insert(ours.into(), value.clone())),
+                None if (field, key) == ("spec.placement", "cluster") && says_nothing(value) => {}
                 None if (field, key) == ("spec.placement", "cluster") => {
                     self.warn(place, "spec.placement.cluster", "left out: clusterRef selects the cluster".to_owned());
                 }

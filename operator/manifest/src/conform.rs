@@ -116,6 +116,9 @@ impl Walk<'_> {
     }
 
     fn hint(&self, key: &str, schema: &Schema) -> String {
+        if key.starts_with("//") || key.starts_with("/*") {
+            return "JSON has no comments, and YAML's start with #".to_owned();
+        }
         if key.contains(|c: char| c.is_whitespace() && !c.is_ascii()) {
             return "replace its non-breaking spaces with plain ones".to_owned();
         }

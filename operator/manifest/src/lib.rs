@@ -5,6 +5,7 @@
 
 mod conform;
 mod encoding;
+mod json;
 mod object;
 mod parse;
 mod scalar;

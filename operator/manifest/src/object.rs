@@ -37,8 +37,27 @@ pub fn read(file: &File) -> Vec<Result<Object, Unreadable>> {
     for (index, root) in documents.into_iter().enumerate().filter(|(_, root)| !root.is_null()) {
         Object::new(place(index), root).flatten(&mut found);
     }
+    if error.is_some() || found.iter().flatten().any(|object| object.api_version.is_empty()) {
+        found.extend(likely_cause(&text).map(|message| Err(Unreadable { place: file.name.clone(), message })));
+    }
     found.extend(error);
     found
+}
+
+/// Common mistakes whose parser error does not name them.
+fn likely_cause(text: &str) -> Option<String> {
+    (1..).zip(text.lines().map(|line| line.trim_start_matches(' '))).find_map(|(number, line)| {
+        let cause = match line {
+            _ if line.starts_with('#') => return None,
+            _ if line.starts_with('\u{a0}') || line.contains(":\u{a0}") => "has a non-breaking space; use a plain one",
+            _ if line.starts_with('\t') && !text.starts_with('{') => "is indented with a tab; use spaces",
+            _ if line.starts_with("//") || line.starts_with("/*") => "is a comment, which JSON lacks; remove it",
+            _ if line.starts_with("```") => "is a Markdown fence; remove it",
+            _ if line.contains("- *.") || line.contains("[*.") => "has a value that starts with *; quote it",
+            _ => return None,
+        };
+        Some(format!("line {number} {cause}"))
+    })
 }
 
 impl Object {

@@ -1,12 +1,12 @@
 //! Text to trees, with aliases expanded and merge keys applied. Scalars keep their spelling and nodes their line.
 
 use std::collections::HashMap;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use granit_parser::{Event, Parser, ScalarStyle, StrInput};
-use serde::de::IgnoredAny;
+use libyaml_safer::{Event, EventData, Mark, Parser, ScalarStyle};
 use serde_yaml::Value;
 
-use crate::scalar;
+use crate::{json, scalar};
 
 /// Bounds the recursion of everything that walks a tree.
 const DEPTH_MAX: usize = 128;
@@ -64,9 +64,17 @@ impl Node {
 /// Appends the documents of `text` to `found`, up to the first error.
 pub(crate) fn documents(text: &str, found: &mut Vec<Node>) -> Result<(), String> {
     let mut lines_before = 0;
-    for part in json_values(text).unwrap_or_else(|| vec![text]) {
-        let parser = Parser::new_from_str_with_options(part, granit_parser::options! { emit_comments: false });
-        let mut builder = Builder { parser, lines_before, anchors: HashMap::new(), budget: EXPANSION_BYTES_MAX };
+    for part in json::as_yaml(text).unwrap_or_else(|| vec![text.to_owned()]) {
+        let mut parser = Parser::new();
+        parser.set_input(part.as_bytes());
+        let mut builder = Builder {
+            parser,
+            line: 1,
+            was_plain: false,
+            lines_before,
+            anchors: HashMap::new(),
+            budget: EXPANSION_BYTES_MAX,
+        };
         while let Some(document) = builder.node(0)? {
             found.push(document);
         }
@@ -75,67 +83,76 @@ pub(crate) fn documents(text: &str, found: &mut Vec<Node>) -> Result<(), String>
     Ok(())
 }
 
-/// Splits concatenated JSON values, as `jq` prints them. Each is valid YAML, but their sequence is not.
-fn json_values(text: &str) -> Option<Vec<&str>> {
-    let mut values = serde_json::Deserializer::from_str(text).into_iter::<IgnoredAny>();
-    let (mut parts, mut start) = (Vec::new(), 0);
-    while let Some(value) = values.next() {
-        value.ok()?;
-        parts.push(&text[start..values.byte_offset()]);
-        start = values.byte_offset();
-    }
-    Some(parts)
-}
-
 struct Builder<'a> {
-    parser: Parser<'a, StrInput<'a>>,
+    parser: Parser<&'a [u8]>,
     lines_before: usize,
-    anchors: HashMap<usize, Node>,
+    /// The line of the last event, and whether it was an unquoted scalar.
+    line: usize,
+    was_plain: bool,
+    anchors: HashMap<String, Node>,
     budget: usize,
 }
 
 impl Builder<'_> {
+    fn event(&mut self) -> Result<Option<EventData>, String> {
+        // The parser panics on `[!tag, a]`. A typo in a reloaded file must not stop a running cluster.
+        let next = catch_unwind(AssertUnwindSafe(|| self.parser.next()))
+            .map_err(|_| format!("is not YAML near line {}; quote a value that starts with !", self.line))?;
+        let line = |mark: Mark| self.lines_before + mark.line as usize + 1;
+        let at = |mark: Option<Mark>| {
+            mark.map(|mark| format!(" at line {} column {}", line(mark), mark.column + 1)).unwrap_or_default()
+        };
+        let next = next.transpose().map_err(|error| {
+            let context = error.context().map(|context| format!(", {context}{}", at(error.context_mark())));
+            format!("is not YAML: {}{}{}", error.problem(), at(error.problem_mark()), context.unwrap_or_default())
+        })?;
+        let Some(Event { data, start_mark, .. }) = next else { return Ok(None) };
+        self.line = line(start_mark);
+        self.was_plain = matches!(data, EventData::Scalar { style: ScalarStyle::Plain, .. });
+        Ok(Some(data))
+    }
+
     /// The next node, or `None` at the end of the enclosing collection or of the input.
     fn node(&mut self, depth: usize) -> Result<Option<Node>, String> {
-        while let Some(next) = self.parser.next() {
-            let (event, span) = next.map_err(|error| {
-                let (line, column) = (error.marker().line() + self.lines_before, error.marker().col() + 1);
-                format!("is not YAML: {} at line {line} column {column}", error.info())
-            })?;
-            let line = span.start.line() + self.lines_before;
+        while let Some(event) = self.event()? {
+            let line = self.line;
             let too_large = || format!("line {line}: nesting is too deep, or aliases expand to too much data");
-            let mut warning = None;
-            let (data, anchor) = match event {
+            let (data, anchor, tag) = match event {
                 _ if depth > DEPTH_MAX => return Err(too_large()),
-                Event::Scalar(text, style, anchor, tag) => {
-                    if let Some(tag) = tag.as_ref().map(|tag| tag.original()).filter(|tag| !tag.starts_with("!!")) {
-                        warning = Some(format!("the tag {tag} is ignored; quote a value that starts with !"));
-                    }
-                    let text: &str = &text;
-                    let value = match tag {
-                        Some(tag) => Some(scalar::tagged(text, &tag).map_err(|why| format!("line {line}: {why}"))?),
-                        None => scalar::resolve(text).filter(|_| style == ScalarStyle::Plain),
+                EventData::Scalar { value: text, anchor, tag, .. } => {
+                    let value = match &tag {
+                        Some(tag) => Some(scalar::tagged(&text, tag).map_err(|why| format!("line {line}: {why}"))?),
+                        None => scalar::resolve(&text).filter(|_| self.was_plain),
                     };
-                    match value.unwrap_or_else(|| text.into()) {
-                        Value::String(text) => (Data::Text(text), anchor),
-                        value => (Data::Typed(Box::new(value), text.to_owned()), anchor),
-                    }
+                    let data = match value {
+                        None => Data::Text(text),
+                        Some(Value::String(decoded)) => Data::Text(decoded),
+                        Some(value) => Data::Typed(Box::new(value), text),
+                    };
+                    (data, anchor, tag)
                 }
-                Event::SequenceStart(_, anchor, _) => {
+                EventData::SequenceStart { anchor, tag, .. } => {
                     let items = std::iter::from_fn(|| self.node(depth + 1).transpose());
-                    (Data::List(items.collect::<Result<_, _>>()?), anchor)
+                    (Data::List(items.collect::<Result<_, _>>()?), anchor, tag)
                 }
-                Event::MappingStart(_, anchor, _) => (self.mapping(depth + 1)?, anchor),
-                Event::Alias(id) => {
-                    let node = self.anchors.get(&id).ok_or_else(|| format!("line {line}: an alias contains itself"))?;
+                EventData::MappingStart { anchor, tag, .. } => (self.mapping(depth + 1)?, anchor, tag),
+                EventData::Alias { anchor } => {
+                    let unknown =
+                        || format!("line {line}: *{anchor} has no complete anchor before it in this document");
+                    let node = self.anchors.get(&anchor).ok_or_else(unknown)?;
                     node.charge(&mut self.budget, depth).ok_or_else(too_large)?;
                     return Ok(Some(Node { line, ..node.clone() }));
                 }
-                Event::SequenceEnd | Event::MappingEnd => break,
-                _ => continue,
+                EventData::SequenceEnd | EventData::MappingEnd | EventData::StreamEnd => break,
+                EventData::StreamStart { .. } | EventData::DocumentStart { .. } | EventData::DocumentEnd { .. } => {
+                    self.anchors.clear();
+                    continue;
+                }
             };
+            let custom = tag.filter(|tag| tag.starts_with('!'));
+            let warning = custom.map(|tag| format!("the tag {tag} is ignored; quote a value that starts with !"));
             let node = Node { line, data, warning };
-            if anchor != 0 {
+            if let Some(anchor) = anchor {
                 node.charge(&mut self.budget, depth).ok_or_else(too_large)?;
                 self.anchors.insert(anchor, node.clone());
             }
@@ -146,12 +163,11 @@ impl Builder<'_> {
 
     fn mapping(&mut self, depth: usize) -> Result<Data, String> {
         let mut fields = Fields::default();
-        loop {
-            let is_plain = matches!(self.parser.peek(), Some(Ok((Event::Scalar(_, ScalarStyle::Plain, ..), _))));
-            let Some(key) = self.node(depth)? else { break };
+        while let Some(key) = self.node(depth)? {
+            let is_merge = self.was_plain && key.text() == Some("<<");
             let Some(mut value) = self.node(depth)? else { break };
             value.line = key.line;
-            if is_plain && key.text() == Some("<<") { fields.merge(value)? } else { fields.add(&key, value)? }
+            if is_merge { fields.merge(value)? } else { fields.add(&key, value)? }
         }
         Ok(Data::Map(fields.entries))
     }

@@ -1,7 +1,6 @@
 //! The types that kubectl gives to scalars: those of YAML 1.1, without dates and base 60.
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use granit_parser::Tag;
 use serde_yaml::Value;
 
 /// The value of an unquoted scalar, or `None` if it is a string.
@@ -41,8 +40,8 @@ fn float(text: &str) -> Option<Value> {
 }
 
 /// The value of a scalar with an explicit tag.
-pub(crate) fn tagged(text: &str, tag: &Tag) -> Result<Value, String> {
-    let value = match tag.suffix_in_namespace("tag:yaml.org,2002:").as_deref() {
+pub(crate) fn tagged(text: &str, tag: &str) -> Result<Value, String> {
+    let value = match tag.strip_prefix("tag:yaml.org,2002:") {
         Some("null") => resolve(text).filter(Value::is_null),
         Some("bool") => resolve(text).filter(Value::is_bool),
         Some("int") => resolve(text).filter(Value::is_i64),
@@ -53,5 +52,5 @@ pub(crate) fn tagged(text: &str, tag: &Tag) -> Result<Value, String> {
         }
         _ => Some(text.into()),
     };
-    value.ok_or_else(|| format!("the value does not match its tag {}", tag.original()))
+    value.ok_or_else(|| format!("the value does not match its tag {tag}"))
 }
