@@ -12,9 +12,9 @@ from servers import reserve_port, tools_path
 
 OURS, NACK = "headwater.dev/v1alpha1", "jetstream.nats.io/v1beta2"
 KUBECTL = shutil.which("kubectl", path=tools_path())
-SCALARS = """y N yes No ON off yEs True FALSE tRue 0 -0 +1 010 08 0o10 0X1f 0x_f -0b11 0b2 0x 0x-1 --1 1_000 _1 1_ 1:30 1,000 1.
+SCALARS = """y N yes No ON off yEs True FALSE tRue 0 -0 +1 010 08 0o10 0X1f 0x_f -0b11 0b2 0x 0x-1 --1 1_000 _1 1_
 1.10 .5 ._5 .5_0 -.5 1e3 1e+09 1E-2 1_0.0 1e 1e400 +inf nan 1.2.3 9223372036854775807 -9223372036854775808 2026-01-01
-2026-01-01T10:00:00Z 1Gi = << ~ null NULL nUll QUOTE"""
+1:30 1,000 1. 2026-01-01T10:00:00Z 1Gi = << ~ null NULL nUll QUOTE"""
 
 
 def stream(*spec, name="orders", api=OURS):
