@@ -61,7 +61,11 @@ pub fn main() -> ExitCode {
     if let Some(code) = cli::nats_server::run_if_meant() {
         return code;
     }
-    match Cli::parse().command {
+    let command = match Cli::try_parse() {
+        Ok(parsed) => parsed.command,
+        Err(error) => return cli::terminal::usage(&error),
+    };
+    match command {
         Command::Node(args) => cli::node(*args),
         Command::Dev(args) => cli::run(cli::dev::run(args)),
         Command::Recovery(args) => cli::run(cli::recovery::run(args)),

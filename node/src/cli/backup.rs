@@ -42,7 +42,7 @@ pub(crate) async fn run(args: BackupArgs) -> anyhow::Result<ExitCode> {
         let written = std::fs::File::create(&path).and_then(|mut file| file.write_all(json.as_bytes()));
         written.with_context(|| format!("--result-file {}", path.display()))?;
     }
-    std::io::stdout().write_all(if args.json { json } else { text }.as_bytes())?;
+    print!("{}", if args.json { json } else { text });
     Ok(code)
 }
 

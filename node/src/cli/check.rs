@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, anyhow, bail, ensure};
-use async_nats::{Client, ConnectOptions};
+use async_nats::{Client, ConnectOptions, ServerAddr};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use futures::{StreamExt as _, TryStreamExt as _};
 use headwater_admin_client::without_login;
@@ -51,25 +51,45 @@ pub(crate) struct CheckArgs {
     /// Begin with the TLS handshake, for nodes with --tls-handshake-first
     #[arg(long)]
     tls_first: bool,
+    /// Print the result as JSON
+    #[arg(long)]
+    json: bool,
 }
 
 pub(crate) async fn run(args: CheckArgs) -> anyhow::Result<ExitCode> {
+    for (number, url) in (1..).zip(&args.server) {
+        // A malformed URL is not quoted, because its password cannot be located.
+        ensure!(
+            url.parse::<ServerAddr>().is_ok(),
+            "--server: URL {number} is invalid; use nats://HOST:PORT, and percent-encode , / ? and # in a password"
+        );
+    }
     let urls = args.server.iter().map(|url| without_login(url)).collect::<Vec<_>>().join(", ");
     let client = options(&args)?.connect(&args.server).await.with_context(|| format!("cannot connect to {urls}"))?;
     let server = client.server_info();
-    println!("connected to {} ({})", server.server_name, server.version);
+    if !args.json {
+        println!("connected to {} ({})", server.server_name, server.version);
+    }
 
     let name = format!("headwater_check_{:08x}", rand::random::<u32>());
     let max_age = u64::try_from(MESSAGES_LIVE.as_nanos())?;
     let config = json!({"name": name, "subjects": [name], "num_replicas": args.replicas, "max_age": max_age});
     let made = ask(&client, format!("$JS.API.STREAM.CREATE.{name}"), config.to_string()).await;
-    made.with_context(|| format!("cannot make a stream with {} replicas", args.replicas))?;
+    made.with_context(|| format!("cannot create a stream with {} replicas", args.replicas))?;
     let outcome = round_trip(&client, &name, args.msgs).await;
     let deleted = ask(&client, format!("$JS.API.STREAM.DELETE.{name}"), String::new()).await;
     let took = outcome?;
     deleted.with_context(|| format!("cannot delete the stream {name}"))?;
     let (took, replicas) = (took.as_millis(), args.replicas);
-    println!("{} messages confirmed and read back in {took} ms, replicas: {replicas}", args.msgs);
+    if args.json {
+        let result = json!({
+            "server": server.server_name, "version": server.version,
+            "messages": args.msgs, "replicas": replicas, "elapsed_ms": took,
+        });
+        println!("{result}");
+    } else {
+        println!("{} messages acknowledged and read back in {took} ms, replicas: {replicas}", args.msgs);
+    }
     Ok(ExitCode::SUCCESS)
 }
 
@@ -80,15 +100,15 @@ async fn round_trip(client: &Client, stream: &str, msgs: u32) -> anyhow::Result<
     let publish = async |number: u32| {
         let ack = ask(client, stream.to_owned(), text(number)).await;
         let sequence = ack.and_then(|ack| ack["seq"].as_u64().context("the answer has no sequence"));
-        anyhow::Ok((number, sequence.with_context(|| format!("message {number} was not confirmed"))?))
+        anyhow::Ok((number, sequence.with_context(|| format!("message {number} was not acknowledged"))?))
     };
     let confirmed: Vec<_> = futures::stream::iter(0..msgs).map(publish).buffered(IN_FLIGHT).try_collect().await?;
     for (number, sequence) in confirmed {
         let found = ask(client, format!("$JS.API.STREAM.MSG.GET.{stream}"), json!({"seq": sequence}).to_string()).await;
-        let found = found.with_context(|| format!("message {number}, confirmed as {sequence}, cannot be read"))?;
+        let found = found.with_context(|| format!("message {number}, acknowledged as {sequence}, cannot be read"))?;
         ensure!(
             found["message"]["data"] == BASE64_STANDARD.encode(text(number)),
-            "message {number}, confirmed as {sequence}, came back as another one"
+            "message {number}, acknowledged as {sequence}, came back as another one"
         );
     }
     Ok(begun.elapsed())

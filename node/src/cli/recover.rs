@@ -6,6 +6,7 @@ use std::time::Duration;
 use anyhow::{Context as _, bail};
 use headwater_admin::table::escape;
 use headwater_plan::wire::{GroupRecover, GroupRecovered};
+use serde_json::json;
 
 use super::recovery::{base_url, look, members};
 use crate::cli::planner::{AdminClient, AdminToken, ClientError};
@@ -28,7 +29,7 @@ pub(crate) struct RecoverArgs {
     #[arg(value_name = "STREAM", group = "what")]
     stream: Option<String>,
     /// Recover the catalog, which must have a quorum before any stream can be recovered
-    #[arg(long, group = "what")]
+    #[arg(long, alias = "catalog", group = "what")]
     catalogue: bool,
     /// Recover the catalog and every stream that has a replica on the named nodes
     #[arg(long, group = "what")]
@@ -48,6 +49,9 @@ pub(crate) struct RecoverArgs {
     /// File containing the admin token
     #[arg(long, value_name = "FILE")]
     admin_token_file: Option<String>,
+    /// Print JSON: one line per group
+    #[arg(long)]
+    json: bool,
 }
 
 pub(crate) async fn run(args: RecoverArgs) -> anyhow::Result<ExitCode> {
@@ -61,14 +65,14 @@ pub(crate) async fn run(args: RecoverArgs) -> anyhow::Result<ExitCode> {
     if !args.catalogue {
         let groups = groups(&client, &url, args.stream.as_deref()).await;
         if let (Some(name), []) = (&args.stream, groups.as_slice()) {
-            bail!("no node that answers has a replica of {name}");
+            bail!("no node that answers has a replica of {name}; `headwater recovery` lists the streams");
         }
         for group in groups {
             done &= order(&client, &url, group, &args).await?;
         }
     }
     if !done {
-        eprintln!("headwater: nothing was changed; --accept-loss does it");
+        eprintln!("headwater: nothing was changed; add --accept-loss to recover");
     }
     Ok(if done { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
@@ -94,7 +98,7 @@ async fn groups(client: &AdminClient, url: &str, stream: Option<&str>) -> Vec<u6
 
 /// Orders one group to go on, and waits until it has a leader. False if nothing was changed that should be.
 async fn order(client: &AdminClient, url: &str, group: u64, args: &RecoverArgs) -> anyhow::Result<bool> {
-    let name = if group == CATALOGUE { "the catalogue".to_owned() } else { format!("group {group}") };
+    let name = if group == CATALOGUE { "the catalog".to_owned() } else { format!("group {group}") };
     let order = GroupRecover { voters: args.voters.clone(), accept_loss: args.accept_loss, force: args.force };
     let deadline = tokio::time::Instant::now() + PATIENCE;
     let answer = loop {
@@ -107,7 +111,10 @@ async fn order(client: &AdminClient, url: &str, group: u64, args: &RecoverArgs) 
             Err(ClientError::Refused { code, message, .. }) => {
                 let nothing_to_do = matches!(code.as_str(), "majority_answers" | "one_replica");
                 if nothing_to_do && args.all {
-                    println!("{name}: {message}");
+                    match args.json {
+                        true => println!("{}", json!({"group": group, "skipped": code, "message": message})),
+                        false => println!("{name}: {message}"),
+                    }
                     return Ok(true);
                 }
                 bail!("{name}: {message}");
@@ -115,7 +122,10 @@ async fn order(client: &AdminClient, url: &str, group: u64, args: &RecoverArgs) 
             Err(error) => return Err(error).context(name),
         }
     };
-    print!("{}", text(&name, &answer));
+    match args.json {
+        true => println!("{}", json!(answer)),
+        false => print!("{}", text(&name, &answer)),
+    }
     if !answer.done {
         return Ok(false);
     }
@@ -126,7 +136,9 @@ async fn order(client: &AdminClient, url: &str, group: u64, args: &RecoverArgs) 
         }
         tokio::time::sleep(RETRY).await;
     }
-    println!("{} has a leader", if group == CATALOGUE { name } else { format!("group {goes_on_as}") });
+    if !args.json {
+        println!("{} has a leader", if group == CATALOGUE { name } else { format!("group {goes_on_as}") });
+    }
     Ok(true)
 }
 
@@ -143,7 +155,7 @@ async fn has_leader(client: &AdminClient, url: &str, group: u64, source: &str) -
 
 fn text(name: &str, answer: &GroupRecovered) -> String {
     let of = if answer.stream.is_empty() { name.to_owned() } else { format!("{} ({name})", escape(&answer.stream)) };
-    let verb = if answer.done { "goes" } else { "would go" };
+    let verb = if answer.done { "continues" } else { "would continue" };
     let as_group = match answer.goes_on_as {
         Some(group) if group != answer.group => format!(" as group {group}"),
         _ => String::new(),
@@ -153,11 +165,11 @@ fn text(name: &str, answer: &GroupRecovered) -> String {
         names => format!("  lost with their only replicas there: {names}\n"),
     };
     format!(
-        "{of} {verb} on{as_group} from {}, whose log ends at entry {} of term {}\n  given up: {}\n{lost_streams}  may be lost: {}\n",
+        "{of} {verb}{as_group} from {}, whose Raft log ends at entry {} of term {}\n  removed voters: {}\n{lost_streams}  may be lost: {}\n",
         answer.source,
         answer.last_index,
         answer.last_term,
-        if answer.given_up.is_empty() { "nobody".to_owned() } else { answer.given_up.join(", ") },
+        if answer.given_up.is_empty() { "none".to_owned() } else { answer.given_up.join(", ") },
         answer.may_be_lost
     )
 }
@@ -182,14 +194,12 @@ mod tests {
             heard_ms: Some(1200),
             may_be_lost: "a little".into(),
         };
-        let expected = "ORDERS (group 3) would go on from n1, whose log ends at entry 90 of term 4\n  given up: n2, n3\n  \
+        let expected = "ORDERS (group 3) would continue from n1, whose Raft log ends at entry 90 of term 4\n  removed voters: n2, n3\n  \
                         may be lost: a little\n";
         assert_eq!(text("group 3", &answer), expected);
         let with_streams = GroupRecovered { lost_streams: vec!["A".into(), "B".into()], ..answer.clone() };
-        assert!(
-            text("the catalogue", &with_streams).contains("n3\n  lost with their only replicas there: A, B\n  may")
-        );
+        assert!(text("the catalog", &with_streams).contains("n3\n  lost with their only replicas there: A, B\n  may"));
         let done = text("group 3", &GroupRecovered { done: true, goes_on_as: Some(7), ..answer });
-        assert!(done.starts_with("ORDERS (group 3) goes on as group 7 from n1"), "{done}");
+        assert!(done.starts_with("ORDERS (group 3) continues as group 7 from n1"), "{done}");
     }
 }

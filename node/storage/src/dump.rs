@@ -4,6 +4,7 @@
 
 use std::fmt::Write as _;
 use std::io;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use crate::arrivals::ARRIVALS_FILE;
@@ -29,6 +30,20 @@ pub struct Dump {
     pub is_damaged: bool,
 }
 
+/// The part of a [`Dump`] that describes one file or directory.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Section {
+    /// Relative to the inspected directory, which itself is `.`.
+    pub path: String,
+    /// `None` for a directory.
+    pub bytes: Option<u64>,
+    /// Whether this part reports damage. For WAL segments, their directory does.
+    pub is_damaged: bool,
+    /// Its range in [`Dump::text`].
+    pub text: Range<usize>,
+}
+
 /// Why there is nothing to show.
 #[derive(Debug, thiserror::Error)]
 pub enum DumpError {
@@ -48,7 +63,7 @@ pub enum DumpError {
         path: PathBuf,
     },
     /// A folder in which no file is one of a store.
-    #[error("{} is no folder of a store: no file in it is one of a store", path.display())]
+    #[error("{} contains no store files; name a node's --store-dir or a path inside it", path.display())]
     UnknownFolder {
         /// The folder.
         path: PathBuf,
@@ -60,9 +75,18 @@ pub enum DumpError {
 /// # Errors
 /// If there is nothing at `path` that could be shown. Damage is no error: it is part of the text.
 pub fn inspect(disk: &dyn Disk, path: &Path) -> Result<Dump, DumpError> {
+    inspect_sections(disk, path).map(|(dump, _)| dump)
+}
+
+/// Like [`inspect`], and divides the text by file.
+///
+/// # Errors
+/// As for [`inspect`].
+pub fn inspect_sections(disk: &dyn Disk, path: &Path) -> Result<(Dump, Vec<Section>), DumpError> {
     let unreadable = |source| DumpError::Io { path: path.to_owned(), source };
     let mut page = Page::default();
     if disk.list(path).is_ok() {
+        page.begin(".", None);
         folder(disk, path, "", &mut page);
         if page.files == 0 {
             return Err(DumpError::UnknownFolder { path: path.to_owned() });
@@ -73,10 +97,12 @@ pub fn inspect(disk: &dyn Disk, path: &Path) -> Result<Dump, DumpError> {
         let kind = Kind::of_name(&name).filter(|kind| *kind != Kind::Leftover);
         let kind = kind.or_else(|| Kind::of_bytes(&bytes)).or_else(|| Kind::of_name(&name));
         let kind = kind.ok_or_else(|| DumpError::UnknownFile { path: path.to_owned() })?;
+        page.begin(&name, Some(bytes.len() as u64));
         page.line(&format!("{name} ({} bytes)", bytes.len()));
         file(disk, path, kind, Content { bytes, checkpoint }, &mut page);
     }
-    Ok(Dump { text: page.text, is_damaged: page.is_damaged })
+    let is_damaged = page.sections.iter().any(|section| section.is_damaged);
+    Ok((Dump { text: page.text, is_damaged }, page.sections))
 }
 
 /// The kinds of files that a store has.
@@ -149,10 +175,8 @@ fn folder_note(name: &str) -> Option<&'static str> {
     let (stem, extension) = name.rsplit_once('.')?;
     let of_stream = !stem.is_empty() && stem.bytes().all(|byte| byte.is_ascii_digit());
     match extension {
-        "incoming" if of_stream => {
-            Some("a snapshot that was on its way; the next one goes on from what has arrived whole")
-        }
-        "incoming" if stem == "meta" => Some("the last snapshot of the catalogue that came; the next one replaces it"),
+        "incoming" if of_stream => Some("an interrupted snapshot transfer; the next one reuses its complete files"),
+        "incoming" if stem == "meta" => Some("the last snapshot of the catalog that came; the next one replaces it"),
         "replaced" if of_stream => {
             Some("what a snapshot replaces; a start puts it back if nothing whole is in its place")
         }
@@ -164,7 +188,7 @@ fn folder_note(name: &str) -> Option<&'static str> {
 #[derive(Debug, Default)]
 struct Page {
     text: String,
-    is_damaged: bool,
+    sections: Vec<Section>,
     /// Files of a store.
     files: usize,
     /// Inside a folder that may hold half of what was to be in it.
@@ -172,12 +196,22 @@ struct Page {
 }
 
 impl Page {
+    fn begin(&mut self, path: &str, bytes: Option<u64>) {
+        let text = self.text.len()..self.text.len();
+        self.sections.push(Section { path: path.to_owned(), bytes, is_damaged: false, text });
+    }
+
+    fn section(&mut self) -> &mut Section {
+        self.sections.last_mut().expect("a section begins before the first line")
+    }
+
     fn line(&mut self, text: &str) {
         // Names and subjects must not steer the terminal.
         for c in text.chars() {
             if c.is_control() { self.text.extend(c.escape_default()) } else { self.text.push(c) }
         }
         self.text.push('\n');
+        self.section().text.end = self.text.len();
     }
 
     /// What is not as it was written.
@@ -185,7 +219,7 @@ impl Page {
         if self.unfinished {
             return self.line(&format!("  not whole: {what}"));
         }
-        self.is_damaged = true;
+        self.section().is_damaged = true;
         self.line(&format!("  DAMAGED: {what}"));
     }
 }
@@ -201,6 +235,7 @@ fn folder(disk: &dyn Disk, dir: &Path, prefix: &str, page: &mut Page) {
     for entry in entries {
         let path = dir.join(&entry.name);
         let name = if prefix.is_empty() { entry.name.clone() } else { format!("{prefix}/{}", entry.name) };
+        page.begin(&name, (!entry.is_dir).then_some(entry.len));
         if crate::set_aside::is_part(&entry.name) {
             page.line(&name);
             page.line("  part of a corrupt store that was set aside; not read");
@@ -264,8 +299,8 @@ fn file(disk: &dyn Disk, path: &Path, kind: Kind, content: Content, page: &mut P
         Kind::Arrivals => files::arrivals(path, &bytes, page),
         Kind::Erased => files::erased(path, &bytes, page),
         Kind::Mark => files::mark(&bytes, page),
-        Kind::Spare => page.line("  waits for its next life; not read"),
-        Kind::Installed => page.line("  the state came as a snapshot from a peer: the log may end before it"),
+        Kind::Spare => page.line("  a recycled segment; not read"),
+        Kind::Installed => page.line("  the state came as a snapshot from a peer: the Raft log may end before it"),
         Kind::Lock => page.line("  locked while a process uses the store; holds nothing"),
         Kind::Leftover => page.line("  left by a crash before it got its name; never read"),
     }

@@ -108,7 +108,10 @@ const ALLOWED: [(&str, &str); 15] = [
     ("raft", "core runtime storage transport"),
     ("broker", "core credentials host platform protocol transport"),
     ("replica", "admin core protocol raft runtime storage"),
-    ("server", "admin broker core credentials host nats-config platform protocol raft remote replica storage transport"),
+    (
+        "server",
+        "admin broker core credentials host nats-config platform protocol raft remote replica storage transport",
+    ),
 ];
 
 /// Every dependency that a workspace crate declares for its normal build, as (crate, dependency).

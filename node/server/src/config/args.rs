@@ -41,7 +41,7 @@ pub struct NodeArgs {
     /// web page
     #[arg(long, env = "HEADWATER_ADMIN_TOKEN_FILE", value_name = "FILE")]
     pub(crate) admin_token_file: Option<String>,
-    /// Whether reads need the admin token too, except /livez and /readyz [default: false]
+    /// Whether reads need the admin token too, except /livez, /readyz and the static files of /ui [default: false]
     #[arg(long, env = "HEADWATER_ADMIN_TOKEN_FOR_READS", value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
     pub(crate) admin_token_for_reads: Option<String>,
     /// PEM certificate chain that makes --http serve HTTPS only. Reloaded on change
