@@ -15,6 +15,14 @@ class Settings(Case):
         self.assertEqual(page("/varz")["host"], "127.0.0.1")
         self.assertTrue((self.directory / "headwater-data").is_dir())
 
+    def test_a_node_with_cluster_settings_gets_no_default_store(self):
+        _, log = self.finish("node --name a --cluster-listen 127.0.0.1:6222")
+        self.assertIn("--store-dir: missing", log)
+        self.assertFalse((self.directory / "headwater-data").exists())
+
+    def test_a_variable_that_a_flag_overrides_is_named(self):
+        self.start("-js -sd data", HEADWATER_STORE_DIR="other").until("HEADWATER_STORE_DIR is ignored")
+
     def test_usual_log_levels(self):
         # The node logs a warning, and then stops at a store that is a file.
         self.write("file", "")

@@ -21,8 +21,8 @@ use crate::runtime::Shutdown;
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL: Duration = Duration::from_secs(1);
-/// Longer than the pause between two dials, so that a running cluster reaches a lone seed that has lost its store.
-const LONE_SEED_DELAY: Duration = Duration::from_secs(3);
+/// Longer than the pause between two dials, so that a running cluster reaches one or two seeds that have lost their stores.
+const FEW_SEEDS_DELAY: Duration = Duration::from_secs(3);
 
 pub(crate) struct Discovery {
     config: Arc<NodeConfig>,
@@ -109,7 +109,7 @@ impl Discovery {
         if let Some(founder) = seeds.first().filter(|first| **first != own) {
             return Ok(Move::AwaitFounder { founder: (*founder).to_owned() });
         }
-        if seeds.len() == 1 && self.nodes.uptime() < LONE_SEED_DELAY {
+        if seeds.len() <= 2 && self.nodes.uptime() < FEW_SEEDS_DELAY {
             return Err("members of an existing cluster may still connect".to_owned());
         }
         let others = replies.into_iter().map(|(name, (id, _))| (name, id));

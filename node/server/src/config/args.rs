@@ -10,7 +10,7 @@ pub struct NodeArgs {
     /// TOML configuration file; its keys are the flag names without the leading dashes
     #[arg(long, env = "HEADWATER_CONFIG", value_name = "FILE")]
     pub(crate) config: Option<PathBuf>,
-    /// Node name; must be unique in the cluster and stable across restarts. Required with --peers [default: n1]
+    /// Node name; must be unique in the cluster and stable across restarts. Required with --peers or --cluster-* [default: n1]
     #[arg(long, env = "HEADWATER_NAME", value_name = "NAME")]
     pub(crate) name: Option<String>,
     /// Listen address for NATS clients [default: 127.0.0.1:4222]
@@ -27,7 +27,7 @@ pub struct NodeArgs {
     /// Omit it for a single-node cluster
     #[arg(long, env = "HEADWATER_PEERS", value_name = "LIST")]
     pub(crate) peers: Option<String>,
-    /// Data directory. Required with --peers or --config [default: headwater-data]
+    /// Data directory. Required with --config, --peers or --cluster-* [default: headwater-data]
     #[arg(long, env = "HEADWATER_STORE_DIR", value_name = "DIR")]
     pub(crate) store_dir: Option<String>,
     /// Address advertised to clients [default: the listen address]

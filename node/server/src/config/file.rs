@@ -18,7 +18,12 @@ pub fn load(args: NodeArgs) -> Result<NodeConfig, Vec<String>> {
     let File { settings, mut problems, bad } = args.config.as_deref().map(from_file).unwrap_or_default();
     let mut args = overlay(args, settings);
     expand_home(&mut args, &mut problems);
-    if args.peers.is_none() {
+    // A member that has lost part of its settings must not start a cluster of its own.
+    let is_member = args
+        .fields()
+        .into_iter()
+        .any(|(key, value)| value.is_some() && (key == "peers" || key.starts_with("cluster-")));
+    if !is_member {
         args.name.get_or_insert_with(|| DEFAULT_NAME.to_owned());
         // A service must not depend on its working directory by accident.
         if args.config.is_none() {

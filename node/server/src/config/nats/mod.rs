@@ -61,7 +61,12 @@ pub fn load(flags: Flags) -> Result<Loaded, Vec<String>> {
     let (settings, mut report) = headwater_nats_config::load(&flags, &Host);
     let mut args = NodeArgs::default();
     for (key, field) in args.fields() {
-        *field = settings.text(key).map(str::to_owned).or_else(|| Host.variable(&variable_of(key)));
+        let name = variable_of(key);
+        let (setting, variable) = (settings.text(key).map(str::to_owned), Host.variable(&name));
+        if setting.is_some() && variable.is_some() && setting != variable {
+            report.warnings.push(format!("{name} is ignored, because a flag or the configuration file overrides it"));
+        }
+        *field = setting.or(variable);
     }
     reject_conflicts(&settings, &mut report);
     let no_http = args.http.is_none() && settings.get("http-port").is_none();
