@@ -261,6 +261,14 @@ class Directory(unittest.TestCase):
         self.site.disk_faults("")
         self.assertEqual(self.backup("restore", self.url)["messages"], 12)
 
+    def test_a_failed_fsync_of_a_block_fails_the_restore(self):
+        create(self.client, "S", 3)
+        self.backup("create", self.url)
+        self.client.api("STREAM.DELETE.S")
+        self.site.disk_faults("sync .restoring/blocks/ fail EIO")
+        self.assertIn("Input/output error", self.backup("restore", self.url, fails="ClusterUnavailable"))
+        self.assert_no_trace(self.site)
+
     def test_a_corrupt_block_on_the_node_fails_the_backup(self):
         create(self.client, "S", 8, 10_000)
         self.backup("create", self.url, "--id=good")

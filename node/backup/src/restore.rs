@@ -180,31 +180,26 @@ async fn upload_all(
 
 async fn upload(repository: &Repository, session: &Session<'_>, backup: &StreamBackup) -> Result<()> {
     // The channel keeps the downloads going during a write.
-    let (sender, mut downloaded) = tokio::sync::mpsc::channel(1);
+    let (sender, mut downloaded) = tokio::sync::mpsc::channel(2 * CONCURRENCY);
     let reading = async move {
         let header = archive::header(backup.image.iter().map(|part| part.size as usize).fold(0, usize::saturating_add));
         let objects =
             stream::iter(backup.objects()).map(|object| read_or_mark(repository, object)).buffered(CONCURRENCY);
         let mut archive = stream::iter([Ok(Bytes::from(header))]).chain(objects);
         while let Some(bytes) = archive.try_next().await? {
-            let _write_failed = sender.send(bytes).await;
+            for part in bytes.chunks(WRITE_BYTES_MAX) {
+                let _write_failed = sender.send(bytes.slice_ref(part)).await;
+            }
         }
         Result::<()>::Ok(())
     };
-    let writing = async {
-        // One write travels while the node stores the one before.
-        let (mut offset, mut writes) = (0, stream::FuturesOrdered::new());
-        while let Some(bytes) = downloaded.recv().await {
-            for part in bytes.chunks(WRITE_BYTES_MAX) {
-                writes.push_back(session.write(offset, bytes.slice_ref(part)));
-                offset += part.len();
-                if writes.len() == 2 {
-                    writes.try_next().await?;
-                }
-            }
-        }
-        writes.try_collect::<()>().await
-    };
+    let mut end = 0;
+    let writes = stream::poll_fn(|context| downloaded.poll_recv(context)).map(|part: Bytes| {
+        end += part.len();
+        session.write(end - part.len(), part)
+    });
+    // One write travels while the node stores the one before.
+    let writing = writes.buffered(2).try_collect::<()>();
     tokio::try_join!(reading, writing)?;
     session.commit().await
 }

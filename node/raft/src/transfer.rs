@@ -217,7 +217,9 @@ pub(super) async fn receive(
             let mut buf = vec![0; n];
             unless(superseded, in_time(CHUNK_PATIENCE, socket.read_exact(&mut buf))).await?;
             let writer = Arc::clone(&writer);
-            staging.run(move |_| writer.write_at(offset, &buf)).await?;
+            staging
+                .run(move |_| writer.write_at(offset, &buf).map(|()| writer.begin_writeback(offset, n as u64)))
+                .await?;
         }
         moved.received += file.bytes;
         // Only immutable files are recorded, because a later transfer could not recognize the others.

@@ -34,6 +34,10 @@ pub struct Export {
     buffer: Bytes,
     /// Frames before the position hold only messages below this.
     passed: StreamSeq,
+    /// What the last read left of its range, from the first live message.
+    rest: Option<(StreamSeq, StreamSeq)>,
+    /// A range that was read ahead, and the result.
+    prefetched: Option<((StreamSeq, StreamSeq), io::Result<Bytes>)>,
 }
 
 impl Export {
@@ -50,7 +54,20 @@ impl Export {
         };
         let state = StreamState::from_image(&image).map_err(io::Error::other)?;
         let (offset, buffer, passed) = (FIRST_FRAME_AT, Bytes::new(), StreamSeq::FIRST);
-        Ok(Self { disk, dir, files, blocks, image, state, block: 0, offset, buffer, passed })
+        Ok(Self {
+            disk,
+            dir,
+            files,
+            blocks,
+            image,
+            state,
+            block: 0,
+            offset,
+            buffer,
+            passed,
+            rest: None,
+            prefetched: None,
+        })
     }
 
     pub fn image(&self) -> &Bytes {
@@ -64,11 +81,29 @@ impl Export {
 
     /// Verified frames with the first live messages of the range; empty if it has none. Every replica returns the
     /// same bytes. Ascending ranges are the fastest. Blocking.
-    pub fn read(&mut self, mut from: StreamSeq, through: StreamSeq) -> io::Result<Bytes> {
+    pub fn read(&mut self, from: StreamSeq, through: StreamSeq) -> io::Result<Bytes> {
         let through = through.min(self.state.last_seq());
+        match self.prefetched.take() {
+            Some((range, result)) if Some(range) == self.live_range(from, through) => result,
+            _ => self.read_range(from, through),
+        }
+    }
+
+    /// Prepares the read that continues the last one. Blocking.
+    pub fn prefetch(&mut self) {
+        if let (None, Some((from, through))) = (&self.prefetched, self.rest) {
+            self.prefetched = Some(((from, through), self.read_range(from, through)));
+        }
+    }
+
+    fn live_range(&self, from: StreamSeq, through: StreamSeq) -> Option<(StreamSeq, StreamSeq)> {
+        self.state.next_live(from).filter(|next| *next <= through).map(|next| (next, through))
+    }
+
+    fn read_range(&mut self, mut from: StreamSeq, through: StreamSeq) -> io::Result<Bytes> {
         let mut out = Vec::with_capacity(READ_BYTES + READ_BYTES / 2);
         while out.len() < READ_BYTES
-            && let Some(next) = self.state.next_live(from).filter(|next| *next <= through)
+            && let Some((next, _)) = self.live_range(from, through)
         {
             let frame = self.find(next)?;
             for part in frame.parts(|seq| (next..=through).contains(&seq) && self.state.is_live(seq)) {
@@ -79,6 +114,7 @@ impl Export {
                 self.pass(&frame);
             }
         }
+        self.rest = self.live_range(from, through);
         Ok(out.into())
     }
 

@@ -1,5 +1,7 @@
 //! Block files without a store, for backups and restores.
 
+mod syncer;
+
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -8,6 +10,7 @@ use headwater_core::frame::Frame;
 use headwater_core::ids::{StreamId, StreamSeq};
 use headwater_core::stream::BlockIndexBuilder;
 
+use self::syncer::{Request, Syncer};
 use super::format::{HEADER_PAGE, header, path};
 use super::{BLOCK_MESSAGES_MAX, StoreLog, StoreOptions, index};
 use crate::checkpoint::{BlockExtent, BlockNumber};
@@ -33,8 +36,7 @@ pub struct BlockWriter {
     stream: StreamId,
     closed: Vec<BlockExtent>,
     open: Option<Filling>,
-    /// The last closed block. Its fsync waits for the next one, by when the device has had time for it.
-    unsynced: Option<Arc<dyn DiskFile>>,
+    syncer: Syncer,
 }
 
 struct Filling {
@@ -50,7 +52,7 @@ impl BlockWriter {
     pub fn create(disk: Arc<dyn Disk>, dir: &Path, stream: StreamId) -> io::Result<Self> {
         let blocks_dir = dir.join("blocks");
         disk.create_dir_all(&blocks_dir)?;
-        Ok(Self { disk, blocks_dir, stream, closed: Vec::new(), open: None, unsynced: None })
+        Ok(Self { disk, blocks_dir, stream, closed: Vec::new(), open: None, syncer: Syncer::start()? })
     }
 
     /// Appends a frame of any stream as one of this stream. Sequences must ascend.
@@ -64,7 +66,7 @@ impl BlockWriter {
         block.messages += u64::from(frame.header().count);
         frame.append_as(self.stream, &mut block.unwritten);
         let block = self.open.insert(block);
-        if block.unwritten.len() < WRITE_BYTES { Ok(()) } else { block.write() }
+        if block.unwritten.len() < WRITE_BYTES { Ok(()) } else { block.write(&self.syncer) }
     }
 
     /// Makes the blocks durable, and lists them for a checkpoint.
@@ -72,7 +74,7 @@ impl BlockWriter {
         if let Some(last) = self.open.take() {
             self.close(last)?;
         }
-        self.unsynced.map_or(Ok(()), |file| file.sync_data())?;
+        self.syncer.finish()?;
         self.disk.sync_dir(&self.blocks_dir)?;
         Ok(self.closed)
     }
@@ -89,8 +91,8 @@ impl BlockWriter {
     }
 
     fn close(&mut self, mut block: Filling) -> io::Result<()> {
-        block.write()?;
-        self.unsynced.replace(block.file).map_or(Ok(()), |file| file.sync_data())?;
+        block.write(&self.syncer)?;
+        self.syncer.send(&block.file, Request::Sync);
         self.closed.push(block.extent);
         let index = block.index.finish(block.extent.valid_bytes);
         index.map_or(Ok(()), |index| index::write(&*self.disk, &self.blocks_dir, block.extent, &index))
@@ -102,9 +104,10 @@ impl Filling {
         self.extent.valid_bytes + self.unwritten.len() as u64
     }
 
-    fn write(&mut self) -> io::Result<()> {
+    fn write(&mut self, syncer: &Syncer) -> io::Result<()> {
         self.file.write_at(self.extent.valid_bytes, &self.unwritten)?;
-        self.file.begin_writeback(self.extent.valid_bytes, self.unwritten.len() as u64);
+        syncer
+            .send(&self.file, Request::Writeback { offset: self.extent.valid_bytes, len: self.unwritten.len() as u64 });
         self.extent.valid_bytes = self.len();
         self.unwritten.clear();
         Ok(())

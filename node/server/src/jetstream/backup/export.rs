@@ -1,6 +1,7 @@
 //! A backup's steps, on the stream's leader.
 
 use std::fmt::Display;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -59,8 +60,17 @@ impl Backups {
         self.transfers.with(id, read).await
     }
 
-    pub(super) async fn read_messages(&self, id: &str, from: StreamSeq, through: StreamSeq) -> Result<Bytes, ApiError> {
-        self.transfers.with(id, move |work| export_of(work)?.read(from, through).map_err(failed)).await
+    pub(super) async fn read_messages(
+        self: &Arc<Self>,
+        id: &str,
+        from: StreamSeq,
+        through: StreamSeq,
+    ) -> Result<Bytes, ApiError> {
+        let frames = self.transfers.with(id, move |work| export_of(work)?.read(from, through).map_err(failed)).await?;
+        // The disk works while the response is on its way.
+        let (this, id) = (Arc::clone(self), id.to_owned());
+        tokio::spawn(async move { this.transfers.with(&id, |work| export_of(work).map(Export::prefetch)).await });
+        Ok(frames)
     }
 }
 
