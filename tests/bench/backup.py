@@ -44,10 +44,11 @@ def flush(directory: Path, evict: bool) -> None:
                 os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
 
 
-def copy(source: Path, target: Path) -> float:
+def copy(source: Path, target: Path, copies: int = 1) -> float:
     flush(source, evict=True)
     started = time.monotonic()
-    shutil.copytree(source, target)
+    for number in range(copies):
+        shutil.copytree(source, target / str(number))
     flush(target, evict=False)
     return time.monotonic() - started
 
@@ -78,9 +79,11 @@ def measure(home: Path, target: Path, nodes: int, count: int, size: int) -> None
         backup, unchanged = command(old, "create", storage), command(old, "create", storage)
     copy_out = copy(streams, target / "copy")
     shutil.rmtree(old.directory)
-    copy_back = copy(target / "copy", home / "copy")
-    for directory in (target, home):
-        shutil.rmtree(directory / "copy")
+    copies_back = {}
+    for copies in sorted({1, nodes}):
+        copies_back[copies] = copy(target / "copy", home / "copy", copies)
+        shutil.rmtree(home / "copy")
+    shutil.rmtree(target / "copy")
     flush(storage, evict=True)
     with Cluster("headwater", binary, nodes, home / "new") as new:
         new.wait_ready()
@@ -89,7 +92,8 @@ def measure(home: Path, target: Path, nodes: int, count: int, size: int) -> None
     total = backup[2]["uploaded_bytes"]
     print(f"{count} messages of {size} bytes, R{nodes}\n")
     print("| Step | MB/s | Plain copy, MB/s | Ratio | Added memory of a node |\n|---|---|---|---|---|")
-    for name, (seconds, memory, _), plain in (("Backup", backup, copy_out), ("Restore", restore, copy_back)):
+    restores = [(f"Restore, beside a copy to {n} of {nodes} nodes", restore, plain) for n, plain in copies_back.items()]
+    for name, (seconds, memory, _), plain in [("Backup", backup, copy_out), *restores]:
         rates = f"{total / seconds / 1e6:.0f} | {total / plain / 1e6:.0f}"
         print(f"| {name} | {rates} | {plain / seconds:.2f} | {memory:.0f} MiB |")
     print(f"\nThe unchanged stream uploaded {unchanged[2]['uploaded_bytes'] / total:.3%} in {unchanged[0]:.2f} s.")
