@@ -1,4 +1,4 @@
-//! What is fuzzed: every decoder of bytes from a disk or a network, each a target of its own.
+//! What is fuzzed: decoders of bytes from a disk or a network, each a target of its own.
 //!
 //! A target takes any bytes. It must not panic, overflow, hang or hold much memory, and what decodes must encode to
 //! what decodes alike. Where a checksum would stop nearly every input at the door, the target puts the right one in,
@@ -11,6 +11,7 @@ mod blocks;
 mod catalogue;
 mod client;
 mod consumer;
+mod copy;
 mod erasure;
 mod files;
 mod frame;
@@ -46,6 +47,7 @@ pub const TARGETS: &[Target] = &[
         run: client::run,
     },
     Target { name: "archive", about: "uploaded stream archives", seeds: archive::seeds, run: archive::run },
+    Target { name: "copy-batch", about: "batches of copied messages", seeds: copy::seeds, run: copy::run },
     Target { name: "headers", about: "header blocks", seeds: text::header_seeds, run: text::headers },
     Target {
         name: "subjects",
