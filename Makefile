@@ -11,7 +11,7 @@ export CARGO_TERM_COLOR ?= auto
 .PHONY: help demo dist check-macos test check upgrade e2e sim mutants soak sweep powerloss burst floods fuzz bench bench-quick bench-apps bench-access bench-backup bench-mirrors bench-cli bench-settings bench-shards bench-features bench-stalls scale micro restart fix generate tools
 
 help: ## list the targets
-	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## (.*)/  make \1\t\2/' | expand -t 22
+	@grep -hE '^[a-z0-9-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z0-9-]+):.*## (.*)/  make \1\t\2/' | expand -t 22
 
 demo: ## three nodes, 100 000 messages, two kill -9, one durability change; counts what was lost
 	@tests/tools/rust-toolchain
@@ -43,7 +43,7 @@ upgrade: ## roll a loaded cluster from release 0.1.0 (built once, cached) to thi
 	@tests/e2e/upgrade
 
 # Only a KUBECONFIG that is named here: one of the environment may well be somebody's production.
-e2e: ## both charts on three real Kubernetes nodes, under load and audited, 6 minutes; needs root, or KUBECONFIG=file
+e2e: ## both charts on three real Kubernetes nodes, under load and audited; needs root, or KUBECONFIG=file
 	@tests/tools/install kube
 	@$(CARGO) build --workspace --bins --locked -q
 	@tests/e2e/run --only "$(ONLY)" --rounds $(or $(ROUNDS),1) --seed $(SEED) $(if $(findstring command,$(origin KUBECONFIG)),--kubeconfig $(KUBECONFIG))
@@ -58,7 +58,7 @@ mutants: ## known faults, put back into a copy, are noticed by the simulation an
 
 CYCLES ?= 500
 SEED ?= 1
-soak: ## CYCLES=500 kills and power cuts of real nodes under load, audited (8 s each), the cluster tests with 1 and with 4 threads, `make sweep`, ROUNDS=50 of anything on Kubernetes (30 s each), a Stream deleted and made anew a hundred times, and 1000 Streams at once; needs root
+soak: ## CYCLES=500 kills and power cuts of real nodes under load, audited (8 s each), the cluster tests with 1 and with 4 threads, `make sweep`, ROUNDS=50 of anything on Kubernetes (30 s each), a Stream deleted and recreated a hundred times, and 1000 Streams at once; needs root
 	@$(CARGO) build --workspace --bin headwater --test cluster --locked -q
 	@HEADWATER_BIN=$(TARGET_DIR)/debug/headwater HEADWATER_SOAK_CYCLES=$(CYCLES) HEADWATER_SOAK_SEED=$(SEED) \
 	  $(CARGO) test --workspace --locked -q --test cluster -- --nocapture soak
@@ -96,7 +96,7 @@ powerloss: ## what a power cut of three nodes costs, nats-server beside Headwate
 
 DISK_MB ?=
 THREADS ?= 1
-burst: ## how long a confirmation takes while others send 20 MB a second, nats-server beside Headwater; 3 minutes; DISK_MB=150 slows the disk (root)
+burst: ## how long an acknowledgement takes while others send 20 MB a second, nats-server beside Headwater; 3 minutes; DISK_MB=150 slows the disk (root)
 	@tests/tools/install nats
 	@$(CARGO) build --release --locked -q -p headwater
 	@PATH="$(TOOLS_PATH):$$PATH"; NATS_SERVER_BIN=$$(command -v nats-server) HEADWATER_BIN=$${CARGO_TARGET_DIR:-target}/release/headwater HEADWATER_THREADS=$(THREADS) DISK_MB=$(DISK_MB) \
@@ -104,7 +104,7 @@ burst: ## how long a confirmation takes while others send 20 MB a second, nats-s
 
 SECONDS ?= 600
 TARGET ?=
-fuzz: ## every decoder of disk and network bytes under libFuzzer, SECONDS=600 each, or one: TARGET=name
+fuzz: ## the decoders of disk and network bytes under libFuzzer, SECONDS=600 each, or one: TARGET=name
 	@SECONDS_EACH=$(SECONDS) fuzz/run $(TARGET)
 
 bench: bench-apps ## `make bench-apps`, and the 128 B rows of `make bench-cli`

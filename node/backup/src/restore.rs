@@ -65,7 +65,7 @@ impl RestorePlan {
         config.num_replicas = self.replicas.map_or(config.num_replicas.min(nodes as i64), i64::from);
         if self.replicas.is_none() && config.num_replicas < backup.config.num_replicas {
             tracing::warn!(
-                "stream {name} had {} replicas, and this cluster has room for {nodes}",
+                "stream {name} had {} replicas, and this cluster can hold {nodes}",
                 backup.config.num_replicas
             );
         }
