@@ -1,6 +1,7 @@
 """The configuration format, beside nats-server."""
 
 from launch import HEADWATER, NATS, Case, page
+from world import Authority
 
 VALID = [
     "port 4222;host=localhost,debug:OFF",
@@ -16,7 +17,8 @@ VALID = [
     "A = 1\nB = $A\nport: $B",
     "authorization { token: (\n a)\n)\n}",
     "authorization { user: a, password: $2a$11$W2zko751KUvVy59mUTWmpOdWjpEm5qhcCZRd05GjI/sSOT.xtiHyG }",
-    "accounts: [A, B]",
+    "authorization { token: 1:2.3#a }",
+    "accounts: [A, B]\nauthorization { token: t }",
     "authorization { PASS: p, ALL = {publish: '>'}, users: [{user: a, password: $PASS, permissions: $ALL}] }",
     "accounts { $SYS { users = [ { user: a, pass: b } ] } }",
     "cluster { port: 6222, authorization { user: r, password: p, timeout: 2 }, routes = [] }",
@@ -65,7 +67,7 @@ class Format(Case):
                         self.assertRegex(output, r"\.conf:\d")
 
     def test_both_servers_run_with_the_same_values(self):
-        self.write("etc/more/a.conf", "Max_Conn: 100; include 'b.conf'")
+        self.write("etc/more/a.conf", "Max_Conn: 100; include '/b.conf'")
         self.write("etc/more/b.conf", "max_subs 2k, SIZE = 2MB")
         self.write(
             "etc/n.conf",
@@ -105,6 +107,31 @@ class Format(Case):
             self.write("n.conf", text)
             code, output = self.finish("-t -c n.conf --password=hunter2 --pass a hunter2", E="a hunter2")
             self.assertEqual((code, "n.conf:1" in output, "hunter2" in output), (1, True, False), output)
+
+    def test_what_would_give_more_access_than_in_nats_server_is_rejected(self):
+        hashed = "$2a$11$W2zko751KUvVy59mUTWmpOdWjpEm5qhcCZRd05GjI/sSOT.xtiHyG"
+        guest = "no_auth_user: a\nauthorization"
+        for text, why in [
+            (guest + " { users: [{user: a}] }\ntls { verify_and_map: on }", "no_auth_user: cannot be combined"),
+            (guest + " { users: [{user: a, pass: " + hashed + "}] }", "no_auth_user: this user's password is hashed"),
+            (guest + " { user: a, pass: p }", "no_auth_user: needs a list"),
+            ("accounts { A { jetstream { max_file: 1M } } }", "A: no client can use this account"),
+            ("accounts { A { users: [{user: a}], limits { max_conn: -2 } } }", "A: max_connections"),
+            ("accounts { A { users: [{user: a}], limits { max_subs: 2, max_conn: $max_subs } } }", "max_subs"),
+            ("authorization { users: [{user: a}], Users: [{user: b}] }", "Users: is also given"),
+            ("authorization { permissions { pub: a }, default_permissions {} }", "default_permissions: is also given"),
+        ]:
+            self.write("n.conf", text)
+            code, output = self.finish("-t -c n.conf")
+            self.assertTrue(code == 1 and f"n.conf:1: {why}" in output, (text, output))
+
+    def test_a_missing_password_and_an_unused_ca_are_noticed(self):
+        Authority(self.directory)
+        tls = "tls { cert_file: ca.crt, key_file: ca.key, ca_file: ca.crt }"
+        self.write("n.conf", tls + "\nauthorization { users: [{user: a}] }")
+        _, output = self.finish("-t -c n.conf")
+        self.assertIn("warning: n.conf:1: ca_file: has no effect", output)
+        self.assertIn("warning: n.conf:2: users: this user has no password", output)
 
     def test_an_empty_file_is_noticed(self):
         self.write("n.conf", "# nothing")

@@ -6,7 +6,7 @@ use headwater_credentials::auth_file::{self, GLOBAL_ACCOUNT, SYSTEM_ACCOUNT};
 use toml::{Table, Value};
 
 use super::permissions::{self, put};
-use super::values::{Checked, each};
+use super::values::{Checked, each, is_bcrypt};
 use super::{Given, Settings};
 use crate::syntax::Entry;
 use crate::{Origin, Report};
@@ -37,6 +37,7 @@ pub(super) struct Auth<'a> {
 impl<'a> Auth<'a> {
     pub(super) fn read_authorization(&mut self, block: &'a Entry, to: &mut Settings, report: &mut Report) -> Checked {
         self.has_authorization = true;
+        reject_respellings(block.map()?, report);
         let (first, mut defaults) = (self.users.len(), None);
         each(block.map()?, report, |key, entry, report| {
             match key {
@@ -68,6 +69,7 @@ impl<'a> Auth<'a> {
         if name == GLOBAL_ACCOUNT {
             return Err("this account is reserved; list its users under authorization");
         }
+        reject_respellings(entries, report);
         let (first, mut defaults, mut table) = (self.users.len(), None, Table::new());
         each(entries, report, |key, entry, report| {
             match key {
@@ -78,7 +80,8 @@ impl<'a> Auth<'a> {
                     each(entry.map().unwrap_or_default(), report, |key, entry, _| stream_limit(key, entry, &mut table));
                 }
                 "limits" => each(entry.map()?, report, |key, entry, _| match key {
-                    "max_connections" | "max_conn" => put_limit(&mut table, "max_connections", entry.integer()?, 0),
+                    "max_connections" | "max_conn" if entry.integer()? == -1 => Ok(()),
+                    "max_connections" | "max_conn" => put(&mut table, "max_connections", entry.integer()?),
                     _ => entry.unknown(),
                 }),
                 _ => entry.unknown()?,
@@ -95,10 +98,7 @@ impl<'a> Auth<'a> {
             let mut table = Table::new();
             each(item.map()?, report, |key, entry, report| match key {
                 "user" | "username" => put(&mut table, "user", entry.text()?),
-                "pass" | "password" if entry.text()?.is_empty() => {
-                    report.warn(&entry.origin, "is empty, so this user needs no password");
-                    Ok(())
-                }
+                "pass" | "password" if entry.text()?.is_empty() => Ok(()),
                 "pass" | "password" => put(&mut table, "password", entry.text()?),
                 "nkey" => put(&mut table, "nkey", entry.text()?),
                 "permission" | "permissions" | "authorization" => {
@@ -142,9 +142,7 @@ impl<'a> Auth<'a> {
         }
         let has_tenants = accounts.keys().any(|name| name != SYSTEM_ACCOUNT);
         if let Some((name, entry)) = self.no_auth_user {
-            if !self.users.iter().any(|user| user.name() == Some(name)) {
-                report.error(&entry.origin, "no user has this name");
-            }
+            report.check(&entry.origin, self.check_no_auth_user(name, map_certificates.is_some()));
             file.insert("no_auth_user".into(), name.into());
         } else if let Some(user) = self.users.first()
             && !(has_tenants || self.has_authorization || map_certificates.is_some())
@@ -154,6 +152,11 @@ impl<'a> Auth<'a> {
             users.push(table([("user", ANONYMOUS.into())]));
             file.insert("no_auth_user".into(), ANONYMOUS.into());
         }
+        if self.users.is_empty() && self.token.is_none() {
+            for (_, (_, origin)) in self.accounts.iter().filter(|(name, _)| self.account_name(name) != SYSTEM_ACCOUNT) {
+                report.error(origin, "no client can use this account, because there are no users; add one");
+            }
+        }
         if has_tenants {
             // nats-server gives the global account JetStream only while there is no other.
             accounts.insert(GLOBAL_ACCOUNT.into(), table([("jetstream", false.into())]).into());
@@ -161,6 +164,20 @@ impl<'a> Auth<'a> {
         let origin = self.users.first().map(|user| user.origin).or(self.token.map(|(_, entry)| &entry.origin))?;
         file.extend(table([("users", users.into()), ("accounts", accounts.into())]));
         (report.errors.is_empty() && check(&file, origin, report)).then(|| file.to_string())
+    }
+
+    /// In each of these cases, nats-server admits no client without credentials.
+    fn check_no_auth_user(&self, name: &str, map_certificates: bool) -> Checked {
+        let user = self.users.iter().find(|user| user.name() == Some(name)).ok_or("no user has this name")?;
+        if map_certificates {
+            Err("cannot be combined with verify_and_map; remove it")
+        } else if self.user.is_some() {
+            Err("needs a list of users; move the user into one")
+        } else if user.table.get("password").and_then(Value::as_str).is_some_and(is_bcrypt) {
+            Err("this user's password is hashed; remove the password, or this setting")
+        } else {
+            Ok(())
+        }
     }
 
     fn add_single_user(&mut self, report: &mut Report) {
@@ -201,6 +218,9 @@ impl<'a> Auth<'a> {
                 report.error(user.origin, "with verify_and_map the certificate is the login; remove the password");
             }
             let has_proof = map_certificates || entry.contains_key("password") || entry.contains_key("nkey");
+            if !has_proof && self.no_auth_user.map(|(name, _)| name) != user.name() {
+                report.warn(user.origin, "this user has no password, so its name alone logs in");
+            }
             entry.insert("no_password".into(), (!has_proof).into());
             let alone = table([("map_certificates", map_certificates.into()), ("users", vec![entry.clone()].into())]);
             check(&alone, user.origin, report);
@@ -232,6 +252,20 @@ impl User<'_> {
     fn name(&self) -> Option<&str> {
         self.table.get("user").or_else(|| self.table.get("nkey"))?.as_str()
     }
+}
+
+/// A variable, such as `PASS` beside `password: $PASS`, is not a second spelling.
+fn reject_respellings(entries: &[Entry], report: &mut Report) {
+    let mut seen = HashSet::new();
+    each(entries, report, |key, entry, _| {
+        let key = match key {
+            "username" => "user",
+            "pass" => "password",
+            "default_permission" | "permissions" => "default_permissions",
+            other => other,
+        };
+        if entry.is_variable || seen.insert(key.to_owned()) { Ok(()) } else { Err(permissions::RESPELLED) }
+    });
 }
 
 fn stream_limit(key: &str, entry: &Entry, to: &mut Table) -> Checked {

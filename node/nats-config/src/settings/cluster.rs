@@ -2,7 +2,7 @@
 
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 
-use super::values::{Checked, each, host_and_port};
+use super::values::{Checked, each, host_and_port, is_bcrypt};
 use super::{Given, Settings, tls};
 use crate::syntax::Entry;
 use crate::{Origin, Report};
@@ -74,9 +74,7 @@ pub(super) fn read(
 fn read_login(key: &str, entry: &Entry, to: &mut Settings) -> Checked {
     match key {
         "user" | "username" => to.set("cluster-user", entry.text()?, entry),
-        "pass" | "password"
-            if ["$2a$", "$2b$", "$2y$"].iter().any(|start| entry.text().is_ok_and(|text| text.starts_with(start))) =>
-        {
+        "pass" | "password" if is_bcrypt(entry.text()?) => {
             return Err("give the password that the routes have, not its hash");
         }
         "pass" | "password" if entry.text()?.is_empty() => return Err("is empty"),

@@ -6,6 +6,9 @@ use super::values::{Checked, each};
 use crate::Report;
 use crate::syntax::Entry;
 
+/// Of two spellings of one key, nats-server takes either at random.
+pub(super) const RESPELLED: &str = "is also given in another spelling; remove one";
+
 pub(super) fn read(block: &Entry, report: &mut Report) -> Checked<Table> {
     let mut table = Table::new();
     each(block.map()?, report, |key, entry, report| match key {
@@ -17,9 +20,8 @@ pub(super) fn read(block: &Entry, report: &mut Report) -> Checked<Table> {
     Ok(table)
 }
 
-/// Of two spellings of one key, nats-server takes either at random.
 pub(super) fn put(table: &mut Table, key: &str, value: impl Into<Value>) -> Checked {
-    table.insert(key.to_owned(), value.into()).map_or(Ok(()), |_| Err("is also given in another spelling; remove one"))
+    table.insert(key.to_owned(), value.into()).map_or(Ok(()), |_| Err(RESPELLED))
 }
 
 fn lists(block: &Entry, report: &mut Report) -> Checked<Table> {

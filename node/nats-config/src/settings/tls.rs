@@ -58,7 +58,11 @@ pub(super) fn finish(settings: &mut Settings, report: &mut Report) {
     match ["verify", "map-certificates"].into_iter().find(|name| settings.is_on(name)) {
         Some(name) => settings.require(name, &["tls-ca-file"], "needs ca_file; the system's CAs are not used", report),
         // A node with a CA bundle requires client certificates, and nats-server does so only with `verify`.
-        None => drop(settings.values.remove("tls-ca-file")),
+        None => {
+            if let Some(unused) = settings.values.remove("tls-ca-file") {
+                report.warn(&unused.origin, "has no effect without verify: clients need no certificate");
+            }
+        }
     }
     settings.require("https-port", &["tls"], "needs a tls block", report);
     let Some(https) = settings.get("https-port") else { return };

@@ -22,6 +22,20 @@ const UNSUPPORTED: &[(&str, &str)] = &[
     ("lame_duck_duration lame_duck_grace_period", "not supported; remove it: a node always stops gracefully"),
     ("connect_retries connect_backoff", "not supported; remove it: routes are retried forever"),
     ("unique_tag", "not supported; replicas spread over the values of HEADWATER_TOPOLOGY_ZONE"),
+    (
+        "allowed_connection_types connection_types proxy_required",
+        "restrictions on how a user connects are not supported",
+    ),
+    (
+        "pinned_certs ocsp_peer verify_cert_and_check_known_urls",
+        "not supported; certificates are checked against ca_file",
+    ),
+    (
+        "max_ack_pending max_bytes_required max_sub_tokens max_subscription_tokens connection_rate_limit \
+         disk_max_stream_bytes store_max_stream_bytes mem_max_stream_bytes memory_max_stream_bytes",
+        "this limit is not supported",
+    ),
+    ("max_payload max_pay max_subscriptions max_subs", "supported only for the whole node, at the top level"),
     ("signal", "not supported; use kill -HUP to reload and kill -TERM to stop"),
 ];
 
@@ -101,6 +115,10 @@ impl Entry {
             _ => Err("not supported, misspelled, or a variable that nothing uses; correct or remove it"),
         }
     }
+}
+
+pub(super) fn is_bcrypt(password: &str) -> bool {
+    ["$2a$", "$2b$", "$2x$", "$2y$"].iter().any(|start| password.starts_with(start))
 }
 
 fn is_host(text: &str) -> bool {

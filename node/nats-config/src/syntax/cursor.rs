@@ -113,7 +113,11 @@ impl<'a> Cursor<'a> {
     fn unquoted(&mut self) -> Syntax<Scalar> {
         // A comment may touch an IP address, a fraction or a negative number. In any other word, # is a character.
         let numeric = self.rest.split(|c: char| !c.is_ascii_digit() && !".:-".contains(c)).next().unwrap_or_default();
-        let touches_comment = numeric.contains(['.', '-']) && Cursor::new(&self.rest[numeric.len()..]).is_at_comment();
+        let is_number = match numeric.split_once('.') {
+            Some((whole, rest)) => whole.parse::<i64>().is_ok() && !rest.is_empty(),
+            None => numeric.parse().is_ok_and(i64::is_negative),
+        };
+        let touches_comment = is_number && Cursor::new(&self.rest[numeric.len()..]).is_at_comment();
         let (text, length) = unescape(if touches_comment { numeric } else { self.rest }, b" \t\r\n;,]}'")?;
         let raw = self.take(length);
         if raw.is_empty() {

@@ -172,7 +172,7 @@ impl Parser<'_> {
             cursor.skip_whitespace()
         }
         let is_secret = ["pass", "token", "secret", "key"].iter().any(|part| key.to_ascii_lowercase().contains(part));
-        if is_secret && !cursor.is_at_quote() {
+        if is_secret && key != "key_file" && !cursor.is_at_quote() {
             *secret_line = Some(cursor.line);
         }
         let value = self.value(cursor, &origin)?;
@@ -184,7 +184,8 @@ impl Parser<'_> {
         cursor.skip_spaces();
         let origin = self.origin(cursor.line, "include".into());
         let directory = self.open_files.last().and_then(|file| file.parent()).unwrap_or(Path::new(""));
-        let path = directory.join(cursor.word(";}")?);
+        // As in nats-server, even a path that starts with a slash is relative.
+        let path = directory.join(cursor.word(";}")?.trim_start_matches('/'));
         self.expand(ITEM_BYTES + path.as_os_str().len())?;
         for entry in self.file(path.into(), &origin).unwrap_or_default() {
             self.define(entry);
