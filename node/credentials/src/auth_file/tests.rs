@@ -79,7 +79,7 @@ fn an_error_names_its_line_and_quotes_no_secret() {
         (ann("permissions.publish.deny = [\"a q\"]"), "line 4: permissions.publish: \"a q\" names a queue group"),
         (ann("permissions.allow_responses.max = 0"), "line 4: allow_responses.max: use a positive number"),
         (ann("permissions.allow_responses.expires = \"5\""), "line 4: allow_responses.expires: use a time"),
-        (ann("[accounts.A]\nmax_storage = \"1GB\""), "line 5: max_storage: use a number of bytes"),
+        (ann("[accounts.A]\nmax_storage = \"1G\""), "line 5: max_storage: use a number of bytes"),
         (ann("[accounts.A]\nmax_streams = 0"), "line 5: max_streams: use a number from 1"),
         (ann("[accounts.A]\njetstream = false\nmax_streams = 1"), "line 4: accounts: an account without JetStream"),
         (ann("[accounts.\"$SYS\"]\njetstream = true"), "line 4: accounts: $SYS cannot have JetStream"),

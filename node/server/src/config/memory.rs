@@ -10,7 +10,7 @@ const MEMORY_LIMIT_MIN: u64 = 64 << 20;
 /// `--memory-limit` in bytes, with `u64::MAX` for no limit. `None` leaves it to the cgroup.
 pub(super) fn memory_limit(args: &NodeArgs, problems: &mut Vec<String>) -> Option<u64> {
     let text = args.memory_limit.as_deref()?;
-    match super::validate::size(text) {
+    match headwater_protocol::size::parse(text) {
         Some(0) => Some(u64::MAX),
         Some(bytes) if bytes >= MEMORY_LIMIT_MIN => Some(bytes),
         _ => {

@@ -9,6 +9,7 @@ use headwater_broker::client::tls::{ClientTls, Handshake};
 use headwater_core::format_level::FormatLevel;
 use headwater_core::memory::MemoryBudget;
 use headwater_host::watched_files::{Watched, WatchedFile};
+use headwater_protocol::size;
 use headwater_raft::timing::ROUND_TRIP_MS;
 use headwater_transport::ClusterSecret;
 
@@ -158,7 +159,7 @@ pub(super) fn validate(args: NodeArgs) -> Result<NodeConfig, Vec<String>> {
     let cluster_secret = opened(cluster_secret, &mut problems);
     let credentials = opened(credentials, &mut problems);
     let tls = opened(tls, &mut problems);
-    let max_payload = args.max_payload.as_deref().map_or(Some(1 << 20), size);
+    let max_payload = args.max_payload.as_deref().map_or(Some(1 << 20), size::parse);
     let max_payload = max_payload.filter(|bytes| (1..=MAX_PAYLOAD_LIMIT).contains(bytes)).unwrap_or_else(|| {
         let given = args.max_payload.as_deref().unwrap_or_default();
         problems.push(format!("--max-payload {given:?}: use a number from 1 to {MAX_PAYLOAD_LIMIT} (bytes)"));
@@ -166,21 +167,21 @@ pub(super) fn validate(args: NodeArgs) -> Result<NodeConfig, Vec<String>> {
     });
 
     let min_free_space = args.min_free_space.as_deref().and_then(|text| {
-        let bytes = size(text);
+        let bytes = size::parse(text);
         if bytes.is_none() {
             problems.push(format!("--min-free-space {text:?}: use a number of bytes, 0 for no limit"));
         }
         bytes
     });
     let max_store_size = args.max_store_size.as_deref().and_then(|text| {
-        let bytes = size(text).filter(|bytes| *bytes > 0);
+        let bytes = size::parse(text).filter(|bytes| *bytes > 0);
         if bytes.is_none() {
             problems.push(format!("--max-store-size {text:?}: use a positive number of bytes, or omit it"));
         }
         bytes
     });
     let scrub_rate = args.scrub_rate.map_or(SCRUB_RATE, |text| {
-        size(&text).unwrap_or_else(|| {
+        size::parse(&text).unwrap_or_else(|| {
             problems.push(format!("--scrub-rate {text:?}: use a number of bytes a second, 0 for never"));
             0
         })
@@ -248,12 +249,6 @@ pub(super) fn validate(args: NodeArgs) -> Result<NodeConfig, Vec<String>> {
     } else {
         Err(problems)
     }
-}
-
-/// Bytes, alone or with a unit. As in nats-server, `8MB` is the same as `8MiB`.
-pub(super) fn size(text: &str) -> Option<u64> {
-    let binary = || headwater_protocol::size::parse(&format!("{}i", text.to_uppercase().strip_suffix('B')?));
-    headwater_protocol::size::parse(text).or_else(binary)
 }
 
 fn parse_handshake(text: &str) -> Option<Handshake> {
