@@ -22,6 +22,10 @@ class Settings(Case):
 
     def test_a_variable_that_a_flag_overrides_is_named(self):
         self.start("-js -sd data", HEADWATER_STORE_DIR="other").until("HEADWATER_STORE_DIR is ignored")
+        for name, flag, value in [("HTTP", "-m", 1), ("LISTEN", "-p", 1), ("CLUSTER_LISTEN", "--cluster", "nats://:1")]:
+            for address, differs in [("127.0.0.1:1", True), ("0.0.0.0:1", False)]:
+                _, output = self.finish(f"-t {flag} {value}", **{f"HEADWATER_{name}": address})
+                self.assertEqual(f"HEADWATER_{name} is ignored, because {flag} " in output, differs, output)
 
     def test_usual_log_levels(self):
         # The node logs a warning, and then stops at a store that is a file.

@@ -12,7 +12,7 @@ use std::time::Duration;
 use headwater_broker::ClientLimits;
 use headwater_broker::client::credentials::Credentials;
 use headwater_host::watched_files::Watched;
-use headwater_nats_config::{Flags, Report, Settings, Sources};
+use headwater_nats_config::{Flags, Given, Report, Settings, Sources};
 use headwater_transport::{ClusterSecret, Timing};
 
 pub(crate) use self::launch::Launch;
@@ -61,12 +61,7 @@ pub fn load(flags: Flags) -> Result<Loaded, Vec<String>> {
     let (settings, mut report) = headwater_nats_config::load(&flags, &Host);
     let mut args = NodeArgs::default();
     for (key, field) in args.fields() {
-        let name = variable_of(key);
-        let (setting, variable) = (settings.text(key).map(str::to_owned), Host.variable(&name));
-        if setting.is_some() && variable.is_some() && setting != variable {
-            report.warnings.push(format!("{name} is ignored, because a flag or the configuration file overrides it"));
-        }
-        *field = setting.or(variable);
+        *field = settings.text(key).map(str::to_owned).or_else(|| Host.variable(&variable_of(key)));
     }
     reject_conflicts(&settings, &mut report);
     let no_http = args.http.is_none() && settings.get("http-port").is_none();
@@ -75,6 +70,7 @@ pub fn load(flags: Flags) -> Result<Loaded, Vec<String>> {
         report.errors.push("HEADWATER_PEERS: needs a cluster port, like --cluster nats://0.0.0.0:6222".to_owned());
     }
     let disposable_store = defaults::fill(&mut args, &settings, &mut report);
+    warn_of_overrides(&mut args, &settings, &mut report);
     let mut config = match super::validate::validate(args) {
         Ok(config) if report.errors.is_empty() => config,
         other => {
@@ -130,6 +126,28 @@ fn variable_of(key: &str) -> String {
     format!("HEADWATER_{}", key.to_uppercase().replace('-', "_"))
 }
 
+/// The setting that takes the place of a flag of `headwater node`.
+fn given<'a>(key: &str, settings: &'a Settings) -> Option<&'a Given> {
+    let names: &[&str] = match key {
+        "listen" => &["host", "port"],
+        "http" => &["http-host", "http-port"],
+        "cluster-listen" => &["cluster-host", "cluster-port"],
+        _ => &[key],
+    };
+    names.iter().find_map(|name| settings.get(name))
+}
+
+fn warn_of_overrides(args: &mut NodeArgs, settings: &Settings, report: &mut Report) {
+    for (key, field) in args.fields() {
+        let name = variable_of(key);
+        if let Some(given) = given(key, settings)
+            && Host.variable(&name).is_some_and(|text| Some(text) != *field)
+        {
+            report.warnings.push(format!("{name} is ignored, because {} overrides it", given.origin));
+        }
+    }
+}
+
 fn reject_conflicts(settings: &Settings, report: &mut Report) {
     for (key, conflicts, with) in [
         ("config", true, "nats-server's flags"),
@@ -175,14 +193,10 @@ fn reword(problem: &str, settings: &Settings) -> String {
     let word = |word: &str| {
         let flag = word.trim_end_matches([':', ';', ',']);
         let key = flag.strip_prefix("--").filter(|key| keys.contains(key))?;
-        let names: &[&str] = match key {
-            "listen" => &["host", "port"],
-            "http" => &["http-host", "http-port"],
-            "cluster-listen" => &["cluster-host", "cluster-port"],
-            _ => &[key],
-        };
-        let given = names.iter().find_map(|name| settings.get(name));
-        Some(given.map_or_else(|| variable_of(key), |given| given.origin.to_string()) + &word[flag.len()..])
+        Some(
+            given(key, settings).map_or_else(|| variable_of(key), |given| given.origin.to_string())
+                + &word[flag.len()..],
+        )
     };
     problem.split(' ').map(|it| word(it).unwrap_or_else(|| it.to_owned())).collect::<Vec<_>>().join(" ")
 }
