@@ -1,23 +1,18 @@
 //! Sets up the log. A mistake in `HEADWATER_LOG` or `HEADWATER_LOG_FORMAT` causes a warning, never silence.
 
-use std::fs::File;
-use std::io::{self, IsTerminal as _, Write};
-use std::path::{Path, PathBuf};
+use std::io::{self, IsTerminal as _};
 
 use tracing::level_filters::{LevelFilter, STATIC_MAX_LEVEL};
 use tracing_subscriber::EnvFilter;
+use tracing_subscriber::fmt::writer::BoxMakeWriter;
 
 use super::log_filter;
 
 #[derive(Default)]
 pub(super) struct Output {
-    /// In place of standard error. It is opened for each line, so it can be rotated at any time.
-    pub(super) file: Option<PathBuf>,
+    /// In place of standard error.
+    pub(super) file: Option<BoxMakeWriter>,
     pub(super) omits_time: bool,
-}
-
-pub(super) fn open(path: &Path) -> io::Result<File> {
-    File::options().create(true).append(true).open(path)
 }
 
 pub(super) fn start(default: &str, Output { file, omits_time }: Output) {
@@ -30,12 +25,7 @@ pub(super) fn start(default: &str, Output { file, omits_time }: Output) {
     let builder = tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_ansi(file.is_none() && io::stderr().is_terminal())
-        .with_writer(move || -> Box<dyn Write> {
-            match file.as_deref().map(open) {
-                Some(Ok(file)) => Box::new(file),
-                _ => Box::new(io::stderr()),
-            }
-        })
+        .with_writer(file.unwrap_or_else(|| BoxMakeWriter::new(io::stderr)))
         // It would say so on stderr, and panic if that fails too: a full disk under the log is no reason to end.
         .log_internal_errors(false)
         .with_target(false);

@@ -10,6 +10,7 @@ pub(crate) mod demo;
 pub(crate) mod dev;
 pub(crate) mod inspect;
 pub(crate) mod local;
+mod log_file;
 mod log_filter;
 mod logging;
 pub(crate) mod migrate;

@@ -8,6 +8,7 @@ use std::process::ExitCode;
 use headwater_nats_config::{Action, Flags};
 use headwater_server::config::nats::{self, Loaded};
 
+use super::log_file;
 use super::logging::{self, Output};
 
 const HELP: &str = "\
@@ -73,12 +74,11 @@ fn run(arguments: Vec<OsString>) -> Result<ExitCode, Vec<String>> {
 }
 
 fn serve(Loaded { config, settings, warnings }: Loaded) -> Result<ExitCode, Vec<String>> {
-    if let Some(file) = settings.get("log-file") {
-        logging::open(file.text.as_ref()).map_err(|why| vec![format!("{}: {}: {why}", file.origin, file.text)])?;
-    }
+    let file = settings.get("log-file").map(|file| {
+        log_file::open(PathBuf::from(&file.text)).map_err(|why| vec![format!("{}: {}: {why}", file.origin, file.text)])
+    });
     let filter = if settings.is_on("debug") || settings.is_on("trace") { "info,headwater=debug" } else { "info" };
-    let file = settings.text("log-file").map(PathBuf::from);
-    logging::start(filter, Output { file, omits_time: settings.parsed("log-time") == Some(false) });
+    logging::start(filter, Output { file: file.transpose()?, omits_time: settings.parsed("log-time") == Some(false) });
     for warning in warnings {
         tracing::warn!("{warning}");
     }

@@ -18,7 +18,7 @@ use crate::runtime::{Shutdown, blocking};
 
 const READY_POLL: Duration = Duration::from_millis(10);
 
-/// SIGHUP reloads and SIGUSR2 stops. SIGUSR1 asks to reopen the log file, which every line does anyway.
+/// SIGHUP reloads and SIGUSR2 stops. SIGUSR1 asks to reopen the log file, which happens every second anyway.
 pub(super) fn handle_signals(config: &NodeConfig, shutdown: &Shutdown) -> anyhow::Result<()> {
     let Some(launch) = config.nats.launch.clone() else { return Ok(()) };
     let catch = |kind| signal(kind).context("cannot catch signals");
