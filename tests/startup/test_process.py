@@ -46,6 +46,12 @@ class Process(Case):
             self.assertIn('"sync_interval_ms": 2000', json.dumps(page("/v1/recovery")))
             own = client.api("STREAM.CREATE.A", {"name": "A", "metadata": {"headwater.sync_mode": "always"}})
             self.assertEqual(own["config"]["metadata"]["headwater.sync_mode"], "always")
+            for _ in range(2):
+                own = client.api("STREAM.CREATE.B", {"name": "B", "metadata": {"headwater.sync_interval": "50ms"}})
+                metadata = own["config"]["metadata"]
+                self.assertEqual(
+                    [metadata[f"headwater.sync_{it}"] for it in ("mode", "interval")], ["interval", "50ms"]
+                )
             client.api("STREAM.CREATE.M", {"name": "M", "storage": "memory"})
             eventually(lambda: "error" in client.request("M", "x" * 1024))
             self.assertEqual(client.request("S", "x")["seq"], 1)
@@ -56,6 +62,22 @@ class Process(Case):
         self.start("--js -sd d -m 8222 -l own.log -T=false", HEADWATER_ADMIN_TOKEN_FILE="token")
         eventually(lambda: "\n INFO Server is ready" in (self.directory / "own.log").read_text())
         self.assertEqual((change("any"), page("/varz")["server_name"]), (200, "first"))
+
+    def test_the_log_file_stays_open_and_can_be_rotated(self):
+        self.assertIn("-l: logs/log: No such file", self.finish("-js -l logs/log")[1])
+        self.write("logs/log", "")
+        server, log = self.start("-js -l logs/log"), self.directory / "logs/log"
+        eventually(lambda: "Server is ready" in log.read_text())
+        # Without its directory, only a descriptor that is already open leads to the file.
+        rotated = log.parent.rename(self.directory / "rotated") / "log"
+
+        def logs_to(path):
+            server.process.send_signal(signal.SIGHUP)
+            return "Reloaded" in path.read_text()
+
+        eventually(lambda: logs_to(rotated))
+        log.parent.mkdir()
+        eventually(lambda: logs_to(log))
 
     def test_both_servers_grant_the_same_rights(self):
         a, b, s = (f"{{user: {name}, password: pw-{name}}}" for name in "abs")

@@ -127,6 +127,10 @@ impl StreamCatalog {
     ) -> Result<Created, ChangeError> {
         self.await_nodes(config.num_replicas).await;
         let mut config = stream_rules::validate_stream_config(config, &self.rules(pedantic))?;
+        if owner.is_none() && config.metadata.contains_key(SYNC_INTERVAL_KEY) {
+            // An interval is valid only with its mode. Other requests stay as sent, to match an existing stream.
+            self.apply_sync_interval(&mut config);
+        }
         headwater_replica::config::durability(&config).map_err(error::stream_invalid_config)?;
         self.require_format_level(&config).await?;
         let key = StreamKey::new(account.as_str(), config.name.clone());
@@ -310,12 +314,15 @@ impl StreamCatalog {
         Ok(())
     }
 
-    /// Records the node's `sync_interval` in a new file stream that chooses no sync mode.
+    /// Records the node's `sync_interval` in a new file stream that chooses no sync mode. Its own interval stays.
     fn apply_sync_interval(&self, config: &mut StreamConfig) {
         let has_chosen = config.metadata.contains_key(SYNC_MODE_KEY) || config.persist_mode == PersistMode::Async;
         if let Some(interval) = self.sync_interval.filter(|_| !has_chosen && config.storage == Storage::File) {
             config.metadata.insert(SYNC_MODE_KEY.to_owned(), "interval".to_owned());
-            config.metadata.insert(SYNC_INTERVAL_KEY.to_owned(), format!("{}ms", interval.as_millis()));
+            config
+                .metadata
+                .entry(SYNC_INTERVAL_KEY.to_owned())
+                .or_insert_with(|| format!("{}ms", interval.as_millis()));
         }
     }
 
