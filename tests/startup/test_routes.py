@@ -2,15 +2,18 @@
 
 import os
 import shutil
+import time
 
 from client import Client
 from launch import Case, page
 from world import PEER_NAME, Authority, eventually
 
+LONG, RELEASED = os.environ.get("HEADWATER_LONG"), os.environ.get("HEADWATER_FORMER_BIN")
 
-def long(test):
-    """Leaves a test out, because CI counts a skipped one as failed."""
-    return test if os.environ.get("HEADWATER_LONG") else None
+
+def needs(setting):
+    """Leaves a test out without the setting, because CI counts a skipped one as failed."""
+    return lambda test: test if setting else None
 
 
 def cluster_id(node):
@@ -62,13 +65,39 @@ class Routes(Case):
         self.node(3, "")
         self.assertEqual(eventually(lambda: cluster_id(3)), before)
 
+    def test_two_empty_seeds_leave_members_time_to_connect(self):
+        started = time.monotonic()
+        self.node(1, "2")
+        self.node(2, "1")
+        first = eventually(lambda: cluster_id(1))
+        self.assertGreaterEqual(time.monotonic() - started, 3)
+        self.assertEqual(eventually(lambda: cluster_id(2)), first)
+
+    @needs(RELEASED)
+    def test_a_route_to_release_0_1_0_leads_into_its_cluster(self):
+        peers = ",".join(f"n{n}=127.0.0.1:622{n}" for n in (1, 2, 3))
+
+        def older(n):
+            ports = f"--listen 127.0.0.1:422{n} --http 127.0.0.1:822{n} --cluster-listen 127.0.0.1:622{n}"
+            self.start(f"node --name n{n} --store-dir d{n} {ports} --peers {peers}", RELEASED)
+
+        older(1)
+        early = self.node(4, "1")
+        early.until("too old for routes")
+        early.kill()
+        older(2)
+        older(3)
+        eventually(lambda: page("/readyz", 8221))
+        self.node(4, "1").until("joined the cluster")
+        eventually(lambda: page("/readyz", 8224))
+
     def test_separate_seeds_and_other_names_form_nothing(self):
         for server in [self.node(1, ""), self.node(2, ""), self.node(3, "12")]:
             server.until("do not lead to a common node")
         self.node(4, "1", "--cluster_name D").until('cluster name "C", not "D"')
         self.assertEqual([cluster_id(n) for n in (1, 2, 3, 4)], [None] * 4)
 
-    @long
+    @needs(LONG)
     def test_a_ring_with_tls_forms_and_grows(self):
         Authority(self.directory).sign("node", f"DNS:{PEER_NAME}")
         self.write("n.conf", "cluster { tls { cert_file: node.crt, key_file: node.key, ca_file: ca.crt } }")
@@ -78,7 +107,7 @@ class Routes(Case):
         self.node(4, "3", "-c n.conf")
         self.assertEqual(self.formed(4), before)
 
-    @long
+    @needs(LONG)
     def test_nodes_find_each_other_at_new_addresses(self):
         ids = []
         for _ in range(2):

@@ -40,7 +40,6 @@ use crate::cluster::admission::Admission;
 use crate::cluster::balance::Balancer;
 use crate::cluster::balance::holds::Holds;
 use crate::cluster::balance::mover::Mover;
-use crate::cluster::discovery::Discovery;
 use crate::cluster::follow::{CatalogFollower, dial_targets};
 use crate::cluster::join::Joiner;
 use crate::cluster::level_raiser::LevelRaiser;
@@ -293,7 +292,7 @@ pub(super) fn assemble(
         Box::pin(Arc::clone(&space_watch).run(shutdown.clone())),
         Box::pin(Arc::clone(&account_watch).run(shutdown.clone())),
         Box::pin(scrubber.run()),
-        Box::pin(Discovery::new(&config, &transport, &meta, &nodes).run(shutdown.clone())),
+        Box::pin(Arc::clone(&joiner.discovery).run(shutdown.clone())),
         Box::pin(CopySupervisor::new(&config, &copy_api, &shard, &shutdown).run()),
         Box::pin(delete_abandoned_consumers(Arc::clone(&meta), Arc::clone(&shard), shutdown.clone())),
         Box::pin(Arc::clone(&backups).sweep(shutdown.clone())),

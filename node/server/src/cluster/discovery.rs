@@ -2,21 +2,21 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Once};
 use std::time::Duration;
 
 use futures::future::join_all;
 use headwater_core::cluster::bootstrap::Move;
 use headwater_core::cluster::membership::META_VOTERS_MAX;
 use headwater_core::cluster::routes::{RouteGraph, seeds};
-use headwater_transport::{NodeId, Transport};
+use headwater_transport::{NodeId, Rejection, RequestError, Transport};
 
-use super::follow::dial_targets;
+use super::follow::{dial_targets, update_targets};
 use crate::config::{NodeConfig, Routes};
 use crate::meta::Meta;
 use crate::meta::nodes::Nodes;
-use crate::peer;
 use crate::peer::requests::{RoutesQuery, RoutesReply};
+use crate::peer::{self, CallError};
 use crate::runtime::Shutdown;
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
@@ -29,16 +29,23 @@ pub(crate) struct Discovery {
     transport: Transport,
     meta: Arc<Meta>,
     nodes: Arc<Nodes>,
+    older_peer_warning: Once,
 }
 
 impl Discovery {
-    pub(crate) fn new(config: &Arc<NodeConfig>, transport: &Transport, meta: &Arc<Meta>, nodes: &Arc<Nodes>) -> Self {
-        Self {
+    pub(crate) fn new(
+        config: &Arc<NodeConfig>,
+        transport: &Transport,
+        meta: &Arc<Meta>,
+        nodes: &Arc<Nodes>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
             config: Arc::clone(config),
             transport: transport.clone(),
             meta: Arc::clone(meta),
             nodes: Arc::clone(nodes),
-        }
+            older_peer_warning: Once::new(),
+        })
     }
 
     /// What this node knows.
@@ -56,7 +63,7 @@ impl Discovery {
     }
 
     /// Finds members whose addresses have changed, which they cannot register without a link to the meta leader.
-    pub(crate) async fn run(self, shutdown: Shutdown) {
+    pub(crate) async fn run(self: Arc<Self>, shutdown: Shutdown) {
         let Some(routes) = &self.config.nats.routes else { return };
         while shutdown.sleep(POLL).await {
             if self.meta.leader().is_none() || self.meta.current_nodes().iter().any(|node| !self.nodes.is_up(*node)) {
@@ -70,12 +77,21 @@ impl Discovery {
     /// Asks every peer, and dials the nodes that they name.
     async fn survey(&self, routes: &Routes) -> BTreeMap<String, (NodeId, RoutesReply)> {
         let calls = self.transport.peers().into_iter().map(|peer| async move {
-            let reply = peer::call(&self.transport, peer.node_id, &RoutesQuery {}, CALL_TIMEOUT).await.ok()?;
+let reply = match peer::call(&self.transport, peer.node_id, &RoutesQuery {}, CALL_TIMEOUT).await {
+// Release 0.1.0 has no routes, but its handshake names its cluster.
+Err(CallError::Link(RequestError::Remote(Rejection::UnknownRequest(_)))) => {
+if peer.cluster_id.is_none() && self.nodes.cluster_id().is_none() {
+self.older_peer_warning.call_once(|| tracing::warn!(peer = peer.node_name, "an empty peer is too old for routes: upgrade it, or restart this node once it is in a cluster"));
+}
+RoutesReply { cluster_id: peer.cluster_id, cluster_name: None, routes: None, peers: BTreeMap::new() }
+}
+reply => reply.ok()?,
+};
             Some((peer.node_name, (peer.node_id, reply)))
         });
         let replies: BTreeMap<_, _> = join_all(calls).await.into_iter().flatten().collect();
         *routes.gossip.lock() = replies.values().flat_map(|(_, reply)| reply.peers.clone()).collect();
-        self.transport.set_targets(dial_targets(&self.config, &self.meta, &self.transport));
+        update_targets(&self.config, &self.meta, &self.transport);
         replies
     }
 

@@ -54,7 +54,7 @@ impl CatalogFollower {
     pub(crate) async fn run(self: Arc<Self>, shutdown: Shutdown) {
         loop {
             self.hang_up_on_removed();
-            self.transport.set_targets(dial_targets(&self.config, &self.meta, &self.transport));
+            update_targets(&self.config, &self.meta, &self.transport);
             if !self.config.nats.no_advertise {
                 self.broker.set_connect_urls(self.meta.read(connect_urls));
             }
@@ -84,6 +84,14 @@ impl CatalogFollower {
     }
 }
 
+/// Records who has answered at each route, and tells the transport whom to dial.
+pub(super) fn update_targets(config: &NodeConfig, meta: &Meta, transport: &Transport) {
+    if let Some(routes) = &config.nats.routes {
+        routes.learn(transport);
+    }
+    transport.set_targets(dial_targets(config, meta, transport));
+}
+
 /// The nodes to dial. A seed's host name is resolved at every dial, so it survives address changes. Other nodes state
 /// their address in the catalog, or on their own link, which a newcomer opens first.
 pub(crate) fn dial_targets(config: &NodeConfig, meta: &Meta, transport: &Transport) -> Vec<Target> {
@@ -102,9 +110,6 @@ pub(crate) fn dial_targets(config: &NodeConfig, meta: &Meta, transport: &Transpo
             }
         }
     });
-    if let Some(routes) = &config.nats.routes {
-        routes.learn(transport);
-    }
     targets.extend(config.seeds().into_iter().map(|peer| (peer.name, peer.addr)));
     targets.remove(&config.name);
     targets.into_iter().map(|(name, addr)| Target { name, addr }).collect()

@@ -45,7 +45,7 @@ pub(crate) struct Joiner {
     meta_member: Arc<MetaMember>,
     heard: Mutex<BTreeMap<String, Heard>>,
     wake: Notify,
-    pub(crate) discovery: Discovery,
+    pub(crate) discovery: Arc<Discovery>,
 }
 
 /// Why a node was not taken in.
