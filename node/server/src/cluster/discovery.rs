@@ -77,16 +77,27 @@ impl Discovery {
     /// Asks every peer, and dials the nodes that they name.
     async fn survey(&self, routes: &Routes) -> BTreeMap<String, (NodeId, RoutesReply)> {
         let calls = self.transport.peers().into_iter().map(|peer| async move {
-let reply = match peer::call(&self.transport, peer.node_id, &RoutesQuery {}, CALL_TIMEOUT).await {
-// Release 0.1.0 has no routes, but its handshake names its cluster.
-Err(CallError::Link(RequestError::Remote(Rejection::UnknownRequest(_)))) => {
-if peer.cluster_id.is_none() && self.nodes.cluster_id().is_none() {
-self.older_peer_warning.call_once(|| tracing::warn!(peer = peer.node_name, "an empty peer is too old for routes: upgrade it, or restart this node once it is in a cluster"));
-}
-RoutesReply { cluster_id: peer.cluster_id, cluster_name: None, routes: None, peers: BTreeMap::new() }
-}
-reply => reply.ok()?,
-};
+            let reply = match peer::call(&self.transport, peer.node_id, &RoutesQuery {}, CALL_TIMEOUT).await {
+                // Release 0.1.0 has no routes, but its handshake names its cluster.
+                Err(CallError::Link(RequestError::Remote(Rejection::UnknownRequest(_)))) => {
+                    if peer.cluster_id.is_none() && self.nodes.cluster_id().is_none() {
+                        self.older_peer_warning.call_once(|| {
+                            tracing::warn!(
+                                peer = peer.node_name,
+                                "an empty peer is too old for routes: upgrade it, or restart this node once it is in \
+                                 a cluster"
+                            );
+                        });
+                    }
+                    RoutesReply {
+                        cluster_id: peer.cluster_id,
+                        cluster_name: None,
+                        routes: None,
+                        peers: BTreeMap::new(),
+                    }
+                }
+                reply => reply.ok()?,
+            };
             Some((peer.node_name, (peer.node_id, reply)))
         });
         let replies: BTreeMap<_, _> = join_all(calls).await.into_iter().flatten().collect();

@@ -108,16 +108,18 @@ impl Joiner {
             }
             if last_move.as_ref() != Some(&next) {
                 match &next {
-                    Ok(next) => tracing::info!(?next, "the disk is empty"),
+                    Ok(next) => tracing::info!(next = describe(next), "the disk is empty"),
                     Err(why) => tracing::info!("waiting to form a cluster: {why}"),
                 }
                 last_move = Some(next.clone());
             }
             if Instant::now() >= warn_at {
                 match &next {
-                    Ok(next) if self.config.nats.routes.is_some() => tracing::warn!(?next, "still part of no cluster"),
+                    Ok(next) if self.config.nats.routes.is_some() => {
+                        tracing::warn!(next = describe(next), "still part of no cluster")
+                    }
                     Ok(next) => tracing::warn!(
-                        ?next,
+                        next = describe(next),
                         "still part of no cluster: to join one, --peers must list a running member; to bootstrap one, \
                          all listed nodes must run with the same --peers"
                     ),
@@ -267,5 +269,16 @@ impl Joiner {
 
     async fn save_cluster_id(&self, cluster_id: String) -> Result<(), IdentityError> {
         self.store.update_identity(move |identity| identity.join_cluster(&cluster_id)).await
+    }
+}
+
+fn describe(next: &Move) -> String {
+    match next {
+        Move::Found { .. } => "bootstrap a cluster".to_owned(),
+        Move::AwaitFounder { founder } => format!("wait for {founder} to bootstrap the cluster"),
+        Move::AwaitCluster => "wait for a cluster to join".to_owned(),
+        Move::Join { cluster_id } => format!("join cluster {cluster_id}"),
+        Move::Ask { missing } => format!("wait for {}", missing.join(", ")),
+        Move::Refuse { .. } => "stop".to_owned(),
     }
 }
