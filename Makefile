@@ -40,6 +40,7 @@ upgrade: ## roll a loaded cluster from release 0.1.0 (built once, cached) to thi
 	  $(CARGO) test --workspace --locked -q --test cluster -- --nocapture --test-threads=1 upgrade::
 	@tests/tools/install all
 	@HEADWATER_FORMER_BIN=$$(tests/release/build) HEADWATER_BIN=$(TARGET_DIR)/release/headwater tests/console/run without_a_console
+	@HEADWATER_FORMER_BIN=$$(tests/release/build) HEADWATER_BIN=$(TARGET_DIR)/release/headwater tests/startup/run release_0_1_0
 	@$(CARGO) build --workspace --bins --test cluster --locked -q
 	@tests/e2e/upgrade
 
