@@ -179,6 +179,7 @@ class Manifests(unittest.TestCase):
                     self.assertIn(done.returncode, (1, 2))
                     self.assertEqual(done.stdout, "")
                     self.assertRegex(done.stderr, f"a.yaml.*{expected}")
+                    self.assertNotIn("panicked", done.stderr)
 
     def test_what_is_skipped_or_surprising_is_reported(self):
         for content, expected in [
@@ -190,6 +191,8 @@ class Manifests(unittest.TestCase):
             (stream("maxMsgs: 2", "<<: {maxMsgs: 1}"), "put << first"),
             (stream("description: no"), "kubectl needs it in quotes"),
             (stream("description: !urgent orders"), "tag !urgent"),
+            (stream("subjects: [“a.b”]"), "curly quotes"),
+            (stream("description: >"), "a lone >"),
             (stream("metadata: {on: a}"), "kubectl reads it as true"),
             (stream("maxAeg:"), "did you mean `maxAge`"),
             (stream('"a\\e[2J":'), "a\\u001b[2J"),
@@ -221,6 +224,10 @@ class Manifests(unittest.TestCase):
         warnings = run(PLUGIN, "convert", "-", stdin=source).stderr
         for field in ("spec.maxMsgs", "spec.bogus", "metadata.finalizers"):
             self.assertIn(f"{field}: left out", warnings)
+
+    def test_a_stream_that_is_defined_twice_names_both_files(self):
+        done = run(HEADWATER, "dev", "--dry-run", "-f", self.write(stream()), self.write(stream(), "copy.yaml"))
+        self.assertRegex(done.stderr, "rename or remove .*a.yaml.* or .*copy.yaml")
 
     def test_directories(self):
         for name in ("b.yml", "a.yaml", "sub/c.yaml", "d.yaml.txt", ".e.yaml"):

@@ -1,7 +1,8 @@
 //! Text to trees, with aliases expanded and merge keys applied. Scalars keep their spelling and nodes their line.
 
 use std::collections::HashMap;
-use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::panic::{AssertUnwindSafe, catch_unwind, set_hook, take_hook};
+use std::sync::Once;
 
 use libyaml_safer::{Event, EventData, Mark, Parser, ScalarStyle};
 use serde_yaml::Value;
@@ -63,6 +64,7 @@ impl Node {
 
 /// Appends the documents of `text` to `found`, up to the first error.
 pub(crate) fn documents(text: &str, found: &mut Vec<Node>) -> Result<(), String> {
+    silence_parser_panics();
     let mut lines_before = 0;
     for part in json::as_yaml(text).unwrap_or_else(|| vec![text.to_owned()]) {
         let mut parser = Parser::new();
@@ -81,6 +83,32 @@ pub(crate) fn documents(text: &str, found: &mut Vec<Node>) -> Result<(), String>
         lines_before += part.matches('\n').count();
     }
     Ok(())
+}
+
+/// [`Builder::event`] reports them as errors. All other panics still reach the previous hook.
+fn silence_parser_panics() {
+    static HOOK: Once = Once::new();
+    HOOK.call_once(|| {
+        let previous = take_hook();
+        set_hook(Box::new(move |panic| {
+            if !panic.location().is_some_and(|at| at.file().contains("libyaml-safer")) {
+                previous(panic);
+            }
+        }));
+    });
+}
+
+/// Valid YAML that is unlikely to mean what its author intended.
+fn suspicious(event: &EventData) -> Option<&'static str> {
+    match event {
+        EventData::Scalar { value, style: ScalarStyle::Plain, .. } if value.starts_with(['“', '„', '‘']) => {
+            Some("the curly quotes are part of the value; use straight ones")
+        }
+        EventData::Scalar { value, style: ScalarStyle::Folded, .. } if value.is_empty() => {
+            Some("a lone > is an empty string in YAML; quote the wildcard")
+        }
+        _ => None,
+    }
 }
 
 struct Builder<'a> {
@@ -115,7 +143,7 @@ impl Builder<'_> {
     /// The next node, or `None` at the end of the enclosing collection or of the input.
     fn node(&mut self, depth: usize) -> Result<Option<Node>, String> {
         while let Some(event) = self.event()? {
-            let line = self.line;
+            let (line, suspicion) = (self.line, suspicious(&event));
             let too_large = || format!("line {line}: nesting is too deep, or aliases expand to too much data");
             let (data, anchor, tag) = match event {
                 _ if depth > DEPTH_MAX => return Err(too_large()),
@@ -151,7 +179,7 @@ impl Builder<'_> {
             };
             let custom = tag.filter(|tag| tag.starts_with('!'));
             let warning = custom.map(|tag| format!("the tag {tag} is ignored; quote a value that starts with !"));
-            let node = Node { line, data, warning };
+            let node = Node { line, data, warning: warning.or_else(|| suspicion.map(str::to_owned)) };
             if let Some(anchor) = anchor {
                 node.charge(&mut self.budget, depth).ok_or_else(too_large)?;
                 self.anchors.insert(anchor, node.clone());

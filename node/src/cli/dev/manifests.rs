@@ -152,7 +152,10 @@ impl Manifests {
             owners.entry(super::keeper::label(desired)).or_default().push(desired.object.owner.to_string());
         }
         for (name, owners) in owners.into_iter().filter(|(_, owners)| owners.len() > 1) {
-            self.error(format!("consumer {name}"), format!("spec.durableName: is used by {}", owners.join(" and ")));
+            self.error(
+                format!("consumer {name}"),
+                format!("spec.durableName: is used by {}; rename or remove one", owners.join(" and ")),
+            );
         }
     }
 
@@ -183,7 +186,7 @@ impl Manifests {
             errors.push("metadata.name: is required".to_owned());
         }
         if spec.get("account").is_some_and(|account| account.as_str() != Some(headwater_plan::ACCOUNT)) {
-            errors.push(located("spec.account", "this command's nodes have only the account $G"));
+            errors.push(located("spec.account", "this command's nodes have only the account $G; remove the field"));
         }
         let readable =
             Mapping::from_iter([("metadata".into(), written["metadata"].clone()), ("spec".into(), spec.into())]);
@@ -206,17 +209,18 @@ impl Manifests {
 
     /// Two manifests for one stream would take turns for ever: neither is used.
     fn refuse_twins(&mut self) {
-        let mut owners: BTreeMap<String, Vec<String>> = BTreeMap::new();
-        for desired in &self.streams {
-            owners.entry(desired.name.clone()).or_default().push(desired.owner.to_string());
+        let mut owners: BTreeMap<String, Vec<(String, String)>> = BTreeMap::new();
+        for (desired, place) in self.streams.iter().zip(&self.places) {
+            owners.entry(desired.name.clone()).or_default().push((desired.owner.to_string(), place.clone()));
         }
-        for (name, owners) in owners.into_iter().filter(|(_, owners)| owners.len() > 1) {
+        for (name, twins) in owners.into_iter().filter(|(_, twins)| twins.len() > 1) {
+            let (owners, found_at): (Vec<_>, Vec<_>) = twins.into_iter().unzip();
             let (streams, places) = (std::mem::take(&mut self.streams), std::mem::take(&mut self.places));
             (self.streams, self.places) =
                 streams.into_iter().zip(places).filter(|(desired, _)| desired.name != name).unzip();
             self.error(
                 format!("stream {name}"),
-                format!("spec.name: is used by {}; rename or remove one", owners.join(" and ")),
+                format!("spec.name: is used by {}; rename or remove {}", owners.join(" and "), found_at.join(" or ")),
             );
         }
     }
