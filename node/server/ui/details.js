@@ -3,25 +3,13 @@
 import { el } from "./dom.js";
 import { UNKNOWN, dateTime, duration, exact, plural, visible, words } from "./format.js";
 
+/** @param {string} tag @param {string[]} texts */
+const cells = (tag, texts) => texts.map((text) => el(tag, visible(text)));
+
 /** @param {string[]} headings @param {string[][]} rows */
 function table(headings, rows) {
-  const lines = rows.map((cells) =>
-    el(
-      "tr",
-      cells.map((text) => el("td", visible(text))),
-    ),
-  );
-  return (
-    rows.length > 0 &&
-    el(
-      "table",
-      el(
-        "tr.muted",
-        headings.map((text) => el("th", text)),
-      ),
-      lines,
-    )
-  );
+  const lines = rows.map((row) => el("tr", cells("td", row)));
+  return rows.length > 0 && el("table", el("tr.muted", cells("th", headings)), lines);
 }
 
 /** @param {Replica} replica */

@@ -47,7 +47,8 @@ function showAge(view) {
 function showFailure(reason) {
   const advice = view ? `The data below is from ${time(view.now_ms)}. Any other node serves the console too.` : "";
   const headline = `Cannot reach ${view?.served_by ?? "the node"}`;
-  show("failure", el(".banner.bad", el("strong", headline), el("span", `${reason}. Retrying. ${advice}`)));
+  const next = isPaused ? "Resume to retry" : "Retrying";
+  show("failure", el(".banner.bad", el("strong", headline), el("span", `${reason}. ${next}. ${advice}`)));
   show("updated", "Disconnected");
   document.title = "Disconnected · Headwater";
 }

@@ -27,9 +27,9 @@ function notes({ status, problems, origins, change }) {
   const failures = origins.flatMap(({ name, error }) => (error ? `Cannot copy from ${name}: ${error}` : []));
   const all = [...(status === "unavailable" ? ["No leader with a quorum"] : []), ...problems, ...failures];
   const what = change?.target ? `Changing durability to ${durability(change.target)}.` : "Changing replicas.";
+  const waiting = change?.waiting.join(" and ");
   return [
-    change &&
-      el("p.note.info", el("b", what), change.waiting.length > 0 && ` Waiting for ${change.waiting.join(" and ")}.`),
+    change && el("p.note.info", el("b", what), waiting && ` Waiting for ${visible(waiting)}.`),
     all.length > 0 && el(`p.note.${TONES[status]}`, visible(all.join(" · "))),
   ];
 }
