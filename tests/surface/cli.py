@@ -4,8 +4,9 @@ import re
 import tempfile
 from collections.abc import Iterator
 from dataclasses import dataclass
+from pathlib import Path
 
-from common import SurfaceError, execute, output
+from common import SurfaceError, execute, output, rust
 
 PROGRAMS = ("headwater", "headwater-operator", "kubectl-headwater")
 
@@ -73,6 +74,15 @@ def config_keys() -> list[str]:
     if not listed:
         raise SurfaceError(f"headwater node did not list its configuration keys: {error}")
     return listed[1].split(", ")
+
+
+def nats_server_flags(source: Path) -> Iterator[str]:
+    """From the parser's table, because the help omits most synonyms."""
+    rows = re.findall(r'\("([\w ]+)", Takes::(\w+),', rust(source, "node/nats-config/src/flags.rs"))
+    flags = {name: "" if takes == "Nothing" else " VALUE" for names, takes in rows for name in names.split()}
+    if unknown := set(re.findall(r"(?m)(?:^ +|, )--?(\w+)", output("headwater", "-help"))) - flags.keys():
+        raise SurfaceError(f"cli.py does not find these flags of `headwater -help` in the source: {sorted(unknown)}")
+    yield from (f"flag headwater nats-server -{name}{value}" for name, value in flags.items())
 
 
 def lines(command: Command) -> Iterator[str]:

@@ -6,6 +6,7 @@ Every observation waits for a defined cluster state, so the result does not depe
 import json
 import re
 import socket
+import subprocess
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -144,6 +145,20 @@ class Probe:
         self.metrics = [metric for metric in self.metrics if "_last_recovery_" not in metric.family]
         self.metrics += self.servers.wait(scrape)
 
+    def certificates(self) -> None:
+        cert, key = (str(self.servers.directory / name) for name in ("tls.crt", "tls.key"))
+        issue = "openssl req -x509 -newkey ed25519 -nodes -subj /CN=localhost -addext subjectAltName=DNS:localhost"
+        subprocess.run([*issue.split(), "-out", cert, "-keyout", key], check=True, capture_output=True)
+        ports = self.servers.start_nodes({"tls": {"HEADWATER_TLS_CERT_FILE": cert, "HEADWATER_TLS_KEY_FILE": key}})
+
+        def scrape() -> list[metrics.Metric]:
+            text = request(ports["tls"]["http"], "GET", "/metrics")[1]
+            if "_certificate_" not in text:
+                raise NotYet("the node does not report its certificate")
+            return [metric for metric in metrics.scraped(text) if "_certificate_" in metric.family]
+
+        self.metrics += self.servers.wait(scrape)
+
     def ensure_consumer(self) -> None:
         body = json.dumps({"stream_name": "S", "config": {"durable_name": "C", "ack_policy": "explicit"}})
         nats_request(self.client, "$JS.API.CONSUMER.CREATE.S.C", "Nats-Msg-Id: 0", body)
@@ -202,6 +217,8 @@ class Probe:
             return added
 
         self.record("headwater nodes", nodes)
+        check = ("headwater", "check", "--json", "--msgs=1", f"--server={HOST}:{self.client}")
+        self.record("headwater check", lambda: json.loads(execute(*check).stdout or "null"))
 
     def changes(self) -> None:
         def delete_stream() -> Any:
@@ -238,6 +255,7 @@ class Probe:
         self.cli()
         self.origins()
         self.last_recovery()
+        self.certificates()
         self.changes()
         self.unhealthy()
         self.logging()

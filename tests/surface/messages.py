@@ -82,7 +82,7 @@ SCALARS = {
     r"[iu](\d+|size)": "integer",
     r"f\d+": "number",
     "bool": "boolean",
-    "String|ApiTime": "string",
+    "String|ApiTime|BackupId": "string",
     "Value": "object",
     "Cow<'static, str>": "string",
     "IgnoredAny": "object",

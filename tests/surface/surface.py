@@ -6,6 +6,7 @@ from pathlib import Path
 import cli
 import messages
 import metrics
+import outputs
 import schemas
 import yaml
 from common import SurfaceError, output
@@ -29,6 +30,7 @@ def extract(source: Path) -> Surface:
     crds = [crd["spec"] for crd in yaml.safe_load_all(output("headwater-operator", "crds")) if crd]
     lines = {*messages.lines(source), *schemas.chart_lines(source), *(f"config {key}" for key in keys)}
     lines.update(*map(cli.lines, commands), *map(schemas.crd_lines, crds))
+    lines.update(cli.nats_server_flags(source), outputs.lines(source))
     errors = []
     with Servers() as servers:
         probe = Probe(servers)
