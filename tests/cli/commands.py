@@ -162,11 +162,11 @@ def own_network():
 
 
 def demo(t, binary, directory):
-    """As `make demo` runs it, but for the build."""
+    """As `make demo` runs it, but for the build, and outside the checkout."""
     home = directory / "demo"
     home.mkdir()
     try:
-        done = command(*own_network(), binary, "demo", timeout=150, env={**os.environ, "TMPDIR": str(home)})
+        done = command(*own_network(), os.path.abspath(binary), "demo", timeout=150, cwd=home, env={**os.environ, "TMPDIR": str(home)})
     except Failed as failed:
         t.record("demo", [str(failed)], "")
         return
