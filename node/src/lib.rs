@@ -27,7 +27,7 @@ struct Cli {
 enum Command {
     /// Run one node
     Node(Box<config::NodeArgs>),
-    /// Run a local development cluster and apply Stream manifests to it
+    /// Run a local development cluster and apply manifests of streams, consumers and buckets to it
     Dev(cli::dev::DevArgs),
     /// Show the recovery phase and the applied and persisted indexes of every replica
     ///
@@ -70,8 +70,8 @@ pub fn main() -> ExitCode {
         Command::Dev(args) => cli::run(cli::dev::run(args)),
         Command::Recovery(args) => cli::run(cli::recovery::run(args)),
         Command::Backup(args) => cli::run(cli::backup::run(*args)),
-        Command::Nodes(args) => cli::run(cli::nodes::run(args)),
-        Command::Recover(args) => cli::run(cli::recover::run(args)),
+        Command::Nodes(args) => cli::run(cli::advice::advised(cli::nodes::run(args))),
+        Command::Recover(args) => cli::run(cli::advice::advised(cli::recover::run(args))),
         Command::Demo(args) => cli::run(cli::demo::run(args)),
         Command::Check(args) => cli::run(cli::check::run(args)),
         Command::Migrate(args) => cli::run(cli::migrate::run(*args)),

@@ -28,7 +28,7 @@ pub(crate) struct Cli {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Reconcile Stream and StreamCluster objects
+    /// Reconcile all headwater.dev objects
     Run(RunArgs),
     /// Print the CustomResourceDefinitions as YAML
     Crds,

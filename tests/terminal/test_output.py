@@ -4,11 +4,10 @@ import json
 import os
 import shutil
 import tempfile
-import threading
 import unittest
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
+from api_server import api_server
 from binaries import HEADWATER, OPERATOR, PLUGIN, run
 from servers import ROOT, Cluster, free_port, js_api
 
@@ -27,23 +26,6 @@ def kubernetes_object(name, ready):
     return {"metadata": {"name": name, "namespace": "default"}, "spec": {}, "status": {"conditions": [condition]}}
 
 
-class ApiServer(BaseHTTPRequestHandler):
-    def do_GET(self):
-        resource = self.path.split("?")[0].split("/default/")[1]
-        lists = {"streams": [kubernetes_object("orders", "True")], "keyvalues": [kubernetes_object("carts", "False")]}
-        body = (
-            {"metadata": {"name": "headwater"}, "spec": {}}
-            if "/" in resource
-            else {"metadata": {}, "items": lists.get(resource, [])}
-        )
-        self.send_response(200)
-        self.end_headers()
-        self.wfile.write(json.dumps(body).encode())
-
-    def log_message(self, *_):
-        pass
-
-
 class Output(unittest.TestCase):
     @classmethod
     def setUpClass(cls):
@@ -57,13 +39,13 @@ class Output(unittest.TestCase):
         cls.node.wait_ready()
         cls.url = f"--url=http://127.0.0.1:{cls.node.ports[0][1]}"
 
-        api = cls.enterClassContext(ThreadingHTTPServer(("127.0.0.1", 0), ApiServer))
-        threading.Thread(target=api.serve_forever).start()
-        cls.addClassCleanup(api.shutdown)
-        (cls.dir / "kubeconfig").write_text(
-            f"clusters: [{{name: a, cluster: {{server: 'http://127.0.0.1:{api.server_port}'}}}}]\n"
-            "contexts: [{name: a, context: {cluster: a}}]\ncurrent-context: a\n"
-        )
+        objects = {
+            "streamclusters": [kubernetes_object("headwater", "True")],
+            "streams": [kubernetes_object("orders", "True")],
+            "keyvalues": [kubernetes_object("carts", "False")],
+            "pods": [],
+        }
+        cls.enterClassContext(api_server(cls.dir / "kubeconfig", objects))
         cls.reports = [
             [HEADWATER, "nodes", cls.url],
             [HEADWATER, "recovery", cls.url],
@@ -101,7 +83,10 @@ class Output(unittest.TestCase):
             found = json.loads(self.command(PLUGIN, command, "--json").stdout)["items"]
             return [(item["kind"], item["name"], [each["message"] for each in item["problems"]]) for item in found]
 
-        self.assertEqual(items("status"), [("Stream", "orders", []), ("KeyValue", "carts", [ESCAPES])])
+        self.assertEqual(
+            items("status"),
+            [("StreamCluster", "headwater", []), ("Stream", "orders", []), ("KeyValue", "carts", [ESCAPES])],
+        )
         self.assertEqual(items("why-blocked"), [("KeyValue", "carts", [ESCAPES])])
 
     def test_inspect_names_the_damaged_file(self):
@@ -139,6 +124,21 @@ class Output(unittest.TestCase):
                 done = self.command(*command, stdout=full)
                 self.assertEqual(done.returncode, 1)
                 self.assertIn("cannot write to standard output", done.stderr)
+
+    def test_common_errors_say_what_to_do_next(self):
+        closed, taken = f"127.0.0.1:{free_port()}", f"127.0.0.1:{self.node.client_ports[0]}"
+        for command, advice in [
+            (["nodes", "--url", closed], "--url is its HTTP address"),
+            (["recovery", "--url", taken], "--url is its HTTP address"),
+            (["recover", "--all", "--voters=n1", "--url", closed], "--url is its HTTP address"),
+            (["check", "--server", closed], "--server is its client address"),
+            (["node", "--listen", taken, "--store-dir", self.dir / "second"], "stop the process that uses the port"),
+            (["inspect", self.dir / "missing"], "--store-dir"),
+        ]:
+            self.assertIn(advice, run(HEADWATER, *command).stderr)
+        self.assertIn("status -A", self.command(PLUGIN, "roll", "missing", "--pause").stderr)
+        with api_server(self.dir / "no-crds", {}):
+            self.assertIn("install the", run(PLUGIN, "status", kubeconfig=str(self.dir / "no-crds")).stderr)
 
     def test_errors_hide_the_password_of_a_url(self):
         port = free_port()

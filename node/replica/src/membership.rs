@@ -106,7 +106,7 @@ pub async fn carry_out(raft: &RaftGroup, change: Change, of: &str) {
     };
     match tokio::time::timeout(CHANGE_TIMEOUT, committed).await {
         Ok(Ok(())) => {}
-        Ok(Err(error)) => tracing::warn!(group = of, %error, "membership change not made; tried again"),
+        Ok(Err(error)) => tracing::warn!(group = of, %error, "membership change failed; retrying"),
         Err(_) => tracing::warn!(group = of, "membership change not committed yet; it is finished later"),
     }
 }

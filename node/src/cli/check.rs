@@ -13,6 +13,8 @@ use headwater_credentials::auth_file::{self, Password, Proof};
 use headwater_credentials::tls_files;
 use serde_json::{Value, json};
 
+use super::advice;
+
 /// How long a connection, and any answer, may take.
 const PATIENCE: Duration = Duration::from_secs(10);
 /// What an interrupted check leaves behind is empty after this long.
@@ -65,7 +67,9 @@ pub(crate) async fn run(args: CheckArgs) -> anyhow::Result<ExitCode> {
         );
     }
     let urls = args.server.iter().map(|url| without_login(url)).collect::<Vec<_>>().join(", ");
-    let client = options(&args)?.connect(&args.server).await.with_context(|| format!("cannot connect to {urls}"))?;
+    let client = options(&args)?.connect(&args.server).await;
+    let client =
+        client.map_err(|error| anyhow!("cannot connect to {urls}: {error}; {}", advice::for_client(&error)))?;
     let server = client.server_info();
     if !args.json {
         println!("connected to {} ({})", server.server_name, server.version);
@@ -75,7 +79,7 @@ pub(crate) async fn run(args: CheckArgs) -> anyhow::Result<ExitCode> {
     let max_age = u64::try_from(MESSAGES_LIVE.as_nanos())?;
     let config = json!({"name": name, "subjects": [name], "num_replicas": args.replicas, "max_age": max_age});
     let made = ask(&client, format!("$JS.API.STREAM.CREATE.{name}"), config.to_string()).await;
-    made.with_context(|| format!("cannot create a stream with {} replicas", args.replicas))?;
+    made.with_context(|| format!("cannot create a stream with {} replicas (--replicas)", args.replicas))?;
     let outcome = round_trip(&client, &name, args.msgs).await;
     let deleted = ask(&client, format!("$JS.API.STREAM.DELETE.{name}"), String::new()).await;
     let took = outcome?;

@@ -134,7 +134,7 @@ fn take_over(keeper: &mut Keeper, manifests: Manifests) {
     }
     if manifests.has_errors() {
         // A half-written file must not look like one that no longer wants its streams.
-        println!("the streams are kept as the manifests said before");
+        println!("the streams are kept as the manifests said before; fix the errors and save again");
         return;
     }
     for line in keeper.set(manifests.streams).into_iter().chain(keeper.set_consumers(manifests.consumers)) {
@@ -160,7 +160,7 @@ pub(crate) async fn wait_until_ready(cluster: &mut LocalCluster, client: &AdminC
     let deadline = Instant::now() + START_PATIENCE;
     loop {
         if let Some((name, status)) = cluster.ended().into_iter().next() {
-            bail!("node {name} exited during startup: {status}");
+            bail!("node {name} exited during startup: {status}; see its log");
         }
         let mut missing = Vec::new();
         for node in &cluster.nodes {
@@ -174,7 +174,7 @@ pub(crate) async fn wait_until_ready(cluster: &mut LocalCluster, client: &AdminC
             return Ok(());
         }
         if Instant::now() >= deadline {
-            bail!("{} were not ready after {} s", missing.join(", "), START_PATIENCE.as_secs());
+            bail!("{} were not ready after {} s; see their logs", missing.join(", "), START_PATIENCE.as_secs());
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
     }

@@ -27,7 +27,7 @@ pub(crate) fn run(args: &InspectArgs) -> ExitCode {
     let (dump, sections) = match headwater_storage::dump::inspect_sections(&headwater_storage::disk::RealDisk, &path) {
         Ok(found) => found,
         Err(error) => {
-            eprintln!("headwater: {:#}", anyhow::Error::new(error));
+            eprintln!("headwater: {:#}; name a node's --store-dir, or a file in it", anyhow::Error::new(error));
             return ExitCode::from(super::USAGE);
         }
     };
@@ -38,7 +38,7 @@ pub(crate) fn run(args: &InspectArgs) -> ExitCode {
         print!("{}", dump.text);
     }
     if dump.is_damaged {
-        eprintln!("headwater: {}: damaged where the text says DAMAGED", args.path.display());
+        eprintln!("headwater: {}: damage found; see the lines marked DAMAGED", args.path.display());
         return ExitCode::FAILURE;
     }
     super::terminal::exit_code(ExitCode::SUCCESS)

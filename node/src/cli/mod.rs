@@ -3,6 +3,7 @@
 #[macro_use]
 pub(crate) mod terminal;
 
+pub(crate) mod advice;
 pub(crate) mod backup;
 pub(crate) mod check;
 pub(crate) mod completions;

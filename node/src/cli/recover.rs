@@ -108,7 +108,7 @@ async fn order(client: &AdminClient, url: &str, group: u64, args: &RecoverArgs) 
             Err(ClientError::Refused { code, .. }) if code == "no_leader" && tokio::time::Instant::now() < deadline => {
                 tokio::time::sleep(RETRY).await;
             }
-            Err(ClientError::Refused { code, message, .. }) => {
+            Err(ClientError::Refused { status, code, message }) if !matches!(status, 401 | 403) => {
                 let nothing_to_do = matches!(code.as_str(), "majority_answers" | "one_replica");
                 if nothing_to_do && args.all {
                     match args.json {

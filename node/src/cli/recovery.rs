@@ -1,5 +1,8 @@
 //! `headwater recovery`: every replica of every stream, as its own node sees it.
 
+mod check;
+
+use std::collections::HashMap;
 use std::io::IsTerminal as _;
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -18,7 +21,7 @@ use crate::cli::recover::read_token;
 
 /// Pause between two looks with `--watch`.
 const PACE: Duration = Duration::from_secs(1);
-/// What stands in place of a stream's name for the meta group.
+/// The catalog's name in the table. Scripts written for 0.1.0 select rows by this spelling.
 const CATALOGUE: &str = "(catalogue)";
 
 /// Arguments of `headwater recovery`.
@@ -39,7 +42,7 @@ pub(crate) struct RecoveryArgs {
     /// Print JSON: one line per poll, with one object per node
     #[arg(long)]
     json: bool,
-    /// Fail unless every node answers and every replica shown has recovered
+    /// Fail unless every node answers, and every stream shown has all its replicas recovered and voting
     #[arg(long, conflicts_with = "watch")]
     check: bool,
 }
@@ -85,7 +88,14 @@ pub(crate) async fn run(args: RecoveryArgs) -> anyhow::Result<ExitCode> {
             }
         }
         if !args.watch {
-            return Ok(exit_code(&seen, args.check));
+            if answered == 0 {
+                let advice = seen.iter().find_map(|node| super::advice::for_admin(node.report.as_ref().err()?));
+                anyhow::bail!("no node sent a report; {}", advice.unwrap_or("see the nodes' logs"));
+            }
+            if args.check {
+                check::check(&client, &seen).await?;
+            }
+            return Ok(ExitCode::SUCCESS);
         }
         tokio::time::sleep(PACE).await;
     }
@@ -100,14 +110,6 @@ fn keep_only(seen: &mut [Seen], stream: &str) -> usize {
             report.groups.len()
         })
         .sum()
-}
-
-/// Success if at least one node answered; with `check`, if all did and have recovered.
-fn exit_code(seen: &[Seen], check: bool) -> ExitCode {
-    let mut reports = seen.iter().map(|node| node.report.as_ref());
-    let has_recovered = |report: &RecoveryReport| report.groups.iter().all(|g| g.phase == ReplicaPhase::Recovered);
-    let is_ok = if check { reports.all(|r| r.is_ok_and(has_recovered)) } else { reports.any(|r| r.is_ok()) };
-    if is_ok { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
 /// A node's address as a person types it, as a URL.
@@ -192,9 +194,13 @@ pub(crate) fn render(seen: &[Seen], only: Option<&str>) -> String {
         .flat_map(|(name, report)| report.groups.iter().filter(wanted).map(move |group| (name, group)))
         .collect();
     rows.sort_by_cached_key(|(node, group)| (group.qualified_name(), *node));
+    let mut committed: HashMap<u64, u64> = HashMap::new();
+    for (_, group) in &rows {
+        let highest = committed.entry(group.group).or_default();
+        *highest = group.watermarks.committed.max(*highest);
+    }
     for (node, group) in &rows {
-        let committed = rows.iter().filter(|(_, g)| g.group == group.group).map(|(_, g)| g.watermarks.committed).max();
-        table.row(cells(node, group, committed.unwrap_or(0)));
+        table.row(cells(node, group, committed[&group.group]));
     }
     for node in seen {
         if let Err(why) = &node.report {

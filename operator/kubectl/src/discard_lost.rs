@@ -63,5 +63,7 @@ async fn cluster(kubernetes: &Kubernetes, name: Option<&str>) -> anyhow::Result<
     let mut clusters = kubernetes.read(Wide { all_namespaces: false }).await?.clusters;
     let namespace = &kubernetes.namespace;
     ensure!(clusters.len() < 2, "namespace {namespace} has several StreamClusters: name one with --cluster");
-    clusters.pop().with_context(|| format!("there is no StreamCluster in namespace {namespace}"))
+    clusters
+        .pop()
+        .with_context(|| format!("there is no StreamCluster in namespace {namespace}; choose another with -n"))
 }

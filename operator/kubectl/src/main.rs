@@ -47,6 +47,10 @@ fn main() -> ExitCode {
 fn said(error: &anyhow::Error) -> String {
     let mut text = String::new();
     for cause in error.chain() {
+        // Some errors include their cause in their own text.
+        if text.ends_with(&cause.to_string()) {
+            continue;
+        }
         if !text.is_empty() {
             text.push_str(": ");
         }

@@ -147,7 +147,7 @@ pub(crate) async fn fence(client: &AdminClient, url: &str) -> anyhow::Result<u64
             Err(why) if why.class() == FailureClass::Transient && Instant::now() < give_up => {
                 tokio::time::sleep(Duration::from_secs(1)).await;
             }
-            Err(why) => return Err(why).context("the nodes take no change from here"),
+            Err(why) => return Err(why).context("cannot acquire the fence for this change"),
         }
     }
 }

@@ -18,6 +18,7 @@ use crate::show::Objects;
 
 /// Label of every object of a managed cluster; its value is the StreamCluster's name.
 const CLUSTER_LABEL: &str = "headwater.dev/cluster";
+const LIST_ALL: &str = "`kubectl headwater status -A` lists those of all namespaces";
 
 /// The API server, and the namespace that is meant.
 pub(crate) struct Kubernetes {
@@ -47,7 +48,7 @@ impl Kubernetes {
                 Api::namespaced(self.client.clone(), &self.namespace),
             )
         };
-        let clusters = clusters.list(&all).await.context("StreamClusters cannot be listed")?.items;
+        let clusters = clusters.list(&all).await.map_err(cannot_list)?.items;
         let mut streams = streams.list(&all).await.context("Streams cannot be listed")?.items;
         streams.extend(self.buckets(wide).await?);
         Ok(Objects { clusters, streams, everywhere: wide.all_namespaces, namespace: self.namespace.clone() })
@@ -61,7 +62,7 @@ impl Kubernetes {
     pub(crate) async fn cluster(&self, name: &str) -> anyhow::Result<StreamCluster> {
         let clusters: Api<StreamCluster> = Api::namespaced(self.client.clone(), &self.namespace);
         let found = clusters.get_opt(name).await.with_context(|| format!("StreamCluster {name} cannot be read"))?;
-        found.with_context(|| format!("there is no StreamCluster {name} in namespace {}", self.namespace))
+        found.with_context(|| format!("there is no StreamCluster {name} in namespace {}; {LIST_ALL}", self.namespace))
     }
 
     pub(crate) async fn stream(&self, name: &str) -> anyhow::Result<Stream> {
@@ -70,7 +71,7 @@ impl Kubernetes {
         }
         let streams: Api<Stream> = Api::namespaced(self.client.clone(), &self.namespace);
         let found = streams.get_opt(name).await.with_context(|| format!("Stream {name} cannot be read"))?;
-        found.with_context(|| format!("there is no Stream {name} in namespace {}", self.namespace))
+        found.with_context(|| format!("there is no Stream {name} in namespace {}; {LIST_ALL}", self.namespace))
     }
 
     /// The StatefulSet and the pods of a managed cluster.
@@ -98,4 +99,14 @@ impl Kubernetes {
         changed.with_context(|| format!("StreamCluster {cluster} cannot be changed"))?;
         Ok(())
     }
+}
+
+/// The list of StreamClusters is the first request of most commands, so it meets any fault of the installation.
+fn cannot_list(error: kube_client::Error) -> anyhow::Error {
+    let advice = match &error {
+        kube_client::Error::Api(status) if status.code == 404 => "install the headwater-operator chart for the CRDs",
+        kube_client::Error::Api(status) if status.code == 403 => "check --namespace and your RBAC",
+        _ => "check the connection with `kubectl cluster-info`",
+    };
+    anyhow::anyhow!("StreamClusters cannot be listed: {}; {advice}", crate::said(&error.into()).trim_end())
 }

@@ -30,8 +30,7 @@ pub(crate) struct Call {
 impl Call {
     /// The body as JSON. A field that nothing reads is refused: whoever sent it meant something by it.
     pub(super) fn parse<T: DeserializeOwned>(&self) -> Result<T, Refusal> {
-        json::from_slice_strict(&self.body)
-            .map_err(|e| Refusal::bad("bad_body", format!("the body is not as it should be: {e}")))
+        json::from_slice_strict(&self.body).map_err(|e| Refusal::bad("bad_body", format!("invalid request body: {e}")))
     }
 }
 

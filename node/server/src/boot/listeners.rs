@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use anyhow::Context as _;
 use headwater_broker::Broker;
 use headwater_host::descriptors::DescriptorBudget;
 use headwater_host::shard_threads::ShardThreads;
@@ -23,7 +22,15 @@ pub(super) struct Listeners {
 impl Listeners {
     pub(super) fn bind(config: &NodeConfig) -> anyhow::Result<Self> {
         let bind = |what: &str, addr: std::net::SocketAddr| {
-            std::net::TcpListener::bind(addr).with_context(|| format!("--{what} {addr}: cannot listen"))
+            std::net::TcpListener::bind(addr).map_err(|error| {
+                let is_taken = error.kind() == std::io::ErrorKind::AddrInUse;
+                let advice = if is_taken {
+                    "stop the process that uses the port, or choose another"
+                } else {
+                    "choose another address"
+                };
+                anyhow::anyhow!("--{what} {addr}: cannot listen: {error}; {advice}")
+            })
         };
         Ok(Self {
             clients: bind("listen", config.listen)?,

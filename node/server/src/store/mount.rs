@@ -10,7 +10,7 @@ use headwater_storage::hard_state::DATA_FOLDERS;
 /// The identity of the file systems that hold a store, or `None` if the kernel offers none for one of them.
 pub(crate) fn identity(store: &Path) -> Option<String> {
     if fs::File::open(store).and_then(|dir| platform().journal(&dir)).is_ok_and(|journal| journal == Journal::Missing) {
-        tracing::warn!(dir = %store.display(), "ext4 has no journal here: a power loss can destroy fsynced files");
+        tracing::warn!(dir = %store.display(), "ext4 has no journal here: a power loss can destroy fsynced files; use a journaled file system in production");
     }
     // A data directory may be a volume of its own.
     let dirs = DATA_FOLDERS.iter().map(|name| store.join(name)).filter(|dir| dir.exists()).chain([store.to_owned()]);

@@ -82,7 +82,11 @@ pub(crate) fn open_store(config: &NodeConfig, last: &mut Option<LastRunFacts>) -
     }
     if let Some(state) = &found {
         let owner = &state.node_name;
-        ensure!(*owner == config.name, "--store-dir {shown} belongs to node {owner:?}, not to --name {}", config.name);
+        ensure!(
+            *owner == config.name,
+            "--store-dir {shown} belongs to node {owner:?}, not to --name {}; use that name, or another directory",
+            config.name
+        );
         check_store(&*disk, &store, NodeId::new(state.node_incarnation))
             .with_context(|| format!("--store-dir {shown}"))?;
     }
@@ -183,7 +187,7 @@ pub(crate) fn open_store(config: &NodeConfig, last: &mut Option<LastRunFacts>) -
         note_failure(&note, &failure.to_string());
     }
     let (wal, scan) = opened.with_context(|| format!("--store-dir {shown}: the WAL cannot be opened"))?;
-    tracing::info!(end = ?scan.end, groups = scan.groups.len(), "log scanned");
+    tracing::info!(end = ?scan.end, groups = scan.groups.len(), "WAL scanned");
     let last = |group| wal.group(group).and_then(|g| g.last).map_or(LogIndex::new(0), |p| p.index);
     if let Err(lost) = log_check::check(&*disk, &store, !last_run.weak_since, last) {
         // Its threads must not outlive a repair.

@@ -40,7 +40,7 @@ impl Keeper {
             .desired
             .iter()
             .filter(|old| desired.iter().all(|new| new.name != old.name))
-            .map(|old| format!("{}: in no manifest any more; the stream and its messages stay", old.name))
+            .map(|old| format!("{}: removed from the manifests; the stream and its messages stay", old.name))
             .collect();
         self.desired = desired;
         self.standing.clear();
@@ -52,7 +52,7 @@ impl Keeper {
         let kept: HashSet<String> = consumers.iter().map(label).collect();
         let old = std::mem::replace(&mut self.consumers, consumers);
         let gone = old.iter().map(label).filter(|name| !kept.contains(name));
-        gone.map(|name| format!("{name}: in no manifest any more; the consumer stays")).collect()
+        gone.map(|name| format!("{name}: removed from the manifests; the consumer stays")).collect()
     }
 
     /// Whether everything was as its manifest says at the last look.

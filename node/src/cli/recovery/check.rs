@@ -1,0 +1,43 @@
+//! The verdict of `headwater recovery --check`.
+
+use std::collections::BTreeMap;
+
+use anyhow::{Context as _, bail, ensure};
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use headwater_admin_client::{AdminClient, FailureClass};
+use headwater_crds::ReplicaPhase;
+use headwater_plan::wire::GroupReport;
+
+use super::{Seen, stream_name};
+
+const REQUESTS_IN_FLIGHT: usize = 8;
+const NEXT_STEP: &str = "follow it with `headwater recovery --watch`";
+
+/// Fails with the first reason why the cluster has not recovered.
+pub(super) async fn check(client: &AdminClient, seen: &[Seen]) -> anyhow::Result<()> {
+    let mut streams = BTreeMap::new();
+    for Seen { name, url, report } in seen {
+        let Ok(report) = report else { bail!("{name} sent no report; check that it is running") };
+        for group in &report.groups {
+            let phase = group.phase.as_str();
+            ensure!(group.phase == ReplicaPhase::Recovered, "{} is {phase} on {name}; {NEXT_STEP}", stream_name(group));
+            if !group.stream.is_empty() {
+                streams.insert(group.group, (url, group));
+            }
+        }
+    }
+    let checks = streams.into_values().map(|(url, group)| check_voters(client, url, group));
+    stream::iter(checks).buffered(REQUESTS_IN_FLIGHT).try_collect().await
+}
+
+/// A replica that has not been created yet is in no report. Only the catalog knows that it is missing.
+async fn check_voters(client: &AdminClient, url: &str, group: &GroupReport) -> anyhow::Result<()> {
+    let name = stream_name(group);
+    let entry = match client.stream(url, &group.account, &group.stream).await {
+        Err(deleted) if deleted.class() == FailureClass::NotFound => return Ok(()),
+        entry => entry.with_context(|| format!("cannot read the replica count of {name}"))?,
+    };
+    let (voters, wanted) = (group.voters.len() as u64, entry.config["num_replicas"].as_u64().unwrap_or(1));
+    ensure!(voters >= wanted, "{name} has {voters} of {wanted} voting replicas; {NEXT_STEP}");
+    Ok(())
+}
