@@ -4,7 +4,9 @@ import hashlib
 import itertools
 import os
 import random
+import re
 import struct
+import time
 import unittest
 
 from proxy import proxy
@@ -16,6 +18,17 @@ SECOND = 10**9
 
 def numbered(subject, count):
     return [Record(subject, b"%d" % n) for n in range(count)]
+
+
+def with_times(times):
+    """For `proxy`: gives messages these Unix times, by sequence, without changing the length of a response."""
+
+    def rewrite(message):
+        seq = next((seq for seq in times if b'"seq":%d,' % seq in message), None)
+        text = time.strftime('"time":"%Y-%m-%dT%H:%M:%S', time.gmtime(times.get(seq)))
+        return seq is None or re.sub(rb'"time":".{19}', text.encode(), message)
+
+    return rewrite
 
 
 class Pair(unittest.TestCase):
@@ -189,7 +202,7 @@ class Guards(Pair):
         self.new.delete("LOST", [2])
         self.assertIn("message 2 is missing", self.migrate("--cut-over", "--stream=LOST", code=1)["error"])
         self.old.store([Record("forged.x", b"a")])
-        batch = struct.pack("<B6Q3I", 1, 0, 3, 4, 0, 4, 1 << 62, 8, 0, 1) + b"forged.xb"
+        batch = struct.pack("<B6Q3I", 1, 0, 3, 4, 0, 4, time.time_ns(), 8, 0, 1) + b"forged.xb"
         self.new.request_all([Record("$JS.API.STREAM.IMPORT.FORGED", batch)])
         self.assertIn("message 4 differs", self.migrate("--cut-over", "--stream=FORGED", code=1)["error"])
         self.old.api("STREAM.DELETE.AGAIN")
@@ -270,20 +283,34 @@ class Guards(Pair):
             report = migrate(url, self.target.urls, "--cut-over", "--stream=S", "--stream=M", "--retry-for=1s", code=1)
         self.assertIn("not caught up", report["error"])
 
-    def test_a_timestamp_from_the_future_expires_nothing(self):
+    def test_a_timestamp_from_the_future_stops_the_copy_until_it_is_deleted(self):
         self.old.create("S", max_age=3600 * SECOND)
-        ledger, stored = self.old.store(numbered("s.x", 3)), self.old.dump("S")
+        self.old.store(numbered("s.x", 4))
+        with proxy(self.source.client_ports[0], with_times({3: time.time() + 10**6})) as url:
+            error = migrate(url, self.target.urls, "--retry-for=1s", code=1)["error"]
+            self.assertRegex(error, r"message 3 of the origin is \d+ s ahead")
+            self.old.delete("S", [3])
+            migrate(url, self.target.urls)
+        assert_same(self.new.dump("S"), self.old.dump("S"))
 
-        def add_a_century(message):
-            return message.replace(b'"time":"20', b'"time":"21') if b'"seq":3,' in message else True
+    def test_early_timestamps_are_awaited_and_kept(self):
+        self.old.create("S")
+        self.old.store(numbered("s.x", 4))
+        with proxy(self.source.client_ports[0], with_times({1: (due := time.time() + 6.5)})) as url:
+            migrate(url, self.target.urls)
+            self.assertIn(time.strftime("%T", time.gmtime(due)), self.new.dump("S")[1][1])
+            # The others were raised to the time of a message that is gone at the comparison.
+            self.old.delete("S", [1, 3])
+            self.assertIn("2 timestamps were earlier", str(migrate(url, self.target.urls, "--cut-over")["S"]["notes"]))
 
-        with proxy(self.source.client_ports[0], add_a_century) as url:
-            report = migrate(url, self.target.urls, "--cut-over")
-        ledger |= self.new.store([Record("s.x")])
-        assert_same(self.new.ledger("S"), ledger)
-        self.assertEqual(self.new.dump("S")[2], stored[2])
-        self.assertLess(self.new.dump("S")[4][1], "2100")
-        self.assertIn("1 timestamps were in the future", str(report["S"]["notes"]))
+    def test_a_copy_with_another_timestamp_is_not_promoted(self):
+        self.old.create("S")
+        self.old.store(numbered("s.x", 3))
+        self.migrate()
+        for seq, shift in itertools.product((1, 3), (-1000, 1000)):
+            with proxy(self.source.client_ports[0], with_times({seq: time.time() + shift})) as url:
+                error = migrate(url, self.target.urls, "--cut-over", code=1)["error"]
+            self.assertIn(f"message {seq} has another timestamp", error)
 
     def test_more_consumers_than_one_page(self):
         self.old.create("S", storage="memory", max_consumers=2000)

@@ -5,6 +5,9 @@ use bytes::{Buf, BufMut, Bytes};
 /// The `mirror.external.api` of a mirror that a client fills with `STREAM.IMPORT` requests.
 pub const IMPORT_API: &str = "$JS.import.API";
 
+/// The `code` of the error for a message that [is ahead](Message::is_ahead_of) of the clock. A later retry succeeds.
+pub const TOO_EARLY: u16 = 425;
+
 /// How far the clock of an origin may be ahead.
 const SKEW_NS_MAX: u64 = 5_000_000_000;
 const VERSION: u8 = 1;
@@ -27,7 +30,7 @@ pub struct Message {
 }
 
 impl Message {
-    /// Whether its time is too far in the future for a mirror to keep.
+    /// Whether its time is too far in the future for a mirror to store it yet.
     pub fn is_ahead_of(&self, now_ns: u64) -> bool {
         self.time_ns.saturating_sub(now_ns) > SKEW_NS_MAX
     }

@@ -1,6 +1,7 @@
 //! Failures of requests to another cluster.
 
 use headwater_protocol::api::error::ApiError;
+use headwater_protocol::copy::TOO_EARLY;
 
 /// Why a request or a read failed. The text contains no credentials.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -31,7 +32,7 @@ impl Error {
         const CODES: [u16; 4] = [10_008, 10_009, 10_118, 10_119];
         match self {
             Self::Unavailable(_) => true,
-            Self::Api(error) => error.code == 429 || CODES.contains(&error.err_code),
+            Self::Api(error) => matches!(error.code, TOO_EARLY | 429) || CODES.contains(&error.err_code),
             Self::Denied(_) | Self::Invalid(_) => false,
         }
     }

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use super::Migration;
 use super::interest::Unclaimed;
-use super::plan::{Plan, SKEW_NS};
+use super::plan::Plan;
 use super::report::Stage;
 use super::side::{REQUESTS_AT_ONCE, Side};
 
@@ -25,7 +25,8 @@ struct Tally {
     /// Messages whose TTL ended on the target first.
     expired: u64,
     later_times: u64,
-    future_times: u64,
+    /// The sequence and time of the copy's last message so far.
+    previous: (u64, u64),
     replaced_subjects: u64,
     /// Sequences that only the copy has.
     surplus: Vec<Range<u64>>,
@@ -39,20 +40,30 @@ impl Tally {
             equal: 0,
             expired: 0,
             later_times: 0,
-            future_times: 0,
+            previous: (0, 0),
             replaced_subjects: 0,
             surplus: Vec::new(),
         }
     }
 
-    /// `created_ns` is when the copy was created.
-    fn add_pair(&mut self, source: &Message, copy: &Message, created_ns: u64) -> anyhow::Result<()> {
+    /// Times never decrease in a Headwater stream, so one that went back at the source is raised to the one before.
+    fn is_time_kept(&self, source: &Message, copy: &Message) -> bool {
+        let (previous_seq, previous_ns) = self.previous;
+        let expected = source.time_ns.max(previous_ns);
+        // After a gap, the message that raised it may have been removed.
+        copy.time_ns == expected || (copy.time_ns > expected && copy.seq > previous_seq + 1)
+    }
+
+    fn add_pair(&mut self, source: &Message, copy: &Message) -> anyhow::Result<()> {
         let parts = [&copy.subject, &copy.headers, &copy.payload];
-        // Times never decrease in a Headwater stream, so one that went back at the source is raised.
-        // One from the future becomes the time of its import.
-        let is_time_valid = source.time_ns <= copy.time_ns || created_ns <= copy.time_ns + SKEW_NS;
-        let is_equal = [&source.subject, &source.headers, &source.payload] == parts && is_time_valid;
+        let is_equal = [&source.subject, &source.headers, &source.payload] == parts;
         ensure!(is_equal, "message {} differs between the source and the copy; {START_AGAIN}", copy.seq);
+        ensure!(
+            self.is_time_kept(source, copy),
+            "message {} has another timestamp in the copy; {START_AGAIN}",
+            copy.seq
+        );
+        self.previous = (copy.seq, copy.time_ns);
         self.digest.update(&copy.seq.to_le_bytes());
         for part in parts {
             self.digest.update(&(part.len() as u64).to_le_bytes());
@@ -60,12 +71,12 @@ impl Tally {
         }
         self.equal += 1;
         self.later_times += u64::from(source.time_ns < copy.time_ns);
-        self.future_times += u64::from(source.time_ns > copy.time_ns);
         self.replaced_subjects += u64::from(String::from_utf8_lossy(&copy.subject).contains('\u{fffd}'));
         Ok(())
     }
 
-    fn add_surplus(&mut self, seq: u64) {
+    fn add_surplus(&mut self, &Message { seq, time_ns, .. }: &Message) {
+        self.previous = (seq, time_ns);
         match self.surplus.last_mut() {
             Some(run) if run.end == seq => run.end += 1,
             _ => self.surplus.push(seq..seq + 1),
@@ -98,7 +109,6 @@ impl Migration {
 
         let notes = [
             (tally.later_times, "timestamps were earlier than the one before, and were raised to it"),
-            (tally.future_times, "timestamps were in the future, and became the time at which they were copied"),
             (tally.replaced_subjects, "subjects contain U+FFFD, which replaces bytes that are not UTF-8"),
         ];
         let report = &mut plan.report;
@@ -112,7 +122,6 @@ impl Migration {
 
     async fn read_both(&self, plan: &mut Plan) -> anyhow::Result<Tally> {
         let (name, state) = (plan.name().to_owned(), plan.source.state);
-        let created_ns = self.target.info(&name).await?.incarnation();
         let bar = self.progress.stream(&name, state.messages);
         let [mut sources, mut copies] =
             [&self.source, &self.target].map(|side| Box::pin(messages(side, &name, state.last_seq)));
@@ -121,13 +130,13 @@ impl Migration {
         loop {
             match (&source, &copy) {
                 (Some(original), Some(copied)) if original.seq == copied.seq => {
-                    tally.add_pair(original, copied, created_ns)?;
+                    tally.add_pair(original, copied)?;
                     unclaimed.observe(plan, original);
                     bar.inc(1);
                     (source, copy) = tokio::try_join!(sources.try_next(), copies.try_next())?;
                 }
                 (_, Some(copied)) if source.as_ref().is_none_or(|original| copied.seq < original.seq) => {
-                    tally.add_surplus(copied.seq);
+                    tally.add_surplus(copied);
                     copy = copies.try_next().await?;
                 }
                 (Some(original), _) => {

@@ -24,7 +24,7 @@ const META_THROUGH: &str = "_nats.headwater.migrated_through";
 /// Metadata of a promoted copy: a digest of how far its origin was consumed at the cut-over.
 const META_USAGE: &str = "_nats.headwater.migrated_usage";
 /// How far the clocks of two machines may differ.
-pub(super) const SKEW_NS: u64 = 60_000_000_000;
+const SKEW_NS: u64 = 60_000_000_000;
 const AFTER_CUT_OVER: &str = "to keep the target's stream, --exclude it; to migrate it again, delete it on the target";
 
 /// What the plans of all streams share.
@@ -137,7 +137,10 @@ impl Plan {
         if !is_same_origin {
             Err("the target has a copy of another stream of this name; delete the copy to start again".to_owned())
         } else if copied > last {
-            Err(format!("the source went back from sequence {copied} to {last}; delete the copy to start again"))
+            Err(format!(
+                "the source went back from sequence {copied} to {last}, so the copy may hold messages that the source \
+                 has lost: to keep them, --exclude it; to start again, delete the copy"
+            ))
         } else {
             Ok(Stage::Copying)
         }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use headwater_protocol::api::error::{self, ApiError};
-use headwater_protocol::copy::{Batch, Message};
+use headwater_protocol::copy::{Batch, Message, TOO_EARLY};
 use headwater_protocol::mapping::SUBJECT_BYTES_MAX;
 use headwater_protocol::subject;
 
@@ -74,6 +74,17 @@ pub enum CopyError {
     /// The mirror holds another stream's sequences.
     #[error("the origin was deleted and created again: promote this mirror, or delete it and create it again")]
     Recreated,
+    /// The message must wait for this node's clock.
+    #[error(
+        "message {seq} of the origin is {seconds} s ahead of the clock of this stream's leader, and is not copied \
+         before its time: check the clocks on both sides"
+    )]
+    TooEarly {
+        /// Its sequence.
+        seq: u64,
+        /// How far it is ahead.
+        seconds: u64,
+    },
 }
 
 impl From<CopyError> for ApiError {
@@ -82,6 +93,7 @@ impl From<CopyError> for ApiError {
             CopyError::Stream(cause) | CopyError::Message(_, cause) => {
                 Self { code: cause.code(), err_code: cause.err_code(), description: why.to_string().into() }
             }
+            CopyError::TooEarly { .. } => Self { code: TOO_EARLY, ..error::stream_general(why) },
             _ => error::stream_general(why),
         }
     }
@@ -260,8 +272,11 @@ impl Admission {
         }
         let (headers, ts) = if origin.is_mirror() {
             // Messages expire by the latest time in the log, so one from the future would remove the others.
-            let ts = if message.is_ahead_of(now.get()) { now } else { Timestamp::new(message.time_ns) };
-            (None, ts.max(self.copies.last_ts))
+            if message.is_ahead_of(now.get()) {
+                let seconds = (message.time_ns - now.get()) / 1_000_000_000;
+                return Err(CopyError::TooEarly { seq: message.seq, seconds });
+            }
+            (None, Timestamp::new(message.time_ns).max(self.copies.last_ts))
         } else {
             (Some(origin.sourced_headers(message)), now.max(self.last_ts))
         };
