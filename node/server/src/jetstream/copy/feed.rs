@@ -6,19 +6,21 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use headwater_core::ids::StreamSeq;
-use headwater_host::clock;
 use headwater_protocol::api::error::{self, ApiError};
+use headwater_protocol::copy::TOO_EARLY;
 use headwater_replica::{Receipt, Replica};
 
 use super::origin::Reader;
 use super::requests::CopyApi;
-use super::slots::{Slot, Slots};
+use super::slots::{Holder, Slot, Slots};
 use crate::shard::copies::{Copier, Feed, Progress};
 
 /// Batches that are admitted and not yet stored while the next one is fetched (I-14).
 const IN_FLIGHT_MAX: usize = 4;
 const RETRY_MIN: Duration = Duration::from_millis(20);
 const RETRY_MAX: Duration = Duration::from_secs(1);
+const LEASE_POLL: Duration = Duration::from_secs(1);
+const LEASE_MISSES_MAX: u32 = 2;
 
 pub(super) struct FeedTask {
     pub(super) api: Arc<CopyApi>,
@@ -45,8 +47,16 @@ impl FeedTask {
         loop {
             let before = cursor();
             // The catalog names a new source before the stream's log does.
-            if self.replica.leads() && self.replica.read(|view| view.state.settings().origins.contains(&origin.id)) {
-                let Err(why) = self.copy().await;
+            let is_logged = || self.replica.read(|view| view.state.settings().origins.contains(&origin.id));
+            if self.replica.leads() && self.replica.has_leader_lease() && is_logged() {
+                let why = tokio::select! {
+                    Err(why) = self.copy() => why,
+                    () = self.until_quorum_lost() => error::CLUSTER_NOT_AVAILABLE,
+                };
+                if why.code == TOO_EARLY {
+                    // Otherwise a whole batch would be fetched for each few messages that have become due.
+                    pause = RETRY_MAX;
+                }
                 let previous = self.feed.progress.lock().error.replace(why.clone());
                 if self.replica.leads() && previous.is_none_or(|previous| previous.err_code != why.err_code) {
                     tracing::warn!(stream = self.copier.name, origin = origin.source.name, %why, "copying failed: retrying");
@@ -57,26 +67,37 @@ impl FeedTask {
         }
     }
 
+    /// A leader without a quorum does not step down, and would keep its slots for the whole outage.
+    async fn until_quorum_lost(&self) {
+        // A lease can lapse briefly under load.
+        let mut misses = 0;
+        while misses < LEASE_MISSES_MAX {
+            tokio::time::sleep(LEASE_POLL).await;
+            misses = if self.replica.has_leader_lease() { 0 } else { misses + 1 };
+        }
+    }
+
+    fn holder(&self) -> Holder {
+        let account = self.copier.account.clone();
+        match &self.feed.origin.source.external {
+            Some(external) => Holder::Remote(account, external.remote().unwrap_or_default().to_owned()),
+            None => Holder::Stream(account, self.copier.name.clone()),
+        }
+    }
+
     /// Continues from the applied cursor. Admission drops what an earlier attempt left in flight.
     async fn copy(&self) -> Result<Infallible, ApiError> {
         let Feed { origin, progress } = &*self.feed;
         let cursor = self.replica.stored_cursor(origin.id).await.ok_or(error::CLUSTER_NOT_AVAILABLE)?;
+        let (holder, started) = (self.holder(), Instant::now());
         let mut reader = Reader::open(&self.api, &self.copier, origin, cursor);
         let (mut stored, mut incarnation, mut in_flight) = (cursor.seq, cursor.incarnation, VecDeque::new());
-        let (mut unstored, mut slot, mut has_warned) = (0, None, false);
+        let (mut unstored, mut slot) = (0, None);
         loop {
             let batch = reader.next(stored, slot.is_some()).await?;
             let (count, pending) = (batch.messages.len() as u64, batch.pending);
-            // A batch that only announces messages does not show that they can be stored.
-            let has_resumed = slot.is_some() || count > 0 || pending == 0;
-            let now = clock::now().get();
-            if origin.is_mirror() && !has_warned && batch.messages.iter().any(|message| message.is_ahead_of(now)) {
-                tracing::warn!(
-                    stream = self.copier.name,
-                    "the origin's timestamps are in the future: using this node's time"
-                );
-                has_warned = true;
-            }
+            // Neither a batch that only announces messages nor the first few of a backlog show that the rest can be stored.
+            let has_resumed = pending == 0 || ((slot.is_some() || count > 0) && started.elapsed() >= RETRY_MAX);
             unstored += count;
             {
                 let mut progress = progress.lock();
@@ -87,11 +108,15 @@ impl FeedTask {
             // `stored` must not name a sequence of the previous incarnation.
             let is_same = std::mem::replace(&mut incarnation, batch.incarnation) == batch.incarnation;
             drop(batch);
-            self.replica.until_not_full().await;
-            // A task must not wait for a slot while it holds others.
-            slot = if pending > 0 && is_same { self.slots.try_take() } else { None };
-            let kept = if slot.is_some() { IN_FLIGHT_MAX } else { 0 };
-            for InFlight { receipt, through, count, _slot } in in_flight.drain(..in_flight.len().saturating_sub(kept)) {
+            // A task must not wait for a slot or for a full stream while it holds slots.
+            loop {
+                if slot.is_none() && pending > 0 && is_same && !self.replica.is_full() {
+                    slot = self.slots.try_take(&holder);
+                }
+                if slot.is_some() && in_flight.len() <= IN_FLIGHT_MAX {
+                    break;
+                }
+                let Some(InFlight { receipt, through, count, _slot }) = in_flight.pop_front() else { break };
                 receipt.stored().await?;
                 (stored, unstored) = (through, unstored - count);
             }
@@ -103,7 +128,11 @@ impl FeedTask {
                 }
             }
             if pending > 0 && slot.is_none() {
-                slot = Some(self.slots.take().await);
+                self.replica.until_not_full().await;
+                slot = Some(self.slots.take(&holder).await);
+                if !self.replica.has_leader_lease() {
+                    return Err(error::CLUSTER_NOT_AVAILABLE);
+                }
             }
             tokio::task::yield_now().await;
         }

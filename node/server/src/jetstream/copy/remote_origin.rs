@@ -107,3 +107,14 @@ impl RemoteReader {
         Ok((batch, self.reader.insert(reader).last_seq().unwrap_or(0)))
     }
 }
+
+/// A copy that fails and resumes repeatedly would otherwise leave a consumer at the remote each time.
+impl Drop for RemoteReader {
+    fn drop(&mut self) {
+        if let Some(mut reader) = self.reader.take()
+            && let Ok(runtime) = self.remotes.runtime()
+        {
+            runtime.spawn(async move { reader.close().await });
+        }
+    }
+}
