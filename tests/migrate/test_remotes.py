@@ -3,6 +3,7 @@
 import json
 import os
 import threading
+import time
 import unittest
 from unittest import mock
 
@@ -10,6 +11,7 @@ from jwts import Key, operator_mode
 from proxy import proxy
 from servers import find_headwater
 from streams import Record, Streams, cluster, headers, migrate, until_same
+from test_migrate import with_times
 from world import Authority, eventually, replace, run, scratch, user
 
 
@@ -78,6 +80,62 @@ class Remotes(unittest.TestCase):
         far.kill(0)
         eventually(lambda: new.api("STREAM.UPDATE.M", {"name": "M", "subjects": ["s.>"], "num_replicas": 3}))
         self.assertEqual(list(new.store([Record("s.a")])), [3011])
+
+    def behind_proxy(self, passes):
+        """Returns clients of a remote and of a node that reaches it through a proxy."""
+        far = self.enterContext(cluster("nats-server"))
+        self.near = self.local(remote(self.enterContext(proxy(far.client_ports[0], passes))))
+        return self.connect(far), self.connect(self.near)
+
+    def test_a_mirror_waits_for_a_future_timestamp_and_reports_the_skew(self):
+        old, new = self.behind_proxy(with_times(times := {3: time.time() + 10**6}))
+        old.create("S")
+        old.store(records(4))
+        new.create("M", mirror=origin("S"), max_age=3600 * 10**9)
+        self.assertRegex(until_error(new, "M", "check the clocks"), r"message 3 of the origin is \d+ s ahead")
+        eventually(lambda: list(new.dump("M")) == [1, 2])
+        times[3] = time.time() + 2
+        eventually(lambda: "error" not in new.stream("M")["mirror"])
+        self.assertEqual(new.ledger("M"), old.ledger("S"))
+        self.assertIn(time.strftime("%T", time.gmtime(times[3])), new.dump("M")[3][1])
+
+    def test_a_stalled_remote_does_not_delay_a_local_mirror(self):
+        gets = []
+        old, new = self.behind_proxy(lambda message: b"msg_get_response" not in message or gets.append(message))
+        for client in (old, new):
+            client.create("S")
+        old.store(records(1))
+        new.create("LOCAL", mirror={"name": "S"})
+        # More sources than slots.
+        new.create("FAR", sources=[origin("S", filter_subject=f"s.{n}") for n in range(200)])
+        eventually(lambda: gets and all(source["lag"] for source in new.stream("FAR")["sources"]))
+        new.store([Record("s.x", bytes(100_000))])
+        eventually(lambda: new.stream("LOCAL")["state"]["messages"], 15)
+
+    def test_a_copy_that_stops_deletes_its_consumer(self):
+        deleted = []
+        old, new = self.behind_proxy(lambda message: b"consumer_delete" not in message or not deleted.append(message))
+        old.create("S")
+        old.store([Record("s.x", bytes(1500))] * 2100)
+        new.create("M", mirror=origin("S"), max_msgs=100, discard="new")
+        eventually(lambda: deleted)
+        self.assertEqual(old.stream("S")["state"]["consumer_count"], 0)
+
+    def test_an_overlong_line_ends_the_pull_and_is_logged(self):
+        old, new = self.behind_proxy(lambda message: b" $JS.ACK." not in message or b"x" * 200_000)
+        old.create("S")
+        old.store(records(2100))
+        new.create("M", mirror=origin("S"))
+        until_same(new, "M", old.dump("S"))
+        self.assertRegex(self.near.log(0), "using slower requests.*does not follow the NATS protocol")
+
+    def test_an_empty_key_and_missing_system_cas_are_named(self):
+        far, _ = self.with_tls("verify", "token: hunter2")
+        (empty := self.directory / "tls.key").write_text("")
+        error = migrate(far.urls, far.urls, f"--from-tls-dir={self.directory}", code=1)["error"]
+        self.assertIn("tls.key: the file is empty", error)
+        with scratch() as nothing, mock.patch.dict(os.environ, SSL_CERT_FILE=str(empty), SSL_CERT_DIR=str(nothing)):
+            self.assertIn("no CA certificates", migrate(far.urls.replace("nats:", "tls:"), far.urls, code=1)["error"])
 
     def check_selections(self, kind):
         far = self.enterContext(cluster(kind))
@@ -217,6 +275,7 @@ class Remotes(unittest.TestCase):
             (remote(url, password="hunter2"), "given together"),
             (remote(url, token="hunter2", nkey_file="x"), "more than one login"),
             (remote("nats://a:hunter2/@127.0.0.1"), "URL 1"),
+            (remote("nats://:hunter2@127.0.0.1"), "URL 1"),
             (remote(url, name="import"), "reserved"),
             (remote(url, name="a.b"), "name: must be"),
             (remote(url) * 2, "line 4: remote east: account $G already has"),

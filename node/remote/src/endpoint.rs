@@ -80,7 +80,8 @@ fn split_login(url: &str) -> Option<(String, Option<UserInfo>)> {
     let url = url.trim().parse::<ServerAddr>().ok()?.into_inner();
     // An unescaped `/`, `?` or `#` in a password would turn a part of it into the host, which errors show.
     let has_more = url.path().len() > 1 || url.query().is_some() || url.fragment().is_some();
-    if has_more || !["nats", "tls"].contains(&url.scheme()) {
+    let lacks_user = url.username().is_empty() && url.password().is_some();
+    if has_more || lacks_user || !["nats", "tls"].contains(&url.scheme()) {
         return None;
     }
     let decode = |text: &str| percent_decode_str(text).decode_utf8_lossy().into_owned();

@@ -51,6 +51,9 @@ impl Settings {
         }
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+        if roots.is_empty() {
+            return Err("this system has no CA certificates: install them, or name the server's CA file".to_owned());
+        }
         let builder = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
         let builder = builder.with_safe_default_protocol_versions().map_err(|why| why.to_string())?;
         let builder = builder.with_root_certificates(roots);
@@ -73,7 +76,10 @@ fn key(text: &str) -> Option<KeyPair> {
 }
 
 fn read(path: &Path) -> Result<String, String> {
-    credential_file::decode(&std::fs::read(path).map_err(|why| at(path, why))?).map_err(|why| at(path, why))
+    let text =
+        credential_file::decode(&std::fs::read(path).map_err(|why| at(path, why))?).map_err(|why| at(path, why))?;
+    // An empty certificate or key would mean that there is none.
+    if text.is_empty() { Err(at(path, "the file is empty")) } else { Ok(text) }
 }
 
 fn at(path: &Path, why: impl std::fmt::Display) -> String {

@@ -2,7 +2,7 @@
 //!
 //! Nothing reads it between pulls, so it has no task and no queue. After an error it must be dropped.
 
-use std::io::{Error, ErrorKind, Result};
+use std::io::{Error, Result};
 use std::sync::Arc;
 
 use async_nats::{ServerAddr, ServerInfo};
@@ -58,10 +58,10 @@ impl Socket {
         }
         let mut options = login_options(settings.login().map_err(Error::other)?, &info.nonce)?;
         options["name"] = name.into();
-        for (key, is_on) in [("verbose", false), ("headers", true), ("no_responders", true), ("tls_required", uses_tls)]
-        {
-            options[key] = is_on.into();
-        }
+        options["verbose"] = false.into();
+        options["headers"] = true.into();
+        options["no_responders"] = true.into();
+        options["tls_required"] = uses_tls.into();
         socket.send(&format!("CONNECT {options}\r\n")).await?;
         Ok(socket)
     }
@@ -125,7 +125,11 @@ impl Socket {
     async fn line(&mut self) -> Result<String> {
         let mut line = String::new();
         (&mut self.stream).take(LINE_BYTES_MAX).read_line(&mut line).await?;
-        if line.ends_with('\n') { Ok(line) } else { Err(ErrorKind::UnexpectedEof.into()) }
+        match line.len() as u64 {
+            _ if line.ends_with('\n') => Ok(line),
+            LINE_BYTES_MAX => Err(malformed()),
+            _ => Err(Error::other("the server closed the connection")),
+        }
     }
 
     async fn send(&mut self, text: &str) -> Result<()> {

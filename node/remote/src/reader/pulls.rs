@@ -83,7 +83,9 @@ impl Pulls {
         if is_harmless && is_useful && has_read && !has_failed {
             match self.pull(origin, info, after).await {
                 Ok(messages) => return Some(messages),
-                Err(error) => tracing::debug!(stream = origin.stream, %error, "reading without a consumer"),
+                Err(error) => {
+                    tracing::info!(stream = origin.stream, %error, "cannot read the backlog through a consumer: using slower requests")
+                }
             }
             self.failed_at = Some(Instant::now());
         }
