@@ -37,25 +37,6 @@ class Memory(unittest.TestCase):
     def test_many_local_mirrors(self):
         self.check_many(*self.start(), {"name": "S"})
 
-    def test_mirrors_without_a_quorum_give_up_their_slots(self):
-        nodes = self.enterContext(cluster("headwater", 3, f"--memory-limit={LIMIT}"))
-        client, names = self.enterContext(Streams(nodes.client_ports[0])), (f"s{n}" for n in range(200))
-
-        def led_by_first_node(**config):
-            for name in names:
-                client.create(name, **config)
-                if eventually(lambda name=name: client.stream(name)["cluster"].get("leader")) == "n1":
-                    return name
-            raise AssertionError("n1 leads too few streams")
-
-        source = led_by_first_node()
-        *_, healthy = [led_by_first_node(mirror={"name": source}, num_replicas=n) for n in (3, 3, 3, 3, 3, 1)]
-        nodes.kill(1)
-        nodes.kill(2)
-        for count in (1, 2):
-            client.store([Record(f"{source}.x", bytes(100_000))])
-            eventually(lambda count=count: client.stream(healthy)["state"]["messages"] == count)
-
     if LONG:
 
         def test_many_remote_mirrors(self):
@@ -71,3 +52,22 @@ class Memory(unittest.TestCase):
             new.create("M", mirror=origin("S"))
             eventually(lambda: new.stream("M")["state"]["messages"] == 1960, 300)
             self.check_growth(before)
+
+        def test_mirrors_without_a_quorum_give_up_their_slots(self):
+            nodes = self.enterContext(cluster("headwater", 3, f"--memory-limit={LIMIT}"))
+            client, names = self.enterContext(Streams(nodes.client_ports[0])), (f"s{n}" for n in range(200))
+
+            def led_by_first_node(**config):
+                for name in names:
+                    client.create(name, **config)
+                    if eventually(lambda name=name: client.stream(name)["cluster"].get("leader")) == "n1":
+                        return name
+                raise AssertionError("n1 leads too few streams")
+
+            source = led_by_first_node()
+            *_, healthy = [led_by_first_node(mirror={"name": source}, num_replicas=n) for n in (3, 3, 3, 3, 3, 1)]
+            nodes.kill(1)
+            nodes.kill(2)
+            for count in (1, 2):
+                client.store([Record(f"{source}.x", bytes(100_000))])
+                eventually(lambda count=count: client.stream(healthy)["state"]["messages"] == count)
