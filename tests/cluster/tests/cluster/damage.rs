@@ -265,6 +265,16 @@ fn b09_hole_in_the_only_copy_is_reported() {
 /// B09: the newest block of the only copy has no index; what is damaged there is gone, and nothing else.
 #[test]
 fn b09_hole_in_the_newest_block_of_the_only_copy() {
+    corrupt_message_in_the_newest_block(7);
+}
+
+/// This loss moves the stream's first sequence, which must not count as a purge.
+#[test]
+fn loss_of_the_oldest_message_is_reported() {
+    corrupt_message_in_the_newest_block(1);
+}
+
+fn corrupt_message_in_the_newest_block(digit: u64) {
     run(async |cluster| {
         cluster.create_stream(Cluster::stream_config("NEWEST", 1)).await?;
         let context = cluster.jetstream().await?;
@@ -284,7 +294,8 @@ fn b09_hole_in_the_newest_block_of_the_only_copy() {
             .collect();
         let [block] = &blocks[..] else { anyhow::bail!("{blocks:?}") };
         let bytes = std::fs::read(block)?;
-        let at = bytes.windows(9).position(|w| w == b"NEWEST.x7").context("message 7 is there")?;
+        let stored = format!("NEWEST.x{digit}");
+        let at = bytes.windows(9).position(|w| w == stored.as_bytes()).context("the message is there")?;
         std::fs::File::options().write(true).open(block)?.write_all_at(b"x", at as u64 + 8)?;
         cluster.restart(node)?;
         wait_phase(cluster, node, "NEWEST", "Damaged").await?;
@@ -297,7 +308,7 @@ fn b09_hole_in_the_newest_block_of_the_only_copy() {
                 left.push(String::from_utf8_lossy(&message.payload).into_owned());
             }
         }
-        ensure!(left.len() == 19 && !left.contains(&"7".to_owned()), "left is {left:?}");
+        ensure!(left.len() == 19 && !left.contains(&digit.to_string()), "left is {left:?}");
         let recovery = cluster.recovery(node).await?;
         let why = recovery.stream("NEWEST").context("not there")?.phase_why.clone().unwrap_or_default();
         ensure!(why.contains("0000000001.blk is damaged at offset"), "{why}");
@@ -320,7 +331,7 @@ fn b09_hole_in_the_newest_block_of_the_only_copy() {
                 ensure!(known.len() == expected, "accepted {is_accepted}: {known:?}");
                 if let Some(loss) = known.first() {
                     let place = loss.why.contains("0000000001.blk is damaged at offset");
-                    ensure!(loss.first_seq == first + 6 && loss.messages == 1 && place, "{loss:?}");
+                    ensure!(loss.first_seq == first + digit - 1 && loss.messages == 1 && place, "{loss:?}");
                 }
             }
             let url = format!("{}/v1/streams/$G/NEWEST/losses", cluster.nodes()[node].http());
