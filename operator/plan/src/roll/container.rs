@@ -107,7 +107,7 @@ pub fn reason(why: &str) -> ClusterReason {
         "Unschedulable" if why.contains("PersistentVolumeClaim") || why.contains("persistent volume") => {
             ClusterReason::VolumeProblem
         }
-        "Unschedulable" | "SchedulingGated" => ClusterReason::Unschedulable,
+        "Unschedulable" | "SchedulingGated" | "SchedulerError" => ClusterReason::Unschedulable,
         _ => ClusterReason::PodFailed,
     }
 }

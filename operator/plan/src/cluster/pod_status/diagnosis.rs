@@ -76,6 +76,7 @@ fn wait(pod: &PodView, object: &Pod, details: &Details, now: Now) -> Option<Prob
     }
     let may_get_a_node = details.awaiting_autoscaler.contains(&pod.name)
         || why.starts_with("SchedulingGated")
+        || why.starts_with("SchedulerError")
         || NO_CAPACITY.iter().any(|words| why.contains(words));
     (may_get_a_node || age_ms < SCHEDULING_MS).then(|| Problem::new(ClusterReason::Unschedulable, why))
 }

@@ -110,6 +110,13 @@ fn one_full_volume_shows_in_the_status_column() {
 }
 
 #[test]
+fn an_error_that_the_scheduler_retries_is_no_failure_at_first() {
+    let pod = json!({"conditions": [{"type": "PodScheduled", "status": "False", "reason": "SchedulerError"}]});
+    assert_eq!(stalled(&status(&pod, false, &Details::default(), MINUTE)), None);
+    assert!(stalled(&status(&pod, false, &Details::default(), PROVISIONING_MS)).is_some());
+}
+
+#[test]
 fn waiting_for_a_drain_or_an_autoscaler_is_no_failure_at_first() {
     let pending = |why: &str| json!({"conditions": [{"type": "PodScheduled", "status": "False", "reason": "Unschedulable", "message": why}]});
     let (plain, scaling) =
