@@ -3,6 +3,7 @@
 import contextlib
 import json
 import subprocess
+import sys
 import urllib.request
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -31,7 +32,7 @@ class S3:
 
 
 @contextlib.contextmanager
-def serve(weed: str, directory: Path) -> Iterator[S3]:
+def serve(weed: str, directory: Path, host: str = "127.0.0.1") -> Iterator[S3]:
     directory.mkdir()
     keys = {"accessKey": KEYS["AWS_ACCESS_KEY_ID"], "secretKey": KEYS["AWS_SECRET_ACCESS_KEY"]}
     identity = {"name": "test", "credentials": [keys], "actions": ["Admin", "Read", "Write", "List"]}
@@ -39,7 +40,7 @@ def serve(weed: str, directory: Path) -> Iterator[S3]:
     parts = ("master", "volume", "filer", "s3")
     ports = {f"{part}.{kind}": free_port() for part in parts for kind in ("port", "port.grpc")}
     ports["s3.port.https"], authority = free_port(), Authority(directory)
-    certificate = authority.sign("s3", "IP:127.0.0.1")
+    certificate = authority.sign("s3", f"IP:{host}")
     flags = {
         **ports,
         "s3.cert.file": certificate,
@@ -47,6 +48,7 @@ def serve(weed: str, directory: Path) -> Iterator[S3]:
         "dir": directory,
         "ip": "127.0.0.1",
         "ip.bind": "127.0.0.1",
+        "s3.ip.bind": host,
         "master.telemetry": "false",
         "master.peers": "none",
         "master.volumeSizeLimitMB": 1024,
@@ -64,9 +66,19 @@ def serve(weed: str, directory: Path) -> Iterator[S3]:
         try:
             s3 = S3(ports["s3.port"], ports["filer.port"], ports["s3.port.https"], authority.certificate)
             eventually(lambda: s3.file("PUT", "ready", b"ready"), 60)
-            eventually(lambda: urllib.request.urlopen(f"http://127.0.0.1:{s3.port}/status", timeout=5).close() or True)
+            eventually(lambda: urllib.request.urlopen(f"http://{host}:{s3.port}/status", timeout=5).close() or True)
             yield s3
         finally:
             server.kill()
             for part in parts:
                 Path(f"/tmp/seaweedfs-{part}-grpc-{ports[f'{part}.port.grpc']}.sock").unlink(missing_ok=True)
+
+
+if __name__ == "__main__":
+    # s3.py DIRECTORY HOST serves until stdin closes. The e2e tier cannot import this file: it has its own `world`.
+    with serve("weed", Path(sys.argv[1]), sys.argv[2]) as running:
+        endpoint = f"https://{sys.argv[2]}:{running.tls_port}"
+        print(
+            json.dumps({"endpoint": endpoint, "bucket": BUCKET, "ca": str(running.ca_file), "keys": KEYS}), flush=True
+        )
+        sys.stdin.read()

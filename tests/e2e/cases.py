@@ -20,6 +20,7 @@ import bad_changes
 import disaster
 import encryption
 import remotes
+import scheduled_backups
 import spreading
 import user_objects
 from client import Client, LoginRefused, certificate, takes_changes
@@ -742,6 +743,7 @@ shard("scale")
 if os.environ.get("HEADWATER_LONG"):
     under_load(encryption.encryption_between_nodes_goes_off_and_on)
     under_load(encryption.encryption_survives_a_new_ca)
+    case(on_our_own(scheduled_backups.a_schedule_backs_up_to_s3_and_prunes))
 # It leaves HTTPS on, until the next case reinstalls the cluster.
 under_load(encryption.encryption_of_the_admin_port_and_renewal)
 
