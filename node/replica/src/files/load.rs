@@ -121,8 +121,6 @@ pub(crate) fn load(
             "an R1 stream lost the messages in its corrupt blocks; restore them from a backup if you need them"
         );
     }
-    // A report ends once the first sequence is past it, and losing the oldest messages has just moved that sequence.
-    let lost = lost.map(|lost| Lost { last: lost.last.max(state.first_seq()), ..lost });
     if let Some(torn) = &scan.torn {
         tracing::warn!(stream = spec.name, path = %torn.path.display(), offset = torn.offset, bytes = torn.bytes, "a torn end was cut");
     }

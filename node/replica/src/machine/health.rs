@@ -101,7 +101,14 @@ impl Machine {
         let is_live = |loss: &Loss| loss.kind == LossKind::Damaged && state.live_count(loss.first..=loss.last) > 0;
         match (lost, log) {
             (Some(lost), _) => {
-                health.record(state, LossKind::Damaged, (lost.first, lost.last), lost.messages, &why, now)
+                let is_same = |known: &Loss| {
+                    known.kind == LossKind::Damaged && known.first == lost.first && lost.last <= known.last
+                };
+                if !health.losses.iter().any(|known| known.accepted && is_same(known)) {
+                    // A report ends once the first sequence is past it, and losing the oldest messages moves that sequence.
+                    let last = lost.last.max(state.first_seq());
+                    health.record(state, LossKind::Damaged, (lost.first, last), lost.messages, &why, now);
+                }
             }
             // No live message is in the corrupt range.
             (None, Log::Local(_)) if !health.losses.iter().any(is_live) => health.integrity = Integrity::Intact,
