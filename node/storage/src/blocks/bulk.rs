@@ -66,7 +66,7 @@ impl BlockWriter {
         block.messages += u64::from(frame.header().count);
         frame.append_as(self.stream, &mut block.unwritten);
         let block = self.open.insert(block);
-        if block.unwritten.len() < WRITE_BYTES { Ok(()) } else { block.write(&self.syncer) }
+        if block.unwritten.len() < WRITE_BYTES { Ok(()) } else { block.write(&mut self.syncer) }
     }
 
     /// Makes the blocks durable, and lists them for a checkpoint.
@@ -91,8 +91,8 @@ impl BlockWriter {
     }
 
     fn close(&mut self, mut block: Filling) -> io::Result<()> {
-        block.write(&self.syncer)?;
-        self.syncer.send(&block.file, Request::Sync);
+        block.write(&mut self.syncer)?;
+        self.syncer.send(&block.file, Request::Sync)?;
         self.closed.push(block.extent);
         let index = block.index.finish(block.extent.valid_bytes);
         index.map_or(Ok(()), |index| index::write(&*self.disk, &self.blocks_dir, block.extent, &index))
@@ -104,10 +104,12 @@ impl Filling {
         self.extent.valid_bytes + self.unwritten.len() as u64
     }
 
-    fn write(&mut self, syncer: &Syncer) -> io::Result<()> {
+    fn write(&mut self, syncer: &mut Syncer) -> io::Result<()> {
         self.file.write_at(self.extent.valid_bytes, &self.unwritten)?;
-        syncer
-            .send(&self.file, Request::Writeback { offset: self.extent.valid_bytes, len: self.unwritten.len() as u64 });
+        syncer.send(
+            &self.file,
+            Request::Writeback { offset: self.extent.valid_bytes, len: self.unwritten.len() as u64 },
+        )?;
         self.extent.valid_bytes = self.len();
         self.unwritten.clear();
         Ok(())

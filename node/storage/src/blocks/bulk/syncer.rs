@@ -17,7 +17,7 @@ pub(super) enum Request {
 
 pub(super) struct Syncer {
     requests: SyncSender<(Arc<dyn DiskFile>, Request)>,
-    thread: JoinHandle<io::Result<()>>,
+    thread: Option<JoinHandle<io::Result<()>>>,
 }
 
 impl Syncer {
@@ -32,16 +32,21 @@ impl Syncer {
             }
             Ok(())
         })?;
-        Ok(Self { requests, thread })
+        Ok(Self { requests, thread: Some(thread) })
     }
 
-    pub(super) fn send(&self, file: &Arc<dyn DiskFile>, request: Request) {
-        let _reported_by_finish = self.requests.send((Arc::clone(file), request));
+    /// Fails if an earlier request has failed.
+    pub(super) fn send(&mut self, file: &Arc<dyn DiskFile>, request: Request) -> io::Result<()> {
+        self.requests.send((Arc::clone(file), request)).or_else(|_| join(self.thread.take()))
     }
 
-    /// Waits for all requests, and returns the first error.
+    /// Waits for all requests.
     pub(super) fn finish(self) -> io::Result<()> {
         drop(self.requests);
-        self.thread.join().map_err(|_| io::Error::other("the fsync thread panicked"))?
+        join(self.thread)
     }
+}
+
+fn join(thread: Option<JoinHandle<io::Result<()>>>) -> io::Result<()> {
+    thread.and_then(|thread| thread.join().ok()).ok_or_else(|| io::Error::other("the fsync thread has failed"))?
 }
