@@ -58,7 +58,9 @@ impl FeedTask {
                     pause = RETRY_MAX;
                 }
                 let previous = self.feed.progress.lock().error.replace(why.clone());
-                if self.replica.leads() && previous.is_none_or(|previous| previous.err_code != why.err_code) {
+                if self.replica.leads()
+                    && previous.is_none_or(|previous| (previous.code, previous.err_code) != (why.code, why.err_code))
+                {
                     tracing::warn!(stream = self.copier.name, origin = origin.source.name, %why, "copying failed: retrying");
                 }
             }
@@ -108,7 +110,7 @@ impl FeedTask {
             // `stored` must not name a sequence of the previous incarnation.
             let is_same = std::mem::replace(&mut incarnation, batch.incarnation) == batch.incarnation;
             drop(batch);
-            // A task must not wait for a slot or for a full stream while it holds slots.
+            // A task must not wait for a slot while it holds others.
             loop {
                 if slot.is_none() && pending > 0 && is_same && !self.replica.is_full() {
                     slot = self.slots.try_take(&holder);
