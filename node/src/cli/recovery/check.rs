@@ -21,7 +21,8 @@ pub(super) async fn check(client: &AdminClient, seen: &[Seen]) -> anyhow::Result
         for group in &report.groups {
             let phase = group.phase.as_str();
             ensure!(group.phase == ReplicaPhase::Recovered, "{} is {phase} on {name}; {NEXT_STEP}", stream_name(group));
-            if !group.stream.is_empty() {
+            let has_fewer_voters = |(_, other): &(_, &GroupReport)| group.voters.len() < other.voters.len();
+            if !group.stream.is_empty() && streams.get(&group.group).is_none_or(has_fewer_voters) {
                 streams.insert(group.group, (url, group));
             }
         }
