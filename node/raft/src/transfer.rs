@@ -19,6 +19,7 @@ use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use headwater_core::ids::{GroupId, RaftNodeId, Term};
+use headwater_storage::blocks::index_received;
 use headwater_transport::Duplex;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -36,7 +37,7 @@ const FILE_BYTES_MAX: u64 = 1 << 32;
 
 /// A peer that neither takes nor sends a chunk for this long has gone without a word.
 const CHUNK_PATIENCE: Duration = Duration::from_secs(20);
-/// Longest wait for the receiver to install what it was sent: it reads all of it once.
+/// Longest wait for the receiver to install what it was sent: it may have to read all of it.
 pub(super) const INSTALL_PATIENCE: Duration = Duration::from_secs(600);
 
 /// `work`, or an error when it takes too long.
@@ -227,7 +228,12 @@ pub(super) async fn receive(
             kept.push(file.clone());
             kept.clone()
         });
+        let path = staging.dir.join(&file.name);
         let finish = move |staging: &Staging| {
+            if arrived.is_some() {
+                // The block is still cached. If it gets no index, the install reads it and reports any corruption.
+                let _derived = index_received(&*staging.disk, &path);
+            }
             writer.sync_data()?;
             arrived.map_or(Ok(()), |arrived| staging.record(&arrived))
         };

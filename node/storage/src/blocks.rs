@@ -46,7 +46,7 @@ mod summary;
 mod tests;
 
 pub use format::INDEX_EXTENSION;
-pub use index::block_identity;
+pub use index::{block_identity, index_received};
 pub use job::{FlushDone, FlushError, FlushJob, FlushStage, FlushWant, LogBarrier, OpenBlock, passes};
 pub use loads::PendingRead;
 pub(crate) use open::frame_at;

@@ -69,6 +69,11 @@ pub(crate) fn header(stream: StreamId, block: BlockNumber) -> Vec<u8> {
     page
 }
 
+/// The stream that a header page names.
+pub(crate) fn stream_of(page: &[u8]) -> StreamId {
+    StreamId::new(u64_at(page, 24))
+}
+
 /// Checks a header page. The error names offset, expected and found.
 pub(crate) fn check_header(page: &[u8], stream: StreamId, block: BlockNumber) -> Result<(), (u64, String, String)> {
     if page.len() < HEADER_PAGE as usize {

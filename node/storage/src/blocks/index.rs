@@ -7,7 +7,7 @@ use std::path::Path;
 use headwater_core::ids::StreamId;
 use headwater_core::stream::{BlockIndex, BlockIndexBuilder};
 
-use super::format::{HEADER_PAGE, INDEX_EXTENSION, check_header, index_path, path};
+use super::format::{HEADER_PAGE, INDEX_EXTENSION, check_header, index_path, parse_name, path, stream_of};
 use super::scrub::read_frames;
 use crate::checkpoint::{BlockExtent, BlockNumber};
 use crate::disk::{Disk, read_exact_at, read_file};
@@ -35,6 +35,15 @@ pub(crate) fn build(disk: &dyn Disk, blocks_dir: &Path, stream: StreamId, extent
     read_frames(file.as_ref(), &path, stream, extent, &mut |offset, frame| index.add(offset as u32, frame))
         .map_err(io::Error::other)?;
     index.finish(extent.valid_bytes).map_or(Ok(()), |index| write(disk, blocks_dir, extent, &index))
+}
+
+/// Verifies the closed block file `path`, which came from another replica, and writes its index.
+pub fn index_received(disk: &dyn Disk, path: &Path) -> io::Result<()> {
+    let (file, mut page) = (disk.open_read(path)?, vec![0; HEADER_PAGE as usize]);
+    read_exact_at(file.as_ref(), 0, &mut page)?;
+    let block = path.file_name().and_then(|name| parse_name(name.to_str()?));
+    let (blocks_dir, block) = path.parent().zip(block).ok_or(io::ErrorKind::InvalidInput)?;
+    build(disk, blocks_dir, stream_of(&page), BlockExtent { block, valid_bytes: file.len()? })
 }
 
 /// What says what is in the block file `path`, if it takes no more frames and has its index beside it; see
