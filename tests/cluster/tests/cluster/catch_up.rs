@@ -154,6 +154,7 @@ fn blocks_since(cluster: &Cluster, node: usize, since: SystemTime) -> usize {
     files(&cluster.nodes()[node].store().join("streams"))
         .filter(|folder| folder.extension().is_some_and(|ext| ext == "incoming"))
         .flat_map(|folder| files(&folder.join("blocks")))
+        .filter(|file| file.extension().is_some_and(|ext| ext == "blk"))
         .filter(|block| block.metadata().and_then(|block| block.modified()).is_ok_and(|at| at > since))
         .count()
 }
