@@ -15,7 +15,7 @@ help: ## list the targets
 
 demo: ## three nodes, 100 000 messages, two kill -9, one durability change; counts what was lost
 	@tests/tools/rust-toolchain
-	@echo "building headwater; the first build takes about 5 minutes on 2 cores, up to 15 on busy ones"
+	@echo "building headwater; the first build takes about 12 minutes on 2 cores"
 	@$(CARGO) build --profile demo --locked -q -p headwater
 	@$${CARGO_TARGET_DIR:-target}/demo/headwater demo
 
