@@ -123,11 +123,11 @@ fn a_received_block_gets_an_index_unless_it_is_corrupt() {
     for is_corrupt in [false, true] {
         let disk = filled(StoreLog::Wal);
         let (blocks, extent) = (dir().join("blocks"), extents(&disk)[0]);
-        crate::blocks::index::remove(&disk, &format::index_path(&blocks, extent.block)).unwrap();
+        index::remove(&disk, &format::index_path(&blocks, extent.block)).unwrap();
         if is_corrupt {
             disk.flip_bit(&block_path(extent), extent.valid_bytes - 1, 1);
         }
         assert_eq!(index_received(&disk, &block_path(extent)).is_err(), is_corrupt);
-        assert_eq!(crate::blocks::index::load(&disk, &blocks, STREAM, extent).is_none(), is_corrupt);
+        assert_eq!(index::load(&disk, &blocks, STREAM, extent).is_none(), is_corrupt);
     }
 }
