@@ -288,3 +288,7 @@ pub(super) fn statuses(actions: &[PumpAction]) -> Vec<String> {
         })
         .collect()
 }
+
+pub(super) fn world() -> World {
+    World::new(explicit(), Tracking::LoggedFirst)
+}
