@@ -475,13 +475,15 @@ impl Receiver {
         }
         let staging = transfer::Staging { disk: Arc::clone(&self.disk), dir: staging.clone() };
         let received = transfer::receive(&mut socket, &header.files, staging.clone(), own_files.clone(), &newest);
-        let (staged, moved) = received.await.inspect_err(|error| {
-            if passes(error) {
+        let (staged, moved) = match received.await {
+            Err(error) if passes(&error) => {
                 // It may be what fills the disk. There is nothing to give up if not even a file had come.
-                let _nothing = staging.abandon();
-                member.replica.cannot_stage(error);
+                let _nothing = staging.run(transfer::Staging::abandon).await;
+                member.replica.cannot_stage(&error);
+                return Err(error);
             }
-        })?;
+            received => received?,
+        };
         let transfer::Moved { received, reused } = moved;
         member.replica.fetched(received);
         tracing::info!(group = %header.group, received, reused, "snapshot came, in bytes");

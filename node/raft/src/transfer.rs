@@ -12,6 +12,7 @@
 
 mod staging;
 
+use std::collections::HashSet;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -205,7 +206,8 @@ pub(super) async fn receive(
     }
     let entries = files.to_vec();
     let mut kept = staging.run(move |staging| staging.prepare(own.as_deref(), &entries)).await?;
-    let missing = |(_, file): &(usize, &FileEntry)| !kept.contains(file);
+    let present: HashSet<FileEntry> = kept.iter().cloned().collect();
+    let missing = |(_, file): &(usize, &FileEntry)| !present.contains(*file);
     let wanted = Wanted { files: files.iter().enumerate().filter(missing).map(|(index, _)| index).collect() };
     let mut moved = Moved { received: 0, reused: kept.iter().map(|file| file.bytes).sum() };
     unless(superseded, want(socket, &wanted)).await?;
@@ -253,7 +255,7 @@ mod tests {
 
     use headwater_core::ids::StreamId;
     use headwater_core::stream::{BlockIndex, BlockIndexBuilder};
-    use headwater_storage::disk::{Disk as _, RealDisk};
+    use headwater_storage::disk::{Disk as _, Fault, RealDisk, SimDisk, publish, read_file};
     use tokio::net::TcpListener;
 
     use tokio::net::TcpStream;
@@ -384,6 +386,44 @@ mod tests {
         let mut found = content(&dir);
         found.retain(|(name, ..)| !name.ends_with(".idx"));
         assert_eq!(found, whole());
+    }
+
+    /// A disk with block 1 and its index below `dir`.
+    fn with_a_block(dir: &Path) -> (Arc<SimDisk>, Staging) {
+        let disk = Arc::new(SimDisk::new());
+        disk.create_dir_all(&dir.join("blocks")).unwrap();
+        publish(&*disk, &dir.join("blocks/0000000001.blk"), &[0; 1000]).unwrap();
+        publish(&*disk, &dir.join("blocks/0000000001.idx"), &index(1).encode()).unwrap();
+        (Arc::clone(&disk), Staging { disk, dir: "/7.incoming".into() })
+    }
+
+    #[test]
+    fn a_kill_while_a_transfer_resumes_keeps_the_received_blocks() {
+        for operations in 0.. {
+            let (disk, staging) = with_a_block(Path::new("/7.incoming"));
+            staging.record(&entries()[..1]).unwrap();
+            disk.stop_after(operations);
+            if staging.prepare(None, &entries()).is_ok() {
+                assert!(operations > 0);
+                break;
+            }
+            disk.kill();
+            assert_eq!(staging.prepare(None, &entries()).unwrap(), entries()[..1], "after {operations}");
+        }
+    }
+
+    #[test]
+    fn a_block_that_cannot_be_linked_leaves_no_index() {
+        let (own, mut failed_links) = (Path::new("/7"), 0);
+        for operation in 0..30 {
+            let (disk, staging) = with_a_block(own);
+            disk.fail_op(operation, Fault::Eio);
+            if staging.prepare(Some(own), &entries()).is_ok_and(|kept| kept.is_empty()) {
+                failed_links += 1;
+                assert!(read_file(&*disk, &staging.dir.join("blocks/0000000001.idx")).is_err(), "at {operation}");
+            }
+        }
+        assert!(failed_links >= 2, "{failed_links}");
     }
 
     #[tokio::test]

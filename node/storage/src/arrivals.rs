@@ -18,7 +18,7 @@ pub const ARRIVALS_FILE: &str = "arrived";
 const PREFIX: &str = "headwater-arrived 1 ";
 
 /// One file of a snapshot: its path below the replica's folder, and how many bytes of it belong to the state.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct FileEntry {
     /// Path below the replica's folder.
     pub name: String,

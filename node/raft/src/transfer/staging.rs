@@ -1,5 +1,6 @@
 //! The directory in which a receiver assembles a snapshot.
 
+use std::collections::HashSet;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -18,7 +19,7 @@ pub(crate) struct Staging {
 
 impl Staging {
     /// Runs `work` off the data thread.
-    pub(super) async fn run<T: Send + 'static>(
+    pub(crate) async fn run<T: Send + 'static>(
         &self,
         work: impl FnOnce(&Self) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
@@ -31,16 +32,20 @@ impl Staging {
     pub(super) fn prepare(&self, own: Option<&Path>, wanted: &[FileEntry]) -> io::Result<Vec<FileEntry>> {
         // A power cut can lose the name of a recorded file, but not its content.
         let mut kept = arrivals::load(&*self.disk, &self.dir);
-        kept.retain(|file| wanted.contains(file) && self.has(&self.dir, file));
+        let mut missing: HashSet<&FileEntry> = wanted.iter().collect();
+        kept.retain(|file| self.has(&self.dir, file) && missing.remove(file));
         self.disk.create_dir_all(&self.dir)?;
-        self.clear(&self.dir, &kept)?;
+        // This must precede the arrival of a different file under a recorded name.
+        self.record(&kept)?;
+        let paths = kept.iter().map(|file| self.dir.join(&file.name));
+        let paths = paths.flat_map(|path| [path.with_extension(INDEX_EXTENSION), path]);
+        self.clear(&self.dir, &paths.chain([self.dir.join(ARRIVALS_FILE)]).collect())?;
         for file in wanted {
-            let Some(own) = own.filter(|_| file.identity.is_some() && !kept.contains(file)) else { continue };
+            let Some(own) = own.filter(|_| file.identity.is_some() && missing.contains(file)) else { continue };
             if self.link(own, file).unwrap_or(false) {
                 kept.push(file.clone());
             }
         }
-        // This must precede the arrival of a different file under a recorded name.
         self.record(&kept)?;
         Ok(kept)
     }
@@ -81,14 +86,13 @@ impl Staging {
         self.disk.open_read(&dir.join(&file.name)).and_then(|found| found.len()).is_ok_and(|len| len == file.bytes)
     }
 
-    /// Removes every file below `dir` except `keep` and their indexes.
-    fn clear(&self, dir: &Path, keep: &[FileEntry]) -> io::Result<()> {
+    /// Removes every file below `dir` except `keep`.
+    fn clear(&self, dir: &Path, keep: &HashSet<PathBuf>) -> io::Result<()> {
         for entry in self.disk.list(dir)? {
             let path = dir.join(entry.name);
-            let mut kept = keep.iter().map(|file| self.dir.join(&file.name));
             if entry.is_dir {
                 self.clear(&path, keep)?;
-            } else if !kept.any(|kept| path == kept || path == kept.with_extension(INDEX_EXTENSION)) {
+            } else if !keep.contains(&path) {
                 self.disk.remove(&path)?;
             }
         }
@@ -105,8 +109,9 @@ impl Staging {
             return Ok(false);
         }
         let target = self.path_for(&file.name)?;
-        self.disk.hard_link(&index, &target.with_extension(INDEX_EXTENSION))?;
+        // An index without its block would let the block that is sent instead pass unverified.
         self.disk.hard_link(&source, &target)?;
+        self.disk.hard_link(&index, &target.with_extension(INDEX_EXTENSION))?;
         Ok(true)
     }
 
