@@ -112,13 +112,32 @@ class Clusters(unittest.TestCase):
         before = ledger(self.client, "S")
         self.backup("create", self.site.admin())
         with cluster(3) as site:
+            site.disk_faults("write .incoming/ hang")
             with self.backup.start("restore", site.admin()), site.client(0) as client:
-                # The other replicas vote about three seconds after the stream has a leader.
+                eventually(lambda: list(site.directory.glob("n*/store/streams/*.incoming")))
                 first = leader(client, "S")
                 site.kill(first)
+            site.disk_faults("")
             site.start(first)
             site.until_healthy()
             self.backup("restore", site.admin(), "--skip-existing")
+            site.kill(first)
+            with site.client((first + 1) % 3) as client:
+                eventually(lambda: leader(client, "S") != first)
+                self.assertEqual(ledger(client, "S"), before)
+
+    def test_replicas_that_cannot_write_a_snapshot_catch_up_once_they_can(self):
+        create(self.client, "S", 20, num_replicas=3)
+        before = ledger(self.client, "S")
+        self.backup("create", self.site.admin())
+        with cluster(3) as site:
+            site.disk_faults("write .incoming/ fail ENOSPC")
+            with self.backup.start("restore", site.admin()) as restore, site.client(0) as client:
+                eventually(lambda: any("a snapshot cannot be written" in site.log(node) for node in range(3)))
+                site.disk_faults("")
+                self.assertEqual(restore.wait(60), 0)
+                first = leader(client, "S")
+            self.assertNotIn("panicked", "".join(map(site.log, range(3))))
             site.kill(first)
             with site.client((first + 1) % 3) as client:
                 eventually(lambda: leader(client, "S") != first)

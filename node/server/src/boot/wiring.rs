@@ -135,7 +135,7 @@ pub(super) fn assemble(
 
     // shard
     let net = RaftNet::new(transport.clone(), Arc::<Nodes>::clone(&nodes));
-    let receiver = Receiver::default();
+    let receiver = Receiver::staging_on(Arc::clone(store.disk()));
     let threads = Threads::new(shard_threads, &config.budget);
     let routes = Routes::new(node_id);
     let held = Arc::new(Held::new(&config.budget));

@@ -9,7 +9,7 @@
 //! any streams/   kill 7       at the seventh such operation from now on the process kills itself, before it
 //! ```
 //!
-//! Operations are `write` (content and length of files), `sync` (of files), `name` (create, rename, remove), `syncdir`,
+//! Operations are `write` (content and length of files), `sync` (of files), `name` (create, link, rename, remove), `syncdir`,
 //! `read` and `any`, which is all but `read`. A file under a `read` rule is never in the page cache.
 
 use std::io::{self, IoSlice};
@@ -178,6 +178,11 @@ impl Disk for FaultyDisk {
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         self.faults.before(Op::Name, to)?;
         self.disk.rename(from, to)
+    }
+
+    fn hard_link(&self, from: &Path, to: &Path) -> io::Result<()> {
+        self.faults.before(Op::Name, to)?;
+        self.disk.hard_link(from, to)
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
