@@ -51,9 +51,14 @@ pub(crate) fn expiries(config: &NodeConfig) -> Vec<(String, u64)> {
 
 /// The variable that `name` nearly is. Others with the prefix are left alone, because Kubernetes sets many.
 fn meant_variable(name: &str) -> Option<String> {
+    let upper = name.to_uppercase();
+    // A pod has several variables for each Service in its namespace. Two edits leave one of these parts intact.
+    if !["HE", "DW", "TER_"].iter().any(|part| upper.chars().take(12).collect::<String>().contains(part)) {
+        return None;
+    }
     let keys = NodeArgs::default().fields().map(|(key, _)| key).into_iter().chain(["config", "log", "log-format"]);
     let known = keys.map(|key| format!("HEADWATER_{}", key.to_uppercase().replace('-', "_")));
-    let (distance, nearest) = known.map(|known| (strsim::osa_distance(&name.to_uppercase(), &known), known)).min()?;
+    let (distance, nearest) = known.map(|known| (strsim::osa_distance(&upper, &known), known)).min()?;
     // Two edits turn any short name into another word.
     (name != nearest && distance <= if nearest.len() < 18 { 1 } else { 2 }).then_some(nearest)
 }
@@ -61,6 +66,17 @@ fn meant_variable(name: &str) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn two_swaps_anywhere_in_the_prefix_are_noticed() {
+        for (first, second) in (0..10).flat_map(|first| (first + 2..10).map(move |second| (first, second))) {
+            let mut name = *b"HEADWATER_AUTH_FILE";
+            name.swap(first, first + 1);
+            name.swap(second, second + 1);
+            let name = String::from_utf8_lossy(&name);
+            assert_eq!(meant_variable(&name).as_deref(), Some("HEADWATER_AUTH_FILE"), "{name}");
+        }
+    }
 
     #[test]
     fn only_near_misses_count_as_misspelled() {
