@@ -127,7 +127,16 @@ class Output(unittest.TestCase):
 
     def test_common_errors_say_what_to_do_next(self):
         closed, taken = f"127.0.0.1:{free_port()}", f"127.0.0.1:{self.node.client_ports[0]}"
+        file, unlockable = self.dir / "kubeconfig", self.dir / "unlockable"
+        (unlockable / "lock").mkdir(parents=True)
+        node = ["node", *(f"--{flag}=127.0.0.1:{free_port()}" for flag in ("listen", "http", "cluster-listen"))]
         for command, advice in [
+            ([*node, "--store-dir", file / "store"], "this user can write to"),
+            ([*node, "--store-dir", unlockable], "this user can write to"),
+            ([*node, "--store-dir", self.dir / "n1/store"], "is another node using it"),
+            (["dev", "--dir", file / "dev"], "choose a writable directory"),
+            (["migrate", f"--from=nats://{closed}", f"--to=nats://{taken}"], "--from is its client address"),
+            (["migrate", f"--from=nats://{taken}", f"--to=nats://{closed}"], "--to is its client address"),
             (["nodes", "--url", closed], "--url is its HTTP address"),
             (["recovery", "--url", taken], "--url is its HTTP address"),
             (["recover", "--all", "--voters=n1", "--url", closed], "--url is its HTTP address"),

@@ -51,6 +51,10 @@ impl From<ClientError> for Error {
         let reason = match error.class() {
             _ if code == Some(BAD_ARCHIVE) => Reason::Corrupt,
             _ if code == Some(STREAM_EXISTS.err_code) => Reason::StreamExists,
+            _ if matches!(error, ClientError::Unreachable { .. }) => {
+                let advice = "check that the node is running, and that this is its HTTP address";
+                return Reason::ClusterUnavailable.error(format_args!("{error}; {advice}"));
+            }
             FailureClass::Transient | FailureClass::Overtaken => Reason::ClusterUnavailable,
             FailureClass::Credentials => {
                 return Reason::AccessDenied.error(format_args!("{error}; check --admin-token-file"));
@@ -81,7 +85,12 @@ impl From<object_store::Error> for Error {
             (NotFound { .. }, _) | (_, "NoSuchBucket") => Reason::NotFound,
             _ => Reason::StorageUnavailable,
         };
-        reason.error(format_args!("storage: {}{code}", text.split('<').next().unwrap_or_default()))
+        let advice = match reason {
+            Reason::AccessDenied => "; check the access keys and their permissions",
+            _ if code == "NoSuchBucket" => "; create the bucket, or correct its name",
+            _ => "",
+        };
+        reason.error(format_args!("storage: {}{code}{advice}", text.split('<').next().unwrap_or_default()))
     }
 }
 
@@ -95,7 +104,10 @@ mod tests {
         let error = Error::from(object_store::Error::Generic { store: "S3", source });
         assert_eq!(
             (error.reason, &*error.message),
-            (Reason::AccessDenied, "storage: Generic S3 error: 400: InvalidToken")
+            (
+                Reason::AccessDenied,
+                "storage: Generic S3 error: 400: InvalidToken; check the access keys and their permissions"
+            )
         );
     }
 }

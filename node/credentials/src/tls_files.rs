@@ -42,7 +42,8 @@ fn certified_key(texts: &[String], provider: &CryptoProvider) -> Result<Arc<Cert
     let unsupported = "holds an unsupported key: use RSA of 2048 to 4096 bits, ECDSA P-256 or P-384, or Ed25519";
     let key = provider.key_provider.load_private_key(key).map_err(|_| (KEY, unsupported.to_owned()))?;
     let certified = CertifiedKey::new(chain, key);
-    certified.keys_match().map_err(|error| (KEY, format!("does not go with the certificate: {error}")))?;
+    let advice = "use the key of the first certificate in the chain";
+    certified.keys_match().map_err(|error| (KEY, format!("does not go with the certificate: {error}; {advice}")))?;
     Ok(Arc::new(certified))
 }
 

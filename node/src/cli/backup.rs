@@ -21,6 +21,7 @@ pub(crate) use self::args::BackupArgs;
 use self::args::{ClusterArgs, CreateArgs, RestoreArgs, RetentionArgs, StorageArgs, Verb};
 use super::recover::read_token;
 use super::recovery::base_url;
+use crate::cli::terminal::counted;
 
 const PERMANENT_FAILURE: u8 = 3;
 /// Keeps an error within the 4 KiB of a container's termination message.
@@ -67,7 +68,11 @@ async fn execute(verb: Verb) -> Result<(Value, String)> {
             let verb = if dry_run { "Would prune" } else { "Pruned" };
             Ok((
                 json!(result),
-                format!("{verb} {pruned} of {} backups, freeing {}.\n", pruned + kept, HumanBytes(freed_bytes)),
+                format!(
+                    "{verb} {pruned} of {}, freeing {}.\n",
+                    counted(pruned + kept, "backup"),
+                    HumanBytes(freed_bytes)
+                ),
             ))
         }
     }

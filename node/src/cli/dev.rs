@@ -9,13 +9,14 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, bail};
+use anyhow::{Context as _, anyhow, bail};
 use headwater_manifest::Sources;
 
 use self::keeper::Keeper;
 use self::manifests::{ManifestFiles, Manifests};
 use super::local::LocalCluster;
 use crate::cli::planner::{AdminClient, Fleet, Member, Reconciler};
+use crate::cli::terminal::counted;
 
 /// How often manifests are compared and children looked after.
 const PACE: Duration = Duration::from_millis(500);
@@ -73,7 +74,8 @@ pub(crate) async fn run(args: DevArgs) -> anyhow::Result<ExitCode> {
         Some(dir) => dir,
         None => default_dir()?,
     };
-    std::fs::create_dir_all(&dir).with_context(|| format!("--dir {}: cannot create it", dir.display()))?;
+    std::fs::create_dir_all(&dir)
+        .map_err(|error| anyhow!("--dir {}: cannot create it: {error}; choose a writable directory", dir.display()))?;
     same_size(&dir, args.nodes)?;
     let mut cluster = LocalCluster::new(args.nodes, args.port, &dir, false)?;
     let client = AdminClient::new(None)?;
@@ -174,7 +176,7 @@ pub(crate) async fn wait_until_ready(cluster: &mut LocalCluster, client: &AdminC
             return Ok(());
         }
         if Instant::now() >= deadline {
-            bail!("{} were not ready after {} s; see their logs", missing.join(", "), START_PATIENCE.as_secs());
+            bail!("{} did not become ready in {} s; see the logs", missing.join(", "), START_PATIENCE.as_secs());
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
@@ -262,7 +264,7 @@ fn default_dir() -> anyhow::Result<PathBuf> {
 fn same_size(dir: &Path, nodes: u16) -> anyhow::Result<()> {
     let found = (1..=u16::from(u8::MAX)).take_while(|i| dir.join(format!("n{i}")).is_dir()).count();
     if found > 0 && found != usize::from(nodes) {
-        bail!("{} holds the data of {found} nodes: use --nodes {found}, or another --dir", dir.display());
+        bail!("{} holds the data of {}: use --nodes {found}, or another --dir", dir.display(), counted(found, "node"));
     }
     Ok(())
 }

@@ -26,6 +26,7 @@ use self::plan::Plan;
 use self::progress::Progress;
 use self::report::Stage;
 use self::side::Side;
+use crate::cli::terminal::counted;
 
 /// Streams that are worked on at once.
 const STREAMS_AT_ONCE: usize = 8;
@@ -63,8 +64,8 @@ impl Migration {
         let blocked = plans.iter().filter(|plan| !plan.report.blockers.is_empty()).count();
         ensure!(
             blocked == 0,
-            "{blocked} of {} streams cannot be migrated, so this run changed nothing: resolve their blockers or use --exclude",
-            plans.len()
+            "{blocked} of {} cannot be migrated, so this run changed nothing: resolve the blockers or use --exclude",
+            counted(plans.len(), "stream")
         );
         if plans.iter().all(|plan| plan.report.stage == Stage::Promoted) {
             self.progress.say("Nothing to do: an earlier run has cut over every stream.");

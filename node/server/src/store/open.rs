@@ -4,13 +4,14 @@ use std::collections::BTreeSet;
 use std::fmt::Debug;
 use std::sync::Arc;
 
-use anyhow::{Context as _, bail, ensure};
+use anyhow::{Context as _, anyhow, bail, ensure};
 use headwater_core::ban::Ban;
 use headwater_core::format_level::FormatLevel;
 use headwater_core::ids::LogIndex;
 use headwater_core::recovery::{Doubts, Stop};
 use headwater_platform::platform;
 use headwater_replica::log_check;
+use headwater_storage::FileError;
 use headwater_storage::disk::real_disk;
 use headwater_storage::failure_note::FailureNote;
 use headwater_storage::flusher::Flusher;
@@ -54,9 +55,16 @@ pub(crate) fn open_store(config: &NodeConfig, last: &mut Option<LastRunFacts>) -
     let disk = real_disk();
     let store = config.store_dir.clone();
     let shown = store.display().to_string();
-    disk.create_dir_all(&store).with_context(|| format!("--store-dir {shown}: the directory cannot be created"))?;
-    let lock = lock_store(&*disk, &store)
-        .with_context(|| format!("--store-dir {shown}: cannot be locked; is another node using it?"))?;
+    let advice = "choose a directory that this user can write to";
+    disk.create_dir_all(&store)
+        .map_err(|error| anyhow!("--store-dir {shown}: the directory cannot be created: {error}; {advice}"))?;
+    let lock = lock_store(&*disk, &store).map_err(|error| match &error {
+        FileError::Io { source, .. } if source.kind() != std::io::ErrorKind::WouldBlock => {
+            anyhow!("--store-dir {shown}: {error}: {source}; {advice}")
+        }
+        _ => anyhow::Error::new(error)
+            .context(format!("--store-dir {shown}: cannot be locked; is another node using it?")),
+    })?;
     let found = HardState::load(&*disk, &store)
         .with_context(|| format!("--store-dir {shown}: the hard state cannot be read"))?;
     let ban = found.as_ref().and_then(|s| s.refused.as_deref()).map(Ban::decode);

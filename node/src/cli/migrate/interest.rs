@@ -6,6 +6,7 @@ use headwater_protocol::copy::Message;
 use headwater_protocol::subject;
 
 use super::plan::Plan;
+use crate::cli::terminal::counted;
 
 /// Counts the messages that promotion will remove.
 #[derive(Default)]
@@ -33,6 +34,8 @@ impl Unclaimed {
     }
 
     pub(super) fn note(&self) -> Option<String> {
-        (self.0 > 0).then(|| format!("interest retention removes {} messages that no migrated consumer needs", self.0))
+        (self.0 > 0).then(|| {
+            format!("interest retention removes {} that no migrated consumer needs", counted(self.0, "message"))
+        })
     }
 }

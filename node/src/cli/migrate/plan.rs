@@ -16,6 +16,7 @@ use serde::Deserialize;
 
 use super::consumers::Consumer;
 use super::report::{Report, Stage};
+use crate::cli::terminal::counted;
 
 /// Metadata of a copy: the incarnation of its origin.
 const META_ORIGIN: &str = "_nats.headwater.migrated_from";
@@ -162,7 +163,9 @@ impl Plan {
                 return Err(format!("it copies from {name} through an external API or a named consumer"));
             }
             if !setting.selected.contains(name) {
-                return Err(format!("it copies from {name}, which is not part of this migration"));
+                return Err(format!(
+                    "it copies from {name}, which is not part of this migration; migrate or exclude both"
+                ));
             }
         }
         if config.num_replicas > 1 && !setting.is_clustered {
@@ -183,8 +186,8 @@ impl Plan {
         let (durable, ephemeral): (Vec<_>, Vec<_>) = self.source_consumers.iter().partition(|own| own.is_durable());
         if let Some(first) = ephemeral.first() {
             notes.push(format!(
-                "{} consumers without a durable name are left out, such as {}",
-                ephemeral.len(),
+                "{} without a durable name will be left out, such as {}",
+                counted(ephemeral.len(), "consumer"),
                 first.name
             ));
         }
@@ -234,8 +237,11 @@ fn notes(config: &StreamConfig, setting: &Setting<'_>) -> Vec<String> {
     let largest = usize::try_from(config.max_msg_size).unwrap_or(usize::MAX).min(source_max_payload);
     let too_large =
         format!("it admits messages of {largest} bytes; the target's --max-payload is {target_max_payload}");
-    let too_few =
-        format!("it has {} replicas, and the target shows {nodes} nodes; see --replicas", config.num_replicas);
+    let too_few = format!(
+        "it has {} replicas, and the target shows {}; see --replicas",
+        config.num_replicas,
+        counted(nodes, "node")
+    );
     let notes = [
         (largest > target_max_payload, too_large.as_str()),
         (setting.is_clustered && config.num_replicas > nodes as i64, too_few.as_str()),

@@ -2,13 +2,15 @@
 
 use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
 
+use crate::cli::terminal::counted;
+
 #[derive(Clone, Default)]
 pub(super) struct Progress(MultiProgress);
 
 impl Progress {
     pub(super) fn step(&self, title: &str, streams: usize) -> ProgressBar {
         if self.0.is_hidden() {
-            eprintln!("{title}: {streams} streams");
+            eprintln!("{title}: {}", counted(streams, "stream"));
         }
         self.bar("{prefix:26!} {bar:24} {pos}/{len} streams", title, streams as u64)
     }

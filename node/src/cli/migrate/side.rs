@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::Context;
+use anyhow::{Context, anyhow};
 use async_nats::ServerInfo;
 use headwater_protocol::api::error::{ApiError, STREAM_NOT_FOUND};
 use headwater_protocol::copy::Batch;
@@ -35,9 +35,15 @@ impl Side {
         Self { label, connection, retry_for, progress: progress.clone(), warned_at: Cell::new(None) }
     }
 
-    /// Does not retry, so that a wrong address fails at once.
-    pub(super) async fn connect(&self) -> anyhow::Result<ServerInfo> {
-        self.connection.server().await.context(self.label)
+    /// Does not retry, so that a wrong address fails at once. `flag` is the option that gave the address.
+    pub(super) async fn connect(&self, flag: &str) -> anyhow::Result<ServerInfo> {
+        self.connection.server().await.map_err(|error| {
+            let advice = match error {
+                Error::Denied(_) => format!("check the login for {flag}, and any certificates in {flag}-tls-dir"),
+                _ => format!("check that the server is running, and that {flag} is its client address"),
+            };
+            anyhow!("{}: {error}; {advice}", self.label)
+        })
     }
 
     pub(super) async fn retry<T>(&self, mut attempt: impl AsyncFnMut() -> Result<T, Error>) -> anyhow::Result<T> {

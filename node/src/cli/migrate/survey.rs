@@ -8,7 +8,7 @@ use super::{MigrateArgs, Migration, STREAMS_AT_ONCE};
 
 impl Migration {
     pub(super) async fn survey(&self, args: &MigrateArgs) -> anyhow::Result<Vec<Plan>> {
-        let (source, target) = (self.source.connect().await?, self.target.connect().await?);
+        let (source, target) = (self.source.connect("--from").await?, self.target.connect("--to").await?);
         ensure!(target.go == "rust", "the target is not Headwater: are --from and --to swapped?");
         let selected = self.select(args).await?;
         let taken = self.target.names("STREAM.NAMES", "streams").await?;
@@ -45,7 +45,10 @@ impl Migration {
             ensure!(names.contains(stream), "--exclude {name}: the source has no such stream");
         }
         names.retain(|name| (args.stream.is_empty() || args.stream.contains(name)) && !args.exclude.contains(name));
-        ensure!(!names.is_empty(), "the source has no stream to migrate in this user's account");
+        ensure!(
+            !names.is_empty(),
+            "the source has no stream to migrate in this user's account; check the user in --from, and any --exclude"
+        );
         Ok(names.into_iter().collect())
     }
 
