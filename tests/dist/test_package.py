@@ -3,6 +3,7 @@
 import json
 import os
 import re
+import subprocess
 import tomllib
 import unittest
 
@@ -45,6 +46,12 @@ class Package(unittest.TestCase):
     def test_every_file_has_a_checksum(self):
         checked = re.findall(r"(.+): OK", run(["env", "-C", self.out, "LC_ALL=C", "sha256sum", "-c", "SHA256SUMS"]))
         self.assertCountEqual([*checked, "SHA256SUMS"], os.listdir(self.out))
+
+    def test_the_archive_runs_the_demo_outside_the_checkout(self):
+        command = ["bin/headwater", "demo", "--msgs=2000"]
+        done = subprocess.run(command, cwd=self.prefix, env={}, capture_output=True, text=True, timeout=300)
+        self.assertEqual(done.returncode, 0, done.stdout + done.stderr)
+        self.assertRegex(done.stdout, r"lost +0\b")
 
     def test_help_is_a_subcommand(self):
         for program, subcommand in SUBCOMMANDS.items():
