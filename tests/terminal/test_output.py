@@ -129,7 +129,8 @@ class Output(unittest.TestCase):
         closed, taken = f"127.0.0.1:{free_port()}", f"127.0.0.1:{self.node.client_ports[0]}"
         file, unlockable = self.dir / "kubeconfig", self.dir / "unlockable"
         (unlockable / "lock").mkdir(parents=True)
-        node = ["node", *(f"--{flag}=127.0.0.1:{free_port()}" for flag in ("listen", "http", "cluster-listen"))]
+        addresses = [f"--{flag}=127.0.0.1:{free_port()}" for flag in ("listen", "http", "cluster-listen")]
+        node = ["node", "--name=n1", *addresses]
         for command, advice in [
             ([*node, "--store-dir", file / "store"], "this user can write to"),
             ([*node, "--store-dir", unlockable], "this user can write to"),
