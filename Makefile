@@ -74,7 +74,7 @@ soak: ## CYCLES=500 kills and power cuts of real nodes under load, audited (8 s 
 	@HEADWATER_BIN=$(TARGET_DIR)/debug/headwater HEADWATER_LONG=1 tests/dist/run Portable
 	@$(MAKE) --no-print-directory sweep
 	@$(MAKE) --no-print-directory floods
-	@$(MAKE) --no-print-directory e2e ONLY=rounds ROUNDS=$(or $(ROUNDS),50)
+	@HEADWATER_LONG=1 $(MAKE) --no-print-directory e2e ONLY=rounds ROUNDS=$(or $(ROUNDS),50)
 	@HEADWATER_LONG=1 $(MAKE) --no-print-directory e2e ONLY=dead_nodes,leaders_even,canary_,broken_tls,encryption_,a_schedule
 	@tests/tools/install all
 	@HEADWATER_LONG=1 tests/apiserver/run --only delete_and_apply_again

@@ -37,7 +37,7 @@ def say(text):
     print(text, flush=True)
 
 
-def wait_until(seconds, what, probe):
+def wait_until(seconds, what, probe, interval=0.1):
     """Calls `probe` until it returns something true, and returns that. `probe` may raise Failed to explain itself."""
     end = time.monotonic() + seconds
     last = None
@@ -51,7 +51,7 @@ def wait_until(seconds, what, probe):
             last = str(failed)
         if time.monotonic() > end:
             raise Failed(f"not within {seconds} s: {what}; {last}")
-        time.sleep(0.1)
+        time.sleep(interval)
 
 
 class Ports:

@@ -46,7 +46,10 @@ def plugin():
 
 def pack_images(folder):
     """Packs what the nodes are to run. Returns the tars."""
-    node, operator, audit = target_binaries()
+    # Every Kubernetes node hashes and unpacks the images, and symbols are much of a debug build.
+    for binary in target_binaries():
+        subprocess.run(["strip", "-o", f"{folder}/{os.path.basename(binary)}", binary], check=True)
+    node, operator, audit = (f"{folder}/{os.path.basename(binary)}" for binary in target_binaries())
     tars = []
     for name, what in ((IMAGE, (OLDER, node, operator)), (NEXT_IMAGE, (node, operator)), (AUDIT_IMAGE, (audit,))):
         tars.append(f"{folder}/{len(tars)}.tar")
@@ -130,9 +133,11 @@ class Ledgers:
     a key-value bucket does. They run as a DaemonSet on one machine, so that draining it passes them by, as it does in real life.
     """
 
+    # Each message is a Raft entry and an fsync on three nodes, and the three shards' clusters share the machine.
+    RATE_FACTOR = 2.5 if os.environ.get("HEADWATER_LONG") else 1
     STREAMS = {
-        "ORDERS": ["--subject", "orders.{n}", "--rate", "25"],
-        "KEYS": ["--subject", "keys.{n}", "--rate", "10", "--history", "1"],
+        "ORDERS": ["--subject", "orders.{n}", "--rate", f"{10 * RATE_FACTOR:g}"],
+        "KEYS": ["--subject", "keys.{n}", "--rate", f"{4 * RATE_FACTOR:g}", "--history", "1"],
     }
 
     def __init__(self, space=SPACE, ca=None):
@@ -253,7 +258,7 @@ class World:
 
     def settled(self, seconds=120):
         """Waits until cluster and stream are as their specs say."""
-        wait_until(seconds, "the cluster is as its spec says", self.at_rest)
+        wait_until(seconds, "the cluster is as its spec says", self.at_rest, interval=0.5)
         for kind in ("Ready", "Recovered", "DurabilityInSync"):
             kubectl("wait", f"--for=condition={kind}", STREAMS, "--all", "-n", SPACE, "--timeout=60s", timeout=70)
 
