@@ -35,11 +35,11 @@ impl Staging {
         let mut missing: HashSet<&FileEntry> = wanted.iter().collect();
         kept.retain(|file| self.has(&self.dir, file) && missing.remove(file));
         self.disk.create_dir_all(&self.dir)?;
-        // This must precede the arrival of a different file under a recorded name.
-        self.record(&kept)?;
         let paths = kept.iter().map(|file| self.dir.join(&file.name));
         let paths = paths.flat_map(|path| [path.with_extension(INDEX_EXTENSION), path]);
         self.clear(&self.dir, &paths.chain([self.dir.join(ARRIVALS_FILE)]).collect())?;
+        // This must precede the arrival of a different file under a recorded name.
+        self.record(&kept)?;
         for file in wanted {
             let Some(own) = own.filter(|_| file.identity.is_some() && missing.contains(file)) else { continue };
             if self.link(own, file).unwrap_or(false) {
