@@ -46,10 +46,7 @@ def plugin():
 
 def pack_images(folder):
     """Packs what the nodes are to run. Returns the tars."""
-    # Every Kubernetes node hashes and unpacks the images, and symbols are much of a debug build.
-    for binary in target_binaries():
-        subprocess.run(["strip", "-o", f"{folder}/{os.path.basename(binary)}", binary], check=True)
-    node, operator, audit = (f"{folder}/{os.path.basename(binary)}" for binary in target_binaries())
+    node, operator, audit = target_binaries()
     tars = []
     for name, what in ((IMAGE, (OLDER, node, operator)), (NEXT_IMAGE, (node, operator)), (AUDIT_IMAGE, (audit,))):
         tars.append(f"{folder}/{len(tars)}.tar")
