@@ -254,6 +254,10 @@ impl DiskFile for FaultyFile {
         self.file.sync_data()
     }
 
+    fn begin_writeback(&self, offset: u64, len: u64) {
+        self.file.begin_writeback(offset, len);
+    }
+
     fn len(&self) -> io::Result<u64> {
         self.file.len()
     }
