@@ -14,6 +14,7 @@ use headwater_credentials::tls_files;
 use serde_json::{Value, json};
 
 use super::advice;
+use super::terminal::counted;
 
 /// How long a connection, and any answer, may take.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -79,7 +80,7 @@ pub(crate) async fn run(args: CheckArgs) -> anyhow::Result<ExitCode> {
     let max_age = u64::try_from(MESSAGES_LIVE.as_nanos())?;
     let config = json!({"name": name, "subjects": [name], "num_replicas": args.replicas, "max_age": max_age});
     let made = ask(&client, format!("$JS.API.STREAM.CREATE.{name}"), config.to_string()).await;
-    made.with_context(|| format!("cannot create a stream with {} replicas (--replicas)", args.replicas))?;
+    made.with_context(|| format!("cannot create a stream with {} (--replicas)", counted(args.replicas, "replica")))?;
     let outcome = round_trip(&client, &name, args.msgs).await;
     let deleted = ask(&client, format!("$JS.API.STREAM.DELETE.{name}"), String::new()).await;
     let took = outcome?;
@@ -92,7 +93,7 @@ pub(crate) async fn run(args: CheckArgs) -> anyhow::Result<ExitCode> {
         });
         println!("{result}");
     } else {
-        println!("{} messages acknowledged and read back in {took} ms, replicas: {replicas}", args.msgs);
+        println!("{} acknowledged and read back in {took} ms, replicas: {replicas}", counted(args.msgs, "message"));
     }
     Ok(ExitCode::SUCCESS)
 }

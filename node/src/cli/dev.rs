@@ -186,11 +186,10 @@ fn print_header(cluster: &LocalCluster, dir: &Path) {
     let clients: Vec<String> = cluster.nodes.iter().map(super::local::LocalNode::client_url).collect();
     let admins: Vec<String> = cluster.nodes.iter().map(super::local::LocalNode::admin_url).collect();
     let (Some(client), Some(admin)) = (clients.first(), admins.first()) else { return };
-    let plural = if clients.len() == 1 { "" } else { "s" };
     println!(
-        "Headwater {}: {} node{plural} on this machine. Ctrl-C stops; the data stays.",
+        "Headwater {}: {} on this machine. Ctrl-C stops; the data stays.",
         env!("CARGO_PKG_VERSION"),
-        clients.len()
+        counted(clients.len(), "node")
     );
     println!();
     println!("  clients  {}", clients.join(","));

@@ -9,6 +9,7 @@ use headwater_plan::wire::{CatalogueRole, FenceRequest, MemoryReport, NodeMemory
 
 use super::recover::read_token;
 use super::recovery::base_url;
+use super::terminal::counted;
 use crate::cli::planner::{AdminClient, ClientError};
 
 /// How long a fence is waited for that another planner holds for a step.
@@ -182,7 +183,7 @@ fn render(report: &NodesReport, memory: &MemoryReport) -> String {
         }
         let unnamed = node.replicas.saturating_sub(node.waits.len() as u64);
         if !node.waits.is_empty() && unnamed > 0 {
-            text += &format!("{}: and {unnamed} streams more\n", node.name);
+            text += &format!("{}: and {} more\n", node.name, counted(unnamed, "stream"));
         }
     }
     if let Some(waits) = report.format_waits() {
@@ -231,7 +232,7 @@ n5    left     yes         0  learner    0.1.0        2  n5:4222  http://n5:8222
 n1: refused: it is too old
 n4 is near its memory limit of 256 MiB: new messages, streams and durable consumers are rejected
 n4: ORDERS: its new replica is late
-n4: and 1 streams more
+n4: and 1 stream more
 format level 1 is in use; 2 waits for n1 to be up
 ";
         let n4 = NodeMemory {

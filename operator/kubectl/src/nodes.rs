@@ -89,7 +89,7 @@ fn open(mut command: Command) -> anyhow::Result<(Forward, u16)> {
     if let Some(mut errors) = way.0.stderr.take() {
         errors.read_to_string(&mut why)?;
     }
-    bail!("kubectl port-forward: {}", why.trim())
+    bail!("kubectl port-forward: {}; check that the pod runs and that you may create pods/portforward", why.trim())
 }
 
 /// The local port in `Forwarding from 127.0.0.1:40123 -> 8222`.
@@ -171,6 +171,7 @@ mod tests {
     fn a_way_that_does_not_open_says_why() {
         let mut command = Command::new("sh");
         command.args(["-c", "echo 'no such pod' >&2; exit 1"]);
-        assert_eq!(open(command).err().unwrap().to_string(), "kubectl port-forward: no such pod");
+        let error = open(command).err().unwrap().to_string();
+        assert!(error.starts_with("kubectl port-forward: no such pod; check that"), "{error}");
     }
 }

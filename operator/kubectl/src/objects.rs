@@ -85,8 +85,9 @@ impl Kubernetes {
 
     pub(crate) async fn admin_token(&self, name: &str, key: &str) -> anyhow::Result<AdminToken> {
         let secrets: Api<Secret> = Api::namespaced(self.client.clone(), &self.namespace);
-        let secret =
-            secrets.get(name).await.with_context(|| format!("Secret {name} with the admin token cannot be read"))?;
+        let secret = secrets.get(name).await.with_context(|| {
+            format!("Secret {name} with the admin token cannot be read; check that it exists and that you may get it")
+        })?;
         let value =
             secret.data.unwrap_or_default().remove(key).with_context(|| format!("Secret {name} has no key {key}"))?;
         AdminToken::from_file(&value.0).with_context(|| format!("key {key} of Secret {name} does not hold a token"))
