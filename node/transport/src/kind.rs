@@ -84,6 +84,8 @@ kinds! {
     ReadIndex = 0x33,
     /// Answered with the usage of the streams that the receiver leads, as JSON. Format level 3.
     Usage = 0x34,
+    /// `index u64`, answered with the same once the receiver routes by the catalog up to there.
+    CatalogBarrier = 0x35,
     /// `group u64`, answered with the state of the receiver's member, as JSON.
     GroupStanding = 0x38,
     /// A JSON list of permanently lost nodes, answered once it is on disk.

@@ -38,6 +38,7 @@ use crate::peer::messages::{Claim, Leads, Leaving, TransferStep};
 use crate::peer::requests::{ApiCall, AppliedQuery, InfoQuery, RoutesQuery, StandingQuery, UsageQuery};
 use crate::peer::{receive, serve};
 use crate::shard::Shard;
+use crate::shard::catch_up::CatchUp;
 use crate::shard::held::Lane;
 
 /// The transport's handler. The components need the transport, so they are connected once it exists.
@@ -55,6 +56,7 @@ pub(super) struct Recipients {
     pub(super) meta: Arc<Meta>,
     pub(super) nodes: Arc<Nodes>,
     pub(super) shard: Arc<Shard>,
+    pub(super) catch_up: Arc<CatchUp>,
     pub(super) balancer: Arc<Balancer>,
     pub(super) joiner: Arc<Joiner>,
     pub(super) level_raiser: Arc<LevelRaiser>,
@@ -238,6 +240,7 @@ fn route_request(to: Arc<Recipients>, from: NodeId, kind: Kind, body: Bytes, res
         Kind::OpenBatches => ask_replicas(&to, from, PeerRequest::OpenBatches, body, respond),
         Kind::CatalogWrite => serve(body, respond, |r| async move { to.meta.serve_write(r).await }),
         Kind::CatalogApplied => serve(body, respond, |AppliedQuery| async move { Ok(to.meta.read(Catalog::applied)) }),
+        Kind::CatalogBarrier => serve(body, respond, |r| async move { to.catch_up.serve_barrier(r).await }),
         Kind::Join => serve(body, respond, |r| async move { or_reject(to.joiner.serve_join(r).await) }),
         Kind::Routes => serve(body, respond, |RoutesQuery {}| async move { Ok(to.joiner.discovery.describe().await) }),
         Kind::Bootstrap => serve(body, respond, |r| async move { or_reject(to.joiner.accept(r).await) }),

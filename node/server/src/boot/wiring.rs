@@ -183,7 +183,8 @@ pub(super) fn assemble(
     let stream_catalog =
         StreamCatalog::new(&meta, &nodes, &accounts, &formats, &placer, &advisories, &config, &remotes);
     let stream_infos = StreamInfos::new(&transport, &meta, &nodes, &shard, &config.budget);
-    let stream_api = StreamApi::new(&meta, &nodes, &shard, &balancer, &stream_catalog, &stream_infos, &config.budget);
+    let stream_api =
+        StreamApi::new(&meta, &nodes, &shard, &catch_up, &balancer, &stream_catalog, &stream_infos, &config.budget);
     let consumer_api = ConsumerApi::new(&broker, &meta, &nodes, &accounts, &formats, &shard);
     let account_api = AccountApi::new(
         &transport,
@@ -304,7 +305,7 @@ pub(super) fn assemble(
         clients: Box::pin(serve_clients(
             listeners.clients,
             broker.clone(),
-            catch_up,
+            Arc::clone(&catch_up),
             probes,
             shard_threads.clone(),
             shutdown.clone(),
@@ -326,6 +327,7 @@ pub(super) fn assemble(
         meta,
         nodes,
         shard,
+        catch_up,
         balancer,
         joiner,
         level_raiser,

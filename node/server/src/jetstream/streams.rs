@@ -23,6 +23,7 @@ use crate::cluster::balance::Balancer;
 use crate::meta::nodes::Nodes;
 use crate::meta::{Meta, MetaError};
 use crate::shard::Shard;
+use crate::shard::catch_up::CatchUp;
 use crate::shard::routes::Owner;
 
 /// How long a creation waits for its turn. By then its sender has given up.
@@ -33,6 +34,7 @@ pub(crate) struct StreamApi {
     meta: Arc<Meta>,
     nodes: Arc<Nodes>,
     shard: Arc<Shard>,
+    catch_up: Arc<CatchUp>,
     balancer: Arc<Balancer>,
     stream_catalog: Arc<StreamCatalog>,
     stream_infos: Arc<StreamInfos>,
@@ -63,10 +65,12 @@ pub(crate) fn command_error(e: &CommandError) -> ApiError {
 }
 
 impl StreamApi {
+    #[expect(clippy::too_many_arguments, reason = "one for each component")]
     pub(crate) fn new(
         meta: &Arc<Meta>,
         nodes: &Arc<Nodes>,
         shard: &Arc<Shard>,
+        catch_up: &Arc<CatchUp>,
         balancer: &Arc<Balancer>,
         stream_catalog: &Arc<StreamCatalog>,
         stream_infos: &Arc<StreamInfos>,
@@ -76,6 +80,7 @@ impl StreamApi {
             meta: Arc::clone(meta),
             nodes: Arc::clone(nodes),
             shard: Arc::clone(shard),
+            catch_up: Arc::clone(catch_up),
             balancer: Arc::clone(balancer),
             stream_catalog: Arc::clone(stream_catalog),
             stream_infos: Arc::clone(stream_infos),
@@ -93,6 +98,7 @@ impl StreamApi {
         // An existing stream takes no new memory, and may be unavailable for a long time.
         let _until_open = created.is_new.then_some(permit);
         let info = self.stream_infos.ready_info(account, &created.entry).await?;
+        self.catch_up.on_peers().await;
         ok(route, &info.map(|info| StreamCreateResponse { info, did_create: created.is_new }))
     }
 
@@ -102,6 +108,7 @@ impl StreamApi {
         let entry =
             self.stream_catalog.update_in_catalog(account, request.config, request.pedantic, None, None, None).await?;
         let info = self.stream_infos.ready_info(account, &entry).await?;
+        self.catch_up.on_peers().await;
         ok(route, &info.map(|info| StreamCreateResponse { info, did_create: false }))
     }
 

@@ -123,6 +123,24 @@ impl Payload for AppliedQuery {
     }
 }
 
+/// Answered once the catalog is in effect up to this index. Older builds reject it.
+pub(crate) struct CatalogBarrier(pub(crate) LogIndex);
+
+impl Request for CatalogBarrier {
+    const KIND: Kind = Kind::CatalogBarrier;
+    type Reply = LogIndex;
+}
+
+impl Payload for CatalogBarrier {
+    fn encode(&self) -> Bytes {
+        self.0.encode()
+    }
+
+    fn decode(body: Bytes) -> Result<Self, Malformed> {
+        LogIndex::decode(body).map(Self)
+    }
+}
+
 impl Payload for LogIndex {
     fn encode(&self) -> Bytes {
         words([self.get()])

@@ -1,11 +1,13 @@
-//! Waits until this node routes by a current catalog.
+//! Waits until this node, or every node, routes by a current catalog.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use headwater_core::format_level::FormatLevel;
 use headwater_core::ids::LogIndex;
-use headwater_transport::Transport;
+use headwater_transport::{NodeId, Rejection, Transport};
+use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
 
 use super::Shard;
@@ -13,10 +15,12 @@ use crate::meta::Meta;
 use crate::meta::formats::Formats;
 use crate::meta::nodes::Nodes;
 use crate::peer;
-use crate::peer::requests::AppliedQuery;
+use crate::peer::requests::{AppliedQuery, CatalogBarrier};
 
 /// The longest wait for the catalog's leader. Clients give up connecting after 2 s.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
+/// The longest that a lagging node delays the reply to a change.
+const BARRIER_TIMEOUT: Duration = Duration::from_secs(1);
 const POLL: Duration = Duration::from_millis(5);
 /// How long a commit usually takes at most to reach a follower.
 const COMMIT_DELAY: Duration = Duration::from_millis(20);
@@ -28,6 +32,8 @@ pub(crate) struct CatchUp {
     nodes: Arc<Nodes>,
     formats: Arc<Formats>,
     shard: Arc<Shard>,
+    /// Nodes whose last barrier timed out.
+    lagging: Mutex<BTreeSet<NodeId>>,
 }
 
 impl CatchUp {
@@ -44,6 +50,7 @@ impl CatchUp {
             nodes: Arc::clone(nodes),
             formats: Arc::clone(formats),
             shard: Arc::clone(shard),
+            lagging: Mutex::default(),
         })
     }
 
@@ -77,6 +84,35 @@ impl CatchUp {
             self.shard.routes().reconciled(index).await;
         };
         let _behind = timeout(LEADER_TIMEOUT, caught_up).await;
+    }
+
+    /// Returns when every connected node routes by the catalog that this one has, or after a timeout. Until then a node
+    /// would drop publishes to a new subject. One that timed out is not waited for until it answers in time again.
+    pub(crate) async fn on_peers(self: &Arc<Self>) {
+        let index = self.meta.read(|c| c.applied());
+        let mut awaited = Vec::new();
+        for peer in self.transport.peers() {
+            let barrier = tokio::spawn(Arc::clone(self).send_barrier(peer.node_id, index));
+            if !self.lagging.lock().contains(&peer.node_id) {
+                awaited.push(barrier);
+            }
+        }
+        futures::future::join_all(awaited).await;
+    }
+
+    async fn send_barrier(self: Arc<Self>, node: NodeId, index: LogIndex) {
+        let began = tokio::time::Instant::now();
+        let _answered_or_gone = peer::call(&self.transport, node, &CatalogBarrier(index), BARRIER_TIMEOUT).await;
+        if began.elapsed() < BARRIER_TIMEOUT {
+            self.lagging.lock().remove(&node);
+        } else {
+            self.lagging.lock().insert(node);
+        }
+    }
+
+    pub(crate) async fn serve_barrier(&self, CatalogBarrier(index): CatalogBarrier) -> Result<LogIndex, Rejection> {
+        timeout(BARRIER_TIMEOUT, self.shard.routes().reconciled(index)).await.map_err(Rejection::failed)?;
+        Ok(index)
     }
 
     async fn leader_index(&self) -> Option<LogIndex> {

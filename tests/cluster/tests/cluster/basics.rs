@@ -145,6 +145,35 @@ fn new_streams_take_messages_through_every_node() {
     });
 }
 
+/// The third node is stopped for a moment, so a quorum commits each change without it.
+#[test]
+fn a_lagging_node_takes_messages_for_a_new_subject() {
+    run(async |cluster: &mut Cluster| {
+        cluster.wait_all_recovered(Duration::from_secs(20)).await?;
+        let (admin, publisher) = (cluster.client(0).await?, cluster.client(2).await?);
+        // Three streams, so that the stopped node does not lead them all.
+        for name in ["A", "B", "C"] {
+            for verb in ["CREATE", "UPDATE"] {
+                let subject = format!("{name}.{verb}");
+                let config = json!({"name": name, "subjects": [subject], "num_replicas": 3});
+                cluster.pause(2)?;
+                let publish = async {
+                    call(&admin, &format!("STREAM.{verb}.{name}"), config).await?;
+                    publisher.request(subject.clone(), "x".into()).await.context(subject)
+                };
+                let resume = async {
+                    tokio::time::sleep(Duration::from_millis(150)).await;
+                    cluster.cont(2)
+                };
+                tokio::try_join!(publish, resume)?;
+            }
+            let stored = cluster.stream_info(name).await?.state.messages;
+            ensure!(stored == 2, "{name} has {stored} of 2 messages");
+        }
+        Ok(())
+    });
+}
+
 /// The catalog is scanned 64 streams at a time, in the order of creation.
 #[test]
 fn listings_that_take_several_turns_are_complete_and_sorted() {
