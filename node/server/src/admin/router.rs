@@ -40,6 +40,7 @@ use crate::meta::accounts::Accounts;
 use crate::meta::formats::Formats;
 use crate::meta::nodes::Nodes;
 use crate::shard::Shard;
+use crate::shard::catch_up::CatchUp;
 use crate::store::memory::Memory;
 use crate::store::space::Space;
 
@@ -74,6 +75,7 @@ extractable! {
     holds: Arc<Holds>,
     formats: Arc<Formats>,
     shard: Arc<Shard>,
+    catch_up: Arc<CatchUp>,
     regrouper: Arc<Regrouper>,
     backups: Arc<Backups>,
     api_stats: Arc<ApiStats>,

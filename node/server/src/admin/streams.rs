@@ -24,6 +24,7 @@ use super::relay::{AdminRelay, FromPeer};
 use crate::jetstream::stream_catalog::StreamCatalog;
 use crate::meta::Meta;
 use crate::meta::accounts::Accounts;
+use crate::shard::catch_up::CatchUp;
 
 /// Stands before the UID of an owner that took over a stream which was there before it.
 const ADOPTED: &str = "adopted:";
@@ -106,8 +107,10 @@ pub(super) async fn get(
     Ok(Json(stream_report(&entry)).into_response())
 }
 
+#[expect(clippy::too_many_arguments, reason = "one for each component")]
 pub(super) async fn put(
     State(meta): State<Arc<Meta>>,
+    State(catch_up): State<Arc<CatchUp>>,
     State(accounts): State<Arc<Accounts>>,
     State(stream_catalog): State<Arc<StreamCatalog>>,
     State(fences): State<Arc<Fences>>,
@@ -124,6 +127,7 @@ pub(super) async fn put(
         return admin_relay.forward_to_meta_leader(&call).await;
     }
     let entry = put_here(&meta, &stream_catalog, &fences, account, &name, put).await?;
+    catch_up.on_every_node().await;
     Ok(Json(stream_report(&entry)).into_response())
 }
 

@@ -253,6 +253,7 @@ pub(super) fn assemble(
         holds,
         formats: Arc::clone(&formats),
         shard: Arc::clone(&shard),
+        catch_up: Arc::clone(&catch_up),
         regrouper: Arc::clone(&regrouper),
         backups: Arc::clone(&backups),
         api_stats,

@@ -96,9 +96,11 @@ impl StreamApi {
         let created =
             self.stream_catalog.create_in_catalog(account, request.config, request.pedantic, None, None).await?;
         // An existing stream takes no new memory, and may be unavailable for a long time.
-        let _until_open = created.is_new.then_some(permit);
+        let until_open = created.is_new.then_some(permit);
         let info = self.stream_infos.ready_info(account, &created.entry).await?;
-        self.catch_up.on_peers().await;
+        drop(until_open);
+        // Not earlier, so that the new leader's announcement is ahead of the barrier.
+        self.catch_up.on_every_node().await;
         ok(route, &info.map(|info| StreamCreateResponse { info, did_create: created.is_new }))
     }
 
@@ -107,9 +109,8 @@ impl StreamApi {
         stream_rules::check_subject_name(stream, &request.config)?;
         let entry =
             self.stream_catalog.update_in_catalog(account, request.config, request.pedantic, None, None, None).await?;
-        let info = self.stream_infos.ready_info(account, &entry).await?;
-        self.catch_up.on_peers().await;
-        ok(route, &info.map(|info| StreamCreateResponse { info, did_create: false }))
+        let (info, ()) = tokio::join!(self.stream_infos.ready_info(account, &entry), self.catch_up.on_every_node());
+        ok(route, &info?.map(|info| StreamCreateResponse { info, did_create: false }))
     }
 
     pub(crate) async fn delete(&self, account: &Account, route: &ApiRoute<'_>, stream: &str, payload: &[u8]) -> Answer {

@@ -1,6 +1,6 @@
 //! Waits until this node, or every node, routes by a current catalog.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use headwater_core::format_level::FormatLevel;
 use headwater_core::ids::LogIndex;
 use headwater_transport::{NodeId, Rejection, Transport};
 use parking_lot::Mutex;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::Shard;
 use crate::meta::Meta;
@@ -21,6 +21,8 @@ use crate::peer::requests::{AppliedQuery, CatalogBarrier};
 const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
 /// The longest that a lagging node delays the reply to a change.
 const BARRIER_TIMEOUT: Duration = Duration::from_secs(1);
+/// So that a stalled node does not delay every change.
+const SKIP_AFTER_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL: Duration = Duration::from_millis(5);
 /// How long a commit usually takes at most to reach a follower.
 const COMMIT_DELAY: Duration = Duration::from_millis(20);
@@ -32,8 +34,8 @@ pub(crate) struct CatchUp {
     nodes: Arc<Nodes>,
     formats: Arc<Formats>,
     shard: Arc<Shard>,
-    /// Nodes whose last barrier timed out.
-    lagging: Mutex<BTreeSet<NodeId>>,
+    /// When a barrier last timed out, by peer.
+    timed_out: Mutex<BTreeMap<NodeId, Instant>>,
 }
 
 impl CatchUp {
@@ -50,7 +52,7 @@ impl CatchUp {
             nodes: Arc::clone(nodes),
             formats: Arc::clone(formats),
             shard: Arc::clone(shard),
-            lagging: Mutex::default(),
+            timed_out: Mutex::default(),
         })
     }
 
@@ -86,27 +88,23 @@ impl CatchUp {
         let _behind = timeout(LEADER_TIMEOUT, caught_up).await;
     }
 
-    /// Returns when every connected node routes by the catalog that this one has, or after a timeout. Until then a node
-    /// would drop publishes to a new subject. One that timed out is not waited for until it answers in time again.
-    pub(crate) async fn on_peers(self: &Arc<Self>) {
+    /// Returns when this node and all connected ones route by the catalog as it is here, or after a timeout. Until then a
+    /// node would drop publishes to a new subject.
+    pub(crate) async fn on_every_node(&self) {
         let index = self.meta.read(|c| c.applied());
-        let mut awaited = Vec::new();
-        for peer in self.transport.peers() {
-            let barrier = tokio::spawn(Arc::clone(self).send_barrier(peer.node_id, index));
-            if !self.lagging.lock().contains(&peer.node_id) {
-                awaited.push(barrier);
-            }
-        }
-        futures::future::join_all(awaited).await;
+        let peers = self.transport.peers().into_iter().map(|peer| self.on_peer(peer.node_id, index));
+        let _behind = tokio::join!(self.serve_barrier(CatalogBarrier(index)), futures::future::join_all(peers));
     }
 
-    async fn send_barrier(self: Arc<Self>, node: NodeId, index: LogIndex) {
-        let began = tokio::time::Instant::now();
-        let _answered_or_gone = peer::call(&self.transport, node, &CatalogBarrier(index), BARRIER_TIMEOUT).await;
-        if began.elapsed() < BARRIER_TIMEOUT {
-            self.lagging.lock().remove(&node);
-        } else {
-            self.lagging.lock().insert(node);
+    async fn on_peer(&self, node: NodeId, index: LogIndex) {
+        if self.timed_out.lock().get(&node).is_some_and(|at| at.elapsed() < SKIP_AFTER_TIMEOUT) {
+            return;
+        }
+        let began = Instant::now();
+        let answer = peer::call(&self.transport, node, &CatalogBarrier(index), BARRIER_TIMEOUT).await;
+        // Either side's timeout may come first.
+        if answer.is_err() && began.elapsed() >= BARRIER_TIMEOUT {
+            self.timed_out.lock().insert(node, Instant::now());
         }
     }
 

@@ -145,25 +145,25 @@ fn new_streams_take_messages_through_every_node() {
     });
 }
 
-/// The third node is stopped for a moment, so a quorum commits each change without it.
+/// One node is stopped for a moment, so a quorum commits each change without it.
 #[test]
 fn a_lagging_node_takes_messages_for_a_new_subject() {
     run(async |cluster: &mut Cluster| {
         cluster.wait_all_recovered(Duration::from_secs(20)).await?;
-        let (admin, publisher) = (cluster.client(0).await?, cluster.client(2).await?);
-        // Three streams, so that the stopped node does not lead them all.
-        for name in ["A", "B", "C"] {
+        // Two nodes and two streams each, so that the stopped node does not always lead the catalog or the stream.
+        for (name, node) in [("A", 2), ("B", 2), ("C", 1), ("D", 1)] {
+            let (admin, publisher) = (cluster.client(0).await?, cluster.client(node).await?);
             for verb in ["CREATE", "UPDATE"] {
                 let subject = format!("{name}.{verb}");
                 let config = json!({"name": name, "subjects": [subject], "num_replicas": 3});
-                cluster.pause(2)?;
+                cluster.pause(node)?;
                 let publish = async {
                     call(&admin, &format!("STREAM.{verb}.{name}"), config).await?;
                     publisher.request(subject.clone(), "x".into()).await.context(subject)
                 };
                 let resume = async {
-                    tokio::time::sleep(Duration::from_millis(150)).await;
-                    cluster.cont(2)
+                    sleep(150).await;
+                    cluster.cont(node)
                 };
                 tokio::try_join!(publish, resume)?;
             }
