@@ -34,7 +34,7 @@ test: ## every tier: Rust, cluster, SDK, conformance, Kubernetes (docs/testing.m
 check: ## the quick one: Rust only
 	@tests/run rust
 
-upgrade: ## roll a loaded cluster from release 0.1.0 (built once, cached) to this tree's release build, then `helm upgrade` on real Kubernetes nodes (needs root)
+upgrade: ## roll a loaded cluster from release 0.1.0 (built once, cached) to this tree's release build, then `helm upgrade` and `helm rollback` on real Kubernetes nodes (needs root)
 	@$(CARGO) build --release --locked -q -p headwater
 	@released=$$(tests/release/build); \
 	  HEADWATER_FORMER_BIN=$$released HEADWATER_BIN=$(TARGET_DIR)/release/headwater \

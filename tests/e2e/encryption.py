@@ -33,8 +33,8 @@ SECRET = "headwater-certificates"
 ROLL_SECONDS = 240
 
 
-def stored(secret: str = SECRET) -> dict[str, str]:
-    return {key: base64.b64decode(value).decode() for key, value in get("secret", secret, SPACE)["data"].items()}
+def stored(secret: str = SECRET, space: str = SPACE) -> dict[str, str]:
+    return {key: base64.b64decode(value).decode() for key, value in get("secret", secret, space)["data"].items()}
 
 
 def modes(world: World) -> list[str]:
