@@ -91,13 +91,14 @@ impl CatchUp {
     /// Returns when this node and all connected ones route by the catalog as it is here, or after a timeout. Until then a
     /// node would drop publishes to a new subject.
     pub(crate) async fn on_every_node(&self) {
+        self.timed_out.lock().retain(|_, at| at.elapsed() < SKIP_AFTER_TIMEOUT);
         let index = self.meta.read(|c| c.applied());
         let peers = self.transport.peers().into_iter().map(|peer| self.on_peer(peer.node_id, index));
         let _behind = tokio::join!(self.serve_barrier(CatalogBarrier(index)), futures::future::join_all(peers));
     }
 
     async fn on_peer(&self, node: NodeId, index: LogIndex) {
-        if self.timed_out.lock().get(&node).is_some_and(|at| at.elapsed() < SKIP_AFTER_TIMEOUT) {
+        if self.timed_out.lock().contains_key(&node) {
             return;
         }
         let began = Instant::now();

@@ -6,11 +6,12 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use async_nats::{Client, RequestErrorKind};
 use futures::StreamExt;
+use futures::future::try_join_all;
 use headwater_cluster_tests::Cluster;
 use serde_json::json;
 
 use crate::answers::call;
-use crate::{run, sleep};
+use crate::{run, run_on, sleep};
 
 async fn next(subscriber: &mut async_nats::Subscriber) -> anyhow::Result<String> {
     let message = tokio::time::timeout(Duration::from_secs(5), subscriber.next()).await.context("no message in 5 s")?;
@@ -169,6 +170,26 @@ fn a_lagging_node_takes_messages_for_a_new_subject() {
             }
             let stored = cluster.stream_info(name).await?.state.messages;
             ensure!(stored == 2, "{name} has {stored} of 2 messages");
+        }
+        Ok(())
+    });
+}
+
+/// The admin API replies before the stream has a leader.
+#[test]
+fn a_node_without_a_replica_takes_messages_for_a_new_stream() {
+    run_on(async { Cluster::prepare(4) }, async |cluster| {
+        cluster.start_all().await?;
+        cluster.wait_all_recovered(Duration::from_secs(20)).await?;
+        let clients = try_join_all((0..4).map(|node| cluster.client(node))).await?;
+        let http = reqwest::Client::new();
+        for name in ["A", "B", "C", "D", "E", "F"] {
+            let url = format!("{}/v1/streams/$G/{name}", cluster.nodes()[0].http());
+            let put = json!({"config": {"name": name, "num_replicas": 3}, "generation": 0, "fence": 1});
+            http.put(url).json(&put).send().await?.error_for_status()?;
+            try_join_all(clients.iter().map(|client| client.request(name, "x".into()))).await.context(name)?;
+            let stored = cluster.stream_info(name).await?.state.messages;
+            ensure!(stored == 4, "{name} has {stored} of 4 messages");
         }
         Ok(())
     });
