@@ -49,10 +49,7 @@ fn reject(problems: &[String], code: u8) -> ExitCode {
 
 fn serve(config: config::NodeConfig) -> ExitCode {
     headwater_replica::panics::end_on_panic();
-    // As a task, the node can also be stopped while a WAL write hangs.
-    run_with(|runtime| {
-        headwater_host::data_thread::block_on(runtime, runtime.spawn(headwater_server::boot::run(config)))??
-    })
+    run_with(|runtime| headwater_server::boot::serve(runtime, config))
 }
 
 /// Runs a command on one thread.

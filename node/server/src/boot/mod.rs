@@ -30,8 +30,14 @@ pub use self::process::{process_start, stop_signal};
 /// How often a node that cannot start on a full disk tries again.
 const FULL_DISK_RETRY: Duration = Duration::from_secs(1);
 
-/// Runs a node until SIGTERM or Ctrl-C.
-pub async fn run(mut config: NodeConfig) -> anyhow::Result<ExitCode> {
+/// Runs a node on this thread until SIGTERM or Ctrl-C.
+// Not async, so that the node's loop is compiled with this crate's optimization level and not the caller's.
+pub fn serve(runtime: &tokio::runtime::Runtime, config: NodeConfig) -> anyhow::Result<ExitCode> {
+    // As a task, the node can also be stopped while a WAL write hangs.
+    headwater_host::data_thread::block_on(runtime, runtime.spawn(run(config)))??
+}
+
+async fn run(mut config: NodeConfig) -> anyhow::Result<ExitCode> {
     process::die_with_parent();
     process::make_files_private(&config.store_dir);
     headwater_raft::timing::set_max_round_trip(config.max_round_trip_ms);
