@@ -1,6 +1,9 @@
 //! The one flag that ends the process in order.
 
 use anyhow::Context as _;
+use futures::FutureExt as _;
+use kube_client::Resource;
+use kube_runtime::reflector::Store;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 use tracing::info;
@@ -30,6 +33,18 @@ pub(crate) fn on_signal() -> anyhow::Result<watch::Receiver<bool>> {
 pub(crate) async fn until_stopped(mut stop: watch::Receiver<bool>) {
     if stop.wait_for(|stopped| *stopped).await.is_err() {
         // The sender lives as long as the process; without it nobody can ask to stop.
+        std::future::pending::<()>().await;
+    }
+}
+
+/// Resolves if the flag turns true before a controller's cache is synced. No reconcile has started then, but a graceful
+/// shutdown would end the watch and still wait for the cache.
+pub(crate) async fn stopped_before_sync<K>(stop: watch::Receiver<bool>, cache: Store<K>)
+where
+    K: Resource<DynamicType = ()> + Clone + 'static,
+{
+    until_stopped(stop).await;
+    if cache.wait_until_ready().now_or_never().is_some() {
         std::future::pending::<()>().await;
     }
 }

@@ -53,8 +53,8 @@ def other_operator(world: Any, config: Path, *flags: str, **env: str) -> Iterato
 
 
 @contextlib.contextmanager
-def relayed_operator(world: World) -> Iterator[tuple[ApiRelay, Process]]:
-    relay = ApiRelay(api_port(world))
+def relayed_operator(world: World, drops_lists: bool = False) -> Iterator[tuple[ApiRelay, Process]]:
+    relay = ApiRelay(api_port(world), drops_lists)
     with serving(relay.handle) as port:
         config = kubeconfig(world, server=f"http://127.0.0.1:{port}")
         with other_operator(world, config, "--http=127.0.0.1:0", "--lease-namespace=default") as operator:
@@ -113,7 +113,8 @@ def openshift_and_ipv6_are_detected(world: World) -> None:
         for host in ("::1", "127.0.0.1"):
             socket.create_connection((host, port)).close()
         kubectl("delete", CLUSTERS, "own", "-n", "shift")
-    kubectl("delete", "namespace/shift", f"crd/{plural}.{group}", "--wait=false")
+        kubectl("delete", f"crd/{plural}.{group}")
+    kubectl("delete", "namespace/shift", "--wait=false")
 
 
 def nodes_replicate_over_ipv6(world: World) -> None:
@@ -214,11 +215,24 @@ def dropped_watches_recover(world: World) -> str:
     return f"after {seconds:.0f} s"
 
 
+def an_operator_stops_before_its_caches_are_synced(world: World) -> None:
+    """on SIGTERM, an operator that is still listing its objects releases the Lease without waiting for them"""
+    with relayed_operator(world, drops_lists=True) as (relay, operator):
+        for path in (b"/streams?", b"/statefulsets?"):
+            wait_until(TIMEOUT, f"it lists {path!r}", lambda path=path: path in b"".join(relay.dropped_lists))
+        code, log = operator.stop(), operator.tail()
+        expect(code == 0 and "controllers stopped" in log and "lease released" in log, f"exit code {code}")
+
+
 shard("durability")
 case(the_plugin_uses_a_proxy_where_kubectl_would)
 case(nodes_replicate_over_ipv6)
 case(an_operator_of_one_namespace_leads)
+# These run before the other cases of their shards, which change the CRDs and RBAC.
+shard("kinds")
 case(openshift_and_ipv6_are_detected)
+shard("copies")
+case(an_operator_stops_before_its_caches_are_synced)
 case(an_eviction_spares_the_pods_successor)
-shard("streams")
+shard("certificates")
 case(dropped_watches_recover)

@@ -44,8 +44,10 @@ def chunks(client: socket.socket, server: socket.socket) -> Iterator[tuple[socke
 class ApiRelay:
     """Takes plain HTTP from the operator, so that it can tell watches and evictions from other requests."""
 
-    def __init__(self, api_port: int) -> None:
+    def __init__(self, api_port: int, drops_lists: bool) -> None:
         self.api_port = api_port
+        self.drops_lists = drops_lists
+        self.dropped_lists: list[bytes] = []
         self.watches: set[socket.socket] = set()
         self.dropped: set[socket.socket] = set()
         self.before_eviction: Callable[[], None] = lambda: None
@@ -66,6 +68,9 @@ class ApiRelay:
                 if client in self.dropped:
                     break
                 line = data.partition(b"\r\n")[0]
+                if self.drops_lists and b"limit=500" in line:
+                    self.dropped_lists.append(line)
+                    continue
                 if line.startswith(b"GET ") and b"watch=true" in line:
                     self.watches.add(client)
                 elif line.startswith(b"POST ") and b"/eviction" in line:

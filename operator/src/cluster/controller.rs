@@ -32,7 +32,7 @@ use crate::kubernetes::writes::{write_status, write_status_at};
 use crate::observer::now;
 use crate::reconciler::context::Context;
 use crate::reconciler::requeue::{self, Failure, Guarded, Next, readable, within};
-use crate::stop::until_stopped;
+use crate::stop::{stopped_before_sync, until_stopped};
 use crate::telemetry::metrics::{Kind, Outcome};
 
 /// Clusters looked at at a time.
@@ -52,13 +52,16 @@ const DEADLINE: Duration = Duration::from_secs(20);
 
 /// Runs until `stop`, then until running reconciles have ended.
 pub(crate) async fn run(context: Arc<Context>, stop: watch::Receiver<bool>) {
-    let platform = crate::cluster::detect::platform(&context.quick).await;
+    let platform = tokio::select! {
+        platform = crate::cluster::detect::platform(&context.quick) => platform,
+        () = until_stopped(stop.clone()) => return,
+    };
     let (reader, writer) = reflector::store();
     let objects = watches::watch(context.api::<Guarded<StreamCluster>>(), watcher::Config::default())
         .reflect(writer)
         .applied_objects()
         .predicate_filter(predicates::generation, kube_runtime::PredicateConfig::default());
-    Controller::for_stream(objects, reader)
+    Controller::for_stream(objects, reader.clone())
         .with_config(Config::default().concurrency(CONCURRENCY))
         .watches_stream(parts::<Pod>(&context), |pod| cluster_of(&pod))
         .watches_stream(parts::<StatefulSet>(&context), drifted(&context))
@@ -66,8 +69,9 @@ pub(crate) async fn run(context: Arc<Context>, stop: watch::Receiver<bool>) {
         .watches_stream(parts::<ServiceAccount>(&context), drifted(&context))
         .watches_stream(parts::<PodDisruptionBudget>(&context), drifted(&context))
         .watches_stream(parts::<NetworkPolicy>(&context), drifted(&context))
-        .graceful_shutdown_on(until_stopped(stop))
+        .graceful_shutdown_on(until_stopped(stop.clone()))
         .run(move |cluster, context| reconcile(cluster, context, platform), after_failure, context)
+        .take_until(stopped_before_sync(stop, reader))
         .for_each(|ended| async move {
             if let Err(error) = ended {
                 debug!(%error, "cluster controller");

@@ -23,7 +23,7 @@ use crate::reconciler::context::Context;
 use crate::reconciler::kind::{Object, Status as _};
 use crate::reconciler::pass;
 use crate::reconciler::requeue::{self, Failure, Guarded, readable, within};
-use crate::stop::until_stopped;
+use crate::stop::{stopped_before_sync, until_stopped};
 
 /// Objects of one kind reconciled at a time; most of one reconcile is waiting for nodes.
 const CONCURRENCY: u16 = 32;
@@ -83,11 +83,12 @@ async fn control<K: Object + Input>(context: Arc<Context>, subscribers: &Subscri
     let (subscriber, clusters) = mpsc::unbounded::<Guarded<StreamCluster>>();
     subscribers.borrow_mut().push(subscriber);
     let waiting = reader.clone();
-    Controller::for_stream(objects, reader)
+    Controller::for_stream(objects, reader.clone())
         .with_config(Config::default().concurrency(CONCURRENCY))
         .watches_stream(clusters.map(Ok), move |cluster| members(&cluster, &waiting))
-        .graceful_shutdown_on(until_stopped(stop))
+        .graceful_shutdown_on(until_stopped(stop.clone()))
         .run(reconcile::<K>, after_failure::<K>, context)
+        .take_until(stopped_before_sync(stop, reader))
         .for_each(|ended| async move {
             if let Err(error) = ended {
                 // Failed reconciles and watches are logged where they happen.
