@@ -524,6 +524,9 @@ def b94_five_nodes_and_three_again(world):
 
 # ---------------------------------------------------------------- what people get wrong, and Secrets
 
+shard("disks")
+
+
 @under_load
 def canary_with_a_rejected_value(world):
     """a value that nodes reject stops at one pod and is rolled back; a second pod that is deleted meanwhile keeps its revision"""
@@ -536,6 +539,8 @@ def canary_that_rejects_writes(world):
     """a minFreeSpace above the volume's size stops at one pod and is rolled back, while a second container is killed"""
     return bad_changes.stops_at_one_pod(world, bad_changes.NO_WRITES, "kill")
 
+
+shard("scale")
 
 if os.environ.get("HEADWATER_LONG") == "1":
     @under_load
