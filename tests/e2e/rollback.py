@@ -63,6 +63,8 @@ def use_new_features(world: Any) -> None:
     _wait_for_image(world, SPACE, NEXT_IMAGE)
     _secure("true")
     expect(world.cluster()["status"]["security"]["peerTLS"] == "Required", world.cluster()["status"])
+    access = {pod["metadata"]["labels"].get("headwater.dev/admin-access") for pod in world.pods().values()}
+    expect(access == {"https-token"}, f"the pods' admin access is {access}")
     values = ["replicas=1", "imagePullPolicy=Never", "config.formatLevel=2", "rollout.canaryDuration=2s"]
     _set(USERS_SPACE, *values, "users.enabled=true")
     apply("Account", "shop", USERS_SPACE)

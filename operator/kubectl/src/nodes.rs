@@ -172,6 +172,9 @@ mod tests {
         let mut command = Command::new("sh");
         command.args(["-c", "echo 'no such pod' >&2; exit 1"]);
         let error = open(command).err().unwrap().to_string();
-        assert!(error.starts_with("kubectl port-forward: no such pod; check that"), "{error}");
+        assert_eq!(
+            error,
+            "kubectl port-forward: no such pod; check that the pod runs and that you may create pods/portforward"
+        );
     }
 }
