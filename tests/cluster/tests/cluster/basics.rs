@@ -8,7 +8,7 @@ use async_nats::{Client, RequestErrorKind};
 use futures::StreamExt;
 use futures::future::try_join_all;
 use headwater_cluster_tests::Cluster;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::answers::call;
 use crate::{run, run_on, sleep};
@@ -182,10 +182,12 @@ fn a_node_without_a_replica_takes_messages_for_a_new_stream() {
         cluster.start_all().await?;
         cluster.wait_all_recovered(Duration::from_secs(20)).await?;
         let clients = try_join_all((0..4).map(|node| cluster.client(node))).await?;
-        let http = reqwest::Client::new();
+        let (http, admin) = (reqwest::Client::new(), cluster.nodes()[0].http());
+        let fence = http.post(format!("{admin}/v1/fence")).json(&json!({"holder": "test", "ttl_ms": 60_000}));
+        let fence: Value = fence.send().await?.error_for_status()?.json().await?;
         for name in ["A", "B", "C", "D", "E", "F"] {
-            let url = format!("{}/v1/streams/$G/{name}", cluster.nodes()[0].http());
-            let put = json!({"config": {"name": name, "num_replicas": 3}, "generation": 0, "fence": 1});
+            let url = format!("{admin}/v1/streams/$G/{name}");
+            let put = json!({"config": {"name": name, "num_replicas": 3}, "generation": 0, "fence": fence["number"]});
             http.put(url).json(&put).send().await?.error_for_status()?;
             try_join_all(clients.iter().map(|client| client.request(name, "x".into()))).await.context(name)?;
             let stored = cluster.stream_info(name).await?.state.messages;
