@@ -45,6 +45,7 @@ INVALID = [
     r'server_name: "\xZZ"',
     "max_payload: 99999999999999999999",
     "jetstream: perhaps",
+    "store_dir: a\njetstream { store_dir: b }",
     "authorization { user: a, password: 1234 }",
     "authorization { user: a, password: b, token: c }",
     "authorization { users: [{user: a, password: b}, {user: a, password: c}] }",
@@ -132,6 +133,25 @@ class Format(Case):
         _, output = self.finish("-t -c n.conf")
         self.assertIn("warning: n.conf:1: ca_file: has no effect", output)
         self.assertIn("warning: n.conf:2: users: this user has no password", output)
+
+    def test_a_setting_without_effect_is_noticed(self):
+        for text, warning in [
+            ("max_conn: 1\nmax_connections: 2", "max_conn: replaced by n.conf:2: max_connections"),
+            ("Port: 1\nport: 0", "Port: replaced by n.conf:2: port"),
+            ("listen: 1\nport: 2", "listen: replaced by n.conf:2: port"),
+            ('jetstream { sync: always\nsync_interval: "1s" }', "sync: replaced by n.conf:2: sync_interval"),
+            ("syslog: true\ndebug: $syslog", "syslog: is used only as a variable"),
+            ("jetstream { DOMAIN: hub, store_dir: $DOMAIN }", "DOMAIN: is used only as a variable"),
+            ('authorization { permissions { pub: x }, user: a, password: "p" }', "permissions: has no effect"),
+        ]:
+            self.write("n.conf", text)
+            code, output = self.finish("-t -c n.conf")
+            self.assertTrue(code == 0 and f"warning: n.conf:1: {warning}" in output, (text, output))
+
+    def test_flags_equal_values_and_plain_variables_get_no_warning(self):
+        self.write("n.conf", "MY_PORT = 1\nlisten: $MY_PORT, port: 1\njetstream { store_dir: a }")
+        code, output = self.finish("-t -c n.conf -p 2 -sd b")
+        self.assertTrue(code == 0 and "warning" not in output, output)
 
     def test_an_empty_file_is_noticed(self):
         self.write("n.conf", "# nothing")

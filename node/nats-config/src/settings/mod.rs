@@ -30,6 +30,8 @@ pub struct Settings {
     values: BTreeMap<&'static str, Given>,
     /// The users and accounts as a valid auth file, if clients must log in.
     pub auth_file: Option<String>,
+    /// What the current layer has set, in order.
+    assignments: Vec<(&'static str, Given)>,
 }
 
 impl Settings {
@@ -62,10 +64,13 @@ impl Settings {
 
     /// An empty value stands for the default.
     fn set(&mut self, name: &'static str, value: impl ToString, entry: &Entry) {
-        match value.to_string() {
-            text if text.is_empty() => self.values.remove(name),
-            text => self.values.insert(name, Given { text, origin: entry.origin.clone() }),
-        };
+        let given = Given { text: value.to_string(), origin: entry.origin.clone() };
+        self.assignments.push((name, given.clone()));
+        if given.text.is_empty() {
+            self.values.remove(name);
+        } else {
+            self.values.insert(name, given);
+        }
     }
 
     /// So does 0.
@@ -80,6 +85,24 @@ impl Settings {
         }
         self.set_number(port_name, port, entry);
         Ok(())
+    }
+
+    /// Reports each value that a later key of the layer has replaced. nats-server visits keys in random order, so
+    /// either value may have been in effect there.
+    fn finish_layer(&mut self, report: &mut Report) {
+        let mut latest = BTreeMap::new();
+        for (name, given) in std::mem::take(&mut self.assignments) {
+            match latest.insert(name, given.clone()) {
+                Some(earlier) if earlier.text == given.text || earlier.origin.place.is_none() => {}
+                // The block turns it on before its own `enabled` is read.
+                Some(_) if name == "jetstream" => {}
+                Some(earlier) if name == "store-dir" => {
+                    report.error(&given.origin, format_args!("conflicts with {}; remove one", earlier.origin));
+                }
+                Some(earlier) => report.warn(&earlier.origin, format_args!("replaced by {}", given.origin)),
+                None => {}
+            }
+        }
     }
 
     fn require(&self, given: &str, needed: &[&str], why: &str, report: &mut Report) {
@@ -106,6 +129,7 @@ pub(crate) fn translate(layers: &[&[Entry]], report: &mut Report) -> Settings {
             }
             Ok(())
         });
+        settings.finish_layer(report);
     }
     server::finish(&settings, report);
     tls::finish(&mut settings, report);

@@ -8,6 +8,9 @@ use crate::syntax::{Entry, Value};
 /// What to write instead. It never quotes the value.
 pub(super) type Checked<T = ()> = Result<T, &'static str>;
 
+/// The one verdict that is a warning. nats-server has too many keys to tell each from a variable's name.
+const ONLY_A_VARIABLE: &str = "is used only as a variable, and has no effect as a setting";
+
 /// Keys of nats-server, and why each is rejected.
 const UNSUPPORTED: &[(&str, &str)] = &[
     ("leaf leafnodes", "leaf nodes are not supported"),
@@ -111,7 +114,8 @@ impl Entry {
         match UNSUPPORTED.iter().find(|(keys, _)| is_listed(keys)) {
             // A setting that is also used as a variable still asks for its feature.
             Some((_, why)) if !self.is_variable || self.key == self.key.to_ascii_lowercase() => Err(why),
-            _ if self.is_variable => Ok(()),
+            None if self.is_variable && self.key == self.key.to_ascii_uppercase() => Ok(()),
+            _ if self.is_variable => Err(ONLY_A_VARIABLE),
             _ => Err("not supported, misspelled, or a variable that nothing uses; correct or remove it"),
         }
     }
@@ -142,7 +146,10 @@ pub(super) fn each<'a>(
     mut visit: impl FnMut(&str, &'a Entry, &mut Report) -> Checked,
 ) {
     for entry in entries.iter().filter(|entry| !matches!(entry.value, Value::Unresolved)) {
-        let result = visit(&entry.key.to_ascii_lowercase(), entry, report);
-        report.check(&entry.origin, result);
+        match visit(&entry.key.to_ascii_lowercase(), entry, report) {
+            Ok(()) => {}
+            Err(ONLY_A_VARIABLE) => report.warn(&entry.origin, ONLY_A_VARIABLE),
+            Err(why) => report.error(&entry.origin, why),
+        }
     }
 }
