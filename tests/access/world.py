@@ -77,9 +77,7 @@ class Nodes(Cluster):
         def is_healthy(node: int) -> bool:
             self.check_alive()
             is_linked = self.kind != "headwater" or self.page(node, "/varz")["routes"] == len(self.ports) - 1
-            return bool(
-                is_linked and self.get(node, "/healthz") and (self.kind != "headwater" or self.get(node, "/readyz"))
-            )
+            return bool(is_linked and self.get(node, "/healthz"))
 
         eventually(lambda: all(is_healthy(node) for node in range(len(self.ports))), 60)
 

@@ -42,7 +42,6 @@ def skip_pattern(function: str, subtest: str) -> str:
 
 @dataclass(frozen=True)
 class Executor:
-    node_type: type[Node]
     binary: Path
     stores: Path
     logs: Path
@@ -57,7 +56,7 @@ class Executor:
         started = time.monotonic()
         with (
             tempfile.TemporaryDirectory(dir=self.stores) as scratch,
-            Tester(lambda settings: self.node_type(self.binary, settings, Path(scratch), server_log)) as tester,
+            Tester(lambda settings: Node(self.binary, settings, Path(scratch), server_log)) as tester,
             log.open("wb") as out,
         ):
             env = os.environ | {"TESTER_NATS_URL": tester.url, "TMPDIR": scratch}

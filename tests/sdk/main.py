@@ -20,7 +20,6 @@ import plan
 import sandbox
 import suite
 from execution import Executor, Result
-from nodes import Headwater, NatsServer
 
 ROOT = suite.HERE.parents[1]
 
@@ -103,7 +102,7 @@ def main() -> int:
 
     logs = Path(tempfile.mkdtemp(prefix="headwater-sdk-"))
     print(f"running {len(entries)} tests against {binary}; logs: {logs}", flush=True)
-    executor = Executor(NatsServer if oracle else Headwater, binary, logs / "stores", logs)
+    executor = Executor(binary, logs / "stores", logs)
     sandbox.mount_tmpfs(executor.stores)
     results = run_all(executor, entries, args.jobs)
     sandbox.unmount(executor.stores)

@@ -43,8 +43,6 @@ def reap(process: subprocess.Popen[bytes]) -> float:
 
 
 class Node:
-    ready_path: str
-
     def __init__(self, binary: Path, settings: Settings, directory: Path, log: Path) -> None:
         self.binary, self.settings, self.log = binary, settings, log
         self.port, self.http_port, self.cluster_port = next(_ports), next(_ports), next(_ports)
@@ -140,15 +138,7 @@ class Node:
         """Whether the server says that it is ready, or None if it does not answer."""
         try:
             with socket.create_connection(("127.0.0.1", self.http_port), timeout=5) as sock:
-                sock.sendall(f"GET {self.ready_path} HTTP/1.0\r\n\r\n".encode())
+                sock.sendall(b"GET /healthz HTTP/1.0\r\n\r\n")
                 return sock.recv(4096).split()[1:2] == [b"200"]
         except OSError:
             return None
-
-
-class Headwater(Node):
-    ready_path = "/readyz"
-
-
-class NatsServer(Node):
-    ready_path = "/healthz"

@@ -66,7 +66,7 @@ pub(super) struct HealthzQuery {
     stream: String,
 }
 
-/// Whether the node serves clients, every replica that belongs here works, and their groups have leaders. One that is
+/// Whether the node has joined and serves clients, every replica that belongs here works, and their groups have leaders. One that is
 /// still recovering works.
 pub(super) async fn healthz(
     State(space): State<Arc<Space>>,
@@ -180,7 +180,17 @@ impl Probes {
                 add(&replica.spec().account, &replica.spec().name, &why);
             }
         }
+        failed.extend(self.joining().map(|why| (String::new(), String::new(), why)));
         failed
+    }
+
+    /// Why a starting node cannot take its part in the cluster yet.
+    fn joining(&self) -> Option<String> {
+        if self.meta.read(|c| c.node_by_incarnation(self.nodes.own_id()).is_none()) {
+            // No stream could be placed here.
+            return Some("the catalog does not have this node yet".to_owned());
+        }
+        self.awaited_peer().map(|peer| format!("{peer} has not connected to this node yet"))
     }
 
     fn serving(&self) -> Health {
@@ -193,33 +203,22 @@ impl Probes {
 
 /// Whether the node takes clients and can serve them: its catalog works, and the catalog or a stream has a leader.
 /// A failed replica of a stream does not take the node out of service: its streams are served by the others.
-pub(crate) async fn readyz(
-    State(meta): State<Arc<Meta>>,
-    State(nodes): State<Arc<Nodes>>,
-    State(probes): State<Arc<Probes>>,
-) -> Health {
+pub(crate) async fn readyz(State(meta): State<Arc<Meta>>, State(probes): State<Arc<Probes>>) -> Health {
     let health = probes.serving();
     if health.0 != StatusCode::OK {
         return health;
     }
 
-    let is_known = meta.read(|c| c.node_by_incarnation(nodes.own_id()).is_some());
     let has_leader = meta.state().is_some_and(|state| state.has_leader()) || probes.serves_a_stream().await;
-    let health = ready(meta.replica().failure(), has_leader, is_known);
-    match probes.awaited_peer() {
-        Some(peer) if health.0 == StatusCode::OK => unavailable(&format!("{peer} has not connected to this node yet")),
-        _ => health,
-    }
+    ready(meta.replica().failure(), has_leader, probes.joining())
 }
 
 /// A copy that has failed may still remember a leader, so it is asked first.
-fn ready(failure: Option<String>, has_leader: bool, is_known: bool) -> Health {
+fn ready(failure: Option<String>, has_leader: bool, joining: Option<String>) -> Health {
     match failure {
         Some(why) => unavailable(&format!("the catalog has failed here: {why}")),
         None if !has_leader => unavailable("the catalog has no leader that a majority answers"),
-        // No stream could be placed here yet.
-        None if !is_known => unavailable("the catalog does not have this node yet"),
-        None => ok(),
+        None => joining.as_deref().map_or_else(ok, unavailable),
     }
 }
 
@@ -230,12 +229,12 @@ mod tests {
     #[test]
     fn a_node_whose_catalogue_failed_is_not_ready_whatever_it_remembers() {
         for has_leader in [true, false] {
-            let (status, body) = ready(Some("disk full".to_owned()), has_leader, true);
+            let (status, body) = ready(Some("disk full".to_owned()), has_leader, None);
             assert_eq!(status, StatusCode::SERVICE_UNAVAILABLE);
             assert_eq!(body.0["error"], "the catalog has failed here: disk full");
         }
-        assert_eq!(ready(None, false, true).0, StatusCode::SERVICE_UNAVAILABLE);
-        assert_eq!(ready(None, true, false).0, StatusCode::SERVICE_UNAVAILABLE);
-        assert_eq!(ready(None, true, true).0, StatusCode::OK);
+        assert_eq!(ready(None, false, None).0, StatusCode::SERVICE_UNAVAILABLE);
+        assert_eq!(ready(None, true, Some("joining".to_owned())).0, StatusCode::SERVICE_UNAVAILABLE);
+        assert_eq!(ready(None, true, None).0, StatusCode::OK);
     }
 }

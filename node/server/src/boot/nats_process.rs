@@ -13,7 +13,6 @@ use tokio::signal::unix::{SignalKind, signal};
 use crate::admin::health::{Probes, readyz};
 use crate::config::NodeConfig;
 use crate::meta::Meta;
-use crate::meta::nodes::Nodes;
 use crate::runtime::{Shutdown, blocking};
 
 const READY_POLL: Duration = Duration::from_millis(10);
@@ -101,11 +100,11 @@ fn url(scheme: &str, mut address: SocketAddr) -> String {
 
 /// Logs the lines that harnesses wait for. A single node first waits until it can create streams. A cluster's node does
 /// not, because the harness may start the next node only then.
-pub(super) async fn announce(config: Arc<NodeConfig>, meta: Arc<Meta>, nodes: Arc<Nodes>, probes: Arc<Probes>) {
+pub(super) async fn announce(config: Arc<NodeConfig>, meta: Arc<Meta>, probes: Arc<Probes>) {
     if config.nats.launch.is_none() {
         return;
     }
-    let ready = || readyz(State(Arc::clone(&meta)), State(Arc::clone(&nodes)), State(Arc::clone(&probes)));
+    let ready = || readyz(State(Arc::clone(&meta)), State(Arc::clone(&probes)));
     while !(probes.is_serving() && (config.is_clustered() || ready().await.0.is_success())) {
         tokio::time::sleep(READY_POLL).await;
     }

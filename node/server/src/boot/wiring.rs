@@ -300,7 +300,7 @@ pub(super) fn assemble(
         Box::pin(Arc::clone(&backups).sweep(shutdown.clone())),
         Box::pin(watch_memory(pressure, Arc::clone(&config.budget), Arc::clone(&space_watch), shutdown.clone())),
     ];
-    tokio::spawn(announce(Arc::clone(&config), Arc::clone(&meta), Arc::clone(&nodes), Arc::clone(&probes)));
+    tokio::spawn(announce(Arc::clone(&config), Arc::clone(&meta), Arc::clone(&probes)));
     let assembled = Assembled {
         http: Box::pin(admin::server::serve(listeners.http, Arc::clone(&config), admin_routes.clone())),
         clients: Box::pin(serve_clients(
