@@ -1,10 +1,13 @@
 """Backups of three nodes, and restores into clusters of other sizes."""
 
+import os
+import signal
 import threading
+import time
 import unittest
 from concurrent.futures import ThreadPoolExecutor
 
-from fixtures import MIB, Storage, cluster, consume, create, leader, ledger, names, publish
+from fixtures import MIB, Storage, cluster, consume, create, leader, ledger, names, outcome, publish
 from world import eventually, run, scratch
 
 
@@ -105,6 +108,20 @@ class Clusters(unittest.TestCase):
         run([*cli, "restore", archive, "--no-progress"])
         self.assertEqual(ledger(self.client, "S"), before)
         self.assertEqual(len(self.client.api("STREAM.INFO.S")["cluster"]["replicas"]), 2)
+
+    def test_a_restore_waits_for_a_lagging_node(self):
+        create(self.client, "S", 20)
+        self.backup("create", self.site.admin())
+        with cluster(3) as site:
+            entry = int(site.page(0, "/jsz")["meta_cluster"]["leader"][1:]) - 1
+            site.disk_faults("write .restoring/ hang")
+            with self.backup.start("restore", site.admin(entry)) as running:
+                staging = int(eventually(site.staged)[0].parents[2].name[1:]) - 1
+                os.kill(site.pids[min({0, 1, 2} - {entry, staging})], signal.SIGSTOP)
+                began = time.monotonic()
+                site.disk_faults("")
+                outcome(running)
+                self.assertGreaterEqual(time.monotonic() - began, 1)
 
     def test_a_restore_completes_after_the_staging_node_is_killed(self):
         create(self.client, "S", 20, num_replicas=3)

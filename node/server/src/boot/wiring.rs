@@ -207,11 +207,12 @@ pub(super) fn assemble(
         accounts: Arc::clone(&accounts),
         formats: Arc::clone(&formats),
         shard: Arc::clone(&shard),
+        catch_up: Arc::clone(&catch_up),
         stream_catalog: Arc::clone(&stream_catalog),
         stream_infos: Arc::clone(&stream_infos),
         transfers: Transfers::default(),
     });
-    let snapshot_api = SnapshotApi::new(&broker, &catch_up, &backups);
+    let snapshot_api = SnapshotApi::new(&broker, &backups);
     let removals = Removals::new(&meta, &nodes, &placer, &shard, &mover);
     let endpoints = Endpoints::new(
         &meta,

@@ -103,7 +103,10 @@ impl Backups {
         if created == Err(CLUSTER_NOT_AVAILABLE) {
             return Err(unavailable("the catalog did not answer; the stream is either restored whole or absent"));
         }
-        created.map(drop)
+        created?;
+        self.catch_up.after_change().await;
+        self.catch_up.on_every_node().await;
+        Ok(())
     }
 
     /// Describes a stream once a quorum of its replicas, and all that are up, have its data.

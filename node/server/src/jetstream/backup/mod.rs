@@ -30,6 +30,7 @@ use crate::meta::accounts::Accounts;
 use crate::meta::formats::Formats;
 use crate::meta::nodes::Nodes;
 use crate::shard::Shard;
+use crate::shard::catch_up::CatchUp;
 use crate::store::Store;
 use crate::store::space::Space;
 
@@ -47,6 +48,7 @@ pub(crate) struct Backups {
     pub(crate) accounts: Arc<Accounts>,
     pub(crate) formats: Arc<Formats>,
     pub(crate) shard: Arc<Shard>,
+    pub(crate) catch_up: Arc<CatchUp>,
     pub(crate) stream_catalog: Arc<StreamCatalog>,
     pub(crate) stream_infos: Arc<StreamInfos>,
     pub(crate) transfers: Transfers,

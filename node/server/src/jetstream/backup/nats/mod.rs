@@ -12,7 +12,6 @@ use parking_lot::Mutex;
 use tokio::sync::{Semaphore, mpsc};
 
 use super::{Backups, Caller};
-use crate::shard::catch_up::CatchUp;
 use crate::shard::held::OwnedMessage;
 
 /// Starts the subjects of chunks and of their acknowledgements.
@@ -20,7 +19,6 @@ pub(crate) const PREFIX: &[u8] = b"$JS.SNAPSHOT.";
 
 pub(crate) struct SnapshotApi {
     broker: Broker,
-    catch_up: Arc<CatchUp>,
     backups: Arc<Backups>,
     /// By account and subject.
     inboxes: Mutex<BTreeMap<(Account, Vec<u8>), Inbox>>,
@@ -50,9 +48,8 @@ impl Drop for Session {
 }
 
 impl SnapshotApi {
-    pub(crate) fn new(broker: &Broker, catch_up: &Arc<CatchUp>, backups: &Arc<Backups>) -> Arc<Self> {
-        let (catch_up, backups) = (Arc::clone(catch_up), Arc::clone(backups));
-        Arc::new(Self { broker: broker.clone(), catch_up, backups, inboxes: Mutex::default() })
+    pub(crate) fn new(broker: &Broker, backups: &Arc<Backups>) -> Arc<Self> {
+        Arc::new(Self { broker: broker.clone(), backups: Arc::clone(backups), inboxes: Mutex::default() })
     }
 
     /// Takes a message under [`PREFIX`]. False if no session of the account takes it.

@@ -97,8 +97,6 @@ impl Receiver {
         let Session { api, account, .. } = &self.session;
         self.decoder.finish().map_err(bad_archive)?;
         api.backups.step(&self.transfer, Step::Commit, Bytes::new()).await?;
-        api.catch_up.after_change().await;
-        api.catch_up.on_every_node().await;
         let committed = Instant::now();
         while committed.elapsed() < REPLICATION_TIMEOUT {
             if let Some(info) = api.backups.replicated_info(account, &self.stream).await {
