@@ -243,11 +243,42 @@ pub(super) fn stream_of<'r>(route: &'r ApiRoute<'_>) -> Option<&'r str> {
 
 /// The error for an endpoint that is known and not served, so that nobody takes it for a typing error.
 pub(super) fn not_served(route: &ApiRoute<'_>) -> ApiError {
-    let name = format!("{route:?}");
-    let name = name.split([' ', '{']).next().unwrap_or_default().to_owned();
+    use ApiRoute as R;
+    let name = match route {
+        R::StreamPeerEvacuate { .. } => "STREAM.PEER.EVACUATE",
+        R::StreamCancelMove { .. } => "STREAM.CANCEL_MOVE",
+        R::MetaRescue => "META.RESCUE",
+        R::ServerEvacuate => "SERVER.EVACUATE",
+        R::AccountPurge { .. } => "ACCOUNT.PURGE",
+        R::AccountStreamMove { .. } => "ACCOUNT.STREAM.MOVE",
+        R::AccountStreamCancelMove { .. } => "ACCOUNT.STREAM.CANCEL_MOVE",
+        _ => "this request",
+    };
     ApiError {
         code: 501,
         err_code: error::BAD_REQUEST.err_code,
         description: format!("{name} is not supported by this server").into(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_unsupported_endpoint_is_named_as_in_its_subject() {
+        for (endpoint, names) in [
+            ("STREAM.PEER.EVACUATE", ".S"),
+            ("STREAM.CANCEL_MOVE", ".S"),
+            ("META.RESCUE", ""),
+            ("SERVER.EVACUATE", ""),
+            ("ACCOUNT.PURGE", ".A"),
+            ("ACCOUNT.STREAM.MOVE", ".A.S"),
+            ("ACCOUNT.STREAM.CANCEL_MOVE", ".A.S"),
+        ] {
+            let subject = format!("$JS.API.{endpoint}{names}");
+            let error = not_served(&ApiRoute::parse(subject.as_bytes()).unwrap());
+            assert_eq!(error.description, format!("{endpoint} is not supported by this server"));
+        }
     }
 }
