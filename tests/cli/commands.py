@@ -249,6 +249,7 @@ class Dev:
         config = info["config"]
         found = (config["num_replicas"], config["subjects"], config["max_age"], len(info["cluster"]["replicas"]))
         expect(found == (3, ["orders.>"], 720 * 3600 * 10**9, 2), f"replicas, subjects, age, followers: {found}")
+        expect(f"console  http://127.0.0.1:{self.port + 4000}/ui\n" in self.said(), f"no console address in {self.said()}")
         publish(self.nats, f"nats://127.0.0.1:{self.port + 2}", "orders.new")
         expect(self.info()["state"]["messages"] == MESSAGES, f"state {self.info()['state']}")
 

@@ -48,10 +48,11 @@ class Package(unittest.TestCase):
         self.assertCountEqual([*checked, "SHA256SUMS"], os.listdir(self.out))
 
     def test_the_archive_runs_the_demo_outside_the_checkout(self):
-        command = ["bin/headwater", "demo", "--msgs=2000"]
+        command = ["bin/headwater", "demo", "--msgs=2000", "--json"]
         done = subprocess.run(command, cwd=self.prefix, env={}, capture_output=True, text=True, timeout=300)
         self.assertEqual(done.returncode, 0, done.stdout + done.stderr)
-        self.assertRegex(done.stdout, r"lost +0\b")
+        result = json.loads(done.stdout)
+        self.assertEqual((result["acknowledged"] >= 2000, result["lost"], result["findings"]), (True, 0, []), result)
 
     def test_help_is_a_subcommand(self):
         for program, subcommand in SUBCOMMANDS.items():

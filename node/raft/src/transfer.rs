@@ -413,6 +413,15 @@ mod tests {
     }
 
     #[test]
+    fn a_full_disk_does_not_keep_stale_files_from_being_freed() {
+        let (disk, staging) = with_a_block(Path::new("/7.incoming"));
+        disk.set_full(true);
+        // The simulated disk stays full whatever is removed.
+        staging.prepare(None, &entries()[1..]).unwrap_err();
+        assert!(disk.list(&staging.dir.join("blocks")).unwrap().is_empty());
+    }
+
+    #[test]
     fn a_block_that_cannot_be_linked_leaves_no_index() {
         let (own, mut failed_links) = (Path::new("/7"), 0);
         for operation in 0..30 {

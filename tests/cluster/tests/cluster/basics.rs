@@ -1,7 +1,7 @@
 //! Core NATS between the nodes.
 
 use std::collections::HashMap;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use async_nats::{Client, RequestErrorKind};
@@ -175,6 +175,49 @@ fn a_lagging_node_takes_messages_for_a_new_subject() {
     });
 }
 
+/// A node's admin API, with the fence that changes need.
+struct Admin {
+    http: reqwest::Client,
+    url: String,
+    fence: Value,
+}
+
+impl Admin {
+    async fn fenced(cluster: &Cluster, node: usize) -> anyhow::Result<Admin> {
+        let (http, url) = (reqwest::Client::new(), cluster.nodes()[node].http());
+        let fence = http.post(format!("{url}/v1/fence")).json(&json!({"holder": "test", "ttl_ms": 60_000}));
+        let fence: Value = fence.send().await?.error_for_status()?.json().await?;
+        Ok(Admin { http, url, fence: fence["number"].clone() })
+    }
+
+    /// Creates an R3 stream, and returns how long the reply took.
+    async fn create(&self, name: &str) -> anyhow::Result<Duration> {
+        let put = json!({"config": {"name": name, "num_replicas": 3}, "generation": 0, "fence": self.fence});
+        let began = Instant::now();
+        self.http.put(format!("{}/v1/streams/$G/{name}", self.url)).json(&put).send().await?.error_for_status()?;
+        Ok(began.elapsed())
+    }
+}
+
+/// The link to a stopped node stays up for four seconds, so without the skip each of these changes would wait.
+#[test]
+fn a_stopped_node_is_waited_for_once_and_then_skipped() {
+    const WAIT: Duration = Duration::from_secs(1);
+    run(async |cluster: &mut Cluster| {
+        cluster.wait_all_recovered(Duration::from_secs(20)).await?;
+        let groups = cluster.recovery(0).await?.groups;
+        let leads_catalog =
+            |node: &str| groups.iter().any(|g| g.stream.is_empty() && g.leader.as_deref() == Some(node));
+        let stopped = if leads_catalog(&cluster.recovery(1).await?.node) { 2 } else { 1 };
+        let admin = Admin::fenced(cluster, 0).await?;
+        cluster.pause(stopped)?;
+        let took = [admin.create("A").await?, admin.create("B").await?, admin.create("C").await?];
+        cluster.cont(stopped)?;
+        ensure!(took[0] >= WAIT && took[1].min(took[2]) < WAIT, "the changes took {took:?}");
+        Ok(())
+    });
+}
+
 /// The admin API replies before the stream has a leader.
 #[test]
 fn a_node_without_a_replica_takes_messages_for_a_new_stream() {
@@ -182,13 +225,9 @@ fn a_node_without_a_replica_takes_messages_for_a_new_stream() {
         cluster.start_all().await?;
         cluster.wait_all_recovered(Duration::from_secs(20)).await?;
         let clients = try_join_all((0..4).map(|node| cluster.client(node))).await?;
-        let (http, admin) = (reqwest::Client::new(), cluster.nodes()[0].http());
-        let fence = http.post(format!("{admin}/v1/fence")).json(&json!({"holder": "test", "ttl_ms": 60_000}));
-        let fence: Value = fence.send().await?.error_for_status()?.json().await?;
+        let admin = Admin::fenced(cluster, 0).await?;
         for name in ["A", "B", "C", "D", "E", "F"] {
-            let url = format!("{admin}/v1/streams/$G/{name}");
-            let put = json!({"config": {"name": name, "num_replicas": 3}, "generation": 0, "fence": fence["number"]});
-            http.put(url).json(&put).send().await?.error_for_status()?;
+            admin.create(name).await?;
             try_join_all(clients.iter().map(|client| client.request(name, "x".into()))).await.context(name)?;
             let stored = cluster.stream_info(name).await?.state.messages;
             ensure!(stored == 4, "{name} has {stored} of 4 messages");
