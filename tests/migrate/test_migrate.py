@@ -118,7 +118,7 @@ class FromNats(Pair):
         eventually(lambda: old.api("CONSUMER.INFO.I.fast")["num_ack_pending"] == 0)
 
         report = self.migrate("--cut-over")
-        self.assertIn("holes has 1 unacknowledged messages, so all of 4 to 6", str(report["S"]["notes"]))
+        self.assertIn("holes has 1 unacknowledged message, so all of 4 to 6", str(report["S"]["notes"]))
         self.assertEqual(report["I"]["removed"], 3)
         self.assertEqual(list(new.dump("I")), [2, *range(5, 3001)])
         nexts = {"S.unused": (1, 1), "S.done": (6, 6), "S.holes": (4, 7), "S.new": (11, 3), "S.lasts": (11, 2)}

@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use headwater_protocol::count::counted;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -116,7 +117,7 @@ impl fmt::Display for LastRecovery {
             RecoveryCause::Repair => "was repaired",
         };
         write!(f, "{outcome} in {duration_ms} ms, starting {started_at}: ")?;
-        write!(f, "persisted index {persisted_index}, {entries_replayed} entries replayed, ")?;
+        write!(f, "persisted index {persisted_index}, {} replayed, ", counted(entries_replayed, "entry"))?;
         let kind = if self.snapshot_async { "async snapshot" } else { "snapshot" };
         let digest = if self.digest_verified { "verified" } else { "not checked" };
         match self.snapshot_index {

@@ -39,3 +39,5 @@ pub mod stream;
 pub mod subject_index;
 pub mod table;
 pub mod watermark;
+
+pub use headwater_protocol::count::counted;

@@ -152,6 +152,7 @@ impl Known {
         };
         match self.missing() {
             0 => newest,
+            1 => format!("at least the last entry that was acknowledged, and {newest}"),
             n => format!("at least the last {n} entries that were acknowledged, and {newest}"),
         }
     }

@@ -15,6 +15,7 @@
 //! | [`pull`], [`direct`], [`status`] | pull requests, direct gets, status messages |
 //! | [`copy`] | batches of messages that one stream copies from another |
 //! | [`duration`], [`rfc3339`] | Go durations and RFC 3339 times |
+//! | [`count`] | numbers with their nouns |
 //! | [`api`] | `$JS.API`: routes, bodies, errors, validation |
 
 // A panic here takes a node down, and the order of a hash map differs between replicas.
@@ -24,6 +25,7 @@ pub mod ack;
 pub mod api;
 pub mod connect;
 pub mod copy;
+pub mod count;
 pub mod decode;
 pub mod direct;
 pub mod duration;

@@ -13,6 +13,7 @@ use headwater_backup::{
     Retention, Selection, Summary,
 };
 use headwater_protocol::api::backup::RestoreOptions;
+use headwater_protocol::count::counted;
 use headwater_protocol::rfc3339;
 use indicatif::HumanBytes;
 use serde_json::{Value, json};
@@ -21,7 +22,6 @@ pub(crate) use self::args::BackupArgs;
 use self::args::{ClusterArgs, CreateArgs, RestoreArgs, RetentionArgs, StorageArgs, Verb};
 use super::recover::read_token;
 use super::recovery::base_url;
-use crate::cli::terminal::counted;
 
 const PERMANENT_FAILURE: u8 = 3;
 /// Keeps an error within the 4 KiB of a container's termination message.

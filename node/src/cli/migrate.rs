@@ -20,13 +20,13 @@ use std::process::ExitCode;
 
 use anyhow::{Context, ensure};
 use futures::{StreamExt, TryStreamExt};
+use headwater_protocol::count::counted;
 
 pub(crate) use self::args::MigrateArgs;
 use self::plan::Plan;
 use self::progress::Progress;
 use self::report::Stage;
 use self::side::Side;
-use crate::cli::terminal::counted;
 
 /// Streams that are worked on at once.
 const STREAMS_AT_ONCE: usize = 8;

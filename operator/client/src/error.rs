@@ -80,7 +80,7 @@ impl ClientError {
 
     /// What a call says when there is no node to ask.
     pub fn nobody(nodes: usize) -> Self {
-        let message = format!("none of {nodes} nodes answers");
+        let message = format!("0 of {nodes} nodes answer");
         Self::Refused { status: 503, code: "no_leader".to_owned(), message }
     }
 

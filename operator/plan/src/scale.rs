@@ -10,6 +10,8 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
+use headwater_protocol::count::counted;
+
 use crate::wire::{NodeReport, NodeState, NodesReport, RecoveryReport};
 
 /// Most streams that are named where they need more nodes than there would be.
@@ -240,7 +242,7 @@ pub fn larger_than<'a>(nodes: usize, reports: impl IntoIterator<Item = &'a Recov
 /// want more, with how many.
 pub fn too_few(nodes: usize, streams: &[(&str, usize)]) -> Option<String> {
     let named: Vec<String> = streams.iter().take(NAMED_MAX).map(|(name, wants)| format!("{name} ({wants})")).collect();
-    let remain = if nodes == 1 { "1 other node".to_owned() } else { format!("{nodes} other nodes") };
+    let remain = counted(nodes, "other node");
     let more = streams.len() - named.len();
     let others = if more > 0 { format!(" and {more} more") } else { String::new() };
     let named = named.join(", ");
@@ -268,8 +270,8 @@ fn keeps(node: &NodeReport) -> String {
         .collect();
     match streams.as_slice() {
         [] if *replicas == 0 => format!("{name} leaves: it still votes on the catalog"),
-        [] => format!("{name} leaves: it still has {replicas} replicas"),
-        _ => format!("{name} leaves: it still has {replicas} replicas; {}", streams.join("; ")),
+        [] => format!("{name} leaves: it still has {}", counted(replicas, "replica")),
+        _ => format!("{name} leaves: it still has {}; {}", counted(replicas, "replica"), streams.join("; ")),
     }
 }
 
@@ -459,7 +461,7 @@ mod tests {
             electorates: &[],
             busy: None,
         };
-        let why = "hw-4 leaves: it still has 1 replicas; ORDERS: hw-1 learns".to_owned();
+        let why = "hw-4 leaves: it still has 1 replica; ORDERS: hw-1 learns".to_owned();
         assert_eq!(decide(&view), ScaleStep::Wait { node: Some("hw-4".into()), why });
     }
 }

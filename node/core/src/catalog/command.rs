@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use headwater_protocol::count::counted;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
@@ -426,7 +427,7 @@ pub enum CatalogRefusal {
         level: FormatLevel,
     },
     /// The node still holds replicas.
-    #[error("node still holds {streams} streams")]
+    #[error("node still holds {}", counted(streams, "stream"))]
     NodeInUse {
         /// How many.
         streams: u64,
@@ -436,8 +437,7 @@ pub enum CatalogRefusal {
 fn too_few(remain: u64, streams: &[String], more: u64) -> String {
     let remain = match remain {
         0 => "no other node".to_owned(),
-        1 => "1 other node".to_owned(),
-        _ => format!("{remain} other nodes"),
+        _ => counted(remain, "other node"),
     };
     let others = if more > 0 { format!(" and {more} more") } else { String::new() };
     match streams {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use headwater_protocol::count::counted;
 use thiserror::Error;
 
 use super::node::{NodeEntry, NodeName, NodeState};
@@ -25,7 +26,7 @@ pub struct PlacementRequest {
 
 /// Not enough nodes (JetStream 10005).
 #[derive(Clone, Debug, Eq, PartialEq, Error)]
-#[error("no suitable nodes: {wanted} replicas wanted, {found} nodes fit")]
+#[error("no suitable nodes: {} wanted, {} eligible", counted(wanted, "replica"), counted(found, "node"))]
 pub struct NoSuitableNodes {
     /// Replicas wanted.
     pub wanted: usize,

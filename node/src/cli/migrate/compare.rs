@@ -6,6 +6,7 @@ use anyhow::{bail, ensure};
 use futures::{Stream, StreamExt, TryStreamExt};
 use headwater_protocol::api::error::{self, NO_MESSAGE_FOUND};
 use headwater_protocol::copy::Message;
+use headwater_protocol::count::counted;
 use headwater_remote::Error;
 use ring::digest;
 use serde_json::{Value, json};
@@ -90,7 +91,11 @@ impl Migration {
         let tally = self.read_both(plan).await?;
         // The leader's count proves that the read missed nothing, before anything is removed because of it.
         let (now, read) = (self.check_not_written(plan).await?.state.messages, tally.equal + tally.expired);
-        ensure!((now..=before.messages).contains(&read), "the source counts {now} messages, but returned {read}");
+        ensure!(
+            (now..=before.messages).contains(&read),
+            "the source counts {}, but returned {read}",
+            counted(now, "message")
+        );
 
         let removals =
             futures::stream::iter(tally.surplus.iter().cloned().flatten()).map(|seq| self.remove(&name, seq));
@@ -100,8 +105,8 @@ impl Migration {
         let has_all = copy.messages == tally.equal || (plan.config.allow_msg_ttl && copy.messages < tally.equal);
         ensure!(
             has_all && copy.last_seq == before.last_seq,
-            "the copy has {} messages up to sequence {}, and the source {} up to {}",
-            copy.messages,
+            "the copy has {} up to sequence {}, and the source {} up to {}",
+            counted(copy.messages, "message"),
             copy.last_seq,
             tally.equal,
             before.last_seq

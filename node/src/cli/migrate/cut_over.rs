@@ -6,6 +6,7 @@ use std::time::Duration;
 use anyhow::{bail, ensure};
 use headwater_host::clock;
 use headwater_protocol::api::level::META_SERVER_PREFIX;
+use headwater_protocol::count::counted;
 use headwater_remote::{Error, StreamInfo};
 use serde_json::Value;
 use tokio::time::Instant;
@@ -56,9 +57,9 @@ impl Migration {
         );
         ensure!(
             now.messages == before.messages || plan.expires(clock::now().get()),
-            "the source is still in use: it went from {} to {} messages; stop its clients",
+            "the source is still in use: it went from {} to {}; stop its clients",
             before.messages,
-            now.messages
+            counted(now.messages, "message")
         );
         Ok(info)
     }

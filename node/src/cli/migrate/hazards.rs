@@ -1,6 +1,7 @@
 //! Valid settings under which a migration would fail halfway, or lose or repeat messages. No I/O.
 
 use headwater_protocol::api::stream_config::Retention;
+use headwater_protocol::count::counted;
 use headwater_protocol::subject;
 use headwater_remote::AccountInfo;
 
@@ -27,10 +28,12 @@ fn check_limits(plans: &mut [Plan], target: &AccountInfo) {
             (report.consumers as u64, report.stage == Stage::Planned && report.blockers.is_empty());
         streams += u64::from(is_new);
         if let Some(max) = target.max_streams().filter(|max| is_new && streams > *max) {
-            report.blockers.push(format!("the target would have {streams} streams, and its max_streams is {max}"));
+            let streams = counted(streams, "stream");
+            report.blockers.push(format!("the target would have {streams}, and its max_streams is {max}"));
         }
         if let Some(max) = target.max_consumers().filter(|max| consumers > *max) {
-            report.blockers.push(format!("it has {consumers} consumers, and the target's max_consumers is {max}"));
+            let consumers = counted(consumers, "consumer");
+            report.blockers.push(format!("it has {consumers}, and the target's max_consumers is {max}"));
         }
     }
 }

@@ -3,10 +3,10 @@
 use headwater_protocol::api::consumer_position::{CreateAtRequest, EXHAUSTED_MAX};
 use headwater_protocol::api::stream_config::Retention;
 use headwater_protocol::copy::Message;
+use headwater_protocol::count::counted;
 use headwater_protocol::subject;
 
 use super::plan::Plan;
-use crate::cli::terminal::counted;
 
 /// Counts the messages that promotion will remove.
 #[derive(Default)]

@@ -10,13 +10,13 @@ use headwater_protocol::api::stream_config::{
 };
 use headwater_protocol::api::stream_rules::{Context, validate_stream_config, validate_stream_update};
 use headwater_protocol::copy::IMPORT_API;
+use headwater_protocol::count::counted;
 use headwater_remote::StreamInfo;
 use ring::digest::{SHA256, digest};
 use serde::Deserialize;
 
 use super::consumers::Consumer;
 use super::report::{Report, Stage};
-use crate::cli::terminal::counted;
 
 /// Metadata of a copy: the incarnation of its origin.
 const META_ORIGIN: &str = "_nats.headwater.migrated_from";
@@ -195,8 +195,8 @@ impl Plan {
             let (name, position) = (&consumer.name, consumer.position());
             if position.stream_seq < consumer.delivered.stream_seq && self.config.retention != Retention::WorkQueue {
                 notes.push(format!(
-                    "consumer {name} has {} unacknowledged messages, so all of {} to {} are delivered again",
-                    consumer.num_ack_pending,
+                    "consumer {name} has {}, so all of {} to {} are delivered again",
+                    counted(consumer.num_ack_pending, "unacknowledged message"),
                     position.stream_seq + 1,
                     consumer.delivered.stream_seq
                 ));

@@ -1,8 +1,7 @@
 //! Progress on stderr: bars on a terminal, and a line for each step elsewhere.
 
+use headwater_protocol::count::counted;
 use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
-
-use crate::cli::terminal::counted;
 
 #[derive(Clone, Default)]
 pub(super) struct Progress(MultiProgress);

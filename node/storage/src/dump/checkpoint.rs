@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use headwater_core::catalog::Catalog;
+use headwater_core::counted;
 use headwater_core::stream::StreamState;
 
 use super::{Page, chain};
@@ -49,10 +50,10 @@ fn stream_image(len: usize, state: &StreamState, page: &mut Page) {
     let removed = if state.is_removed() { ", removed" } else { "" };
     page.line(&format!("  image {len} bytes: {name} generation {}{removed}", state.generation()));
     page.line(&format!(
-        "    seq {}..={}, {} messages of {} bytes, {} deleted between",
+        "    seq {}..={}, {} of {} bytes, {} deleted between",
         state.first_seq(),
         state.last_seq(),
-        state.messages(),
+        counted(state.messages(), "message"),
         state.bytes(),
         state.deleted().len(),
     ));

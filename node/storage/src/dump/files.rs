@@ -4,6 +4,7 @@ use std::fmt::Write as _;
 use std::path::Path;
 
 use bytes::Bytes;
+use headwater_core::counted;
 use headwater_core::crc::crc32c;
 use headwater_core::frame::{Frame, FrameKind};
 use headwater_core::ids::StreamId;
@@ -72,11 +73,11 @@ pub(super) fn block_index(path: &Path, bytes: &[u8], page: &mut Page) {
     };
     let (stream, block) = index.block();
     page.line(&format!(
-        "  of {} bytes of block {block} of stream {stream}: {} messages in {} frames, {} subjects",
+        "  of {} bytes of block {block} of stream {stream}: {} in {}, {}",
         index.valid_bytes(),
-        index.message_count(),
-        index.frames().len(),
-        index.subject_count()
+        counted(index.message_count(), "message"),
+        counted(index.frames().len(), "frame"),
+        counted(index.subject_count(), "subject")
     ));
     let named = path.file_name().and_then(|name| format::parse_index_name(&name.to_string_lossy()));
     if named.is_some_and(|named| named.get() != block) {
@@ -115,7 +116,7 @@ pub(super) fn mark(bytes: &[u8], page: &mut Page) {
     let (term, index, persisted) = (u64_at(bytes, 8), u64_at(bytes, 16), u64_at(bytes, 24));
     let from_log = match index.saturating_sub(persisted) {
         0 => String::new(),
-        entries => format!(", async: needs {entries} entries of the Raft log"),
+        entries => format!(", async: needs {} of the Raft log", counted(entries, "entry")),
     };
     page.line(&format!("  state at {index}@{term}, digest {:016x}", u64_at(bytes, 32)));
     page.line(&format!("  persisted {persisted} when taken{from_log}"));
@@ -144,8 +145,9 @@ pub(super) fn losses(path: &Path, bytes: &[u8], page: &mut Page) {
         Ok(losses) => {
             for Loss { kind, first, last, messages, since, why, accepted } in losses.iter() {
                 let accepted = if *accepted { ", accepted" } else { "" };
+                let messages = counted(messages, "message");
                 page.line(&format!(
-                    "  {kind:?} since {since}{accepted}, sequences {first}..={last}, {messages} messages: {why}"
+                    "  {kind:?} since {since}{accepted}, sequences {first}..={last}, {messages}: {why}"
                 ));
             }
         }

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use headwater_core::counted;
 use headwater_core::ids::LogPosition;
 
 use super::{Page, chain};
@@ -27,7 +28,7 @@ pub(super) fn summary(disk: &dyn Disk, dir: &Path, page: &mut Page) {
             format!("DAMAGED: {damage}")
         }
     };
-    page.line(&format!("log of {} segments, end {end}", scan.segments.len()));
+    page.line(&format!("log of {}, end {end}", counted(scan.segments.len(), "segment")));
     for group in scan.groups {
         let position = |position: Option<LogPosition>| {
             position.map_or("-".to_owned(), |position| format!("{}@{}", position.index, position.term))
@@ -65,13 +66,14 @@ pub(super) fn segment(bytes: &[u8], page: &mut Page) {
     let later = look_behind(bytes, header.salt, walked.end, &mut synced);
     let at = walked.end;
     let what = walked.bad.map(|(expected, found)| format!("expected crc {expected:08x}, found {found:08x}"));
+    let following = || format!("followed by {}", counted(later, "whole record"));
     if at < synced {
         let what = what.unwrap_or_else(|| "no record".to_owned());
-        page.damage(&format!("at {at}: {what}; synced up to {synced}, {later} whole records follow"));
+        page.damage(&format!("at {at}: {what}; synced up to {synced}, {}", following()));
     } else if let Some(what) = what {
         page.line(&format!("  {at:>10} BAD record: {what}; the WAL as a whole says whether it is torn or damaged"));
     } else if later > 0 {
-        page.line(&format!("  {at:>10} no record; {later} whole records follow"));
+        page.line(&format!("  {at:>10} no record; {}", following()));
     } else {
         page.line(&format!("  {at:>10} nothing more"));
     }

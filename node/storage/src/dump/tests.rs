@@ -288,7 +288,7 @@ fn an_index_of_a_block_is_told_in_a_line() {
     let extent = BlockExtent { block: BlockNumber::FIRST, valid_bytes: 4917 };
     index::build(&disk, Path::new("/store/streams/7/blocks"), StreamId::new(7), extent).unwrap();
     let index = bytes_of(&disk, path);
-    let line = "  of 4917 bytes of block 1 of stream 7: 2 messages in 2 frames, 1 subjects\n";
+    let line = "  of 4917 bytes of block 1 of stream 7: 2 messages in 2 frames, 1 subject\n";
     assert!(text(&disk, "/store").contains(line), "{}", text(&disk, "/store"));
     put(&disk, path, &index[..20]);
     let torn = inspect(&disk, Path::new("/store")).unwrap();

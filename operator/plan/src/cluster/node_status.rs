@@ -144,7 +144,7 @@ fn judge(answers: &[NodeAnswer], token: Result<(), &TokenProblem>) -> Verdict {
         ready: (
             ConditionStatus::True,
             ClusterReason::Available.as_str(),
-            format!("all of {} nodes answer", answers.len()),
+            format!("{} of {0} nodes answer", answers.len()),
         ),
         reconciling,
         stalled: None,

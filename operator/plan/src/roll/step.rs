@@ -3,6 +3,7 @@
 use std::fmt;
 
 use headwater_crds::ReplicaPhase;
+use headwater_protocol::count::counted;
 
 use super::operation::Operation;
 
@@ -251,7 +252,8 @@ impl fmt::Display for RollWait {
             Self::Paused => f.write_str("the roll is paused by spec.rollout.paused"),
             Self::Manual { pod, leads } => write!(
                 f,
-                "{pod} leads {leads} groups, and rollout.strategy Manual leaves it to you to transfer leadership: kubectl headwater transfer-leader --from {pod}"
+                "{pod} leads {}, and rollout.strategy Manual leaves it to you to transfer leadership: kubectl headwater transfer-leader --from {pod}",
+                counted(leads, "group")
             ),
             Self::Busy { why } => f.write_str(why),
             Self::PodCount { have, want } => write!(f, "there are {have} of {want} pods"),
