@@ -1,6 +1,8 @@
 """The files and variables of `headwater node`, as people write them."""
 
+import os
 import ssl
+from pathlib import Path
 
 from launch import Case, change, page
 from world import Authority, eventually
@@ -43,6 +45,20 @@ class Settings(Case):
         self.assertEqual([page("/v1/config")[key] for key in ("max_payload", "min_free_space")], [8 << 20, 1 << 20])
         self.assertEqual([change(token) for token in ("#", "# Admin", "token")], [403, 403, 200])
         self.assertTrue((self.directory / "home/data").is_dir())
+
+    def test_every_command_expands_a_tilde(self):
+        self.write("home/token", "token")
+        self.start("-js -a 127.0.0.1 -m 8222 -sd ~/data", HEADWATER_ADMIN_TOKEN_FILE="~/token").until()
+        token = "--url=http://127.0.0.1:8222 --admin-token-file=~/token"
+        self.write("home/s.yaml", (Path(__file__).parents[2] / "examples/orders.yaml").read_text())
+        self.assertEqual(self.finish("dev --dry-run --file=~/s.yaml")[0], 0)
+        for command in (f"nodes {token}", f"recovery {token}"):
+            code, output = self.finish(command)
+            self.assertEqual(code, 0, (command, output))
+        self.finish(f"backup create {token} --storage=~/backups --result-file=~/result")
+        self.assertLessEqual({"backups", "result"}, set(os.listdir(self.directory / "home")))
+        self.assertIn("give the full path", self.finish("dev --dry-run --dir=~other/d")[1])
+        self.assertFalse((self.directory / "~").exists())
 
     def test_a_comment_is_no_secret_and_a_byte_order_mark_no_part_of_one(self):
         def node(n, text):

@@ -11,10 +11,11 @@ use futures::{StreamExt as _, TryStreamExt as _};
 use headwater_admin_client::without_login;
 use headwater_credentials::auth_file::{self, Password, Proof};
 use headwater_credentials::tls_files;
+use headwater_protocol::count::counted;
 use serde_json::{Value, json};
 
 use super::advice;
-use super::terminal::counted;
+use super::home;
 
 /// How long a connection, and any answer, may take.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -46,10 +47,10 @@ pub(crate) struct CheckArgs {
     msgs: u32,
     /// Credentials in the format of the node's --auth-file; uses its token or first user that has a plain password
     /// and no permissions
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", value_parser = home::path())]
     auth_file: Option<PathBuf>,
     /// Connect with TLS, using ca.crt from this directory, and tls.crt and tls.key for mutual TLS
-    #[arg(long, value_name = "DIR")]
+    #[arg(long, value_name = "DIR", value_parser = home::path())]
     tls_dir: Option<PathBuf>,
     /// Begin with the TLS handshake, for nodes with --tls-handshake-first
     #[arg(long)]

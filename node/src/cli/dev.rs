@@ -11,12 +11,13 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, anyhow, bail};
 use headwater_manifest::Sources;
+use headwater_protocol::count::counted;
 
 use self::keeper::Keeper;
 use self::manifests::{ManifestFiles, Manifests};
+use super::home;
 use super::local::LocalCluster;
 use crate::cli::planner::{AdminClient, Fleet, Member, Reconciler};
-use crate::cli::terminal::counted;
 
 /// How often manifests are compared and children looked after.
 const PACE: Duration = Duration::from_millis(500);
@@ -44,12 +45,12 @@ pub(crate) struct DevArgs {
     #[arg(long, default_value_t = 4222, value_parser = clap::value_parser!(u16).range(1..=61_000))]
     port: u16,
     /// Data directory [default: headwater/dev in the user's data directory]
-    #[arg(long, value_name = "DIR")]
+    #[arg(long, value_name = "DIR", value_parser = home::path())]
     dir: Option<PathBuf>,
     /// File or directory of Stream, Consumer, KeyValue and ObjectStore manifests, reloaded on change, or `-` for
     /// standard input; repeatable. While any manifest is invalid, none is applied: the cluster does not start or, if it
     /// is running, keeps its streams unchanged
-    #[arg(short, long = "file", alias = "filename", value_name = "FILE", num_args = 1..)]
+    #[arg(short, long = "file", alias = "filename", value_name = "FILE", num_args = 1.., value_parser = home::path())]
     file: Vec<PathBuf>,
     /// Also read the subdirectories of a directory
     #[arg(short = 'R', long, requires = "file")]

@@ -6,11 +6,14 @@ use std::process::ExitCode;
 use headwater_storage::dump::Section;
 use serde_json::{Value, json};
 
+use super::home;
+
 /// Arguments of `headwater inspect`.
 #[derive(clap::Args)]
 #[command(after_help = "Exit code: 0 if nothing is damaged, 1 if something is, 2 if there is nothing to show.")]
 pub(crate) struct InspectArgs {
     /// A node's data directory, or a directory or file inside it
+    #[arg(value_parser = home::path())]
     path: PathBuf,
     /// Print the result as JSON
     #[arg(long)]

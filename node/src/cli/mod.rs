@@ -9,6 +9,7 @@ pub(crate) mod check;
 pub(crate) mod completions;
 pub(crate) mod demo;
 pub(crate) mod dev;
+mod home;
 pub(crate) mod inspect;
 pub(crate) mod local;
 mod log_file;

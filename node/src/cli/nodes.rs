@@ -6,10 +6,11 @@ use std::time::Duration;
 use anyhow::Context as _;
 use headwater_admin::table::Table;
 use headwater_plan::wire::{CatalogueRole, FenceRequest, MemoryReport, NodeMemory, NodeState, NodesReport};
+use headwater_protocol::count::counted;
 
+use super::home;
 use super::recover::read_token;
 use super::recovery::base_url;
-use super::terminal::counted;
 use crate::cli::planner::{AdminClient, ClientError};
 
 /// How long a fence is waited for that another planner holds for a step.
@@ -33,7 +34,7 @@ pub(crate) struct NodesArgs {
     #[arg(long, value_name = "URL", default_value = "http://127.0.0.1:8222", global = true)]
     url: String,
     /// File containing the admin token
-    #[arg(long, value_name = "FILE", global = true)]
+    #[arg(long, value_name = "FILE", global = true, value_parser = home::text())]
     admin_token_file: Option<String>,
     /// Print JSON
     #[arg(long, global = true)]

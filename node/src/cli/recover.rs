@@ -8,6 +8,7 @@ use headwater_admin::table::escape;
 use headwater_plan::wire::{GroupRecover, GroupRecovered};
 use serde_json::json;
 
+use super::home;
 use super::recovery::{base_url, look, members};
 use crate::cli::planner::{AdminClient, AdminToken, ClientError};
 
@@ -47,7 +48,7 @@ pub(crate) struct RecoverArgs {
     #[arg(long, value_name = "URL", default_value = "http://127.0.0.1:8222")]
     url: String,
     /// File containing the admin token
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", value_parser = home::text())]
     admin_token_file: Option<String>,
     /// Print JSON: one line per group
     #[arg(long)]

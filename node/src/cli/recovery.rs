@@ -16,6 +16,7 @@ use headwater_crds::{ReplicaPhase, ReplicaRole};
 use headwater_plan::wire::{DetailedReport, Durability, GroupReport, RecoveryReport, Snapshot};
 use serde_json::json;
 
+use super::home;
 use crate::cli::planner::{AdminClient, Member};
 use crate::cli::recover::read_token;
 
@@ -31,7 +32,7 @@ pub(crate) struct RecoveryArgs {
     #[arg(long, value_name = "URL", default_value = "http://127.0.0.1:8222")]
     url: Vec<String>,
     /// File containing the admin token, for nodes with --admin-token-for-reads
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", value_parser = home::text())]
     admin_token_file: Option<String>,
     /// Refresh every second
     #[arg(long)]

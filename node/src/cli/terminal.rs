@@ -42,12 +42,6 @@ pub(crate) fn write_raw(text: &str) -> bool {
     false
 }
 
-/// A number with its noun, such as "1 stream" or "2 streams".
-pub(crate) fn counted(count: impl std::fmt::Display, noun: &str) -> String {
-    let count = count.to_string();
-    format!("{count} {noun}{}", if count == "1" { "" } else { "s" })
-}
-
 /// Turns success into failure if output was lost, as on a full disk.
 pub(crate) fn exit_code(code: ExitCode) -> ExitCode {
     if code == ExitCode::SUCCESS && OUTPUT_FAILED.load(Ordering::Relaxed) { ExitCode::FAILURE } else { code }

@@ -1,7 +1,7 @@
 //! Merges the configuration file with the flags.
 
 use std::io::Read as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use headwater_credentials::credential_file;
 
@@ -17,7 +17,7 @@ const FILE_BYTES_MAX: u64 = 16 << 20;
 pub fn load(args: NodeArgs) -> Result<NodeConfig, Vec<String>> {
     let File { settings, mut problems, bad } = args.config.as_deref().map(from_file).unwrap_or_default();
     let mut args = overlay(args, settings);
-    expand_home(&mut args, &mut problems);
+    expand_homes(&mut args, &mut problems);
     // A member that has lost part of its settings must not start a cluster of its own.
     let is_member = args
         .fields()
@@ -125,16 +125,27 @@ pub(super) fn read_text(path: &Path) -> Result<String, String> {
     credential_file::decode(&bytes).map_err(|why| why.to_string())
 }
 
-/// No shell expands `~` in a file, in a variable or after `=`.
-pub(super) fn expand_home(args: &mut NodeArgs, problems: &mut Vec<String>) {
+/// Replaces a leading `~`. No shell does that in a file, in a variable or after `=`.
+///
+/// # Errors
+/// If it names another user, or there is no home directory.
+pub fn expand_home(path: PathBuf) -> Result<PathBuf, &'static str> {
+    // Release 0.1.0 took the path literally, and may have left a store there.
+    if !path.as_os_str().as_encoded_bytes().starts_with(b"~") || path.exists() {
+        return Ok(path);
+    }
+    match (std::env::home_dir(), path.strip_prefix("~")) {
+        (Some(home), Ok(rest)) => Ok(home.join(rest)),
+        _ => Err("cannot expand ~; give the full path"),
+    }
+}
+
+pub(super) fn expand_homes(args: &mut NodeArgs, problems: &mut Vec<String>) {
     for (key, field) in args.fields().into_iter().filter(|(key, _)| key.ends_with("-dir") || key.ends_with("-file")) {
-        // Release 0.1.0 took the path literally, and may have left a store there.
-        let Some(path) = field.as_mut().filter(|path| path.starts_with('~') && !Path::new(path).exists()) else {
-            continue;
-        };
-        match (std::env::home_dir(), Path::new(path).strip_prefix("~")) {
-            (Some(home), Ok(rest)) => *path = home.join(rest).display().to_string(),
-            _ => problems.push(format!("--{key} {path:?}: cannot expand ~; give the full path")),
+        let Some(path) = field else { continue };
+        match expand_home(path.as_str().into()) {
+            Ok(expanded) => *path = expanded.display().to_string(),
+            Err(why) => problems.push(format!("--{key} {path:?}: {why}")),
         }
     }
 }

@@ -30,7 +30,7 @@ use headwater_transport::ClusterSecret;
 
 pub(crate) use self::admin_tokens::AdminTokens;
 pub use self::args::NodeArgs;
-pub use self::file::load;
+pub use self::file::{expand_home, load};
 pub(crate) use self::http::HttpSettings;
 pub(crate) use self::peer_tls::PeerTlsSettings;
 pub(crate) use self::routes::Routes;

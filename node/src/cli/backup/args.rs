@@ -7,6 +7,8 @@ use std::time::Duration;
 use headwater_backup::{BackupId, StreamName};
 use headwater_protocol::rfc3339::ApiTime;
 
+use crate::cli::home;
+
 #[derive(clap::Args)]
 #[command(after_help = "S3 keys come from AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and, if set, AWS_SESSION_TOKEN. \
 Exit code: 0 on success, 1 if a retry may succeed, 3 if it will not.")]
@@ -17,7 +19,7 @@ pub(crate) struct BackupArgs {
     #[arg(long, global = true)]
     pub(super) json: bool,
     /// Also write that JSON to this file
-    #[arg(long, value_name = "FILE", global = true)]
+    #[arg(long, value_name = "FILE", global = true, value_parser = home::path())]
     pub(super) result_file: Option<PathBuf>,
 }
 
@@ -53,7 +55,7 @@ pub(super) enum Verb {
 #[derive(clap::Args)]
 pub(super) struct StorageArgs {
     /// A directory, `file:///directory` or `s3://bucket/prefix`
-    #[arg(long, value_name = "URL")]
+    #[arg(long, value_name = "URL", value_parser = home::text())]
     pub(super) storage: String,
     /// URL of an S3-compatible service other than AWS
     #[arg(long, value_name = "URL", env = "AWS_ENDPOINT_URL", hide_env_values = true)]
@@ -62,7 +64,7 @@ pub(super) struct StorageArgs {
     #[arg(long, value_name = "REGION", env = "AWS_REGION", default_value = "us-east-1")]
     pub(super) s3_region: String,
     /// PEM file with further CAs to trust for S3
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", value_parser = home::path())]
     pub(super) s3_ca_file: Option<PathBuf>,
     /// How long to retry a failed S3 request, at most 3m
     #[arg(long, value_name = "DURATION", default_value = "1m", value_parser = retry_time)]
@@ -75,7 +77,7 @@ pub(super) struct ClusterArgs {
     #[arg(long, default_value = "http://127.0.0.1:8222")]
     pub(super) url: String,
     /// File containing the admin token
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", value_parser = home::text())]
     pub(super) admin_token_file: Option<String>,
     /// Include this stream, as ACCOUNT/NAME outside $G; repeatable [default: all streams]
     #[arg(long, value_name = "NAME")]

@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use headwater_remote::{Endpoint, Settings};
 
+use crate::cli::home;
+
 /// Arguments of `headwater migrate`.
 #[derive(clap::Args)]
 #[command(after_help = "Copies messages while the source is in use; run it again to continue. Then stop the source's \
@@ -39,22 +41,22 @@ pub(crate) struct MigrateArgs {
     #[arg(long)]
     pub(super) json: bool,
     /// NATS credentials file (JWT and seed) for the source
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", value_parser = home::path())]
     from_creds: Option<PathBuf>,
     /// File with an nkey seed for the source
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", value_parser = home::path())]
     from_nkey: Option<PathBuf>,
     /// Connect to the source with TLS, using ca.crt from this directory, and tls.crt and tls.key for mutual TLS
-    #[arg(long, value_name = "DIR")]
+    #[arg(long, value_name = "DIR", value_parser = home::path())]
     from_tls_dir: Option<PathBuf>,
     /// Begin with the TLS handshake at the source
     #[arg(long)]
     from_tls_first: bool,
     /// File with an nkey seed for the target
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", value_parser = home::path())]
     to_nkey: Option<PathBuf>,
     /// As --from-tls-dir, for the target
-    #[arg(long, value_name = "DIR")]
+    #[arg(long, value_name = "DIR", value_parser = home::path())]
     to_tls_dir: Option<PathBuf>,
     /// Begin with the TLS handshake at the target
     #[arg(long)]

@@ -9,14 +9,14 @@ use headwater_storage::disk::real_disk;
 use headwater_storage::hard_state::HardState;
 
 use crate::config::NodeArgs;
-use crate::config::file::{DEFAULT_NAME, expand_home};
+use crate::config::file::{DEFAULT_NAME, expand_homes};
 
 const ANY_HOST: &str = "0.0.0.0";
 const UNUSED: &str = "127.0.0.1:0";
 
 /// Returns the store's directory if no later start could find it.
 pub(super) fn fill(args: &mut NodeArgs, settings: &Settings, report: &mut Report) -> Option<PathBuf> {
-    expand_home(args, &mut report.errors);
+    expand_homes(args, &mut report.errors);
     let port_of = |name| settings.parsed::<i32>(name).map(|port| port.max(0));
     let (host, port) = (settings.text("host").unwrap_or(ANY_HOST), port_of("port").unwrap_or(4222));
     if args.listen.is_none() || settings.get("host").or(settings.get("port")).is_some() {
