@@ -142,14 +142,19 @@ class Format(Case):
             ('jetstream { sync: always\nsync_interval: "1s" }', "sync: replaced by n.conf:2: sync_interval"),
             ("syslog: true\ndebug: $syslog", "syslog: is used only as a variable"),
             ("jetstream { DOMAIN: hub, store_dir: $DOMAIN }", "DOMAIN: is used only as a variable"),
-            ('authorization { permissions { pub: x }, user: a, password: "p" }', "permissions: has no effect"),
+            ('authorization { permissions { pub: x }, user: a, password: "p" }', "permissions: these permissions have no"),
         ]:
             self.write("n.conf", text)
             code, output = self.finish("-t -c n.conf")
             self.assertTrue(code == 0 and f"warning: n.conf:1: {warning}" in output, (text, output))
 
+    def test_a_setting_of_nats_server_is_not_called_a_misspelling(self):
+        self.write("n.conf", "cluster { port: 6222, pool_size: 3 }")
+        code, output = self.finish("-t -c n.conf")
+        self.assertTrue(code == 1 and "n.conf:1: pool_size: this setting of nats-server is not" in output, output)
+
     def test_flags_equal_values_and_plain_variables_get_no_warning(self):
-        self.write("n.conf", "MY_PORT = 1\nlisten: $MY_PORT, port: 1\njetstream { store_dir: a }")
+        self.write("n.conf", "my_port = 1\nlisten: $my_port, port: 1\njetstream { store_dir: a }")
         code, output = self.finish("-t -c n.conf -p 2 -sd b")
         self.assertTrue(code == 0 and "warning" not in output, output)
 

@@ -48,7 +48,11 @@ class Settings(Case):
 
     def test_every_command_expands_a_tilde(self):
         self.write("home/token", "token")
-        self.start("-js -a 127.0.0.1 -m 8222 -sd ~/data", HEADWATER_ADMIN_TOKEN_FILE="~/token").until()
+        self.write("home/n.toml", "bogus = 1")
+        self.assertIn("bogus: unknown key", self.finish("node --config=~/n.toml")[1])
+        self.write("home/n.conf", 'host: 127.0.0.1, http_port: 8222, store_dir: "~/data", log_file: "~/log"')
+        self.start("-c=~/n.conf --pid=~/pid", HEADWATER_ADMIN_TOKEN_FILE="~/token")
+        eventually(lambda: page("/readyz"))
         token = "--url=http://127.0.0.1:8222 --admin-token-file=~/token"
         self.write("home/s.yaml", (Path(__file__).parents[2] / "examples/orders.yaml").read_text())
         self.assertEqual(self.finish("dev --dry-run --file=~/s.yaml")[0], 0)
@@ -56,7 +60,7 @@ class Settings(Case):
             code, output = self.finish(command)
             self.assertEqual(code, 0, (command, output))
         self.finish(f"backup create {token} --storage=~/backups --result-file=~/result")
-        self.assertLessEqual({"backups", "result"}, set(os.listdir(self.directory / "home")))
+        self.assertLessEqual({"backups", "result", "data", "log", "pid"}, set(os.listdir(self.directory / "home")))
         self.assertIn("give the full path", self.finish("dev --dry-run --dir=~other/d")[1])
         self.assertFalse((self.directory / "~").exists())
 

@@ -135,7 +135,14 @@ fn check_usable(
     let algorithms = provider.signature_verification_algorithms.all;
     rustls::client::verify_server_cert_signed_by_trust_anchor(&own, roots, &chain[1..], start, algorithms)
         .and_then(|()| as_client.verify_client_cert(&chain[0], &chain[1..], start).map(drop))
-        .map_err(|why| (CHAIN, format!("must be signed by a CA of the bundle, for both server and client use: {why}")))
+        .map_err(|why| {
+            (
+                CHAIN,
+                format!(
+                    "must be signed by a CA of the bundle, for both server and client use, and be no CA itself: {why}"
+                ),
+            )
+        })
 }
 
 /// When each certificate in a PEM file expires, in seconds since 1970.

@@ -7,7 +7,7 @@ mod report;
 mod settings;
 mod syntax;
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 pub use self::flags::{Action, Flags};
 pub use self::report::{Origin, Report};
@@ -22,12 +22,22 @@ pub trait Sources {
     fn file(&self, path: &Path) -> Result<String, String>;
     /// An environment variable.
     fn variable(&self, name: &str) -> Option<String>;
+    /// A path with its leading `~` replaced.
+    ///
+    /// # Errors
+    /// Why it cannot be.
+    fn expand_home(&self, path: PathBuf) -> Result<PathBuf, &'static str> {
+        Ok(path)
+    }
 }
 
 /// Reads the file that the flags name, and applies the flags over it. After errors, the settings are incomplete.
 pub fn load(flags: &Flags, sources: &dyn Sources) -> (Settings, Report) {
     let mut report = flags.report.clone();
-    let file = flags.config.as_ref().and_then(|path| syntax::parse(path, sources, &mut report));
-    let settings = settings::translate(&[&file.unwrap_or_default(), &flags.entries], &mut report);
+    // A path that cannot be expanded is then reported as missing.
+    let path = flags.config.clone().map(|path| sources.expand_home(path.clone()).unwrap_or(path));
+    let file = path.and_then(|path| syntax::parse(&path, sources, &mut report));
+    let mut settings = settings::translate(&[&file.unwrap_or_default(), &flags.entries], &mut report);
+    settings.expand_homes(sources, &mut report);
     (settings, report)
 }

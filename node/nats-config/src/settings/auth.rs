@@ -115,7 +115,10 @@ impl<'a> Auth<'a> {
     fn apply_defaults(&mut self, first: usize, block: Option<&Entry>, report: &mut Report) {
         let Some(block) = block else { return };
         if first == self.users.len() {
-            report.warn(&block.origin, "has no effect: it applies only to the list of users in its block");
+            report.warn(
+                &block.origin,
+                "these permissions have no effect: they apply only to the list of users in their block",
+            );
         }
         let defaults = permissions::read(block, report);
         let Some(defaults) = report.check(&block.origin, defaults) else { return };

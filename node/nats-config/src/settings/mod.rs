@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 pub(crate) use self::cluster::RouteUrl;
 use self::values::each;
 use crate::syntax::Entry;
-use crate::{Origin, Report};
+use crate::{Origin, Report, Sources};
 
 /// One setting.
 #[derive(Clone)]
@@ -60,6 +60,17 @@ impl Settings {
         let names: BTreeSet<_> = self.values.keys().chain(before.values.keys()).collect();
         let changed = names.into_iter().filter(|name| self.text(name) != before.text(name));
         changed.filter_map(|name| self.get(name).or_else(|| before.get(name))).map(|given| &given.origin)
+    }
+
+    /// Expands the paths that `headwater node` has no flag for. It expands the others itself.
+    pub(crate) fn expand_homes(&mut self, sources: &dyn Sources, report: &mut Report) {
+        for name in ["log-file", "pid-file", "ports-file-dir"] {
+            if let Some(given) = self.values.get_mut(name)
+                && let Some(path) = report.check(&given.origin, sources.expand_home(given.text.as_str().into()))
+            {
+                given.text = path.display().to_string();
+            }
+        }
     }
 
     /// An empty value stands for the default.

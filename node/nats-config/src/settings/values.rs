@@ -8,8 +8,22 @@ use crate::syntax::{Entry, Value};
 /// What to write instead. It never quotes the value.
 pub(super) type Checked<T = ()> = Result<T, &'static str>;
 
-/// The one verdict that is a warning. nats-server has too many keys to tell each from a variable's name.
-const ONLY_A_VARIABLE: &str = "is used only as a variable, and has no effect as a setting";
+/// The one verdict that is a warning: the file may mean the key as a variable alone.
+const ONLY_A_VARIABLE: &str =
+    "is used only as a variable; nats-server's setting of that name is not supported, so rename the variable";
+
+/// Keys of nats-server that tune or extend a feature, and are not in [`UNSUPPORTED`].
+const OTHER_SETTINGS: &str = "account_resolver accounts_resolver allow_insecure_cipher_suites allow_non_tls ca_certs_match cert_match \
+    cert_match_by cert_match_skip_invalid cert_store certs cipher_suites cluster_traffic compress compression \
+    connect_error_reports curve_preferences default_sentinel disable_sublist_cache duplicate_window extension_hint \
+    feature_flags http_base_path info_queue_limit insecure log_max_num log_size_limit logfile_max_num \
+    logfile_size_limit logtime_utc max_buffered_msgs max_buffered_size max_closed_clients max_concurrent_io \
+    max_ha_assets max_leafnodes max_leafs max_outstanding_catchup max_request_batch max_traced_msg_len \
+    meta_compact meta_compact_size meta_compact_sync min_version msg_trace no_fast_producer_stall \
+    no_header_support no_sublist_cache no_sys_acc no_system no_system_account ocsp ocsp_cache pool_size prev_ek \
+    prev_encryption_key prof_block_rate prof_port proxies proxy_protocol reconnect_error_reports remote_syslog \
+    request_queue_limit resolver_pinned_accounts resolver_tls root root_operator root_operators roots \
+    server_metadata strict syslog trace_dest trace_headers write_timeout";
 
 /// Keys of nats-server, and why each is rejected.
 const UNSUPPORTED: &[(&str, &str)] = &[
@@ -114,9 +128,11 @@ impl Entry {
         match UNSUPPORTED.iter().find(|(keys, _)| is_listed(keys)) {
             // A setting that is also used as a variable still asks for its feature.
             Some((_, why)) if !self.is_variable || self.key == self.key.to_ascii_lowercase() => Err(why),
-            None if self.is_variable && self.key == self.key.to_ascii_uppercase() => Ok(()),
-            _ if self.is_variable => Err(ONLY_A_VARIABLE),
-            _ => Err("not supported, misspelled, or a variable that nothing uses; correct or remove it"),
+            Some(_) => Err(ONLY_A_VARIABLE),
+            None if is_listed(OTHER_SETTINGS) && self.is_variable => Err(ONLY_A_VARIABLE),
+            None if is_listed(OTHER_SETTINGS) => Err("this setting of nats-server is not supported; remove it"),
+            None if self.is_variable => Ok(()),
+            None => Err("not supported, misspelled, or a variable that nothing uses; correct or remove it"),
         }
     }
 }

@@ -64,7 +64,7 @@ struct Bad {
 
 fn from_file(path: &Path) -> File {
     let mut file = File::default();
-    let text = read_text(path);
+    let text = expand_home(path.to_owned()).map_err(str::to_owned).and_then(|path| read_text(&path));
     let table = text.and_then(|text| text.parse::<toml::Table>().map_err(|e| locate(&e, &text) + advice(&text)));
     let shown = path.display();
     let table = match table {

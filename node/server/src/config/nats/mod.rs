@@ -5,7 +5,7 @@
 mod defaults;
 mod launch;
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -53,6 +53,10 @@ impl Sources for Host {
 
     fn variable(&self, name: &str) -> Option<String> {
         std::env::var(name).ok()
+    }
+
+    fn expand_home(&self, path: PathBuf) -> Result<PathBuf, &'static str> {
+        super::expand_home(path)
     }
 }
 
