@@ -116,6 +116,7 @@ class Format(Case):
             (guest + " { users: [{user: a}] }\ntls { verify_and_map: on }", "no_auth_user: cannot be combined"),
             (guest + " { users: [{user: a, pass: " + hashed + "}] }", "no_auth_user: this user's password is hashed"),
             (guest + " { user: a, pass: p }", "no_auth_user: needs a list"),
+            ("root_operator: op.jwt", "root_operator: JWT operator mode is not supported"),
             ("accounts { A { jetstream { max_file: 1M } } }", "A: no client can use this account"),
             ("accounts { A { users: [{user: a}], limits { max_conn: -2 } } }", "A: max_connections"),
             ("accounts { A { users: [{user: a}], limits { max_subs: 2, max_conn: $max_subs } } }", "max_subs"),

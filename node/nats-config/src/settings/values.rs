@@ -13,29 +13,35 @@ const ONLY_A_VARIABLE: &str =
     "is used only as a variable; nats-server's setting of that name is not supported, so rename the variable";
 
 /// Keys of nats-server that tune or extend a feature, and are not in [`UNSUPPORTED`].
-const OTHER_SETTINGS: &str = "account_resolver accounts_resolver allow_insecure_cipher_suites allow_non_tls ca_certs_match cert_match \
-    cert_match_by cert_match_skip_invalid cert_store certs cipher_suites cluster_traffic compress compression \
-    connect_error_reports curve_preferences default_sentinel disable_sublist_cache duplicate_window extension_hint \
-    feature_flags http_base_path info_queue_limit insecure log_max_num log_size_limit logfile_max_num \
-    logfile_size_limit logtime_utc max_buffered_msgs max_buffered_size max_closed_clients max_concurrent_io \
-    max_ha_assets max_leafnodes max_leafs max_outstanding_catchup max_request_batch max_traced_msg_len \
-    meta_compact meta_compact_size meta_compact_sync min_version msg_trace no_fast_producer_stall \
-    no_header_support no_sublist_cache no_sys_acc no_system no_system_account ocsp ocsp_cache pool_size prev_ek \
-    prev_encryption_key prof_block_rate prof_port proxies proxy_protocol reconnect_error_reports remote_syslog \
-    request_queue_limit resolver_pinned_accounts resolver_tls root root_operator root_operators roots \
-    server_metadata strict syslog trace_dest trace_headers write_timeout";
+const OTHER_SETTINGS: &str = "\
+    allow_insecure_cipher_suites allow_non_tls ca_certs_match cert_match cert_match_by cert_match_skip_invalid \
+    cert_store certs cipher_suites cluster_traffic compress compression connect_error_reports curve_preferences \
+    disable_sublist_cache duplicate_window extension_hint feature_flags http_base_path info_queue_limit insecure \
+    log_max_num log_size_limit logfile_max_num logfile_size_limit logtime_utc max_buffered_msgs max_buffered_size \
+    max_closed_clients max_concurrent_io max_ha_assets max_leafnodes max_leafs max_outstanding_catchup \
+    max_request_batch max_traced_msg_len meta_compact meta_compact_size meta_compact_sync min_version msg_trace \
+    no_fast_producer_stall no_header_support no_sublist_cache no_sys_acc no_system no_system_account ocsp \
+    ocsp_cache pool_size prof_block_rate prof_port proxies proxy_protocol reconnect_error_reports remote_syslog \
+    request_queue_limit server_metadata strict syslog trace_dest trace_headers write_timeout";
 
 /// Keys of nats-server, and why each is rejected.
 const UNSUPPORTED: &[(&str, &str)] = &[
     ("leaf leafnodes", "leaf nodes are not supported"),
     ("gateway", "gateways are not supported"),
     ("websocket ws mqtt", "WebSocket and MQTT are not supported"),
-    ("operator operators resolver resolver_preload trusted trusted_keys", "JWT operator mode is not supported"),
+    (
+        "operator operators root roots root_operator root_operators trusted trusted_keys default_sentinel resolver \
+         account_resolver accounts_resolver resolver_preload resolver_pinned_accounts resolver_tls",
+        "JWT operator mode is not supported",
+    ),
     ("auth_callout auth_hook", "auth callout is not supported"),
     ("exports imports", "exports and imports between accounts are not supported"),
     ("mappings maps", "subject mappings are not supported; a stream can have a subject transform"),
     ("domain default_js_domain", "JetStream domains are not supported"),
-    ("key ek encryption_key prev_key cipher tpm", "encryption at rest is not supported; encrypt the volume"),
+    (
+        "key ek encryption_key prev_key prev_ek prev_encryption_key cipher tpm",
+        "encryption at rest is not supported; encrypt the volume",
+    ),
     ("lame_duck_duration lame_duck_grace_period", "not supported; remove it: a node always stops gracefully"),
     ("connect_retries connect_backoff", "not supported; remove it: routes are retried forever"),
     ("unique_tag", "not supported; replicas spread over the values of HEADWATER_TOPOLOGY_ZONE"),
