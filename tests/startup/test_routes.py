@@ -21,10 +21,10 @@ def cluster_id(node):
 
 
 class Routes(Case):
-    def node(self, number, routes, more="", login=""):
+    def node(self, number, routes, more="", login="", **variables):
         urls = ",".join(f"nats-route://{login}localhost:622{to}" for to in routes)
         cluster = f"--cluster_name C --cluster nats://{login}0.0.0.0:622{number} --routes={urls}"
-        return self.start(f"-js -sd d{number} -p 422{number} -m 822{number} {cluster} {more}")
+        return self.start(f"-js -sd d{number} -p 422{number} -m 822{number} {cluster} {more}", **variables)
 
     def formed(self, count=3):
         """The id that all nodes have, once each can publish to a replicated stream."""
@@ -53,6 +53,15 @@ class Routes(Case):
         stranger.kill()
         self.node(3, "12", login="u:p@")
         self.formed()
+
+    def test_a_healthy_node_has_joined_its_cluster(self):
+        # Slow fsyncs lengthen the time between the catalog's first election and a node's registration.
+        self.write("faults", "sync wal/ delay 300")
+        for node in (1, 2, 3):
+            self.node(node, (1, 2, 3), HEADWATER_DISK_FAULTS="faults")
+        eventually(lambda: page("/healthz", 8221))
+        registered = [node["name"] for node in page("/v1/nodes", 8221)["nodes"]]
+        self.assertIn(page("/varz", 8221)["server_name"], registered)
 
     def test_a_seed_that_loses_its_store_joins_again(self):
         seed = self.node(3, "3")

@@ -1,4 +1,4 @@
-//! What a node's clients can reach through it, for `/readyz`.
+//! What a node's clients can reach through it, for the probes.
 
 use std::time::Duration;
 
