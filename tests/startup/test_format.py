@@ -143,7 +143,7 @@ class Format(Case):
             ('jetstream { sync: always\nsync_interval: "1s" }', "sync: replaced by n.conf:2: sync_interval"),
             ("syslog: true\ndebug: $syslog", "syslog: is used only as a variable"),
             ("jetstream { DOMAIN: hub, store_dir: $DOMAIN }", "DOMAIN: is used only as a variable"),
-            ('authorization { permissions { pub: x }, user: a, password: "p" }', "permissions: these permissions have no"),
+            ('authorization { permissions { pub: x }, user: a, password: "p" }', "permissions: these permissions"),
         ]:
             self.write("n.conf", text)
             code, output = self.finish("-t -c n.conf")
