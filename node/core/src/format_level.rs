@@ -19,8 +19,10 @@ impl FormatLevel {
     /// Streams and consumers may use the features that level 2 rejects: push delivery, retention by consumers, TTLs,
     /// counters, schedules and the others in `docs/formats/README.md`.
     pub const STREAM_FEATURES: Self = Self(3);
+    /// Entries may follow the rules that `docs/formats/README.md` lists for this level.
+    pub const FOUR: Self = Self(4);
     /// The highest that this build reads.
-    pub const NEWEST: Self = Self::STREAM_FEATURES;
+    pub const NEWEST: Self = Self::FOUR;
 
     /// Wraps a number, as a file, a peer or a person has it.
     pub const fn new(raw: u16) -> Self {
