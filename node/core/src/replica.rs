@@ -4,6 +4,8 @@ pub mod ack_gate;
 pub mod leader_lease;
 pub mod lifecycle;
 pub mod overload;
+#[doc(hidden)]
+pub mod weakest_mode;
 
 use crate::durability::{Durability, SyncMode};
 

@@ -106,7 +106,7 @@ impl Driver {
             spec,
             env,
         });
-        driver.turn(Machine::adopt_settings);
+        driver.turn(|machine, fx| machine.start(file.weakest, fx));
         driver
     }
 

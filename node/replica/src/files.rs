@@ -8,6 +8,7 @@ pub mod log_check;
 pub(crate) mod outgoing;
 mod regroup;
 pub(crate) mod snapshot;
+pub(crate) mod stale_mode;
 
 use std::io;
 use std::path::PathBuf;

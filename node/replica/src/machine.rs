@@ -26,11 +26,13 @@ mod tick;
 use std::sync::Arc;
 use std::time::Duration;
 
+use headwater_core::durability::SyncMode;
 use headwater_core::ids::{LogIndex, RaftNodeId, StreamSeq};
 use headwater_core::memory::{Charge, GroupBudget, Pool, raft_group_reserve};
 use headwater_core::read_lease::ReadLease;
 use headwater_core::replica::ack_gate::{AckGate, StoreProgress};
 use headwater_core::replica::lifecycle::Lifecycle;
+use headwater_core::replica::weakest_mode::WeakestMode;
 use headwater_core::stream::{StreamState, StreamView};
 use headwater_raft::{Members, SnapshotHead};
 use headwater_storage::blocks::StreamStore;
@@ -40,7 +42,6 @@ use self::cold_reads::ColdReads;
 pub(crate) use self::cold_reads::Publisher;
 pub(crate) use self::consumers::OpsBatch;
 pub use self::copies::Receipt;
-use self::durability::WeakModes;
 pub(crate) use self::effect::{Advisory, Effect, Effects};
 use self::flush::FlushState;
 pub(crate) use self::flush::{FileUse, FlushFacts, Job};
@@ -69,7 +70,7 @@ pub(crate) struct Machine {
     reserve: Option<(Charge, Duration)>,
     reserve_updated: Instant,
     cold_reads: ColdReads,
-    weak_modes: WeakModes,
+    weakest_mode: WeakestMode,
     health: Health,
     allows_direct: bool,
     pub(crate) slices: Slices,
@@ -113,7 +114,7 @@ impl<'a> View<'a> {
 }
 
 impl Machine {
-    /// A running follower. Its first turn must be [`adopt_settings`](Self::adopt_settings).
+    /// A running follower. Its first turn must be [`start`](Self::start).
     pub(crate) fn new(
         spec: Arc<ReplicaSpec>,
         loaded: Loaded,
@@ -136,7 +137,7 @@ impl Machine {
             gate: AckGate::default(),
             budget: GroupBudget::new(Arc::clone(unflushed.budget())),
             flush: FlushState::new(head, is_installed, unflushed, now),
-            weak_modes: WeakModes::NONE,
+            weakest_mode: WeakestMode::new(SyncMode::Always),
             health,
             cold_reads: ColdReads::default(),
             allows_direct: false,

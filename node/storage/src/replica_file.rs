@@ -27,7 +27,7 @@ const PREFIX: &str = "headwater-replica 1 ";
 pub struct ReplicaFile {
     /// The member of the stream's group that the log and the files belong to.
     pub raft_id: RaftNodeId,
-    /// The weakest mode that anything was confirmed by since the last orderly stop.
+    /// The weakest mode that an entry was acknowledged in that may not be synced yet.
     pub weakest: SyncMode,
     /// The start of the node, by its boot epoch, in which it was looked at last whether a stop before it has cost this
     /// replica anything; 0 is none.

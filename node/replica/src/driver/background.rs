@@ -3,12 +3,14 @@
 use std::sync::Arc;
 
 use headwater_core::durability::SyncMode;
+use headwater_core::replica::lifecycle::Failure;
 use headwater_storage::replica_file::ReplicaFile;
 use headwater_storage::{FileError, loss_file};
 use parking_lot::Mutex;
+use tokio::sync::oneshot;
 
 use super::Driver;
-use crate::machine::FileUse;
+use crate::machine::{FileUse, Machine};
 use crate::no_sync_mutex::NoSyncMutex;
 
 pub(super) struct SideFiles {
@@ -51,26 +53,57 @@ impl Driver {
         saved.is_ok()
     }
 
-    pub(super) fn record_weak_mode(self: &Arc<Self>, mode: SyncMode, in_use: FileUse) {
+    /// The entry that allows the mode is synced first, so that the log explains every weak mode in the file.
+    pub(super) fn record_weak_mode(self: &Arc<Self>, mode: SyncMode, machine: &Machine) {
+        let (this, in_use) = (Arc::clone(self), machine.flush().use_files());
+        let grant = machine.log().has_peers().then(|| machine.applied());
+        self.spawn(async move {
+            if let Some(grant) = grant {
+                let (done, synced) = oneshot::channel();
+                this.env.wal.sync_barrier(this.spec.group, grant, Box::new(move |result| drop(done.send(result))));
+                // A node whose WAL has failed stops.
+                let Ok(Ok(())) = synced.await else { return };
+            }
+            this.in_background(in_use, move |this| this.write_weak_mode(mode));
+        });
+    }
+
+    fn write_weak_mode(self: &Arc<Self>, mode: SyncMode) {
+        // A replica that was closed meanwhile must leave no file behind.
+        if self.status.has_ended() {
+            return;
+        }
+        self.env.host.record_weak_promise();
+        let weaken = |file: &mut ReplicaFile| {
+            file.weakest = file.weakest.max(mode);
+            file.judged = self.env.node.boot_epoch;
+        };
+        if self.member_file().weakest >= mode || self.update_member_file(weaken) {
+            self.report_recorded(mode);
+        } else {
+            tracing::error!(stream = self.spec.name, "a weaker sync mode cannot be recorded; this node stops");
+            self.env.host.abort();
+        }
+    }
+
+    pub(super) fn record_stricter_mode(self: &Arc<Self>, mode: SyncMode, in_use: FileUse) {
         self.in_background(in_use, move |this| {
-            // A replica that was closed meanwhile must leave no file behind.
             if this.status.has_ended() {
                 return;
             }
-            this.env.host.record_weak_promise();
-            let weaken = |file: &mut ReplicaFile| {
-                file.weakest = file.weakest.max(mode);
-                file.judged = this.env.node.boot_epoch;
-            };
-            if this.member_file().weakest >= mode || this.update_member_file(weaken) {
-                // The mode changes on the shard's thread, between two appends.
-                let driver = Arc::clone(this);
-                this.spawn(async move { driver.turn(|machine, fx| machine.weak_mode_recorded(mode, fx)) });
+            if this.update_member_file(|file| file.weakest = mode) {
+                this.report_recorded(mode);
             } else {
-                tracing::error!(stream = this.spec.name, "a weaker sync mode cannot be recorded; this node stops");
-                this.env.host.abort();
+                // Only reopening tells which mode the file shows now.
+                this.fail(Failure::transient("a stricter sync mode cannot be recorded in the replica's file"));
             }
         });
+    }
+
+    /// The mode changes on the shard's thread, between two appends.
+    fn report_recorded(self: &Arc<Self>, mode: SyncMode) {
+        let (this, in_file) = (Arc::clone(self), self.member_file().weakest);
+        self.spawn(async move { this.turn(|machine, fx| machine.mode_recorded(mode, in_file, fx)) });
     }
 
     /// Saves the possible loss first, and then that the quarantine is over. After a failure the next start quarantines

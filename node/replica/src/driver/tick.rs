@@ -49,6 +49,7 @@ impl Driver {
                 }
             }
             machine.tick_upkeep(now, fx);
+            machine.tick_weakest_mode(|| env.wal.watermarks(self.spec.group).accepted, fx);
             let drained = machine.poll_drained(|| self.wal_synced());
             let facts = FlushFacts { now: Instant::now(), is_stopping: &|| env.stopping.is_cancelled() };
             machine.update_reserve(facts.now, is_asleep);

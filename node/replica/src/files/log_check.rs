@@ -8,9 +8,11 @@ use std::io;
 use std::path::Path;
 
 use headwater_core::catalog::META_GROUP;
-use headwater_core::ids::{GroupId, LogIndex};
+use headwater_core::durability::SyncMode;
+use headwater_core::ids::{GroupId, LogIndex, StreamId};
 use headwater_storage::checkpoint::{Checkpoint, MetaCheckpoint};
 use headwater_storage::disk::Disk;
+use headwater_storage::replica_file::ReplicaFile;
 
 use super::snapshot::SnapshotMark;
 use headwater_raft::Members;
@@ -33,18 +35,22 @@ pub struct Lost {
 pub trait LogEnds: Fn(GroupId) -> LogIndex {}
 impl<F: Fn(GroupId) -> LogIndex> LogEnds for F {}
 
-/// Looks at the catalogue and, with `streams`, at every replicated stream below `store`. Files that cannot be read are
-/// left to those who open them.
+/// Looks at the catalog and the replicated streams below `store`: with `streams` at all of them, and otherwise at those
+/// whose replica file shows `always`. Files that cannot be read are left to those who open them.
 ///
-/// Leave the streams out on a node that may have confirmed anything by a mode weaker than `always`: after a power cut
-/// such a stream may have been cut back by the next leader, below what this node had synced.
+/// Pass false on a node that may have acknowledged anything in a weaker mode: after a power cut such a stream may have
+/// been cut back by the next leader, below what this node had synced.
 pub fn check(disk: &dyn Disk, store: &Path, streams: bool, last: impl LogEnds) -> Result<(), Lost> {
     let dir = store.join("meta");
     if let Ok(Some(found)) = MetaCheckpoint::load(disk, &dir) {
         held(disk, "the catalog", &dir, last(GroupId::new(META_GROUP)), found.applied.index)?;
     }
-    let folders = if streams { disk.list(&store.join("streams")).unwrap_or_default() } else { Vec::new() };
-    for folder in folders.iter().filter(|folder| folder.name.bytes().all(|b| b.is_ascii_digit())) {
+    let is_strict = |stream| {
+        let file = ReplicaFile::load(disk, store, StreamId::new(stream));
+        matches!(file, Ok(Some(file)) if file.weakest == SyncMode::Always && !file.may_have_lost)
+    };
+    let folders = disk.list(&store.join("streams")).unwrap_or_default();
+    for folder in folders.iter().filter(|folder| folder.name.parse().is_ok_and(|id| streams || is_strict(id))) {
         check_stream(disk, &store.join("streams").join(&folder.name), &last)?;
     }
     Ok(())
@@ -94,7 +100,7 @@ pub fn clear_installed(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use headwater_core::ids::{RaftNodeId, StreamId, Term};
+    use headwater_core::ids::{RaftNodeId, Term};
     use headwater_storage::checkpoint::CheckpointImage;
     use headwater_storage::disk::SimDisk;
 
@@ -144,6 +150,17 @@ mod tests {
         clear_installed(&disk, &dir).unwrap();
         clear_installed(&disk, &dir).unwrap();
         assert!(look(0).is_err());
+    }
+
+    #[test]
+    fn a_weak_stream_on_the_node_does_not_excuse_the_short_log_of_a_strict_one() {
+        let (disk, store) = (SimDisk::new(), Path::new("/d"));
+        stream(&disk, 9, 40, true);
+        for (weakest, is_noticed) in [(SyncMode::Interval, false), (SyncMode::Always, true)] {
+            let file = ReplicaFile { weakest, ..ReplicaFile::new(RaftNodeId::new(1)) };
+            file.save(&disk, store, StreamId::new(9)).unwrap();
+            assert_eq!(check(&disk, store, false, |_| LogIndex::new(39)).is_err(), is_noticed);
+        }
     }
 
     #[test]

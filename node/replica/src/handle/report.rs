@@ -124,7 +124,7 @@ impl Replica {
             phase,
             phase_why: why.or_else(|| health.integrity.corruption().map(str::to_owned)),
             losses: health.losses.since(state.first_seq()).map(report::loss).collect(),
-            effective: effective(modes.effective(spec.raft_id)),
+            effective: report::durability(machine.promised_mode()),
             desired: report::durability(modes.desired()),
             promise: effective(modes.promise(voters.iter().copied())),
             generation: modes.generation().get(),

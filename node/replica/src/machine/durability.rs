@@ -1,23 +1,14 @@
 //! The durability mode that a replica acknowledges by, and its part in changing that mode.
 
-use headwater_core::durability::{Durability, FlushMode, SyncMode};
+use headwater_core::durability::{Durability, FlushMode, SYNC_INTERVAL_MS_MAX, SyncMode};
 use headwater_core::frame::FrameKind;
 use headwater_core::ids::{Generation, LogIndex};
+use headwater_core::recovery::Phase;
 use headwater_core::replica::ack_gate::Need;
 use headwater_core::replica::is_stricter;
+use headwater_core::replica::weakest_mode::{Tightening, WeakestMode};
 
 use super::{Effect, Effects, Log, Machine};
-
-/// A weak mode is recorded on disk before it is used. Otherwise a loss could go unnoticed after a crash.
-pub(super) struct WeakModes {
-    /// The weakest mode that the replica's file and the node's hard state are known to show in this boot.
-    recorded: SyncMode,
-    requested: SyncMode,
-}
-
-impl WeakModes {
-    pub(super) const NONE: Self = Self { recorded: SyncMode::Always, requested: SyncMode::Always };
-}
 
 impl Machine {
     /// What `mode` comes to for this kind of stream.
@@ -25,14 +16,28 @@ impl Machine {
         mode.effective(self.log.has_peers(), self.state.settings().storage).durability
     }
 
+    /// A replica uses a stricter mode from its grant on, so that nothing is acknowledged weakly while it drains.
     fn configured_mode(&self) -> Durability {
-        self.effective(self.state.durability().effective(self.spec.raft_id))
+        let (change, own) = (self.state.durability(), self.spec.raft_id);
+        let is_granted = change.replicas().get(&own).is_some_and(|own| own.granted.is_some());
+        self.effective(if is_granted { change.desired() } else { change.effective(own) })
+    }
+
+    /// The mode that holds for everything this replica has acknowledged, and that a restart would go by.
+    pub(crate) fn promised_mode(&self) -> Durability {
+        let mode = self.state.durability().effective(self.spec.raft_id);
+        self.effective(match self.weakest_mode.lagging().filter(|in_file| *in_file > mode.sync) {
+            None => mode,
+            // The file does not tell the interval.
+            Some(sync @ SyncMode::Interval) => Durability { sync, interval_ms: SYNC_INTERVAL_MS_MAX, ..mode },
+            Some(sync) => Durability { sync, interval_ms: 0, ..mode },
+        })
     }
 
     /// The configured mode, or `always` until that is recorded.
     pub(super) fn acting_mode(&self) -> Durability {
         let mode = self.configured_mode();
-        if mode.sync <= self.weak_modes.recorded {
+        if self.weakest_mode.allows(mode.sync) {
             mode
         } else {
             Durability { sync: SyncMode::Always, interval_ms: 0, ..mode }
@@ -43,11 +48,16 @@ impl Machine {
         self.log.need(self.state.settings().storage, self.acting_mode(), kind)
     }
 
+    /// The first turn. The replica's file shows `in_file` as its weakest mode.
+    pub(crate) fn start(&mut self, in_file: SyncMode, fx: &mut Effects) {
+        self.weakest_mode = WeakestMode::new(in_file);
+        self.adopt_settings(fx);
+    }
+
     /// Must follow everything that can change the configuration or the durability mode.
-    pub(crate) fn adopt_settings(&mut self, fx: &mut Effects) {
+    pub(super) fn adopt_settings(&mut self, fx: &mut Effects) {
         let wanted = self.configured_mode().sync;
-        if wanted > self.weak_modes.requested {
-            self.weak_modes.requested = wanted;
+        if self.weakest_mode.want(wanted) {
             fx.push(Effect::RecordWeakMode(wanted));
         }
         fx.push(Effect::SetLogMode(self.acting_mode()));
@@ -55,16 +65,38 @@ impl Machine {
         self.allows_direct = config["allow_direct"] == true;
     }
 
-    pub(crate) fn weak_mode_recorded(&mut self, mode: SyncMode, fx: &mut Effects) {
+    pub(crate) fn mode_recorded(&mut self, mode: SyncMode, in_file: SyncMode, fx: &mut Effects) {
         if !self.lifecycle.has_ended() {
-            self.weak_modes.recorded = self.weak_modes.recorded.max(mode);
+            self.weakest_mode.written(mode, in_file);
             self.adopt_settings(fx);
             self.open_gate(fx);
         }
     }
 
-    /// The generation of a granted change, once everything before its barrier is as durable as the new mode requires.
-    /// Requests the checkpoint that this waits for.
+    /// Works towards recording a stricter mode (I-15). Must run on the shard's thread, between two appends.
+    ///
+    /// The checkpoint that this waits for also covers the entry that made the mode stricter, so a replay does not
+    /// return to the weaker one.
+    pub(crate) fn tick_weakest_mode(&mut self, wal_end: impl FnOnce() -> Option<LogIndex>, fx: &mut Effects) {
+        // Until a possible loss is settled, the next start must be able to find it again.
+        let is_in_doubt =
+            self.health.has_unsaved_losses || matches!(self.health.phase.phase(), Phase::Quarantined { .. });
+        if self.weakest_mode.lagging().is_none() || is_in_doubt || self.lifecycle.has_ended() {
+            return;
+        }
+        let applied = self.applied();
+        let log_end = self.log.raft().and_then(|_| wal_end()).unwrap_or_default().max(applied);
+        match self.weakest_mode.tighten(log_end, self.flush.persisted()) {
+            Tightening::Persist(index) if index <= applied => {
+                self.flush.require_persisted(index);
+            }
+            Tightening::Persist(_) | Tightening::Wait => {}
+            Tightening::Write(mode) => fx.push(Effect::RecordStricterMode(mode)),
+        }
+    }
+
+    /// The generation of a granted change, once everything before its barrier is as durable as the new mode requires,
+    /// and the replica's file shows that mode. Requests the checkpoint that this waits for.
     pub(crate) fn poll_drained(&mut self, wal_synced: impl FnOnce() -> Option<LogIndex>) -> Option<Generation> {
         let change = self.state.durability();
         let own = change.replicas().get(&self.spec.raft_id)?;
@@ -80,7 +112,9 @@ impl Machine {
         if !is_stricter(to, from) {
             return Some(generation);
         }
-        let is_drained = self.flush.require_persisted(barrier)
+        // The checkpoint for a stricter sync mode covers the barrier too.
+        let is_drained = self.weakest_mode.lagging().is_none()
+            && self.flush.require_persisted(barrier)
             && match self.log {
                 Log::Raft(_) => wal_synced() >= Some(barrier),
                 Log::Local(_) => true,

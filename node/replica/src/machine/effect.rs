@@ -48,6 +48,8 @@ pub(crate) enum Effect {
     SetLogMode(Durability),
     /// Record on disk that this mode is about to be used.
     RecordWeakMode(SyncMode),
+    /// Record on disk that everything acknowledged is as durable as this mode requires.
+    RecordStricterMode(SyncMode),
     /// Resume the work that found a message not ready: after this read, or else in the next turn.
     ResumeAfter(Option<PendingRead>),
     SaveLosses,

@@ -124,7 +124,7 @@ fn a_weak_mode_is_used_only_after_it_is_recorded() {
     rig.publish();
     assert_eq!(rig.commit(), []);
     assert_eq!(rig.flush(), [PublishOutcome::Stored { seq: 1 }]);
-    rig.machine.weak_mode_recorded(SyncMode::NoWait, &mut rig.fx);
+    rig.machine.mode_recorded(SyncMode::NoWait, SyncMode::NoWait, &mut rig.fx);
     rig.publish();
     assert_eq!(rig.commit(), [PublishOutcome::Stored { seq: 2 }]);
 }

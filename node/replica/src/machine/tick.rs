@@ -62,6 +62,7 @@ impl Machine {
         self.health.phase.is_recovered()
             && self.health.integrity.corruption().is_none()
             && !self.health.has_unsaved_losses
+            && self.weakest_mode.lagging().is_none()
             && !self.flush.are_files_in_use()
             && self.leader.as_ref().is_none_or(|leader| {
                 leader.capacity == Capacity::default() && leader.admission.is_idle_until(&self.state, until)

@@ -17,7 +17,7 @@ use tokio::time::Instant;
 
 use crate::driver::{Driver, Recovery};
 use crate::files::snapshot::SnapshotMark;
-use crate::files::{OpenError, claim, load, log_check};
+use crate::files::{OpenError, claim, load, log_check, stale_mode};
 use crate::machine::{Health, Machine};
 use crate::ports::Env;
 use crate::recorder::Found;
@@ -44,8 +44,10 @@ pub(super) fn open(
     for group in entry.past_groups.iter().filter(|group| env.wal.group(**group).is_some()) {
         env.wal.drop_group(*group).map_err(|error| OpenError::Log(spec.name.clone(), std::io::Error::other(error)))?;
     }
-    let last_run = env.host.doubts().since(file.judged, file.weakest);
-    let mut loaded = load::recover(env, &spec, entry.created, last_run.unsynced_lost)?;
+    let (doubts, judged) = (env.host.doubts(), file.judged);
+    let mut loaded = load::recover(env, &spec, entry.created, doubts.since(judged, file.weakest).unsynced_lost)?;
+    stale_mode::correct(env, &spec, &loaded.state, &mut file)?;
+    let last_run = doubts.since(judged, file.weakest);
     let (mark, lost) = (SnapshotMark::read(disk, &dir), loaded.lost.take());
     let checkpoint = loaded.head.as_ref().map(|head| head.at.index);
     let log_end = env.wal.group(spec.group).and_then(|log| log.last);

@@ -244,7 +244,7 @@ impl CatalogAccess for Node {
     }
 
     fn format_level(&self) -> FormatLevel {
-        self.catalog.lock().catalog.format_level()
+        self.catalog.lock().catalog.format_level().min(*self.world.format_level_max.lock())
     }
 
     fn follow_format_level(&self) -> BoxFuture<'_, Result<(), PortError>> {

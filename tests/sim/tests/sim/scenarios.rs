@@ -6,6 +6,7 @@ mod crashes;
 mod creation;
 mod damage;
 mod durability;
+mod finished_changes;
 mod partitions;
 mod reads;
 mod rejoins;

@@ -89,6 +89,8 @@ pub(crate) struct World {
     pub(crate) inboxes: Inboxes,
     /// With few entries kept, lagging followers need snapshots.
     pub(crate) log_entries_to_keep: u64,
+    /// Replicas act as if the catalog's level were no higher.
+    pub(crate) format_level_max: Mutex<FormatLevel>,
     hosts: Vec<Mutex<Host>>,
     clock_ahead_ms_max: AtomicU64,
 }
@@ -102,6 +104,7 @@ impl World {
             streams: Mutex::default(),
             inboxes: Inboxes::default(),
             log_entries_to_keep: random::pick(&[1, 8, 64, 256]),
+            format_level_max: Mutex::new(FormatLevel::NEWEST),
             hosts: (0..hosts).map(|_| Mutex::new(Host::new())).collect(),
             clock_ahead_ms_max: AtomicU64::new(0),
         });

@@ -1,0 +1,84 @@
+//! Corrects the weakest mode in a replica file that was written below format level 4.
+//!
+//! Those builds kept a weak mode in the file until a clean stop, long after a change to a stricter one was complete.
+
+use std::ops::RangeInclusive;
+
+use headwater_core::durability::{DurabilityCommand, SyncMode};
+use headwater_core::format_level::FormatLevel;
+use headwater_core::frame::{Frame, FrameKind};
+use headwater_core::ids::{LogIndex, Ordinal};
+use headwater_core::stream::{Command, StreamState, decode_command};
+use headwater_storage::FileError;
+use headwater_storage::replica_file::ReplicaFile;
+
+use crate::ReplicaSpec;
+use crate::ports::Env;
+
+const READ_BYTES: usize = 1 << 20;
+
+/// Saves the stricter mode that the replica had finished changing to, if the one in its file suggests a loss. Blocking.
+pub(crate) fn correct(
+    env: &Env,
+    spec: &ReplicaSpec,
+    state: &StreamState,
+    file: &mut ReplicaFile,
+) -> Result<(), FileError> {
+    let suggests_loss = env.host.doubts().since(file.judged, file.weakest).may_have_lost().is_some();
+    if !suggests_loss || env.catalog.format_level() >= FormatLevel::FOUR {
+        return Ok(());
+    }
+    let Some(mode) = logged_mode(env, spec, state).filter(|mode| *mode < file.weakest) else { return Ok(()) };
+    tracing::info!(stream = spec.name, %mode, "the replica had finished changing to a stricter mode than its file shows");
+    // A quarantine that the stale mode has caused is judged again.
+    (file.weakest, file.may_have_lost) = (mode, false);
+    file.save(&*env.disk, &env.node.store_dir, spec.stream)
+}
+
+/// The weakest of the mode that the replica had finished changing to and those that it may have been changing to.
+/// `None` if its log cannot be read.
+fn logged_mode(env: &Env, spec: &ReplicaSpec, state: &StreamState) -> Option<SyncMode> {
+    let (mut modes, mut uncommitted) = (state.durability().clone(), SyncMode::Always);
+    if let Some(log) = env.wal.group(spec.group).filter(|_| spec.is_replicated) {
+        let committed = log.committed.unwrap_or_default().index;
+        let tail = state.applied().index.next()..=log.last.unwrap_or_default().index;
+        for (index, command) in commands(env, spec, tail)? {
+            if index <= committed {
+                modes.apply(index, &command);
+            } else if let DurabilityCommand::Change { desired, .. } = command {
+                uncommitted = uncommitted.max(desired.sync);
+            }
+        }
+    }
+    Some(uncommitted.max(modes.desired().sync).max(modes.effective(spec.raft_id).sync))
+}
+
+/// The durability commands among `entries` that are not void.
+fn commands(
+    env: &Env,
+    spec: &ReplicaSpec,
+    entries: RangeInclusive<LogIndex>,
+) -> Option<Vec<(LogIndex, DurabilityCommand)>> {
+    let (mut next, last) = entries.into_inner();
+    let (mut found, mut ordinal) = (Vec::new(), None::<Ordinal>);
+    while next <= last {
+        let read = env.wal.read(spec.group, next..last.next(), READ_BYTES).ok()?;
+        next = read.last()?.index.next();
+        for entry in read {
+            // Blank and membership entries hold no frame.
+            let Ok(frame) = Frame::parse(entry.payload) else { continue };
+            let header = frame.header();
+            let follows = header.kind == FrameKind::Begin || ordinal.is_none_or(|last| last.next() == header.ordinal);
+            if header.term != entry.term || !follows {
+                continue;
+            }
+            ordinal = Some(header.ordinal);
+            if header.kind == FrameKind::Durability
+                && let Command::Durability(command) = decode_command(header.kind, frame.body()?).ok()?
+            {
+                found.push((entry.index, command));
+            }
+        }
+    }
+    Some(found)
+}
