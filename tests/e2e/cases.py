@@ -24,6 +24,7 @@ import scheduled_backups
 import spreading
 import user_objects
 from client import Client, LoginRefused, certificate, takes_changes
+from changed_stream import recovers_as_always
 from dead_nodes import replace_two_pods
 from lost_stream import volume_lost_with_r1_stream
 from replica_files import interval_replica_is_kept
@@ -374,6 +375,15 @@ def a_crashed_container_keeps_its_interval_replica(world):
         expect(uids(world) == pods, "a pod was replaced, not only its container")
     finally:
         set_durability(world, syncMode="always", syncInterval=None, allowAsyncFlush=True)
+
+
+@functools.partial(under_load, longest_gap=LONGEST_GAP_OF_TWO)
+@on_our_own
+def a_stream_changed_from_no_wait_recovers_as_always(world):
+    """after a change from noWait to always, one pod freezes and another is killed: two of three serve, by local replay and without DataLost"""
+    set_durability(world, syncMode="noWait")
+    patch(STREAMS, "orders", {"syncMode": "always"})
+    recovers_as_always("orders", world.ledger, tell_pod)
 
 
 # ---------------------------------------------------------------- machines and disks
