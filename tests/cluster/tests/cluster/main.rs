@@ -17,6 +17,7 @@ mod disks;
 mod durability;
 mod erasure;
 mod failovers;
+mod finished_changes;
 mod health;
 mod io_faults;
 mod large_requests;

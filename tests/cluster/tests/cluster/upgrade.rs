@@ -121,3 +121,9 @@ fn a_crashed_node_comes_back_as_the_other_build() {
         cluster.audit_with(Verifier::new().ways(&DIRECT_VIEWS), "CRASH", &ledger).await.map(drop)
     });
 }
+
+/// The release leaves `noWait` in its replica files.
+#[test]
+fn a_stream_that_the_release_changed_to_always_recovers_as_always() {
+    crate::finished_changes::change_and_lose_a_node(&Build { binary: Some(released()), format_level: None });
+}
