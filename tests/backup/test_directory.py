@@ -97,6 +97,25 @@ class Directory(unittest.TestCase):
         eventually(lambda: sizes() == [6, 12, 0])
         self.assertEqual(ledger(self.client, "MIRROR")["messages"], ledger(self.client, "LOG")["messages"])
 
+    def test_configurations_that_only_an_update_can_reach(self):
+        create(self.client, "COUNTER", allow_msg_counter=True)
+        create(self.client, "SCHEDULES", 1, allow_msg_schedules=True)
+        create(self.client, "A", 1, max_msg_size=1000)
+        create(self.client, "MIRROR", subjects=[], mirror={"name": "A"}, max_msg_size=1000)
+
+        def configs():
+            return {name: self.client.api(f"STREAM.INFO.{name}")["config"] for name in names(self.client)}
+
+        changes = {"COUNTER": {"sealed": True}, "SCHEDULES": {"sealed": True}, "A": {"max_msg_size": 2000}}
+        for name, change in changes.items():
+            self.client.api(f"STREAM.UPDATE.{name}", {**configs()[name], **change})
+        before = configs()
+        self.backup("create", self.url, "--verify")
+        for name in ("COUNTER", "SCHEDULES", "MIRROR"):
+            self.client.api(f"STREAM.DELETE.{name}")
+        self.backup("restore", self.url, "--skip-existing")
+        self.assertEqual(configs(), before)
+
     def test_a_mirror_can_be_restored_as_an_ordinary_stream(self):
         create(self.client, "S", 5)
         create(self.client, "M", subjects=[], mirror={"name": "S"}, republish={"src": "S.>", "dest": "out.>"})

@@ -247,8 +247,8 @@ pub struct StreamConfig {
 
 /// Prefix of the metadata keys that carry Headwater's own settings. Absent keys mean "unchanged".
 pub const HEADWATER_PREFIX: &str = "headwater.";
-const SYNC_MODE: &str = "headwater.sync_mode";
-const SYNC_INTERVAL: &str = "headwater.sync_interval";
+pub(crate) const SYNC_MODE: &str = "headwater.sync_mode";
+pub(crate) const SYNC_INTERVAL: &str = "headwater.sync_interval";
 /// Every key there is under [`HEADWATER_PREFIX`]. Any other is refused: it would look like a setting and be none.
 pub const HEADWATER_KEYS: [&str; 3] = ["headwater.allow_async_flush", SYNC_INTERVAL, SYNC_MODE];
 

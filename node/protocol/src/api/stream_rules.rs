@@ -5,12 +5,15 @@
 mod features;
 mod graph;
 mod origins;
+#[cfg(test)]
+mod restore_tests;
 
-pub use graph::{check_consumers, check_origins};
+pub use graph::{check_consumers, check_origins, check_restored_origins};
 
 use crate::api::error::{self, ApiError};
 use crate::api::stream_config::{
-    Discard, HEADWATER_KEYS, PersistMode, Retention, Storage, StreamConfig, keep_unnamed_settings, unknown_setting,
+    Discard, HEADWATER_KEYS, PersistMode, Retention, SYNC_INTERVAL, SYNC_MODE, Storage, StreamConfig,
+    keep_unnamed_settings, unknown_setting,
 };
 use crate::api::{level, unsupported};
 use crate::subject::{self, FilterSet};
@@ -96,6 +99,25 @@ pub fn validate_stream_update(
         seal(&mut next);
     }
     Ok(next)
+}
+
+/// Checks the configuration of a backup. It accepts whatever a create and any number of updates can lead to.
+///
+/// # Errors
+/// The first rule that is broken, mostly `10052`.
+#[doc(hidden)]
+pub fn validate_restored_config(mut config: StreamConfig, context: &Context) -> Result<StreamConfig, ApiError> {
+    // The server adds these keys after it has checked the size of the metadata.
+    for key in [level::META_LEVEL, level::META_VERSION, level::META_REQUIRED_LEVEL] {
+        config.metadata.remove(key);
+    }
+    let sync_settings = [SYNC_MODE, SYNC_INTERVAL].map(|key| config.metadata.remove_entry(key));
+    let mut config = normalized(config, context)?;
+    config.metadata.extend(sync_settings.into_iter().flatten());
+    if config.sealed {
+        seal(&mut config);
+    }
+    Ok(config)
 }
 
 /// A sealed stream never changes again: nothing expires, nothing is taken in or out.

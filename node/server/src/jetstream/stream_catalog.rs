@@ -280,6 +280,12 @@ impl StreamCatalog {
     }
 
     fn check_origins(&self, account: &Account, config: &StreamConfig) -> Result<(), ApiError> {
+        self.check_origin_access(account, config)?;
+        stream_rules::check_origins(config, |name| self.config_named(account, name))
+    }
+
+    /// Checks that the remotes exist, and that no other stream copies through the named consumers.
+    fn check_origin_access(&self, account: &Account, config: &StreamConfig) -> Result<(), ApiError> {
         let current = std::cell::LazyCell::new(|| self.config_named(account, &config.name));
         for external in config.origins().filter(|origin| !origin.is_import()).flat_map(|origin| &origin.external) {
             // A stream whose remote was removed can still be updated.
@@ -295,7 +301,7 @@ impl StreamCatalog {
             let copies = |entry: &&StreamEntry| entry.key.account == account.as_str() && has_origins(entry);
             self.meta.read(|c| stream_rules::check_consumers(config, c.streams().filter(copies).map(config_of)))?;
         }
-        stream_rules::check_origins(config, |name| self.config_named(account, name))
+        Ok(())
     }
 
     /// As in nats-server, a client's new mirror answers its origin's direct gets exactly if the origin allows them.

@@ -22,15 +22,7 @@ fn local_origins(config: &StreamConfig) -> impl Iterator<Item = &StreamSource> {
 /// # Errors
 /// If their messages may not fit, or would be copied endlessly or twice.
 pub fn check_origins(config: &StreamConfig, find: impl Fn(&str) -> Option<StreamConfig>) -> Result<(), ApiError> {
-    let (mut upstream, mut open) = (Upstream::new(), vec![config.name.clone()]);
-    while let Some(name) = open.pop() {
-        if !upstream.contains_key(&name)
-            && let Some(found) = if name == config.name { Some(config.clone()) } else { find(&name) }
-        {
-            open.extend(local_origins(&found).map(|origin| origin.name.clone()));
-            upstream.insert(name, found);
-        }
-    }
+    let upstream = upstream_of(config, find);
     let whole: BTreeSet<_> = local_origins(config).filter(|o| o.takes_everything()).map(|o| &o.name).collect();
     let mut steps = STEPS_MAX;
     for origin in local_origins(config) {
@@ -48,6 +40,38 @@ pub fn check_origins(config: &StreamConfig, find: impl Fn(&str) -> Option<Stream
         }
     }
     Ok(())
+}
+
+/// As [`check_origins`], for a backup. It rejects only a cycle, because a later change to an origin can break the other
+/// rules for an existing stream.
+///
+/// # Errors
+/// If messages would be copied endlessly.
+#[doc(hidden)]
+pub fn check_restored_origins(
+    config: &StreamConfig,
+    find: impl Fn(&str) -> Option<StreamConfig>,
+) -> Result<(), ApiError> {
+    let (upstream, mut steps) = (upstream_of(config, find), STEPS_MAX);
+    for origin in local_origins(config) {
+        if feeds_itself(&upstream, &config.name, origin, &mut steps)? {
+            return invalid("detected cycle");
+        }
+    }
+    Ok(())
+}
+
+fn upstream_of(config: &StreamConfig, find: impl Fn(&str) -> Option<StreamConfig>) -> Upstream {
+    let (mut upstream, mut open) = (Upstream::new(), vec![config.name.clone()]);
+    while let Some(name) = open.pop() {
+        if !upstream.contains_key(&name)
+            && let Some(found) = if name == config.name { Some(config.clone()) } else { find(&name) }
+        {
+            open.extend(local_origins(&found).map(|origin| origin.name.clone()));
+            upstream.insert(name, found);
+        }
+    }
+    upstream
 }
 
 /// Checks that none of the account's `streams` copies through a consumer that `config` names. Each would skip what the

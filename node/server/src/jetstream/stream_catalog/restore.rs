@@ -28,11 +28,7 @@ impl StreamCatalog {
         config: StreamConfig,
     ) -> Result<(StreamConfig, NodeId), ApiError> {
         self.await_nodes(config.num_replicas).await;
-        let (rules, sealed) = (self.rules(false), config.sealed);
-        let mut config = stream_rules::validate_stream_config(StreamConfig { sealed: false, ..config }, &rules)?;
-        if sealed {
-            config = stream_rules::validate_stream_update(&config, StreamConfig { sealed, ..config.clone() }, &rules)?;
-        }
+        let config = stream_rules::validate_restored_config(config, &self.rules(false))?;
         headwater_replica::config::durability(&config).map_err(error::stream_invalid_config)?;
         let key = StreamKey::new(account.as_str(), &config.name);
         self.admit_restore(&key, &config)?;
@@ -80,7 +76,9 @@ impl StreamCatalog {
         let limits = self.accounts.limits(&key.account).filter(|limits| !limits.lacks_jetstream);
         let limits = limits
             .ok_or_else(|| rejected(format_args!("account {} does not exist or lacks JetStream", key.account)))?;
-        self.check_origins(&Account::new(&key.account), config)?;
+        let account = Account::new(&key.account);
+        self.check_origin_access(&account, config)?;
+        stream_rules::check_restored_origins(config, |name| self.config_named(&account, name))?;
         self.meta.read(|catalog| {
             catalog.check_vacant(key, &config.subjects).map_err(refusal)?;
             self.budget.admit_stream(catalog.stream_count())?;
