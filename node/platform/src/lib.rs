@@ -49,6 +49,12 @@ pub trait Platform {
     /// Within one boot, differs after the file system of `dir` was unmounted. Without it, a crash counts as a power loss.
     fn mount_id(&self, dir: &Path) -> Option<String>;
 
+    /// A clock that nobody can set, and that runs on while the machine is suspended.
+    fn uptime(&self) -> Duration {
+        // On macOS this one counts the time asleep.
+        Duration::try_from(rustix::time::clock_gettime(rustix::time::ClockId::Monotonic)).unwrap_or_default()
+    }
+
     /// The machine's memory in bytes.
     fn machine_memory(&self) -> Option<u64>;
     /// The memory that this process uses now.

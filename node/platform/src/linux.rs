@@ -102,6 +102,10 @@ impl Platform for Linux {
         let _unsupported = rustix::thread::disable_transparent_huge_pages(true);
     }
 
+    fn uptime(&self) -> Duration {
+        Duration::try_from(rustix::time::clock_gettime(rustix::time::ClockId::Boottime)).unwrap_or_default()
+    }
+
     fn cpu_time(&self) -> Option<Duration> {
         let stat = read("/proc/self/stat");
         // `utime` and `stime`.

@@ -79,6 +79,7 @@ kinds! {
     /// `stream u64 | raft id u64`: a learner wants a new id. Answered once the group has removed it.
     RemoveLearner = 0x31,
     /// Answered with `index u64`, the last command that the catalog has applied. Format level 3.
+    /// With the body `1 u8` it asks for the receiver's clock instead, answered with `1 u8 | time i64`.
     CatalogApplied = 0x32,
     /// `stream u64`, answered with `index u64 | seq u64` by a leader that holds its lease. Format level 3.
     ReadIndex = 0x33,

@@ -3,6 +3,8 @@
 
 pub mod admission;
 pub mod bootstrap;
+#[doc(hidden)]
+pub mod clocks;
 pub mod membership;
 pub mod placement;
 pub mod routes;

@@ -8,6 +8,7 @@ mod counter;
 mod growth;
 mod outlook;
 mod reads;
+mod rewind;
 mod scheduling;
 mod timers;
 
@@ -128,6 +129,7 @@ pub struct Admission {
     /// While an atomic batch is admitted: the last sequence before it, which is what its messages may expect.
     before_batch: Option<StreamSeq>,
     halted: bool,
+    may_rewind: bool,
     compressor: Option<Compressor>,
     timers: timers::Timers,
     copies: copies::Copies,
@@ -158,8 +160,8 @@ impl Admission {
     pub fn reset(&mut self, state: &StreamState, term: Term) {
         // The Begin must come after every ordinal that this term has seen.
         let unused = if term == self.term { self.next_ordinal } else { Ordinal::new(1) };
-        let compressor = self.compressor.take();
-        *self = Self { compressor, budget: self.budget.take(), ..Self::start(state, term, unused) };
+        let (compressor, may_rewind) = (self.compressor.take(), self.may_rewind);
+        *self = Self { compressor, may_rewind, budget: self.budget.take(), ..Self::start(state, term, unused) };
     }
 
     fn start(state: &StreamState, term: Term, unused: Ordinal) -> Self {
@@ -179,6 +181,7 @@ impl Admission {
             batches: batch::OpenBatches::default(),
             before_batch: None,
             halted: false,
+            may_rewind: false,
             compressor: None,
             recent_lens: [0; 2],
             timers: timers::Timers::default(),
@@ -374,6 +377,7 @@ impl Admission {
         publish: Publish<'_>,
     ) -> Result<Admitted, Refused> {
         self.sync(state);
+        self.rewind_if_ahead(state, records, publish.now);
         let found = PublishHeaders::scan(publish.headers);
         if let Some(id) = found.batch_id {
             return self.admit_batched(state, records, &publish, &found, id);
@@ -391,7 +395,14 @@ impl Admission {
     }
 
     fn refuse(&self, why: PubRefusal) -> Refused {
-        let rests_on_state = match &why {
+        let after = if Self::reveals_state(&why) { self.newest_in_flight() } else { None };
+        Refused { why, after }
+    }
+
+    /// Whether a refusal tells the publisher about stored messages or settings, which must be durable first (I-5).
+    #[doc(hidden)]
+    pub fn reveals_state(why: &PubRefusal) -> bool {
+        match why {
             PubRefusal::WrongLastSequence(_)
             | PubRefusal::WrongLastSequenceInFlight
             | PubRefusal::WrongLastMsgId(_)
@@ -400,7 +411,7 @@ impl Admission {
             | PubRefusal::MaxBytes
             | PubRefusal::MaxMessagesPerSubject
             | PubRefusal::Sealed
-            | PubRefusal::Feature(FeatureError::Scheduler)
+            | PubRefusal::Feature(FeatureError::Scheduler | FeatureError::CounterBroken)
             | PubRefusal::StreamNotFound => true,
             PubRefusal::NotReady
             | PubRefusal::NoRoom
@@ -423,9 +434,7 @@ impl Admission {
             | PubRefusal::TooManyBatches
             | PubRefusal::Feature(_)
             | PubRefusal::SourceHeader => false,
-        };
-        let after = if rests_on_state { self.newest_in_flight() } else { None };
-        Refused { why, after }
+        }
     }
 
     /// The subject after the stream's transform; `None` if it is unchanged.

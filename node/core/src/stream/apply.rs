@@ -268,6 +268,11 @@ impl StreamState {
                 Ok(smallvec![Step::Store { next: 0, slot: None }, Step::ExpireIds, Step::DropUnwanted { next: 0 }])
             }
             FrameKind::Begin => {
+                if let Some(to) = frame.body().and_then(|body| BeginBody::split_rewind(body).1) {
+                    (self.last_ts, self.log_time) = (self.last_ts.min(to), self.log_time.min(to));
+                    self.rewound_at = self.last_seq;
+                    self.dedup.rewind(to);
+                }
                 done.events.push(StreamEvent::Began);
                 Ok(Steps::new())
             }
@@ -315,7 +320,7 @@ impl StreamState {
             return Some(Void::Term);
         }
         if header.kind == FrameKind::Begin {
-            let built_on = frame.body().and_then(|body| BeginBody::decode(body).ok());
+            let built_on = frame.body().and_then(|body| BeginBody::decode(BeginBody::split_rewind(body).0).ok());
             let here = BeginBody { after_term: self.term, after_ordinal: self.ordinal };
             if built_on != Some(here) || header.base_seq != self.last_seq.next() {
                 return Some(Void::Fence);

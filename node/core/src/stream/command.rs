@@ -120,6 +120,28 @@ impl BeginBody {
         read.end()?;
         Ok(Self { after_term, after_ordinal })
     }
+
+    /// The body of a `Begin` that also sets the stream's time back. Format level 4.
+    pub(super) fn encode_rewinding(self, to: Timestamp) -> Vec<u8> {
+        [self.encode().as_slice(), &to.get().to_le_bytes()].concat()
+    }
+
+    /// Separates the time that [`encode_rewinding`](Self::encode_rewinding) has added.
+    pub(super) fn split_rewind(body: &[u8]) -> (&[u8], Option<Timestamp>) {
+        match body.split_last_chunk() {
+            Some((begin, to)) if begin.len() == 16 => (begin, Some(Timestamp::new(u64::from_le_bytes(*to)))),
+            _ => (body, None),
+        }
+    }
+}
+
+impl Purge {
+    /// Whether it removes every message up to `up_to_last`.
+    pub(super) fn is_total(&self) -> bool {
+        crate::subject_index::is_everything(self.filter.as_deref().unwrap_or("").as_bytes())
+            && self.keep.unwrap_or(0) == 0
+            && self.seq.is_none_or(|seq| seq == StreamSeq::ZERO || seq > self.up_to_last)
+    }
 }
 
 fn json(value: &impl Serialize) -> Vec<u8> {

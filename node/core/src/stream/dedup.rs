@@ -159,6 +159,15 @@ impl DedupWindow {
         true
     }
 
+    /// Counts the ids that were stored after `to` as stored then.
+    pub(super) fn rewind(&mut self, to: Timestamp) {
+        let is_ahead = |chunk: &Chunk| chunk.entries.last().is_some_and(|entry| entry.ts > to);
+        let full = self.ids.full.iter_mut().rev().take_while(|chunk| is_ahead(chunk)).map(Arc::make_mut);
+        for entry in full.chain([&mut self.ids.tail]).flat_map(|chunk| &mut chunk.entries) {
+            entry.ts = entry.ts.min(to);
+        }
+    }
+
     /// Forgets ids of messages up to `seq`.
     pub(super) fn pop_through(&mut self, seq: StreamSeq) {
         while let Some(entry) = self.ids.entry(0).filter(|entry| entry.seq <= seq) {

@@ -83,6 +83,8 @@ struct Head {
     bytes: u64,
     last_ts: Timestamp,
     log_time: Timestamp,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    rewound_at: Option<StreamSeq>,
     digest: u64,
     term: Term,
     ordinal: Ordinal,
@@ -222,6 +224,7 @@ impl StreamState {
             bytes: self.bytes,
             last_ts: self.last_ts,
             log_time: self.log_time,
+            rewound_at: Some(self.rewound_at).filter(|seq| *seq > StreamSeq::ZERO),
             digest: self.digest.raw(),
             term: self.term,
             ordinal: self.ordinal,
@@ -296,6 +299,7 @@ impl StreamState {
             bytes: head.bytes,
             last_ts: head.last_ts,
             log_time: head.log_time,
+            rewound_at: head.rewound_at.unwrap_or(StreamSeq::ZERO),
             last_msg_id,
             deleted,
             digest: Digest::from_raw(head.digest),
@@ -350,6 +354,7 @@ impl StreamState {
             counts.next = record.seq.next();
             if record.flags.has(RecordFlags::HAS_MSG_ID)
                 && self.log_time.since_ns(record.ts) < self.settings.duplicate_window_ns
+                && (record.seq > self.rewound_at || self.is_live(record.seq))
                 && let Some(id) = headers::msg_id(record.headers())
             {
                 counts.restore_ids(record.seq, &mut self.dedup);

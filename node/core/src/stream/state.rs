@@ -42,6 +42,8 @@ pub struct StreamState {
     pub(super) last_ts: Timestamp,
     /// The latest time the log has stated: of a message or of an `Expire`.
     pub(super) log_time: Timestamp,
+    /// The last sequence when the time was last set back. Removed records up to it may carry later times.
+    pub(super) rewound_at: StreamSeq,
     pub(super) last_msg_id: Option<Box<[u8]>>,
     /// Removed sequences between the first and the last; never at or below the first live one.
     pub(super) deleted: RoaringTreemap,
@@ -113,6 +115,7 @@ impl StreamState {
             bytes: 0,
             last_ts: Timestamp::ZERO,
             log_time: Timestamp::ZERO,
+            rewound_at: StreamSeq::ZERO,
             last_msg_id: None,
             deleted: RoaringTreemap::new(),
             digest: Digest::default(),

@@ -38,6 +38,7 @@ impl Driver {
             self.record_phase(machine, now);
             if machine.leader().is_some() {
                 machine.set_capacity(self.capacity(group.as_ref()));
+                machine.set_format_level(env.catalog.format_level());
                 machine.tick_leader(&**self, self.is_low_on_space(), now, fx);
                 // At a low format level, followers serve reads without asking their leader.
                 if machine.allows_direct()

@@ -1,6 +1,7 @@
 //! Periodic work: the recovery phase, timers and cleanup.
 
 use headwater_core::consumer::Listeners;
+use headwater_core::format_level::FormatLevel;
 use headwater_core::ids::Timestamp;
 use headwater_core::recovery::Progress;
 use headwater_core::replica::lifecycle::Integrity;
@@ -31,6 +32,13 @@ impl Machine {
             flush.require_persisted(barrier);
         }
         changed
+    }
+
+    /// Tells a leader which entries it may write.
+    pub(crate) fn set_format_level(&mut self, level: FormatLevel) {
+        if let Some(leader) = &mut self.leader {
+            leader.admission.allow_rewind(level >= FormatLevel::FOUR);
+        }
     }
 
     /// Runs expiry, delete markers and schedules, and drops the batches and pulls of clients that are gone.

@@ -20,6 +20,7 @@ use crate::admin::repairs::Repairs;
 use crate::cluster::account_watch::AccountWatch;
 use crate::cluster::admission::Admission;
 use crate::cluster::balance::Balancer;
+use crate::cluster::clock_watch::ClockWatch;
 use crate::cluster::join::Joiner;
 use crate::cluster::level_raiser::LevelRaiser;
 use crate::cluster::quarantine::Quarantine;
@@ -35,7 +36,7 @@ use crate::meta::Meta;
 use crate::meta::nodes::Nodes;
 use crate::peer::copy::CopyReply;
 use crate::peer::messages::{Claim, Leads, Leaving, TransferStep};
-use crate::peer::requests::{ApiCall, AppliedQuery, InfoQuery, RoutesQuery, StandingQuery, UsageQuery};
+use crate::peer::requests::{ApiCall, AppliedQuery, ClockQuery, InfoQuery, RoutesQuery, StandingQuery, UsageQuery};
 use crate::peer::{receive, serve};
 use crate::shard::Shard;
 use crate::shard::catch_up::CatchUp;
@@ -63,6 +64,7 @@ pub(super) struct Recipients {
     pub(super) quarantine: Arc<Quarantine>,
     pub(super) regrouper: Arc<Regrouper>,
     pub(super) space_watch: Arc<SpaceWatch>,
+    pub(super) clock_watch: Arc<ClockWatch>,
     pub(super) account_watch: Arc<AccountWatch>,
     pub(super) account_api: Arc<AccountApi>,
     pub(super) api_relay: Arc<ApiRelay>,
@@ -239,6 +241,9 @@ fn route_request(to: Arc<Recipients>, from: NodeId, kind: Kind, body: Bytes, res
         Kind::ReadIndex => ask_replicas(&to, from, PeerRequest::ReadIndex, body, respond),
         Kind::OpenBatches => ask_replicas(&to, from, PeerRequest::OpenBatches, body, respond),
         Kind::CatalogWrite => serve(body, respond, |r| async move { to.meta.serve_write(r).await }),
+        Kind::CatalogApplied if !body.is_empty() => {
+            serve(body, respond, |ClockQuery| async move { Ok(to.clock_watch.reading()) })
+        }
         Kind::CatalogApplied => serve(body, respond, |AppliedQuery| async move { Ok(to.meta.read(Catalog::applied)) }),
         Kind::CatalogBarrier => serve(body, respond, |r| async move { to.catch_up.serve_barrier(r).await }),
         Kind::Join => serve(body, respond, |r| async move { or_reject(to.joiner.serve_join(r).await) }),

@@ -40,6 +40,7 @@ use crate::cluster::admission::Admission;
 use crate::cluster::balance::Balancer;
 use crate::cluster::balance::holds::Holds;
 use crate::cluster::balance::mover::Mover;
+use crate::cluster::clock_watch::ClockWatch;
 use crate::cluster::follow::{CatalogFollower, dial_targets};
 use crate::cluster::join::Joiner;
 use crate::cluster::level_raiser::LevelRaiser;
@@ -171,6 +172,7 @@ pub(super) fn assemble(
     let member_keeper = MemberKeeper::new(&store, &meta, &nodes, &shard, &joiner, &level_raiser);
     let regrouper = Regrouper::new(&store, &transport, &meta, &nodes, &shard, &meta_member, &shutdown);
     let space_watch = SpaceWatch::new(&store, &space, &memory, &transport, &meta, &advisories, &shard);
+    let clock_watch = ClockWatch::new(&transport, &formats);
     let account_watch = AccountWatch::new(&transport, &broker, &meta, &accounts, &shard);
     let holds = Arc::new(Holds::default());
     let mover = Mover::new(&config, &space, &meta, &nodes, &holds, &shard, &member_keeper);
@@ -320,6 +322,7 @@ pub(super) fn assemble(
     broker.set_jetstream(Service::new(&wal, &shard, &client_api, &ingress, &snapshot_api));
     broker.set_system(SystemApi::new(&transport, &broker, &meta, &nodes, &formats, &admin_routes));
     tokio::spawn(broker.clone().store_emitted());
+    tokio::spawn(Arc::clone(&clock_watch).run(shutdown.clone()));
     broker.set_transport(transport.clone());
     let targets = dial_targets(&config, &meta, &transport);
     peer_router.connect(Recipients {
@@ -336,6 +339,7 @@ pub(super) fn assemble(
         quarantine,
         regrouper,
         space_watch,
+        clock_watch,
         account_watch,
         account_api,
         api_relay,

@@ -3,6 +3,7 @@
 pub(crate) mod account_watch;
 pub(crate) mod admission;
 pub(crate) mod balance;
+pub(crate) mod clock_watch;
 pub(crate) mod discovery;
 pub(crate) mod follow;
 pub(crate) mod in_sync;

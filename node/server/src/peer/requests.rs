@@ -123,6 +123,41 @@ impl Payload for AppliedQuery {
     }
 }
 
+/// Asks for the receiver's own clock. It shares the kind of [`AppliedQuery`], so an older build sends that one's reply,
+/// which is too short for a [`ClockReading`].
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct ClockQuery;
+
+impl Request for ClockQuery {
+    const KIND: Kind = Kind::CatalogApplied;
+    type Reply = ClockReading;
+}
+
+impl Payload for ClockQuery {
+    fn encode(&self) -> Bytes {
+        Bytes::from_static(&[1])
+    }
+
+    fn decode(body: Bytes) -> Result<Self, Malformed> {
+        if *body == [1] { Ok(Self) } else { Err(Malformed::Not("a clock query")) }
+    }
+}
+
+/// `1 u8 | time i64`, in nanoseconds since the Unix epoch.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct ClockReading(pub(crate) i64);
+
+impl Payload for ClockReading {
+    fn encode(&self) -> Bytes {
+        [&[1][..], &self.0.to_le_bytes()].concat().into()
+    }
+
+    fn decode(body: Bytes) -> Result<Self, Malformed> {
+        let time = body.strip_prefix(&[1]).and_then(|time| time.try_into().ok());
+        time.map(|time| Self(i64::from_le_bytes(time))).ok_or(Malformed::Not("a clock reading"))
+    }
+}
+
 /// Answered once the catalog is in effect up to this index. Older builds reject it.
 pub(crate) struct CatalogBarrier(pub(crate) LogIndex);
 

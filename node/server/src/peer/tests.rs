@@ -10,8 +10,8 @@ use headwater_transport::NodeId;
 use super::Payload;
 use super::messages::{Claim, Leads, Leaving, LowSpace, PauseId, PauseStep, TransferStep};
 use super::requests::{
-    AdminReply, ApiCall, CatalogWritten, DeclareLost, InfoQuery, Invitation, JoinRequest, LevelRequest, LevelStep,
-    MemberReport, StandingQuery,
+    AdminReply, ApiCall, CatalogWritten, ClockQuery, ClockReading, DeclareLost, InfoQuery, Invitation, JoinRequest,
+    LevelRequest, LevelStep, MemberReport, StandingQuery,
 };
 
 #[track_caller]
@@ -33,6 +33,9 @@ fn payloads_keep_their_wire_format() {
     check(Leads { stream, term }, &le(&[7, 3]));
     check(Leaving, b"");
     check(WalSynced { boot_epoch: 1, segment: 2, offset: 3 }, &le(&[1, 2, 3]));
+    check(ClockQuery, &[1]);
+    check(ClockReading(7), &[&[1][..], &le(&[7])].concat());
+    assert!(ClockReading::decode(le(&[1]).into()).is_err(), "an older build answers with an index");
     check(LowSpace(true, None), &[1]);
     let reading = Reading { pressure: Pressure::High, used: 3, limit: 4, rejections: 5 };
     check(LowSpace(false, Some(reading)), &[&[0, 2][..], &le(&[3, 4, 5])].concat());

@@ -10,6 +10,7 @@ mod applications;
 mod balance;
 mod basics;
 mod catch_up;
+mod clocks;
 mod consumers;
 mod crashes;
 mod damage;

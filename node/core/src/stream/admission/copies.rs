@@ -36,6 +36,10 @@ impl Copies {
     pub(super) fn new(state: &StreamState) -> Self {
         Self { cursors: BTreeMap::new(), last_ts: state.last_ts(), first_seq: state.first_seq(), is_open: false }
     }
+
+    pub(super) fn rewind(&mut self, to: Timestamp) {
+        self.last_ts = self.last_ts.min(to);
+    }
 }
 
 /// How much of a batch was admitted.
@@ -141,6 +145,7 @@ impl Admission {
             return Err(CopyError::Stream(PubRefusal::NotReady));
         }
         validate(batch)?;
+        self.rewind_if_ahead(state, records, now);
         let first_ordinal = self.next_ordinal;
         let mut cursor = self.cursor_for(state, origin, batch, now)?;
         let new = &batch.messages[batch.messages.partition_point(|message| message.seq <= cursor.seq.get())..];
@@ -192,7 +197,9 @@ impl Admission {
     ) -> Result<Cursor, CopyError> {
         let mut cursor = self.copies.cursors.get(&origin.id).copied().unwrap_or_else(|| state.cursor(origin.id));
         let is_new = batch.incarnation != 0 && batch.incarnation != cursor.incarnation;
-        if is_new && cursor.incarnation != 0 {
+        // The reader of a remote continues under another incarnation only if it has found the stream to be the same.
+        let is_same_stream = origin.source.external.is_some() && !origin.source.is_import() && batch.after > 0;
+        if is_new && cursor.incarnation != 0 && !is_same_stream {
             // Only an origin in this cluster knows its `resume_point`.
             let shared = StreamSeq::new(if origin.source.external.is_none() { batch.after } else { 0 });
             if origin.is_mirror() && self.last_seq > shared {

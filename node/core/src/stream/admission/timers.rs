@@ -57,6 +57,12 @@ pub(super) struct Timers {
     passed: u32,
 }
 
+impl Timers {
+    pub(super) fn rewind(&mut self) {
+        self.oldest = Timestamp::ZERO;
+    }
+}
+
 impl Admission {
     /// Sequences what is due, and returns whether there was anything. Reads no message while nothing can be due.
     /// Work on messages that are not [ready](Records::is_ready) is left for a later round.
@@ -69,6 +75,7 @@ impl Admission {
             return false;
         }
         let before = (self.next_ordinal, self.last_seq);
+        self.rewind_if_ahead(state, records, round.now);
         let expiry = if state.settings().allow_msg_ttl {
             self.list_expired(state, records, round).map(Command::ExpireListed)
         } else {
@@ -79,6 +86,8 @@ impl Admission {
         {
             self.timers = Timers::default();
         }
+        // Until a rewind is applied, the oldest message can be later than those that follow it.
+        self.timers.oldest = self.timers.oldest.min(self.last_ts);
         if !round.is_full && self.pressure().admits(Growth::Message) {
             self.fire_schedules(state, records, round.now);
         }

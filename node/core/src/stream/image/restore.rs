@@ -122,6 +122,8 @@ impl Restoration {
             generation: Generation::default(),
             durability: DurabilityState::new(Durability::default(), Generation::default()),
             restored_from: Some(Cursor { incarnation: state.created.get(), seq: state.last_seq }),
+            // A backup holds no removed records.
+            rewound_at: StreamSeq::ZERO,
             age_from: state.age_from.min(state.last_seq.next()),
             term: Term::default(),
             ordinal: Ordinal::default(),

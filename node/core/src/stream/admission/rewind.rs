@@ -1,0 +1,63 @@
+//! Brings the stream's time back after a wrong clock has moved it ahead (ADR 47).
+
+use super::Admission;
+use crate::frame::FrameKind;
+use crate::ids::{Ordinal, Timestamp};
+use crate::stream::command::BeginBody;
+use crate::stream::in_flight::Removal;
+use crate::stream::{Records, StreamState};
+
+/// How far the stream's time may stay ahead of the leader's clock. A mirror accepts as much.
+const AHEAD_NS_MAX: u64 = 5_000_000_000;
+
+impl Admission {
+    /// Whether the stream's time may go back, which needs format level 4.
+    #[doc(hidden)]
+    pub fn allow_rewind(&mut self, is_allowed: bool) {
+        self.may_rewind = is_allowed;
+    }
+
+    /// Must precede whatever takes the stream's time.
+    #[inline]
+    pub(super) fn rewind_if_ahead(&mut self, state: &StreamState, records: &dyn Records, now: Timestamp) {
+        if self.last_ts.since_ns(now) > AHEAD_NS_MAX && self.may_rewind {
+            self.rewind(state, records, now);
+        }
+    }
+
+    /// Live messages keep their times and their order, so the time goes back only if none of them is ahead.
+    #[cold]
+    fn rewind(&mut self, state: &StreamState, records: &dyn Records, now: Timestamp) {
+        if self.halted || state.is_removed() || self.in_flight.stream_removal.is_some() {
+            return;
+        }
+        let Some(newest) = self.newest_time(state, records).filter(|ts| ts.since_ns(now) <= AHEAD_NS_MAX) else {
+            return;
+        };
+        let to = now.max(newest);
+        self.seal_open();
+        self.last_ts = to;
+        self.copies.rewind(to);
+        self.timers.rewind();
+        let after = BeginBody { after_term: self.term, after_ordinal: Ordinal::new(self.next_ordinal.get() - 1) };
+        self.push_command(FrameKind::Begin, &after.encode_rewinding(to)).expect("24 bytes fit a frame");
+    }
+
+    /// The time of the newest message that is live once everything in flight is applied. `None` if it is not known.
+    fn newest_time(&self, state: &StreamState, records: &dyn Records) -> Option<Timestamp> {
+        let empties = |removal: &Removal| match removal {
+            Removal::Purge(purge) => purge.up_to_last >= self.last_seq && purge.is_total(),
+            _ => false,
+        };
+        if self.in_flight.removals.iter().any(|(_, removal)| empties(removal)) {
+            return Some(Timestamp::ZERO);
+        }
+        if state.is_applying() || self.last_seq != state.last_seq() {
+            return None;
+        }
+        match state.last_live_up_to(self.last_seq) {
+            Some(seq) => records.is_ready(seq).then(|| state.time_of(seq, records)),
+            None => Some(Timestamp::ZERO),
+        }
+    }
+}
