@@ -285,6 +285,13 @@ impl RaftGroup {
         self.told.heard_for()
     }
 
+    /// Whether this member has sent a leadership transfer in `term` or later. It then has no lease in that term, even if
+    /// the transfer fails: the message may still arrive.
+    #[doc(hidden)]
+    pub fn has_given_up_lease(&self, term: Term) -> bool {
+        self.told.transferred_term.load(Ordering::Acquire) >= term.get()
+    }
+
     /// Makes this leader tell its followers of commits at once, for as long as they may serve reads.
     pub fn expect_follower_reads(&self, time: Duration) {
         *self.told.followers_read_until.lock() = Some(tokio::time::Instant::now() + time);

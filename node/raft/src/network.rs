@@ -282,6 +282,8 @@ impl RaftNetworkV2<TypeConfig> for Client {
         req: TransferLeaderRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<TypeConfig>, RPCError<TypeConfig>> {
+        // Whoever receives this may vote at once, so the lease ends first.
+        self.told.transferred_term.fetch_max(req.from_leader().leader_id().term, Ordering::AcqRel);
         let mut out = self.head();
         codec::put_vote(&mut out, req.from_leader());
         out.put_u64_le(*req.to_node_id());

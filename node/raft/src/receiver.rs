@@ -117,6 +117,8 @@ pub(super) struct Told {
     pub(super) sleep: Sleep,
     /// At a leader: until when its followers may be serving reads.
     pub(super) followers_read_until: Mutex<Option<Instant>>,
+    /// The last term in which this member has sent a leadership transfer.
+    pub(super) transferred_term: AtomicU64,
     is_removed: AtomicBool,
 }
 

@@ -1,7 +1,6 @@
 //! The driver's side of [`Log`]: the Raft member, the leader lease, and the start of leadership.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use headwater_core::catalog::StreamEntry;
@@ -27,8 +26,8 @@ pub(crate) struct Member {
     /// `None` until the Raft task has started. Replaced when it restarts.
     pub(super) group: Mutex<Option<RaftGroup>>,
     pub(super) sync: Arc<EffectiveSync>,
-    /// The end of the leader lease as last computed, in milliseconds since the process started.
-    lease_until_ms: AtomicU64,
+    /// The leader lease as last computed: its term, and its end in milliseconds since the process started.
+    lease: Mutex<(Term, u64)>,
 }
 
 impl LogDriver {
@@ -37,7 +36,7 @@ impl LogDriver {
             Log::Raft(_) => Self::Raft(Member {
                 group: Mutex::new(None),
                 sync: EffectiveSync::new(SyncMode::Always),
-                lease_until_ms: AtomicU64::new(0),
+                lease: Mutex::default(),
             }),
             Log::Local(_) => Self::Local,
         }
@@ -55,14 +54,13 @@ impl LogDriver {
     pub(crate) fn state(&self) -> Option<GroupState> {
         self.group().map(|group| group.state())
     }
+}
 
-    fn contact(&self) -> Option<QuorumContact> {
-        let state = self.state()?;
-        Some(QuorumContact {
-            is_leader: state.role == Role::Leader,
-            voters: state.members.voters().len(),
-            acked_ms_ago: state.quorum_ack_ms,
-        })
+fn contact(state: &GroupState) -> QuorumContact {
+    QuorumContact {
+        is_leader: state.role == Role::Leader,
+        voters: state.members.voters().len(),
+        acked_ms_ago: state.quorum_ack_ms,
     }
 }
 
@@ -83,18 +81,17 @@ impl Driver {
     pub(crate) fn has_leader_lease(&self) -> bool {
         let LogDriver::Raft(member) = &self.log else { return true };
         let now = u64::try_from(self.env.node.started.elapsed().as_millis()).unwrap_or(u64::MAX);
-        if now < member.lease_until_ms.load(Ordering::Acquire) {
-            return true;
+        let (mut term, mut until) = *member.lease.lock();
+        if now >= until {
+            let Some(state) = self.log.state() else { return false };
+            (term, until) = (state.term, now.saturating_add(contact(&state).lease_left_ms(lease_ms())));
+            *member.lease.lock() = (term, until);
         }
-        let left = self.log.contact().map_or(0, |contact| contact.lease_left_ms(lease_ms()));
-        if left > 0 {
-            member.lease_until_ms.store(now.saturating_add(left), Ordering::Release);
-        }
-        left > 0
+        now < until && member.group.lock().as_ref().is_some_and(|group| !group.has_given_up_lease(term))
     }
 
     pub(super) fn delays_proposals(&self) -> bool {
-        !self.has_leader_lease() && self.log.contact().is_some_and(|contact| contact.delays_proposals(lease_ms()))
+        !self.has_leader_lease() && self.log.state().is_some_and(|state| contact(&state).delays_proposals(lease_ms()))
     }
 
     pub(super) fn set_log_mode(&self, mode: Durability) {
@@ -144,6 +141,7 @@ impl Driver {
             let term = machine.observe_role(leads_in, fx).then_some(leads_in)??;
             // The last leader may have stepped down for lack of space, so capacity counts from the first message.
             machine.start_leading(term, self.capacity(self.log.state().as_ref()), self.now(), fx);
+            machine.set_format_level(self.env.catalog.format_level());
             Some(term)
         });
         let Some(term) = started else { return };

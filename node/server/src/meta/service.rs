@@ -82,11 +82,13 @@ impl Meta {
     /// Whether this node leads, no other can, and its catalog has every acknowledged change. Only then can it tell that
     /// a stream does not exist.
     pub(crate) fn has_leader_lease(&self) -> bool {
-        self.state().is_some_and(|state| {
+        self.raft().is_some_and(|raft| {
+            let state = raft.state();
             let has_quorum = state.members.voters().len() == 1
                 || state.quorum_ack_ms.is_some_and(|ms| ms < Timing::of(GroupKind::Meta).lease);
             let has_applied = self.replica.applied().is_some_and(|at| at.term == state.term);
-            state.role == Role::Leader && state.commit_known && has_quorum && has_applied
+            let leads = state.role == Role::Leader && !raft.has_given_up_lease(state.term);
+            leads && state.commit_known && has_quorum && has_applied
         })
     }
 

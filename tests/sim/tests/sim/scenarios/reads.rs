@@ -1,4 +1,6 @@
-//! Reads from followers.
+//! Reads from followers, and from a leader that transfers leadership.
+
+use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use headwater_core::read_lease::ReadFrom;
@@ -51,6 +53,26 @@ fn followers_apply_a_purge_or_a_new_consumer_at_once() {
         ensure!(after.iter().min() > before.iter().max(), "applied went from {before:?} to {after:?}");
         // The final audit expects every consumer to be drained.
         stream.start_consumer("a");
+        Ok(())
+    });
+}
+
+#[test]
+fn a_leader_has_no_lease_once_it_has_sent_a_transfer() {
+    each(3, [1, 2], async |world, offset| {
+        let stream = loaded(world, ALWAYS, 3).await?;
+        let host = stream.leader()?;
+        let successor = (host + offset) % 3;
+        let (leader, follower) = stream.replica(host).zip(stream.replica(successor)).context("both run")?;
+        let (raft, node) = leader.raft().zip(world.node(successor)).context("both run")?;
+        ensure!(leader.has_leader_lease());
+        // The leader cannot tell a successor that is slow from one that has been elected.
+        node.process.pause();
+        ensure!(!raft.transfer_leader(follower.spec().raft_id, Duration::from_millis(20)).await?);
+        ensure!(leader.leads() && !leader.has_leader_lease(), "it still answers for the stream");
+        node.process.resume();
+        let has_lease = || stream.replicas().any(|(_, replica)| replica.leads() && replica.has_leader_lease());
+        world.until(RESUMED_MS, "a later term has a lease", has_lease).await?;
         Ok(())
     });
 }
