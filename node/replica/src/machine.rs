@@ -18,6 +18,7 @@ mod marks;
 mod proposals;
 mod publish;
 mod pumps;
+mod settle;
 mod slices;
 #[cfg(test)]
 mod tests;
@@ -50,6 +51,7 @@ pub use self::leader::CommandError;
 use self::leader::{Answers, Leader};
 pub(crate) use self::log::{LOCAL_TERM, Log};
 pub(crate) use self::publish::{Capacity, PublishFacts};
+pub(crate) use self::settle::Shown;
 use self::slices::Slices;
 use crate::ReplicaSpec;
 use crate::files::load::Loaded;
@@ -94,6 +96,13 @@ pub struct View<'a> {
 }
 
 impl<'a> View<'a> {
+    /// Whether a crash can undo neither a message nor its removal. Otherwise an answer must wait for
+    /// [`crate::Replica::settled`].
+    #[doc(hidden)]
+    pub fn is_settled(&self) -> bool {
+        self.unsettled.is_none() && self.machine.unsettled_change(Shown::Messages).is_none()
+    }
+
     /// The messages as consumers see them.
     pub fn stream_view(&self) -> StreamView<'a> {
         self.machine.log.view(self.state, self.store)

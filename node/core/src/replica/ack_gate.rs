@@ -89,6 +89,12 @@ impl<T> AckGate<T> {
         self.0.iter().rev().find(|(_, n, _)| *n == need).map(|(index, _, _)| *index)
     }
 
+    /// The newest answers, if they wait for at least `need` at `index`.
+    #[doc(hidden)]
+    pub fn last_covering(&mut self, index: LogIndex, need: Need) -> Option<&mut T> {
+        self.0.back_mut().filter(|(i, n, _)| *i >= index && *n >= need).map(|(_, _, answers)| answers)
+    }
+
     /// Takes the oldest answers, if they may be sent.
     pub fn pop_ready(&mut self, progress: StoreProgress) -> Option<T> {
         self.0.pop_front_if(|(index, need, _)| progress.meets(*index, *need)).map(|(_, _, answers)| answers)

@@ -6,7 +6,7 @@ use headwater_core::memory::{Charge, Pool};
 use headwater_core::read_lease::ReadFrom;
 use headwater_core::recovery::Phase;
 
-use crate::machine::Machine;
+use crate::machine::{Machine, Shown};
 use crate::{PublishOutcome, Replica, View};
 
 impl Replica {
@@ -42,10 +42,31 @@ impl Replica {
         self.0.turn(|machine, _| machine.take_read_error(self.0.now())).map(|failure| failure.why)
     }
 
-    /// Waits until every message applied so far is as durable as the stream promises (I-5). False if the replica stops.
+    /// Waits until every message and removal applied so far is as durable as the stream promises (I-5). False if the
+    /// replica stops.
     pub async fn settled(&self) -> bool {
-        let Some((_, last)) = self.0.read(|machine| machine.log().unsettled_entries()) else { return true };
-        let is_settled = |machine: &Machine| machine.log().unsettled_entries().is_none_or(|(first, _)| first > last);
+        self.until_settled(Shown::Messages).await
+    }
+
+    /// As [`settled`](Self::settled), for an answer that also shows consumers.
+    #[doc(hidden)]
+    pub async fn consumers_settled(&self) -> bool {
+        self.until_settled(Shown::Consumers).await
+    }
+
+    async fn until_settled(&self, shown: Shown) -> bool {
+        let (last, change) = self
+            .0
+            .read(|machine| (machine.log().unsettled_entries().map(|(_, last)| last), machine.unsettled_change(shown)));
+        match change {
+            Some(change) => self.0.turn(|machine, fx| machine.settle(change, fx)),
+            None if last.is_none() => return true,
+            None => {}
+        }
+        let is_settled = |machine: &Machine| {
+            machine.log().unsettled_entries().is_none_or(|(first, _)| Some(first) > last)
+                && change.is_none_or(|(index, need)| machine.store_progress().meets(index, need))
+        };
         self.0.until(|machine| machine.lifecycle().has_ended() || is_settled(machine)).await;
         !self.is_stopped()
     }

@@ -130,7 +130,14 @@ impl Machine {
                 // Readers wait for the flush even if no publisher does.
                 self.gate.push(at.index, need, Answers::default());
             }
-            Log::Local(_) => {}
+            Log::Local(log) => {
+                if applied.removed_count > 0 {
+                    log.last_removal = at.index;
+                }
+                if header.kind == FrameKind::Consumers {
+                    log.last_consumers = at.index;
+                }
+            }
         }
         if self.leader.as_ref().is_some_and(|leader| leader.term == header.term) {
             self.answer_waiters(header.ordinal, need, applied, now, fx);

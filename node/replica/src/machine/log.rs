@@ -38,6 +38,10 @@ pub(crate) struct RaftLog {
 pub(crate) struct LocalLog {
     /// Entries whose messages a crash can still lose, with their first sequences. Readers do not see them.
     pub(super) unsettled: VecDeque<(LogIndex, StreamSeq)>,
+    /// The newest command that removed messages.
+    pub(super) last_removal: LogIndex,
+    /// The newest entry with consumer operations.
+    pub(super) last_consumers: LogIndex,
 }
 
 impl Log {

@@ -1,18 +1,17 @@
 //! Admits publishes at the leader.
 
 use bytes::Bytes;
-use headwater_core::frame::FrameKind;
 use headwater_core::ids::Timestamp;
 use headwater_core::memory::Pressure;
 use headwater_core::replica::overload::{self, Load};
-use headwater_core::stream::{BatchPart, Publish, StorageKind};
+use headwater_core::stream::{Admission, BatchPart, Publish, StorageKind};
 use headwater_protocol::api::error;
 use headwater_protocol::fast_ingest::FastReply;
 use headwater_protocol::headers::HeaderBlock;
 use headwater_protocol::json;
 use headwater_storage::blocks::StreamStore;
 
-use super::{Answers, Effect, Effects, Leader, Machine};
+use super::{Effect, Effects, Leader, Machine};
 use crate::acks::{PendingAck, Recipient};
 use crate::{AckTo, PublishOutcome};
 
@@ -89,9 +88,12 @@ impl Machine {
                 let ack = rejection(to, PublishOutcome::rejected(&refused.why));
                 match refused.after {
                     Some(ordinal) => leader.waiters(ordinal).acks.push(ack),
-                    None if (facts.has_lease)() => fx.push(Effect::Ack(ack)),
                     // Without a lease, the state that the rejection rests on may be out of date.
-                    None => fx.push(Effect::Ack(PendingAck { outcome: PublishOutcome::not_ready(), ..ack })),
+                    None if !(facts.has_lease)() => {
+                        fx.push(Effect::Ack(PendingAck { outcome: PublishOutcome::not_ready(), ..ack }))
+                    }
+                    None if Admission::reveals_state(&refused.why) => self.answer_when_settled(ack, fx),
+                    None => fx.push(Effect::Ack(ack)),
                 }
                 return true;
             }
@@ -120,11 +122,8 @@ impl Machine {
             (Some(to), None) if !(facts.has_lease)() => {
                 fx.push(Effect::Ack(rejection(to, PublishOutcome::not_ready())))
             }
-            (Some(to), None) if self.gate.is_empty() => fx.push(Effect::Ack(PendingAck { to, outcome })),
             // It duplicates a message that is applied, but may not be durable yet.
-            (Some(to), None) => {
-                self.hold(FrameKind::Messages, Answers { acks: vec![PendingAck { to, outcome }], ..Answers::default() })
-            }
+            (Some(to), None) => self.answer_when_settled(PendingAck { to, outcome }, fx),
             (None, _) => {}
         }
         fx.push(Effect::WakeLog);

@@ -86,7 +86,7 @@ struct Outbox<'a> {
 
 impl Outbox<'_> {
     fn slice(&mut self, get: &mut Get, view: &View<'_>, budget: &mut Budget) -> Result<(), Stop> {
-        if view.unsettled.is_some() {
+        if !view.is_settled() {
             self.held.get_or_insert_default();
         }
         get.advance(self, view, budget)

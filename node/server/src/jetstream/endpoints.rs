@@ -79,19 +79,31 @@ impl Endpoints {
     pub(super) async fn execute(&self, account: &Account, route: &ApiRoute<'_>, payload: &[u8]) -> Answer {
         use ApiRoute as R;
         let answer = self.carry_out(account, route, payload).await;
-        // What changes something has waited for that itself, and must not be done again.
-        let (R::StreamInfo { stream }
-        | R::StreamMsgGet { stream }
-        | R::ConsumerInfo { stream, .. }
-        | R::ConsumerNames { stream }
-        | R::ConsumerList { stream }) = route
-        else {
-            return answer;
+        // What changes something has waited for that itself, and must not be done again. A rejection has not waited,
+        // nor has a create that found its consumer.
+        let is_rejected = answer.as_ref().is_err_and(|why| why.err_code != error::CLUSTER_NOT_AVAILABLE.err_code);
+        let (stream, shows_consumers) = match route {
+            R::StreamInfo { stream } | R::StreamMsgGet { stream } => (stream, false),
+            R::StreamPurge { stream } | R::StreamMsgDelete { stream } if is_rejected => (stream, false),
+            R::ConsumerInfo { stream, .. } | R::ConsumerNames { stream } | R::ConsumerList { stream } => (stream, true),
+            R::ConsumerCreate { stream, .. } | R::ConsumerDurableCreate { stream, .. }
+                if is_rejected || answer.is_ok() =>
+            {
+                (stream, true)
+            }
+            R::ConsumerDelete { stream, .. }
+            | R::ConsumerPause { stream, .. }
+            | R::ConsumerReset { stream, .. }
+            | R::ConsumerUnpin { stream, .. }
+                if is_rejected =>
+            {
+                (stream, true)
+            }
+            _ => return answer,
         };
-        match self.shard.replica_named(account, stream) {
-            Some(replica) if !replica.settled().await => Err(error::CLUSTER_NOT_AVAILABLE),
-            _ => answer,
-        }
+        let Some(replica) = self.shard.replica_named(account, stream) else { return answer };
+        let is_settled = if shows_consumers { replica.consumers_settled().await } else { replica.settled().await };
+        if is_settled { answer } else { Err(error::CLUSTER_NOT_AVAILABLE) }
     }
 
     async fn carry_out(&self, account: &Account, route: &ApiRoute<'_>, payload: &[u8]) -> Answer {

@@ -14,6 +14,7 @@ use crate::{RECOVERED, one_node, run, run_on, sleep};
 
 mod catalog;
 mod held;
+mod unsynced;
 
 /// An API request that must succeed.
 pub(crate) async fn call(client: &Client, subject: &str, body: Value) -> anyhow::Result<Value> {
