@@ -31,6 +31,19 @@ def with_times(times):
     return rewrite
 
 
+def with_created(times):
+    """For `proxy`: gives streams the last of these creation times, as some versions of nats-server do by themselves."""
+
+    def rewrite(message):
+        if not times or b"stream_info_response" not in message:
+            return True
+        line, body = message.split(b"\r\n", 1)
+        body = re.sub(rb'"created":"[^"]*"', b'"created":"%s"' % times[-1].encode(), body)
+        return b"%s %d\r\n%s" % (line.rsplit(b" ", 1)[0], len(body) - 2, body)
+
+    return rewrite
+
+
 class Pair(unittest.TestCase):
     kind = "nats-server"
 
@@ -209,6 +222,20 @@ class Guards(Pair):
         self.old.create("AGAIN")
         self.old.store(numbered("again.y", 9))
         self.assertIn("another stream of this name", self.migrate(code=1)["AGAIN"]["blockers"][0])
+
+    def test_a_changed_creation_time_is_not_another_stream(self):
+        times = []
+        url = self.enterContext(proxy(self.source.client_ports[0], with_created(times)))
+        self.old.create("S")
+        self.old.store(numbered("s.x", 3))
+        migrate(url, self.target.urls)
+        for flags in ([], ["--cut-over"]):
+            times.append(self.old.stream("S")["ts"])
+            self.old.store(numbered("s.x", 3))
+            self.assertEqual(migrate(url, self.target.urls, *flags)["S"]["copied"], 3)
+        times.append(self.old.stream("S")["ts"])
+        migrate(url, self.target.urls, "--cut-over")
+        self.assertEqual(self.new.dump("S"), self.old.dump("S"))
 
     def test_lost_replies_and_unparsable_headers_skip_nothing(self):
         old, data = self.old, random.Random(2)

@@ -11,7 +11,7 @@ from jwts import Key, operator_mode
 from proxy import proxy
 from servers import find_headwater
 from streams import Record, Streams, cluster, headers, migrate, until_same
-from test_migrate import with_times
+from test_migrate import with_created, with_times
 from world import Authority, eventually, replace, run, scratch, user
 
 
@@ -165,6 +165,52 @@ class Remotes(unittest.TestCase):
         until_error(new, "ONE", "created again")
         self.assertEqual(new.stream("ONE")["state"]["messages"], 30)
         eventually(lambda: new.stream("ALL")["state"]["messages"] == 190)
+
+    def test_a_changed_creation_time_is_not_another_stream(self):
+        far, times = self.enterContext(cluster("nats-server")), []
+        near = self.local(remote(self.enterContext(proxy(far.client_ports[0], with_created(times)))))
+        old, new = self.connect(far), self.connect(near)
+        old.create("S")
+        new.create("M", mirror=origin("S"))
+        new.create("ALL", sources=[origin("S")])
+        new.create("SOME", sources=[origin("S", filter_subject="s.a")])
+
+        def store(count, mirrored, sourced):
+            old.store(records(count))
+            expected = [mirrored, sourced, sourced // 3]
+            eventually(lambda: [new.stream(name)["state"]["last_seq"] for name in ("M", "ALL", "SOME")] == expected)
+
+        store(6, 6, 6)
+        times.append(old.stream("S")["ts"])
+        store(3, 9, 9)
+
+        # The new time precedes messages that are copied, and the origin no longer has the last of them.
+        between = old.stream("S")["ts"]
+        store(3, 12, 12)
+        old.delete("S", [12])
+        times.append(between)
+        store(3, 15, 15)
+
+        # After a restart, only the stored copies are left to compare.
+        near.kill(0)
+        times.append(old.stream("S")["ts"])
+        near.start(0)
+        near.until_healthy()
+        new = self.connect(near)
+        store(3, 18, 18)
+
+        # A stream that was really recreated is told by its times, even with the same payloads.
+        near.kill(0)
+        old.api("STREAM.DELETE.S")
+        times.clear()
+        old.create("S")
+        for count in (6, 3, 3, 3, 3):
+            old.store(records(count))
+        near.start(0)
+        near.until_healthy()
+        new = self.connect(near)
+        store(0, 18, 36)
+        until_error(new, "M", "created again")
 
     def test_selections_from_nats_server(self):
         self.check_selections("nats-server")

@@ -10,15 +10,43 @@ use crate::{Connection, Error};
 
 /// The response to `STREAM.INFO`.
 #[derive(Clone, Debug, Deserialize)]
+#[serde(from = "Response")]
 pub struct StreamInfo {
     pub config: Value,
     pub state: StreamState,
     /// The state of each of the stream's own sources.
-    #[serde(default)]
     pub sources: Vec<Value>,
     pub mirror: Option<Value>,
     created: ApiTime,
     cluster: Option<Cluster>,
+    /// When the last message was stored, even if it is removed.
+    pub(crate) last_ts: ApiTime,
+}
+
+#[derive(Deserialize)]
+struct Response {
+    config: Value,
+    state: ResponseState,
+    #[serde(default)]
+    sources: Vec<Value>,
+    mirror: Option<Value>,
+    created: ApiTime,
+    cluster: Option<Cluster>,
+}
+
+#[derive(Deserialize)]
+struct ResponseState {
+    #[serde(flatten)]
+    state: StreamState,
+    #[serde(default)]
+    last_ts: ApiTime,
+}
+
+impl From<Response> for StreamInfo {
+    fn from(response: Response) -> Self {
+        let Response { config, state: ResponseState { state, last_ts }, sources, mirror, created, cluster } = response;
+        Self { config, state, sources, mirror, created, cluster, last_ts }
+    }
 }
 
 /// What a stream holds.
@@ -41,7 +69,8 @@ struct Cluster {
 }
 
 impl StreamInfo {
-    /// Distinguishes the stream from an earlier or later one of the same name.
+    /// Differs for an earlier or later stream of the same name. Some versions of nats-server also change it for the
+    /// same stream.
     pub fn incarnation(&self) -> u64 {
         self.created.ns().unwrap_or(0)
     }

@@ -16,4 +16,4 @@ pub use endpoint::{Endpoint, Settings};
 pub use error::Error;
 pub use file::RemotesFile;
 pub use info::{AccountInfo, StreamInfo, StreamState};
-pub use reader::{CONSUMER_PREFIX, READ_BYTES, Reader, Selection};
+pub use reader::{CONSUMER_PREFIX, Landmark, READ_BYTES, Reader, Selection};

@@ -3,6 +3,7 @@
 //! A batch covers a sequence only if a response showed what is there, so a lost response never skips a message.
 
 mod gets;
+mod identity;
 mod pulls;
 
 use std::sync::Arc;
@@ -11,6 +12,7 @@ use headwater_protocol::copy::{Batch, Message};
 use headwater_protocol::subject;
 
 use self::gets::Gets;
+pub use self::identity::Landmark;
 pub use self::pulls::CONSUMER_PREFIX;
 use self::pulls::Pulls;
 pub(crate) use self::pulls::SharedPulls;

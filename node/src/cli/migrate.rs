@@ -8,6 +8,7 @@ mod consumers;
 mod copy;
 mod cut_over;
 mod hazards;
+mod identity;
 mod interest;
 mod plan;
 mod progress;

@@ -86,6 +86,15 @@ impl Origin {
         format!("JS_{kind}_{:016x}", hash::bytes(key.as_bytes()))
     }
 
+    /// The sequence that a stored message has in this origin. `None` if it did not come from there.
+    #[doc(hidden)]
+    pub fn seq_of(&self, stored: &Message) -> Option<u64> {
+        if self.is_mirror() {
+            return Some(stored.seq);
+        }
+        position_in(&stored.headers).filter(|(id, _)| *id == self.id).map(|(_, seq)| seq.get())
+    }
+
     /// The subject after this origin's transforms; `None` if it is unchanged.
     pub(super) fn transformed(&self, message: &Message) -> Result<Option<Vec<u8>>, FeatureError> {
         let entropy = hash::mix64(message.time_ns, message.seq);

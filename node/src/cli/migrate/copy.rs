@@ -3,6 +3,7 @@
 use anyhow::{Context, ensure};
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use headwater_protocol::copy::Batch;
+use headwater_remote::Landmark;
 use serde_json::json;
 
 use super::Migration;
@@ -18,13 +19,15 @@ const OVERFLOW_BYTES_MAX: usize = 2700;
 
 impl Migration {
     pub(super) async fn copy(&self, plan: &mut Plan) -> anyhow::Result<()> {
-        let (name, incarnation) = (plan.name().to_owned(), plan.source.incarnation());
+        let name = plan.name().to_owned();
         let verb = if plan.report.stage == Stage::Planned { "CREATE" } else { "UPDATE" };
         self.target.call(&format!("STREAM.{verb}.{name}"), &plan.import_config()).await?;
         plan.report.stage = Stage::Copying;
         let max_payload = self.target.retry(async || self.target.connection.server().await).await?.max_payload;
         let (copy, source) = (self.target.info(&name).await?.state, self.source.info(&name).await?);
-        ensure!(source.incarnation() == incarnation, "the source's stream was recreated");
+        let mut incarnation = source.incarnation();
+        self.check_not_recreated(plan, incarnation).await?;
+        let (through, last) = (source.state.last_seq, Landmark::end_of(&source));
         let source = source.state;
         if copy.messages > 0 && copy.first_seq < source.first_seq {
             let purged = self.target.call(&format!("STREAM.PURGE.{name}"), &json!({"seq": source.first_seq})).await?;
@@ -34,12 +37,16 @@ impl Migration {
         let start = copy.last_seq.max(source.first_seq.saturating_sub(1));
         let bar = self.progress.stream(&name, source.last_seq.saturating_sub(start));
         let (sender, mut batches) = tokio::sync::mpsc::channel(READ_AHEAD);
-        let mut reader = self.source.reader(&name);
+        let (mut reader, stream) = (self.source.reader(&name), name.clone());
         let read = async move {
             let mut after = copy.last_seq;
             while after < source.last_seq {
                 let batch = self.source.next_batch(&mut reader, after).await?;
-                ensure!(batch.incarnation == incarnation, "the source's stream was recreated");
+                if batch.incarnation != incarnation {
+                    let is_same = self.has_history(&stream, [incarnation, batch.incarnation], through, last).await?;
+                    ensure!(is_same, "the source's stream was recreated");
+                    incarnation = batch.incarnation;
+                }
                 after = batch.through;
                 // A copy that becomes a mirror will meet its origin's incarnation on the target.
                 for part in split(Batch { incarnation: 0, ..batch }, BATCH_BYTES.min(max_payload)) {

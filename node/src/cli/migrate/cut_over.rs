@@ -47,7 +47,7 @@ impl Migration {
     /// Returns the source's stream, if it is as the run found it.
     pub(super) async fn check_not_written(&self, plan: &Plan) -> anyhow::Result<StreamInfo> {
         let info = self.source.info(plan.name()).await?;
-        ensure!(info.incarnation() == plan.source.incarnation(), "the source's stream was recreated");
+        self.check_not_recreated(plan, info.incarnation()).await?;
         let (before, now) = (plan.source.state, info.state);
         ensure!(
             now.last_seq == before.last_seq,

@@ -49,24 +49,30 @@ pub(super) struct Plan {
     pub(super) report: Report,
 }
 
+/// For a stream that a migration has made: the incarnation of its origin, and the last sequence that came from there.
+pub(super) fn origin_of(copy: &StreamInfo) -> Option<(u64, u64)> {
+    let number = |key: &str| copy.config["metadata"][key].as_str()?.parse::<u64>().ok();
+    Some((number(META_ORIGIN)?, number(META_THROUGH).unwrap_or(copy.state.last_seq)))
+}
+
 impl Plan {
-    /// `existing` is the target's stream of the same name.
+    /// `existing` is the target's stream of the same name, and whether it is a copy of the source's.
     pub(super) fn new(
         name: &str,
         source: StreamInfo,
         source_consumers: Vec<Consumer>,
-        existing: Option<&StreamInfo>,
+        existing: Option<(&StreamInfo, bool)>,
         setting: &Setting<'_>,
     ) -> Self {
         let (messages, bytes) = (source.state.messages, source.state.bytes);
         let report = Report { name: name.to_owned(), messages, bytes, ..Report::default() };
         let mut plan =
             Self { source, source_consumers, config: StreamConfig::default(), consumers: Vec::new(), report };
-        match existing.map_or(Ok(Stage::Planned), |existing| plan.stage_of(existing)) {
+        match existing.map_or(Ok(Stage::Planned), |(existing, is_copy)| plan.stage_of(existing, is_copy)) {
             Ok(stage) => plan.report.stage = stage,
             Err(why) => plan.report.blockers.push(why),
         }
-        let replicas = setting.replicas.map(i64::from).or_else(|| existing?.config["num_replicas"].as_i64());
+        let replicas = setting.replicas.map(i64::from).or_else(|| existing?.0.config["num_replicas"].as_i64());
         match plan.plan_stream(replicas, setting) {
             Ok(()) => plan.plan_consumers(setting),
             Err(why) => plan.report.blockers.push(why),
@@ -117,10 +123,9 @@ impl Plan {
         }
     }
 
-    fn stage_of(&self, existing: &StreamInfo) -> Result<Stage, String> {
+    fn stage_of(&self, existing: &StreamInfo, is_same_origin: bool) -> Result<Stage, String> {
         let number = |key: &str| existing.config["metadata"][key].as_str()?.parse::<u64>().ok();
         let (last, copied) = (self.source.state.last_seq, existing.state.last_seq);
-        let is_same_origin = number(META_ORIGIN) == Some(self.source.incarnation());
         if existing.config["mirror"]["external"]["api"] != IMPORT_API {
             return match number(META_THROUGH).filter(|_| is_same_origin) {
                 None => Err("the target already has a stream of this name".to_owned()),

@@ -23,7 +23,11 @@ impl Migration {
         let plan = async |name: &str| {
             let existing = if taken.contains(name) { Some(self.target.info(name).await?) } else { None };
             let (info, consumers) = (self.source.info(name).await?, self.consumers(args, name).await?);
-            let mut plan = Plan::new(name, info, consumers, existing.as_ref(), &setting);
+            let existing = match &existing {
+                Some(existing) => Some((existing, self.is_copy(name, existing, &info).await?)),
+                None => None,
+            };
+            let mut plan = Plan::new(name, info, consumers, existing, &setting);
             if !taken.is_empty() {
                 self.check_subjects(&mut plan).await?;
             }

@@ -132,6 +132,21 @@ fn a_recreated_origin_restarts_a_source_and_stops_a_mirror() {
 }
 
 #[test]
+fn a_remote_that_its_reader_has_recognized_continues_but_an_import_does_not() {
+    for (config, result, stored) in [
+        (r#"{"sources":[{"name":"O","external":{"api":"$JS.far.API"}}]}"#, Ok(()), &[1, 2, 3][..]),
+        (r#"{"mirror":{"name":"O","external":{"api":"$JS.far.API"}}}"#, Ok(()), &[1, 2, 3]),
+        (r#"{"mirror":{"name":"O","external":{"api":"$JS.import.API"}}}"#, Err(CopyError::Recreated), &[1, 2]),
+    ] {
+        let (mut w, origin) = world(config, Settings::default());
+        copy(&mut w, &origin, &batch(0, &[1, 2], 2)).unwrap();
+        assert_eq!(copy(&mut w, &origin, &Batch { incarnation: 2, ..batch(2, &[3], 3) }), result);
+        assert_eq!(payloads(&w), stored);
+        assert_eq!(w.leader.state.cursor(origin.id).incarnation == 2, result.is_ok());
+    }
+}
+
+#[test]
 fn an_impossible_batch_changes_nothing() {
     let (mut w, origin) = world(MIRROR, Settings::default());
     copy(&mut w, &origin, &batch(0, &[1], 1)).unwrap();

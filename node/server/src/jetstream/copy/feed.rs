@@ -10,6 +10,7 @@ use headwater_protocol::api::error::{self, ApiError};
 use headwater_protocol::copy::TOO_EARLY;
 use headwater_replica::{Receipt, Replica};
 
+use super::last_copied::LastCopied;
 use super::origin::Reader;
 use super::requests::CopyApi;
 use super::slots::{Holder, Slot, Slots};
@@ -44,13 +45,14 @@ impl FeedTask {
         *self.feed.progress.lock() = Progress::default();
         let (origin, mut pause) = (&self.feed.origin, RETRY_MIN);
         let cursor = || self.replica.read(|view| view.state.cursor(origin.id));
+        let last_copied = Arc::new(LastCopied::new(&self.replica, origin));
         loop {
             let before = cursor();
             // The catalog names a new source before the stream's log does.
             let is_logged = || self.replica.read(|view| view.state.settings().origins.contains(&origin.id));
             if self.replica.leads() && self.replica.has_leader_lease() && is_logged() {
                 let why = tokio::select! {
-                    Err(why) = self.copy() => why,
+                    Err(why) = self.copy(&last_copied) => why,
                     () = self.until_quorum_lost() => error::CLUSTER_NOT_AVAILABLE,
                 };
                 if why.code == TOO_EARLY {
@@ -88,11 +90,11 @@ impl FeedTask {
     }
 
     /// Continues from the applied cursor. Admission drops what an earlier attempt left in flight.
-    async fn copy(&self) -> Result<Infallible, ApiError> {
+    async fn copy(&self, last_copied: &Arc<LastCopied>) -> Result<Infallible, ApiError> {
         let Feed { origin, progress } = &*self.feed;
         let cursor = self.replica.stored_cursor(origin.id).await.ok_or(error::CLUSTER_NOT_AVAILABLE)?;
         let (holder, started) = (self.holder(), Instant::now());
-        let mut reader = Reader::open(&self.api, &self.copier, origin, cursor);
+        let mut reader = Reader::open(&self.api, &self.copier, origin, cursor, last_copied);
         let (mut stored, mut incarnation, mut in_flight) = (cursor.seq, cursor.incarnation, VecDeque::new());
         let (mut unstored, mut slot) = (0, None);
         loop {

@@ -2,6 +2,7 @@
 
 mod feed;
 mod fetch;
+mod last_copied;
 mod origin;
 mod remote_origin;
 pub(crate) mod remotes;

@@ -8,6 +8,7 @@ use headwater_protocol::api::error::ApiError;
 use headwater_protocol::copy::Batch;
 use headwater_protocol::rfc3339::ApiTime;
 
+use super::last_copied::LastCopied;
 use super::remote_origin::RemoteReader;
 use super::requests::CopyApi;
 use crate::peer::copy::{CopyRequest, CopyVerb, FeedConsumer, Fetch};
@@ -24,8 +25,14 @@ pub(super) enum Reader {
 }
 
 impl Reader {
-    pub(super) fn open(api: &Arc<CopyApi>, copier: &Copier, origin: &Origin, after: Cursor) -> Self {
-        RemoteReader::open(&api.remotes, &copier.account, &origin.source, after)
+    pub(super) fn open(
+        api: &Arc<CopyApi>,
+        copier: &Copier,
+        origin: &Origin,
+        after: Cursor,
+        last: &Arc<LastCopied>,
+    ) -> Self {
+        RemoteReader::open(&api.remotes, &copier.account, &origin.source, after, last)
             .map_or_else(|| Self::Local(LocalReader::open(api, copier, origin, after)), Self::Remote)
     }
 

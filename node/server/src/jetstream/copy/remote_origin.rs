@@ -9,8 +9,9 @@ use headwater_protocol::api::error::{self, ApiError};
 use headwater_protocol::api::stream_config::StreamSource;
 use headwater_protocol::copy::Batch;
 use headwater_protocol::rfc3339::ApiTime;
-use headwater_remote::{Error, Reader, Selection};
+use headwater_remote::{Error, Landmark, Reader, Selection};
 
+use super::last_copied::LastCopied;
 use super::remotes::Remotes;
 
 /// At the origin's end, the pause between polls doubles within these bounds until a message arrives.
@@ -26,6 +27,7 @@ pub(super) struct RemoteReader {
     selection: Selection,
     before_start: u64,
     after: Cursor,
+    last_copied: Arc<LastCopied>,
     pause: Duration,
     pause_max: Duration,
     reader: Option<Box<Reader>>,
@@ -38,6 +40,7 @@ impl RemoteReader {
         account: &Account,
         source: &StreamSource,
         after: Cursor,
+        last_copied: &Arc<LastCopied>,
     ) -> Option<Self> {
         let remote = source.external.as_ref()?.remote().unwrap_or_default().to_owned();
         let start_time_ns = source.opt_start_time.and_then(ApiTime::ns).filter(|_| source.opt_start_seq == 0);
@@ -48,6 +51,7 @@ impl RemoteReader {
             selection: Selection { stream: source.name.clone(), filters: source.filters(), start_time_ns },
             before_start: source.opt_start_seq.saturating_sub(1),
             after,
+            last_copied: Arc::clone(last_copied),
             pause: Duration::ZERO,
             pause_max: POLL_MAX,
             reader: None,
@@ -61,6 +65,12 @@ impl RemoteReader {
         }
         let after = self.after.seq.get();
         let (batch, last) = self.read(after.max(self.before_start), has_slot).await?;
+        if ![0, batch.incarnation].contains(&self.after.incarnation)
+            && after > 0
+            && Box::pin(self.is_same_stream(batch.incarnation)).await?
+        {
+            self.after.incarnation = batch.incarnation;
+        }
         if batch.incarnation < self.after.incarnation {
             return Err(error::stream_general("the remote's stream is older than the one that was copied"));
         }
@@ -76,6 +86,9 @@ impl RemoteReader {
         } else {
             return Err(error::stream_general(format!("the origin ends at sequence {last}, but {after} was copied")));
         };
+        if let Some(message) = batch.messages.last() {
+            self.last_copied.remember(batch.incarnation, Landmark::read(message));
+        }
         self.after = Cursor { incarnation: batch.incarnation, seq: StreamSeq::new(batch.through) };
         self.pause = match (batch.pending, batch.messages.len()) {
             (0, 0) => (self.pause * 2).clamp(POLL_MIN, self.pause_max),
@@ -97,14 +110,32 @@ impl RemoteReader {
             (batch, reader)
         });
         let (batch, reader) = read.await.map_err(error::stream_general)?;
-        let batch = batch.map_err(|why| {
-            let cause = match why {
-                Error::Api(cause) => cause,
-                other => error::stream_general(other),
-            };
-            ApiError { description: format!("remote {}: {}", self.remote, cause.description).into(), ..cause }
-        })?;
+        let batch = batch.map_err(|why| self.api_error(why))?;
         Ok((batch, self.reader.insert(reader).last_seq().unwrap_or(0)))
+    }
+
+    /// Whether the stream that was copied so far is the one that now has another creation time.
+    async fn is_same_stream(&self, incarnation: u64) -> Result<bool, ApiError> {
+        let (last, through) = (self.last_copied.find(self.after.incarnation).await, self.after.seq.get());
+        let reader = Reader::new(&self.remotes.connection(&self.account, &self.remote)?, self.selection.clone());
+        let runtime = self.remotes.runtime().map_err(error::stream_general)?;
+        let incarnations = [self.after.incarnation, incarnation];
+        let compared = runtime.spawn(async move { reader.is_same_stream(incarnations, through, last).await });
+        let is_same = compared.await.map_err(error::stream_general)?.map_err(|why| self.api_error(why))?;
+        if is_same {
+            let (remote, origin) = (&self.remote, &self.selection.stream);
+            tracing::info!(remote, origin, "the origin has a new creation time but the same messages: continuing");
+            last.into_iter().for_each(|last| self.last_copied.remember(incarnation, last));
+        }
+        Ok(is_same)
+    }
+
+    fn api_error(&self, why: Error) -> ApiError {
+        let cause = match why {
+            Error::Api(cause) => cause,
+            other => error::stream_general(other),
+        };
+        ApiError { description: format!("remote {}: {}", self.remote, cause.description).into(), ..cause }
     }
 }
 
