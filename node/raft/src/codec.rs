@@ -8,7 +8,7 @@ use headwater_core::codec::{DecodeError, SharedReader};
 use headwater_core::ids::{GroupId, RaftNodeId};
 use openraft::EntryPayload;
 use openraft::entry::RaftEntry;
-use openraft::raft::{AppendEntriesRequest, StreamAppendError, VoteRequest, VoteResponse};
+use openraft::raft::{AppendEntriesRequest, AppendError, VoteRequest, VoteResponse};
 
 use super::types::*;
 
@@ -149,7 +149,7 @@ pub(super) fn read_append_request(r: &mut SharedReader) -> Result<AppendEntriesR
     Ok(AppendEntriesRequest { vote, prev_log_id, entries, leader_commit })
 }
 
-pub(super) type AppendResult = Result<Option<LogId>, StreamAppendError<TypeConfig>>;
+pub(super) type AppendResult = openraft::raft::AppendResult<TypeConfig>;
 
 pub(super) fn put_append_result(out: &mut BytesMut, result: &AppendResult) {
     match result {
@@ -157,11 +157,12 @@ pub(super) fn put_append_result(out: &mut BytesMut, result: &AppendResult) {
             out.put_u8(0);
             put_log_id(out, matched.as_ref());
         }
-        Err(StreamAppendError::Conflict(at)) => {
+        // The wire has no field for the hint.
+        Err(AppendError::Conflict { log_id: at, hint: _ }) => {
             out.put_u8(1);
             put_log_id(out, Some(at));
         }
-        Err(StreamAppendError::HigherVote(vote)) => {
+        Err(AppendError::HigherVote(vote)) => {
             out.put_u8(2);
             put_vote(out, vote);
         }
@@ -171,8 +172,11 @@ pub(super) fn put_append_result(out: &mut BytesMut, result: &AppendResult) {
 pub(super) fn read_append_result(r: &mut SharedReader) -> Result<AppendResult, BadMessage> {
     Ok(match r.u8()? {
         0 => Ok(read_log_id(r)?),
-        1 => Err(StreamAppendError::Conflict(read_log_id(r)?.ok_or(BadMessage("conflict without a position"))?)),
-        2 => Err(StreamAppendError::HigherVote(read_vote(r)?)),
+        1 => Err(AppendError::Conflict {
+            log_id: read_log_id(r)?.ok_or(BadMessage("conflict without a position"))?,
+            hint: None,
+        }),
+        2 => Err(AppendError::HigherVote(read_vote(r)?)),
         _ => return Err(BadMessage("unknown append result")),
     })
 }
@@ -180,12 +184,15 @@ pub(super) fn read_append_result(r: &mut SharedReader) -> Result<AppendResult, B
 pub(super) fn put_vote_request(out: &mut BytesMut, request: &VoteRequest<TypeConfig>) {
     put_vote(out, &request.vote);
     put_log_id(out, request.last_log_id.as_ref());
-    out.put_u8(u8::from(request.leadership_transfer));
+    out.put_u8(u8::from(request.leadership_transfer_from.is_some()));
 }
 
-pub(super) fn read_vote_request(r: &mut SharedReader) -> Result<VoteRequest<TypeConfig>, BadMessage> {
-    let mut request = VoteRequest::new(read_vote(r)?, read_log_id(r)?);
-    request.leadership_transfer = r.u8()? == 1;
+/// The wire says that a leader ordered the election, but not which. Its candidate stands in the next term, and a term has
+/// one leader, so the order is from the leader that the reader's `own` vote follows only if that term comes just before.
+pub(super) fn read_vote_request(r: &mut SharedReader, own: &Vote) -> Result<VoteRequest<TypeConfig>, BadMessage> {
+    let mut request = VoteRequest::<TypeConfig>::new(read_vote(r)?, read_log_id(r)?);
+    let follows_sender = own.is_committed() && own.leader_id().term + 1 == request.vote.leader_id().term;
+    request.leadership_transfer_from = (r.u8()? == 1 && follows_sender).then_some(*own);
     Ok(request)
 }
 
@@ -240,22 +247,34 @@ mod tests {
     }
 
     #[test]
-    fn results_and_votes_survive_the_wire() {
+    fn results_survive_the_wire() {
         for result in [
             Ok(None),
             Ok(Some(id(3, 9))),
-            Err(StreamAppendError::Conflict(id(2, 1))),
-            Err(StreamAppendError::HigherVote(Vote::new(9, 4))),
+            Err(AppendError::Conflict { log_id: id(2, 1), hint: None }),
+            Err(AppendError::HigherVote(Vote::new(9, 4))),
         ] {
             let mut out = BytesMut::new();
             put_append_result(&mut out, &result);
             assert_eq!(read_append_result(&mut SharedReader::new(out.freeze())).unwrap(), result);
         }
-        let mut request = VoteRequest::new(Vote::new(5, 1), Some(id(4, 4)));
-        request.leadership_transfer = true;
-        let mut out = BytesMut::new();
-        put_vote_request(&mut out, &request);
-        assert_eq!(read_vote_request(&mut SharedReader::new(out.freeze())).unwrap(), request);
+    }
+
+    #[test]
+    fn a_transfer_overrides_only_the_lease_of_the_leader_that_ordered_it() {
+        let leader = Vote::new_committed(4, 2);
+        for from in [None, Some(leader)] {
+            let request =
+                VoteRequest { leadership_transfer_from: from, ..VoteRequest::new(Vote::new(5, 1), Some(id(4, 4))) };
+            let mut out = BytesMut::new();
+            put_vote_request(&mut out, &request);
+            assert_eq!((out.len(), out.last()), (35, Some(&u8::from(from.is_some()))), "as earlier releases read it");
+            let read = |own| read_vote_request(&mut SharedReader::new(out.clone().freeze()), &own).unwrap();
+            assert_eq!(read(leader), request);
+            for other in [Vote::new_committed(3, 2), Vote::new_committed(5, 3), Vote::new(4, 2)] {
+                assert_eq!(read(other).leadership_transfer_from, None, "{other}");
+            }
+        }
     }
 
     /// Found by fuzzing: the next term or index was past the largest number.

@@ -6,7 +6,7 @@ use headwater_core::codec::SharedReader;
 
 use super::codec;
 use super::sleep::wire::Keepalive;
-use super::types::Members;
+use super::types::{Members, Vote};
 use super::{heartbeats, transfer};
 
 /// The first byte says what the rest is read as: an append request or its result, a vote request or its answer, the
@@ -27,9 +27,10 @@ pub fn decode_any(bytes: &[u8]) {
             }
         }
         2 => {
-            if let Ok(request) = codec::read_vote_request(&mut SharedReader::new(body)) {
+            let own = Vote::new_committed(0, 1);
+            if let Ok(request) = codec::read_vote_request(&mut SharedReader::new(body), &own) {
                 codec::put_vote_request(&mut out, &request);
-                assert_eq!(codec::read_vote_request(&mut SharedReader::new(out.freeze())).ok(), Some(request));
+                assert_eq!(codec::read_vote_request(&mut SharedReader::new(out.freeze()), &own).ok(), Some(request));
             }
         }
         3 => {

@@ -11,13 +11,13 @@ use bytes::Bytes;
 use headwater_core::ids::{GroupId, LogIndex, RaftNodeId, Term};
 use headwater_storage::disk::Disk;
 use headwater_storage::wal::Wal;
-use openraft::ChangeMembers;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ClientWriteError, RaftError};
 use openraft::network::{NetSnapshot, RaftNetworkFactory};
-use openraft::{ServerState, SnapshotPolicy};
+use openraft::{ChangeMembers, EntryPayload, Precondition, ServerState, SnapshotPolicy};
 use tokio::sync::oneshot;
 
+use super::elections::VoteSyncs;
 use super::log_store::{EffectiveSync, LogStore};
 use super::machine::{Machine, Replica, SnapshotBody};
 use super::network::{Factory, RaftNet};
@@ -41,7 +41,7 @@ pub(super) const LOG_ENTRIES_TO_KEEP: u64 = 256;
 /// After a start of all nodes nobody has a leader. The members ask for votes one after the other, so long apart, rather
 /// than each after an election timeout.
 const EARLY_TURN: Duration = Duration::from_millis(120);
-/// By then election timeouts have begun to pass.
+/// Counted from when the lease that a restarted follower keeps has run out. By then election timeouts have begun to pass.
 const EARLY_ROUNDS: u32 = 3;
 
 /// The pause before the proposal that follows a rejected one. A leader that has no quorum or is transferring leadership
@@ -52,7 +52,7 @@ const REJECTION_BACKOFF: Duration = Duration::from_millis(10);
 /// would be overtaken by the next, which openraft takes for a log that was cut.
 const API_CHANNEL: u64 = 1 << 20;
 
-fn config(kind: GroupKind, group: GroupId) -> openraft::Config {
+fn config(kind: GroupKind, group: GroupId, log_entries_to_keep: u64) -> openraft::Config {
     let timing = Timing::of(kind);
     openraft::Config {
         cluster_name: format!("group-{group}"),
@@ -67,9 +67,8 @@ fn config(kind: GroupKind, group: GroupId) -> openraft::Config {
         quorum_loss_probe_interval: None,
         // Checkpoints trigger snapshots: a snapshot is never taken by log volume alone.
         snapshot_policy: SnapshotPolicy::Never,
-        // `persisted_moved` purges instead. openraft's own policy panics if it arrives at a lower index than a requested
-        // purge that is still waiting for a follower.
-        max_in_snapshot_log_to_keep: u64::MAX,
+        max_in_snapshot_log_to_keep: log_entries_to_keep,
+        purge_batch_size: (log_entries_to_keep / 4).max(1),
         max_payload_entries: 256,
         max_append_entries: Some(1024),
         api_channel_size: Some(API_CHANNEL),
@@ -158,6 +157,8 @@ pub(super) struct Storage {
     pub(super) replica: Arc<dyn Replica>,
     /// Set when the member is shut down.
     pub(super) closed: Arc<AtomicBool>,
+    pub(super) log_entries_to_keep: u64,
+    pub(super) vote_syncs: VoteSyncs,
 }
 
 /// Starts openraft on a member's storage and `net`.
@@ -166,7 +167,7 @@ where
     N: RaftNetworkFactory<TypeConfig>,
     N::Network: NetSnapshot<TypeConfig, SnapshotData = SnapshotBody>,
 {
-    let Storage { kind, group, raft_id, wal, sync, replica, closed } = storage;
+    let Storage { kind, group, raft_id, wal, sync, replica, closed, log_entries_to_keep, vote_syncs } = storage;
     let fail = |why: String| StartError::Raft { group, why };
 
     // openraft turns one violation of this into an error and another into a panic at the first apply.
@@ -183,8 +184,9 @@ where
         Some(at) if drop_contradicted(&wal, group, at).map_err(|e| fail(e.to_string()))? => wal.group(group),
         _ => found,
     };
-    let log = LogStore::open(wal, group, found.as_ref(), sync, persisted).map_err(|e| fail(e.to_string()))?;
-    let config = config(kind, group).validate().map_err(|e| fail(e.to_string()))?;
+    let mut log = LogStore::open(wal, group, found.as_ref(), sync, persisted).map_err(|e| fail(e.to_string()))?;
+    log.vote_syncs = vote_syncs;
+    let config = config(kind, group, log_entries_to_keep).validate().map_err(|e| fail(e.to_string()))?;
     let machine = Machine::new(replica, closed);
     Raft::new(raft_id.get(), Arc::new(config), net, log, machine).await.map_err(|e| fail(e.to_string()))
 }
@@ -210,6 +212,7 @@ fn drop_contradicted(wal: &Wal, group: GroupId, at: LogPos) -> std::io::Result<b
 pub struct RaftGroup {
     raft: Raft,
     receiver: Receiver,
+    kind: GroupKind,
     group: GroupId,
     raft_id: RaftNodeId,
     told: Arc<Told>,
@@ -217,24 +220,34 @@ pub struct RaftGroup {
     opened_at: u64,
     closed: Arc<AtomicBool>,
     was_rejected: Arc<AtomicBool>,
-    /// Weak, because the replica holds its group.
-    replica: std::sync::Weak<dyn Replica>,
-    log_entries_to_keep: u64,
 }
 
 impl RaftGroup {
     /// Opens the member. Replays `(persisted, committed]` before it returns, if the committed index was saved.
     pub async fn start(params: GroupParams) -> Result<Self, StartError> {
         let GroupParams { kind, group, raft_id, wal, sync, replica, net, receiver, staging, own_files } = params;
-        let log_entries_to_keep = net.log_entries_to_keep;
         let told = Arc::<Told>::default();
         let factory = Factory { net: net.clone(), group, kind, told: Arc::clone(&told) };
         let closed = Arc::<AtomicBool>::default();
         let member = Arc::clone(&replica);
-        let storage = Storage { kind, group, raft_id, wal, sync, replica, closed: Arc::clone(&closed) };
+        let storage = Storage {
+            kind,
+            group,
+            raft_id,
+            wal,
+            sync,
+            replica,
+            closed: Arc::clone(&closed),
+            log_entries_to_keep: net.log_entries_to_keep,
+            vote_syncs: told.elections.syncs.clone(),
+        };
         let raft = open_raft(storage, factory).await?;
         let opened_at = raft.metrics().borrow_watched().last_log_index.unwrap_or(0);
-        let replica = Arc::downgrade(&member);
+        // They include when the leader was last heard, so each append would wake the tasks that watch them.
+        raft.server_metrics().wake_only_for(|m| {
+            let members = (*m.membership_config.log_id(), *m.committed_membership_config.log_id());
+            (m.vote, m.state, m.current_leader, members)
+        });
         let incoming = Incoming::new(staging, own_files);
         receiver.add(
             group,
@@ -248,18 +261,7 @@ impl RaftGroup {
                 net: Arc::new(net),
             },
         );
-        Ok(Self {
-            raft,
-            receiver,
-            group,
-            raft_id,
-            told,
-            opened_at,
-            closed,
-            was_rejected: Arc::default(),
-            replica,
-            log_entries_to_keep,
-        })
+        Ok(Self { raft, receiver, kind, group, raft_id, told, opened_at, closed, was_rejected: Arc::default() })
     }
 
     pub fn group(&self) -> GroupId {
@@ -311,7 +313,7 @@ impl RaftGroup {
 
     /// Whether this member may ask for votes. It grants them, and follows, in any case.
     pub fn stand_for_election(&self, may: bool) {
-        self.raft.runtime_config().elect(may);
+        self.told.allow_elections(&self.raft, self.kind, may);
     }
 
     /// Asks for votes in this member's turn for as long as no leader was heard since the start and it `may`; who has the
@@ -327,10 +329,11 @@ impl RaftGroup {
         };
         let turn = (place as u64 + self.group.get()) % u64::from(count.max(1));
         let mut wait = EARLY_TURN * (1 + u32::try_from(turn).unwrap_or(0));
-        for _ in 0..EARLY_ROUNDS {
+        let rounds_in_lease = u128::from(Timing::of(self.kind).election_max) / (EARLY_TURN * count).as_millis();
+        for _ in 0..rounds_in_lease + u128::from(EARLY_ROUNDS) {
             tokio::time::sleep(wait).await;
             let led = self.state().role == Role::Leader || self.told.is_recent(EARLY_TURN * EARLY_ROUNDS * count);
-            if led || !may() || self.raft.trigger().elect(true).await.is_err() {
+            if led || !may() || self.told.awaits_slow_election() || self.raft.trigger().elect(true).await.is_err() {
                 return;
             }
             wait = EARLY_TURN * count;
@@ -471,21 +474,8 @@ impl RaftGroup {
 
     /// A checkpoint was published: purges the log up to it, except for the entries kept for lagging followers.
     pub async fn persisted_moved(&self) {
-        let Some(head) = self.replica.upgrade().and_then(|replica| replica.snapshot()) else { return };
-        let (raft, keep, persisted) = (self.raft.clone(), self.log_entries_to_keep, Some(to_log_id(head.at)));
-        let before = raft.metrics().borrow_watched().snapshot;
-        // These calls fail only when the group has stopped, which its supervisor sees.
-        let _stopped = raft.trigger().snapshot().await;
-        tokio::spawn(async move {
-            // openraft purges only what its snapshot covers.
-            let is_built = |now: &openraft::RaftMetrics<TypeConfig>| now.snapshot > before || now.snapshot >= persisted;
-            let Ok(now) = raft.wait(None).metrics(is_built, "snapshot built").await else { return };
-            let end = |id: Option<LogId>| id.map_or(0, |id| id.index() + 1);
-            let (purge_end, batch) = (end(now.snapshot).saturating_sub(keep), (keep / 4).max(1));
-            if end(now.purged) + batch <= purge_end {
-                let _stopped = raft.trigger().purge_log(purge_end - 1).await;
-            }
-        });
+        // Fails only when the group has stopped, which its supervisor sees.
+        let _stopped = self.raft.trigger().snapshot().await;
     }
 
     /// Purges the log up to `upto`, as far as it is persisted: also what is otherwise kept for followers that are behind,
@@ -501,13 +491,27 @@ impl RaftGroup {
     }
 
     /// Makes exactly `voters` the voters; members that are not among them leave.
+    ///
+    /// It always passes through a joint membership, which openraft would skip for a single voter. Whoever sees the new
+    /// voters alone then knows that the change is committed: see [`Members::counts`].
     pub async fn set_voters(&self, voters: BTreeSet<RaftNodeId>) -> Result<(), GroupError> {
         self.rouse().await;
-        self.raft
-            .change_membership(ChangeMembers::ReplaceAllVoters(to_raw(&voters)), false)
-            .await
-            .map(|_| ())
-            .map_err(GroupError::from)
+        let unchanged_since = |last_membership_log_id| [Precondition::LastMembershipLogId { last_membership_log_id }];
+        let mut members = from_stored(&self.raft.metrics().borrow_watched().membership_config);
+        let mut at = members.at.map(to_log_id);
+        // openraft rejects voters that are none, or no members.
+        if members.configs.len() == 1
+            && members.configs[0] != voters
+            && !voters.is_empty()
+            && voters.is_subset(&members.nodes)
+        {
+            members.configs.push(voters.clone());
+            let joint = to_stored(&members).membership().clone();
+            at = Some(self.raft.append_membership(joint, EntryPayload::Blank, unchanged_since(at)).await?.log_id);
+        }
+        let change = ChangeMembers::ReplaceAllVoters(to_raw(&voters));
+        self.raft.change_membership_if(change, false, unchanged_since(at)).await?;
+        Ok(())
     }
 
     /// Removes learners that no longer belong.

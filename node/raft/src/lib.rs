@@ -5,6 +5,7 @@
 
 mod codec;
 mod decode_any;
+mod elections;
 mod group;
 mod heartbeats;
 mod log_store;

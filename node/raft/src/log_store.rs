@@ -20,6 +20,7 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::codec;
+use super::elections::VoteSyncs;
 use super::types::*;
 
 /// One read answers at most this many payload bytes (at least one entry): bounds what is in flight to a follower.
@@ -72,8 +73,7 @@ pub(super) struct LogStore {
     sync: Arc<EffectiveSync>,
     shared: Arc<Mutex<Shared>>,
     persisted: Persisted,
-    /// What this reader was asked for last that is purged.
-    missed: Option<u64>,
+    pub(super) vote_syncs: VoteSyncs,
 }
 
 /// How far the replica behind a log is in its synced files.
@@ -96,7 +96,7 @@ impl LogStore {
         let last = found.and_then(|f| f.last.map(to_log_id)).or(purged);
         let committed = found.and_then(|f| f.committed.map(to_log_id));
         let shared = Arc::new(Mutex::new(Shared { vote, committed, purged, last, members: None }));
-        Ok(Self { wal, group, sync, shared, persisted, missed: None })
+        Ok(Self { wal, group, sync, shared, persisted, vote_syncs: VoteSyncs::default() })
     }
 
     /// Reads the range that `wanted` returns. The log can change while the disk is awaited, so `wanted` is asked again
@@ -169,21 +169,9 @@ impl RaftLogReader<TypeConfig> for LogStore {
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
-        // openraft probes a follower by an order from before a purge if it had to wait with it. Nothing is what it goes on
-        // from; an error would end the group's task. Who asks again has not gone on.
-        let (mut missed, mut vote) = (self.missed, None);
-        let wanted = || {
-            let shared = self.shared.lock();
-            // A leader that was deposed during the read must not send its successor's entries.
-            if *vote.get_or_insert(shared.vote) != shared.vote {
-                return (start, start);
-            }
-            let is_purged = shared.purged.as_ref().is_some_and(|purged| start <= purged.index());
-            (start, if start < end && is_purged && missed.replace(start) != Some(start) { start } else { end })
-        };
-        let entries = self.read(READ_BYTES_MAX, wanted).await;
-        self.missed = missed;
-        entries
+        let (this, vote) = (&*self, self.shared.lock().vote);
+        // A leader that was deposed during the read must not read its successor's entries, or a range that was truncated.
+        this.read(READ_BYTES_MAX, || (start, if this.shared.lock().vote == vote { end } else { start })).await
     }
 
     async fn leader_bounded_stream<RB>(
@@ -263,6 +251,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
         let (tx, rx) = oneshot::channel::<Result<(), WalFailure>>();
+        let _syncing = self.vote_syncs.begin();
         self.shared.lock().vote = Some(*vote);
         self.wal.vote(
             self.group,
@@ -328,7 +317,11 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     async fn purge(&mut self, upto: LogId) -> io::Result<()> {
         // I-4. An asynchronous snapshot needs the log after `persisted` too, so this keeps that as well.
         let persisted = (self.persisted)();
-        assert!(upto.index() <= persisted.get(), "the Raft log of {} purged to {upto} past {persisted}", self.group);
+        if upto.index() > persisted.get() {
+            let (group, index) = (self.group, upto.index());
+            let why = format!("the Raft log of group {group} cannot be purged to {index}: the store is at {persisted}");
+            return Err(io::Error::other(why));
+        }
         {
             let mut shared = self.shared.lock();
             shared.purged = Some(upto);

@@ -18,8 +18,8 @@ use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult, TransferLeaderRequest,
-    TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse, VoteRequest,
+    VoteResponse,
 };
 use parking_lot::Mutex;
 use tokio::io::AsyncReadExt;
@@ -39,6 +39,8 @@ use headwater_transport::{Asked, Kind, NodeId, Rejection, RequestError, Transpor
 
 /// A replication stream with no answer for this long is dead.
 const STREAM_IDLE: Duration = Duration::from_secs(10);
+/// A vote is answered after an fsync, and counts for as long as its election lasts.
+const VOTE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The pauses between them double from 2 ms, and add up to a quarter of a second.
 const FIRST_VOTE_RETRIES: u32 = 7;
 /// Appends in flight on one stream.
@@ -186,10 +188,10 @@ impl Client {
         &self,
         kind: Kind,
         parts: &[Bytes],
-        option: &RPCOption,
+        timeout: Duration,
     ) -> Result<SharedReader, RPCError<TypeConfig>> {
         let node = self.node()?;
-        match self.net.transport.request(node, kind, parts, option.hard_ttl()).await {
+        match self.net.transport.request(node, kind, parts, timeout).await {
             Ok(body) => Ok(SharedReader::new(body)),
             Err(e) => Err(unreachable(e).into()),
         }
@@ -207,9 +209,9 @@ impl RaftNetworkV2<TypeConfig> for Client {
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let mut r = self.unary(Kind::AppendUnary, &codec::append_request(self.head(), &rpc), &option).await?;
-        Ok(codec::read_append_result(&mut r).map_err(bad)?.into())
+    ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
+        let mut r = self.unary(Kind::AppendUnary, &codec::append_request(self.head(), &rpc), option.hard_ttl()).await?;
+        codec::read_append_result(&mut r).map_err(bad)
     }
 
     fn stream_append<'s, S>(
@@ -218,7 +220,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
         option: RPCOption,
     ) -> BoxFuture<
         's,
-        Result<BoxStream<'s, Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>>, RPCError<TypeConfig>>,
+        Result<BoxStream<'s, Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>>, RPCError<TypeConfig>>,
     >
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
@@ -232,15 +234,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
                 let result = self.beat(&rpc, option.hard_ttl()).await?;
                 return Ok(Box::pin(futures::stream::iter([Ok(result)])) as BoxStream<'s, _>);
             }
-            let node = match self.node() {
-                Ok(node) => node,
-                Err(nowhere) => {
-                    // openraft waits after an error where it makes the next request, and nowhere else: whoever fails
-                    // without taking one is asked again at once, for ever.
-                    let _unsent = input.next().await;
-                    return Err(nowhere.into());
-                }
-            };
+            let node = self.node()?;
             Ok(Box::pin(Pipeline::new(self, node, input)) as BoxStream<'s, _>)
         })
     }
@@ -248,7 +242,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
     async fn vote(
         &mut self,
         rpc: VoteRequest<TypeConfig>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         let mut out = self.head();
         codec::put_vote_request(&mut out, &rpc);
@@ -256,7 +250,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
         let retries = if rpc.vote.leader_id().term == 1 { FIRST_VOTE_RETRIES } else { 0 };
         let (request, mut pauses) = ([out.freeze()], (0..retries).map(|nth| Duration::from_millis(2 << nth)));
         loop {
-            match self.unary(Kind::Vote, &request, &option).await {
+            match self.unary(Kind::Vote, &request, VOTE_TIMEOUT).await {
                 Ok(mut r) => return codec::read_vote_response(&mut r).map_err(bad),
                 Err(error) => {
                     let pause = pauses.next().ok_or(error)?;
@@ -273,7 +267,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         let mut out = self.head();
         codec::put_vote_request(&mut out, &rpc);
-        let mut r = self.unary(Kind::PreVote, &[out.freeze()], &option).await?;
+        let mut r = self.unary(Kind::PreVote, &[out.freeze()], option.hard_ttl()).await?;
         codec::read_vote_response(&mut r).map_err(bad)
     }
 
@@ -288,7 +282,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
         codec::put_vote(&mut out, req.from_leader());
         out.put_u64_le(*req.to_node_id());
         codec::put_log_id(&mut out, req.last_log_id());
-        self.unary(Kind::TransferLeader, &[out.freeze()], &option).await?;
+        self.unary(Kind::TransferLeader, &[out.freeze()], option.hard_ttl()).await?;
         Ok(Ok(()))
     }
 
@@ -482,7 +476,7 @@ impl<S> Stream for Pipeline<S>
 where
     S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
 {
-    type Item = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
+    type Item = Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>;
 
     fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let this = self.get_mut();
@@ -494,8 +488,7 @@ where
             return Poll::Ready(Some(Err(unreachable("it is too slow for the Raft log to be kept for it").into())));
         }
         this.send_all(cx);
-        // An error, and no end: an end has openraft take up the order that began the stream, which may be older than the
-        // last purge, and the entries that it wants then are gone.
+        // An error, and no end: after an end openraft would send the rest at once, without backoff.
         let result = match ready!(this.poll_answer(cx)) {
             Some(Ok(body)) => codec::read_append_result(&mut SharedReader::new(body)).map_err(bad),
             Some(Err(lost)) => Err(unreachable(lost).into()),

@@ -1,6 +1,6 @@
-//! One clock for all stream groups of the node. openraft has one in each member, which wakes it twelve times a second to
-//! see whether a heartbeat or an election is due: with a thousand quiet groups that is most of what the node does.
-//! Here the members that lead are told when a heartbeat is due, and only those that hear no leader have their own clock on.
+//! One clock for all stream groups of the node. openraft has timers in each member, and with a thousand quiet groups their
+//! wakeups would be most of what the node does. Here the members that lead are told when a heartbeat is due, so that
+//! heartbeats share frames, and only those that hear no leader have their election timer on.
 
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ const TURNS: u64 = 4;
 const TURN_MS: u64 = 100;
 /// Without a leader for this long a member looks after itself: one missed heartbeat and a bit, so that its clock is on well
 /// before an election may begin.
-const ALONE_AFTER: Duration = Duration::from_millis(TURNS * TURN_MS * 3 / 2);
+pub(super) const ALONE_AFTER: Duration = Duration::from_millis(TURNS * TURN_MS * 3 / 2);
 
 /// Runs until `stopping`.
 pub async fn keep(receiver: Receiver, stopping: CancellationToken) {
@@ -48,9 +48,10 @@ fn pace(sleepers: &Sleepers, group: GroupId, member: &Member, turns_since_due: u
     }
     let leads = member.raft.server_metrics().borrow_watched().state == ServerState::Leader;
     let is_stream = member.kind == GroupKind::Stream;
-    if is_stream {
-        member.raft.runtime_config().tick(!leads && sleep.is_awake() && !member.told.is_recent(ALONE_AFTER));
+    if is_stream && member.raft.runtime_config().is_tick_enabled() {
+        member.raft.runtime_config().tick(false);
     }
+    member.told.set_election_timer(&member.raft, member.kind);
     if leads && turns_since_due == 1 && is_stream && sleep.is_awake() {
         sleepers.try_sleep(group, member);
     }

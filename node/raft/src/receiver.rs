@@ -16,9 +16,7 @@ use headwater_storage::blocks::passes;
 use headwater_storage::disk::{Disk, RealDisk};
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::errors::RaftError;
-use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, StreamAppendError, TransferLeaderRequest, VoteRequest,
-};
+use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, VoteRequest};
 use openraft::rt::mpsc::{Mpsc as _, MpscReceiver as _, SendError};
 use parking_lot::Mutex;
 use tokio::task::unconstrained;
@@ -26,6 +24,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::codec::{self, AppendResult};
+use super::elections::Elections;
 use super::group::{GroupError, GroupKind};
 use super::heartbeats;
 use super::machine::Replica;
@@ -52,8 +51,6 @@ pub(super) enum NotServed {
     Group(#[from] GroupError),
     #[error("member {target} of group {group} is not here")]
     NoMember { group: GroupId, target: RaftNodeId },
-    #[error("conflict at the start of the Raft log")]
-    ConflictAtStart,
     #[error("the member has committed other entries")]
     Diverged,
     #[error("the stream has ended here")]
@@ -66,6 +63,8 @@ pub(super) enum NotServed {
     SessionEnded,
     #[error("this member leads, and holds its lease")]
     Leased,
+    #[error("an election is waiting for a slow disk")]
+    SlowElection,
     #[error("unknown raft request {}", *.0 as u8)]
     NotARequest(Kind),
 }
@@ -83,13 +82,18 @@ pub(super) struct Member {
 }
 
 impl Member {
+    fn read_vote_request(&self, r: &mut SharedReader) -> Result<VoteRequest<TypeConfig>, codec::BadMessage> {
+        let own = self.raft.metrics().borrow_watched().vote;
+        codec::read_vote_request(r, &own)
+    }
+
     /// Rejects a candidate while keepalives give this leader a lease that openraft knows nothing of.
     fn check_lease(&self, request: &VoteRequest<TypeConfig>) -> Result<(), NotServed> {
         let (contact, promised) =
             (self.told.sleep.contact(), Duration::from_millis(Timing::of(self.kind).election_max));
         let is_leased = contact.quorum_acked.is_some_and(|at| at.elapsed() < promised)
             && self.raft.metrics().borrow_watched().current_term == contact.term.get();
-        if is_leased && !request.leadership_transfer { Err(NotServed::Leased) } else { Ok(()) }
+        if is_leased && request.leadership_transfer_from.is_none() { Err(NotServed::Leased) } else { Ok(()) }
     }
 
     /// Fails, and tells the replica, if a current leader has one of `ids` where this member has committed another entry.
@@ -115,6 +119,7 @@ pub(super) struct Told {
     commit: AtomicU64,
     heard: Mutex<Option<Instant>>,
     pub(super) sleep: Sleep,
+    pub(super) elections: Elections,
     /// At a leader: until when its followers may be serving reads.
     pub(super) followers_read_until: Mutex<Option<Instant>>,
     /// The last term in which this member has sent a leadership transfer.
@@ -189,16 +194,14 @@ async fn has_up_to(member: &Member, vote: Vote, at: LogPos) -> io::Result<bool> 
     let at = Some(to_log_id(at));
     member.check_history(&vote, at).map_err(io::Error::other)?;
     let request = AppendEntriesRequest { vote, prev_log_id: at, entries: Vec::new(), leader_commit: at };
-    Ok(matches!(member.raft.append_entries(request).await, Ok(AppendEntriesResponse::Success)))
+    Ok(matches!(member.raft.append_entries(request).await, Ok(Ok(_))))
 }
 
 /// An append that openraft was given.
 pub(super) struct Append {
     /// As [`told_commit`] has it.
     commit: u64,
-    prev: Option<LogId>,
-    last: Option<LogId>,
-    response: BoxFuture<'static, Result<AppendEntriesResponse<TypeConfig>, RaftError<TypeConfig>>>,
+    response: BoxFuture<'static, Result<AppendResult, RaftError<TypeConfig>>>,
 }
 
 impl Append {
@@ -211,8 +214,7 @@ impl Append {
 
     /// As [`new`](Self::new), for a request that was checked before.
     pub(super) fn submit(member: &Member, request: AppendEntriesRequest<TypeConfig>) -> Self {
-        let (commit, prev) = (told_commit(&request), request.prev_log_id);
-        let last = request.entries.last().map(|entry| entry.log_id).or(prev);
+        let commit = told_commit(&request);
         let raft = member.raft.clone();
         // Tokio's budget could have the first poll do nothing, and a later request be first.
         let mut response = Box::pin(unconstrained(async move { raft.append_entries(request).await }));
@@ -220,20 +222,12 @@ impl Append {
             Poll::Ready(response) => std::future::ready(response).boxed(),
             Poll::Pending => response as BoxFuture<'static, _>,
         };
-        Self { commit, prev, last, response }
+        Self { commit, response }
     }
 
     /// `told` learns of it if it was accepted.
     pub(super) async fn result(self, told: Option<&Told>) -> Result<AppendResult, NotServed> {
-        let result = match self.response.await.map_err(GroupError::from)? {
-            AppendEntriesResponse::Success => Ok(self.last),
-            AppendEntriesResponse::PartialSuccess(matched) => Ok(matched),
-            AppendEntriesResponse::Conflict => match self.prev {
-                Some(prev) => Err(StreamAppendError::Conflict(prev)),
-                None => return Err(NotServed::ConflictAtStart),
-            },
-            AppendEntriesResponse::HigherVote(vote) => Err(StreamAppendError::HigherVote(vote)),
-        };
+        let result = self.response.await.map_err(GroupError::from)?;
         if let Some(told) = told.filter(|_| result.is_ok()) {
             told.hear(self.commit);
         }
@@ -431,12 +425,13 @@ impl Receiver {
         let (raft, mut out) = (&member.raft, BytesMut::with_capacity(64));
         match kind {
             Kind::Vote => {
-                let request = codec::read_vote_request(&mut r)?;
+                let request = member.read_vote_request(&mut r)?;
                 member.check_lease(&request)?;
                 codec::put_vote_response(&mut out, &raft.vote(request).await.map_err(GroupError::from)?);
             }
+            Kind::PreVote if member.told.awaits_slow_election() => return Err(NotServed::SlowElection),
             Kind::PreVote => {
-                let request = codec::read_vote_request(&mut r)?;
+                let request = member.read_vote_request(&mut r)?;
                 member.check_lease(&request)?;
                 codec::put_vote_response(&mut out, &raft.pre_vote(request).await.map_err(GroupError::from)?);
             }

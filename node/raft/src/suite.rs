@@ -24,7 +24,7 @@ use parking_lot::Mutex;
 use tempfile::TempDir;
 
 use super::codec;
-use super::group::{GroupKind, GroupParams, RaftGroup, StartError};
+use super::group::{GroupError, GroupKind, GroupParams, RaftGroup, StartError};
 use super::log_store::{EffectiveSync, LogStore};
 use super::machine::{Committed, Machine, Replica, SnapshotBody, SnapshotHead};
 use super::network::{Directory, RaftNet};
@@ -36,6 +36,8 @@ use headwater_transport::{
 };
 
 const GROUP: GroupId = GroupId::new(7);
+/// The member that no entry reaches.
+const TAKES_NO_ENTRIES: u64 = 9;
 
 fn checkpoint(head: &SnapshotHead) -> MetaCheckpoint {
     MetaCheckpoint {
@@ -218,18 +220,20 @@ fn run<T>(test: impl Future<Output = T>) -> T {
 }
 
 #[test]
-#[should_panic(expected = "purged to")]
 fn a_log_is_never_purged_past_what_is_persisted() {
     let dir = TempDir::new().unwrap();
     let (wal, _) = Wal::open(Arc::new(RealDisk), &dir.path().join("wal"), options()).unwrap();
     let _stopped_at_the_end = Store { wal: wal.clone(), _dir: dir };
     let persisted = Arc::new(|| LogIndex::new(5));
-    let mut log = LogStore::open(wal, GROUP, None, EffectiveSync::new(SyncMode::Always), persisted).unwrap();
+    let mut log = LogStore::open(wal.clone(), GROUP, None, EffectiveSync::new(SyncMode::Always), persisted).unwrap();
     let purge = |index| to_log_id(log_pos(1, index));
     run(async {
         log.purge(purge(5)).await.unwrap();
-        log.purge(purge(6)).await.unwrap();
+        let refused = log.purge(purge(6)).await.unwrap_err().to_string();
+        assert!(refused.contains("cannot be purged to 6: the store is at 5"), "{refused}");
+        assert_eq!(log.get_log_state().await.unwrap().last_purged_log_id, Some(purge(5)));
     });
+    assert_eq!(wal.group(GROUP).unwrap().purged, Some(log_pos(1, 5)));
 }
 
 #[test]
@@ -282,6 +286,8 @@ impl Replica for Lagging {
 struct Host {
     id: NodeId,
     receiver: Receiver,
+    /// If not, it answers only heartbeats and votes.
+    takes_entries: bool,
 }
 
 impl PeerHandler for Host {
@@ -301,7 +307,9 @@ impl PeerHandler for Host {
         self.receiver.on_close(from, body);
     }
     fn on_request(&self, from: NodeId, kind: Kind, body: Bytes, respond: Respond) {
-        self.receiver.on_request(from, kind, body, respond);
+        if self.takes_entries || kind != Kind::Append {
+            self.receiver.on_request(from, kind, body, respond);
+        }
     }
     fn on_turn_end(&self, _: NodeId) {}
     fn on_bulk(&self, _: NodeId, _: BulkStream) {}
@@ -331,7 +339,7 @@ async fn member(
 ) -> Result<(RaftGroup, SocketAddr, RaftNet), StartError> {
     let (listen, addr) = crate::test_support::listener();
     let (id, receiver) = (NodeId::new(id), Receiver::default());
-    let host = Arc::new(Host { id, receiver: receiver.clone() });
+    let host = Arc::new(Host { id, receiver: receiver.clone(), takes_entries: id.get() != TAKES_NO_ENTRIES });
     let transport = Transport::start(listen, Arc::clone(&host) as Arc<dyn PeerHandler>);
     transport.set_targets(targets);
     let net = RaftNet::new(transport, host);
@@ -419,6 +427,52 @@ fn a_new_member_gets_more_of_the_log_than_may_wait_for_it() {
             leader.write(entry.clone()).await.unwrap();
         }
         leader.add_learner(RaftNodeId::new(2)).await.unwrap();
+    });
+}
+
+/// Its predecessor may have appended the other side of the joint membership, whose quorums do not meet this one's.
+#[test]
+fn a_leader_changes_no_members_before_it_has_committed_in_its_term() {
+    let (alone, both) = ([1].map(RaftNodeId::new), [1, TAKES_NO_ENTRIES].map(RaftNodeId::new));
+    let joint = Members { at: Some(log_pos(1, 0)), configs: vec![both.into(), alone.into()], nodes: both.into() };
+    let wals = [(); 2].map(|()| Wal::open(Arc::new(SimDisk::new()), Path::new("/wal"), options()).unwrap().0);
+    let replicas = [(); 2].map(|()| Arc::new(Lagging { found: None, stored: None, applied: Mutex::default() }));
+    for wal in &wals {
+        let (index, term, payload) = (LogIndex::new(0), log_pos(1, 0).term, serde_json::to_vec(&joint).unwrap().into());
+        let entries = vec![WalEntry { index, term, kind: codec::ENTRY_MEMBERS, payload }];
+        wal.vote(GROUP, codec::vote_bytes(&Vote::new(1, 1)), Box::new(|done| done.unwrap()));
+        wal.append(AppendBatch { group: GROUP, entries, need: Need::Synced, done: Box::new(|done| done.unwrap()) });
+        wal.committed(GROUP, log_pos(1, 0));
+    }
+    run(async {
+        let (follower, addr, _) = member(TAKES_NO_ENTRIES, &wals[1], &replicas[1], Vec::new()).await.unwrap();
+        follower.stand_for_election(false);
+        let to_follower = vec![crate::test_support::target(&TAKES_NO_ENTRIES.to_string(), addr)];
+        let (leader, ..) = member(1, &wals[0], &replicas[0], to_follower).await.unwrap();
+        crate::test_support::until("its heartbeats are answered", || leader.state().leads_a_majority()).await;
+        let changed = leader.set_voters(alone.into()).await;
+        assert!(matches!(changed, Err(GroupError::Rejected(_))), "{changed:?}");
+        assert_eq!(leader.state().members, joint);
+        for group in [leader, follower] {
+            group.shutdown().await;
+        }
+    });
+    for wal in wals {
+        wal.shutdown().unwrap();
+    }
+}
+
+#[test]
+fn a_single_voter_is_added_through_a_joint_membership() {
+    on_two_members(async |leader, _, _| {
+        leader.initialize([1].map(RaftNodeId::new).into()).await.unwrap();
+        crate::test_support::until("it commits", || leader.state().commit_known).await;
+        leader.add_learner(RaftNodeId::new(2)).await.unwrap();
+        crate::test_support::until("it is a learner", || leader.state().in_term.contains(&RaftNodeId::new(2))).await;
+        let (before, voters) = (leader.state().accepted.get(), [1, 2].map(RaftNodeId::new));
+        leader.set_voters(voters.into()).await.unwrap();
+        crate::test_support::until("it votes", || leader.state().members.counts(voters[1])).await;
+        assert_eq!(leader.state().members.at.map(|at| at.index.get()), Some(before + 2));
     });
 }
 

@@ -69,7 +69,9 @@ impl openraft::RaftTypeConfig for TypeConfig {
     type Term = u64;
     type LeaderId = leader_id_std::LeaderId<u64, u64>;
     type Vote = openraft::Vote<Self::LeaderId>;
-    type Payload = openraft::EntryPayload<Command, u64, openraft::EmptyNode>;
+    type Membership = openraft::Membership<u64, openraft::EmptyNode>;
+    type MembershipEdit = openraft::ChangeMembers<u64, openraft::EmptyNode>;
+    type Payload = openraft::EntryPayload<Command, Self::Membership>;
     type Entry = openraft::Entry<<Self::LeaderId as openraft::vote::RaftLeaderId>::Committed, Self::Payload>;
     type AsyncRuntime = crate::runtime::Runtime;
     type Responder<T>

@@ -5,9 +5,9 @@
 //! task polls other things.
 
 use std::future::poll_fn;
-use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
+use std::sync::{Arc, OnceLock};
 use std::task::{Poll, Waker};
 
 use openraft::rt::watch::{self, RecvError, SendError};
@@ -26,7 +26,11 @@ struct Shared<T> {
     next_receiver: AtomicU64,
     /// By receiver.
     waiting: Mutex<SmallVec<[(u64, Waker); 2]>>,
+    /// Whether a new value counts as a change. Without it, all do.
+    is_change: OnceLock<Mutex<Filter<T>>>,
 }
+
+type Filter<T> = Box<dyn FnMut(&T) -> bool + Send>;
 
 impl<T> Shared<T> {
     fn wake_all(&self) {
@@ -56,6 +60,7 @@ impl watch::Watch for Watch {
             receivers: AtomicUsize::new(0),
             next_receiver: AtomicU64::new(0),
             waiting: Mutex::default(),
+            is_change: OnceLock::new(),
         });
         let receiver = Receiver::new(&shared, 0);
         (Sender(shared), receiver)
@@ -78,6 +83,9 @@ impl<T: OptionalSend + OptionalSync> watch::WatchSender<Watch, T> for Sender<T> 
         let mut value = self.0.value.write();
         if !modify(&mut value) {
             return false;
+        }
+        if self.0.is_change.get().is_some_and(|is_change| !is_change.lock()(&value)) {
+            return true;
         }
         self.0.version.fetch_add(1, SeqCst);
         drop(value);
@@ -146,6 +154,15 @@ impl<T> Receiver<T> {
         shared.receivers.fetch_add(1, SeqCst);
         Self { shared: Arc::clone(shared), id: shared.next_receiver.fetch_add(1, SeqCst), seen }
     }
+
+    /// From now on, a new value wakes the channel's receivers only if its `key` differs. They always read the newest
+    /// value. A channel keeps the first key that it is given.
+    pub(super) fn wake_only_for<K: PartialEq + Send + 'static>(&self, key: impl Fn(&T) -> K + Send + 'static) {
+        let value = self.shared.value.read();
+        let mut last = key(&value);
+        let is_change = move |value: &T| std::mem::replace(&mut last, key(value)) != last;
+        self.shared.is_change.get_or_init(|| Mutex::new(Box::new(is_change)));
+    }
 }
 
 impl<T> Clone for Receiver<T> {
@@ -184,6 +201,17 @@ mod tests {
         assert!(receiver.changed().await.is_ok());
         assert!(receiver.changed().await.is_err());
         assert_eq!(*receiver.borrow_watched(), 1);
+    }
+
+    #[test]
+    fn a_value_with_the_same_key_is_stored_and_wakes_nobody() {
+        let (sender, mut receiver) = Watch::channel((0, 0));
+        receiver.wake_only_for(|value| value.0);
+        for (value, is_change) in [((0, 1), false), ((1, 1), true), ((1, 2), false), ((0, 2), true)] {
+            sender.send(value).unwrap();
+            assert_eq!(receiver.changed().now_or_never().is_some(), is_change, "{value:?}");
+            assert_eq!(*receiver.borrow_watched(), value);
+        }
     }
 
     #[test]

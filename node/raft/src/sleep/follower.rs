@@ -113,7 +113,7 @@ impl Sleepers {
             // It sleeps before openraft has answered, so a vote request either spoils that answer or wakes it.
             let asleep = Asleep { leader: from, pulse: Arc::clone(&pulse), heartbeat };
             member.told.sleep.begin(Sleeper::Follower(asleep));
-            member.raft.runtime_config().tick(false);
+            member.told.set_election_timer(&member.raft, member.kind);
             session.members.insert(group, member.clone());
             confirming.push((group, member, append));
         }

@@ -254,7 +254,7 @@ fn last_heartbeat(member: &Member) -> Option<(AppendEntriesRequest<TypeConfig>, 
     };
     let followers: Vec<u64> = membership.voter_ids().filter(|id| *id != member.id.get()).collect();
     let is_plain = membership.get_joint_config().len() == 1
-        && membership.learner_ids().next().is_none()
+        && membership.non_write_voter_ids().next().is_none()
         && membership.nodes().count() == followers.len() + 1;
     let heartbeat = AppendEntriesRequest {
         vote: metrics.vote,

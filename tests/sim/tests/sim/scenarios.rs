@@ -13,6 +13,7 @@ mod rejoins;
 mod removals;
 mod resize;
 mod sleep;
+mod slow_disks;
 
 use std::fmt::Debug;
 use std::sync::Arc;

@@ -131,6 +131,24 @@ fn short_random_cuts_and_restarts_never_leave_a_stale_lease() {
 }
 
 #[test]
+fn restarted_followers_elect_nobody_while_their_leader_has_its_lease() {
+    each(3, [false, true], async |world, is_asleep| {
+        let stream = if is_asleep { sleeping(world).await? } else { loaded(world, ALWAYS, 3).await? };
+        let leader = stream.leader()?;
+        for follower in [(leader + 1) % 3, (leader + 2) % 3] {
+            world.net.cut(leader, follower);
+            world.net.cut(follower, leader);
+            world.crash(follower, Crash::Kill);
+            world.start(follower)?;
+        }
+        watch_leases(&stream, RESUMED_MS).await?;
+        ensure!(stream.replicas().any(|(host, replica)| host != leader && replica.leads()));
+        world.heal();
+        Ok(())
+    });
+}
+
+#[test]
 fn a_sleeping_stream_expires_its_messages_on_time() {
     each(3, 0..4, async |world, _| {
         let stream = sleeping(world).await?;

@@ -1,0 +1,99 @@
+//! When a member's election timer runs, and how elections slow down with the disk.
+//!
+//! An election takes three fsyncs in a row: the candidate's vote, a voter's, and the winner's. If they outlast the
+//! election timeout, each election is overtaken by the next. A member whose vote was slow to sync therefore gives that
+//! election time to end: it neither starts another nor grants a pre-vote.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use super::group::GroupKind;
+use super::pace::ALONE_AFTER;
+use super::receiver::Told;
+use super::types::Raft;
+
+/// Three faster fsyncs fit into the shortest election timeout.
+const SLOW_SYNC: Duration = Duration::from_millis(200);
+/// A longer fsync counts as this long, because a disk that has hung once is not slow.
+const SLOW_SYNC_MAX: Duration = Duration::from_secs(5);
+
+/// How long a member's last vote took to sync.
+#[derive(Clone, Default)]
+pub(super) struct VoteSyncs(Arc<Mutex<VoteSync>>);
+
+#[derive(Clone, Copy, Default)]
+enum VoteSync {
+    #[default]
+    Fast,
+    Running {
+        since: Instant,
+    },
+    Slow {
+        ended: Instant,
+        pause: Duration,
+    },
+}
+
+/// The fsync of a vote, which ends when this is dropped.
+pub(super) struct Syncing(VoteSyncs, Instant);
+
+impl VoteSyncs {
+    pub(super) fn begin(&self) -> Syncing {
+        let since = Instant::now();
+        *self.0.lock() = VoteSync::Running { since };
+        Syncing(self.clone(), since)
+    }
+}
+
+impl Drop for Syncing {
+    fn drop(&mut self) {
+        let took = self.1.elapsed().min(SLOW_SYNC_MAX);
+        *self.0.0.lock() = if took < SLOW_SYNC {
+            VoteSync::Fast
+        } else {
+            // Random, so that the candidates of a split vote do not start the next election together.
+            let percent = 200 + (tokio::random() % 200) as u32;
+            VoteSync::Slow { ended: Instant::now(), pause: took * percent / 100 }
+        };
+    }
+}
+
+/// One member's part in elections.
+#[derive(Default)]
+pub(super) struct Elections {
+    /// Held while the timer is set.
+    is_disabled: Mutex<bool>,
+    pub(super) syncs: VoteSyncs,
+}
+
+impl Told {
+    /// Whether the election in which this member last voted may still be waiting for a disk.
+    pub(super) fn awaits_slow_election(&self) -> bool {
+        let sync = *self.elections.syncs.0.lock();
+        match sync {
+            VoteSync::Fast => false,
+            VoteSync::Running { since } => since.elapsed() >= SLOW_SYNC,
+            VoteSync::Slow { ended, pause } => ended.elapsed() < pause && !self.is_recent(ended.elapsed()),
+        }
+    }
+
+    pub(super) fn allow_elections(&self, raft: &Raft, kind: GroupKind, is_allowed: bool) {
+        *self.elections.is_disabled.lock() = !is_allowed;
+        self.set_election_timer(raft, kind);
+    }
+
+    /// A stream's timer is off while a leader is heard, because each append would move it. It must be off during sleep,
+    /// when openraft's lease runs out.
+    pub(super) fn set_election_timer(&self, raft: &Raft, kind: GroupKind) {
+        let is_disabled = self.elections.is_disabled.lock();
+        let is_needed = kind == GroupKind::Meta || (self.sleep.is_awake() && !self.is_recent(ALONE_AFTER));
+        let is_on = is_needed && !*is_disabled && !self.awaits_slow_election();
+        // Setting it wakes the group's task.
+        if raft.runtime_config().is_elect_enabled() != is_on {
+            raft.runtime_config().elect(is_on);
+        }
+    }
+}
