@@ -29,7 +29,8 @@ pub fn next_change(
     learners: &BTreeSet<RaftNodeId>,
 ) -> Option<Change> {
     let members = &state.members;
-    if wanted.is_empty() {
+    // Until a leader has committed in its term, a change of its predecessor may still win, with a disjoint quorum.
+    if wanted.is_empty() || !state.commit_known {
         return None;
     }
     if members.is_joint() {
@@ -217,6 +218,16 @@ mod tests {
         assert_eq!(next(&joint, &ids(&[1, 2, 3])), Some(Change::SetVoters(ids(&[1, 2, 3]))));
         assert_eq!(next(&joint, &ids(&[1, 2, 4])), Some(Change::SetVoters(ids(&[1, 2]))), "4 is no member yet");
         assert_eq!(next(&joint, &ids(&[2])), Some(Change::SetVoters(ids(&[1, 2]))), "2 may be behind");
+    }
+
+    #[test]
+    fn a_new_leader_changes_nothing_before_it_has_committed_in_its_term() {
+        let mut joint = state(&[1, 2, 3, 4, 5], &[1, 2, 3, 4, 5], &[]);
+        joint.members.configs.push(ids(&[1, 2, 3]));
+        for wanted in [ids(&[1, 2, 3]), ids(&[1, 2, 3, 4, 5])] {
+            assert_eq!(next(&GroupState { commit_known: false, ..joint.clone() }, &wanted), None);
+            assert_eq!(next(&joint, &wanted), Some(Change::SetVoters(wanted)));
+        }
     }
 
     #[test]

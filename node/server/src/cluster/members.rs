@@ -87,8 +87,9 @@ impl MemberKeeper {
         change.await
     }
 
+    /// Only with the lease: before that, the catalog may be outdated, and a predecessor's change may still win.
     async fn keep_meta_members(&self) {
-        let Some(raft) = self.meta.raft_if_leader() else { return };
+        let Some(raft) = self.meta.raft().filter(|_| self.meta.has_leader_lease()) else { return };
         let (state, lost) = (raft.state(), self.store.identity().lost());
         let step = self.meta.read(|c| next_meta_step(c, &state.members.voters(), &lost, |id| self.nodes.is_up(id)));
         let MetaMembers { voters, learners } = match step {
