@@ -22,4 +22,5 @@ pub use limits::{Limit, Limits};
 pub use peer::{PeerMemory, Reading};
 pub use pressure::{Growth, Pressure};
 pub use requests::RequestBytes;
+#[doc(hidden)]
 pub use reserve::raft_group_reserve;

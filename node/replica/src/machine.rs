@@ -25,11 +25,10 @@ mod tests;
 mod tick;
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use headwater_core::durability::SyncMode;
 use headwater_core::ids::{LogIndex, RaftNodeId, StreamSeq};
-use headwater_core::memory::{Charge, GroupBudget, Pool, raft_group_reserve};
+use headwater_core::memory::{Charge, GroupBudget};
 use headwater_core::read_lease::ReadLease;
 use headwater_core::replica::ack_gate::{AckGate, StoreProgress};
 use headwater_core::replica::lifecycle::Lifecycle;
@@ -68,9 +67,6 @@ pub(crate) struct Machine {
     gate: AckGate<Answers>,
     flush: FlushState,
     budget: GroupBudget,
-    /// What the Raft group is still going to take, and how long it has been awake.
-    reserve: Option<(Charge, Duration)>,
-    reserve_updated: Instant,
     cold_reads: ColdReads,
     weakest_mode: WeakestMode,
     health: Health,
@@ -133,9 +129,7 @@ impl Machine {
         now: Instant,
     ) -> Self {
         let Loaded { state, store, head, is_installed, .. } = loaded;
-        let mut machine = Self {
-            reserve: spec.is_replicated.then(|| (unflushed.budget().charge(Pool::Reserved), Duration::ZERO)),
-            reserve_updated: now,
+        Self {
             log: Log::new(&spec, head.clone(), mark),
             spec,
             lifecycle: Lifecycle::Running,
@@ -152,17 +146,6 @@ impl Machine {
             allows_direct: false,
             slices: Slices::default(),
             reads: FollowerReads::default(),
-        };
-        machine.update_reserve(now, false);
-        machine
-    }
-
-    /// A sleeping group keeps its reserve, because it grows again whenever it is awake.
-    pub(crate) fn update_reserve(&mut self, now: Instant, is_asleep: bool) {
-        let elapsed = now - std::mem::replace(&mut self.reserve_updated, now);
-        if let Some((charge, awake)) = &mut self.reserve {
-            *awake += if is_asleep { Duration::ZERO } else { elapsed };
-            charge.set(raft_group_reserve(*awake));
         }
     }
 

@@ -26,7 +26,8 @@ pub enum Pool {
     Peers,
     /// Held, forwarded and API requests.
     Requests,
-    /// Memory that is allocated and not yet resident. It has no capacity, and adds to the measured use.
+    /// Adds to the measured use, and has no capacity. The node charges nothing to it.
+    #[doc(hidden)]
     Reserved,
 }
 

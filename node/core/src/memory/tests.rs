@@ -88,13 +88,3 @@ fn many_consumers_leave_room_for_elections_and_checkpoints() {
     assert_eq!((admits(true), admits(false)), ([true, false, false], [true, true, false]));
     assert_eq!([Growth::Consumer, Growth::Reader].map(|growth| group.node().rejections(growth)), [2, 1]);
 }
-
-#[test]
-fn new_raft_groups_count_before_their_memory_is_resident() {
-    let budget = MemoryBudget::new(100 << 20, Limits::default());
-    let mut groups = budget.charge(Pool::Reserved);
-    for (minutes, expected) in [(0, Critical), (15, High), (60, Normal)] {
-        groups.set(100 * raft_group_reserve(std::time::Duration::from_secs(minutes * 60)));
-        assert_eq!(budget.observe(40 << 20), expected);
-    }
-}

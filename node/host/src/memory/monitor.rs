@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use headwater_core::memory::{MemoryBudget, Pool, Pressure};
+use headwater_core::memory::{MemoryBudget, Pressure};
 use headwater_platform::{MemoryGroup, platform};
 use tokio::sync::watch;
 
@@ -77,8 +77,7 @@ impl Monitor {
             let cgroup = self.cgroup.as_deref().filter(|_| self.is_confined);
             self.overhead = cgroup.map_or(0, |cgroup| cgroup.overhead(anonymous));
         }
-        let reserved = self.budget.charged(Pool::Reserved) as u64;
-        let interval = match before.next(anonymous + self.overhead + reserved, self.budget.limit()) {
+        let interval = match before.next(anonymous + self.overhead, self.budget.limit()) {
             // Free pages are never the reason for a higher level.
             next if next > before => Duration::ZERO,
             Pressure::Normal => RELEASE_INTERVAL,

@@ -53,7 +53,6 @@ impl Driver {
             machine.tick_weakest_mode(|| env.wal.watermarks(self.spec.group).accepted, fx);
             let drained = machine.poll_drained(|| self.wal_synced());
             let facts = FlushFacts { now: Instant::now(), is_stopping: &|| env.stopping.is_cancelled() };
-            machine.update_reserve(facts.now, is_asleep);
             machine.tick_erasure(|| env.wal.watermarks(self.spec.group).accepted, env.host.free_bytes(), fx);
             machine.tick_flush(facts, env.host.free_bytes(), fx);
             if is_asleep && drained.is_none() && machine.is_idle_until(now.plus_ns(IDLE_NS)) {

@@ -143,7 +143,7 @@ async fn idle(cluster: &Cluster, cgroups: &[Cgroup; 3]) -> anyhow::Result<()> {
         let answer = create_stream(&clients[0], &format!("S{i}")).await?;
         ensure!(answer.get("error").is_none(), "{answer}");
     }
-    // Raft groups grow for some minutes even while idle. That is no effect of having been busy.
+    // New streams take a while to settle. That is no effect of having been busy.
     let mut never_busy = [0; 3];
     loop {
         tokio::time::sleep(IDLE_TIME).await;

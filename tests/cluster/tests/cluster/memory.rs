@@ -104,6 +104,23 @@ fn a_follower_near_its_memory_limit_stops_growth_until_a_purge() {
 }
 
 #[test]
+fn an_idle_replicated_stream_counts_only_the_memory_that_it_takes() {
+    run(async |cluster| {
+        if !cluster.is_headwater() {
+            return Ok(());
+        }
+        cluster.kill_all()?;
+        cluster.set_env("HEADWATER_MEMORY_LIMIT", "64MiB");
+        cluster.start_all().await?;
+        let client = cluster.client(0).await?;
+        for number in 0..64 {
+            expect(0, create_stream(&client, &format!("S{number}"), 3).await?)?;
+        }
+        Ok(())
+    });
+}
+
+#[test]
 fn long_subjects_are_listed_in_pages_that_fit_the_memory_limit() {
     run(async |cluster| {
         if !cluster.is_headwater() {
