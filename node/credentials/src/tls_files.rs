@@ -3,12 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use rustls::client::WebPkiServerVerifier;
+use rustls::client::{Resumption, WebPkiServerVerifier};
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::{self, PemObject as _};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
-use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
+use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{CipherSuite, ClientConfig, RootCertStore, ServerConfig};
 use x509_parser::parse_x509_certificate;
@@ -69,11 +69,19 @@ pub fn server_config(texts: &[String]) -> Result<ServerConfig, Blame> {
     let own = Arc::new(SingleCertAndKey::from(certified_key(texts, &provider)?));
     let builder = ServerConfig::builder_with_provider(Arc::clone(&provider));
     let builder = builder.with_safe_default_protocol_versions().map_err(blame(CHAIN))?;
-    let builder = match texts.get(AUTHORITIES) {
-        None => builder.with_no_client_auth(),
-        Some(_) => builder.with_client_cert_verifier(trust(texts, &provider)?.1),
-    };
-    Ok(builder.with_cert_resolver(own))
+    Ok(match texts.get(AUTHORITIES) {
+        None => builder.with_no_client_auth().with_cert_resolver(own),
+        Some(_) => {
+            without_resumption(builder.with_client_cert_verifier(trust(texts, &provider)?.1).with_cert_resolver(own))
+        }
+    })
+}
+
+/// A resumed session would skip the check of a certificate that has expired since.
+fn without_resumption(mut config: ServerConfig) -> ServerConfig {
+    config.send_tls13_tickets = 0;
+    config.session_storage = Arc::new(NoServerSessionStorage {});
+    config
 }
 
 /// Builds a client's configuration from the same three texts. Without a chain and a key it presents no certificate.
@@ -89,10 +97,14 @@ pub fn client_config(texts: &[String]) -> Result<ClientConfig, Blame> {
     };
     let builder = ClientConfig::builder_with_provider(Arc::clone(&provider)).with_safe_default_protocol_versions();
     let builder = builder.map_err(blame(CHAIN))?.dangerous().with_custom_certificate_verifier(Arc::new(verifier));
-    if text(texts, CHAIN).is_empty() || text(texts, KEY).is_empty() {
-        return Ok(builder.with_no_client_auth());
-    }
-    Ok(builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(certified_key(texts, &provider)?))))
+    let mut config = if text(texts, CHAIN).is_empty() || text(texts, KEY).is_empty() {
+        builder.with_no_client_auth()
+    } else {
+        builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(certified_key(texts, &provider)?)))
+    };
+    // The server's certificate can expire too.
+    config.resumption = Resumption::disabled();
+    Ok(config)
 }
 
 /// Builds both sides of mutual TLS 1.3 between nodes from the same three texts. Also returns the node's certificate.
@@ -109,13 +121,8 @@ pub fn peer_configs(texts: &[String]) -> Result<(ServerConfig, ClientConfig, Cer
     let (certificate, own) = (key.cert[0].clone(), Arc::new(SingleCertAndKey::from(key)));
     let versions = [&rustls::version::TLS13];
     let server = ServerConfig::builder_with_provider(Arc::clone(&provider)).with_protocol_versions(&versions);
-    let mut server = server.map_err(blame(CHAIN))?.with_client_cert_verifier(verifier).with_cert_resolver(Arc::<
-        SingleCertAndKey,
-    >::clone(
-        &own
-    ));
-    // A resumed session would skip the check of a certificate that has expired since.
-    server.send_tls13_tickets = 0;
+    let server = server.map_err(blame(CHAIN))?.with_client_cert_verifier(verifier);
+    let server = without_resumption(server.with_cert_resolver(Arc::<SingleCertAndKey>::clone(&own)));
     let client =
         ClientConfig::builder_with_provider(provider).with_protocol_versions(&versions).map_err(blame(CHAIN))?;
     Ok((server, client.with_root_certificates(roots).with_client_cert_resolver(own), certificate))

@@ -241,10 +241,18 @@ mod tests {
 
         /// A client that trusts this authority.
         fn client(&self, own: Option<&Signed>) -> TlsConnector {
+            self.client_of(rustls::DEFAULT_VERSIONS, own)
+        }
+
+        fn client_of(
+            &self,
+            versions: &[&'static rustls::SupportedProtocolVersion],
+            own: Option<&Signed>,
+        ) -> TlsConnector {
             let mut roots = RootCertStore::empty();
             roots.add(self.0.as_ref().der().clone()).unwrap();
             let provider = Arc::new(rustls::crypto::ring::default_provider());
-            let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions().unwrap();
+            let builder = ClientConfig::builder_with_provider(provider).with_protocol_versions(versions).unwrap();
             let builder = builder.with_root_certificates(roots);
             let config = match own {
                 None => builder.with_no_client_auth(),
@@ -320,6 +328,21 @@ mod tests {
         assert!(connect(&server, &authority.client(Some(&unknown))).await.is_err());
         assert!(connect(&server, &authority.client(None)).await.is_err());
         assert!(Client::raw(&server).await.1.contains(r#""tls_verify":true"#));
+    }
+
+    /// rustls does not verify the certificate of a resumed session, which may have expired since.
+    #[tokio::test]
+    async fn a_client_certificate_is_verified_at_every_connection() {
+        let (dir, authority) = (tempfile::tempdir().unwrap(), Authority::new());
+        let (Signed { certificate, key }, own) = (authority.sign("node"), authority.sign("client"));
+        let (server, _) = server(dir.path(), &[("cert", &certificate), ("key", &key), ("ca", &authority.0.pem())]);
+        for version in rustls::ALL_VERSIONS {
+            let connector = authority.client_of(&[version], Some(&own));
+            for _ in 0..2 {
+                let mut client = connect(&server, &connector).await.unwrap();
+                assert_eq!(client.stream().get_ref().1.handshake_kind(), Some(rustls::HandshakeKind::Full));
+            }
+        }
     }
 
     #[tokio::test]
