@@ -3,8 +3,10 @@
 mod accounts;
 mod errors;
 mod permissions;
+mod removals;
 #[cfg(test)]
 mod tests;
+mod warnings;
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -15,6 +17,8 @@ pub use self::accounts::{AccountLimits, GLOBAL_ACCOUNT, SYSTEM_ACCOUNT, is_accou
 pub use self::errors::InvalidAuthFile;
 use self::errors::Problem;
 pub use self::permissions::{Lists, Permissions, Responses};
+pub use self::removals::{Remainder, apply_removals, retain_listed};
+pub use self::warnings::{CaseTwins, warnings};
 use crate::client_certificate::Name;
 
 #[derive(Deserialize)]
@@ -94,7 +98,8 @@ pub struct AuthFile {
 /// # Errors
 /// What is wrong, and in which line. No secret is quoted.
 pub fn parse(text: &str) -> Result<AuthFile, InvalidAuthFile> {
-    toml::from_str(text).map_err(|error| Problem::of_syntax(&error)).and_then(validate).map_err(|p| p.locate(text))
+    let file = toml::from_str(text).map_err(|error| Problem::of_syntax(&error, text));
+    file.and_then(validate).map_err(|problem| problem.locate(text))
 }
 
 fn validate(file: File) -> Result<AuthFile, Problem> {

@@ -6,3 +6,4 @@ pub mod credential_file;
 pub mod nkey;
 mod server_trust;
 pub mod tls_files;
+pub mod toml_errors;

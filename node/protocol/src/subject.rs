@@ -66,6 +66,22 @@ pub fn has_wildcards(subject: &[u8]) -> bool {
     memchr::memchr2(b'*', b'>', subject).is_some() && shape(subject) == Shape::Wildcard
 }
 
+/// A warning for a valid filter that probably matches less than its author means. A queue group may follow it.
+pub fn likely_mistake(filter: &str) -> Option<String> {
+    const QUOTED_CHARS_MAX: usize = 100;
+    let has_inner_wildcard = filter.split(['.', ' ']).any(|token| token.len() > 1 && token.contains(['*', '>']));
+    let why = match (filter.contains(','), has_inner_wildcard) {
+        (true, true) => {
+            "is one subject, with a literal comma and a literal * or > inside a token; list each separately"
+        }
+        (true, false) => "is one subject, with a literal comma; list each separately",
+        (false, true) => "has a literal * or > inside a token; a wildcard must be a whole token, as in orders.*",
+        (false, false) => return None,
+    };
+    let quoted: String = filter.chars().take(QUOTED_CHARS_MAX).collect();
+    Some(format!("{quoted:?}{} {why}", if quoted.len() < filter.len() { "..." } else { "" }))
+}
+
 /// Splits off the first token; the rest is `None` after the last one.
 #[inline]
 pub fn split_token(subject: &[u8]) -> (&[u8], Option<&[u8]>) {

@@ -13,7 +13,7 @@
 
 use std::fmt;
 
-use headwater_credentials::credential_file::{BOM, credentials};
+use headwater_credentials::credential_file::{BOM, credentials, explain};
 use ring::hmac;
 use tokio::io::{AsyncRead, AsyncWrite};
 
@@ -65,7 +65,7 @@ impl ClusterSecret {
     /// # Errors
     /// What is wrong with which line.
     pub fn parse(text: &str) -> Result<ClusterSecret, InvalidSecret> {
-        let secrets = credentials(text).map_err(|why| InvalidSecret::File(why.into()))?;
+        let secrets = credentials(text).map_err(|why| InvalidSecret::File(explain(why, text).into()))?;
         if let Some((number, _)) = secrets.iter().find(|(_, secret)| secret.len() < SECRET_BYTES_MIN) {
             return Err(InvalidSecret::TooShort { line: *number });
         }

@@ -27,6 +27,7 @@ pub(crate) struct Login {
     is_signed: bool,
     /// The names in its verified certificate.
     certificate: Vec<Name>,
+    shortened_subjects: Vec<Name>,
 }
 
 impl Login {
@@ -34,6 +35,7 @@ impl Login {
         Login {
             is_signed: !nonce.is_empty() && nkey::has_signed(&options.nkey, nonce, &options.sig),
             certificate: certificate.map(client_certificate::names).unwrap_or_default(),
+            shortened_subjects: certificate.map(client_certificate::shortened_subjects).unwrap_or_default(),
             user: options.user,
             password: options.pass,
             token: options.auth_token,
@@ -82,6 +84,7 @@ pub struct Credentials {
     passwords: HashMap<String, (Secret, Arc<Identity>)>,
     nkeys: HashMap<String, Arc<Identity>>,
     certificates: HashMap<Name, Arc<Identity>>,
+    maps_shortened_subjects: bool,
     anonymous: Option<Arc<Identity>>,
     accounts: BTreeMap<String, AccountLimits>,
     /// The signature of the password that each bcrypt hash was found to have.
@@ -129,7 +132,24 @@ impl Credentials {
         }
         let (accounts, known, checking) = (file.accounts, Mutex::default(), Semaphore::new(1));
         let revision = file.revision;
-        Ok(Credentials { revision, token, passwords, nkeys, certificates, anonymous, accounts, known, checking })
+        Ok(Credentials {
+            revision,
+            token,
+            passwords,
+            nkeys,
+            certificates,
+            maps_shortened_subjects: false,
+            anonymous,
+            accounts,
+            known,
+            checking,
+        })
+    }
+
+    /// Also maps a certificate by its [shortened subject](client_certificate::shortened_subjects), as nats-server does.
+    #[must_use]
+    pub fn with_shortened_subjects(self) -> Self {
+        Self { maps_shortened_subjects: true, ..self }
     }
 
     /// The file's `revision`.
@@ -181,7 +201,8 @@ impl Credentials {
         if self.has_nkeys() && !login.nkey.is_empty() {
             return self.nkeys.get(&login.nkey).filter(|_| login.is_signed).cloned();
         }
-        if let Some(identity) = login.certificate.iter().find_map(|name| self.certificates.get(name)) {
+        let shortened = login.shortened_subjects.iter().filter(|_| self.maps_shortened_subjects);
+        if let Some(identity) = login.certificate.iter().chain(shortened).find_map(|name| self.certificates.get(name)) {
             return Some(Arc::clone(identity));
         }
         if [&login.user, &login.password, &login.token, &login.nkey].iter().all(|given| given.is_empty()) {

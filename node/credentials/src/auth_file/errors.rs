@@ -44,11 +44,13 @@ impl Problem {
         Self { offset: None, why: why.to_owned() }
     }
 
-    pub(super) fn of_syntax(error: &toml::de::Error) -> Self {
+    pub(super) fn of_syntax(error: &toml::de::Error, text: &str) -> Self {
         let message = error.message();
         let is_named = |(key, _): &&(&str, &str)| message.starts_with(&format!("unknown field `{key}`"));
         let why = if let Some((key, feature)) = UNSUPPORTED.iter().find(is_named) {
             format!("{key}: {feature} not supported")
+        } else if let Some(cause) = error.span().and_then(|span| crate::toml_errors::likely_cause(text, span.start)) {
+            cause.to_owned()
         } else if message.starts_with("invalid ")
             && let Some((found, expected)) = message.rsplit_once(", expected ")
         {

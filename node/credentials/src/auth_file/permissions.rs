@@ -66,6 +66,15 @@ struct ResponsesEntry {
 }
 
 impl Entry {
+    pub(super) fn warnings(&self) -> impl Iterator<Item = Problem> {
+        [("publish", &self.publish), ("subscribe", &self.subscribe)].into_iter().flat_map(|(key, lists)| {
+            lists.allow.iter().flatten().chain(&lists.deny).filter_map(move |entry| {
+                let why = subject::likely_mistake(entry.get_ref())?;
+                Some(Problem::at(entry.span(), format!("permissions.{key}: {why}")))
+            })
+        })
+    }
+
     pub(super) fn validate(self) -> Result<Permissions, Problem> {
         let mut publish = self.publish.validate("publish")?;
         let responses = self.allow_responses.map(ResponsesEntry::validate).transpose()?;

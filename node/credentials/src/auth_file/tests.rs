@@ -93,3 +93,49 @@ fn an_error_names_its_line_and_quotes_no_secret() {
         assert!(["hunter2", "7654321", &seed].iter().all(|secret| !told.contains(secret)), "{told:?}");
     }
 }
+
+#[test]
+fn likely_mistakes_are_named_with_their_line() {
+    let shop = |more: &str| format!("[accounts.SHOP]\n{ANN}account = \"SHOP\"\n{more}");
+    assert!(warnings(&shop("permissions.subscribe.deny = [\"a.*.> *.dev\"]\n[accounts.\"$G\"]")).is_empty());
+    for (text, why) in [
+        (shop("[accounts.IDLE]"), "line 6: account \"IDLE\" has no users"),
+        (shop(&(ANN.replace("ann", "b") + "account = \"shop\"")), "line 9: \"shop\" and \"SHOP\" differ only in case"),
+        (shop(&ANN.replace("ann", "Ann")), "line 7: \"Ann\" and \"ann\" differ only in case"),
+        (shop("permissions.publish.deny = [\"a.>,b.>\"]"), "line 6: permissions.publish: \"a.>,b.>\" is one subject"),
+        (shop("permissions.subscribe.deny = [\"a, b\"]"), "line 6: permissions.subscribe: \"a, b\" is one subject"),
+        (shop("permissions.publish.allow = [\"a*\"]"), "line 6: permissions.publish: \"a*\" has a literal *"),
+    ] {
+        let told = warnings(&text);
+        assert!(parse(&text).is_ok() && matches!(&told[..], [only] if only.starts_with(why)), "{told:?}");
+    }
+}
+
+#[test]
+fn a_rejected_edit_removes_users_and_grants_nothing() {
+    let (bob, eve) = (ANN.replace("ann", "bob"), ANN.replace("ann", "eve"));
+    let loaded = format!("token = \"t\"\nno_auth_user = \"bob\"\n{ANN}permissions.publish.deny = [\"a\"]\n{bob}");
+    let left = |rejected: &str| apply_removals(&loaded, rejected);
+
+    let edit = format!("no_auth_user = \"bob\"\n{ANN}permisions.publish.deny = [\"bob\"]\n{eve}");
+    let file = parse(&left(&edit).unwrap().text).unwrap();
+    assert!(file.token.is_none() && file.no_auth_user.is_none());
+    assert!(matches!(&file.users[..], [ann] if ann.name == "ann" && ann.permissions.is_some()));
+    assert!(left("users = []").is_some_and(|it| !it.has_logins && it.text.is_empty()));
+    let misspelled = loaded.replace("[[users]]\nuser = \"bob", "[[user]]\nname = \"bob");
+    for unrelated in [misspelled, String::new(), format!("{ANN}\"cut"), format!("{eve}bogus = 1")] {
+        assert!(left(&unrelated).is_none(), "{unrelated}");
+    }
+}
+
+#[test]
+fn the_cause_of_a_pasted_files_syntax_error_is_named() {
+    for (text, why) in [
+        (format!("```toml\n{ANN}```"), "line 1: a Markdown fence"),
+        (ANN.replace("= \"ann", "=\u{a0}\"ann"), "line 2: a non-breaking space"),
+        (ANN.replace("\"ann\"", "“ann”"), "line 2: curly quotes"),
+    ] {
+        let told = parse(&text).err().unwrap().to_string();
+        assert!(told.starts_with(why), "{told}");
+    }
+}
