@@ -58,6 +58,9 @@ enum Command {
 
 /// Does what the command line says.
 pub fn main() -> ExitCode {
+    if let Err(why) = headwater_admin_client::files::check_variables(&["SSL_CERT_FILE"]) {
+        return cli::reject(&[why], 2);
+    }
     if let Some(code) = cli::nats_server::run_if_meant() {
         return code;
     }

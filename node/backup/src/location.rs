@@ -108,7 +108,7 @@ fn credential(name: &str) -> Result<Option<String>> {
 }
 
 fn certificates(file: &Path) -> io::Result<Vec<Certificate>> {
-    let found = Certificate::from_pem_bundle(&std::fs::read(file)?).map_err(io::Error::other)?;
+    let found = Certificate::from_pem_bundle(&headwater_admin_client::files::read(file)?).map_err(io::Error::other)?;
     if found.is_empty() { Err(io::Error::other("it has no PEM certificate")) } else { Ok(found) }
 }
 

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use headwater_credentials::auth_file::is_account_name;
+use headwater_credentials::toml_errors::likely_cause;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
@@ -35,8 +36,10 @@ impl RemotesFile {
     }
 
     fn read(text: &str, directory: &Path) -> Result<Self, Problem> {
-        let file =
-            DeTable::parse(text).map_err(|why| (why.span().map_or(0, |span| span.start), why.message().to_owned()))?;
+        let file = DeTable::parse(text).map_err(|why| {
+            let offset = why.span().map_or(0, |span| span.start);
+            (offset, likely_cause(text, offset).unwrap_or(why.message()).to_owned())
+        })?;
         let mut remotes = BTreeMap::new();
         for (key, value) in file.get_ref() {
             let entries = value.get_ref().as_array().filter(|_| key.get_ref() == "remotes");

@@ -76,8 +76,8 @@ fn key(text: &str) -> Option<KeyPair> {
 }
 
 fn read(path: &Path) -> Result<String, String> {
-    let text =
-        credential_file::decode(&std::fs::read(path).map_err(|why| at(path, why))?).map_err(|why| at(path, why))?;
+    let bytes = std::fs::File::open(path).and_then(credential_file::read_limited).map_err(|why| at(path, why))?;
+    let text = credential_file::decode(&bytes).map_err(|why| at(path, why))?;
     // An empty certificate or key would mean that there is none.
     if text.is_empty() { Err(at(path, "the file is empty")) } else { Ok(text) }
 }

@@ -162,7 +162,7 @@ fn options(args: &CheckArgs) -> anyhow::Result<ConnectOptions> {
 }
 
 fn read(path: &Path) -> anyhow::Result<String> {
-    Ok(headwater_admin_client::credential_file::decode(&std::fs::read(path)?)?)
+    Ok(headwater_admin_client::credential_file::decode(&headwater_admin_client::files::read(path)?)?)
 }
 
 /// What the nodes ask of a client.

@@ -41,7 +41,7 @@ pub(crate) fn node(args: NodeArgs) -> ExitCode {
     serve(config)
 }
 
-fn reject(problems: &[String], code: u8) -> ExitCode {
+pub(crate) fn reject(problems: &[String], code: u8) -> ExitCode {
     for problem in problems {
         eprintln!("headwater: {problem}");
     }

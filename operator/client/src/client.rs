@@ -56,6 +56,16 @@ impl AdminToken {
         }
         Ok(Self::new(token))
     }
+
+    /// Like [`Self::from_file`], with the [warnings](credential_file::warnings) about the file's stray lines.
+    ///
+    /// # Errors
+    /// As [`Self::from_file`], with those lines named.
+    pub fn with_warnings(bytes: &[u8]) -> Result<(Self, Vec<String>), String> {
+        let text = credential_file::decode(bytes).map_err(|why| why.to_string())?;
+        let token = Self::from_file(bytes).map_err(|why| credential_file::explain(why, &text))?;
+        Ok((token, credential_file::warnings(&text)))
+    }
 }
 
 impl std::fmt::Debug for AdminToken {

@@ -5,6 +5,7 @@
 
 mod client;
 mod error;
+pub mod files;
 #[cfg(feature = "tls")]
 mod server_identity;
 

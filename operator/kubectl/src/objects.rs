@@ -90,7 +90,8 @@ impl Kubernetes {
         })?;
         let value =
             secret.data.unwrap_or_default().remove(key).with_context(|| format!("Secret {name} has no key {key}"))?;
-        AdminToken::from_file(&value.0).with_context(|| format!("key {key} of Secret {name} does not hold a token"))
+        let token = AdminToken::with_warnings(&value.0).map(|(token, _)| token).map_err(anyhow::Error::msg);
+        token.with_context(|| format!("key {key} of Secret {name} does not hold a token"))
     }
 
     pub(crate) async fn pause(&self, cluster: &str, paused: bool) -> anyhow::Result<()> {

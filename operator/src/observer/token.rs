@@ -52,6 +52,9 @@ impl Observer {
         let key = reference.key();
         let bytes = secret.data.and_then(|mut data| data.remove(key));
         let bytes = bytes.ok_or_else(|| problem(format!("has no key {key:?}")))?;
-        AdminToken::from_file(&bytes.0).map_err(|why| problem(format!("key {key:?} does not hold a token: {why}")))
+        // The nodes log the warnings about the same file.
+        AdminToken::with_warnings(&bytes.0)
+            .map(|(token, _)| token)
+            .map_err(|why| problem(format!("key {key:?} does not hold a token: {why}")))
     }
 }

@@ -1,0 +1,35 @@
+//! Reads the credential and certificate files that a user names, up to [their size limit](BYTES_MAX).
+
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::FileTypeExt as _;
+use std::path::Path;
+
+use crate::credential_file::{BYTES_MAX, read_limited};
+
+/// The content of a file.
+///
+/// # Errors
+/// If it cannot be read, or is too large.
+pub fn read(path: &Path) -> io::Result<Vec<u8>> {
+    read_limited(File::open(path)?)
+}
+
+/// Checks the files that these environment variables name, which libraries would read without a limit.
+/// A pipe is left unread, and other errors are left to the library.
+///
+/// # Errors
+/// The variable and the path of a file that is too large.
+pub fn check_variables(names: &[&str]) -> Result<(), String> {
+    for name in names {
+        for path in std::env::split_paths(&std::env::var_os(name).unwrap_or_default()) {
+            if path.metadata().is_ok_and(|file| file.file_type().is_char_device() || file.len() > BYTES_MAX)
+                && let Err(why) = read(&path)
+                && why.kind() == io::ErrorKind::FileTooLarge
+            {
+                return Err(format!("{name} {}: {why}", path.display()));
+            }
+        }
+    }
+    Ok(())
+}
