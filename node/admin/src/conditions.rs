@@ -144,6 +144,8 @@ words! {
         VolumeTooSmall,
         /// The stream cannot copy from its mirror's origin or from one of its sources.
         CopyFailing,
+        /// A subject has a comma, or a `*` or `>` inside a token, which match only themselves.
+        LiteralSubject,
     }
 }
 

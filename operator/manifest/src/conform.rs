@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use headwater_protocol::subject::likely_mistake;
 use serde_json::Value as Schema;
 use serde_yaml::{Mapping, Value};
 
@@ -49,6 +50,13 @@ impl Object {
     }
 }
 
+/// Whether a field holds a subject filter, or is an item in a list of them.
+fn is_filter(path: &str) -> bool {
+    let key = path.rsplit('.').next().and_then(|last| last.split('[').next()).unwrap_or_default();
+    let keys = ["subjects", "filterSubject", "filterSubjects", "source", "allow", "deny"];
+    path.starts_with("spec.") && !path.starts_with("spec.metadata") && keys.contains(&key)
+}
+
 struct Walk<'a> {
     root: &'a Schema,
     findings: Vec<Finding>,
@@ -62,7 +70,10 @@ impl Walk<'_> {
     fn value(&mut self, node: &Node, schema: &Schema, path: &str) -> Value {
         let mut warning = node.warning.clone();
         let value = match &node.data {
-            Data::Text(text) => text.as_str().into(),
+            Data::Text(text) => {
+                warning = warning.or_else(|| is_filter(path).then(|| likely_mistake(text))?);
+                text.as_str().into()
+            }
             Data::Typed(_, text) if schema["type"] == "string" => {
                 let text = if node.is_null() { "" } else { text };
                 warning.get_or_insert_with(|| format!("read as the string {text:?}; kubectl needs it in quotes"));

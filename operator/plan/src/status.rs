@@ -28,7 +28,7 @@ pub use blocked::{
     account_not_found, awaiting_restore, cluster_not_found, cluster_trouble, invalid, refused, unreachable,
 };
 pub use details::{add_details, add_subjects};
-pub use warnings::{copy_warning, resource_warnings};
+pub use warnings::{copy_warning, resource_warnings, subject_warning};
 pub use write::{INDEX_WRITE_BUSY_MS, INDEX_WRITE_LAG_MS, INDEX_WRITE_STEADY_MS, write_due};
 
 /// The status that follows from what is wanted, what was seen and what will be done.

@@ -10,6 +10,7 @@ use headwater_crds::conditions::{AccessReason, find};
 use headwater_crds::{AccessStatus, Account, ConditionType, User};
 use headwater_plan::access::{Obstacle, Progress, Report, Verdict, conditions};
 use headwater_plan::events::Reason;
+use headwater_plan::status::subject_warning;
 
 use super::user_secret::{Check, UserSecrets};
 use crate::kubernetes::writes::write_status;
@@ -28,7 +29,7 @@ impl Reporter<'_> {
     pub(super) async fn account(&self, account: &Account, verdict: &Verdict) -> kube_client::Result<()> {
         let published = account.status.clone().unwrap_or_default();
         let report = Report::new(verdict, &published, &self.progress);
-        self.publish(Kind::Account, account, &published, report, (account.account_name().to_owned(), None)).await
+        self.publish(Kind::Account, account, &published, report, (account.account_name().to_owned(), None), &[]).await
     }
 
     /// The Secret changes only once the nodes accept what it will hold.
@@ -48,7 +49,9 @@ impl Reporter<'_> {
                 report.obstacle = Some(Obstacle::new(AccessReason::SecretUnavailable, why));
             }
         }
-        self.publish(Kind::User, user, &published, report, (user.login(), secret)).await
+        let lists = user.spec.permissions.iter().flat_map(|it| it.publish.iter().chain(&it.subscribe));
+        let subjects: Vec<&str> = lists.flat_map(|it| it.deny.iter().chain(&it.allow)).map(String::as_str).collect();
+        self.publish(Kind::User, user, &published, report, (user.login(), secret), &subjects).await
     }
 
     async fn publish<K>(
@@ -58,12 +61,15 @@ impl Reporter<'_> {
         published: &AccessStatus,
         Report { entry, obstacle, .. }: Report,
         (name, secret_name): (String, Option<String>),
+        subjects: &[&str],
     ) -> kube_client::Result<()>
     where
         K: Resource<DynamicType = (), Scope = NamespaceResourceScope> + DeserializeOwned + Clone + Debug,
     {
         let observed_generation = object.meta().generation;
-        let conditions = conditions(obstacle.as_ref(), observed_generation.unwrap_or(0), &published.conditions, now());
+        let generation = observed_generation.unwrap_or(0);
+        let mut conditions = conditions(obstacle.as_ref(), generation, &published.conditions, now());
+        conditions.extend(subject_warning(subjects.iter().copied(), generation, &published.conditions, now()));
         let status = AccessStatus { observed_generation, name: Some(name), secret_name, entry, conditions };
         if status == *published {
             return Ok(());

@@ -109,6 +109,9 @@ impl Observation {
                 .collect();
             let previous = previous.map_or(&[][..], |status| &status.conditions);
             computed.conditions.extend(status::copy_warning(&computed, previous, now()));
+            let subjects =
+                stream.config["subjects"].as_array().into_iter().flatten().filter_map(serde_json::Value::as_str);
+            computed.conditions.extend(status::subject_warning(subjects, desired.generation, previous, now()));
             let max_bytes = stream.config["max_bytes"].as_u64();
             computed.conditions.extend(status::resource_warnings(
                 &nodes,

@@ -13,6 +13,7 @@ pub(crate) mod copy;
 mod direct;
 pub(crate) mod endpoints;
 pub(crate) mod ingress;
+mod literal_subjects;
 mod messages;
 mod pick;
 mod placement;

@@ -167,6 +167,7 @@ impl StreamCatalog {
         }
         let mut stored = config.clone();
         level::stamp_stored(&mut stored.metadata, config.required_level());
+        super::literal_subjects::check_stream(account, &config);
         let wanted = usize::try_from(config.num_replicas).unwrap_or(1);
         let tags = required_tags(&self.meta, &self.nodes, &config)?;
         let replicas = self.placer.new_stream(&key, wanted, &tags)?;
@@ -248,6 +249,7 @@ impl StreamCatalog {
         };
         match self.meta.write_as_leader(fence, command).await? {
             CatalogResponse::Updated { generation } => {
+                super::literal_subjects::check_stream(account, &next);
                 self.advisories.stream_updated(account, &key.name);
                 Ok(StreamEntry { generation, ..entry })
             }

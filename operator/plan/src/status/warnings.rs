@@ -1,8 +1,9 @@
-//! Conditions that warn of scarce resources or a failing origin.
+//! Conditions that warn of scarce resources, a failing origin or a mistaken subject.
 //! They are present only while true, and do not affect `Ready`.
 
 use headwater_crds::conditions::Warning;
 use headwater_crds::{Condition, ConditionStatus, StreamStatus};
+use headwater_protocol::subject::likely_mistake;
 
 use crate::Now;
 use crate::wire::NodeResources;
@@ -33,6 +34,17 @@ pub fn copy_warning(status: &StreamStatus, previous: &[Condition], now: Now) -> 
     let others = if failing.next().is_some() { "; see status.sources for more" } else { "" };
     let message = format!("cannot copy from {}{place}: {error}{others}", origin.name);
     Some(raised(Warning::CopyFailing, "OriginError", message, status.observed_generation.unwrap_or(0), previous, now))
+}
+
+/// The warning for the first of an object's subjects that probably matches less than its author means.
+pub fn subject_warning<'a>(
+    subjects: impl IntoIterator<Item = &'a str>,
+    generation: i64,
+    previous: &[Condition],
+    now: Now,
+) -> Option<Condition> {
+    let message = subjects.into_iter().find_map(likely_mistake)?;
+    Some(raised(Warning::LiteralSubject, "CommaOrWildcardInToken", message, generation, previous, now))
 }
 
 fn raised(
@@ -76,6 +88,14 @@ mod tests {
     fn node(pressure: MemoryPressure, capacity: u64) -> NodeResources {
         let memory = NodeMemory { used_bytes: 1, limit_bytes: Some(256 << 20), pressure, rejections: 0 };
         NodeResources { memory, store_capacity_bytes: Some(capacity) }
+    }
+
+    #[test]
+    fn subjects_that_are_joined_by_a_comma_raise_a_warning() {
+        let warning = |subjects: [&str; 2]| subject_warning(subjects, 1, &[], Now::from_unix_ms(0));
+        assert_eq!(warning(["a.*", "b.>"]), None);
+        let raised = warning(["a.*", "b.*,c.*"]).unwrap();
+        assert!(raised.r#type == "LiteralSubject" && raised.message.starts_with("\"b.*,c.*\" is one subject"));
     }
 
     #[test]

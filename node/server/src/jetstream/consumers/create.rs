@@ -90,6 +90,7 @@ impl ConsumerApi {
                         _ => find_start(&replica, &create.config).await.ok_or(error::CLUSTER_NOT_AVAILABLE)?,
                     };
                 }
+                crate::jetstream::literal_subjects::check_consumer(account, &stream.name, &config);
                 let applied = replica.consumer_op(op).await.map_err(|e| command_error(&e))?;
                 let outcome = create_outcome(&applied);
                 is_new = matches!(outcome, Some(CreateOutcome::Created(_)));
