@@ -61,6 +61,7 @@ class Identities(unittest.TestCase):
         self.assertEqual(whoami(connect("DNS:other", name="bob")), ("bob", "$G"))
         self.assertRaises(Closed, connect, "DNS:bob")
         self.assertRaises(Closed, connect, "DNS:other", "/CN=db")
+        self.assertRaises(Closed, connect, "DNS:other", "/O=Shop/CN=db/UID=7")
         self.assertRaises(Closed, connect, "DNS:other", user="app.example.com")
 
     def test_with_the_handshake_first_nothing_is_sent_in_the_clear(self):

@@ -99,16 +99,16 @@ class Process(Case):
                 self.assertTrue(any(seen[0]))
                 self.assertEqual(*seen)
 
-    def test_sighup_reloads_everything_or_nothing(self):
+    def test_sighup_reloads_the_logins_that_it_can_read(self):
         self.write("n.conf", "authorization { include user.conf }")
         self.write("user.conf", "user: a, password: pw-a")
         server = self.start("-c n.conf")
         server.until()
         for text, line, admitted in [
-            ("user: b, password: pw-b, timeout: 9", "changing it needs a restart", "a"),
-            ("", "on or off needs a restart", "a"),
-            ("user: 'b", "user.conf:1: this quote", "a"),
-            ("user: b, password: pw-b", "Reloaded server configuration", "b"),
+            ("user: b, password: pw-b, timeout: 9", "changing it needs a restart", "b"),
+            ("", "on or off needs a restart", "b"),
+            ("user: 'b", "user.conf:1: this quote", "b"),
+            ("user: a, password: pw-a", "Reloaded server configuration", "a"),
         ]:
             self.write("user.conf", text)
             server.process.send_signal(signal.SIGHUP)

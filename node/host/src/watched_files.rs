@@ -33,7 +33,8 @@ impl WatchedFile {
     }
 
     fn read(&self) -> Result<String, FileError> {
-        let bytes = std::fs::read(&self.path).map_err(|error| self.blame(error))?;
+        let bytes = std::fs::File::open(&self.path).and_then(credential_file::read_limited);
+        let bytes = bytes.map_err(|error| self.blame(error))?;
         credential_file::decode(&bytes).map_err(|error| self.blame(error))
     }
 }
@@ -62,6 +63,12 @@ impl From<String> for Unusable {
 }
 
 type Texts = Result<Vec<String>, FileError>;
+
+/// Finds the part of a rejected change that applies nevertheless, such as a revocation.
+///
+/// It gets the texts in force and the rejected ones, with `None` for a file that cannot be read. It returns the texts to
+/// put in force, and what they say.
+pub type Salvage<T> = fn(&Watched<T>, &[String], &[Option<String>]) -> Option<(Vec<String>, T)>;
 
 /// Turns the texts of the files into what they say.
 pub trait Parse<T>: Fn(&[String]) -> Result<T, Unusable> + Send + Sync + 'static {}
@@ -135,13 +142,24 @@ impl<T: Send + Sync + 'static> Watched<T> {
 
     /// Records a reload. After an error, the previous value stays in force.
     pub fn replace(&self, new: Result<T, String>) {
-        let error = new.map(|new| self.0.now.send_replace(Arc::new(new))).err();
         let mut report = self.0.report.lock();
-        if error.is_none() {
+        report.reload_error = new.map(|new| self.0.now.send_replace(Arc::new(new))).err();
+        if report.reload_error.is_none() {
             report.loaded_unix_ms = unix_ms();
             report.reloads += 1;
         }
-        report.reload_error = error;
+    }
+
+    /// Records a reload of which only a part applied.
+    pub fn replace_in_part(&self, new: T, why: String) {
+        let mut report = self.0.report.lock();
+        self.0.now.send_replace(Arc::new(new));
+        report.reload_error = Some(why);
+    }
+
+    /// What these texts would say, if they are valid.
+    pub fn try_parse(&self, texts: &[String]) -> Option<T> {
+        (self.0.parse)(texts).ok()
     }
 
     fn from_texts(
@@ -183,39 +201,53 @@ impl<T: Send + Sync + 'static> Watched<T> {
 
     /// Keeps reading the files. What cannot be used is logged once, and what they held before stays in force.
     pub async fn follow(self) {
+        self.follow_with(|_, _, _| None).await;
+    }
+
+    /// Like [`Self::follow`], but applies what `salvage` finds in a rejected change.
+    pub async fn follow_with(self, salvage: Salvage<T>) {
         // After a start from the backup, the files are judged whatever they hold.
         let is_restored = self.report().reload_error.is_some();
-        let mut seen: Texts = Ok(if is_restored { Vec::new() } else { self.0.loaded.lock().clone() });
+        let mut seen: Vec<_> = self.0.loaded.lock().iter().filter(|_| !is_restored).cloned().map(Ok).collect();
         let mut judged = seen.clone();
         while !self.0.files.is_empty() {
             tokio::time::sleep(LOOK_EVERY).await;
             let inner = Arc::clone(&self.0);
+            let read = move || inner.files.iter().map(WatchedFile::read).collect::<Vec<_>>();
             // A volume that hangs must hold up nobody.
-            let Ok(read) = tokio::task::spawn_blocking(move || read(&inner.files)).await else { return };
+            let Ok(read) = tokio::task::spawn_blocking(read).await else { return };
             // Files that are being written, or swapped one after the other, look different the next time.
             let settled = read == seen;
             seen = read;
             if settled && seen != judged {
                 judged.clone_from(&seen);
-                self.judge(&judged);
+                self.judge(&judged, salvage);
             }
         }
     }
 
-    fn judge(&self, texts: &Texts) {
+    fn judge(&self, read: &[Result<String, FileError>], salvage: Salvage<T>) {
         let Inner { files, parse, loaded, .. } = &*self.0;
         let blame = |unusable: Unusable| files[unusable.file].blame(unusable.why);
-        match texts.as_ref().map_err(FileError::clone).and_then(|texts| parse(texts).map_err(blame)) {
-            Ok(new) => {
+        let texts: Texts = read.iter().cloned().collect();
+        let why = match texts.and_then(|texts| Ok((parse(&texts).map_err(blame)?, texts))) {
+            Ok((new, texts)) => {
                 let flags: Vec<&str> = files.iter().map(|file| file.flag).collect();
                 tracing::info!(files = flags.join(" "), "read again after a change");
-                *loaded.lock() = texts.clone().unwrap_or_default();
-                self.replace(Ok(new));
+                *loaded.lock() = texts;
+                return self.replace(Ok(new));
             }
-            Err(why) => {
-                tracing::error!(%why, "a changed file cannot be used: what it held before stays in force");
-                self.replace(Err(why.to_string()));
-            }
+            Err(why) => why,
+        };
+        let in_force = loaded.lock().clone();
+        let rejected: Vec<_> = read.iter().map(|text| text.as_ref().ok().cloned()).collect();
+        if let Some((texts, new)) = salvage(self, &in_force, &rejected) {
+            *loaded.lock() = texts;
+            self.replace_in_part(new, why.to_string());
+            tracing::error!(%why, "a changed file cannot be used: only the change's revocations take effect");
+        } else {
+            tracing::error!(%why, "a changed file cannot be used: what it held before stays in force");
+            self.replace(Err(why.to_string()));
         }
     }
 }

@@ -37,7 +37,10 @@ pub fn load(flags: &Flags, sources: &dyn Sources) -> (Settings, Report) {
     // A path that cannot be expanded is then reported as missing.
     let path = flags.config.clone().map(|path| sources.expand_home(path.clone()).unwrap_or(path));
     let file = path.and_then(|path| syntax::parse(&path, sources, &mut report));
-    let mut settings = settings::translate(&[&file.unwrap_or_default(), &flags.entries], &mut report);
+    let (is_whole, file) = (report.errors.is_empty(), file.unwrap_or_default());
+    let layers = [file.as_slice(), &flags.entries];
+    let mut settings = settings::translate(&layers, &mut report);
+    settings.listed_logins = is_whole.then(|| settings::listed_logins(&layers));
     settings.expand_homes(sources, &mut report);
     (settings, report)
 }

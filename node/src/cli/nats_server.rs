@@ -63,7 +63,8 @@ fn run(arguments: Vec<OsString>) -> Result<ExitCode, Vec<String>> {
         Action::Version => format!("headwater: v{}", env!("CARGO_PKG_VERSION")),
         Action::Test => {
             let file = flags.config.as_ref().map(|path| format!(" file {}", path.display())).unwrap_or_default();
-            for warning in nats::load(flags)?.warnings {
+            let loaded = nats::load(flags)?;
+            for warning in loaded.warnings.iter().chain(&loaded.file_warnings()) {
                 eprintln!("headwater: warning: {warning}");
             }
             format!("headwater: configuration{file} is valid")

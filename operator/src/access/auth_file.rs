@@ -7,7 +7,7 @@ use kube_client::{Api, Resource as _, ResourceExt as _};
 use tokio::time::{Instant, sleep};
 use tracing::info;
 
-use headwater_admin_client::credential_file;
+use headwater_admin_client::{auth_file, credential_file};
 use headwater_crds::{Account, ClusterReason, StreamCluster, User, UserSettings};
 use headwater_plan::access::{ADMIN_LOGIN, Credentials as _, Sources, Verdict, auth_file_secret, render};
 use headwater_plan::cluster::Problem;
@@ -110,7 +110,7 @@ fn text(secret: Option<&Secret>, key: &str) -> Option<String> {
     credential_file::decode(value(secret?, key)?).ok()
 }
 
-/// The cluster's own auth file, or else its last valid version.
+/// The cluster's own auth file, or else its last valid version without the logins that were removed since.
 async fn base(
     api: &Api<Secret>,
     cluster: &StreamCluster,
@@ -119,8 +119,13 @@ async fn base(
 ) -> Result<String, Error> {
     let Some(auth) = &cluster.spec.auth else { return Ok(String::new()) };
     let own = readable(api, &auth.secret_name).await?;
-    let valid = text(own.as_ref(), FILE_KEY).filter(|file| parser.validate(file).is_ok());
-    valid
-        .or_else(|| stored.map(|_| text(stored, BASE_KEY).unwrap_or_default()))
+    let own = text(own.as_ref(), FILE_KEY);
+    let last_valid = |_| {
+        let last = text(stored, BASE_KEY).unwrap_or_default();
+        own.as_ref().and_then(|own| auth_file::apply_removals(&last, own)).map_or(last, |left| left.text)
+    };
+    own.clone()
+        .filter(|file| parser.validate(file).is_ok())
+        .or_else(|| stored.map(last_valid))
         .ok_or_else(|| Error::Refused(format!("auth.secretName: Secret {} has no valid {FILE_KEY}", auth.secret_name)))
 }

@@ -2,13 +2,13 @@
 
 use std::collections::{BTreeMap, HashSet};
 
-use headwater_credentials::auth_file::{self, GLOBAL_ACCOUNT, SYSTEM_ACCOUNT};
+use headwater_credentials::auth_file::{self, CaseTwins, GLOBAL_ACCOUNT, SYSTEM_ACCOUNT};
 use toml::{Table, Value};
 
 use super::permissions::{self, put};
 use super::values::{Checked, each, is_bcrypt};
 use super::{Given, Settings};
-use crate::syntax::Entry;
+use crate::syntax::{self, Entry};
 use crate::{Origin, Report};
 
 /// Stands for clients without credentials when only the system account has users.
@@ -205,8 +205,11 @@ impl<'a> Auth<'a> {
     }
 
     fn checked_users(&self, map_certificates: bool, report: &mut Report) -> Vec<Table> {
-        let (mut names, mut users) = (HashSet::new(), Vec::new());
+        let (mut names, mut users, mut twins) = (HashSet::new(), Vec::new(), CaseTwins::default());
         for user in &self.users {
+            if let Some(why) = user.name().and_then(|name| twins.add("user", name)) {
+                report.warn(user.origin, why);
+            }
             let mut entry = user.table.clone();
             match user.name() {
                 None => {
@@ -241,8 +244,16 @@ impl<'a> Auth<'a> {
                 report.error(&entry.origin, "another account is named $SYS; rename that one");
             }
         }
-        let mut accounts = Table::new();
+        let (mut accounts, mut twins) = (Table::new(), CaseTwins::default());
+        let used: HashSet<&str> = self.users.iter().map(|user| user.account).collect();
         for (name, (limits, origin)) in &self.accounts {
+            if let Some(why) = twins.add("account", name) {
+                report.warn(origin, why);
+            }
+            // Configurations often declare a system account that nobody logs in to.
+            if !used.contains(name) && self.account_name(name) != SYSTEM_ACCOUNT {
+                report.warn(origin, "this account has no users");
+            }
             let account = table([(self.account_name(name), limits.clone().into())]);
             check(&table([("token", "unused".into()), ("accounts", account.clone().into())]), origin, report);
             accounts.extend(account);
@@ -255,6 +266,22 @@ impl User<'_> {
     fn name(&self) -> Option<&str> {
         self.table.get("user").or_else(|| self.table.get("nkey"))?.as_str()
     }
+}
+
+/// See [`Settings::listed_logins`]. It knows no block or key by name, except some that hold no login, so that a
+/// misspelling removes no user.
+pub(crate) fn listed_logins(layers: &[&[Entry]]) -> HashSet<String> {
+    const OTHER_KEYS: [&str; 5] = ["server_name", "no_auth_user", "system_account", "pass", "password"];
+    let mut listed = HashSet::from([ANONYMOUS.to_owned()]);
+    let mut pending: Vec<&Entry> = layers.iter().copied().flatten().filter(|entry| entry.key != "cluster").collect();
+    while let Some(entry) = pending.pop() {
+        match &entry.value {
+            syntax::Value::Text(text) if !OTHER_KEYS.contains(&entry.key.as_str()) => listed.extend([text.clone()]),
+            syntax::Value::List(entries) | syntax::Value::Map(entries) => pending.extend(entries),
+            _ => {}
+        }
+    }
+    listed
 }
 
 /// A variable, such as `PASS` beside `password: $PASS`, is not a second spelling.

@@ -7,8 +7,9 @@ mod server;
 mod tls;
 mod values;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 
+pub(crate) use self::auth::listed_logins;
 pub(crate) use self::cluster::RouteUrl;
 use self::values::each;
 use crate::syntax::Entry;
@@ -30,6 +31,7 @@ pub struct Settings {
     values: BTreeMap<&'static str, Given>,
     /// The users and accounts as a valid auth file, if clients must log in.
     pub auth_file: Option<String>,
+    pub(crate) listed_logins: Option<HashSet<String>>,
     /// What the current layer has set, in order.
     assignments: Vec<(&'static str, Given)>,
 }
@@ -57,9 +59,20 @@ impl Settings {
 
     /// The settings that differ, apart from users and accounts.
     pub fn changes_from<'a>(&'a self, before: &'a Self) -> impl Iterator<Item = &'a Origin> {
-        let names: BTreeSet<_> = self.values.keys().chain(before.values.keys()).collect();
-        let changed = names.into_iter().filter(|name| self.text(name) != before.text(name));
+        self.changes_except(before, &[])
+    }
+
+    /// Like [`Self::changes_from`], without the `ignored` settings.
+    pub fn changes_except<'a>(&'a self, before: &'a Self, ignored: &'a [&str]) -> impl Iterator<Item = &'a Origin> {
+        let names: BTreeSet<&'static str> = self.values.keys().chain(before.values.keys()).copied().collect();
+        let changed = names.into_iter().filter(|name| !ignored.contains(name) && self.text(name) != before.text(name));
         changed.filter_map(|name| self.get(name).or_else(|| before.get(name))).map(|given| &given.origin)
+    }
+
+    /// Every text that may be a user's name, an nkey or the token, even in an invalid configuration. `None` if a part
+    /// of it could not be read.
+    pub fn listed_logins(&self) -> Option<&HashSet<String>> {
+        self.listed_logins.as_ref()
     }
 
     /// Expands the paths that `headwater node` has no flag for. It expands the others itself.

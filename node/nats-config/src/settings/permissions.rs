@@ -1,5 +1,6 @@
 //! A `permissions` block, as the table of an auth file.
 
+use headwater_protocol::subject::likely_mistake;
 use toml::{Table, Value};
 
 use super::values::{Checked, each};
@@ -32,7 +33,12 @@ fn lists(block: &Entry, report: &mut Report) -> Checked<Table> {
                 .warn(&entry.origin, "an empty list allows everything, as in nats-server; deny \">\" to allow nothing");
             Ok(())
         }
-        "allow" | "deny" => put(&mut table, key, entry.texts()?),
+        "allow" | "deny" => {
+            for why in entry.texts()?.into_iter().filter_map(likely_mistake) {
+                report.warn(&entry.origin, why);
+            }
+            put(&mut table, key, entry.texts()?)
+        }
         _ => entry.unknown(),
     };
     match block.map() {

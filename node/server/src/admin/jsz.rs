@@ -233,8 +233,8 @@ impl Jsz {
     /// Dashboards divide `storage` by `max_storage`, so that is the size at which the node stops accepting messages.
     pub(super) fn limits(&self, usage: &Usage) -> Value {
         let free = self.space.report().map(|space| space.free_bytes.saturating_sub(space.min_free_bytes));
-        let memory_cap = self.config.nats.max_memory_store.unwrap_or(u64::MAX);
-        let cap = self.config.max_store_size.unwrap_or(u64::MAX);
+        let memory_cap = self.config.nats.max_memory_store.get().unwrap_or(u64::MAX);
+        let cap = self.config.max_store_size.get().unwrap_or(u64::MAX);
         json!({
             "store_dir": self.config.store_dir.display().to_string(),
             "max_memory": i64::try_from(Pressure::High.threshold(self.config.budget.limit()).min(memory_cap)).unwrap_or(-1),

@@ -19,7 +19,7 @@ use headwater_storage::disk::NonBlocking;
 use headwater_storage::resources::{ReadPool, Resources};
 
 use self::listeners::Listeners;
-use crate::config::NodeConfig;
+use crate::config::{NodeConfig, revocations};
 use crate::meta::replica::MetaReplica;
 use crate::runtime::Shutdown;
 use crate::store::repair::StoreOrigin;
@@ -141,22 +141,23 @@ fn is_disk_full(error: &anyhow::Error) -> bool {
 fn follow_files(config: &NodeConfig) {
     tokio::spawn(crate::config::secrets_backup::keep(config.clone()));
     if let Some(tokens) = config.admin_tokens.clone() {
-        tokio::spawn(tokens.follow());
+        tokio::spawn(tokens.follow_with(revocations::tokens));
     }
     if let Some(secret) = config.cluster_secret.clone() {
-        tokio::spawn(secret.follow());
+        tokio::spawn(secret.follow_with(revocations::secrets));
     }
     if let Some(credentials) = config.credentials.clone() {
-        tokio::spawn(credentials.follow());
+        tokio::spawn(credentials.follow_with(revocations::logins));
     }
     if let Some(remotes) = config.remotes.clone() {
         tokio::spawn(remotes.follow());
     }
     for tls in config.tls.iter().chain(&config.admin_port.tls) {
-        tokio::spawn(tls.clone().follow());
+        tokio::spawn(tls.clone().follow_with(revocations::authorities));
     }
     if let Some(tls) = &config.peer_tls {
-        tokio::spawn(tls.files.clone().follow());
+        tokio::spawn(tls.files.clone().follow_with(revocations::authorities));
     }
+    crate::config::warnings::follow_credentials(config);
     tokio::spawn(crate::config::warnings::log(config.clone()));
 }

@@ -18,16 +18,26 @@ use crate::runtime::{Shutdown, blocking};
 const READY_POLL: Duration = Duration::from_millis(10);
 
 /// SIGHUP reloads and SIGUSR2 stops. SIGUSR1 asks to reopen the log file, which happens every second anyway.
+///
+/// `headwater node` catches only SIGHUP, which administrators send out of habit after they edit a file.
 pub(super) fn handle_signals(config: &NodeConfig, shutdown: &Shutdown) -> anyhow::Result<()> {
-    let Some(launch) = config.nats.launch.clone() else { return Ok(()) };
     let catch = |kind| signal(kind).context("cannot catch signals");
-    let (mut reload, mut lame_duck) = (catch(SignalKind::hangup())?, catch(SignalKind::user_defined2())?);
+    let mut reload = catch(SignalKind::hangup())?;
+    let Some(launch) = config.nats.launch.clone() else {
+        tokio::spawn(async move {
+            while reload.recv().await.is_some() {
+                tracing::info!("SIGHUP is ignored: credential files reload when they change; settings need a restart");
+            }
+        });
+        return Ok(());
+    };
+    let mut lame_duck = catch(SignalKind::user_defined2())?;
     let _stays_caught = catch(SignalKind::user_defined1())?;
-    let (credentials, stop) = (config.credentials.clone(), shutdown.requested.clone());
+    let (config, stop) = (Arc::new(config.clone()), shutdown.requested.clone());
     tokio::spawn(async move {
         while reload.recv().await.is_some() {
-            let (launch, credentials) = (Arc::clone(&launch), credentials.clone());
-            blocking(move || launch.reload(credentials.as_ref())).await;
+            let (launch, config) = (Arc::clone(&launch), Arc::clone(&config));
+            blocking(move || launch.reload(&config)).await;
         }
     });
     tokio::spawn(async move {

@@ -119,8 +119,8 @@ pub(super) fn assemble(
     shard_threads: &ShardThreads,
 ) -> Assembled {
     let (node_id, wal) = (store.identity().node_id(), store.wal().clone());
-    let space = Arc::new(Space::new(node_id, config.min_free_space, config.max_store_size));
-    let memory = Memory::new(node_id, &config.budget, config.nats.max_memory_store);
+    let space = Arc::new(Space::new(node_id, config.min_free_space, config.max_store_size.clone()));
+    let memory = Memory::new(node_id, &config.budget, config.nats.max_memory_store.clone());
     let admission = Admission::new(&config, &store, &meta_replica);
     let peer_router = PeerRouter::new(&admission, &config.budget);
     let transport =

@@ -105,8 +105,9 @@ impl SpaceWatch {
     }
 
     async fn measure(&self) {
-        if let Some(max) = self.memory.store_max {
-            self.memory.set_store_full(self.shard.bytes_in(StorageKind::Memory).await >= max);
+        match self.memory.store_max.get() {
+            Some(max) => self.memory.set_store_full(self.shard.bytes_in(StorageKind::Memory).await >= max),
+            None => self.memory.set_store_full(false),
         }
         match self.store.with_files(|_, dir| rustix::fs::statvfs(dir)).await {
             Ok(volume) => {

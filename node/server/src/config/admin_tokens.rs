@@ -1,6 +1,6 @@
 //! The token that changing calls must carry.
 
-use headwater_credentials::credential_file::credentials;
+use headwater_credentials::credential_file::{credentials, explain};
 use headwater_host::watched_files::Unusable;
 
 /// What the file of `--admin-token-file` holds: a token, or while it is being replaced the old and the new one.
@@ -12,7 +12,7 @@ impl AdminTokens {
     /// # Errors
     /// What is wrong with the text.
     pub(crate) fn parse(text: &str) -> Result<Self, Unusable> {
-        let tokens = credentials(text).map_err(|why| why.to_string())?;
+        let tokens = credentials(text).map_err(|why| explain(why, text))?;
         Ok(Self(tokens.into_iter().map(|(_, token)| token.to_owned()).collect()))
     }
 

@@ -1,9 +1,8 @@
 //! Merges the configuration file with the flags.
 
-use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
-use headwater_credentials::credential_file;
+use headwater_credentials::{credential_file, toml_errors};
 
 use super::args::{LISTS, NUMBERS, SWITCHES};
 use super::validate::validate;
@@ -11,7 +10,6 @@ use super::{NodeArgs, NodeConfig};
 
 pub(super) const DEFAULT_NAME: &str = "n1";
 const DEFAULT_STORE: &str = "headwater-data";
-const FILE_BYTES_MAX: u64 = 16 << 20;
 
 /// Reads the file, if one is named, beneath the flags. `Err` lists every problem.
 pub fn load(args: NodeArgs) -> Result<NodeConfig, Vec<String>> {
@@ -103,7 +101,8 @@ fn from_file(path: &Path) -> File {
 /// The parser's own rendering would quote the line, which may hold a secret.
 fn locate(error: &toml::de::Error, text: &str) -> String {
     let line = |span: std::ops::Range<usize>| 1 + text.bytes().take(span.start).filter(|byte| *byte == b'\n').count();
-    format!("{}{}", error.span().map(|span| format!("line {}: ", line(span))).unwrap_or_default(), error.message())
+    let why = error.span().and_then(|span| toml_errors::likely_cause(text, span.start)).unwrap_or(error.message());
+    format!("{}{why}", error.span().map(|span| format!("line {}: ", line(span))).unwrap_or_default())
 }
 
 fn advice(text: &str) -> &'static str {
@@ -117,11 +116,7 @@ fn advice(text: &str) -> &'static str {
 }
 
 pub(super) fn read_text(path: &Path) -> Result<String, String> {
-    let mut bytes = Vec::new();
-    let read = std::fs::File::open(path).and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes));
-    if read.map_err(|why| why.to_string())? as u64 > FILE_BYTES_MAX {
-        return Err(format!("the file is larger than {} MiB", FILE_BYTES_MAX >> 20));
-    }
+    let bytes = std::fs::File::open(path).and_then(credential_file::read_limited).map_err(|why| why.to_string())?;
     credential_file::decode(&bytes).map_err(|why| why.to_string())
 }
 

@@ -8,9 +8,11 @@ mod memory;
 pub mod nats;
 mod peer_tls;
 mod remotes;
+pub(crate) mod revocations;
 mod routes;
 pub(crate) mod secrets_backup;
 mod spread;
+mod store_limit;
 #[cfg(test)]
 mod tests;
 mod validate;
@@ -35,6 +37,7 @@ pub(crate) use self::http::HttpSettings;
 pub(crate) use self::peer_tls::PeerTlsSettings;
 pub(crate) use self::routes::Routes;
 use self::spread::SpreadSettings;
+pub(crate) use self::store_limit::StoreLimit;
 
 /// One seed: a name and where to dial it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -72,7 +75,7 @@ pub struct NodeConfig {
     /// Bytes; `None` is what [`headwater_core::space`] has.
     pub(crate) min_free_space: Option<u64>,
     /// Bytes of messages in file-backed replicas.
-    pub(crate) max_store_size: Option<u64>,
+    pub(crate) max_store_size: StoreLimit,
     /// Bytes a second; 0 is never.
     pub(crate) scrub_rate: u64,
     pub(crate) scrub_every: Duration,

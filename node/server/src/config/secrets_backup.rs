@@ -69,27 +69,24 @@ fn text_of(secret: &Watched<ClusterSecret>) -> String {
     secret.contents().into_values().collect()
 }
 
-/// One key for each line of the cluster secret file.
-fn keys(secrets: &str) -> Vec<LessSafeKey> {
-    let derive = |secret: &str| {
-        let extracted = hkdf::Salt::new(hkdf::HKDF_SHA256, MAGIC).extract(secret.as_bytes());
-        let key = UnboundKey::from(extracted.expand(&[], &CHACHA20_POLY1305).ok()?);
-        Some(LessSafeKey::new(key))
-    };
-    credential_file::credentials(secrets).unwrap_or_default().into_iter().filter_map(|(_, line)| derive(line)).collect()
+fn key(secret: &str) -> Option<LessSafeKey> {
+    let extracted = hkdf::Salt::new(hkdf::HKDF_SHA256, MAGIC).extract(secret.as_bytes());
+    Some(LessSafeKey::new(UnboundKey::from(extracted.expand(&[], &CHACHA20_POLY1305).ok()?)))
 }
 
 /// Uses the last secret, which during a rotation is the one that stays.
 fn seal(contents: &Contents, secrets: &str) -> Option<Vec<u8>> {
     let nonce: [u8; NONCE_LEN] = rand::random();
     let mut body = serde_json::to_vec(contents).ok()?;
-    keys(secrets).pop()?.seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), Aad::empty(), &mut body).ok()?;
+    let (_, secret) = credential_file::credentials(secrets).ok()?.pop()?;
+    key(secret)?.seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), Aad::empty(), &mut body).ok()?;
     Some([MAGIC, nonce.as_slice(), body.as_slice()].concat())
 }
 
 fn open(bytes: &[u8], secrets: &str) -> Option<Contents> {
     let (nonce, sealed) = bytes.strip_prefix(MAGIC)?.split_first_chunk::<NONCE_LEN>()?;
-    keys(secrets).into_iter().find_map(|key| {
+    // An earlier release may have sealed it with a line that is now skipped as stray text.
+    credential_file::uncommented_lines(secrets).filter_map(key).find_map(|key| {
         let mut body = sealed.to_vec();
         let plain = key.open_in_place(Nonce::assume_unique_for_key(*nonce), Aad::empty(), &mut body).ok()?;
         serde_json::from_slice(plain).ok()

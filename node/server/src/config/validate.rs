@@ -236,7 +236,7 @@ pub(super) fn validate(args: NodeArgs) -> Result<NodeConfig, Vec<String>> {
             max_payload: usize::try_from(max_payload).expect("at most 32 MiB"),
             max_round_trip_ms,
             min_free_space,
-            max_store_size,
+            max_store_size: super::StoreLimit::new(max_store_size),
             scrub_rate,
             scrub_every,
             threads,

@@ -1,12 +1,14 @@
-//! Mistakes that do not stop a node, and would go unnoticed: misspelled variables and expired certificates.
+//! Mistakes that do not stop a node, and would go unnoticed: misspelled variables, expired certificates and slips in
+//! credential files.
 
 use std::time::Duration;
 
-use headwater_credentials::tls_files;
+use headwater_credentials::{auth_file, credential_file, tls_files};
 use headwater_host::watched_files::Watched;
 use headwater_protocol::rfc3339::ApiTime;
 
 use super::{NodeArgs, NodeConfig};
+use crate::runtime::blocking;
 
 const EXPIRY_POLL: Duration = Duration::from_secs(60);
 /// An expired certificate is logged again after this many polls.
@@ -31,6 +33,42 @@ pub(crate) async fn log(config: NodeConfig) {
         logged = expired;
         tokio::time::sleep(EXPIRY_POLL).await;
     }
+}
+
+/// Logs the warnings about the credential files, now and after each reload.
+pub(crate) fn follow_credentials(config: &NodeConfig) {
+    follow(config.admin_tokens.clone(), credential_file::warnings);
+    follow(config.cluster_secret.clone(), credential_file::warnings);
+    follow(config.credentials.clone(), auth_file::warnings);
+}
+
+fn follow<T: Send + Sync + 'static>(file: Option<Watched<T>>, find: fn(&str) -> Vec<String>) {
+    let Some(file) = file else { return };
+    let mut changes = file.subscribe();
+    tokio::spawn(async move {
+        loop {
+            let file = file.clone();
+            for warning in blocking(move || of_file(Some(&file), find)).await {
+                tracing::warn!("{warning}");
+            }
+            if changes.changed().await.is_err() {
+                return;
+            }
+        }
+    });
+}
+
+/// The same warnings, for a check of the configuration.
+pub(super) fn of_credentials(config: &NodeConfig) -> Vec<String> {
+    let tokens = of_file(config.admin_tokens.as_ref(), credential_file::warnings);
+    let secrets = of_file(config.cluster_secret.as_ref(), credential_file::warnings);
+    [tokens, secrets, of_file(config.credentials.as_ref(), auth_file::warnings)].concat()
+}
+
+/// The line numbers of what is left after a rejected change would not be those of the file.
+fn of_file<T: Send + Sync + 'static>(file: Option<&Watched<T>>, find: fn(&str) -> Vec<String>) -> Vec<String> {
+    let contents = file.filter(|file| file.report().reload_error.is_none()).into_iter().flat_map(Watched::contents);
+    contents.flat_map(|(flag, text)| find(&text).into_iter().map(move |warning| format!("{flag}: {warning}"))).collect()
 }
 
 /// When each certificate file in use expires, in seconds since 1970, by flag. A chain expires with its first

@@ -8,24 +8,26 @@ use headwater_core::memory::{MemoryBudget, PeerMemory, Pressure, Reading};
 use headwater_transport::NodeId;
 use parking_lot::Mutex;
 
+use crate::config::StoreLimit;
+
 /// The latest reading of each node. Older builds send none, and count as having no pressure.
 pub(crate) struct Memory {
     own: NodeId,
     budget: Arc<MemoryBudget>,
     peers: Mutex<BTreeMap<NodeId, PeerMemory>>,
     /// Bytes of messages in memory-backed replicas.
-    pub(crate) store_max: Option<u64>,
+    pub(crate) store_max: StoreLimit,
     is_store_full: AtomicBool,
 }
 
 impl Memory {
-    pub(crate) fn new(own: NodeId, budget: &Arc<MemoryBudget>, store_max: Option<u64>) -> Arc<Self> {
+    pub(crate) fn new(own: NodeId, budget: &Arc<MemoryBudget>, store_max: StoreLimit) -> Arc<Self> {
         Arc::new(Self {
             own,
             budget: Arc::clone(budget),
             peers: Mutex::default(),
+            is_store_full: (store_max.get() == Some(0)).into(),
             store_max,
-            is_store_full: (store_max == Some(0)).into(),
         })
     }
 

@@ -8,10 +8,12 @@ use headwater_core::space::{Room, SpaceGuard, is_at_cap};
 use headwater_transport::NodeId;
 use parking_lot::Mutex;
 
+use crate::config::StoreLimit;
+
 /// The latest measurement.
 pub(crate) struct Space {
     own: NodeId,
-    max_store_size: Option<u64>,
+    max_store_size: StoreLimit,
     guard: Mutex<SpaceGuard>,
     measured: Mutex<Option<StoreSpace>>,
     /// Mirrors `measured`, for callers that ask at every message.
@@ -23,7 +25,7 @@ pub(crate) struct Space {
 }
 
 impl Space {
-    pub(crate) fn new(own: NodeId, min_free_space: Option<u64>, max_store_size: Option<u64>) -> Self {
+    pub(crate) fn new(own: NodeId, min_free_space: Option<u64>, max_store_size: StoreLimit) -> Self {
         Self {
             own,
             max_store_size,
@@ -37,7 +39,7 @@ impl Space {
     }
 
     pub(crate) fn max_store_size(&self) -> Option<u64> {
-        self.max_store_size
+        self.max_store_size.get()
     }
 
     pub(crate) fn is_low(&self) -> bool {
@@ -73,11 +75,11 @@ impl Space {
     /// Records a measurement. `stored_bytes` matters only with a [`Space::max_store_size`].
     pub(crate) fn observe(&self, volume: Room, stored_bytes: u64) {
         let was_at_cap = self.at_cap.load(Ordering::Relaxed);
-        let at_cap = self.max_store_size.is_some_and(|cap| is_at_cap(stored_bytes, cap, was_at_cap));
+        let at_cap = self.max_store_size().is_some_and(|cap| is_at_cap(stored_bytes, cap, was_at_cap));
         let mut guard = self.guard.lock();
         let is_low = guard.observe(volume) || at_cap;
         let usable = volume.total.saturating_sub(guard.floor(volume.total));
-        *self.capacity.lock() = Some(usable.min(self.max_store_size.unwrap_or(u64::MAX)));
+        *self.capacity.lock() = Some(usable.min(self.max_store_size().unwrap_or(u64::MAX)));
         self.at_cap.store(at_cap, Ordering::Relaxed);
         *self.measured.lock() =
             Some(StoreSpace { free_bytes: volume.free, min_free_bytes: guard.floor(volume.total), is_low });

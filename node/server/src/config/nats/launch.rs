@@ -4,10 +4,18 @@ use std::fmt;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use headwater_broker::client::credentials::Credentials;
-use headwater_host::watched_files::Watched;
-use headwater_nats_config::{Flags, Settings};
+use headwater_credentials::auth_file::{self, Proof};
+use headwater_nats_config::{Flags, Report, Settings, Sources as _};
 use headwater_protocol::rfc3339::ApiTime;
+use headwater_protocol::size;
+use parking_lot::Mutex;
+
+use crate::config::NodeConfig;
+use crate::config::revocations::valid_auth_file;
+
+const STORE_LIMITS: [&str; 2] = ["max-store-size", "max-memory-store"];
+/// The settings that decide who gets as far as a login.
+const GATES: [&str; 4] = ["host", "tls", "verify", "tls-ca-file"];
 
 pub(crate) struct Launch {
     flags: Flags,
@@ -15,6 +23,8 @@ pub(crate) struct Launch {
     /// A temporary store with a random name, to delete at the end.
     pub(crate) disposable_store: Option<PathBuf>,
     loaded_ns: AtomicU64,
+    /// The logins in force.
+    auth_file: Mutex<Option<String>>,
 }
 
 /// It holds secrets.
@@ -26,45 +36,90 @@ impl fmt::Debug for Launch {
 
 impl Launch {
     pub(super) fn new(flags: Flags, settings: Settings, disposable_store: Option<PathBuf>) -> Self {
-        Self { flags, settings, disposable_store, loaded_ns: headwater_host::clock::now().get().into() }
+        let auth_file = Mutex::new(settings.auth_file.clone());
+        Self { flags, settings, disposable_store, auth_file, loaded_ns: headwater_host::clock::now().get().into() }
     }
 
     pub(crate) fn loaded_at(&self) -> ApiTime {
         ApiTime::from_ns(self.loaded_ns.load(Ordering::Relaxed))
     }
 
-    /// Reads the file again, and applies all of it or nothing. It blocks.
-    pub(crate) fn reload(&self, credentials: Option<&Watched<Credentials>>) {
-        let outcome = self.read_credentials();
-        let failure = outcome.as_ref().err().cloned();
-        if let Some((watched, new)) = credentials.filter(|_| self.settings.auth_file.is_some()).zip(outcome.transpose())
-        {
-            watched.replace(new);
+    /// Reads the file again, and applies the logins and the store limits. Of an invalid file, it applies only the
+    /// removal of users. It blocks.
+    pub(crate) fn reload(&self, config: &NodeConfig) {
+        let (new, mut report) = headwater_nats_config::load(&self.flags, &super::Host);
+        let is_valid = report.errors.is_empty();
+        if is_valid {
+            report.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
+            set_store_limits(config, &new, &mut report);
+            self.report_restarts(&new, &mut report);
         }
-        if let Some(why) = failure {
-            tracing::error!(%why, "Failed to reload server configuration: the previous one stays in force");
-        } else {
+        let mut in_force = self.auth_file.lock();
+        let whole = new.auth_file.clone().filter(|text| is_valid && self.can_enforce(&new, text));
+        let is_whole = whole.is_some();
+        let logins = whole.or_else(|| {
+            let left = auth_file::retain_listed(in_force.as_ref()?, new.listed_logins()?)?;
+            (left.has_logins || new.auth_file.is_some()).then(|| valid_auth_file(left))
+        });
+        let logins = logins
+            .filter(|_| in_force.is_some())
+            .and_then(|text| Some((super::credentials(&text).map_err(|why| report.errors.push(why)).ok()?, text)));
+        let applied = match (logins.is_some(), is_valid) {
+            (true, true) if is_whole => "logins and store limits",
+            (true, true) => "removals of users, and store limits",
+            (true, false) => "removals of users",
+            (false, true) => "store limits",
+            (false, false) => "nothing",
+        };
+        let why = report.errors.join("; ");
+        if let Some(watched) = config.credentials.as_ref().filter(|_| in_force.is_some()) {
+            match logins {
+                Some((credentials, text)) => {
+                    *in_force = Some(text);
+                    if why.is_empty() {
+                        watched.replace(Ok(credentials));
+                    } else {
+                        watched.replace_in_part(credentials, why.clone());
+                    }
+                }
+                None => watched.replace(Err(why.clone())),
+            }
+        }
+        if why.is_empty() {
             self.loaded_ns.store(headwater_host::clock::now().get(), Ordering::Relaxed);
             tracing::info!("Reloaded server configuration");
+        } else {
+            tracing::error!(%why, applied, "Failed to reload server configuration: what is not applied stays as it was");
         }
     }
 
-    fn read_credentials(&self) -> Result<Option<Credentials>, String> {
-        let (new, mut report) = headwater_nats_config::load(&self.flags, &super::Host);
-        if report.errors.is_empty() {
-            for origin in new.changes_from(&self.settings) {
-                report.error(origin, "changing it needs a restart");
-            }
-            if new.auth_file.is_some() != self.settings.auth_file.is_some() {
-                report.errors.push("turning authentication on or off needs a restart".to_owned());
-            }
+    fn report_restarts(&self, new: &Settings, report: &mut Report) {
+        for origin in new.changes_except(&self.settings, &STORE_LIMITS) {
+            report.error(origin, "changing it needs a restart");
         }
-        if !report.errors.is_empty() {
-            return Err(report.errors.join("; "));
+        if new.auth_file.is_some() != self.settings.auth_file.is_some() {
+            report.errors.push("turning authentication on or off needs a restart".to_owned());
         }
-        for warning in report.warnings {
-            tracing::warn!("{warning}");
-        }
-        new.auth_file.map(|text| Credentials::parse(&text).map_err(|unusable| unusable.why)).transpose()
+    }
+
+    /// Whether the new logins mean under the running settings what they mean under the new ones. A user without a
+    /// password may rely on a `verify` or a `host` that takes effect only after a restart.
+    fn can_enforce(&self, new: &Settings, logins: &str) -> bool {
+        let is_open = || {
+            auth_file::parse(logins).is_ok_and(|file| {
+                file.no_auth_user.is_some() || file.users.iter().any(|user| matches!(user.proof, Proof::None))
+            })
+        };
+        new.is_on("map-certificates") == self.settings.is_on("map-certificates")
+            && (GATES.iter().all(|name| new.text(name) == self.settings.text(name)) || !is_open())
+    }
+}
+
+fn set_store_limits(config: &NodeConfig, new: &Settings, report: &mut Report) {
+    config.nats.max_memory_store.set(new.parsed("max-memory-store"));
+    let variable = || size::parse(&super::Host.variable(&super::variable_of("max-store-size"))?);
+    match new.get("max-store-size") {
+        Some(zero) if zero.text == "0" => report.error(&zero.origin, "use a positive number of bytes, or omit it"),
+        _ => config.max_store_size.set(new.parsed("max-store-size").or_else(variable).filter(|bytes| *bytes > 0)),
     }
 }

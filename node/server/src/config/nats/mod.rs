@@ -16,7 +16,7 @@ use headwater_nats_config::{Flags, Given, Report, Settings, Sources};
 use headwater_transport::{ClusterSecret, Timing};
 
 pub(crate) use self::launch::Launch;
-use super::{AdminTokens, NodeArgs, NodeConfig, Routes};
+use super::{AdminTokens, NodeArgs, NodeConfig, Routes, StoreLimit};
 
 /// The settings that `headwater node` has no flags for. It runs with their defaults.
 #[derive(Clone, Debug, Default)]
@@ -33,7 +33,7 @@ pub(crate) struct NatsSettings {
     /// For new streams that choose no sync mode.
     pub(crate) sync_interval: Option<Duration>,
     /// Bytes of messages in memory-backed replicas.
-    pub(crate) max_memory_store: Option<u64>,
+    pub(crate) max_memory_store: StoreLimit,
 }
 
 /// A valid configuration.
@@ -42,6 +42,13 @@ pub struct Loaded {
     /// For the caller, which sets up logging.
     pub settings: Settings,
     pub warnings: Vec<String>,
+}
+
+impl Loaded {
+    /// The warnings about the credential files that variables name. A running node logs them itself.
+    pub fn file_warnings(&self) -> Vec<String> {
+        super::warnings::of_credentials(&self.config)
+    }
 }
 
 struct Host;
@@ -116,7 +123,7 @@ impl NatsSettings {
             },
             peer_timing: Timing { handshake_max: handshake_max.unwrap_or(timing.handshake_max), ..timing },
             sync_interval: time("sync-interval"),
-            max_memory_store: settings.parsed("max-memory-store"),
+            max_memory_store: StoreLimit::new(settings.parsed("max-memory-store")),
             ..Self::default()
         }
     }
@@ -165,6 +172,10 @@ fn reject_conflicts(settings: &Settings, report: &mut Report) {
     }
 }
 
+fn credentials(auth_file: &str) -> Result<Credentials, String> {
+    Credentials::parse(auth_file).map(Credentials::with_shortened_subjects).map_err(|unusable| unusable.why)
+}
+
 /// Installs the credentials, and closes what nats-server would not have opened.
 fn protect(
     config: &mut NodeConfig,
@@ -173,10 +184,10 @@ fn protect(
     report: &mut Report,
 ) -> Result<(), String> {
     if let Some(text) = &settings.auth_file {
-        config.credentials = Some(Watched::given("-c", Credentials::parse(text).map_err(|unusable| unusable.why)?));
+        config.credentials = Some(Watched::given("-c", credentials(text)?));
     }
     config.admin_tokens.get_or_insert_with(|| Watched::given("--admin-token-file", AdminTokens::none()));
-    let unguessable = (!has_peer_port).then(|| format!("{:032x}", rand::random::<u128>()));
+    let unguessable = (!has_peer_port).then(super::revocations::unguessable);
     if let Some(secret) = settings.text("cluster-secret").or(unguessable.as_deref()) {
         let secret = ClusterSecret::parse(secret).map_err(|why| why.to_string())?;
         config.cluster_secret.get_or_insert_with(|| Watched::given("--cluster", secret));
