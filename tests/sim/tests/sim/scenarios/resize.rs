@@ -72,8 +72,12 @@ fn a_learner_that_holds_lost_entries_rejoins() {
         world.run_for(after_ms).await?;
         world.crash(0, Crash::Power);
         world.start_all()?;
+        world.until(REJOINED_MS, "the voter leads again", || stream.leader().is_ok()).await?;
+        // It stops at the leader's first append, and rejoins 5 s later.
+        world.run_for(2000).await?;
+        let reason = stream.replica(1).and_then(|learner| learner.report().phase_why);
+        diverged.set(diverged.get() + u32::from(reason.is_some_and(|why| why.contains("its group lost"))));
         world.until_healthy(REJOINED_MS).await?;
-        diverged.set(diverged.get() + world.journal.count_of("learner-diverged"));
         stream.until_progress(RESUMED_MS).await
     });
     assert!(diverged.get() > 0, "no case lost an entry that a learner had applied");
