@@ -19,7 +19,7 @@ const CONSUMER_HEADROOM_BYTES: u64 = 1536;
 const SMALL_CONFIG_BYTES: usize = 4096;
 /// This close to a count limit, creations run one at a time, so that concurrent ones do not exceed it.
 const NEAR_LIMIT: usize = 1024;
-/// A new stream takes about 0.8 MiB, so those that are not yet counted stay below 5 % of the limit.
+/// A new stream takes about 0.1 MiB, so those that are not yet counted stay below 1 % of the limit.
 const LIMIT_BYTES_PER_CREATION: u64 = 16 << 20;
 
 fn is_growth(old_bytes: usize, new_bytes: usize) -> bool {
