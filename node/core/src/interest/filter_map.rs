@@ -1,5 +1,7 @@
 //! A map from subject filters to values, searched by subject.
 
+use std::fmt;
+
 use headwater_protocol::subject::{self, InvalidSubject, Shape, split_token};
 use smallvec::SmallVec;
 
@@ -9,13 +11,14 @@ use crate::table::Map;
 pub type Matches<'a, V> = SmallVec<[&'a V; 6]>;
 
 /// Literal filters live in a hash map and wildcard filters in a token trie. Both grow and shrink in small steps.
-#[derive(Clone, Debug, Default)]
+///
+/// A client chooses the depth of the trie, so nothing here recurses: `Clone`, `Debug` and `Drop` are not derived.
+#[derive(Default)]
 pub struct FilterMap<V> {
     literals: Map<Box<[u8]>, V>,
     root: Node<V>,
 }
 
-#[derive(Clone, Debug, Default)]
 struct Node<V> {
     value: Option<V>,
     children: Map<Box<[u8]>, Box<Node<V>>>,
@@ -75,13 +78,57 @@ impl<V: Default> FilterMap<V> {
     /// Calls `visit` with every filter and its value.
     pub fn for_each(&self, mut visit: impl FnMut(&[u8], &V)) {
         self.literals.iter().for_each(|(filter, value)| visit(filter, value));
-        self.root.visit(&mut Vec::new(), &mut visit);
+        self.root.visit(visit);
     }
 }
 
-impl<V: Default> Node<V> {
+impl<V: Clone> Clone for FilterMap<V> {
+    fn clone(&self) -> Self {
+        let mut root = Node::default();
+        self.root.visit(|filter, value| {
+            subject::tokens(filter).fold(&mut root, Node::add_child).value = Some(value.clone());
+        });
+        Self { literals: self.literals.clone(), root }
+    }
+}
+
+impl<V: fmt::Debug> fmt::Debug for FilterMap<V> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut map = f.debug_map();
+        let mut add = |filter: &[u8], value: &V| _ = map.entry(&String::from_utf8_lossy(filter), value);
+        self.literals.iter().for_each(|(filter, value)| add(filter, value));
+        self.root.visit(add);
+        map.finish()
+    }
+}
+
+impl<V> Default for Node<V> {
+    fn default() -> Self {
+        Self { value: None, children: Map::default(), any: None, rest: None }
+    }
+}
+
+impl<V> Drop for Node<V> {
+    fn drop(&mut self) {
+        let mut below: Vec<_> = self.take_children().collect();
+        while let Some(mut node) = below.pop() {
+            below.extend(node.take_children());
+        }
+    }
+}
+
+impl<V> Node<V> {
     fn is_empty(&self) -> bool {
         self.value.is_none() && self.children.is_empty() && self.any.is_none() && self.rest.is_none()
+    }
+
+    fn child_count(&self) -> usize {
+        self.children.len() + usize::from(self.any.is_some()) + usize::from(self.rest.is_some())
+    }
+
+    fn take_children(&mut self) -> impl Iterator<Item = Box<Self>> + use<V> {
+        let literals = std::mem::take(&mut self.children).into_iter().map(|(_, child)| child);
+        literals.chain(self.any.take()).chain(self.rest.take())
     }
 
     fn child(&mut self, token: &[u8]) -> Option<&mut Self> {
@@ -102,51 +149,67 @@ impl<V: Default> Node<V> {
     }
 
     fn remove(&mut self, filter: &[u8]) -> Option<V> {
-        let (token, rest) = split_token(filter);
-        let child = self.child(token)?;
-        let value = match rest {
-            Some(rest) => child.remove(rest),
-            None => child.value.take(),
-        };
-        if child.is_empty() {
+        // The deepest node on the path that another filter needs, and the token that leaves it.
+        let (mut node, mut fork) = (&mut *self, None);
+        for (depth, token) in subject::tokens(filter).enumerate() {
+            if depth == 0 || node.value.is_some() || node.child_count() > 1 {
+                fork = Some((depth, token));
+            }
+            node = node.child(token)?;
+        }
+        let value = node.value.take();
+        if let Some((depth, token)) = fork.filter(|_| node.is_empty())
+            && let Some(kept) = subject::tokens(filter).take(depth).try_fold(self, Self::child)
+        {
             match token {
-                b"*" => self.any = None,
-                b">" => self.rest = None,
-                literal => drop(self.children.remove(literal)),
+                b"*" => kept.any = None,
+                b">" => kept.rest = None,
+                literal => drop(kept.children.remove(literal)),
             }
         }
         value
     }
 
     fn collect<'a>(&'a self, subject: &[u8], found: &mut Matches<'a, V>) {
-        if let Some(value) = self.rest.as_ref().and_then(|rest| rest.value.as_ref()) {
-            found.push(value);
-        }
-        let (token, rest) = split_token(subject);
-        let literal = if self.children.is_empty() { None } else { self.children.get(token) };
-        for child in [literal, self.any.as_ref()].into_iter().flatten() {
-            match (rest, &child.value) {
-                (Some(rest), _) => child.collect(rest, found),
-                (None, Some(value)) => found.push(value),
-                (None, None) => {}
+        // The `*` branches that wait while a literal one is followed.
+        let mut later = SmallVec::<[(&Self, &[u8]); 8]>::new();
+        let mut next = Some((self, subject));
+        while let Some((node, subject)) = next.take().or_else(|| later.pop()) {
+            if let Some(value) = node.rest.as_ref().and_then(|rest| rest.value.as_ref()) {
+                found.push(value);
+            }
+            let (token, rest) = split_token(subject);
+            let literal = if node.children.is_empty() { None } else { node.children.get(token) };
+            for child in [literal, node.any.as_ref()].into_iter().flatten() {
+                match (rest, &child.value) {
+                    (Some(rest), _) if next.is_none() => next = Some((&**child, rest)),
+                    (Some(rest), _) => later.push((&**child, rest)),
+                    (None, Some(value)) => found.push(value),
+                    (None, None) => {}
+                }
             }
         }
     }
 
-    /// `path` has a dot in front of every token.
-    fn visit(&self, path: &mut Vec<u8>, visit: &mut impl FnMut(&[u8], &V)) {
-        if let Some(value) = &self.value {
-            visit(&path[1..], value);
-        }
-        let literals = self.children.iter().map(|(token, child)| (&**token, child));
-        let any = self.any.as_ref().map(|child| (&b"*"[..], child));
-        let rest = self.rest.as_ref().map(|child| (&b">"[..], child));
-        for (token, child) in literals.chain(any).chain(rest) {
-            let before = path.len();
-            path.push(b'.');
+    fn visit(&self, mut visit: impl FnMut(&[u8], &V)) {
+        // Each node has the length of its parent's path. A path has a dot after every token.
+        let mut open: Vec<_> = self.edges().map(|edge| (0, edge)).collect();
+        let mut path = Vec::new();
+        while let Some((parent_len, (token, node))) = open.pop() {
+            path.truncate(parent_len);
             path.extend_from_slice(token);
-            child.visit(path, visit);
-            path.truncate(before);
+            if let Some(value) = &node.value {
+                visit(&path, value);
+            }
+            path.push(b'.');
+            open.extend(node.edges().map(|edge| (path.len(), edge)));
         }
+    }
+
+    /// The children and their tokens, in the reverse of the order in which they are visited.
+    fn edges(&self) -> impl Iterator<Item = (&[u8], &Self)> {
+        let rest = self.rest.as_deref().map(|child| (&b">"[..], child));
+        let any = self.any.as_deref().map(|child| (&b"*"[..], child));
+        rest.into_iter().chain(any).chain(self.children.iter().map(|(token, child)| (&**token, &**child)))
     }
 }

@@ -191,6 +191,31 @@ fn removing_the_last_filter_leaves_no_trie_nodes() {
 }
 
 #[test]
+fn a_filter_of_any_depth_needs_no_stack() {
+    let work = || {
+        let (stars, subject) = ("*.".repeat(20_000) + "a", "a.".repeat(20_000) + "a");
+        let literals = "a.".repeat(20_000) + ">";
+        let mut map = FilterMap::default();
+        for (value, filter) in [stars.as_str(), literals.as_str(), "a.*"].into_iter().enumerate() {
+            map.get_or_insert_with(filter.as_bytes(), || value).unwrap();
+        }
+        let copy = map.clone();
+        assert_eq!(copy.matches(subject.as_bytes())[..], [&1, &0]);
+        assert!(format!("{copy:?}").contains(&stars));
+        let mut bytes = 0;
+        copy.for_each(|filter, _| bytes += filter.len());
+        assert_eq!(bytes, stars.len() + literals.len() + 3);
+        drop(copy);
+
+        assert_eq!([&stars, &literals].map(|filter| map.remove(filter.as_bytes())), [Some(0), Some(1)]);
+        assert_eq!(map.matches(b"a.b")[..], [&2]);
+        assert_eq!(map.remove(b"a.*"), Some(2));
+        assert!(map.is_empty());
+    };
+    std::thread::Builder::new().stack_size(128 << 10).spawn(work).unwrap().join().unwrap();
+}
+
+#[test]
 fn a_sorted_list_behaves_like_a_set() {
     let (mut list, mut set) = (SortedList::default(), std::collections::BTreeSet::new());
     let toggles = (0..20_000).map(|step| (crate::hash::mix64(step, 1) % 8_000, true));
