@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::hash::mix64;
 use crate::ids::StreamSeq;
-use crate::subject_index::terms::{BACKFILL_MAX, Term};
+use crate::subject_index::terms::{BACKFILL_MAX, POSITIONS_MAX, Term};
 use crate::subject_index::{SubjectIndex, covers_any};
 
 #[derive(Default)]
@@ -172,4 +172,24 @@ fn terms_with_the_same_hash_are_told_apart() {
             world.check(&[format!("{other}.*")]);
         }
     }
+}
+
+#[test]
+fn tokens_beyond_the_indexed_positions_are_matched_without_becoming_terms() {
+    let stem = "a.".repeat(POSITIONS_MAX - 1);
+    let mut world = World::default();
+    for id in 0..1_200 {
+        world.push(format!("{stem}{}.x.{}.{id}", id % 2, id % 3));
+        if [20, 300, 1_199].contains(&id) {
+            for tail in ["*.x.1.*", "1.*.2.>", "*.*.*.7", "*.y.>", "0.*.*.*", "*.>"] {
+                world.check(&[format!("{stem}{tail}")]);
+            }
+            world.check(&[format!("{stem}*.x.0.*"), format!("{stem}1.>")]);
+        }
+    }
+    let terms = &world.index.wildcards.as_ref().unwrap().terms;
+    let is_frequent = |position, token| terms.frequent(Term { depth: POSITIONS_MAX + 3, position, token }).is_some();
+    assert!(is_frequent(POSITIONS_MAX - 1, b"0") && !is_frequent(POSITIONS_MAX, b"x"));
+    world.remove_where(|seq, _| seq > 100);
+    world.check(&[format!("{stem}*.x.1.*")]);
 }

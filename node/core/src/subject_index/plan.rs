@@ -4,7 +4,7 @@ use headwater_protocol::subject;
 use roaring::RoaringBitmap;
 use smallvec::SmallVec;
 
-use super::terms::{Frequent, Term, Terms, depth_of};
+use super::terms::{Frequent, POSITIONS_MAX, Term, Terms, depth_of};
 use super::timeline::Columns;
 use super::{SubjectIndex, is_everything};
 
@@ -15,6 +15,8 @@ enum Source<'a> {
     Slot(u32),
     /// Those of the `len` subjects of the filter's rarest term that match the filter.
     Rare { filter: &'a [u8], term: Term<'a>, len: usize },
+    /// Those subjects of the filter's rarest term that match it, for a filter with a literal token that is no term.
+    Deep { filter: &'a [u8], term: &'a Frequent },
     /// The subjects that have all of these terms. There is at least one, and the least frequent comes first.
     Frequent(SmallVec<[&'a Frequent; 4]>),
 }
@@ -50,14 +52,16 @@ impl<'a> Plan<'a> {
         }
         let least = depth_of(filter);
         let most = if filter == b">" || filter.ends_with(b".>") { usize::MAX } else { least };
+        let is_deep = subject::tokens(filter).skip(POSITIONS_MAX).any(|token| !matches!(token, b"*" | b">"));
         for (&depth, &subjects) in self.terms.depths().range(least..=most) {
-            self.add_depth(filter, depth, subjects);
+            self.add_depth(filter, is_deep, depth, subjects);
         }
     }
 
-    fn add_depth(&mut self, filter: &'a [u8], depth: usize, subjects: u32) {
+    fn add_depth(&mut self, filter: &'a [u8], is_deep: bool, depth: usize, subjects: u32) {
         let terms = self.terms;
         let mut required: SmallVec<[_; 4]> = subject::tokens(filter)
+            .take(POSITIONS_MAX)
             .enumerate()
             .filter(|(_, token)| !matches!(*token, b"*" | b">"))
             .map(|(position, token)| Term { depth, position, token })
@@ -67,7 +71,9 @@ impl<'a> Plan<'a> {
             .collect();
         if required.is_empty() {
             let Err(at) = self.whole_depths.binary_search(&depth) else { return };
-            self.whole_depths.insert(at, depth);
+            if !is_deep {
+                self.whole_depths.insert(at, depth);
+            }
             required.push((Term::end(depth), terms.frequent(Term::end(depth))));
         }
         let rare = required.iter().filter(|(_, frequent)| frequent.is_none());
@@ -77,7 +83,7 @@ impl<'a> Plan<'a> {
             None => {
                 let mut all: SmallVec<[_; 4]> = required.into_iter().filter_map(|(_, frequent)| frequent).collect();
                 all.sort_unstable_by_key(|frequent| frequent.len);
-                self.sources.push(Source::Frequent(all));
+                self.sources.push(if is_deep { Source::Deep { filter, term: all[0] } } else { Source::Frequent(all) });
             }
         }
     }
@@ -111,6 +117,7 @@ impl<'a> Plan<'a> {
         let lens = self.sources.iter().map(|source| match source {
             Source::Slot(_) => 1,
             Source::Rare { len, .. } => *len,
+            Source::Deep { term, .. } => term.len as usize,
             Source::Frequent(all) => all[0].len as usize,
         });
         lens.sum()
@@ -119,12 +126,16 @@ impl<'a> Plan<'a> {
     /// The subjects in the sources.
     pub(super) fn slots(&self) -> RoaringBitmap {
         let mut slots = RoaringBitmap::new();
+        let matches = |filter: &[u8], slot: u32| {
+            self.index.slab.subject(slot).is_some_and(|subject| subject::matches(filter, subject))
+        };
         for source in &self.sources {
             match source {
                 Source::Slot(slot) => _ = slots.insert(*slot),
-                Source::Rare { filter, term, .. } => slots.extend(self.terms.rare(*term).filter(|&slot| {
-                    self.index.slab.subject(slot).is_some_and(|subject| subject::matches(filter, subject))
-                })),
+                Source::Rare { filter, term, .. } => {
+                    slots.extend(self.terms.rare(*term).filter(|&slot| matches(filter, slot)));
+                }
+                Source::Deep { filter, term } => slots.extend(term.slots.iter().filter(|&slot| matches(filter, slot))),
                 Source::Frequent(all) => {
                     slots |= &all[1..].iter().fold(all[0].slots.clone(), |common, term| common & &term.slots);
                 }

@@ -15,6 +15,9 @@ use crate::table::Table;
 const FREQUENT_FROM: u32 = 512;
 /// It becomes rare again below this many.
 const RARE_BELOW: u32 = FREQUENT_FROM / 4;
+/// Only this many leading tokens of a subject are terms. A term that becomes frequent reads all of its subjects, so
+/// indexing every token would take time in proportion to the square of a subject's length.
+pub(super) const POSITIONS_MAX: usize = 32;
 /// Most existing messages that are added to a new column, which bounds the pause.
 pub(super) const BACKFILL_MAX: u64 = 1 << 16;
 
@@ -38,11 +41,11 @@ impl Term<'_> {
 }
 
 pub(super) fn depth_of(subject: &[u8]) -> usize {
-    subject::tokens(subject).count()
+    1 + subject.iter().filter(|byte| **byte == b'.').count()
 }
 
 fn terms_of(subject: &[u8], depth: usize) -> impl Iterator<Item = Term<'_>> {
-    let tokens = subject::tokens(subject).enumerate();
+    let tokens = subject::tokens(subject).take(POSITIONS_MAX).enumerate();
     tokens.map(move |(position, token)| Term { depth, position, token }).chain([Term::end(depth)])
 }
 
@@ -175,7 +178,7 @@ impl Terms {
     fn promote(&mut self, term: Term<'_>, slab: &Slab) {
         let Term { depth, position, token } = term;
         let hash = term.hash();
-        let has_term = |subject: &[u8]| terms_of(subject, depth_of(subject)).nth(position) == Some(term);
+        let has_term = |subject: &[u8]| terms_of(subject, depth_of(subject)).any(|its| its == term);
         let slots: RoaringBitmap = self.rare(term).filter(|&slot| slab.subject(slot).is_some_and(has_term)).collect();
         slots.iter().for_each(|slot| self.rare.remove(hash as u32, slot));
         let len = slots.len() as u32;

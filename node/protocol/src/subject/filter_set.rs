@@ -11,6 +11,11 @@ use std::collections::{BTreeMap, HashMap};
 
 use super::{overlaps, tokens};
 
+/// No further table is built once the tables take about this much. Each layout that is asked about can need a table of
+/// all filters, and other streams choose those layouts.
+const TABLES_BYTES_MAX: usize = 64 << 20;
+const ENTRY_BYTES: usize = 48;
+
 /// Where a filter has wildcards.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 struct Layout {
@@ -119,6 +124,27 @@ impl<'a> Group<'a> {
             table
         })
     }
+
+    /// The number of the first filter that overlaps `filter`, whose layout is `asked`.
+    fn overlapping(
+        &mut self,
+        filter: &[u8],
+        asked: &Layout,
+        text: &mut Vec<u8>,
+        tables_bytes: &mut usize,
+    ) -> Option<usize> {
+        // For a single filter, a table would take longer to make than to do without.
+        let which = (self.filters.len() > 1).then(|| self.layout.common(asked));
+        let Some(which) = which.filter(|which| *tables_bytes < TABLES_BYTES_MAX || self.tables.contains_key(which))
+        else {
+            return self.filters.iter().find(|(own, _)| overlaps(own, filter)).map(|(_, number)| *number);
+        };
+        if !self.tables.contains_key(&which) {
+            *tables_bytes += self.filters.iter().map(|(own, _)| ENTRY_BYTES + own.len()).sum::<usize>();
+        }
+        project(filter, &which, text);
+        self.table(which).get(text.as_slice()).copied()
+    }
 }
 
 /// See the module's description. Filters are expected to be valid; they are numbered from zero in the order of their
@@ -129,6 +155,8 @@ pub struct FilterSet<'a> {
     by_layout: HashMap<Layout, usize>,
     len: usize,
     tokens: usize,
+    /// At most what the tables took when they were built.
+    tables_bytes: usize,
 }
 
 impl<'a> FilterSet<'a> {
@@ -168,15 +196,7 @@ impl<'a> FilterSet<'a> {
         let mut text = Vec::new();
         let mut first: Option<usize> = None;
         for group in self.groups.iter_mut().filter(|group| group.layout.can_meet(&asked)) {
-            let found = match group.filters.as_slice() {
-                // A table would take longer to make than to do without.
-                [(only, number)] => overlaps(only, filter).then_some(*number),
-                _ => {
-                    let which = group.layout.common(&asked);
-                    project(filter, &which, &mut text);
-                    group.table(which).get(text.as_slice()).copied()
-                }
-            };
+            let found = group.overlapping(filter, &asked, &mut text, &mut self.tables_bytes);
             first = [first, found].into_iter().flatten().min();
         }
         first
@@ -265,5 +285,16 @@ mod tests {
         }
         assert!(entries(&set) <= filters.len() * 2);
         assert!(set.work() <= filters.len() * 3 * 2);
+    }
+
+    #[test]
+    fn a_set_whose_tables_are_full_answers_without_another() {
+        let mut set = FilterSet::of(["a.b.1", "a.c.2", "d.c.3"]);
+        assert_eq!(set.overlapping(b"*.c.*"), Some(1));
+        assert!(set.tables_bytes > 0);
+        set.tables_bytes = TABLES_BYTES_MAX;
+        let answers = ["*.c.*", "d.>", "*.*.2", "a.*.3"].map(|filter| set.overlapping(filter.as_bytes()));
+        assert_eq!(answers, [Some(1), Some(2), Some(1), None]);
+        assert_eq!(set.groups[0].tables.len(), 1);
     }
 }

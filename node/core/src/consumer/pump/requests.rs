@@ -244,29 +244,49 @@ impl Requests {
 
     /// Assigns no more to the request and ends it as soon as nothing of it is unsent.
     pub(super) fn end_with(&mut self, id: u64, ending: Ending, out: &mut Vec<PumpAction>) {
+        self.leave_order(id);
+        self.end_among_many(id, ending, out);
+    }
+
+    /// As [`end_with`](Self::end_with). The caller then takes all ended requests out of the order in one pass.
+    fn end_among_many(&mut self, id: u64, ending: Ending, out: &mut Vec<PumpAction>) {
         if let Some(waiting) = self.open.get_mut(&id) {
             waiting.ending.get_or_insert(ending);
         }
-        self.order.retain(|have| *have != id);
         self.settle(id, out);
+    }
+
+    fn drop_ended_from_order(&mut self) {
+        self.order.retain(|id| self.open.get(id).is_some_and(|waiting| waiting.ending.is_none()));
+    }
+
+    /// Takes constant time for the front request.
+    fn leave_order(&mut self, id: u64) {
+        if let Some(at) = self.order.iter().position(|have| *have == id) {
+            self.order.remove(at);
+        }
     }
 
     /// There is nothing more to get now: ends the requests that do not wait, those that got something with `partly`.
     pub(super) fn end_no_wait(&mut self, partly: Ending, out: &mut Vec<PumpAction>) {
         let ids: Vec<u64> =
             self.order.iter().copied().filter(|id| self.open.get(id).is_some_and(|waiting| waiting.no_wait)).collect();
+        if ids.is_empty() {
+            return;
+        }
         for id in ids {
             let Some(waiting) = self.open.get(&id) else {
                 continue;
             };
             if waiting.sent_any || waiting.unsent > 0 {
-                self.end_with(id, partly, out);
+                self.end_among_many(id, partly, out);
             } else if waiting.expires.is_none() {
                 let to = waiting.reply.clone();
-                self.remove(id);
+                self.open.remove(&id);
                 out.push(PumpAction::Status { to, status: Status::NoMessages });
             }
         }
+        self.drop_ended_from_order();
     }
 
     /// Ends what expired and sends heartbeats that are due.
@@ -281,7 +301,7 @@ impl Requests {
                 continue;
             };
             if waiting.ending.is_none() && waiting.expires.is_some_and(|expires| expires <= now) {
-                self.end_with(id, Ending::Timeout, out);
+                self.end_among_many(id, Ending::Timeout, out);
                 continue;
             }
             if waiting.heartbeat_ns.is_some_and(|ns| waiting.last_sent.plus_ns(ns) <= now) {
@@ -292,6 +312,7 @@ impl Requests {
                 });
             }
         }
+        self.drop_ended_from_order();
         self.deadline = self.open.values().filter_map(Waiting::deadline).min();
     }
 
@@ -324,7 +345,7 @@ impl Requests {
 
     pub(super) fn remove(&mut self, id: u64) {
         self.open.remove(&id);
-        self.order.retain(|have| *have != id);
+        self.leave_order(id);
     }
 
     fn note_deadline(&mut self, deadline: Option<Timestamp>) {
