@@ -17,6 +17,7 @@ use openraft::network::{NetSnapshot, RaftNetworkFactory};
 use openraft::{ChangeMembers, EntryPayload, Precondition, ServerState, SnapshotPolicy};
 use tokio::sync::oneshot;
 
+use super::containment::Containment;
 use super::elections::VoteSyncs;
 use super::log_store::{EffectiveSync, LogStore};
 use super::machine::{Machine, Replica, SnapshotBody};
@@ -220,6 +221,7 @@ pub struct RaftGroup {
     opened_at: u64,
     closed: Arc<AtomicBool>,
     was_rejected: Arc<AtomicBool>,
+    containment: Containment,
 }
 
 impl RaftGroup {
@@ -241,7 +243,9 @@ impl RaftGroup {
             log_entries_to_keep: net.log_entries_to_keep,
             vote_syncs: told.elections.syncs.clone(),
         };
-        let raft = open_raft(storage, factory).await?;
+        let containment = Containment::default();
+        let opened = containment.clone().run(open_raft(storage, factory)).await;
+        let raft = opened.map_err(|_| StartError::Raft { group, why: containment.panic().unwrap_or_default() })??;
         let opened_at = raft.metrics().borrow_watched().last_log_index.unwrap_or(0);
         // They include when the leader was last heard, so each append would wake the tasks that watch them.
         raft.server_metrics().wake_only_for(|m| {
@@ -261,7 +265,8 @@ impl RaftGroup {
                 net: Arc::new(net),
             },
         );
-        Ok(Self { raft, receiver, kind, group, raft_id, told, opened_at, closed, was_rejected: Arc::default() })
+        let was_rejected = Arc::default();
+        Ok(Self { raft, receiver, kind, group, raft_id, told, opened_at, closed, was_rejected, containment })
     }
 
     pub fn group(&self) -> GroupId {
@@ -467,9 +472,10 @@ impl RaftGroup {
         GroupWatch(self.raft.server_metrics())
     }
 
-    /// The group's Raft task stopped with an error.
+    /// The group's Raft task stopped with an error, or one of its tasks panicked.
     pub fn fatal(&self) -> Option<String> {
-        self.raft.metrics().borrow_watched().running_state.as_ref().err().map(ToString::to_string)
+        let error = || self.raft.metrics().borrow_watched().running_state.as_ref().err().map(ToString::to_string);
+        self.containment.panic().or_else(error)
     }
 
     /// A checkpoint was published: purges the log up to it, except for the entries kept for lagging followers.

@@ -4,6 +4,7 @@
 //! and drives a [`Replica`], which owns the state and the files.
 
 mod codec;
+mod containment;
 mod decode_any;
 mod elections;
 mod group;
@@ -34,6 +35,8 @@ mod window;
 /// that dies is told by its supervisor.
 pub const LOG_FILTER: &str = "openraft=error,openraft::raft::raft_inner=off";
 
+#[doc(hidden)]
+pub use containment::{is_in_group_task, panic_message};
 pub use decode_any::decode_any;
 pub use group::{GroupError, GroupKind, GroupParams, Proposed, RaftGroup, StartError, WriteError};
 pub use log_store::EffectiveSync;

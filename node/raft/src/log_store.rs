@@ -20,6 +20,7 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::codec;
+use super::containment::uncontained;
 use super::elections::VoteSyncs;
 use super::types::*;
 
@@ -253,21 +254,18 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let (tx, rx) = oneshot::channel::<Result<(), WalFailure>>();
         let _syncing = self.vote_syncs.begin();
         self.shared.lock().vote = Some(*vote);
-        self.wal.vote(
-            self.group,
-            codec::vote_bytes(vote),
-            Box::new(move |result| {
-                // The receiver is gone only if this group is being dropped.
-                let _gone = tx.send(result);
-            }),
-        );
+        let done = Box::new(move |result| {
+            // The receiver is gone only if this group is being dropped.
+            let _gone = tx.send(result);
+        });
+        uncontained(|| self.wal.vote(self.group, codec::vote_bytes(vote), done));
         rx.await.map_err(|_| io::Error::other("the WAL stopped"))?.map_err(io::Error::other)
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
         if let Some(id) = committed {
             self.shared.lock().committed = Some(id);
-            self.wal.committed(self.group, from_log_id(&id));
+            uncontained(|| self.wal.committed(self.group, from_log_id(&id)));
         }
         Ok(())
     }
@@ -293,12 +291,13 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             self.shared.lock().last = Some(to_log_id(LogPos { term: last.term, index: last.index }));
         }
         let need = self.need(&entries);
-        self.wal.append(AppendBatch {
+        let batch = AppendBatch {
             group: self.group,
             entries,
             need,
             done: Box::new(move |result| callback.io_completed(result.map_err(io::Error::other))),
-        });
+        };
+        uncontained(|| self.wal.append(batch));
         Ok(())
     }
 
@@ -311,7 +310,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             shared.members = shared.members.filter(|at| last.is_some_and(|last| at.get() <= last.index()));
         }
         let index = last.map_or(LogIndex::new(0), |id| LogIndex::new(id.index()));
-        self.wal.truncate_after(self.group, last.map(|_| index)).map_err(io::Error::other)
+        uncontained(|| self.wal.truncate_after(self.group, last.map(|_| index))).map_err(io::Error::other)
     }
 
     async fn purge(&mut self, upto: LogId) -> io::Result<()> {
@@ -329,6 +328,6 @@ impl RaftLogStorage<TypeConfig> for LogStore {
                 shared.last = Some(upto);
             }
         }
-        self.wal.purge(self.group, from_log_id(&upto)).map_err(io::Error::other)
+        uncontained(|| self.wal.purge(self.group, from_log_id(&upto))).map_err(io::Error::other)
     }
 }

@@ -11,6 +11,7 @@ use openraft::EntryPayload;
 use openraft::entry::RaftEntry;
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine, Snapshot};
 
+use super::containment::{uncontained, uncontained_future};
 use super::types::*;
 
 /// Bytes of entries applied before other tasks run. A follower that catches up may have gigabytes.
@@ -105,7 +106,7 @@ impl Machine {
 
     /// Tells the replica that a run of entries is applied, and waits until it can take more.
     async fn end_run(&self) {
-        self.replica.applied_run();
+        uncontained(|| self.replica.applied_run());
         if let Some(backpressure) = self.replica.room() {
             backpressure.await;
         }
@@ -156,16 +157,16 @@ impl RaftStateMachine<TypeConfig> for Machine {
                 ENTRY_BYTES + if let EntryPayload::Normal(command) = &entry.payload { command.0.len() } else { 0 };
             self.check_open()?;
             let at = from_log_id(&entry.log_id());
-            let reply = match &entry.payload {
+            let reply = uncontained(|| match &entry.payload {
                 EntryPayload::Blank => self.replica.apply(at, Committed::Blank),
                 EntryPayload::Normal(command) => self.replica.apply(at, Committed::Command(&command.0)),
                 EntryPayload::Membership(membership) => {
                     let stored = StoredMembership::new(Some(entry.log_id()), membership.clone());
                     self.replica.apply(at, Committed::Members(&from_stored(&stored)))
                 }
-            };
+            });
             if let Some(rest) = self.replica.finish_apply() {
-                rest.await;
+                uncontained_future(rest).await;
             }
             if let Some(responder) = responder {
                 responder.send(Reply(reply));
@@ -193,7 +194,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
         let at = meta.last_log_id.as_ref().map(from_log_id).ok_or_else(|| io::Error::other("a snapshot of nothing"))?;
         let head = SnapshotHead { at, members: from_stored(&meta.last_membership) };
         match body {
-            SnapshotBody::Staged(staged) => self.replica.install(head, staged).await?,
+            SnapshotBody::Staged(staged) => uncontained_future(self.replica.install(head, staged)).await?,
             // openraft installs a stored snapshot that is ahead of the applied state at start; ours never is.
             SnapshotBody::Pinned(_) | SnapshotBody::Unpinned => {
                 return Err(io::Error::other("the stored snapshot is ahead of the store"));

@@ -32,7 +32,7 @@ impl AsyncRuntime for Runtime {
         T: Future + OptionalSend + 'static,
         T::Output: OptionalSend + 'static,
     {
-        tokio::spawn(future)
+        tokio::spawn(crate::containment::inherit(future))
     }
 
     fn sleep(duration: Duration) -> Self::Sleep {

@@ -1,8 +1,9 @@
 //! What a panic ends: the process, or only the work that it came in.
 
-use std::any::Any;
 use std::cell::Cell;
 use std::panic::{AssertUnwindSafe, catch_unwind, set_hook, take_hook};
+
+use headwater_raft::{is_in_group_task, panic_message};
 
 /// The message of a contained panic.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -14,14 +15,12 @@ thread_local! {
 }
 
 /// A panic may leave what many share half changed, and nobody may go on from that: the process ends from now on, and starts
-/// again from its disk.
+/// again from its disk. The exceptions are [`contain`] and the tasks of a Raft group, which is reopened.
 pub fn end_on_panic() {
     let report = take_hook();
     set_hook(Box::new(move |panic| {
         report(panic);
-        // openraft's assertions end a group's task, and the group is opened anew.
-        let in_raft = panic.location().is_some_and(|at| at.file().contains("openraft"));
-        if !in_raft && !CONTAINED.get() {
+        if !is_in_group_task() && !CONTAINED.get() {
             std::process::abort();
         }
     }));
@@ -35,12 +34,7 @@ pub fn contain<T>(work: impl FnOnce() -> T) -> Result<T, Panic> {
     let outer = CONTAINED.replace(true);
     let result = catch_unwind(AssertUnwindSafe(work));
     CONTAINED.set(outer);
-    result.map_err(|panic| Panic(said(&*panic).to_owned()))
-}
-
-fn said(panic: &(dyn Any + Send)) -> &str {
-    let text = panic.downcast_ref::<String>().map(String::as_str);
-    text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("see the log")
+    result.map_err(|panic| Panic(panic_message(&*panic).to_owned()))
 }
 
 #[cfg(test)]
