@@ -61,6 +61,8 @@ pub(crate) struct Outcome {
     pub(crate) lagging: Option<Lagging>,
     /// Subscriptions that have reached their maximum.
     pub(crate) ended: Vec<Arc<Subscription>>,
+    /// A peer wanted the message, but a subject of it is too long to be sent there.
+    pub(crate) is_unroutable: bool,
 }
 
 /// What one peer is asked to deliver.
@@ -238,6 +240,11 @@ impl<'a> Fanout<'a> {
     fn send_shares(&mut self) {
         let Some(transport) = self.node.transport.get().filter(|_| !self.shares.is_empty()) else { return };
         let Envelope { to, msg, .. } = self.envelope;
+        if !peer_wire::is_routable(to, msg) {
+            tracing::warn!(account = %self.account, "a subject is too long to be sent to subscribers on other nodes");
+            self.outcome.is_unroutable = true;
+            return self.shares.clear();
+        }
         let body = peer_wire::routed_body(msg);
         while let Some(PeerShare { node, plain, queues }) = self.shares.pop() {
             let mut lists = queues.chunks(ROUTED_QUEUES_MAX);

@@ -12,6 +12,7 @@
 
 use bytes::Bytes;
 use headwater_core::codec::Reader;
+use headwater_protocol::subject::ROUTED_BYTES_MAX;
 
 use super::Inbound;
 
@@ -56,8 +57,16 @@ fn put_len(out: &mut Vec<u8>, len: Option<usize>) {
     out.extend_from_slice(&len.to_le_bytes());
 }
 
-/// Appends one change. Filters and queue names come from control lines, so their lengths fit.
+/// Whether the subjects of a message fit the format. Cutting one would deliver it to other subscribers.
+pub(super) fn is_routable(to: &[u8], msg: &Inbound<'_>) -> bool {
+    to.len().max(msg.subject.len()).max(msg.reply.map_or(0, <[u8]>::len)) <= ROUTED_BYTES_MAX
+}
+
+/// Appends one change. A queue name always fits. A filter that does not is left out: it matches no routable subject.
 pub(super) fn put_interest(out: &mut Vec<u8>, begins: bool, filter: &[u8], queue: Option<&[u8]>) {
+    if u16::try_from(filter.len()).is_err() {
+        return;
+    }
     out.push(u8::from(begins));
     put_len(out, queue.map(<[u8]>::len));
     put_len(out, Some(filter.len()));

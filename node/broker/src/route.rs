@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use headwater_core::ids::StreamId;
+use headwater_protocol::wire_error::WireError;
 use headwater_protocol::{status, subject};
 use headwater_transport::NodeId;
 use smallvec::SmallVec;
@@ -262,7 +263,9 @@ impl Router {
                 cache.put(&self.inner, msg.subject, after.generation, stream);
             }
         }
-        if !reached {
+        if after.outcome.is_unroutable {
+            from.send_error(&WireError::InvalidPublishSubject);
+        } else if !reached {
             self.tell_no_responders(from, msg);
         }
         *deferred = after.deferred;

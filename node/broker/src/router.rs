@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
 use headwater_core::ids::{Account, StreamId};
+use headwater_protocol::subject;
 use headwater_protocol::wire_error::WireError;
 use parking_lot::Mutex;
 
@@ -95,7 +96,7 @@ impl Router {
         queue: Option<&[u8]>,
         sid: &[u8],
     ) -> Result<(), WireError> {
-        if !headwater_protocol::subject::is_valid(filter) {
+        if !subject::is_valid(filter) || queue.is_some_and(|name| name.len() > subject::ROUTED_BYTES_MAX) {
             return Err(WireError::InvalidSubject);
         }
         let (conn, key) = (&conn.0, SubscriptionKey::new(conn.id(), sid));

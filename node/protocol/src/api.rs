@@ -12,6 +12,8 @@ pub mod consumer_rules;
 pub mod envelope;
 pub mod error;
 pub mod level;
+#[doc(hidden)]
+pub mod limits;
 pub mod message;
 pub mod origins;
 pub mod page;

@@ -174,6 +174,11 @@ pub fn is_valid_name(name: &str) -> bool {
 /// Longest stream or consumer name, in bytes.
 pub const NAME_BYTES_MAX: usize = 255;
 
+/// Longest subject, reply subject or queue name that passes between nodes, in bytes. Their lengths are sent in 16 bits,
+/// and the highest value means "none". Only a raised `max_control_line` lets a client exceed it.
+#[doc(hidden)]
+pub const ROUTED_BYTES_MAX: usize = 65_534;
+
 pub(crate) fn is_name_separator(byte: u8) -> bool {
     matches!(byte, b' ' | b'\t' | b'\r' | b'\n' | b'\x0c' | b'.' | b'*' | b'>' | b'/' | b'\\' | 0)
 }

@@ -16,6 +16,9 @@ const WANTS_ACK: u8 = 1;
 /// The message belongs to a fast-ingest batch, whose publisher the leader answers itself.
 const IS_FAST: u8 = 2;
 
+/// A rejection can quote a header. Cut to this length, its JSON fits the 16 bits of an ack, however it is escaped.
+const DESCRIPTION_BYTES_MAX: usize = 8 << 10;
+
 /// One message of a batch.
 pub struct Forwarded {
     pub wants_ack: bool,
@@ -48,7 +51,14 @@ impl BatchBuilder {
         self.out.reserve(bytes);
     }
 
-    /// Adds a message. Its publisher waits for an ack if there is a reply subject, which stays here but for that of a
+    /// Whether a batch can hold a message with these subjects.
+    #[doc(hidden)]
+    pub fn fits(reply: Option<&[u8]>, subject: &[u8]) -> bool {
+        let is_short = |text: &[u8]| u16::try_from(text.len()).is_ok();
+        is_short(subject) && reply.is_none_or(|reply| is_short(reply) || !fast_ingest::is_fast(reply))
+    }
+
+    /// Adds a message that `fits`. Its publisher waits for an ack if there is a reply subject, which stays here but for that of a
     /// fast-ingest batch.
     pub fn push(&mut self, reply: Option<&[u8]>, subject: &[u8], headers: &[u8], payload: &[u8]) {
         let fast = reply.filter(|reply| fast_ingest::is_fast(reply));
@@ -58,14 +68,14 @@ impl BatchBuilder {
             (Some(_), None) => WANTS_ACK,
             (Some(_), Some(_)) => IS_FAST,
         });
-        self.out.put_u16_le(u16::try_from(subject.len()).expect("a control line is at most 4 KiB"));
+        self.out.put_u16_le(u16::try_from(subject.len()).expect("the caller asked `fits`"));
         self.out.put_u32_le(u32::try_from(headers.len()).expect("bounded by max_payload"));
         self.out.put_u32_le(u32::try_from(payload.len()).expect("bounded by max_payload"));
         self.out.extend_from_slice(subject);
         self.out.extend_from_slice(headers);
         self.out.extend_from_slice(payload);
         if let Some(reply) = fast {
-            self.out.put_u16_le(u16::try_from(reply.len()).expect("a control line is at most 4 KiB"));
+            self.out.put_u16_le(u16::try_from(reply.len()).expect("the caller asked `fits`"));
             self.out.extend_from_slice(reply);
         }
         self.count += 1;
@@ -162,7 +172,9 @@ impl PublishOutcome {
     }
 
     pub fn rejected(why: &PubRefusal) -> Self {
-        let text = serde_json::to_string(&why.description()).expect("a string serializes");
+        let description = why.description();
+        let description = &description[..description.floor_char_boundary(DESCRIPTION_BYTES_MAX)];
+        let text = serde_json::to_string(description).expect("a string serializes");
         Self::Refused(
             format!("{{\"code\":{},\"err_code\":{},\"description\":{text}}}", why.code(), why.err_code()).into(),
         )

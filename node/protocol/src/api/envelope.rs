@@ -36,6 +36,13 @@ pub fn failure(kind: ResponseType, error: &ApiError) -> String {
     )
 }
 
+/// Whether another node's response is a [`failure`]. Only the field after `type` tells: a success can have an `error`
+/// further down, such as that of a mirror.
+#[doc(hidden)]
+pub fn is_failure(kind: ResponseType, body: &[u8]) -> bool {
+    body.starts_with(format!("{{\"type\":\"{SCHEMA_PREFIX}{}\",\"error\":", kind.0).as_bytes())
+}
+
 /// Fields that a response shows even when it refuses: clients may decode them without a look at `error`.
 fn fields_of_failure(kind: ResponseType) -> &'static str {
     match kind.0 {
@@ -78,6 +85,14 @@ pub struct Nothing {}
 mod tests {
     use super::*;
     use crate::api::error;
+
+    #[test]
+    fn an_error_within_a_success_is_no_failure() {
+        let kind = ResponseType("stream_info_response");
+        assert!(is_failure(kind, failure(kind, &error::STREAM_NOT_FOUND).as_bytes()));
+        let info = serde_json::json!({"mirror": {"error": error::STREAM_NOT_FOUND}});
+        assert!(!is_failure(kind, success(kind, &info).as_bytes()));
+    }
 
     #[test]
     fn forms() {

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::api::error::{self, ApiError};
+use crate::api::stream_config::HEADWATER_KEYS;
 use crate::headers::{HeaderBlock, name};
 use crate::info::{API_LEVEL, REPORTED_VERSION};
 
@@ -59,9 +60,12 @@ pub fn user_entries(metadata: &Metadata) -> impl Iterator<Item = (&str, &str)> {
         .map(|(key, value)| (key.as_str(), value.as_str()))
 }
 
-/// Bytes of all keys and values.
+/// Bytes of the keys and values, without those that the server adds: a configuration at the limit must still be valid
+/// when it comes back in an update or a restore.
 pub(crate) fn size(metadata: &Metadata) -> usize {
-    metadata.iter().map(|(key, value)| key.len() + value.len()).sum()
+    let is_added =
+        |key: &str| [META_REQUIRED_LEVEL, META_LEVEL, META_VERSION].contains(&key) || HEADWATER_KEYS.contains(&key);
+    metadata.iter().filter(|(key, _)| !is_added(key)).map(|(key, value)| key.len() + value.len()).sum()
 }
 
 /// Most bytes of metadata.

@@ -8,6 +8,7 @@ use headwater_core::ids::Account;
 use headwater_protocol::api::error::ApiError;
 use headwater_protocol::api::route::ApiRoute;
 use headwater_protocol::api::{envelope, error, level};
+use headwater_protocol::subject::ROUTED_BYTES_MAX;
 use headwater_transport::{NodeId, RequestError, Transport};
 
 use super::endpoints::Endpoints;
@@ -33,6 +34,11 @@ const RETRY: Duration = Duration::from_millis(50);
 
 /// The result of one request: the JSON after `type`, or an error.
 pub(crate) type Answer = Result<String, ApiError>;
+
+/// The body of a response: `Err` if the request failed.
+pub(crate) type Response = Result<Bytes, Bytes>;
+
+const SUBJECT_TOO_LONG: ApiError = ApiError::new(400, 10_003, "the request's subject is longer than 65534 bytes");
 
 /// Finds the node that must answer a request, and retries while leadership moves.
 pub(crate) struct ApiRelay {
@@ -65,7 +71,7 @@ impl ApiRelay {
         })
     }
 
-    /// The response body. It is empty for a relayed request that this node cannot answer.
+    /// The response. Its body is empty for a relayed request that this node cannot answer.
     pub(crate) async fn call(
         &self,
         account: &Account,
@@ -73,9 +79,12 @@ impl ApiRelay {
         subject: &[u8],
         headers: &[u8],
         payload: &[u8],
-    ) -> Bytes {
-        let Some(route) = ApiRoute::parse(subject) else { return Bytes::new() };
-        let fail = |e: &ApiError| Bytes::from(envelope::failure(route.response_type(), e));
+    ) -> Response {
+        let Some(route) = ApiRoute::parse(subject) else { return Err(Bytes::new()) };
+        let fail = |e: &ApiError| Err(Bytes::from(envelope::failure(route.response_type(), e)));
+        if subject.len() > ROUTED_BYTES_MAX {
+            return fail(&SUBJECT_TOO_LONG);
+        }
         if let Err(e) = level::check(headers) {
             return fail(&e);
         }
@@ -93,14 +102,15 @@ impl ApiRelay {
                 Place::Here => match self.execute(account, &route, subject, payload).await {
                     // Leadership moved while it was handled, and nothing was done: look again.
                     Err(e) if e == error::CLUSTER_NOT_AVAILABLE && tokio::time::Instant::now() < deadline => {}
-                    Ok(body) => return Bytes::from(body),
+                    Ok(body) => return Ok(Bytes::from(body)),
                     Err(e) => return fail(&e),
                 },
                 Place::Node(node) if hops < HOPS_MAX => {
                     let [subject, headers, payload] = [subject, headers, payload].map(Bytes::copy_from_slice);
                     let request = ApiCall { hops: hops + 1, subject, headers, payload };
                     match peer::call_in(&self.transport, account, node, &request, CALL_TIMEOUT).await {
-                        Ok(body) if !body.is_empty() => return body,
+                        Ok(body) if envelope::is_failure(route.response_type(), &body) => return Err(body),
+                        Ok(body) if !body.is_empty() => return Ok(body),
                         Ok(_) => {}
                         Err(CallError::Link(RequestError::LinkLost | RequestError::Timeout))
                             if !is_repeatable(&route) =>
@@ -114,7 +124,7 @@ impl ApiRelay {
             }
             // A relayed request goes back to where it came from, which looks again.
             if hops > 0 {
-                return Bytes::new();
+                return Err(Bytes::new());
             }
             if tokio::time::Instant::now() >= deadline {
                 return fail(&error::CLUSTER_NOT_AVAILABLE);

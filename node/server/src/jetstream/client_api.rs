@@ -107,12 +107,13 @@ impl ClientApi {
     async fn answer(&self, account: &Account, from: Option<&ConnHandle>, msg: &Inbound<'_>) {
         let Some(route) = ApiRoute::parse(msg.subject) else { return };
         let imported = imported_stream(msg.subject);
-        let body = match (self.api_relay.after_publishes(account, msg.subject, Lane::Publish).await, imported) {
+        let response = match (self.api_relay.after_publishes(account, msg.subject, Lane::Publish).await, imported) {
             (Ok(()), Some(stream)) => self.copy_api.import(account, stream, msg.payload).await,
             (Ok(()), None) => self.api_relay.call(account, 0, msg.subject, msg.headers, msg.payload).await,
-            (Err(body), _) => body,
+            (Err(body), _) => Err(body),
         };
-        let failed = body[..body.len().min(1024)].windows(9).any(|w| w == b"\"error\":{");
+        let failed = response.is_err();
+        let (Ok(body) | Err(body)) = response;
         self.api_stats.count(account, failed);
         if !failed {
             super::audit::log(account, from, &route, msg);

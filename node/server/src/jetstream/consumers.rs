@@ -78,6 +78,21 @@ impl ConsumerApi {
         }
     }
 
+    /// Fails unless the consumer exists. A standalone node rejects every step-down for another reason, as nats-server does.
+    pub(super) async fn check_stepdown(
+        &self,
+        account: &Account,
+        stream: &str,
+        consumer: &str,
+    ) -> Result<(), error::ApiError> {
+        if !self.nodes.is_clustered() {
+            return Ok(());
+        }
+        let replica = leader_of(&self.meta, &self.shard, account, stream)?;
+        replica.between_entries().await;
+        replica.read(|view| view.state.consumers().id_of(consumer)).map(drop).ok_or_else(|| missing(&replica))
+    }
+
     pub(crate) fn names(&self, account: &Account, route: &ApiRoute<'_>, stream: &str, payload: &[u8]) -> Answer {
         let request: ConsumerListRequest = parse_optional_body(payload)?;
         let replica = leader_of(&self.meta, &self.shard, account, stream)?;
@@ -88,7 +103,12 @@ impl ConsumerApi {
     pub(crate) async fn list(&self, account: &Account, route: &ApiRoute<'_>, stream: &str, payload: &[u8]) -> Answer {
         let request: ConsumerListRequest = parse_optional_body(payload)?;
         let replica = leader_of(&self.meta, &self.shard, account, stream)?;
-        let (page, names) = page_of_names(&replica, &request, LIST_LIMIT);
+        let (mut page, mut names) = page_of_names(&replica, &request, LIST_LIMIT);
+        replica.read(|view| {
+            let bytes_of =
+                |name: &str| view.state.consumers().by_name(name).map_or(0, |(_, state)| state.config_json().len());
+            super::pages::end_early(&mut page, &mut names, view.budget().node(), bytes_of);
+        });
         let (mut consumers, mut slice) = (Vec::new(), TimeSlice::start());
         for name in names {
             slice.yield_if_spent().await;

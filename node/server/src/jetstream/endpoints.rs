@@ -124,7 +124,10 @@ impl Endpoints {
             R::StreamMsgDelete { stream } => {
                 messages::delete(&self.meta, &self.shard, account, route, stream, payload).await
             }
-            R::ConsumerLeaderStepdown { stream, .. } => self.stream_api.stepdown(account, route, stream, payload).await,
+            R::ConsumerLeaderStepdown { stream, consumer } => {
+                self.consumer_api.check_stepdown(account, stream, consumer).await?;
+                self.stream_api.stepdown(account, route, stream, payload).await
+            }
             R::MetaLeaderStepdown => self.account_api.meta_stepdown(route).await,
             R::StreamPeerRemove { stream } => self.removals.peer(account, route, stream, payload).await,
             R::ServerRemove => self.removals.server(route, payload).await,

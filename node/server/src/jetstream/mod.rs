@@ -15,6 +15,7 @@ pub(crate) mod endpoints;
 pub(crate) mod ingress;
 mod literal_subjects;
 mod messages;
+mod pages;
 mod pick;
 mod placement;
 pub(crate) mod removals;

@@ -16,7 +16,7 @@ use headwater_core::memory::{Limit, MemoryBudget};
 use headwater_protocol::api::error::ApiError;
 use headwater_protocol::api::stream_config::{PersistMode, Storage, StreamConfig};
 use headwater_protocol::api::stream_rules::Context as Rules;
-use headwater_protocol::api::{error, level, stream_rules};
+use headwater_protocol::api::{error, level, limits, stream_rules};
 use headwater_replica::config::config_of;
 
 use super::account_limits;
@@ -126,6 +126,8 @@ impl StreamCatalog {
         fence: Option<FenceNumber>,
     ) -> Result<Created, ChangeError> {
         self.await_nodes(config.num_replicas).await;
+        // An existing stream that exceeds a limit can still be asked for again.
+        limits::check_stream(&config, self.config_named(account, &config.name).as_ref())?;
         let mut config = stream_rules::validate_stream_config(config, &self.rules(pedantic))?;
         if owner.is_none() && config.metadata.contains_key(SYNC_INTERVAL_KEY) {
             // An interval is valid only with its mode. Other requests stay as sent, to match an existing stream.
@@ -216,6 +218,7 @@ impl StreamCatalog {
             entry = find()?;
         }
         let current = config_of(&entry);
+        limits::check_stream(&config, Some(&current))?;
         let next = stream_rules::validate_stream_update(&current, config, &self.rules(pedantic))?;
         headwater_replica::config::durability(&next).map_err(error::stream_invalid_config)?;
         self.require_format_level(&next).await?;

@@ -167,7 +167,11 @@ impl StreamInfos {
     }
 
     pub(super) async fn list(&self, account: &Account, route: &ApiRoute<'_>, payload: &[u8]) -> Answer {
-        let (page, names) = self.page_of_names(account, &parse_optional_body(payload)?, LIST_LIMIT).await;
+        let (mut page, mut names) = self.page_of_names(account, &parse_optional_body(payload)?, LIST_LIMIT).await;
+        super::pages::end_early(&mut page, &mut names, &self.budget, |name| {
+            let key = StreamKey::new(account.as_str(), name);
+            self.meta.read(|c| c.stream_by_name(&key).map_or(0, |entry| entry.config.to_string().len()))
+        });
         let (streams, missing) = self.gather(account, names).await;
         ok(route, &ListResponse { page, streams, missing })
     }
@@ -344,6 +348,8 @@ fn describe_view(view: &View<'_>) -> Option<StreamInfo> {
     }
     let config: StreamConfig = serde_json::from_str(state.config_json()).ok()?;
     let mut config = config.for_response();
+    // An older build let clients set it.
+    config.metadata.remove(PENDING_KEY);
     config.metadata.insert(GENERATION_KEY.to_owned(), state.generation().get().to_string());
     let durability = state.durability();
     if is_stricter(durability.desired(), durability.promise(view.voters())) {

@@ -69,7 +69,7 @@ impl Request for CopyRequest {
 
 impl Payload for CopyRequest {
     fn encode(&self) -> Bytes {
-        let len = u16::try_from(self.stream.len()).expect("a control line is at most 4 KiB");
+        let len = u16::try_from(self.stream.len()).expect("the name was found in the catalog");
         let (tag, body) = match &self.verb {
             CopyVerb::Fetch(fetch) => (0, fetch.encode()),
             CopyVerb::Import(batch) => (1, batch.clone()),

@@ -302,7 +302,7 @@ impl Payload for ApiCall {
         let Self { hops, subject, headers, payload } = self;
         let mut out = BytesMut::with_capacity(7 + subject.len() + headers.len() + payload.len());
         out.put_u8(*hops);
-        out.put_u16_le(u16::try_from(subject.len()).expect("a control line is at most 4 KiB"));
+        out.put_u16_le(u16::try_from(subject.len()).expect("`ApiRelay::call` rejects a longer one"));
         out.put_u32_le(u32::try_from(headers.len()).expect("bounded by max_payload"));
         for part in [subject, headers, payload] {
             out.extend_from_slice(part);

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use headwater_broker::{Broker, ConnHandle, Inbound};
 use headwater_core::ids::{Account, StreamId};
 use headwater_core::memory::{MemoryBudget, RequestBytes};
+use headwater_core::stream::PubRefusal;
 use headwater_protocol::fast_ingest;
 use headwater_replica::forward::{BatchBuilder, read_acks, read_batch};
 use headwater_replica::{AckWriter, PublishOutcome};
@@ -118,6 +119,10 @@ impl Forwards {
 
     /// Takes a message for `node`; false if there is no room for it.
     pub(crate) fn push(&self, node: NodeId, stream: StreamId, from: Option<&ConnHandle>, msg: &Inbound<'_>) -> bool {
+        if !BatchBuilder::fits(msg.reply, msg.subject) {
+            self.reject_too_long(stream, from, msg);
+            return true;
+        }
         let mut inner = self.own().lock();
         // Publishers that were asked to wait and could not any longer.
         if !self.in_flight_bytes.admit(2 * IN_FLIGHT_BYTES_MAX) {
@@ -145,6 +150,17 @@ impl Forwards {
             self.send(&mut inner, node, open);
         }
         true
+    }
+
+    /// Answers as the leader does to a subject that no frame can hold.
+    #[cold]
+    fn reject_too_long(&self, stream: StreamId, from: Option<&ConnHandle>, msg: &Inbound<'_>) {
+        if let Some(reply) = msg.reply.filter(|_| !self.meta.is_no_ack(stream))
+            && let Some(writer) = self.ack_writer(stream)
+        {
+            let outcome = PublishOutcome::rejected(&PubRefusal::MessageTooLarge);
+            writer.relay(from.map(ConnHandle::erase).as_ref(), reply, &outcome);
+        }
     }
 
     /// The turn is over: everything gathered leaves.

@@ -5,6 +5,7 @@ use headwater_protocol::api::consumer_config::ConsumerConfig;
 use headwater_protocol::api::consumer_position::CreateAtRequest;
 use headwater_protocol::api::consumer_rules::validate_consumer_config;
 use headwater_protocol::api::level::META_SERVER_PREFIX;
+use headwater_protocol::api::limits;
 use headwater_protocol::api::stream_config::{
     Compression, ExternalStream, Retention, Storage, StreamConfig, StreamSource,
 };
@@ -182,7 +183,7 @@ impl Plan {
         let context = Context { clustered: setting.is_clustered, nodes: usize::MAX, pedantic: false };
         validate_stream_config(self.import_config(), &context)
             .and_then(|import| validate_stream_update(&import, self.config.clone(), &context))
-            .map(drop)
+            .and_then(|config| limits::check_stream(&config, None))
             .map_err(|why| why.to_string())
     }
 
@@ -228,6 +229,7 @@ fn consumer_config(
     if config.num_replicas > stream.num_replicas || (config.num_replicas > 0 && stream.retention != Retention::Limits) {
         config.num_replicas = stream.num_replicas;
     }
+    limits::check_consumer(&config, None).map_err(|why| why.to_string())?;
     validate_consumer_config(config.clone(), stream, setting.is_clustered).map_err(|why| why.to_string())?;
     Ok(config)
 }

@@ -53,6 +53,12 @@ impl Restoration {
         Ok(Self { state, point, received: Span::default(), last_kept })
     }
 
+    /// The configuration of the stream that was backed up, as JSON.
+    #[doc(hidden)]
+    pub fn config_json(&self) -> &str {
+        self.state.config_json()
+    }
+
     /// The settings of the stream that was backed up.
     pub fn settings(&self) -> &Settings {
         &self.state.settings

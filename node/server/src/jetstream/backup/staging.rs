@@ -15,6 +15,7 @@ use headwater_protocol::api::backup::{RestoreOptions, WRITE_BYTES_MAX, bad_archi
 use headwater_protocol::api::consumer_config::ConsumerConfig;
 use headwater_protocol::api::consumer_rules::validate_consumer_config;
 use headwater_protocol::api::error::{self, ApiError};
+use headwater_protocol::api::limits::check_stream;
 use headwater_protocol::subject;
 use headwater_raft::Members;
 use headwater_replica::config::settings;
@@ -139,6 +140,8 @@ impl Staging {
         let RestoreOptions { config, up_to_seq, up_to_time, no_consumers, .. } = &self.options;
         let point = RestorePoint { seq: up_to_seq.map(StreamSeq::new), time: up_to_time.map(Timestamp::new) };
         let mut restoration = Restoration::new(image, point, self.limits.item_bytes).map_err(unreadable)?;
+        // Only the stream that was backed up may exceed a limit, not the request.
+        check_stream(config, serde_json::from_str(restoration.config_json()).ok().as_ref())?;
         let (old, new) = (restoration.settings(), settings(config));
         if (old.storage, old.retention, old.allow_msg_counter) != (new.storage, new.retention, new.allow_msg_counter) {
             return Err(rejected("a restore cannot change storage, retention or allow_msg_counter"));

@@ -14,7 +14,7 @@ use headwater_protocol::api::consumer_rules::{
 use headwater_protocol::api::error::ApiError;
 use headwater_protocol::api::route::ApiRoute;
 use headwater_protocol::api::stream_config::{Retention, StreamConfig};
-use headwater_protocol::api::{error, level, parse_body};
+use headwater_protocol::api::{error, level, limits, parse_body};
 use headwater_replica::{Replica, View};
 
 use super::ConsumerApi;
@@ -60,6 +60,9 @@ impl ConsumerApi {
         let generated = format!("{:08x}", rand::random::<u32>());
         let named = named_config(route, request, &generated)?;
         let replica = leader_of(&self.meta, &self.shard, account, stream)?;
+        let stored =
+            |view: &View<'_>| serde_json::from_str(view.state.consumers().by_name(&named.name)?.1.config_json()).ok();
+        limits::check_consumer(&named, replica.read(stored).as_ref())?;
         let mut stream: StreamConfig = replica
             .read(|view| serde_json::from_str(view.state.config_json()))
             .map_err(|_| error::CLUSTER_NOT_AVAILABLE)?;

@@ -13,6 +13,7 @@ use headwater_replica::Replica;
 use headwater_transport::Transport;
 
 use super::remotes::Remotes;
+use crate::jetstream::api::Response;
 use crate::meta::Meta;
 use crate::peer;
 use crate::peer::copy::{CopyRequest, CopyVerb};
@@ -58,7 +59,7 @@ impl CopyApi {
     /// The response to a client's `STREAM.IMPORT`.
     ///
     /// A token after the stream's name holds the first bytes of a batch that exceeds the maximum payload.
-    pub(crate) async fn import(&self, account: &Account, stream: &str, batch: &[u8]) -> Bytes {
+    pub(crate) async fn import(&self, account: &Account, stream: &str, batch: &[u8]) -> Response {
         let (stream, head) = stream.split_once('.').unwrap_or((stream, ""));
         let result =
             if self.shard.routes().id_of(account, stream).is_some_and(|id| self.shard.copies().get(id).is_none()) {
@@ -71,7 +72,8 @@ impl CopyApi {
                 Err(ApiError::new(400, 10_003, "the token after the stream's name is not unpadded base64url"))
             };
         let result = result.map(|batch| serde_json::json!({"through": batch.through}));
-        envelope::respond(ResponseType("stream_import_response"), &result).into()
+        let body = envelope::respond(ResponseType("stream_import_response"), &result).into();
+        if result.is_ok() { Ok(body) } else { Err(body) }
     }
 
     /// Retries while leadership moves.

@@ -9,6 +9,7 @@ use headwater_core::codec::Reader;
 use headwater_core::ids::{Account, StreamId};
 use headwater_core::read_lease::ReadFrom;
 use headwater_protocol::api::route::ApiRoute;
+use headwater_protocol::subject::ROUTED_BYTES_MAX;
 use headwater_transport::{Kind, NodeId};
 
 use super::{Ingress, taken_if};
@@ -33,6 +34,9 @@ impl Ingress {
         from: Option<&ConnHandle>,
         msg: &Inbound<'_>,
     ) -> bool {
+        if msg.subject.len().max(msg.reply.map_or(0, <[u8]>::len)) > ROUTED_BYTES_MAX {
+            return false;
+        }
         let Some(key) = self.key_of(account, msg) else { return self.ignores_unknown(msg) };
         self.hand_off(turn, (account, from), key, msg)
             || self.call_here(turn, account, key, Origin::Client(from.cloned()), msg)
@@ -211,8 +215,8 @@ fn stream_of(subject: &[u8]) -> Option<(&str, Lane)> {
 fn encode(msg: &Inbound<'_>) -> Bytes {
     let reply = msg.reply.unwrap_or_default();
     let mut out = BytesMut::with_capacity(8 + msg.subject.len() + reply.len() + msg.headers.len() + msg.payload.len());
-    out.put_u16_le(u16::try_from(msg.subject.len()).expect("a control line is at most 4 KiB"));
-    out.put_u16_le(u16::try_from(reply.len()).expect("a control line is at most 4 KiB"));
+    out.put_u16_le(u16::try_from(msg.subject.len()).expect("`Ingress::call` rejects a longer one"));
+    out.put_u16_le(u16::try_from(reply.len()).expect("`Ingress::call` rejects a longer one"));
     out.put_u32_le(u32::try_from(msg.headers.len()).expect("bounded by max_payload"));
     for part in [msg.subject, reply, msg.headers, msg.payload] {
         out.extend_from_slice(part);
