@@ -42,10 +42,13 @@ mod rewrite;
 mod scans;
 mod scrub;
 mod summary;
+mod tail;
 #[cfg(test)]
 mod tests;
 
 pub use format::INDEX_EXTENSION;
+#[doc(hidden)]
+pub use index::check_received;
 pub use index::{block_identity, index_received};
 pub use job::{FlushDone, FlushError, FlushJob, FlushStage, FlushWant, LogBarrier, OpenBlock, passes};
 pub use loads::PendingRead;

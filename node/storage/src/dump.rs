@@ -119,6 +119,7 @@ enum Kind {
     Losses,
     Arrivals,
     Erased,
+    Doubts,
     Mark,
     Installed,
     Lock,
@@ -142,12 +143,15 @@ impl Kind {
             FAILURE_NOTE_FILE => Some(Self::FailureNote),
             ARRIVALS_FILE => Some(Self::Arrivals),
             crate::wal::erasure::FILE => Some(Self::Erased),
+            crate::wal::doubts::FILE => Some(Self::Doubts),
             "snapshot" => Some(Self::Mark),
             "installed" => Some(Self::Installed),
             _ if name.ends_with(replica_file::SUFFIX) => Some(Self::Replica),
             _ if name.ends_with(loss_file::SUFFIX) => Some(Self::Losses),
             _ if name.ends_with(".replica.tmp") || name.ends_with(".losses.tmp") => Some(Self::Leftover),
-            "checkpoint.tmp" | "hard-state.tmp" | "arrived.tmp" | "erased.tmp" | "snapshot.new" => Some(Self::Leftover),
+            "checkpoint.tmp" | "hard-state.tmp" | "arrived.tmp" | "erased.tmp" | "doubts.tmp" | "snapshot.new" => {
+                Some(Self::Leftover)
+            }
             _ => None,
         }
     }
@@ -298,6 +302,7 @@ fn file(disk: &dyn Disk, path: &Path, kind: Kind, content: Content, page: &mut P
         Kind::Losses => files::losses(path, &bytes, page),
         Kind::Arrivals => files::arrivals(path, &bytes, page),
         Kind::Erased => files::erased(path, &bytes, page),
+        Kind::Doubts => files::doubts(path, &bytes, page),
         Kind::Mark => files::mark(&bytes, page),
         Kind::Spare => page.line("  a recycled segment; not read"),
         Kind::Installed => page.line("  the state came as a snapshot from a peer: the Raft log may end before it"),

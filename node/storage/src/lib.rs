@@ -24,6 +24,7 @@ pub mod replica_file;
 pub mod resources;
 pub mod set_aside;
 mod signed_json;
+mod tear;
 pub mod wal;
 
 pub use envelope::FileError;

@@ -29,6 +29,7 @@ use bytes::Bytes;
 use headwater_core::ids::{GroupId, LogIndex, LogPosition};
 
 mod direct;
+pub(crate) mod doubts;
 #[cfg(feature = "sim")]
 mod driven;
 pub(crate) mod erasure;
@@ -43,6 +44,7 @@ pub(crate) mod scan;
 pub(crate) mod segment;
 mod shared;
 mod state;
+mod tail;
 #[cfg(test)]
 mod tests;
 mod threads;
@@ -50,6 +52,8 @@ mod types;
 mod window;
 
 pub use direct::{DirectWrite, DirectWriter, Written};
+#[doc(hidden)]
+pub use doubts::Doubt;
 #[cfg(feature = "sim")]
 pub use driven::drive_during;
 pub use failure::{Damage, WalError, WalFailure, WalReadError};
@@ -217,6 +221,7 @@ impl Wal {
     /// # Errors
     /// If the log takes nothing more.
     pub fn drop_group(&self, group: GroupId) -> Result<(), WalFailure> {
+        self.shared.doubts.forget(group);
         self.change(|state| state.drop_group(group))
     }
 

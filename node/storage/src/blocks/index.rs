@@ -8,7 +8,7 @@ use headwater_core::ids::StreamId;
 use headwater_core::stream::{BlockIndex, BlockIndexBuilder};
 
 use super::format::{HEADER_PAGE, INDEX_EXTENSION, check_header, index_path, parse_name, path, stream_of};
-use super::scrub::read_frames;
+use super::scrub::{check_block, read_frames};
 use crate::checkpoint::{BlockExtent, BlockNumber};
 use crate::disk::{Disk, read_exact_at, read_file};
 
@@ -39,11 +39,23 @@ pub(crate) fn build(disk: &dyn Disk, blocks_dir: &Path, stream: StreamId, extent
 
 /// Verifies the closed block file `path`, which came from another replica, and writes its index.
 pub fn index_received(disk: &dyn Disk, path: &Path) -> io::Result<()> {
+    let (blocks_dir, stream, extent) = describe(disk, path)?;
+    build(disk, blocks_dir, stream, extent)
+}
+
+/// Verifies every checksum of the closed block file `path`.
+pub fn check_received(disk: &dyn Disk, path: &Path) -> io::Result<()> {
+    let (_, stream, extent) = describe(disk, path)?;
+    check_block(&*disk.open_read(path)?, path, stream, extent).map_err(io::Error::other)
+}
+
+/// The directory, the stream and the extent of a closed block file.
+fn describe<'a>(disk: &dyn Disk, path: &'a Path) -> io::Result<(&'a Path, StreamId, BlockExtent)> {
     let (file, mut page) = (disk.open_read(path)?, vec![0; HEADER_PAGE as usize]);
     read_exact_at(file.as_ref(), 0, &mut page)?;
     let block = path.file_name().and_then(|name| parse_name(name.to_str()?));
     let (blocks_dir, block) = path.parent().zip(block).ok_or(io::ErrorKind::InvalidInput)?;
-    build(disk, blocks_dir, stream_of(&page), BlockExtent { block, valid_bytes: file.len()? })
+    Ok((blocks_dir, stream_of(&page), BlockExtent { block, valid_bytes: file.len()? }))
 }
 
 /// What says what is in the block file `path`, if it takes no more frames and has its index beside it; see

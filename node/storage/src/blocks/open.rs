@@ -385,6 +385,8 @@ impl StreamStore {
             Some(format!("a frame (synced up to {})", part.synced_bytes))
         } else if later_frames && self.options.last_stop == LastStop::PageCacheKept {
             Some("a frame (whole ones follow and the page cache was not lost)".to_owned())
+        } else if super::tail::was_complete(&part.bytes[(offset - part.valid_bytes) as usize..], offset) {
+            Some("a frame (it was written completely, and may have been acknowledged)".to_owned())
         } else {
             None
         };

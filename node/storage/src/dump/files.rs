@@ -178,6 +178,21 @@ pub(super) fn erased(path: &Path, bytes: &[u8], page: &mut Page) {
     }
 }
 
+/// The WAL's record of what groups may have lost with a corrupt end.
+pub(super) fn doubts(path: &Path, bytes: &[u8], page: &mut Page) {
+    let doubts = match crate::wal::doubts::decode(path, bytes) {
+        Ok(doubts) => doubts,
+        Err(error) => return page.damage(&chain(&error)),
+    };
+    page.line(&format!("  groups in doubt: {}", doubts.len()));
+    for (group, doubt) in doubts {
+        page.line(&match doubt {
+            crate::wal::Doubt::Upto(at) => format!("  group {group} may lack entries up to {}@{}", at.index, at.term),
+            crate::wal::Doubt::Anything => format!("  group {group} may lack entries"),
+        });
+    }
+}
+
 /// The note that the log has failed.
 pub(super) fn failure_note(bytes: &[u8], page: &mut Page) {
     page.line(&match failure_note::noted(bytes) {

@@ -41,6 +41,7 @@ pub(super) fn open(
     }
     let report = found.report();
     let shared = Shared::new(disk, dir, options, inline, random_seed());
+    shared.doubts.open(&*shared.disk, dir, &found)?;
     start(&shared, found)?;
     Ok((shared, report))
 }
@@ -51,7 +52,7 @@ fn random_seed() -> u64 {
 }
 
 fn start(shared: &Shared, found: FoundLog) -> Result<(), WalError> {
-    let FoundLog { end: _, groups, mut segments, newest, spares } = found;
+    let FoundLog { end: _, doubts: _, groups, mut segments, newest, spares } = found;
     let dir = &shared.dir;
     // Names that a killed process left unsynced must not vanish later, when we build on them.
     shared.disk.sync_dir(dir).map_err(|error| WalError::io("sync", dir, error))?;

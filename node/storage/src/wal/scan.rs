@@ -17,11 +17,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use headwater_core::ids::{GroupId, LogIndex, LogPosition, Term};
 
+use super::doubts::Doubt;
 use super::failure::{Damage, WalError};
 use super::index::Place;
 use super::options::LastStop;
 use super::record::{ALIGN, Found, Head, Parsed, RecordType, parse};
 use super::segment::{self, FileName, HEADER_PAGE, SegmentHeader, SegmentSeq};
+use super::tail::Tail;
 use super::window::Window;
 use crate::disk::{Disk, DiskFile};
 
@@ -30,7 +32,8 @@ use crate::disk::{Disk, DiskFile};
 pub enum ScanEnd {
     /// After a whole record.
     Clean,
-    /// Inside a record that was not yet known to be synced. It and everything behind it is cut.
+    /// Inside a record that was not yet known to be synced. It and everything behind it is cut. If that record was
+    /// complete, the WAL remembers which groups may have acknowledged what is cut.
     TornTail {
         /// The newest segment.
         segment: SegmentSeq,
@@ -132,13 +135,21 @@ pub(crate) struct FoundSegment {
 struct Stop {
     bad: Option<(u32, u32)>,
     later_records: bool,
+    /// A whole record was written there, and is corrupt.
+    was_complete: bool,
     synced: u64,
+}
+
+impl Stop {
+    fn has_trace(&self) -> bool {
+        self.bad.is_some() || self.later_records || self.was_complete
+    }
 }
 
 impl FoundSegment {
     /// Whether a record of this life was ever written here.
     fn has_trace(&self) -> bool {
-        let stopped = self.stop.as_ref().is_some_and(|stop| stop.bad.is_some() || stop.later_records);
+        let stopped = self.stop.as_ref().is_some_and(Stop::has_trace);
         self.records > 0 || self.sealed || stopped
     }
 }
@@ -147,6 +158,8 @@ impl FoundSegment {
 pub(crate) struct FoundLog {
     pub(crate) end: ScanEnd,
     pub(crate) groups: BTreeMap<GroupId, FoundGroup>,
+    /// What groups may lose with the torn tail.
+    pub(crate) doubts: BTreeMap<GroupId, Doubt>,
     pub(crate) segments: Vec<FoundSegment>,
     /// Position in `segments` of the newest with a record.
     pub(crate) newest: Option<usize>,
@@ -196,6 +209,12 @@ impl FoundLog {
 }
 
 impl FoundGroup {
+    /// The last entry, whether or not it is purged.
+    pub(super) fn last(&self) -> Option<LogPosition> {
+        let live = self.entries.last_key_value().map(|(index, entry)| LogPosition { index: *index, term: entry.term });
+        live.or(self.purged.map(|(purged, _)| purged))
+    }
+
     fn report(&self, group: GroupId) -> GroupScan {
         let position = |(index, entry): (&LogIndex, &FoundEntry)| LogPosition { index: *index, term: entry.term };
         GroupScan {
@@ -312,7 +331,7 @@ fn step(parsed: Parsed<'_>, at: &mut u64, visit: &mut impl FnMut(u64, &Found<'_>
 
 /// Looks for valid records behind the place where the walk ended.
 fn look_behind(window: &mut Window<'_>, salt: u64, walked: &Walked, synced: u64) -> io::Result<Stop> {
-    let mut stop = Stop { bad: walked.bad, later_records: false, synced };
+    let mut stop = Stop { bad: walked.bad, later_records: false, was_complete: false, synced };
     let mut from = walked.end + ALIGN as u64;
     while let Some(at) = window.next_candidate(from, salt)? {
         from = at + ALIGN as u64;
@@ -344,7 +363,14 @@ pub(crate) fn list(disk: &dyn Disk, dir: &Path) -> io::Result<(Vec<SegmentSeq>, 
 /// Reads the whole directory.
 pub(crate) fn scan(disk: &dyn Disk, dir: &Path, last_stop: LastStop) -> Result<FoundLog, WalError> {
     let (live, spares) = list(disk, dir).map_err(|error| WalError::io("list", dir, error))?;
-    let mut log = FoundLog { end: ScanEnd::Clean, groups: BTreeMap::new(), segments: Vec::new(), newest: None, spares };
+    let mut log = FoundLog {
+        end: ScanEnd::Clean,
+        groups: BTreeMap::new(),
+        doubts: BTreeMap::new(),
+        segments: Vec::new(),
+        newest: None,
+        spares,
+    };
     let mut damage: Option<Damage> = None;
     // The first segment without an end record; records behind it do not count until we know it is the newest.
     let mut open_ended: Option<usize> = None;
@@ -404,9 +430,13 @@ pub(crate) fn scan(disk: &dyn Disk, dir: &Path, last_stop: LastStop) -> Result<F
         });
         let walked = walked.map_err(unreadable)?;
         let stop = (!walked.sealed).then(|| look_behind(&mut window, header.salt, &walked, synced));
-        let stop = stop.transpose().map_err(unreadable)?;
-        if !walked.sealed && open_ended.is_none() {
+        let mut stop = stop.transpose().map_err(unreadable)?;
+        if let Some(stop) = stop.as_mut().filter(|_| counts) {
             open_ended = Some(nth);
+            let tail = Tail::new(&mut window, header.salt, &log.groups);
+            let doubts = tail.doubts(walked.end, synced, last_stop).map_err(unreadable)?;
+            stop.was_complete = doubts.is_some();
+            log.doubts = doubts.unwrap_or_default();
         }
         log.segments.push(FoundSegment {
             header,
@@ -451,9 +481,5 @@ fn judge(dir: &Path, segments: &[FoundSegment], newest: usize, last_stop: LastSt
         let path = segment::path(dir, seq);
         return Some(ScanEnd::Corrupt(Damage { segment: seq, path, offset: found.end, expected, found: what }));
     }
-    (stop.bad.is_some() || stop.later_records).then_some(ScanEnd::TornTail {
-        segment: seq,
-        offset: found.end,
-        later_records: stop.later_records,
-    })
+    stop.has_trace().then_some(ScanEnd::TornTail { segment: seq, offset: found.end, later_records: stop.later_records })
 }

@@ -13,6 +13,7 @@ use headwater_core::ids::GroupId;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use super::direct::{self, Written};
+use super::doubts::Doubts;
 use super::failure::{Damage, WalFailure};
 use super::index::Place;
 use super::options::WalOptions;
@@ -34,7 +35,7 @@ const WRITE_HERE_BACKOFF_MAX: Duration = Duration::from_secs(1);
 /// The capacity that the write buffer keeps after a large batch.
 const SCRATCH_BYTES_MAX: usize = 1 << 20;
 /// The usual block size of a file system.
-const PAGE_BYTES: u64 = 4096;
+pub(super) const PAGE_BYTES: u64 = 4096;
 /// Zeros to pad with.
 static PADDING: [u8; PAGE_BYTES as usize] = [0; PAGE_BYTES as usize];
 
@@ -57,6 +58,7 @@ pub(crate) struct Shared {
     /// Steps the writer waits for are done by itself.
     pub(crate) inline: AtomicBool,
     pub(crate) salts: Salts,
+    pub(crate) doubts: Doubts,
 }
 
 /// Draws a salt for every life of a segment file.
@@ -102,6 +104,7 @@ impl Shared {
             options,
             inline: AtomicBool::new(inline),
             salts: Salts::new(seed),
+            doubts: Doubts::default(),
         }
     }
 

@@ -31,6 +31,16 @@ impl<'a> Window<'a> {
         Ok(&self.bytes[(at - self.start) as usize..])
     }
 
+    pub(super) fn file_len(&self) -> u64 {
+        self.file_len
+    }
+
+    /// A copy of `len` bytes that the file has at `at`.
+    pub(super) fn take(&self, at: u64, len: usize) -> io::Result<Vec<u8>> {
+        let mut bytes = vec![0; len];
+        read_exact_at(self.file, at, &mut bytes).map(|()| bytes)
+    }
+
     pub(super) fn record(&mut self, at: u64, salt: u64) -> io::Result<Parsed<'_>> {
         let head = self.bytes(at, HEADER_LEN)?;
         let len = if may_be_record(head, salt) { u32_at(head, 0) } else { 0 };

@@ -37,12 +37,12 @@ fn readable(store: &StreamStore) -> usize {
 
 /// Of the only copy nothing is lost but the message itself, and it is said which file is damaged where.
 #[test]
-fn every_flipped_bit_is_named_or_cut_beyond_what_was_synced() {
+fn every_flipped_bit_is_named_or_harmless() {
     let disk = filled(StoreLog::Own);
     let files = block_files(&disk);
     assert!(files.len() > 2);
     let (mut damaged, mut holes) = (0, 0);
-    for (nth, (path, len)) in files.iter().enumerate() {
+    for (path, len) in &files {
         for at in (0..44).chain(512..532).chain(1024..1044).chain((4096..*len).step_by(11)) {
             let flipped = disk.fork();
             flipped.flip_bit(path, at, (at % 8) as u8);
@@ -69,12 +69,8 @@ fn every_flipped_bit_is_named_or_cut_beyond_what_was_synced() {
                     }
                     let count = covered.len() + scan.replay.len();
                     assert_eq!(contents(&store).len(), count);
-                    if count < 40 {
-                        // Only the very last job, whose sync no later mark tells of.
-                        let torn = scan.torn.expect("a loss is reported");
-                        assert_eq!((nth + 1, count), (files.len(), 39), "at {at}");
-                        assert_eq!(&torn.path, path);
-                    }
+                    // Also in the very last job, whose sync no later mark tells of.
+                    assert_eq!(count, 40, "at {at}");
                 }
             }
         }
@@ -174,7 +170,7 @@ fn a_torn_end_is_cut_for_good() {
     run(&mut store, &disk, FlushWant::Write, None);
     let frame = messages(1, 1, 1, 100).bytes().len() as u64;
     let (path, _) = block_files(&disk)[0].clone();
-    disk.flip_bit(&path, 4096 + frame + 80, 3);
+    disk.open(&path).unwrap().write_at(4096 + frame, &vec![0; frame as usize]).unwrap();
     disk.kill();
     let kept = StoreOptions { last_stop: LastStop::PageCacheKept, ..own };
     assert!(open(&disk, kept).is_err(), "a killed process leaves a prefix");
@@ -188,6 +184,19 @@ fn a_torn_end_is_cut_for_good() {
     let (store, scan, _) = open(&disk, options(StoreLog::Own)).unwrap();
     assert_eq!(scan.torn, None);
     assert_eq!(contents(&store), expected(1..=2, 100));
+}
+
+#[test]
+fn a_complete_last_frame_with_a_flipped_bit_is_not_cut() {
+    let disk = filled(StoreLog::Own);
+    let (path, len) = block_files(&disk).pop().unwrap();
+    let start = len - messages(40, 40, 1, 600).bytes().len() as u64;
+    for at in (start..start + 100).chain(len - 8..len) {
+        let flipped = disk.fork();
+        flipped.flip_bit(&path, at, (at % 8) as u8);
+        let error = open(&flipped, options(StoreLog::Own)).err();
+        assert!(matches!(error, Some(FileError::Damaged { offset, .. }) if offset == start), "byte {}", at - start);
+    }
 }
 
 /// What a damage has cost is a frame, or all that a file has lost with its end.

@@ -1,0 +1,231 @@
+//! Examines the invalid end of the newest segment: could any of it have been acknowledged, and by which groups?
+//!
+//! An fsync covers everything before it. So if the first invalid record was never written completely, nothing from there
+//! on was acknowledged. Otherwise all of it may have been.
+
+use std::collections::BTreeMap;
+use std::io;
+
+use headwater_core::crc::{crc32c, crc32c_append};
+use headwater_core::ids::{GroupId, LogIndex, LogPosition, Term};
+
+use super::doubts::Doubt;
+use super::options::LastStop;
+use super::record::{HEADER_LEN, Head, Parsed, RECORD_LEN_MAX, RecordType, padded, parse, u32_at, u64_at};
+use super::scan::FoundGroup;
+use super::shared::PAGE_BYTES;
+use super::window::Window;
+use crate::tear::{SECTOR_BYTES, changed_byte, has_gap, is_blank};
+
+/// Where the checksummed part of a record begins.
+const CHECKED_FROM: usize = 8;
+const PIECE_BYTES: u64 = 64 << 10;
+
+pub(super) struct Tail<'a, 'f> {
+    window: &'a mut Window<'f>,
+    salt: u64,
+    /// The last entry of each known group, as of the record that is being examined.
+    ends: BTreeMap<GroupId, Option<LogPosition>>,
+}
+
+impl<'a, 'f> Tail<'a, 'f> {
+    pub(super) fn new(window: &'a mut Window<'f>, salt: u64, groups: &BTreeMap<GroupId, FoundGroup>) -> Self {
+        Self { window, salt, ends: groups.iter().map(|(group, found)| (*group, found.last())).collect() }
+    }
+
+    /// What the groups may lose if the segment is cut at `at`. `None` if no complete record was written there.
+    /// The records before it state that the segment was `synced` this far.
+    pub(super) fn doubts(
+        mut self,
+        mut at: u64,
+        synced: u64,
+        last_stop: LastStop,
+    ) -> io::Result<Option<BTreeMap<GroupId, Doubt>>> {
+        if self.mended(at)?.is_none() && self.is_torn(at, synced, last_stop)? {
+            return Ok(None);
+        }
+        let (mut doubts, mut is_all_known) = (BTreeMap::new(), true);
+        loop {
+            let known = match self.window.record(at, self.salt)? {
+                Parsed::Record(found) => Some((found.head, found.padded_len as u64)),
+                Parsed::Nothing | Parsed::Bad { .. } => self.identify(at)?,
+            };
+            if let Some((head, _)) = known {
+                self.note(&head, &mut doubts);
+            }
+            let end = at + known.map_or(HEADER_LEN as u64, |(_, len)| len);
+            let next = self.window.next_candidate(end, self.salt)?;
+            // Anything but zeros behind a record may be another one that has lost its salt.
+            is_all_known &= known.is_some() && next.map_or(self.ends_in_zeros(end)?, |next| next == end);
+            let Some(next) = next else { break };
+            at = next;
+        }
+        if !is_all_known {
+            doubts.extend(self.ends.keys().map(|group| (*group, Doubt::Anything)));
+        }
+        Ok(Some(doubts))
+    }
+
+    fn note(&mut self, head: &Head, doubts: &mut BTreeMap<GroupId, Doubt>) {
+        let position = head.index.map(|index| LogPosition { term: head.term, index });
+        let lost = match head.record {
+            RecordType::Append => position.unwrap_or_default(),
+            RecordType::Vote => LogPosition::default(),
+            _ => return,
+        };
+        let end = self.ends.entry(head.group).or_default();
+        *end = (*end).max(position.filter(|_| head.record == RecordType::Append));
+        let doubt = doubts.entry(head.group).or_insert(Doubt::Upto(lost));
+        *doubt = (*doubt).max(Doubt::Upto(lost));
+    }
+
+    /// The header and the padded length of an invalid record, if they can be trusted.
+    fn identify(&mut self, at: u64) -> io::Result<Option<(Head, u64)>> {
+        let mended = self.mended(at)?;
+        let unverified = self.next_entry(at)?.zip(self.stated_len(at)?);
+        Ok(mended.or(unverified.map(|(head, len)| (head, padded(len) as u64))))
+    }
+
+    /// The header at `at`, if it names exactly the next entry of a known group, which corruption would hardly do.
+    fn next_entry(&mut self, at: u64) -> io::Result<Option<Head>> {
+        let Some(header) = self.read(at, HEADER_LEN)? else { return Ok(None) };
+        let (group, term) = (GroupId::new(u64_at(header, 24)), Term::new(u64_at(header, 32)));
+        let (record, index) = (RecordType::from_u8(header[16]), LogIndex::new(u64_at(header, 40)));
+        let end = self.ends.get(&group).copied().flatten();
+        let is_next = end.is_some_and(|end| end.term == term && end.index.next() == index);
+        let head = Head { term, index: Some(index), ..Head::plain(RecordType::Append, group) };
+        Ok((is_next && record == Some(RecordType::Append)).then_some(head))
+    }
+
+    /// The header and the padded length of an invalid record that a wrong salt or a single changed byte explains.
+    /// Such a record is still cut, because the explanation can be chance.
+    fn mended(&mut self, at: u64) -> io::Result<Option<(Head, u64)>> {
+        let salt = self.salt;
+        let has_salt = self.has_salt(at)?;
+        let valid = |bytes: &[u8]| match parse(bytes, salt) {
+            Parsed::Record(found) => Some((found.head, found.padded_len as u64)),
+            Parsed::Nothing | Parsed::Bad { .. } => None,
+        };
+        if let Some(len) = self.stated_len(at)? {
+            let bytes = self.window.take(at, len)?;
+            if let Some(found) = mend(bytes, at, salt).and_then(|bytes| valid(&bytes)) {
+                return Ok(Some(found));
+            }
+        }
+        let Some(len) = (if has_salt { self.len_by_checksum(at)? } else { None }) else { return Ok(None) };
+        let mut bytes = self.window.take(at, len)?;
+        bytes[..4].copy_from_slice(&(len as u32).to_le_bytes());
+        Ok(valid(&bytes))
+    }
+
+    /// The length that differs from the stated one in one byte, and gives the record its checksum.
+    fn len_by_checksum(&mut self, at: u64) -> io::Result<Option<usize>> {
+        let Some(header) = self.read(at, HEADER_LEN)? else { return Ok(None) };
+        let (stated, stored) = (u32_at(header, 0), u32_at(header, 4));
+        let changes = [0, 8, 16, 24].into_iter().flat_map(|shift| (1..=255_u32).map(move |bits| bits << shift));
+        let mut lens: Vec<u64> = changes.map(|change| u64::from(stated ^ change)).collect();
+        lens.retain(|len| *len >= HEADER_LEN as u64 && at + len <= self.window.file_len());
+        lens.sort_unstable();
+        let (mut crc, mut done) = (crc32c(&self.salt.to_le_bytes()), CHECKED_FROM as u64);
+        for len in lens {
+            while done < len {
+                let piece = (len - done).min(PIECE_BYTES) as usize;
+                crc = crc32c_append(crc, &self.window.bytes(at + done, piece)?[..piece]);
+                done += piece as u64;
+            }
+            if crc == stored {
+                return Ok(Some(len as usize));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Whether an interrupted write can have left what is at `at`.
+    fn is_torn(&mut self, at: u64, synced: u64, last_stop: LastStop) -> io::Result<bool> {
+        let Some(header) = self.read(at, HEADER_LEN)? else { return Ok(true) };
+        // The record's own claim is the most recent one.
+        let (lacks_len, claimed) = (is_blank(&header[..CHECKED_FROM]), u64::from(u32_at(header, 12)) * 8);
+        if lacks_len || !(self.has_salt(at)? || self.next_entry(at)?.is_some()) {
+            return Ok(true);
+        }
+        // The length shares its sector with the salt, or with the zeros behind the previous record.
+        let Some(len) = self.stated_len(at)? else { return Ok(false) };
+        if self.read(at, len)?.is_some_and(|record| has_gap(record, at)) {
+            return Ok(true);
+        }
+        let (end, last_page) = (at + padded(len) as u64, (at + len as u64 - 1) / PAGE_BYTES * PAGE_BYTES);
+        if at / SECTOR_BYTES == (end - 1) / SECTOR_BYTES {
+            return Ok(false);
+        }
+        // In a recycled file, what is missing reads as stale bytes. A write ends with zeros up to the end of its page.
+        let is_followed = self.has_salt(end)?;
+        if !is_followed && !self.ends_in_zeros(end)? {
+            return Ok(true);
+        }
+        let may_hold_stale_bytes = match last_stop {
+            // A killed process leaves its pages in order, so whatever follows in the last one vouches for all.
+            LastStop::PageCacheKept => !is_followed && end.is_multiple_of(PAGE_BYTES),
+            // Unless an earlier, synced write has zeroed all of its place.
+            LastStop::PowerLost => last_page >= synced.max(claimed.min(at)),
+        };
+        Ok(may_hold_stale_bytes && self.is_recycled(end)?)
+    }
+
+    /// Whether stale bytes follow the records of this use of the file, which continue at `at`.
+    fn is_recycled(&mut self, mut at: u64) -> io::Result<bool> {
+        while self.has_salt(at)?
+            && let Some(len) = self.stated_len(at)?
+        {
+            at += padded(len) as u64;
+        }
+        while at < self.window.file_len() {
+            let bytes = self.window.bytes(at, 1)?;
+            if !is_blank(bytes) {
+                return Ok(true);
+            }
+            at += bytes.len() as u64;
+        }
+        Ok(false)
+    }
+
+    /// Whether the page is zeroed from `at` on, as a write leaves its last page.
+    fn ends_in_zeros(&mut self, at: u64) -> io::Result<bool> {
+        Ok(self.read(at, (at.next_multiple_of(PAGE_BYTES) - at) as usize)?.is_none_or(is_blank))
+    }
+
+    fn has_salt(&mut self, at: u64) -> io::Result<bool> {
+        let salt = self.salt as u32;
+        Ok(self.read(at, HEADER_LEN)?.is_some_and(|header| u32_at(header, 8) == salt))
+    }
+
+    /// The length in the header at `at`, if a record there can have it.
+    fn stated_len(&mut self, at: u64) -> io::Result<Option<usize>> {
+        let len = self.read(at, HEADER_LEN)?.map(|header| u32_at(header, 0) as usize);
+        Ok(len.filter(|len| (HEADER_LEN..=RECORD_LEN_MAX).contains(len) && at + *len as u64 <= self.window.file_len()))
+    }
+
+    /// `None` if the file ends first.
+    fn read(&mut self, at: u64, len: usize) -> io::Result<Option<&[u8]>> {
+        if at + len as u64 > self.window.file_len() {
+            return Ok(None);
+        }
+        Ok(self.window.bytes(at, len)?.get(..len))
+    }
+}
+
+/// Restores the salt of a record that is at `offset`, or else the one byte that differs from what was written.
+fn mend(mut record: Vec<u8>, offset: u64, salt: u64) -> Option<Vec<u8>> {
+    if u32_at(&record, 8) != salt as u32 {
+        record[8..12].copy_from_slice(&(salt as u32).to_le_bytes());
+        return Some(record);
+    }
+    let computed = crc32c_append(crc32c(&salt.to_le_bytes()), &record[CHECKED_FROM..]);
+    let syndrome = u32_at(&record, 4) ^ computed;
+    if syndrome.to_le_bytes().iter().filter(|byte| **byte != 0).count() == 1 {
+        record[4..8].copy_from_slice(&computed.to_le_bytes());
+    } else {
+        let (at, bits) = changed_byte(&record[CHECKED_FROM..], offset + CHECKED_FROM as u64, syndrome)?;
+        record[CHECKED_FROM + at] ^= bits;
+    }
+    Some(record)
+}
