@@ -229,6 +229,9 @@ impl RaftGroup {
     pub async fn start(params: GroupParams) -> Result<Self, StartError> {
         let GroupParams { kind, group, raft_id, wal, sync, replica, net, receiver, staging, own_files } = params;
         let told = Arc::<Told>::default();
+        let raised = told.floor.raise(&wal, group, raft_id).await;
+        raised.map_err(|error| StartError::Raft { group, why: error.to_string() })?;
+        let doubted = wal.doubt(group).map(|_| wal.clone());
         let factory = Factory { net: net.clone(), group, kind, told: Arc::clone(&told) };
         let closed = Arc::<AtomicBool>::default();
         let member = Arc::clone(&replica);
@@ -265,6 +268,9 @@ impl RaftGroup {
                 net: Arc::new(net),
             },
         );
+        if let Some((member, wal)) = receiver.member(group, raft_id).zip(doubted) {
+            spawn(super::doubt::settle(member, wal, group));
+        }
         let was_rejected = Arc::default();
         Ok(Self { raft, receiver, kind, group, raft_id, told, opened_at, closed, was_rejected, containment })
     }

@@ -6,6 +6,7 @@
 mod codec;
 mod containment;
 mod decode_any;
+mod doubt;
 mod elections;
 mod group;
 mod heartbeats;

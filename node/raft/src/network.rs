@@ -165,6 +165,15 @@ impl Client {
         out
     }
 
+    fn vote_request(&self, rpc: &VoteRequest<TypeConfig>) -> Result<BytesMut, Unreachable<TypeConfig>> {
+        if !self.told.floor.admits(rpc) {
+            return Err(unreachable("this member may lack entries that it has acknowledged"));
+        }
+        let mut out = self.head();
+        codec::put_vote_request(&mut out, rpc);
+        Ok(out)
+    }
+
     /// Sends an entry-less append with those of other groups to the same peer, unless somebody waits for it.
     async fn beat(
         &self,
@@ -244,8 +253,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
         rpc: VoteRequest<TypeConfig>,
         _option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let mut out = self.head();
-        codec::put_vote_request(&mut out, &rpc);
+        let out = self.vote_request(&rpc)?;
         // A new group's first candidate can ask before the others have opened. Giving up costs an election timeout.
         let retries = if rpc.vote.leader_id().term == 1 { FIRST_VOTE_RETRIES } else { 0 };
         let (request, mut pauses) = ([out.freeze()], (0..retries).map(|nth| Duration::from_millis(2 << nth)));
@@ -265,8 +273,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let mut out = self.head();
-        codec::put_vote_request(&mut out, &rpc);
+        let out = self.vote_request(&rpc)?;
         let mut r = self.unary(Kind::PreVote, &[out.freeze()], option.hard_ttl()).await?;
         codec::read_vote_response(&mut r).map_err(bad)
     }

@@ -84,7 +84,7 @@ pub(super) struct Member {
 impl Member {
     fn read_vote_request(&self, r: &mut SharedReader) -> Result<VoteRequest<TypeConfig>, codec::BadMessage> {
         let own = self.raft.metrics().borrow_watched().vote;
-        codec::read_vote_request(r, &own)
+        Ok(self.told.floor.screen(codec::read_vote_request(r, &own)?))
     }
 
     /// Rejects a candidate while keepalives give this leader a lease that openraft knows nothing of.
@@ -120,6 +120,7 @@ pub(super) struct Told {
     heard: Mutex<Option<Instant>>,
     pub(super) sleep: Sleep,
     pub(super) elections: Elections,
+    pub(super) floor: super::doubt::Floor,
     /// At a leader: until when its followers may be serving reads.
     pub(super) followers_read_until: Mutex<Option<Instant>>,
     /// The last term in which this member has sent a leadership transfer.
@@ -162,7 +163,7 @@ pub(super) struct Incoming {
     /// Folder of the replica that they replace, if its blocks may be used again.
     own_files: Option<std::path::PathBuf>,
     newest: Mutex<CancellationToken>,
-    turn: tokio::sync::Mutex<()>,
+    turn: tokio::sync::Mutex<transfer::Reuse>,
 }
 
 impl Incoming {
@@ -465,13 +466,14 @@ impl Receiver {
             out
         };
         let Incoming { staging, own_files, turn, .. } = &*member.incoming;
-        let _turn = turn.lock().await;
+        let mut reuse = turn.lock().await;
         if has_up_to(&member, vote, head.at).await? {
             transfer::want_nothing(&mut socket).await?;
             return socket.write_last(&answer(&vote)).await;
         }
         let staging = transfer::Staging { disk: Arc::clone(&self.disk), dir: staging.clone() };
-        let received = transfer::receive(&mut socket, &header.files, staging.clone(), own_files.clone(), &newest);
+        let received =
+            transfer::receive(&mut socket, &header.files, staging.clone(), own_files.clone(), &mut reuse, &newest);
         let (staged, moved) = match received.await {
             Err(error) if passes(&error) => {
                 // It may be what fills the disk. There is nothing to give up if not even a file had come.
@@ -493,6 +495,9 @@ impl Receiver {
             snapshot: super::machine::SnapshotBody::Staged(staged),
         };
         let installed = member.raft.install_full_snapshot(vote, snapshot).await.map_err(io::Error::other)?;
+        if member.replica.snapshot().is_some_and(|now| now.at == head.at) {
+            reuse.installed(&header.files);
+        }
         socket.write_last(&answer(&installed.vote)).await
     }
 }

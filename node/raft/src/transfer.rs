@@ -8,8 +8,9 @@
 //! ```
 //!
 //! What an earlier transfer has brought, before a start of the receiver, too, or the replica that the snapshot replaces has
-//! anyway, is not wanted again, if it can be told to be the same.
+//! anyway, is not wanted again, if it can be told to be the same and is intact.
 
+mod reuse;
 mod staging;
 
 use std::collections::HashSet;
@@ -26,6 +27,7 @@ use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio_util::sync::CancellationToken;
 
+pub(super) use self::reuse::Reuse;
 pub(super) use self::staging::Staging;
 use super::machine::SnapshotHead;
 
@@ -196,6 +198,7 @@ pub(super) async fn receive(
     files: &[FileEntry],
     staging: Staging,
     own: Option<PathBuf>,
+    reuse: &mut Reuse,
     superseded: &CancellationToken,
 ) -> io::Result<(Staged, Moved)> {
     for file in files {
@@ -205,7 +208,8 @@ pub(super) async fn receive(
         }
     }
     let entries = files.to_vec();
-    let mut kept = staging.run(move |staging| staging.prepare(own.as_deref(), &entries)).await?;
+    let kept = staging.run(move |staging| staging.prepare(own.as_deref(), &entries)).await?;
+    let mut kept = reuse.verify(&staging, kept, superseded).await?;
     let present: HashSet<FileEntry> = kept.iter().cloned().collect();
     let missing = |(_, file): &(usize, &FileEntry)| !present.contains(*file);
     let wanted = Wanted { files: files.iter().enumerate().filter(missing).map(|(index, _)| index).collect() };
@@ -219,6 +223,7 @@ pub(super) async fn receive(
             let n = usize::try_from((file.bytes - offset).min(CHUNK_BYTES as u64)).expect("at most a chunk");
             let mut buf = vec![0; n];
             unless(superseded, in_time(CHUNK_PATIENCE, socket.read_exact(&mut buf))).await?;
+            reuse.expire();
             let writer = Arc::clone(&writer);
             staging
                 .run(move |_| writer.write_at(offset, &buf).map(|()| writer.begin_writeback(offset, n as u64)))
@@ -320,7 +325,13 @@ mod tests {
         let sender = tokio::spawn(async move { send(&mut TcpStream::connect(address).await?, body).await });
         let (mut socket, _) = listener.accept().await?;
         let staging = Staging { disk: Arc::new(RealDisk), dir: dir.to_owned() };
-        let moved = receive(&mut socket, &entries, staging, own.map(Path::to_owned), &CancellationToken::new()).await;
+        let mut reuse = Reuse::checking(|disk, path| {
+            let bytes = read_file(disk, path)?;
+            if bytes.iter().all(|byte| *byte == bytes[0]) { Ok(()) } else { Err(io::ErrorKind::InvalidData.into()) }
+        });
+        let moved =
+            receive(&mut socket, &entries, staging, own.map(Path::to_owned), &mut reuse, &CancellationToken::new())
+                .await;
         sender.await.map_err(io::Error::other)?.and(moved).map(|(_, moved)| moved)
     }
 
@@ -367,6 +378,18 @@ mod tests {
         let moved = transfer(other, None, &dir, None).await.unwrap();
         assert_eq!(moved, Moved { received: 4050, reused: 2000 });
         assert_eq!(content(&dir), whole());
+    }
+
+    #[tokio::test]
+    async fn a_staged_block_that_is_corrupt_is_sent_again() {
+        let temp = tempfile::tempdir().unwrap();
+        let dir = temp.path().join("7.incoming");
+        transfer(entries(), Some(2), &dir, None).await.unwrap_err();
+        let block = dir.join("blocks/0000000002.blk");
+        RealDisk.open(&block).and_then(|file| file.write_at(500, b"xxxx")).unwrap();
+        let moved = transfer(entries(), None, &dir, None).await.unwrap();
+        assert_eq!(moved, Moved { received: 5050, reused: 1000 });
+        assert_eq!(fs::read(block).unwrap(), [1; 2000]);
     }
 
     #[tokio::test]

@@ -55,12 +55,25 @@ impl Staging {
         arrivals::save(&*self.disk, &self.dir, arrived)
     }
 
+    /// Removes a block and its index, which leaves the `rest`.
+    pub(super) fn discard(&self, file: &FileEntry, rest: &[FileEntry]) -> io::Result<()> {
+        self.record(rest)?;
+        let block = self.dir.join(&file.name);
+        self.remove(&block.with_extension(INDEX_EXTENSION))?;
+        self.remove(&block)
+    }
+
     pub(super) fn create(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
         let path = self.path_for(name)?;
         // An existing name may be a link to a file that the replica uses.
-        match self.disk.remove(&path) {
+        self.remove(&path)?;
+        self.disk.create(&path)
+    }
+
+    fn remove(&self, path: &Path) -> io::Result<()> {
+        match self.disk.remove(path) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-            _ => self.disk.create(&path),
+            _ => Ok(()),
         }
     }
 

@@ -101,6 +101,10 @@ impl Replicas {
             // While it leads, its peers must neither resume nor count on it, so they wait.
             return (!leads).then_some((own, standing));
         }
+        if self.env.wal.doubt(replica.spec().group).is_some() && !leads {
+            // No peer may give up its own log because it counts on this one.
+            return Some((own, Standing::MayHaveLost { last: replica.0.log_end() }));
+        }
         let repairing = replica.corruption().is_some();
         Some((own, Standing::Sound { last: replica.0.log_end(), repairing, leads }))
     }

@@ -51,6 +51,7 @@ mod stream_features;
 mod transfers;
 mod upgrade;
 mod versions;
+mod wal_tail;
 
 /// Runs one test on a runtime of its own, and panics with its error, so that the cluster's
 /// directory is kept: the cluster must be dropped while panicking.

@@ -14,6 +14,7 @@ mod removals;
 mod resize;
 mod sleep;
 mod slow_disks;
+mod wal_tail;
 
 use std::fmt::Debug;
 use std::sync::Arc;

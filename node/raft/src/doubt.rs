@@ -1,0 +1,127 @@
+//! A member whose WAL was cut at a corrupt record, which it may have acknowledged (ADR 46).
+//!
+//! It skips the terms in which it may have voted, and helps elect no leader whose log may lack what was cut.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::time::Duration;
+
+use bytes::BytesMut;
+use futures::future::join_all;
+use headwater_core::codec::SharedReader;
+use headwater_core::ids::{GroupId, RaftNodeId};
+use headwater_storage::wal::{Done, Doubt, Wal};
+use headwater_transport::Kind;
+use openraft::async_runtime::watch::WatchReceiver as _;
+use openraft::raft::VoteRequest;
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
+
+use super::codec;
+use super::receiver::Member;
+use super::types::*;
+
+/// More elections than a member misses before it votes in one.
+const SKIPPED_TERMS: u64 = 1000;
+const POLL: Duration = Duration::from_millis(200);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The least that a candidate's log must reach for this member to support it, or to be that candidate.
+#[derive(Default)]
+pub(super) struct Floor(Mutex<Option<LogPos>>);
+
+impl Floor {
+    pub(super) fn admits(&self, request: &VoteRequest<TypeConfig>) -> bool {
+        self.0.lock().is_none_or(|floor| request.last_log_id.as_ref().map(from_log_id).unwrap_or_default() >= floor)
+    }
+
+    /// Turns a request that is not admitted into one that openraft answers with a rejection.
+    pub(super) fn screen(&self, request: VoteRequest<TypeConfig>) -> VoteRequest<TypeConfig> {
+        if self.admits(&request) { request } else { inquiry() }
+    }
+
+    /// Sets the floor of a group that is in doubt, before its member starts.
+    ///
+    /// The member moves to a term beyond any vote that it has forgotten. That also deposes a leader which counts on
+    /// the entries that were cut.
+    pub(super) async fn raise(&self, wal: &Wal, group: GroupId, own: RaftNodeId) -> io::Result<()> {
+        let Some(doubt) = wal.doubt(group) else { return Ok(()) };
+        let log = wal.group(group);
+        let vote = log.as_ref().and_then(|log| log.vote.clone());
+        let vote = vote.map(|vote| codec::read_vote(&mut SharedReader::new(vote))).transpose();
+        let voted = vote.map_err(io::Error::other)?.map_or(0, |vote| vote.leader_id().term);
+        let term = voted.max(last_of(wal, group).term.get()) + SKIPPED_TERMS;
+        synced(|done| wal.vote(group, codec::vote_bytes(&Vote::new(term, own.get())), done)).await?;
+        // An entry of that term comes from a leader that was elected under this rule.
+        let elected = log_pos(term, 0);
+        *self.0.lock() = Some(match doubt {
+            Doubt::Upto(lost) => lost.min(elected),
+            Doubt::Anything => elected,
+        });
+        tracing::warn!(%group, ?doubt, "a corrupt WAL record was cut off, and may have been acknowledged");
+        Ok(())
+    }
+}
+
+/// A request that changes nothing. Its answer tells where the voter's log ends.
+fn inquiry() -> VoteRequest<TypeConfig> {
+    VoteRequest::new(Vote::new(0, 0), None)
+}
+
+fn last_of(wal: &Wal, group: GroupId) -> LogPos {
+    wal.group(group).and_then(|log| log.last).unwrap_or_default()
+}
+
+async fn synced(start: impl FnOnce(Done)) -> io::Result<()> {
+    let (done, result) = oneshot::channel();
+    start(Box::new(move |synced| {
+        let _cancelled = done.send(synced);
+    }));
+    result.await.map_err(|_| io::Error::other("the WAL stopped"))?.map_err(io::Error::other)
+}
+
+/// Runs until the member's own log has reached its floor, or the member stops.
+///
+/// Whenever all voters answer, the floor drops to the most up-to-date of their logs, because nobody has more.
+pub(super) async fn settle(member: Member, wal: Wal, group: GroupId) {
+    let floor = &member.told.floor.0;
+    let Some(raised) = *floor.lock() else { return };
+    let (mut needed, mut logged) = (raised, BTreeSet::new());
+    while last_of(&wal, group) < needed {
+        tokio::time::sleep(POLL).await;
+        let voters: Vec<u64> =
+            member.raft.metrics().borrow_watched().membership_config.membership().voter_ids().collect();
+        let others = voters.iter().copied().filter(|id| *id != member.id.get()).map(RaftNodeId::new);
+        let ends = join_all(others.map(|id| ask(&member, group, id))).await;
+        if member.told.is_removed() {
+            return;
+        }
+        let silent: BTreeSet<RaftNodeId> = ends.iter().filter_map(|end| end.err()).collect();
+        if silent.is_empty() && !voters.is_empty() {
+            needed = raised.min(ends.into_iter().flatten().max().unwrap_or_default());
+            *floor.lock() = Some(needed);
+        } else if silent != logged {
+            tracing::warn!(%group, ?silent, "waiting for a leader that has what was cut off, or for all voters");
+            logged = silent;
+        }
+    }
+    if synced(|done| wal.sync_all(done)).await.is_err() || member.told.is_removed() {
+        return;
+    }
+    *floor.lock() = None;
+    let settled = tokio::task::spawn_blocking(move || wal.settle_doubt(group)).await;
+    match settled.map_err(io::Error::other).flatten() {
+        Ok(()) => tracing::info!(%group, "the Raft log again has everything that its group may have acknowledged"),
+        Err(error) => tracing::warn!(%group, %error, "cannot record that the Raft log is complete again"),
+    }
+}
+
+/// Where the log of `voter` ends, or its id if it does not answer.
+async fn ask(member: &Member, group: GroupId, voter: RaftNodeId) -> Result<LogPos, RaftNodeId> {
+    let node = member.net.directory.node_of(group, voter).ok_or(voter)?;
+    let mut request = BytesMut::from(&[group.get(), voter.get()].map(u64::to_le_bytes).concat()[..]);
+    codec::put_vote_request(&mut request, &inquiry());
+    let answer = member.net.transport.request(node, Kind::PreVote, &[request.freeze()], ANSWER_TIMEOUT).await;
+    let response = codec::read_vote_response(&mut SharedReader::new(answer.map_err(|_| voter)?)).map_err(|_| voter)?;
+    Ok(response.last_log_id.as_ref().map(from_log_id).unwrap_or_default())
+}

@@ -1,0 +1,82 @@
+//! Verifies the blocks that a transfer would not fetch, because they are staged already or the replica has them.
+
+use std::collections::HashSet;
+use std::io;
+use std::path::Path;
+use std::time::Duration;
+
+use headwater_storage::arrivals::FileEntry;
+use headwater_storage::blocks::check_received;
+use headwater_storage::disk::Disk;
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+use super::{Staging, unless};
+
+/// A transfer that follows another this closely continues one catch-up. If each of them read the whole stream, a busy
+/// leader's log would have moved on every time.
+const FOLLOW_UP: Duration = Duration::from_secs(10);
+
+pub(crate) struct Reuse {
+    check: fn(&dyn Disk, &Path) -> io::Result<()>,
+    /// Verifying can take longer than the sender waits. Its next attempt then continues from here.
+    verified: HashSet<FileEntry>,
+    /// When the last transfer was installed, unless another has begun since.
+    installed: Option<Instant>,
+}
+
+impl Default for Reuse {
+    fn default() -> Self {
+        Self::checking(check_received)
+    }
+}
+
+impl Reuse {
+    pub(super) fn checking(check: fn(&dyn Disk, &Path) -> io::Result<()>) -> Self {
+        Self { check, verified: HashSet::new(), installed: None }
+    }
+
+    /// Returns the intact ones of the staged files `kept`, and removes the others.
+    pub(super) async fn verify(
+        &mut self,
+        staging: &Staging,
+        mut kept: Vec<FileEntry>,
+        superseded: &CancellationToken,
+    ) -> io::Result<Vec<FileEntry>> {
+        if self.installed.take().is_some_and(|at| at.elapsed() > FOLLOW_UP) {
+            self.expire();
+        }
+        let due: Vec<FileEntry> = kept.iter().filter(|file| !self.verified.contains(file)).cloned().collect();
+        if due.is_empty() {
+            return Ok(kept);
+        }
+        let (check, stop) = (self.check, superseded.clone());
+        let checking = staging.run(move |staging| {
+            let mut intact = Vec::new();
+            for file in due.into_iter().take_while(|_| !stop.is_cancelled()) {
+                match check(&*staging.disk, &staging.dir.join(&file.name)) {
+                    Ok(()) => intact.push(file),
+                    Err(error) => {
+                        tracing::warn!(file = file.name, %error, "a block cannot be reused, and is fetched again");
+                        kept.retain(|other| *other != file);
+                        staging.discard(&file, &kept)?;
+                    }
+                }
+            }
+            Ok((kept, intact))
+        });
+        let (kept, intact) = checking.await?;
+        self.verified.extend(intact);
+        unless(superseded, async { Ok(kept) }).await
+    }
+
+    /// These files were reused or received, and so verified, and are now the replica's own.
+    pub(crate) fn installed(&mut self, files: &[FileEntry]) {
+        (self.verified, self.installed) = (files.iter().cloned().collect(), Some(Instant::now()));
+    }
+
+    /// The sender has waited, so a transfer that breaks from here on is followed by a new verification.
+    pub(super) fn expire(&mut self) {
+        self.verified = HashSet::new();
+    }
+}

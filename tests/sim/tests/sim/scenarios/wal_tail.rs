@@ -1,0 +1,122 @@
+//! The last record of a WAL is corrupt or torn.
+
+use anyhow::{Context as _, ensure};
+use headwater_storage::disk::{Disk as _, read_file};
+use headwater_storage::wal::{LastStop, Wal};
+
+use super::*;
+use crate::disk::store_path;
+use crate::stream::ALWAYS;
+
+#[derive(Clone, Copy, Debug)]
+enum Harm {
+    /// Flips a bit at this offset in the record.
+    Flip(u64),
+    /// Overwrites the record's group.
+    Garble,
+    /// Zeroes the record from the middle of its payload on.
+    Tear,
+}
+
+/// Harms the newest entry in a WAL, and makes it the last record.
+fn harm_last_entry(world: &World, host: usize, harm: Harm) -> Result<()> {
+    let disk = world.host(host).disk.clone();
+    let scan = Wal::scan(&disk, &store_path("wal"), LastStop::PowerLost)?;
+    let newest = scan.segments.iter().rfind(|segment| segment.records > 0).context("the WAL is empty")?;
+    let path = store_path(&format!("wal/{:010}.wal", newest.segment.get()));
+    let (bytes, file) = (read_file(&disk, &path)?, disk.open(&path)?);
+    let len_at = |at: u64| u64::from(u32::from_le_bytes(std::array::from_fn(|n| bytes[at as usize + n])));
+    let records = std::iter::successors(Some(4096), |at| Some(at + len_at(*at).next_multiple_of(8)));
+    let entries = records.take(newest.records as usize).filter(|at| bytes[*at as usize + 16] == 1);
+    let at = entries.last().context("the segment has no entry")?;
+    let end = at + if matches!(harm, Harm::Tear) { 100 } else { len_at(at) };
+    file.write_at(end, &vec![0; (newest.end + 48 - end) as usize])?;
+    match harm {
+        Harm::Flip(offset) => disk.flip_bit(&path, at + offset, 4),
+        Harm::Garble => file.write_at(at + 24, b"garbled!")?,
+        Harm::Tear => {}
+    }
+    Ok(file.sync_data()?)
+}
+
+/// A stream with a short log, and its leader and followers.
+async fn quiet(world: &Arc<World>) -> Result<(Arc<Stream>, [usize; 3])> {
+    let stream = Stream::create(world, config(ALWAYS), 0..3);
+    world.until_healthy(RECOVERED_MS).await?;
+    stream.publish_now("a.0", 0).await?;
+    world.run_for(1000).await?;
+    let leader = stream.leader()?;
+    Ok((stream, [0, 1, 2].map(|offset| (leader + offset) % 3)))
+}
+
+async fn healthy_without_loss(stream: &Stream) -> Result<()> {
+    stream.world.until_healthy(RECOVERED_MS).await?;
+    ensure!(stream.replicas().all(|(_, replica)| replica.report().losses.is_empty()), "a loss is reported");
+    Ok(())
+}
+
+/// One of the two replicas that acknowledged a message loses it, and meets the third first, also after another restart.
+#[test]
+fn a_replica_that_cut_a_corrupt_record_elects_no_leader_without_it() {
+    let harms = [Harm::Flip(1), Harm::Flip(9), Harm::Flip(140), Harm::Garble];
+    each(3, pairs(harms, [(Crash::Kill, false), (Crash::Power, true)]), async |world, (harm, (how, hits_leader))| {
+        let (stream, [leader, follower, behind]) = quiet(world).await?;
+        let (hit, intact) = if hits_leader { (leader, follower) } else { (follower, leader) };
+        world.crash(behind, Crash::Kill);
+        stream.publish_now("a.1", 100).await?;
+        world.crash_all(how);
+        harm_last_entry(world, hit, harm)?;
+        world.start(behind)?;
+        for _ in 0..2 {
+            crash_and_restart(world, hit, how).await?;
+            world.run_for(4000).await?;
+            ensure!(stream.leader().is_err(), "a leader was elected without the message");
+        }
+        world.start(intact)?;
+        healthy_without_loss(&stream).await?;
+        // It has made up for the loss, so it counts again.
+        world.run_for(1000).await?;
+        world.crash(intact, Crash::Kill);
+        crash_and_restart(world, hit, Crash::Kill).await?;
+        world.until(RECOVERED_MS, "two of three elect a leader", || stream.leader().is_ok()).await?;
+        world.start(intact)
+    });
+}
+
+/// The other replica that runs has the record, whether it has led throughout or must be elected.
+#[test]
+fn a_replica_that_cut_a_corrupt_record_follows_a_leader_that_has_it() {
+    each(3, [false, true], async |world, is_leader_killed| {
+        let (stream, [leader, hit, down]) = quiet(world).await?;
+        world.crash(down, Crash::Kill);
+        stream.publish_now("a.1", 100).await?;
+        world.crash(hit, Crash::Kill);
+        harm_last_entry(world, hit, Harm::Flip(140))?;
+        if is_leader_killed {
+            world.crash(leader, Crash::Kill);
+        }
+        [leader, hit].into_iter().try_for_each(|host| world.start(host))?;
+        world.run_for(4000).await?;
+        stream.publish_now("a.2", 0).await?;
+        world.start(down)?;
+        healthy_without_loss(&stream).await
+    });
+}
+
+/// Only the leader had the record. If it is torn, any two replicas continue; if it is corrupt, all three do.
+#[test]
+fn a_record_that_nobody_acknowledged_is_given_up() {
+    each(3, [Harm::Tear, Harm::Flip(140), Harm::Garble], async |world, harm| {
+        let (stream, [hit, second, third]) = quiet(world).await?;
+        [second, third].into_iter().for_each(|host| world.crash(host, Crash::Kill));
+        let unanswered = tokio::time::timeout(std::time::Duration::from_millis(300), stream.publish_now("a.1", 100));
+        ensure!(unanswered.await.is_err());
+        world.crash(hit, Crash::Kill);
+        harm_last_entry(world, hit, harm)?;
+        [hit, second].into_iter().try_for_each(|host| world.start(host))?;
+        world.run_for(6000).await?;
+        ensure!(stream.leader().is_ok() == matches!(harm, Harm::Tear));
+        world.start(third)?;
+        healthy_without_loss(&stream).await
+    });
+}
