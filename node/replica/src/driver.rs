@@ -41,6 +41,7 @@ use crate::machine::{Effects, Machine};
 use crate::no_sync_mutex::NoSyncMutex;
 use crate::ports::{Clients, Env};
 use crate::recorder::Recorder;
+use crate::set::Verification;
 use crate::ticks::Ticks;
 use crate::{AckWriter, ReplicaSpec};
 
@@ -61,6 +62,7 @@ pub(crate) struct Driver {
     pub(crate) acks: AckWriter,
     pub(crate) recovery: Arc<Recovery>,
     pub(crate) consumers: Arc<ConsumerTask>,
+    pub(crate) verification: Mutex<Verification>,
     machine: NoSyncMutex<(Machine, Effects)>,
     clients: Arc<dyn Clients>,
     side_files: SideFiles,
@@ -93,6 +95,7 @@ impl Driver {
             acks: AckWriter::new(Arc::clone(&clients), Arc::clone(&env.peers), &spec.name),
             recovery,
             consumers: Arc::default(),
+            verification: Mutex::default(),
             machine: NoSyncMutex::new((machine, Effects::default())),
             clients,
             side_files: SideFiles::new(file),

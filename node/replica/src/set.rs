@@ -4,6 +4,7 @@ mod open;
 mod peers;
 mod rejoin;
 mod resize;
+mod shrink;
 mod slots;
 mod supervisor;
 
@@ -18,6 +19,7 @@ use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 pub use self::peers::ServeError;
+pub(crate) use self::shrink::Verification;
 use self::slots::Slots;
 use self::supervisor::Supervisor;
 use crate::files::claim::{self, RemoveError};
@@ -36,13 +38,15 @@ pub struct Replicas {
     env: Arc<Env>,
     slots: Arc<Mutex<Slots>>,
     opening: Arc<Semaphore>,
+    verifying: Arc<Semaphore>,
     ticks: Arc<Ticks>,
 }
 
 impl Replicas {
     pub fn new(env: Env) -> Self {
         let opening = Arc::new(Semaphore::new(OPENING_MAX));
-        Self { env: Arc::new(env), slots: Arc::default(), opening, ticks: Arc::default() }
+        let verifying = Arc::new(Semaphore::new(shrink::VERIFYING_MAX));
+        Self { env: Arc::new(env), slots: Arc::default(), opening, verifying, ticks: Arc::default() }
     }
 
     /// Opens, reconfigures or retires this node's replica of a stream. Call it for every new or changed record.

@@ -18,7 +18,7 @@ use crate::recorder::Start;
 const IDLE_NS: u64 = 3_000_000_000;
 
 impl Driver {
-    pub(super) fn resume_ticks(&self) {
+    pub(crate) fn resume_ticks(&self) {
         if self.is_idle.load(Relaxed) && self.is_idle.swap(false, Relaxed) {
             self.ticks.request(self.spec.stream);
         }
@@ -55,7 +55,9 @@ impl Driver {
             let facts = FlushFacts { now: Instant::now(), is_stopping: &|| env.stopping.is_cancelled() };
             machine.tick_erasure(|| env.wal.watermarks(self.spec.group).accepted, env.host.free_bytes(), fx);
             machine.tick_flush(facts, env.host.free_bytes(), fx);
-            if is_asleep && drained.is_none() && machine.is_idle_until(now.plus_ns(IDLE_NS)) {
+            // The members of an idle replica are rarely checked.
+            let is_awaited = drained.is_some() || self.verification.lock().is_valid();
+            if is_asleep && !is_awaited && machine.is_idle_until(now.plus_ns(IDLE_NS)) {
                 self.is_idle.store(true, Relaxed);
             } else {
                 self.ticks.request(self.spec.stream);

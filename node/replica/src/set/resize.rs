@@ -12,6 +12,7 @@ use headwater_core::ids::{RaftNodeId, StreamId};
 use headwater_raft::{GroupState, RaftGroup};
 use headwater_storage::replica_file::ReplicaFile;
 
+use super::shrink;
 use crate::machine::{Log, Machine};
 use crate::membership::{self, Change};
 use crate::ports::Env;
@@ -43,7 +44,14 @@ impl Replicas {
         let state = group.state();
         let may_be_sole_voter =
             || state.members.voters().len() == 1 || replica.0.turn_and_flush(Machine::may_be_sole_voter);
+        let is_fewer = |voters: &BTreeSet<_>| state.members.configs.first().is_some_and(|now| voters.len() < now.len());
+        if !is_fewer(&wanted) {
+            replica.0.verification.lock().expire();
+        } else if shrink::revert_if_corrupt(env, replica, &state).await {
+            return;
+        }
         match membership::next_change(&state, &wanted, &BTreeSet::new()) {
+            Some(Change::SetVoters(voters)) if is_fewer(&voters) && !self.is_verified(replica) => {}
             Some(Change::SetVoters(voters)) if voters.len() == 1 && !may_be_sole_voter() => {}
             Some(Change::HandOver) => {
                 let staying = wanted.iter().map(|member| env.peers.node_of(*member)).collect();
@@ -51,7 +59,10 @@ impl Replicas {
                     tracing::warn!(stream = spec.name, %error, "the leader must leave, but no remaining voter took over");
                 }
             }
-            Some(change) => membership::carry_out(&group, change, &spec.name).await,
+            Some(change) => {
+                replica.0.verification.lock().expire();
+                membership::carry_out(&group, change, &spec.name).await;
+            }
             None => {}
         }
         let state = group.state();
@@ -85,6 +96,12 @@ async fn propose_placement(env: &Env, replica: &Replica, entry: &StreamEntry) ->
         env.catalog.next_replicas(entry).inspect_err(|error| tracing::debug!(stream, %error, "no new placement"));
     let Ok(Some(replicas)) = next else { return false };
     if entry.replicas.len() == entry.wanted_replicas() && moving_streams(env) >= MOVES_MAX {
+        return false;
+    }
+    if replicas.len() < entry.replicas.len()
+        && shrink::corruption(replica, entry, &replicas).await.iter().any(|is_corrupt| *is_corrupt != Some(false))
+    {
+        tracing::debug!(stream, "the stream keeps its replicas until those that would stay are healthy");
         return false;
     }
     let on = replicas.iter().map(|replica| replica.node.as_str()).collect::<Vec<_>>().join(", ");

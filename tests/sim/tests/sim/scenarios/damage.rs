@@ -1,10 +1,12 @@
 //! Damage to the files of one replica.
 
 use anyhow::{Context as _, ensure};
+use headwater_storage::blocks::check_received;
 use headwater_storage::disk::Disk as _;
 
 use super::*;
 use crate::disk::store_path;
+use crate::faults::partition;
 use crate::stream::ALWAYS;
 
 #[derive(Clone, Copy, Debug)]
@@ -13,6 +15,89 @@ enum Damage {
     Truncate,
     Remove,
     RemoveDirectory,
+}
+
+/// An idle stream of several blocks.
+async fn filled(world: &Arc<World>, replicas: usize) -> Result<Arc<Stream>> {
+    let stream = Stream::create(world, config(ALWAYS), 0..replicas);
+    world.until_healthy(RECOVERED_MS).await?;
+    fill(&stream, 20).await?;
+    Ok(stream)
+}
+
+async fn fill(stream: &Arc<Stream>, messages: usize) -> Result<()> {
+    for _ in 0..messages {
+        stream.publish_now("a.0", 2000).await?;
+    }
+    stream.world.run_for(1000).await?;
+    for (_, replica) in stream.replicas() {
+        replica.persist_all().await;
+    }
+    stream.world.run_for(1000).await
+}
+
+fn corrupt_first_block(stream: &Stream, host: usize) {
+    let block = store_path(&format!("streams/{}/blocks/0000000001.blk", stream.id));
+    stream.world.host(host).disk.flip_bit(&block, 4096 + 500, 0);
+}
+
+fn check_first_blocks(stream: &Stream) -> Result<()> {
+    let block = store_path(&format!("streams/{}/blocks/0000000001.blk", stream.id));
+    for (host, _) in stream.replicas() {
+        check_received(&stream.world.host(host).disk, &block).with_context(|| format!("on n{host}"))?;
+    }
+    Ok(())
+}
+
+/// Nobody has read the corrupt block, which is on the replica that would stay.
+#[test]
+fn a_stream_does_not_shrink_to_a_corrupt_replica() {
+    each(5, [(3, 1), (3, 2), (2, 1), (5, 3)], async |world, (from, to)| {
+        let stream = filled(world, from).await?;
+        corrupt_first_block(&stream, stream.leader()?);
+        stream.resize(to);
+        world.until_healthy(2 * REJOINED_MS).await?;
+        check_first_blocks(&stream)
+    });
+}
+
+#[test]
+fn a_stream_without_an_intact_replica_keeps_them_all() {
+    each(2, [()], async |world, ()| {
+        let stream = filled(world, 2).await?;
+        (0..2).for_each(|host| corrupt_first_block(&stream, host));
+        stream.resize(1);
+        world.run_for(30_000).await?;
+        ensure!(stream.replicas().count() == 2 && stream.entry().leaving.is_empty());
+        // Undoes the corruption.
+        (0..2).for_each(|host| corrupt_first_block(&stream, host));
+        world.crash_all(Crash::Kill);
+        world.start_all()
+    });
+}
+
+#[test]
+fn a_snapshot_does_not_reuse_a_corrupt_block() {
+    each(3, [()], async |world, ()| {
+        let stream = filled(world, 3).await?;
+        let away = (stream.leader()? + 1) % 3;
+        // Only a block with an index is reused.
+        let index = store_path(&format!("streams/{}/blocks/0000000001.idx", stream.id));
+        while world.host(away).disk.open_read(&index).is_err() {
+            fill(&stream, 1).await?;
+        }
+        partition(world, &[away], false);
+        corrupt_first_block(&stream, away);
+        let leader = stream.replica(stream.leader()?).context("no leader")?;
+        let missed = leader.watermarks().accepted.next();
+        while leader.watermarks().purged <= missed {
+            fill(&stream, 20).await?;
+        }
+        world.heal();
+        world.until(REJOINED_MS, "it has caught up", || stream.is_idle()).await?;
+        ensure!(world.journal.count_of("snapshot") > 0 && world.journal.count_of("rejoined") == 0);
+        check_first_blocks(&stream)
+    });
 }
 
 /// B09, B32: the replica serves nothing wrong, and ends with every message. An index is derived, so it needs no rejoin.

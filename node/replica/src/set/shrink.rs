@@ -1,0 +1,125 @@
+//! Keeps a stream from giving up intact replicas for a corrupt one.
+//!
+//! Corruption in an old block shows only when the block is read. So the leader, which always stays, reads all of its
+//! own before its group shrinks.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use headwater_core::catalog::{self, CatalogCommand, StreamEntry};
+use headwater_core::rejoin::Standing;
+use headwater_raft::GroupState;
+use headwater_storage::FileError;
+use headwater_storage::blocks::scrub_block;
+use headwater_storage::checkpoint::Checkpoint;
+use tokio::time::Instant;
+
+use crate::machine::Machine;
+use crate::ports::Env;
+use crate::{Replica, Replicas};
+
+/// Replicas of a node that are verified at a time.
+pub(super) const VERIFYING_MAX: usize = 2;
+const PERSIST_POLL: Duration = Duration::from_millis(20);
+/// How long a verification counts while something else holds up the change.
+const VALID_FOR: Duration = Duration::from_secs(60);
+
+/// How far a replica's blocks have been verified for the change that is under way.
+#[derive(Clone, Copy, Default)]
+pub(crate) enum Verification {
+    #[default]
+    Due,
+    Running,
+    Passed(Instant),
+}
+
+impl Verification {
+    pub(crate) fn is_valid(self) -> bool {
+        matches!(self, Self::Passed(at) if at.elapsed() < VALID_FOR)
+    }
+
+    /// The next change needs a verification of its own.
+    pub(super) fn expire(&mut self) {
+        if matches!(self, Self::Passed(_)) {
+            *self = Self::Due;
+        }
+    }
+}
+
+impl Replicas {
+    /// Whether all of the replica's blocks were just found intact. Otherwise starts to verify them in the background.
+    pub(super) fn is_verified(&self, replica: &Replica) -> bool {
+        let mut verification = replica.0.verification.lock();
+        if verification.is_valid() || matches!(*verification, Verification::Running) {
+            return verification.is_valid();
+        }
+        *verification = Verification::Running;
+        drop(verification);
+        let (permits, verified) = (Arc::clone(&self.verifying), replica.clone());
+        replica.0.spawn(async move {
+            // The checkpoint lists the blocks. Later ones are new.
+            let applied = verified.0.read(Machine::applied);
+            while !verified.is_stopped() && !verified.0.turn_and_flush(|machine| machine.persist_through(applied)) {
+                tokio::time::sleep(PERSIST_POLL).await;
+            }
+            let _permit = permits.acquire().await;
+            let passed = verify(&verified).await.unwrap_or_else(|error| {
+                tracing::warn!(stream = verified.spec().name, %error, "the stream keeps its replicas for now");
+                verified.report_corruption(&error);
+                false
+            });
+            *verified.0.verification.lock() =
+                if passed { Verification::Passed(Instant::now()) } else { Verification::Due };
+            verified.0.resume_ticks();
+        });
+        false
+    }
+}
+
+/// False if the replica stops first.
+async fn verify(replica: &Replica) -> Result<bool, FileError> {
+    let (env, stream, dir) = (&replica.0.env, replica.spec().stream, replica.dir().to_owned());
+    let checkpoint = env.blocking(move |env| Checkpoint::load(&*env.disk, &dir)).await?;
+    let blocks = checkpoint.map(|checkpoint| checkpoint.blocks).unwrap_or_default();
+    tracing::info!(stream = replica.spec().name, blocks = blocks.len(), "verifying the replica before others leave");
+    let has_ended = || replica.is_stopped() || env.stopping.is_cancelled();
+    for extent in blocks {
+        if has_ended() {
+            break;
+        }
+        let dir = replica.dir().to_owned();
+        env.blocking(move |env| scrub_block(&*env.disk, &dir, stream, extent, &mut |_| true)).await?;
+    }
+    Ok(!has_ended())
+}
+
+/// For each replica that is `staying`, whether it is known to be corrupt. `None` if it does not answer, which includes
+/// one that has just stopped to be repaired. `leader` is this node's replica.
+pub(super) async fn corruption(
+    leader: &Replica,
+    entry: &StreamEntry,
+    staying: &[catalog::Replica],
+) -> Vec<Option<bool>> {
+    let own = leader.spec().raft_id;
+    let entry = StreamEntry { replicas: staying.to_vec(), leaving: Vec::new(), ..entry.clone() };
+    let others = leader.0.env.ask_standings(&entry, own).await.into_values();
+    let is_corrupt = |standing| matches!(standing, Standing::Damaged | Standing::Sound { repairing: true, .. });
+    let own = staying.iter().any(|replica| replica.raft_id == own).then(|| Some(leader.corruption().is_some()));
+    others.map(|standing| standing.map(is_corrupt)).chain(own).collect()
+}
+
+/// Takes back the leaving voters if a replica that stays is corrupt, which cannot be repaired while members change.
+/// True if the group must not shrink.
+pub(super) async fn revert_if_corrupt(env: &Env, leader: &Replica, state: &GroupState) -> bool {
+    let Some(entry) = env.entry(leader.spec().stream) else { return true };
+    let voters = state.members.voters();
+    let back: Vec<_> = entry.leaving.iter().filter(|replica| voters.contains(&replica.raft_id)).cloned().collect();
+    if back.is_empty() || !corruption(leader, &entry, &entry.replicas).await.contains(&Some(true)) {
+        return false;
+    }
+    tracing::warn!(stream = entry.key.name, "a replica that was to stay is corrupt, so the others stay too");
+    let replicas = [entry.replicas, back].concat();
+    let _retried =
+        env.catalog.propose(CatalogCommand::ResizeStream { id: entry.id, from: entry.group, replicas }).await;
+    true
+}
