@@ -8,7 +8,7 @@ import signal
 import subprocess
 import time
 import urllib.request
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -31,7 +31,7 @@ def replicas() -> list[Any]:
 def has_settled() -> bool:
     """Whether all replicas have recovered, and those of each group have applied the same entries."""
     found = replicas()
-    positions = {(replica["stream"], replica["watermarks"]["applied"]) for replica in found}
+    positions = {(replica["group"], replica["watermarks"]["applied"]) for replica in found}
     return all(replica["phase"] == "Recovered" for replica in found) and len(positions) == len(dict(positions))
 
 
@@ -45,7 +45,7 @@ async def until(what: str, condition: Callable[[], bool]) -> None:
     raise TimeoutError(f"waited {TIMEOUT} s until {what}")
 
 
-def start(binary: str, root: Path, name: str, level: int | None) -> subprocess.Popen[bytes]:
+def start(binary: str, root: Path, name: str, level: int | None, more: Sequence[str]) -> subprocess.Popen[bytes]:
     flags = {
         "name": name,
         "store-dir": name,
@@ -56,6 +56,7 @@ def start(binary: str, root: Path, name: str, level: int | None) -> subprocess.P
         "format-level": level,
     }
     arguments = [f"--{flag}={value}" for flag, value in flags.items() if value]
+    arguments += [flag.format(name=name) for flag in more]
     # openraft logs an error for any call that a clean shutdown interrupts. Its panics still reach the log.
     env = os.environ | {"HEADWATER_LOG": "info,openraft=off"}
     with (root / f"{name}.log").open("a") as log:
@@ -63,9 +64,14 @@ def start(binary: str, root: Path, name: str, level: int | None) -> subprocess.P
 
 
 @contextlib.asynccontextmanager
-async def running(binary: str, root: Path, level: int | None, stop: signal.Signals) -> AsyncIterator[None]:
-    """Runs the cluster at a format level, or at the newest if none is given, and ends it with `stop`."""
-    processes = [start(binary, root, name, level) for name in HOSTS]
+async def running(
+    binary: str, root: Path, level: int | None, stop: signal.Signals, flags: Sequence[str] = ()
+) -> AsyncIterator[None]:
+    """Runs the cluster at a format level, or at the newest if none is given, and ends it with `stop`.
+
+    In `flags`, `{name}` stands for the node's name.
+    """
+    processes = [start(binary, root, name, level, flags) for name in HOSTS]
 
     def is_at_level() -> bool:
         reports = ask_all("/v1/nodes")

@@ -1,4 +1,4 @@
-"""Opens every fixture in stores/ with HEADWATER_BIN, and audits it against the ledger in the archive."""
+"""Opens every fixture in stores/ and features/ with HEADWATER_BIN, and audits it against the ledger in the archive."""
 
 import asyncio
 import json
@@ -11,6 +11,7 @@ import tempfile
 import traceback
 from pathlib import Path
 
+import features
 import nats
 import nodes
 from nats.js.errors import NotFoundError
@@ -93,25 +94,60 @@ async def opens_whole(root):
             async with await nats.connect(nodes.URLS[0]) as client:
                 for name, ledger in ledgers.items():
                     await continue_work(client, name, ledger)
+
+
+async def keeps_its_features(root):
+    """At the store's own format level, then at the newest. Each start finds what the one before it left."""
+    fixture = json.loads((root / "ledger.json").read_text())
+    ledger = fixture["streams"]
+    for number, level in enumerate((fixture["format_level"], None), start=features.ROUNDS):
+        async with features.running(os.environ["HEADWATER_BIN"], root, level, signal.SIGKILL) as accounts:
+            await features.audit(accounts, ledger)
+            expect("assigned topology", features.zone_of_n1(), features.ZONE)
+            await features.timers_have_fired(accounts)
+            await features.work(accounts, number)
+            ledger = await features.observe(accounts)
+
+
+async def restores_whole(root):
+    """Both kinds of backup, into a new cluster."""
+    binary, ledger = os.environ["HEADWATER_BIN"], json.loads((root / "ledger.json").read_text())["streams"]
+    for name in nodes.HOSTS:
+        shutil.rmtree(root / name)
+    async with features.running(binary, root, None, signal.SIGKILL) as accounts:
+        features.backup(binary, root, "verify")
+        features.backup(binary, root, "restore", features.ADMIN)
+        await features.audit(accounts, ledger, is_restored=True)
+        await features.timers_have_fired(accounts)
+        await accounts["$G"].api(f"STREAM.DELETE.{features.SNAPSHOT}")
+        features.nats_cli(root, "stream", "restore", "snapshot")
+        await features.audit(accounts, ledger, is_restored=True)
+        await features.work(accounts, features.ROUNDS)
+
+
+def logged_no_error(root):
     # A replica that could not read its files would be repaired from its peers and pass the audit.
     lines = [line for log in root.glob("*.log") for line in log.read_text().splitlines()]
     expect("errors in the logs", [line for line in lines if "ERROR" in line or "panicked" in line], [])
 
 
 def main():
-    fixtures, failed = sorted(Path(__file__).with_name("stores").glob("*.tar.xz")), 0
-    for fixture in fixtures:
+    kinds = (("stores", opens_whole), ("features", keeps_its_features), ("features", restores_whole))
+    found = [(sorted(Path(__file__).with_name(kind).glob("*.tar.xz")), test) for kind, test in kinds]
+    tests, failed = [(fixture, test) for fixtures, test in found for fixture in fixtures], 0
+    for fixture, test in tests:
         root = Path(tempfile.mkdtemp(prefix="headwater-stores-"))
         try:
             subprocess.run(["tar", "-xf", fixture, "-C", root], check=True)
-            asyncio.run(opens_whole(root))
+            asyncio.run(test(root))
+            logged_no_error(root)
         except Exception:
             failed += 1
-            print(f"FAILED {fixture.name}; logs and stores are in {root}\n{traceback.format_exc()}")
+            print(f"FAILED {test.__name__} {fixture.name}; logs and stores are in {root}\n{traceback.format_exc()}")
         else:
             shutil.rmtree(root)
-    print(f"stores: {len(fixtures) - failed} passed, {failed} failed")
-    return 1 if failed or not fixtures else 0
+    print(f"stores: {len(tests) - failed} passed, {failed} failed")
+    return 1 if failed or not all(fixtures for fixtures, _ in found) else 0
 
 
 if __name__ == "__main__":

@@ -16,6 +16,7 @@ from typing import Any
 
 import nats
 import nodes
+from nats.aio.client import Client
 from nats.js import JetStreamContext
 
 # A fixture must not expire.
@@ -38,8 +39,9 @@ async def create(js: JetStreamContext, name: str) -> dict[str, Any]:
     return {"config": config, "messages": {}, "last_seq": 0, "delivered": 0, "unacknowledged": {}}
 
 
-async def work(js: JetStreamContext, name: str, ledger: dict[str, Any]) -> None:
+async def work(client: Client, name: str, ledger: dict[str, Any]) -> None:
     """Publishes, deletes, purges one subject, and consumes with gaps in the acknowledgements."""
+    js = client.jetstream(timeout=nodes.TIMEOUT)
     messages, first = ledger["messages"], ledger["last_seq"] + 1
     for seq in range(first, first + MESSAGES):
         subject = f"{name}.scratch" if seq % 10 == 0 else f"{name}.orders.{seq % 7}"
@@ -49,7 +51,9 @@ async def work(js: JetStreamContext, name: str, ledger: dict[str, Any]) -> None:
         ledger["last_seq"] = (await js.publish(subject, payload, headers=dict(headers) or None)).seq
         messages[ledger["last_seq"]] = {"subject": subject, "payload": payload.hex(), "headers": headers}
     for seq in (first, first + 32):
-        await js.delete_msg(name, seq)
+        # Erasing writes a checkpoint, which would leave the second half nothing to replay.
+        body = json.dumps({"seq": seq, "no_erase": first > 1}).encode()
+        await client.request(f"$JS.API.STREAM.MSG.DELETE.{name}", body, nodes.TIMEOUT)
         del messages[seq]
     await js.purge_stream(name, subject=f"{name}.scratch")
     ledger["messages"] = {seq: kept for seq, kept in messages.items() if kept["subject"] != f"{name}.scratch"}
@@ -70,9 +74,10 @@ async def write(binary: str, level: int, root: Path) -> None:
             await js.add_stream(name="DELETED", num_replicas=3)
             await js.publish("DELETED", b"gone")
             await js.delete_stream("DELETED")
-            for name in STREAMS:
+            # R3 comes last, so that no periodic checkpoint precedes the kill.
+            for name in sorted(STREAMS, key=lambda name: name == "R3"):
                 ledgers[name] = ledgers.get(name) or await create(js, name)
-                await work(js, name, ledgers[name])
+                await work(client, name, ledgers[name])
             await nodes.until("all replicas are current", nodes.has_settled)
             marks = [replica["watermarks"] for replica in nodes.replicas() if replica["stream"] == "R3"]
     if [0 < mark["persisted"] < mark["applied"] for mark in marks] != [True] * 3:
