@@ -129,10 +129,11 @@ def openshift_assigns_the_ids(charts: Path) -> None:
         assert "runAsNonRoot=true" in text and not re.search("(runAsUser|runAsGroup|fsGroup)=", text), chart
 
 
-def the_values_of_the_first_release_still_render(charts: Path) -> None:
-    """with only the defaults of 0.1.0, as under `helm upgrade --reuse-values`, the charts render the same objects"""
-    released = yaml.safe_load(Path(__file__).with_name("values-0.1.0.yaml").read_text())
-    for chart, values in released.items():
+def the_values_of_each_release_still_render(charts: Path) -> None:
+    """with only a release's defaults, as under `helm upgrade --reuse-values`, the charts render the same objects"""
+    releases = [yaml.safe_load(path.read_text()) for path in sorted(Path(__file__).parent.glob("values-*.yaml"))]
+    assert releases
+    for chart, values in (each for released in releases for each in released.items()):
         with tempfile.TemporaryDirectory() as directory:
             copy = Path(shutil.copytree(charts / chart, Path(directory, chart)))
             (copy / "values.yaml").write_text(json.dumps(values))
@@ -145,5 +146,5 @@ CASES = [
     a_flux_version_gives_valid_labels,
     an_umbrella_chart_can_switch_each_chart_off,
     openshift_assigns_the_ids,
-    the_values_of_the_first_release_still_render,
+    the_values_of_each_release_still_render,
 ]

@@ -1,20 +1,22 @@
 """The checked-in surface, which may only grow."""
 
+from collections.abc import Collection
 from pathlib import Path
 
 DIRECTORY = Path(__file__).resolve().parent / "snapshot"
 
 
-def recorded() -> set[str]:
-    return {line for path in DIRECTORY.glob("*.txt") for line in path.read_text().splitlines()}
+def recorded(without: Collection[str] = ()) -> set[str]:
+    paths = [path for path in DIRECTORY.glob("*.txt") if path.stem not in without]
+    return {line for path in paths for line in path.read_text().splitlines()}
 
 
 def record(name: str, lines: set[str]) -> None:
-    """Adds the lines that no snapshot file has yet."""
-    if added := lines - recorded():
-        path = DIRECTORY / f"{name}.txt"
-        kept = path.read_text().splitlines() if path.exists() else []
-        path.write_text("".join(f"{line}\n" for line in sorted(added.union(kept))))
+    """Adds lines to a snapshot file, and leaves out those that another release has."""
+    path = DIRECTORY / f"{name}.txt"
+    kept = path.read_text().splitlines() if path.exists() else []
+    released = recorded(without={name, "unreleased"})
+    path.write_text("".join(f"{line}\n" for line in sorted(lines.union(kept) - released)))
 
 
 def requirement(line: str) -> tuple[str, set[str]]:

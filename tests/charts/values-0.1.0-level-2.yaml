@@ -1,4 +1,4 @@
-# The default values of release 0.1.0, by chart.
+# The default values of release 0.1.0 (level 2), by chart.
 headwater-operator:
   fullnameOverride: ""
   crds:
