@@ -34,16 +34,19 @@ test: ## every tier: Rust, cluster, SDK, conformance, Kubernetes (docs/testing.m
 check: ## the quick one: Rust only
 	@tests/run rust
 
-upgrade: ## roll a loaded cluster from release 0.1.0 (built once, cached) to this tree's release build, then `helm upgrade` and `helm rollback` on real Kubernetes nodes (needs root)
+# The commits of 0.1.0 (level 2) and 0.1.0 (level 3).
+FROM ?= 641c74f 85af755
+upgrade: ## roll a loaded cluster from each release (built once, cached; FROM=commit for one) to this tree's release build, then `helm upgrade` and `helm rollback` on real Kubernetes nodes (needs root)
 	@$(CARGO) build --release --locked -q -p headwater
-	@released=$$(tests/release/build); \
-	  HEADWATER_FORMER_BIN=$$released HEADWATER_BIN=$(TARGET_DIR)/release/headwater \
-	  $(CARGO) test --workspace --locked -q --test cluster -- --nocapture --test-threads=1 upgrade::
-	@tests/tools/install all
-	@HEADWATER_FORMER_BIN=$$(tests/release/build) HEADWATER_BIN=$(TARGET_DIR)/release/headwater tests/console/run without_a_console
-	@HEADWATER_FORMER_BIN=$$(tests/release/build) HEADWATER_BIN=$(TARGET_DIR)/release/headwater tests/startup/run release_0_1_0
 	@$(CARGO) build --workspace --bins --test cluster --locked -q
-	@tests/e2e/upgrade
+	@tests/tools/install all
+	@set -e; export HEADWATER_BIN=$(TARGET_DIR)/release/headwater HEADWATER_FORMER_BIN; for release in $(FROM); do \
+	  echo "upgrading processes from $$release"; \
+	  HEADWATER_FORMER_BIN=$$(tests/release/build $$release); \
+	  $(CARGO) test --workspace --locked -q --test cluster -- --nocapture --test-threads=1 upgrade::; \
+	  if [ $$release = 641c74f ]; then tests/console/run without_a_console; tests/startup/run release_0_1_0; fi; \
+	done
+	@tests/e2e/upgrade $(addprefix --from=,$(FROM))
 
 # Only a KUBECONFIG that is named here: one of the environment may well be somebody's production.
 e2e: ## both charts on three real Kubernetes nodes, under load and audited; needs root, or KUBECONFIG=file

@@ -1,4 +1,4 @@
-"""Follows docs/runbooks/roll-back.md from this tree's build to release 0.1.0."""
+"""Follows docs/runbooks/roll-back.md from this tree's build to a release."""
 
 import subprocess
 from typing import Any
@@ -55,12 +55,25 @@ def _publish(*login: str) -> subprocess.CompletedProcess[str]:
         return subprocess.run(command, capture_output=True, text=True, check=False)
 
 
-def use_new_features(world: Any) -> None:
-    """with the format level pinned, the upgraded clusters turn on TLS, the token for reads and users"""
+def upgrade_pinned(world: Any) -> None:
+    """an upgrade leaves a pinned format level as it is"""
     operator = ["headwater-operator", ROOT / "charts/headwater-operator", "-n", OPERATOR_SPACE]
     helm("upgrade", *operator, "--reset-then-reuse-values", "--set=image.tag=next", "--wait")
     _set(SPACE, "rollout.canaryDuration=2s")
     _wait_for_image(world, SPACE, NEXT_IMAGE)
+    cluster = world.cluster()
+    expect(cluster["status"]["formatLevel"] == cluster["spec"]["config"]["formatLevel"], cluster["status"])
+
+
+def roll_back_unprepared(world: Any) -> None:
+    """helm rollback returns to 0.1.0 (level 3) without further steps"""
+    helm("rollback", "headwater-operator", "--namespace", OPERATOR_SPACE)
+    _wait_for_image(world, SPACE, world.first_image)
+
+
+def use_new_features(world: Any) -> None:
+    """with the format level pinned, the upgraded clusters turn on TLS, the token for reads and users"""
+    upgrade_pinned(world)
     _secure("true")
     expect(world.cluster()["status"]["security"]["peerTLS"] == "Required", world.cluster()["status"])
     access = {pod["metadata"]["labels"].get("headwater.dev/admin-access") for pod in world.pods().values()}
@@ -74,7 +87,7 @@ def use_new_features(world: Any) -> None:
 
 
 def roll_back(world: Any) -> None:
-    """after the runbook's steps, helm rollback returns to 0.1.0, and a login is still required"""
+    """after the runbook's steps, helm rollback returns to 0.1.0 (level 2), and a login is still required"""
     _secure("false")
     _set(USERS_SPACE, "security.peerTLS.enabled=false")
     login = stored("app-nats", USERS_SPACE)

@@ -138,6 +138,9 @@ pub struct Member {
     /// Why the answering node refuses to talk to it.
     #[serde(default)]
     pub refused: Option<String>,
+    /// The newest format level that it supports, if it is connected.
+    #[serde(default)]
+    pub format_level: Option<u16>,
 }
 
 /// What a stream waits for that is still on a leaving node.

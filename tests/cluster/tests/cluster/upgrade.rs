@@ -1,16 +1,16 @@
-//! Rolling upgrades from the released binary, `HEADWATER_FORMER_BIN`, to the one under test. `make upgrade` runs these.
+//! Rolling upgrades from a released binary, `HEADWATER_FORMER_BIN`, to the one under test. `make upgrade` runs these.
 
 use std::fs;
 use std::io::Write as _;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::ensure;
+use anyhow::{Context as _, ensure};
 use headwater_audit::{Ledger, Verifier};
 use headwater_cluster_tests::{Build, Cluster, DIRECT_VIEWS, Durable, Load, LoadOptions, Mode, Server};
 
 use crate::run_on;
-use crate::versions::{change_build, roll_from_level_one};
+use crate::versions::{NEWEST, change_build, roll_from_level_one};
 
 const RECOVERED: Duration = Duration::from_secs(30);
 
@@ -19,6 +19,18 @@ fn released() -> PathBuf {
     let (Server::Headwater(tested) | Server::NatsServer(tested)) = Server::find().unwrap();
     assert!(fs::read(&released).unwrap() != fs::read(tested).unwrap(), "both binaries are the same build");
     released.into()
+}
+
+/// Waits until a cluster of the release uses its newest format level, and returns that. Two releases have the same version.
+async fn released_level(cluster: &mut Cluster) -> anyhow::Result<u16> {
+    cluster
+        .until(RECOVERED, "the release is at its newest format level", async |cluster: &mut Cluster| {
+            let supported = cluster.known_nodes(0).await?.iter().filter_map(|node| node.format_level).max();
+            let newest = supported.context("no node reports a level")?;
+            ensure!(cluster.format_level(0).await? == newest);
+            Ok(newest)
+        })
+        .await
 }
 
 /// Waits until every stream has acknowledged more messages.
@@ -45,7 +57,7 @@ fn a_release_at_format_level_one_rolls_forward_and_back() {
 fn a_loaded_release_rolls_to_this_build_without_loss() {
     let (old, new) = (&Build { binary: Some(released()), format_level: None }, &Build::default());
     run_on(async { Cluster::prepare(3) }, async |cluster| {
-        // The two builds read a byte order mark differently, and must still accept each other.
+        // Release 0.1.0 (level 2) reads a byte order mark differently, and must still be accepted.
         let mut secret = tempfile::NamedTempFile::new()?;
         writeln!(secret, "\u{feff}a-secret-of-this-test")?;
         cluster.set_env("HEADWATER_CLUSTER_SECRET_FILE", &secret.path().to_string_lossy());
@@ -61,14 +73,8 @@ fn a_loaded_release_rolls_to_this_build_without_loss() {
             loads.push(Load::start(cluster, &name, &ledger, LoadOptions::on(&name).rate(200.0).size(2048)).await?);
             streams.push((name, ledger));
         }
-        cluster
-            .until(RECOVERED, "the release is at format level 2", async |cluster: &mut Cluster| {
-                ensure!(cluster.format_level(0).await? == 2);
-                Ok(())
-            })
-            .await?;
         // With every node upgraded, only the pin keeps the rollback possible.
-        let pinned = &Build { binary: None, format_level: Some(2) };
+        let pinned = &Build { binary: None, format_level: Some(released_level(cluster).await?) };
         for (node, build) in [(0, new), (1, new), (2, pinned), (0, old), (0, new), (2, new)] {
             change_build(cluster, node, build).await?;
             for (name, _) in streams.iter().filter(|(name, _)| name.ends_with("R3")) {
@@ -77,8 +83,8 @@ fn a_loaded_release_rolls_to_this_build_without_loss() {
             writes_continue(cluster, &streams).await?;
         }
         cluster
-            .until(RECOVERED, "the cluster is at format level 3", async |cluster: &mut Cluster| {
-                ensure!(cluster.format_level(0).await? == 3);
+            .until(RECOVERED, "the cluster is at the newest format level", async |cluster: &mut Cluster| {
+                ensure!(cluster.format_level(0).await? == NEWEST);
                 Ok(())
             })
             .await?;
@@ -95,7 +101,8 @@ fn a_loaded_release_rolls_to_this_build_without_loss() {
     });
 }
 
-/// Each build reads the mount identity that the other left at a crash, and neither trusts it.
+/// Each build reads the mount identity that the other left at a crash. That of release 0.1.0 (level 2) proves nothing, so
+/// neither trusts it.
 #[test]
 fn a_crashed_node_comes_back_as_the_other_build() {
     let (old, new) = (&Build { binary: Some(released()), format_level: None }, &Build::default());
@@ -104,6 +111,7 @@ fn a_crashed_node_comes_back_as_the_other_build() {
         cluster.start_all().await?;
         let durable = Durable { mode: Mode::Interval, async_flush: true, replicas: 3 };
         cluster.create_stream(Cluster::durable_config("CRASH", durable)).await?;
+        let has_mount_identity = released_level(cluster).await? > 2;
         let ledger = Ledger::new();
         let load = Load::start(cluster, "CRASH", &ledger, LoadOptions::on("CRASH").size(8192)).await?;
         for (node, build) in [(0, new), (1, new), (0, old)] {
@@ -114,7 +122,7 @@ fn a_crashed_node_comes_back_as_the_other_build() {
             cluster.set_build(&[node], build);
             cluster.restart(node)?;
             cluster.wait_recovered(node, RECOVERED).await?;
-            ensure!(rejoins(cluster) > before, "n{} trusted its unsynced writes", node + 1);
+            ensure!(has_mount_identity || rejoins(cluster) > before, "n{} trusted its unsynced writes", node + 1);
         }
         load.finish().await?;
         cluster.wait_replicas("CRASH").await?;

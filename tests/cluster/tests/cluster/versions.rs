@@ -13,6 +13,8 @@ use serde_json::{Value, json};
 use crate::answers::call;
 use crate::{RECOVERED, run_on, sleep};
 
+/// The newest format level of the build under test.
+pub(crate) const NEWEST: u16 = 4;
 /// The leader looks once a second, and asks everybody twice.
 const RISEN: Duration = Duration::from_secs(15);
 
@@ -82,7 +84,7 @@ pub(crate) fn roll_from_level_one(old_binary: Option<PathBuf>) {
         cluster
             .until(RISEN, "the level rises", async |cluster: &mut Cluster| {
                 for node in 0..3 {
-                    ensure!(cluster.format_level(node).await? == 3, "not on n{}", node + 1);
+                    ensure!(cluster.format_level(node).await? == NEWEST, "not on n{}", node + 1);
                 }
                 Ok(())
             })
@@ -101,7 +103,7 @@ pub(crate) fn roll_from_level_one(old_binary: Option<PathBuf>) {
         cluster.restart(1)?;
         let said = cluster.ended(1, RECOVERED).await?;
         let last = said.lines().last().context("it says nothing")?;
-        ensure!(last.contains("format level 3") || last.contains("`format_level`"), "{said}");
+        ensure!(last.contains(&format!("format level {NEWEST}")) || last.contains("`format_level`"), "{said}");
         cluster.wipe(1)?;
         cluster.restart(1)?;
         cluster
@@ -164,7 +166,7 @@ fn level_three_features_are_rejected_until_the_cluster_reaches_it() {
         cluster.kill9(0)?;
         cluster.restart(0)?;
         cluster.client(0).await?;
-        ensure!(cluster.format_level(0).await? == 3, "the node accepts clients before it knows its level");
+        ensure!(cluster.format_level(0).await? == NEWEST, "the node accepts clients before it knows its level");
         Ok(())
     });
 }
