@@ -243,7 +243,7 @@ pub struct StreamClusterSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub users: Option<crate::UserSettings>,
 
-    /// TLS between nodes, and protection of the admin port. Nodes of release 0.1.0 support none of it.
+    /// TLS between nodes, and protection of the admin port. Nodes of release 0.1.0 (level 2) support none of it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub security: Option<SecuritySettings>,
 

@@ -105,7 +105,7 @@ spec:
                     type: integer
                   limits:
                     description: |-
-                      Limits on what clients create. Nodes of release 0.1.0 do not start with them. The memory budget comes from
+                      Limits on what clients create. Nodes of release 0.1.0 (level 2) do not start with them. The memory budget comes from
                       `resources.limits.memory`.
                     properties:
                       connections:
@@ -150,7 +150,7 @@ spec:
                   maxRoundTrip:
                     description: |-
                       Longest network round trip between two nodes, from 200ms to 500ms. A higher value makes failover slower. Nodes of
-                      release 0.1.0 do not start with it. Default: 200ms.
+                      release 0.1.0 (level 2) do not start with it. Default: 200ms.
                     maxLength: 32
                     type: string
                     x-kubernetes-validations:
@@ -418,7 +418,7 @@ spec:
                     type: string
                 type: object
               security:
-                description: TLS between nodes, and protection of the admin port. Nodes of release 0.1.0 support none of it.
+                description: TLS between nodes, and protection of the admin port. Nodes of release 0.1.0 (level 2) support none of it.
                 properties:
                   adminTLS:
                     description: 'HTTPS on the admin port, which also serves the metrics. Default: off.'

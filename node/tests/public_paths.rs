@@ -1,4 +1,4 @@
-//! Imports every public item of the libraries in release 0.1.0, so that removing a path breaks the build.
+//! Imports every public item of the libraries in release 0.1.0 (level 2), so that removing a path breaks the build.
 //!
 //! When an item moves, re-export it from its old path instead of changing this file.
 

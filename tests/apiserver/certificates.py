@@ -49,7 +49,7 @@ def peer_tls_is_the_default_of_new_clusters_only(_world: World) -> None:
     expect([mode(name) for name in names] == ["required"] * 2, "a new cluster has no peer TLS")
     said = "headwater: --config /etc/headwater/headwater.toml: cluster-tls-name: unknown key; there are name, listen"
     pods_say("plain", 1, containerStatuses=container_says({"reason": "CrashLoopBackOff"}, said))
-    wait_until(TIMEOUT, "release 0.1.0 gets no TLS", lambda: security("plain") == {"peerTLS": "Disabled"})
+    wait_until(TIMEOUT, "release 0.1.0 (level 2) gets no TLS", lambda: security("plain") == {"peerTLS": "Disabled"})
     pod, files = wait_until(TIMEOUT, "the pod exists", lambda: get("pod", "fresh-0")), stored("fresh")
     expect("peer-ca.key" in files and "ca.key" not in json.dumps(pod), "the pod mounts the CA's key")
 

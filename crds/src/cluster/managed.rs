@@ -250,7 +250,7 @@ pub struct NodeConfig {
     #[x_kube(validation = Rule::new("self.contains('d') || duration(self) >= duration('1s')").message("config.scrubEvery must be at least 1s; scrubRate: 0 disables scrubbing"))]
     pub scrub_every: Option<String>,
     /// Longest network round trip between two nodes, from 200ms to 500ms. A higher value makes failover slower. Nodes of
-    /// release 0.1.0 do not start with it. Default: 200ms.
+    /// release 0.1.0 (level 2) do not start with it. Default: 200ms.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 32))]
     #[x_kube(validation = Rule::new("self.matches('^([2-4][0-9][0-9]|500)ms$')").message("config.maxRoundTrip is a whole number of milliseconds from 200ms to 500ms"))]
@@ -263,7 +263,7 @@ pub struct NodeConfig {
     /// What the nodes rebalance automatically: `All` (leaders and replicas), `Leaders` or `None`. Default: All.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub balance: Option<super::BalanceMode>,
-    /// Limits on what clients create. Nodes of release 0.1.0 do not start with them. The memory budget comes from
+    /// Limits on what clients create. Nodes of release 0.1.0 (level 2) do not start with them. The memory budget comes from
     /// `resources.limits.memory`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub limits: Option<super::CountLimits>,

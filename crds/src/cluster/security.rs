@@ -8,7 +8,7 @@ use crate::duration::GoDuration;
 
 const DEFAULT_DURATION_MS: i64 = 90 * 86_400_000;
 
-/// TLS between nodes, and protection of the admin port. Nodes of release 0.1.0 support none of it.
+/// TLS between nodes, and protection of the admin port. Nodes of release 0.1.0 (level 2) support none of it.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct SecuritySettings {

@@ -78,7 +78,7 @@ pub(crate) async fn run(args: NodesArgs) -> anyhow::Result<ExitCode> {
             nodes = client.nodes(&url).await?;
         }
     }
-    // Release 0.1.0 does not report memory.
+    // Release 0.1.0 (level 2) does not report memory.
     let memory = client.memory(&url).await.unwrap_or_default();
     match args.json {
         true => println!("{}", to_json(&nodes, &memory)?),

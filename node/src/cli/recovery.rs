@@ -22,7 +22,7 @@ use crate::cli::recover::read_token;
 
 /// Pause between two looks with `--watch`.
 const PACE: Duration = Duration::from_secs(1);
-/// The catalog's name in the table. Scripts written for 0.1.0 select rows by this spelling.
+/// The catalog's name in the table. Scripts written for 0.1.0 (level 2) select rows by this spelling.
 const CATALOGUE: &str = "(catalogue)";
 
 /// Arguments of `headwater recovery`.

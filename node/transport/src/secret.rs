@@ -72,7 +72,7 @@ impl ClusterSecret {
         if secrets.len() > SECRETS_MAX {
             return Err(InvalidSecret::TooMany(secrets.len()));
         }
-        // Release 0.1.0 reads a byte order mark as part of the first secret. Without that key, a rolling upgrade would
+        // Release 0.1.0 (level 2) reads a byte order mark as part of the first secret. Without that key, a rolling upgrade would
         // split a cluster whose file has one.
         let with_bom = format!("{BOM}{}", secrets[0].1);
         let secrets = secrets.iter().map(|(_, secret)| *secret).chain([with_bom.as_str()]);

@@ -141,7 +141,7 @@ impl AdminClient {
     /// `GET /v1/config`.
     ///
     /// # Errors
-    /// See [`ClientError`]. Release 0.1.0 does not have this route.
+    /// See [`ClientError`]. Release 0.1.0 (level 2) does not have this route.
     pub async fn config(&self, node: &str) -> Result<LoadedConfig, ClientError> {
         self.read(node, &["v1", "config"]).await
     }
@@ -149,7 +149,7 @@ impl AdminClient {
     /// `GET /v1/memory`.
     ///
     /// # Errors
-    /// See [`ClientError`]. Release 0.1.0 does not have this route.
+    /// See [`ClientError`]. Release 0.1.0 (level 2) does not have this route.
     pub async fn memory(&self, node: &str) -> Result<MemoryReport, ClientError> {
         self.read(node, &["v1", "memory"]).await
     }

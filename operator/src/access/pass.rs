@@ -92,7 +92,7 @@ async fn loaded_revisions(context: &Context, cluster: &StreamCluster) -> Vec<Nod
     let asked = observation.answers.iter().filter(|answer| answer.report.is_ok()).map(|answer| async move {
         let revision = match observation.nodes.config(&answer.url).await {
             Ok(config) => i64::try_from(config.auth_revision).unwrap_or(0),
-            // Release 0.1.0.
+            // Release 0.1.0 (level 2).
             Err(ClientError::Refused { status: 404, .. }) => 0,
             Err(_) => return None,
         };

@@ -63,7 +63,7 @@ pub struct OriginReport {
     pub error: Option<String>,
 }
 
-/// More keys of an entry in `groups`. Release 0.1.0 sends none of them.
+/// More keys of an entry in `groups`. Release 0.1.0 (level 2) sends none of them.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct ReplicaDetails {
     /// Absent until the replica has completed a recovery.

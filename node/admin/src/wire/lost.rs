@@ -3,7 +3,7 @@
 use super::{GroupReport, Loss, LossKind, RecoveryReport};
 use crate::ReplicaPhase;
 
-/// Release 0.1.0 reports a lost volume only by a `phase_why` that starts like this.
+/// Release 0.1.0 (level 2) reports a lost volume only by a `phase_why` that starts like this.
 const LOST_IN_0_1_0: &str = "this node has an empty disk in place of the one that held the only copy of ";
 
 impl Loss {

@@ -1,4 +1,4 @@
-//! `GET /v1/memory`, and `resources` in `GET /v1/recovery`. Release 0.1.0 has neither.
+//! `GET /v1/memory`, and `resources` in `GET /v1/recovery`. Release 0.1.0 (level 2) has neither.
 
 use std::collections::BTreeMap;
 

@@ -32,7 +32,7 @@ impl Replicas {
         let leader = || self.get(stream).filter(Replica::leads).ok_or(ServeError::NotLeader);
         match request {
             PeerRequest::Standing => {
-                // A peer whose catalog is ahead must not take this member's log for its successor's. 0.1.0 names no member.
+                // A peer whose catalog is ahead must not take this member's log for its successor's. 0.1.0 (level 2) names no member.
                 let asked = decode_numbers(&body).map(|[_, member]| RaftNodeId::new(member));
                 let standing = self.member_standing(stream).and_then(|(member, standing)| {
                     (standing == Standing::Rejoining || asked.is_none_or(|asked| asked == member)).then_some(standing)

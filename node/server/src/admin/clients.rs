@@ -49,7 +49,7 @@ pub(super) async fn connz(State(broker): State<Broker>, Query(q): Query<ConnzQue
     let cid = Some(query::number::<u64>("cid", &q.cid)?).filter(|cid| *cid > 0);
     let mut paging = query::paging(&q.offset, &q.limit)?;
     if q.limit.is_empty() {
-        // Programs written for release 0.1.0 do not page.
+        // Programs written for release 0.1.0 (level 2) do not page.
         paging.limit = paging.limit.max(broker.stats().connections);
     }
     let selection = ConnSelection {

@@ -72,7 +72,7 @@ struct Options {
 
 impl Options {
     fn parse(q: &JszQuery) -> Result<Self, Refusal> {
-        // Programs written for release 0.1.0 may set its four flags with any value, or none.
+        // Programs written for release 0.1.0 (level 2) may set its four flags with any value, or none.
         let is_set = |value: &Option<String>| {
             value.as_deref().is_some_and(|value| value.is_empty() || query::flag("", value).unwrap_or(true))
         };

@@ -78,7 +78,7 @@ impl Discovery {
     async fn survey(&self, routes: &Routes) -> BTreeMap<String, (NodeId, RoutesReply)> {
         let calls = self.transport.peers().into_iter().map(|peer| async move {
             let reply = match peer::call(&self.transport, peer.node_id, &RoutesQuery {}, CALL_TIMEOUT).await {
-                // Release 0.1.0 has no routes, but its handshake names its cluster.
+                // Release 0.1.0 (level 2) has no routes, but its handshake names its cluster.
                 Err(CallError::Link(RequestError::Remote(Rejection::UnknownRequest(_)))) => {
                     if peer.cluster_id.is_none() && self.nodes.cluster_id().is_none() {
                         self.older_peer_warning.call_once(|| {

@@ -125,7 +125,7 @@ pub(super) fn read_text(path: &Path) -> Result<String, String> {
 /// # Errors
 /// If it names another user, or there is no home directory.
 pub fn expand_home(path: PathBuf) -> Result<PathBuf, &'static str> {
-    // Release 0.1.0 took the path literally, and may have left a store there.
+    // Release 0.1.0 (level 2) took the path literally, and may have left a store there.
     if !path.as_os_str().as_encoded_bytes().starts_with(b"~") || path.exists() {
         return Ok(path);
     }

@@ -65,7 +65,7 @@ impl Endpoints {
         let is_system = account.as_str() == SYSTEM_ACCOUNT;
         match route {
             ApiRoute::MetaLeaderStepdown | ApiRoute::ServerRemove if is_system => Ok(()),
-            // Release 0.1.0 has no system account, and lets its clients do this.
+            // Release 0.1.0 (level 2) has no system account, and lets its clients do this.
             ApiRoute::MetaLeaderStepdown if *account == Account::GLOBAL => Ok(()),
             ApiRoute::MetaLeaderStepdown | ApiRoute::ServerRemove => Err(NEEDS_SYSTEM_ACCOUNT),
             _ if self.accounts.limits(account.as_str()).is_some_and(|limits| limits.lacks_jetstream) => {

@@ -136,7 +136,7 @@ pub fn plan(cluster: &StreamCluster, origin: Origin<'_>, pods: &[Pod]) -> Securi
     }
 }
 
-/// Whether the node exited as release 0.1.0 does on these settings. An image's tag does not tell its release.
+/// Whether the node exited as release 0.1.0 (level 2) does on these settings. An image's tag does not tell its release.
 fn predates_peer_tls(pod: &Pod) -> bool {
     let exit = container::last_exit(pod).unwrap_or_default();
     exit.split_once(": unknown key").is_some_and(|(before, _)| before.contains(": cluster-tls-"))

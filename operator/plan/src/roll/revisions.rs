@@ -22,7 +22,7 @@ pub const STATE_ANNOTATION: &str = "headwater.dev/revisions";
 pub const REVISION_ANNOTATION: &str = "headwater.dev/revision";
 /// Set on the template by `kubectl rollout restart`, which owns it.
 const RESTART_ANNOTATION: &str = "kubectl.kubernetes.io/restartedAt";
-/// The revision of a template without the annotation, as release 0.1.0 wrote it.
+/// The revision of a template without the annotation, as release 0.1.0 (level 2) wrote it.
 const UNVERSIONED: &str = "unversioned";
 
 /// The state of a cluster's rollout.

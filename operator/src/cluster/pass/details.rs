@@ -16,7 +16,7 @@ use crate::observer::Observation;
 /// Event reasons with which Cluster Autoscaler and Karpenter announce a Kubernetes node for a pod.
 const SCALE_UP: [&str; 2] = ["TriggeredScaleUp", "Nominated"];
 
-/// What each node has loaded, by pod. Nodes of release 0.1.0 do not say.
+/// What each node has loaded, by pod. Nodes of release 0.1.0 (level 2) do not say.
 pub(super) async fn loaded_configs(observation: &Observation) -> BTreeMap<String, LoadedConfig> {
     let mut asked = Vec::new();
     for answer in &observation.answers {

@@ -163,7 +163,7 @@ fn container(cluster: &Blueprint<'_>) -> Value {
             {"name": "HEADWATER_NAME", "valueFrom": {"fieldRef": {"fieldPath": "metadata.name"}}},
             {"name": "HEADWATER_CLIENT_ADVERTISE", "value": advertised(CLIENT_PORT)},
             {"name": "HEADWATER_CLUSTER_ADVERTISE", "value": advertised(CLUSTER_PORT)},
-            // Not in the file, where release 0.1.0 would reject it.
+            // Not in the file, where release 0.1.0 (level 2) would reject it.
             {"name": "HEADWATER_SECRETS_BACKUP_FILE", "value": format!("{STORE}/secrets.backup")},
         ],
         "ports": [port("client", CLIENT_PORT), port("cluster", CLUSTER_PORT), port("http", HTTP_PORT)],

@@ -19,7 +19,7 @@ fn access(cluster: &Blueprint<'_>) -> AdminAccess {
     AdminAccess::wanted(&cluster.spec.security())
 }
 
-/// Settings for the file, and not variables: release 0.1.0 would ignore those, and run unprotected.
+/// Settings for the file, and not variables: release 0.1.0 (level 2) would ignore those, and run unprotected.
 pub(super) fn settings(cluster: &Blueprint<'_>) -> Vec<(&'static str, toml::Value)> {
     let mut settings = Vec::new();
     if let Some(mode) = cluster.security.peer_setting() {

@@ -133,7 +133,7 @@ impl Inner {
                 Err(why) => return self.fail(from, reply, 400, &why),
             };
         let mut nodes = self.members();
-        // Release 0.1.0 ignores the account in a query, and would answer with the connections of `$G`.
+        // Release 0.1.0 (level 2) ignores the account in a query, and would answer with the connections of `$G`.
         if target.account.is_some_and(|account| account != GLOBAL_ACCOUNT)
             && !self.formats.allows(FormatLevel::STREAM_FEATURES)
         {
