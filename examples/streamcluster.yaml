@@ -9,7 +9,7 @@ spec:
   # 1, 3 or 5. Scaling in first moves replicas off the departing nodes.
   replicas: 3
   # Default: the image that the operator runs, so that both are upgraded together.
-  # image: headwater:0.1.0
+  # image: headwater:0.2.0
   imagePullPolicy: IfNotPresent
   # Credentials for a private registry.
   # imagePullSecrets:

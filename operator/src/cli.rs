@@ -119,7 +119,7 @@ impl RunArgs {
             problems.push("--identity: must be 1 to 128 characters without spaces".to_owned());
         }
         if self.node_image.is_empty() || self.node_image.chars().any(char::is_whitespace) {
-            problems.push(format!("--node-image: {:?} is not an image such as headwater:0.1.0", self.node_image));
+            problems.push(format!("--node-image: {:?} is not an image such as {DEFAULT_NODE_IMAGE}", self.node_image));
         }
         let resync_s = self.resync_seconds.parse::<u64>().unwrap_or(0);
         if !(5..=3600).contains(&resync_s) {

@@ -9,9 +9,9 @@ metadata:
     app.kubernetes.io/instance: headwater-operator
     app.kubernetes.io/component: operator
     app.kubernetes.io/part-of: headwater
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: headwater-operator-0.1.0
+    helm.sh/chart: headwater-operator-0.2.0
 rules:
   - apiGroups: [headwater.dev]
     resources: [streams, consumers, keyvalues, objectstores]
@@ -95,9 +95,9 @@ metadata:
     app.kubernetes.io/instance: headwater-operator
     app.kubernetes.io/component: operator
     app.kubernetes.io/part-of: headwater
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: headwater-operator-0.1.0
+    helm.sh/chart: headwater-operator-0.2.0
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: ClusterRole
@@ -118,9 +118,9 @@ metadata:
     app.kubernetes.io/instance: headwater-operator
     app.kubernetes.io/component: operator
     app.kubernetes.io/part-of: headwater
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: headwater-operator-0.1.0
+    helm.sh/chart: headwater-operator-0.2.0
 spec:
   replicas: 2
   selector:
@@ -134,9 +134,9 @@ spec:
         app.kubernetes.io/instance: headwater-operator
         app.kubernetes.io/component: operator
         app.kubernetes.io/part-of: headwater
-        app.kubernetes.io/version: "0.1.0"
+        app.kubernetes.io/version: "0.2.0"
         app.kubernetes.io/managed-by: Helm
-        helm.sh/chart: headwater-operator-0.1.0
+        helm.sh/chart: headwater-operator-0.2.0
       annotations:
         kubectl.kubernetes.io/default-container: operator
     spec:
@@ -153,7 +153,7 @@ spec:
           type: RuntimeDefault
       containers:
         - name: operator
-          image: headwater:0.1.0
+          image: headwater:0.2.0
           imagePullPolicy: IfNotPresent
           command: [headwater-operator]
           args:
@@ -166,7 +166,7 @@ spec:
           env:
             # What StreamClusters run that name no image.
             - name: HEADWATER_NODE_IMAGE
-              value: headwater:0.1.0
+              value: headwater:0.2.0
             # With an IPv6 address among them, the operator and the nodes listen on both IP families.
             - name: POD_IPS
               valueFrom:
