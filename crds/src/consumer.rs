@@ -106,7 +106,7 @@ pub struct ConsumerSpec {
     #[schemars(length(min = 1, max = 255), regex(pattern = SUBJECT))]
     pub filter_subject: Option<String>,
 
-    /// Deliver only messages that match one of these subjects, which may not overlap.
+    /// Deliver only messages that match one of these subjects. None may contain another.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 256), inner(length(min = 1, max = 255), regex(pattern = SUBJECT)))]
     pub filter_subjects: Option<Vec<String>>,

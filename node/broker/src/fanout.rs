@@ -72,6 +72,15 @@ struct PeerShare<'a> {
     queues: Vec<&'a [u8]>,
 }
 
+/// The node of the member at `position`, given how many members each node has.
+fn node_of_member(mut nodes: impl Iterator<Item = (NodeId, usize)>, position: usize) -> Option<NodeId> {
+    let mut passed = 0;
+    nodes.find_map(|(node, members)| {
+        passed += members;
+        (position < passed).then_some(node)
+    })
+}
+
 /// One slice of a fan-out, under the interest lock.
 pub(crate) struct Fanout<'a> {
     node: &'a Inner,
@@ -180,14 +189,15 @@ impl<'a> Fanout<'a> {
         let groups: SmallVec<[&Group; 4]> = hits.filter_map(|all| all.group(Some(name))).collect();
         let locals = groups.iter().map(|group| group.clients.len()).sum();
         let peers = self.peers;
-        let remotes = || groups.iter().flat_map(|group| peers.reachable(group));
+        let remotes = || groups.iter().flat_map(|group| peers.members(group));
+        let remote_members = || remotes().map(|(_, members)| members).sum::<usize>();
         let source = self.envelope.source;
         // All of a push consumer's messages start at its leader: preferring local members would starve the others.
-        let pick = self.node.random(if source == Source::Node { locals + remotes().count() } else { locals });
+        let pick = self.node.random(if source == Source::Node { locals + remote_members() } else { locals });
         let is_served = pick < locals && self.serve_member(&groups, pick);
         if !is_served
             && !matches!(source, Source::Peer { .. })
-            && let Some(node) = remotes().nth(self.node.random(remotes().count()))
+            && let Some(node) = node_of_member(remotes(), self.node.random(remote_members()))
         {
             self.share(node).queues.push(name);
         }

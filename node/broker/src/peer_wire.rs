@@ -9,6 +9,9 @@
 //!
 //! Numbers are little endian. A routed message reaches every plain subscriber of `to` on the receiving node if the
 //! flag is set, and one member there of each queue group named.
+//!
+//! The number of a queue group's members travels as the end of the filter `<filter> <number>`. No filter contains a
+//! space, so a node that does not know these entries ignores them.
 
 use bytes::Bytes;
 use headwater_core::codec::Reader;
@@ -72,6 +75,21 @@ pub(super) fn put_interest(out: &mut Vec<u8>, begins: bool, filter: &[u8], queue
     put_len(out, Some(filter.len()));
     out.extend_from_slice(queue.unwrap_or_default());
     out.extend_from_slice(filter);
+}
+
+/// Appends the number of this node's members in a queue group.
+pub(super) fn put_members(out: &mut Vec<u8>, filter: &[u8], queue: &[u8], members: usize) {
+    let counted = [filter, format!(" {members}").as_bytes()].concat();
+    if counted.len() < usize::from(NONE) {
+        put_interest(out, false, &counted, Some(queue));
+    }
+}
+
+/// The filter and the number in an entry of [`put_members`].
+pub(super) fn read_members(counted: &[u8]) -> Option<(&[u8], u32)> {
+    let space = counted.iter().rposition(|byte| *byte == b' ')?;
+    let members = str::from_utf8(&counted[space + 1..]).ok()?.parse().ok()?;
+    Some((&counted[..space], members))
 }
 
 /// Calls `each` for every change; false when the bytes are not a list of changes.

@@ -59,10 +59,15 @@ impl Peers {
 
     /// The peers in `group` that have a link and whose entry is current.
     pub(crate) fn reachable(&self, group: &Group) -> impl Iterator<Item = NodeId> {
-        let is_current = |remote: &&Remote| {
+        self.members(group).map(|(node, _)| node)
+    }
+
+    /// As [`Self::reachable`], with the number of members on each.
+    pub(crate) fn members(&self, group: &Group) -> impl Iterator<Item = (NodeId, usize)> {
+        let is_current = |(remote, _): &&(Remote, u32)| {
             self.by_node.get(&remote.node).is_some_and(|peer| peer.is_up && peer.epoch == Some(remote.epoch))
         };
-        group.peers.iter().filter(is_current).map(|remote| remote.node)
+        group.peers.iter().filter(is_current).map(|(remote, members)| (remote.node, *members as usize))
     }
 
     /// Whether `group` has a member here or on a reachable peer.
@@ -76,11 +81,11 @@ impl Peers {
 }
 
 impl Routes {
-    /// Tells the peers that interest in a filter begins or ends. Repeating either is harmless.
+    /// Tells the peers how many clients have a filter. Repeating that is harmless.
     pub(crate) fn announce(
         self: &Arc<Self>,
         interest: &mut Interest,
-        begins: bool,
+        clients: usize,
         filter: &[u8],
         queue: Option<&[u8]>,
     ) {
@@ -88,7 +93,10 @@ impl Routes {
             return;
         }
         let mut delta = Vec::new();
-        peer_wire::put_interest(&mut delta, begins, filter, queue);
+        peer_wire::put_interest(&mut delta, clients > 0, filter, queue);
+        if let Some(queue) = queue.filter(|_| clients > 0) {
+            peer_wire::put_members(&mut delta, filter, queue, clients);
+        }
         let delta = [Bytes::from(delta)];
         for (node, peer) in &mut interest.peers.by_node {
             if peer.is_up && peer.sent != Sent::Nothing && !self.send(*node, Kind::InterestDelta, &delta) {
@@ -137,6 +145,11 @@ impl Routes {
             }
             spent += subscription.cost_bytes();
             peer_wire::put_interest(&mut body, true, &subscription.filter, subscription.queue.as_deref());
+            if let Some(queue) = &subscription.queue
+                && let Some(group) = interest.index.queue_mut(&subscription.filter, queue)
+            {
+                peer_wire::put_members(&mut body, &subscription.filter, queue, group.clients.len());
+            }
         }
         let is_queued = self.send(node, kind, &[Bytes::from(body)]);
         if is_queued {
@@ -165,8 +178,16 @@ impl Routes {
         }
         // A change before the sync is ignored, because the sync will include it.
         let Some(Peer { epoch: Some(epoch), wants, .. }) = interest.peers.by_node.get_mut(&node) else { return };
-        let subscriber = Subscriber::Peer(Remote { node, epoch: *epoch });
+        let remote = Remote { node, epoch: *epoch };
+        let subscriber = Subscriber::Peer(remote);
         let is_valid = peer_wire::each_interest(body, |begins, filter, queue| {
+            if let Some(queue) = queue
+                && let Some((filter, members)) = peer_wire::read_members(filter)
+            {
+                let peers = interest.index.queue_mut(filter, queue).into_iter().flat_map(|group| &mut group.peers);
+                peers.filter(|(other, _)| *other == remote).for_each(|(_, count)| *count = members.max(1));
+                return;
+            }
             let key = InterestKey::new(filter, queue);
             if begins {
                 if wants.insert(key) {

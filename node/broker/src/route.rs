@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use headwater_core::ids::StreamId;
+use headwater_protocol::headers::{HeaderBlock, HeaderBuilder};
 use headwater_protocol::wire_error::WireError;
 use headwater_protocol::{status, subject};
 use headwater_transport::NodeId;
@@ -26,6 +27,7 @@ use crate::{Inbound, Inner, Router, Turn};
 const SMALL_FANOUT: usize = 8;
 /// Queue groups of one filter that a lookup examines.
 const GROUPS_SEARCHED_MAX: usize = 1024;
+const SOURCE_HEADER: &str = "Nats-Stream-Source";
 const API_PREFIX: &[u8] = b"$JS.";
 const SYSTEM_PREFIX: &[u8] = b"$SYS.REQ.";
 
@@ -207,7 +209,9 @@ impl Routes {
         let Some(reply) = msg.reply else { return };
         let interest = &mut *self.interest.lock();
         if let Some(own) = Self::own_subscription(interest, conn, reply) {
-            self.announce(interest, true, &own.filter, own.queue.as_deref());
+            let group = own.queue.as_deref().and_then(|queue| interest.index.queue_mut(&own.filter, queue));
+            let clients = group.map_or(1, |group| group.clients.len());
+            self.announce(interest, clients, &own.filter, own.queue.as_deref());
         }
     }
 }
@@ -296,6 +300,14 @@ impl Router {
     /// come to cover `to` since that was checked.
     pub fn emit_except(&self, origin: Option<StreamId>, to: &[u8], msg: &Inbound<'_>) -> Reach {
         let after = self.inner.walk(Envelope { to, msg, source: Source::Node, queues: &[] });
+        // A stream rejects a message that names its source, which here is true of the stream it came from.
+        let is_sourced = !after.streams.is_empty() && HeaderBlock(msg.headers).get(SOURCE_HEADER).is_some();
+        let headers = is_sourced.then(|| {
+            let mut headers = HeaderBuilder::from_block(msg.headers);
+            headers.remove(SOURCE_HEADER);
+            headers.finish()
+        });
+        let msg = &Inbound { headers: headers.as_deref().unwrap_or(msg.headers), ..*msg };
         let streams = after
             .streams
             .iter()

@@ -116,10 +116,10 @@ impl Router {
         let subscription = slot.insert(Arc::new(subscription));
         conn.subscriptions.fetch_add(1, Ordering::Relaxed);
         self.inner.unpaced_bytes.fetch_add(subscription.cost_bytes(), Ordering::Relaxed);
-        let is_first = interest.index.insert(filter, queue, Subscriber::Client(subscription)) == Some(1);
+        let clients = interest.index.insert(filter, queue, Subscriber::Client(subscription)).unwrap_or(1);
         // A sync may have passed this subscription's key without having reached the group's other members.
-        if is_first || self.inner.syncing.load(Ordering::Relaxed) {
-            self.inner.announce(interest, true, filter, queue);
+        if clients == 1 || queue.is_some() || self.inner.syncing.load(Ordering::Relaxed) {
+            self.inner.announce(interest, clients, filter, queue);
         }
         self.inner.touch(interest);
         Ok(())
@@ -189,8 +189,10 @@ impl Routes {
             self.node.memory.release_reserved_subscription(subscription.cost_bytes());
         }
         let (filter, queue) = (&subscription.filter, subscription.queue.as_deref());
-        if interest.index.remove(filter, queue, Subscriber::Client(subscription)) == Some(0) {
-            self.announce(interest, false, filter, queue);
+        if let Some(clients) = interest.index.remove(filter, queue, Subscriber::Client(subscription))
+            && (clients == 0 || queue.is_some())
+        {
+            self.announce(interest, clients, filter, queue);
         }
     }
 

@@ -347,3 +347,26 @@ async fn a_message_reaches_more_remote_queue_groups_than_one_frame_can_name() {
     near.global.publish(&message("job", b""));
     until("each got it once", || far.stats().out_msgs == 601).await;
 }
+
+#[tokio::test]
+async fn a_node_gets_a_share_of_deliveries_for_each_of_its_queue_members() {
+    let nodes = joined(3).await;
+    let [sender, one, many] = [0, 1, 2].map(|n| &nodes[n].server.broker);
+    let (lone, busy) = (detached(one).unwrap(), detached(many).unwrap());
+    assert!(subscribe(&lone, "job", Some("g"), 0) && (0..40).all(|n| subscribe(&busy, "job", Some("g"), n)));
+    (7..40).for_each(|sid| many.global.unsubscribe(&busy, sid.to_string().as_bytes(), None));
+    let mut sent = 0;
+    for marker in ["changes", "sync"] {
+        // Interest arrives in order.
+        assert!(subscribe(&busy, marker, None, 100 + sent));
+        until("interest", || sender.global.has_interest(marker.as_bytes()) && sender.peer_interest_counts()[0].1 == 1)
+            .await;
+        let before = one.stats().out_msgs;
+        (0..800).for_each(|_| assert!(sender.global.publish(&message("job", b""))));
+        sent += 800;
+        until("all delivered", || one.stats().out_msgs + many.stats().out_msgs == sent as u64).await;
+        // The mean is 100, and the standard deviation 9.
+        assert!((40..170).contains(&(one.stats().out_msgs - before)), "after the {marker}");
+        many.peer_up(nodes[0].id);
+    }
+}

@@ -63,6 +63,7 @@ pub fn settings(config: &StreamConfig) -> core_stream::Settings {
         allow_msg_counter: config.allow_msg_counter,
         allow_msg_schedules: config.allow_msg_schedules,
         origins: core_stream::Origin::all(config).map(|origin| origin.id).collect(),
+        replaced_sources: Vec::new(),
     }
 }
 

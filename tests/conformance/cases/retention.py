@@ -5,6 +5,7 @@ from harness import Transcript
 from .consuming import (
     MS,
     Json,
+    advisory,
     await_info,
     case,
     configure,
@@ -187,3 +188,49 @@ def _(t: Transcript) -> None:
     t.settle("IL")
     t.ack(second)
     holds(t, "IL", [2, 3])
+
+
+@case("retention/interest-comes-before-limits")
+def _(t: Transcript) -> None:
+    for stream, discard in (("IO", "old"), ("IN", "new")):
+        t.stream(stream, retention="interest", max_msgs=1, discard=discard)
+        t.consumer(stream, "C", filter_subject=f"{stream}.a")
+        t.settle(stream)
+        t.publish(f"{stream}.a", "wanted")
+        # In a cluster, nats-server checks `discard: new` before it looks for interest.
+        if discard == "old" or t.mode == "single":
+            t.publish(f"{stream}.b", "unwanted")
+        holds(t, stream, [1])
+
+
+@case("retention/unacknowledged-message-is-removed", ("single",))
+def _(t: Transcript) -> None:
+    prepare(t, "WT", 2, retention="workqueue", max_msgs=2)
+    t.consumer("WT", "C")
+    conn = listener(t, "$JS.EVENT.ADVISORY.CONSUMER.MSG_TERMINATED.WT.C")
+    fetch(t, "WT", 2)
+    t.store("WT.3", "evicts")
+    advisory(t, conn)
+    t.must("STREAM.MSG.DELETE.WT", {"seq": 2})
+    advisory(t, conn)
+
+
+@case("retention/nak-and-progress-in-either-order", ("single",))
+def _(t: Transcript) -> None:
+    prepare(t, "WN", 2, retention="workqueue")
+    t.consumer("WN", "C")
+    for message, verbs in zip(fetch(t, "WN", 2), (("+WPI", "-NAK"), ("-NAK", "+WPI")), strict=True):
+        t.c.send("".join(f"PUB {message[3]} 4\r\n{verb}\r\n" for verb in verbs))
+    fetch(t, "WN", 2)
+
+
+@case("retention/filters-may-overlap-unless-nested", ("single",))
+def _(t: Transcript) -> None:
+    t.stream("FO")
+    for subject in ("FO.a.a", "FO.a.b", "FO.b.b", "FO.b.a"):
+        t.store(subject, "x")
+    configure(t, "FO", {"filter_subjects": ["FO.a.b", "FO.a.*"]})
+    for name, first in (("A", "FO.a.*"), ("B", "FO.a.>")):
+        configure(t, "FO", {"filter_subjects": [first, "FO.*.b"]}, name)
+        fetch(t, "FO", 3, name)
+        await_info(t, "FO", "num_pending", 0, name)

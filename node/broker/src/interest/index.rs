@@ -31,7 +31,8 @@ pub(crate) enum Subscriber<'a> {
 #[derive(Default)]
 pub(crate) struct Group {
     pub(crate) clients: SortedList<Arc<Subscription>>,
-    pub(crate) peers: SmallVec<[Remote; 1]>,
+    /// Each with the number of its members, which is 1 until the peer says otherwise.
+    pub(crate) peers: SmallVec<[(Remote, u32); 1]>,
 }
 
 impl Group {
@@ -106,7 +107,7 @@ impl Index {
         let all = self.filters.get_or_insert_with(filter, new).ok()?;
         match subscriber {
             Subscriber::Client(subscription) => all.group_mut(queue).clients.insert(Arc::clone(subscription)),
-            Subscriber::Peer(remote) => all.group_mut(queue).peers.push(remote),
+            Subscriber::Peer(remote) => all.group_mut(queue).peers.push((remote, 1)),
             Subscriber::Stream(stream) => all.streams.push(stream),
         }
         self.singled_out.add(filter);
@@ -123,7 +124,7 @@ impl Index {
             Subscriber::Client(subscription) => {
                 all.group_mut(queue).clients.remove(subscription);
             }
-            Subscriber::Peer(remote) => all.group_mut(queue).peers.retain(|other| *other != remote),
+            Subscriber::Peer(remote) => all.group_mut(queue).peers.retain(|(other, _)| *other != remote),
             Subscriber::Stream(stream) => {
                 let at = all.streams.iter().position(|other| *other == stream)?;
                 all.streams.remove(at);
@@ -142,6 +143,11 @@ impl Index {
         self.api_watchers -= usize::from(watches_api(filter));
         self.bytes -= cost_bytes(filter, queue);
         Some(clients)
+    }
+
+    /// A queue group that has members.
+    pub(crate) fn queue_mut(&mut self, filter: &[u8], queue: &[u8]) -> Option<&mut Group> {
+        self.filters.get_mut(filter)?.queues.get_mut(queue).map(Box::as_mut)
     }
 
     /// Whether every subject `parent` + one token has the same subscribers.

@@ -1,9 +1,10 @@
 //! The checkpoint image of a stream's consumers: version byte, then varints (see `codec`).
 //!
 //! ```text
-//! version u8 = 1 | ids given | count | count × consumer
+//! version u8 = 1 or 2 | ids given | count | count × consumer
 //! consumer: id | create JSON | created | delivered consumer, stream | last delivered (0 none) |
-//!           last-per-subject through + 1 (0 none) | exhausted runs | pending count | pending
+//!           last-per-subject through + 1 (0 none) | exhausted runs | pending count | pending |
+//!           from version 2: backfill runs
 //! pending:  seq − previous seq | cseq | delivered at | due − delivered at (zigzag) | deliveries
 //! ```
 
@@ -18,6 +19,8 @@ use crate::ids::{ConsumerSeq, StreamSeq, Timestamp};
 use crate::runs;
 
 const VERSION: u8 = 1;
+/// Written only while a consumer has a backfill, which takes format level 4.
+const VERSION_WITH_BACKFILL: u8 = 2;
 /// Exhausted messages of one consumer that an image may name: a bound on what a damaged one can allocate, which is a
 /// few dozen bytes for each 65 536 of a run.
 pub(super) const EXHAUSTED_MAX: u64 = 1 << 32;
@@ -38,12 +41,16 @@ impl ConsumerSet {
     pub(crate) fn append_image(&self, out: &mut Vec<u8>) {
         // A buffer that grows is held twice for a moment, while capacity that stays unused takes no memory.
         out.reserve(self.consumers.values().map(|state| 512 + 2 * state.config_json.len()).sum());
-        out.push(VERSION);
+        let has_backfill = self.consumers.values().any(|state| !state.backfill.is_empty());
+        out.push(if has_backfill { VERSION_WITH_BACKFILL } else { VERSION });
         put_u64(out, self.ids_given);
         put_u64(out, self.consumers.len() as u64);
         for (id, state) in &self.consumers {
             put_u64(out, id.get());
             put_consumer(out, state);
+            if has_backfill {
+                put_set(out, &state.backfill);
+            }
         }
     }
 
@@ -55,7 +62,8 @@ impl ConsumerSet {
     /// Reads an image whose consumers together have at most so many exhausted messages.
     pub(crate) fn from_image_within(image: &[u8], mut exhausted_max: u64) -> Result<Self, Malformed> {
         let mut from = Reader::new(image);
-        if from.u8("image version")? != VERSION {
+        let version = from.u8("image version")?;
+        if !matches!(version, VERSION | VERSION_WITH_BACKFILL) {
             return Err(from.fail("image version"));
         }
         let mut set = Self { ids_given: from.u64("ids given")?, ..Self::default() };
@@ -65,8 +73,12 @@ impl ConsumerSet {
         }
         for _ in 0..from.count("consumer count", 8)? {
             let id = ConsumerId::new(from.u64("consumer id")?);
-            let state = read_consumer(&mut from)?;
-            exhausted_max = exhausted_max.checked_sub(state.exhausted.len()).ok_or_else(|| from.fail("exhausted"))?;
+            let mut state = read_consumer(&mut from)?;
+            if version == VERSION_WITH_BACKFILL {
+                state.backfill = read_set(&mut from, state.delivered.stream, "backfill")?;
+            }
+            let listed = state.exhausted.len() + state.backfill.len();
+            exhausted_max = exhausted_max.checked_sub(listed).ok_or_else(|| from.fail("exhausted"))?;
             set.lookup.add(id, &state);
             let name_taken = set.names.insert(state.config.name.clone(), id).is_some();
             if name_taken || id.get() > set.ids_given || set.consumers.insert(id, state).is_some() {
@@ -90,6 +102,7 @@ fn put_consumer(out: &mut Vec<u8>, state: &ConsumerState) {
         last_per_subject_through,
         pending,
         exhausted,
+        backfill: _,
     } = state;
     let configs = UpdateConsumer { config: (**config).clone(), config_json: (**config_json).to_owned() };
     let json = serde_json::to_vec(&configs).expect("strings and numbers always serialize");
@@ -99,8 +112,7 @@ fn put_consumer(out: &mut Vec<u8>, state: &ConsumerState) {
     put_u64(out, delivered.stream.get());
     put_u64(out, last_delivered_at.map_or(0, Timestamp::get));
     put_u64(out, last_per_subject_through.map_or(0, |through| through.get().saturating_add(1)));
-    let exhausted = runs::of(exhausted).map(|(first, len)| SeqRun { seq: StreamSeq::new(first), len });
-    put_runs(out, &exhausted.collect::<Vec<_>>());
+    put_set(out, exhausted);
     put_u64(out, pending.len() as u64);
     let mut before = 0;
     for entry in pending.iter() {
@@ -128,17 +140,7 @@ fn read_consumer(from: &mut Reader<'_>) -> Result<ConsumerState, Malformed> {
     }
     let last_delivered_at = Some(from.u64("last delivery")?).filter(|at| *at > 0).map(Timestamp::new);
     let last_per_subject_through = from.u64("last per subject")?.checked_sub(1).map(StreamSeq::new);
-    let exhausted_runs = read_runs(from)?;
-    let exhausted_most = delivered.stream.get();
-    let exhausted_count = exhausted_runs.iter().fold(0u64, |sum, run| sum.saturating_add(run.len));
-    let too_high = exhausted_runs.iter().any(|run| run.seq.get() + run.len > exhausted_most.saturating_add(1));
-    if too_high || exhausted_count > EXHAUSTED_MAX {
-        return Err(from.fail("exhausted"));
-    }
-    let mut exhausted = RoaringTreemap::new();
-    for run in exhausted_runs {
-        exhausted.insert_range(run.seq.get()..run.seq.get() + run.len);
-    }
+    let exhausted = read_set(from, delivered.stream, "exhausted")?;
     Ok(ConsumerState {
         config: config.into(),
         config_json: config_json.into(),
@@ -148,7 +150,28 @@ fn read_consumer(from: &mut Reader<'_>) -> Result<ConsumerState, Malformed> {
         last_per_subject_through,
         pending: read_pending(from, delivered)?,
         exhausted,
+        backfill: RoaringTreemap::new(),
     })
+}
+
+fn put_set(out: &mut Vec<u8>, seqs: &RoaringTreemap) {
+    let runs = runs::of(seqs).map(|(first, len)| SeqRun { seq: StreamSeq::new(first), len });
+    put_runs(out, &runs.collect::<Vec<_>>());
+}
+
+/// Reads sequences up to `highest`.
+fn read_set(from: &mut Reader<'_>, highest: StreamSeq, what: &'static str) -> Result<RoaringTreemap, Malformed> {
+    let runs = read_runs(from)?;
+    let count = runs.iter().fold(0u64, |sum, run| sum.saturating_add(run.len));
+    let too_high = runs.iter().any(|run| run.seq.get() + run.len > highest.get().saturating_add(1));
+    if too_high || count > EXHAUSTED_MAX {
+        return Err(from.fail(what));
+    }
+    let mut seqs = RoaringTreemap::new();
+    for run in runs {
+        seqs.insert_range(run.seq.get()..run.seq.get() + run.len);
+    }
+    Ok(seqs)
 }
 
 fn read_pending(from: &mut Reader<'_>, delivered: SequencePair) -> Result<Window, Malformed> {

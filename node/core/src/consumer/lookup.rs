@@ -8,6 +8,7 @@ use smallvec::SmallVec;
 use super::config::Filters;
 use super::op::ConsumerId;
 use super::state::ConsumerState;
+use super::window::Pending;
 use crate::ids::StreamSeq;
 use crate::interest::Sublist;
 
@@ -29,10 +30,14 @@ pub(super) struct Lookup {
     pub(super) unfiltered: BTreeSet<ConsumerId>,
     /// Each chunk with the consumers that have a pending message in it. Filters cannot tell: they may have changed.
     pending: BTreeSet<(u64, ConsumerId)>,
-    /// Consumers with messages that reached `max_deliver`.
+    /// Consumers with messages that reached `max_deliver`, or with a backfill.
     exhausted: BTreeSet<ConsumerId>,
     /// What the last entry removed, for each filtered consumer that it matched; `None` if that is too much to list.
     pub(super) removed: Option<Vec<(ConsumerId, StreamSeq)>>,
+    /// The unacknowledged messages that the last entry removed, up to a limit.
+    pub(super) abandoned: Vec<(ConsumerId, Pending)>,
+    /// How many more it removed.
+    pub(super) abandoned_unlisted: usize,
 }
 
 impl Eq for Lookup {}
@@ -133,8 +138,8 @@ impl Lookup {
         self.note_exhausted(id, state);
     }
 
-    fn note_exhausted(&mut self, id: ConsumerId, state: &ConsumerState) {
-        if state.exhausted.is_empty() {
+    pub(super) fn note_exhausted(&mut self, id: ConsumerId, state: &ConsumerState) {
+        if state.exhausted.is_empty() && state.backfill.is_empty() {
             self.exhausted.remove(&id);
         } else {
             self.exhausted.insert(id);

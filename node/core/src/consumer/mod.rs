@@ -28,6 +28,7 @@ mod window;
 pub use codec::Malformed;
 pub use config::{AckPolicy, ConsumerConfig, DeliverPolicy, Filters, UpdateRefusal};
 pub use from_api::Unsupported;
+pub(crate) use op::decode_changes;
 pub use op::{
     ConsumerId, ConsumerOp, CreateConsumer, DeliveredRun, SeqRun, StartAt, UpdateConsumer, decode_ops, encode_ops,
 };

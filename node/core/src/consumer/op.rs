@@ -281,6 +281,15 @@ pub fn decode_ops(body: &[u8]) -> Result<Vec<ConsumerOp>, Malformed> {
     Ok(ops)
 }
 
+/// As [`decode_ops`] for a body that starts by creating, updating or resetting a consumer, and empty for any other.
+/// Those operations never follow a pump's, so deliveries and acks are not decoded.
+pub(crate) fn decode_changes(body: &[u8]) -> Vec<ConsumerOp> {
+    match body.first() {
+        Some(&(CREATE | UPDATE | RESET)) => decode_ops(body).unwrap_or_default(),
+        _ => Vec::new(),
+    }
+}
+
 fn put_json(out: &mut Vec<u8>, value: &impl Serialize) {
     let json = serde_json::to_vec(value).expect("strings and numbers always serialize");
     put_bytes(out, &json);

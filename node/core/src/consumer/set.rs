@@ -4,11 +4,14 @@ mod sliced;
 
 use std::collections::BTreeMap;
 
+use roaring::RoaringTreemap;
+
 use super::codec::Malformed;
 use super::lookup::{Lookup, distinct};
 use super::op::{ConsumerId, ConsumerOp, CreateConsumer, SeqRun, UpdateConsumer, decode_ops};
 use super::state::ConsumerState;
 use super::view::LiveMessages;
+use super::window::Pending;
 use crate::ids::{StreamSeq, Timestamp};
 
 /// Pairs of consumer and removed message that are listed for one entry. Beyond that, recounting is cheaper.
@@ -179,9 +182,36 @@ impl ConsumerSet {
     /// Messages `first..=last` left the stream; gaps in that range do not matter.
     pub fn messages_removed(&mut self, first: StreamSeq, last: StreamSeq) {
         for id in distinct(self.lookup.holding(first, last)) {
-            if let Some(state) = self.consumers.get_mut(&id) {
-                self.lookup.changing(id, state, (first, last), |state| state.messages_removed(first, last));
-            }
+            let Some(state) = self.consumers.get_mut(&id) else { continue };
+            let (mut listed, mut unlisted) = (std::mem::take(&mut self.lookup.abandoned), 0);
+            let note = |entry: &Pending| {
+                if listed.len() < REMOVED_MAX {
+                    listed.push((id, *entry));
+                } else {
+                    unlisted += 1;
+                }
+            };
+            self.lookup.changing(id, state, (first, last), |state| state.messages_removed(first, last, note));
+            self.lookup.abandoned = listed;
+            self.lookup.abandoned_unlisted += unlisted;
+        }
+    }
+
+    /// The unacknowledged messages that the last entry removed, and how many more there were than are listed.
+    #[doc(hidden)]
+    pub fn abandoned(&self) -> (&[(ConsumerId, Pending)], usize) {
+        (&self.lookup.abandoned, self.lookup.abandoned_unlisted)
+    }
+
+    pub(crate) fn clear_abandoned(&mut self) {
+        (self.lookup.abandoned, self.lookup.abandoned_unlisted) = (Vec::new(), 0);
+    }
+
+    /// Replaces the messages that a consumer goes back for. They are behind it, and neither pending nor exhausted.
+    pub(crate) fn set_backfill(&mut self, id: ConsumerId, seqs: RoaringTreemap) {
+        if let Some(state) = self.consumers.get_mut(&id) {
+            state.backfill = seqs;
+            self.lookup.note_exhausted(id, state);
         }
     }
 

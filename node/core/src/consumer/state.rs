@@ -38,6 +38,8 @@ pub struct ConsumerState {
     pub(super) pending: Window,
     /// Messages that reached `max_deliver`: not delivered again, but kept by the stream's retention.
     pub(super) exhausted: RoaringTreemap,
+    /// Messages of a work queue behind `delivered` that were never delivered, because an update added their subject.
+    pub(super) backfill: RoaringTreemap,
 }
 
 impl ConsumerState {
@@ -58,6 +60,7 @@ impl ConsumerState {
             last_per_subject_through,
             pending: Window::default(),
             exhausted: RoaringTreemap::new(),
+            backfill: RoaringTreemap::new(),
         }
     }
 
@@ -88,13 +91,15 @@ impl ConsumerState {
 
     /// Everything up to here is settled.
     pub fn ack_floor(&self) -> SequencePair {
-        match self.pending.first() {
+        let floor = match self.pending.first() {
             Some(first) => SequencePair {
                 consumer: ConsumerSeq::new(first.cseq.get().saturating_sub(1)),
                 stream: before(first.seq),
             },
             None => self.delivered,
-        }
+        };
+        let stream = self.backfill.min().map_or(floor.stream, |first| floor.stream.min(before(StreamSeq::new(first))));
+        SequencePair { stream, ..floor }
     }
 
     /// Up to here only the last message of each subject is wanted (deliver policy "last per subject").
@@ -129,6 +134,16 @@ impl ConsumerState {
     /// Whether the message reached `max_deliver` and was not settled after that.
     pub fn is_exhausted(&self, seq: StreamSeq) -> bool {
         self.exhausted.contains(seq.get())
+    }
+
+    /// Whether the message is behind the consumer and still awaits its first delivery.
+    pub(crate) fn is_backfill(&self, seq: StreamSeq) -> bool {
+        self.backfill.contains(seq.get())
+    }
+
+    /// Whether the consumer's position has not passed the message, or will come back to it.
+    pub(super) fn is_ahead(&self, seq: StreamSeq) -> bool {
+        seq > self.delivered.stream || self.is_backfill(seq)
     }
 
     /// Whether a stream that keeps messages for its consumers must keep this one for this consumer.
@@ -168,6 +183,8 @@ impl ConsumerState {
                 self.delivered.consumer = self.delivered.consumer.max(cseq);
                 if seq > self.delivered.stream {
                     self.delivered.stream = seq;
+                    self.first_delivery(seq, cseq, ts, live, settled);
+                } else if self.backfill.remove(seq.get()) {
                     self.first_delivery(seq, cseq, ts, live, settled);
                 } else {
                     self.redelivery(seq, ts);
@@ -261,12 +278,14 @@ impl ConsumerState {
     pub(super) fn apply_reset(&mut self, next: StreamSeq) {
         self.pending.clear();
         self.exhausted.clear();
+        self.backfill.clear();
         self.delivered = SequencePair { consumer: ConsumerSeq::default(), stream: before(next) };
     }
 
     /// Messages `first..=last` left the stream, whoever removed them: they must not hold up the consumer.
-    pub(super) fn messages_removed(&mut self, first: StreamSeq, last: StreamSeq) {
-        self.pending.remove_range(first, last, |_| {});
+    pub(super) fn messages_removed(&mut self, first: StreamSeq, last: StreamSeq, abandoned: impl FnMut(&Pending)) {
+        self.pending.remove_range(first, last, abandoned);
+        self.backfill.remove_range(first.get()..=last.get());
         self.exhausted.remove_range(first.get()..=last.get());
     }
 

@@ -3,7 +3,8 @@
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::{
-    COPIED, FRAME_LEN_MAX, FrameCrc, FrameKind, HEADER_LEN, LZ4, RECORD_HEADER_LEN, RecordFlags, VERSION, u32_at,
+    COPIED, FRAME_LEN_MAX, FrameCrc, FrameKind, HEADER_LEN, LEVEL_4_RETENTION, LZ4, RECORD_HEADER_LEN, RecordFlags,
+    VERSION, u32_at,
 };
 use crate::crc::crc32c;
 use crate::ids::{Ordinal, StreamId, StreamSeq, Term, Timestamp};
@@ -58,6 +59,11 @@ impl FrameBuilder {
     /// See [`Frame::is_copied`](super::Frame::is_copied).
     pub(crate) fn mark_copied(&mut self) {
         self.buf[9] |= COPIED;
+    }
+
+    /// See [`Frame::has_level_4_retention`](super::Frame::has_level_4_retention).
+    pub(crate) fn mark_level_4_retention(&mut self) {
+        self.buf[9] |= LEVEL_4_RETENTION;
     }
 
     /// Makes room ahead of time for `bytes` more, so that filling does not grow step by step.

@@ -3,7 +3,10 @@
 use bytes::Bytes;
 
 use super::record::{OwnedRecord, Record, StoredRecord};
-use super::{COPIED, FRAME_LEN_MAX, FrameCrc, FrameHeader, FrameKind, HEADER_LEN, LZ4, PART, VERSION, u32_at, u64_at};
+use super::{
+    COPIED, FRAME_LEN_MAX, FrameCrc, FrameHeader, FrameKind, HEADER_LEN, LEVEL_4_RETENTION, LZ4, PART, VERSION, u32_at,
+    u64_at,
+};
 use crate::ids::{Ordinal, StreamId, StreamSeq, Term, Timestamp};
 
 /// What is wrong with the bytes of a frame.
@@ -180,6 +183,12 @@ impl Frame {
     /// Whether its messages come from one origin of a mirror or a stream with sources.
     pub fn is_copied(&self) -> bool {
         self.bytes[9] & COPIED != 0
+    }
+
+    /// Whether interest is decided before limits, and a work queue's consumer goes back for the subjects that an update
+    /// adds. The leader sets this, so an entry has the same result whenever it is applied (ADR 50).
+    pub(crate) fn has_level_4_retention(&self) -> bool {
+        self.bytes[9] & LEVEL_4_RETENTION != 0
     }
 
     /// The frame's bytes.

@@ -31,6 +31,9 @@ impl RecordFlags {
     /// `Nats-Scheduler` and `Nats-Schedule-Next` apply: the message advances or removes a schedule.
     pub const UPDATES_SCHEDULE: Self = Self(128);
 
+    /// The bits of both kinds of rollup.
+    pub(crate) const ROLLUPS: u8 = Self::ROLLUP_SUBJECT.0 | Self::ROLLUP_ALL.0;
+
     /// As stored.
     pub const fn bits(self) -> u8 {
         self.0

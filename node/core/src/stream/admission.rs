@@ -6,6 +6,7 @@ mod checks;
 mod copies;
 mod counter;
 mod growth;
+mod interest;
 mod outlook;
 mod reads;
 mod rewind;
@@ -31,6 +32,7 @@ use super::refusal::{FeatureError, PubRefusal};
 use super::republish::Republished;
 use super::schedule::PURGE;
 use super::state::StreamState;
+use crate::format_level::FormatLevel;
 use crate::frame::{Compressor, FrameBuilder, FrameFull, FrameKind, RECORD_HEADER_LEN, RecordFlags};
 use crate::hash::mix64;
 use crate::ids::{Ordinal, StreamId, StreamSeq, Term, Timestamp};
@@ -139,6 +141,9 @@ pub struct Admission {
     budget: Option<GroupBudget>,
     /// The bytes that the account leaves for each replica.
     account_room: Option<u64>,
+    format_level: FormatLevel,
+    /// Whether the open frame belongs to an interest stream.
+    is_open_for_interest: bool,
 }
 
 /// Where the sequencer stood before an atomic batch.
@@ -160,8 +165,9 @@ impl Admission {
     pub fn reset(&mut self, state: &StreamState, term: Term) {
         // The Begin must come after every ordinal that this term has seen.
         let unused = if term == self.term { self.next_ordinal } else { Ordinal::new(1) };
-        let (compressor, may_rewind) = (self.compressor.take(), self.may_rewind);
-        *self = Self { compressor, may_rewind, budget: self.budget.take(), ..Self::start(state, term, unused) };
+        let (compressor, may_rewind, format_level) = (self.compressor.take(), self.may_rewind, self.format_level);
+        let budget = self.budget.take();
+        *self = Self { compressor, may_rewind, budget, format_level, ..Self::start(state, term, unused) };
     }
 
     fn start(state: &StreamState, term: Term, unused: Ordinal) -> Self {
@@ -190,6 +196,8 @@ impl Admission {
             last_total: None,
             budget: None,
             account_room: None,
+            format_level: FormatLevel::ONE,
+            is_open_for_interest: false,
         };
         admission.begin(state);
         admission
@@ -210,6 +218,12 @@ impl Admission {
         if on != self.compressor.is_some() {
             self.compressor = on.then(Compressor::default);
         }
+    }
+
+    /// Lets entries follow the rules of this level, which every node of the cluster must support.
+    #[doc(hidden)]
+    pub fn set_format_level(&mut self, level: FormatLevel) {
+        self.format_level = self.format_level.max(level);
     }
 
     /// Whether the sequencer waits for [`Admission::reset`].
@@ -279,6 +293,9 @@ impl Admission {
             FrameBuilder::new(kind, self.stream, self.term, self.next_ordinal, self.last_seq.next(), self.last_ts);
         builder.reserve(RECORD_HEADER_LEN + body.len() + 8);
         builder.push_body(body).map_err(|_| Rejection::TooLarge)?;
+        if kind == FrameKind::Consumers && self.format_level >= FormatLevel::FOUR {
+            builder.mark_level_4_retention();
+        }
         let ordinal = self.take_ordinal();
         self.push_sealed(ordinal, kind, builder.finish(), Net::default());
         Ok(ordinal)
@@ -308,6 +325,9 @@ impl Admission {
         if let Some(Open { mut builder, ordinal, net }) = self.open.take() {
             if self.copies.is_open {
                 builder.mark_copied();
+            }
+            if self.is_open_for_interest && self.format_level >= FormatLevel::FOUR {
+                builder.mark_level_4_retention();
             }
             self.recent_lens = [self.recent_lens[1], builder.len()];
             self.push_sealed(ordinal, FrameKind::Messages, builder.finish(), net);
@@ -347,6 +367,9 @@ impl Admission {
                 return Err(Rejection::DeleteDenied);
             }
             Command::Purge(purge) => purge.up_to_last = self.last_seq,
+            Command::Config(change) if self.format_level >= FormatLevel::FOUR => {
+                change.settings.replaced_sources = state.sources_replaced_by(&change.settings);
+            }
             Command::Expire(expire) => {
                 expire.now = expire.now.max(self.last_ts).max(now);
                 self.last_ts = expire.now;
@@ -363,6 +386,7 @@ impl Admission {
                 self.last_seq = change.settings.starting_after(self.last_seq);
                 self.in_flight.settings = Some((ordinal, Box::new(change.settings)));
             }
+            Command::Consumers(body) => self.note_interest(state, ordinal, &body),
             Command::Remove(_) => self.in_flight.stream_removal = Some(ordinal),
             _ => {}
         }
@@ -457,6 +481,7 @@ impl Admission {
         let stored = plan.rewritten(publish);
         let copy = self.copy_to_republish(state, records, &stored);
         let (seq, ordinal) = self.append(&stored, msg_id, plan.flags, plan.net)?;
+        self.is_open_for_interest = self.settings(state).retention == Retention::Interest;
         if let Some(copy) = copy {
             self.republished.push_back((ordinal, copy));
         }
@@ -483,9 +508,7 @@ impl Admission {
         stored: &Publish<'_>,
     ) -> Option<Republished> {
         let (settings, seq) = (self.settings(state), self.last_seq.next());
-        if settings.republish.is_none()
-            || (settings.retention == Retention::Interest && !state.consumers().needs(seq, stored.subject))
-        {
+        if settings.republish.is_none() || self.is_unwanted(state, stored.subject) {
             return None;
         }
         let previous = self.last_of(state, records, stored.subject, self.last_seq).seq.unwrap_or(StreamSeq::ZERO);

@@ -259,13 +259,18 @@ impl StreamState {
 
     fn plan(&mut self, at: LogPosition, frame: &Frame) -> Applying {
         let (before, mut done) = (self.summary(), Done::default());
+        self.consumers.clear_abandoned();
         let planned = match frame.header().kind {
             FrameKind::Messages if frame.header().count == 0 => Ok(Steps::new()),
             FrameKind::Messages => {
                 if frame.is_copied() {
                     self.begin_copied(frame);
                 }
-                Ok(smallvec![Step::Store { next: 0, slot: None }, Step::ExpireIds, Step::DropUnwanted { next: 0 }])
+                let mut steps: Steps = smallvec![Step::Store { next: 0, slot: None }, Step::ExpireIds];
+                if !frame.has_level_4_retention() {
+                    steps.push(Step::DropUnwanted { next: 0 });
+                }
+                Ok(steps)
             }
             FrameKind::Begin => {
                 if let Some(to) = frame.body().and_then(|body| BeginBody::split_rewind(body).1) {
@@ -277,7 +282,7 @@ impl StreamState {
                 Ok(Steps::new())
             }
             kind => match frame.body().map(|body| decode_command(kind, body)) {
-                Some(Ok(command)) => self.plan_command(at, command, &mut done),
+                Some(Ok(command)) => self.plan_command(at, command, frame.has_level_4_retention(), &mut done),
                 _ => Err(Rejection::Malformed),
             },
         };

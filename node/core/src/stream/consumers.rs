@@ -7,7 +7,7 @@ use super::limits::Retention;
 use super::remove::Removals;
 use super::slice::{Source, Stop};
 use super::state::StreamState;
-use crate::consumer::{ConsumerEffects, ConsumerOp, Filters, LiveMessages, MessageView, Readable};
+use crate::consumer::{ConsumerEffects, ConsumerId, ConsumerOp, Filters, LiveMessages, MessageView, Readable};
 use crate::ids::{StreamSeq, Timestamp};
 use crate::subject_index::{PerSubject, Selection};
 
@@ -184,6 +184,28 @@ fn released_by<'a>(consumers: &'a ConsumerSet, op: &ConsumerOp) -> Option<&'a Fi
     releases.then_some(filters)
 }
 
+/// The search for what a work queue's consumer passed over under its previous filters, and now matches.
+pub(super) struct Backfill {
+    id: ConsumerId,
+    previous: Filters,
+    selection: Selection,
+}
+
+impl Backfill {
+    /// `None` unless the operation changes a consumer's filters.
+    fn after(op: &ConsumerOp, consumers: &ConsumerSet, live: &Live<'_>) -> Option<Self> {
+        let ConsumerOp::Update { id, update } = op else { return None };
+        let state = consumers.get(*id).filter(|state| state.config().name == update.config.name)?;
+        let (previous, filters) = (&state.config().filters, &update.config.filters);
+        let behind = live.first..=state.delivered().stream.min(live.last);
+        (previous != filters).then(|| Self {
+            id: *id,
+            previous: previous.clone(),
+            selection: Selection::new(filters.as_slice(), behind, PerSubject::All),
+        })
+    }
+}
+
 /// The consumer operations of an entry, and how far they are applied.
 #[derive(Default)]
 pub(super) struct Operations {
@@ -196,11 +218,13 @@ pub(super) struct Operations {
     /// The first `merged` runs of `effects.settled`. Many consumers acknowledge the same message in one entry.
     settled: RoaringTreemap,
     merged: usize,
+    /// `None` if the entry is from before format level 4.
+    backfills: Option<Vec<Backfill>>,
 }
 
 impl Operations {
-    pub(super) fn new(ops: Vec<ConsumerOp>) -> Self {
-        Self { ops, ..Self::default() }
+    pub(super) fn new(ops: Vec<ConsumerOp>, backfills: bool) -> Self {
+        Self { ops, backfills: backfills.then(Vec::new), ..Self::default() }
     }
 }
 
@@ -212,13 +236,19 @@ impl StreamState {
         source: &Source<'_>,
         events: &mut Vec<StreamEvent>,
     ) -> Result<Steps, Stop> {
-        let Operations { ops, applied, position, effects, released, settled, merged } = operations;
+        let Operations { ops, applied, position, effects, released, settled, merged, backfills } = operations;
         let live = Live { first: self.first_seq, last: self.last_seq, deleted: &self.deleted };
         let is_interest = self.settings.retention == Retention::Interest;
         while let Some(op) = ops.get(*applied) {
             source.check()?;
             if is_interest && position.is_none() {
                 released.extend(released_by(&self.consumers, op).cloned());
+            }
+            if let Some(backfills) = backfills
+                && self.settings.retention == Retention::WorkQueue
+                && position.is_none()
+            {
+                backfills.extend(Backfill::after(op, &self.consumers, &live));
             }
             let at = position.get_or_insert(StreamSeq::ZERO);
             source
@@ -238,8 +268,24 @@ impl StreamState {
         released.sort_unstable_by(|a, b| a.as_slice().cmp(b.as_slice()));
         released.dedup();
         steps.extend(released.iter().map(|filters| self.drop_unneeded(filters)));
+        steps.extend(backfills.take().into_iter().flatten().map(|backfill| Step::Backfill(Box::new(backfill))));
         events.push(StreamEvent::Consumers(std::mem::take(effects)));
         Ok(steps)
+    }
+
+    /// Messages that the previous filters matched stay behind the consumer, because a reset skipped them on purpose.
+    pub(super) fn find_backfill(&mut self, backfill: &mut Backfill, source: &Source<'_>) -> Result<(), Stop> {
+        let Backfill { id, previous, selection } = backfill;
+        let Some(state) = self.consumers.get(*id) else { return Ok(()) };
+        let seqs = source.run(|budget| {
+            selection.advance(&self.subjects, budget, |seq, subject, budget| {
+                budget.spend(2 + previous.as_slice().len() as u64);
+                state.is_backfill(seq)
+                    || !(previous.matches(subject) || state.pending(seq).is_some() || state.is_exhausted(seq))
+            })
+        })?;
+        self.consumers.set_backfill(*id, seqs);
+        Ok(())
     }
 
     /// Whether any consumer needs a live message. Its subject is read only if that decides it.

@@ -11,6 +11,7 @@ use notes::SubjectNotes;
 use super::command::Purge;
 use super::dedup::DedupWindow;
 use super::limits::Settings;
+use crate::consumer::Filters;
 use crate::frame::{Frame, FrameBuilder, FrameKind};
 use crate::ids::{Ordinal, StreamSeq, Timestamp};
 use crate::subject_index::SubjectIndex;
@@ -73,6 +74,8 @@ pub(super) struct InFlight {
     subjects: Option<SubjectIndex>,
     /// Removals, in log order.
     pub(super) removals: VecDeque<(Ordinal, Removal)>,
+    /// Filters that may gain a consumer, in log order.
+    pub(super) interest: VecDeque<(Ordinal, Filters)>,
     /// New values of counters.
     pub(super) counters: SubjectNotes<IBig>,
     /// New schedules.
@@ -140,6 +143,7 @@ impl InFlight {
             }
         }
         while self.removals.pop_front_if(|(at, _)| *at <= ordinal).is_some() {}
+        while self.interest.pop_front_if(|(at, _)| *at <= ordinal).is_some() {}
         if self.settings.as_ref().is_some_and(|(at, _)| *at <= ordinal) {
             self.settings = None;
         }

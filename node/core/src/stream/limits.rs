@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use headwater_protocol::mapping::Mapping;
 use serde::{Deserialize, Serialize};
 
-use super::origin::OriginId;
+use super::origin::{OriginId, ReplacedSource};
 use super::republish::RepublishRule;
 use crate::ids::StreamSeq;
 
@@ -117,6 +117,10 @@ pub struct Settings {
     /// What it copies from.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub origins: BTreeSet<OriginId>,
+    /// What it copied from before. The leader fills this in when it proposes the settings.
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub replaced_sources: Vec<ReplacedSource>,
 }
 
 impl Settings {
@@ -162,6 +166,7 @@ impl Default for Settings {
             allow_msg_counter: false,
             allow_msg_schedules: false,
             origins: BTreeSet::new(),
+            replaced_sources: Vec::new(),
         }
     }
 }

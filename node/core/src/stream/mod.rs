@@ -40,7 +40,7 @@ pub use consumers::StreamView;
 pub use dedup::DedupWindow;
 pub use image::{IMAGE_VERSION, ImageCapture, Lost, Mismatch, Restoration, RestorePoint, Span};
 pub use limits::{Discard, Limits, Retention, Settings, StorageKind, stored_len};
-pub use origin::{Advance, Cursor, Origin, OriginId};
+pub use origin::{Advance, Cursor, Origin, OriginId, ReplacedSource};
 pub use queries::StreamCounts;
 pub use queries::scan::{Scan, Scanned};
 pub use queries::search::Search;

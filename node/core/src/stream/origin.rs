@@ -3,10 +3,13 @@
 //! A copied frame moves its own cursor: a mirror's is its last sequence, and a source's is in the header of the frame's
 //! last message. No crash can therefore separate the two.
 
+mod replaced;
+
 use headwater_protocol::api::stream_config::{StreamConfig, StreamSource};
 use headwater_protocol::copy::Message;
 use headwater_protocol::headers::{HeaderBlock, HeaderBuilder};
 use headwater_protocol::mapping::Mapping;
+pub use replaced::ReplacedSource;
 use serde::{Deserialize, Serialize};
 
 use super::{FeatureError, Rejection, StreamState};

@@ -198,6 +198,44 @@ fn put_defaults_in(config: &mut ConsumerConfig, stream: &StreamConfig) {
     }
 }
 
+/// A consumer's `num_replicas` on its stream, whose replica count or retention may have changed since it was set.
+#[doc(hidden)]
+pub fn replicas_on(config: &ConsumerConfig, stream: &StreamConfig) -> i64 {
+    match config.num_replicas {
+        0 => 0,
+        own if stream.retention == Retention::Limits => own.min(stream.num_replicas),
+        _ => stream.num_replicas,
+    }
+}
+
+/// As [`validate_consumer_config`] for a consumer that exists. A value that it already has stays valid when the
+/// stream's replica count or `consumer_limits` change.
+///
+/// # Errors
+/// The first rule that is broken.
+#[doc(hidden)]
+pub fn validate_consumer_update(
+    mut config: ConsumerConfig,
+    current: &ConsumerConfig,
+    stream: &StreamConfig,
+    clustered: bool,
+) -> Result<ConsumerConfig, ApiError> {
+    let (mut stream, num_replicas) = (stream.clone(), config.num_replicas);
+    if num_replicas == current.num_replicas {
+        config.num_replicas = 0;
+    }
+    let limits = &mut stream.consumer_limits;
+    for (limit, wanted, has) in [
+        (&mut limits.max_ack_pending, config.max_ack_pending, current.max_ack_pending),
+        (&mut limits.inactive_threshold, config.inactive_threshold, current.inactive_threshold),
+    ] {
+        if *limit > 0 && wanted == has {
+            *limit = has.max(*limit);
+        }
+    }
+    Ok(ConsumerConfig { num_replicas, ..validate_consumer_config(config, &stream, clustered)? })
+}
+
 fn check_replicas(config: &ConsumerConfig, stream: &StreamConfig, clustered: bool) -> Result<(), ApiError> {
     if config.num_replicas < 0 {
         return Err(error::REPLICAS_COUNT_NEGATIVE);
@@ -279,9 +317,6 @@ fn check_filters(config: &ConsumerConfig) -> Result<(), ApiError> {
         if !subject::is_valid(filter.as_bytes()) {
             return Err(error::stream_invalid_config("invalid subject"));
         }
-        if earlier.overlapping(filter.as_bytes()).is_some() {
-            return Err(error::CONSUMER_OVERLAPPING_FILTERS);
-        }
         earlier.insert(filter.as_bytes());
         if earlier.work() > FILTERS_WORK_MAX {
             return Err(error::consumer_create(format_args!(
@@ -290,7 +325,7 @@ fn check_filters(config: &ConsumerConfig) -> Result<(), ApiError> {
             )));
         }
     }
-    Ok(())
+    if earlier.has_nested() { Err(error::CONSUMER_OVERLAPPING_FILTERS) } else { Ok(()) }
 }
 
 fn check_start(config: &ConsumerConfig) -> Result<(), ApiError> {

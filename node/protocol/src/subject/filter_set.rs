@@ -56,6 +56,16 @@ impl Layout {
         }
     }
 
+    /// Whether a filter of this layout contains one of the other, if they agree in this one's literal tokens.
+    fn can_contain(&self, other: &Self) -> bool {
+        let has_length = match (self.open, other.open) {
+            (true, true) => self.tokens <= other.tokens,
+            (false, true) => false,
+            (_, false) => self.can_meet(other),
+        };
+        has_length && self.common(other).len() == self.literals.len()
+    }
+
     /// The tokens that are literal in both.
     fn common(&self, other: &Self) -> Box<[u32]> {
         let (mut ours, mut theirs) = (self.literals.iter().peekable(), other.literals.iter().peekable());
@@ -202,6 +212,25 @@ impl<'a> FilterSet<'a> {
         first
     }
 
+    /// Whether one filter matches every subject that another one does.
+    pub(crate) fn has_nested(&mut self) -> bool {
+        let mut text = Vec::new();
+        for at in 0..self.groups.len() {
+            let (layout, filters) = (self.groups[at].layout.clone(), self.groups[at].filters.clone());
+            for outer in self.groups.iter_mut().filter(|outer| outer.layout.can_contain(&layout)) {
+                let which = outer.layout.literals.clone();
+                let table = outer.table(which.clone());
+                for (filter, number) in &filters {
+                    project(filter, &which, &mut text);
+                    if table.get(text.as_slice()).is_some_and(|found| found != number) {
+                        return true;
+                    }
+                }
+            }
+        }
+        false
+    }
+
     /// Number of filters.
     pub fn len(&self) -> usize {
         self.len
@@ -244,6 +273,15 @@ mod tests {
                 prop_assert_eq!(set.insert(filter.as_bytes()), at);
             }
             prop_assert_eq!(set.len(), filters.len());
+        }
+
+        #[test]
+        fn finds_a_filter_that_contains_another(filters in proptest::collection::vec(filter(), 0..5)) {
+            let contains = |outer: usize, inner: usize| {
+                outer != inner && crate::subject::is_subset(filters[inner].as_bytes(), filters[outer].as_bytes())
+            };
+            let naive = (0..filters.len()).any(|outer| (0..filters.len()).any(|inner| contains(outer, inner)));
+            prop_assert_eq!(FilterSet::of(&filters).has_nested(), naive, "{:?}", filters);
         }
     }
 

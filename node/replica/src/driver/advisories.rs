@@ -20,7 +20,7 @@ pub(super) fn names(event: &ConsumerEvent) -> (&'static str, &'static str) {
 }
 
 impl Driver {
-    fn is_wanted(&self, subject: &str) -> bool {
+    pub(super) fn is_wanted(&self, subject: &str) -> bool {
         self.clients.has_subscriber(subject.as_bytes()) || self.clients.stream_for(subject.as_bytes()).is_some()
     }
 

@@ -19,7 +19,10 @@ impl Driver {
             has_lease: &|| self.has_leader_lease(),
             account_room: &|storage| self.env.host.account_room(&self.spec, storage),
         };
-        self.turn(|machine, fx| handler(machine, facts, fx))
+        self.turn(|machine, fx| {
+            machine.set_format_level(self.env.catalog.format_level());
+            handler(machine, facts, fx)
+        })
     }
 
     pub(super) async fn resume_after(self: Arc<Self>, read: Option<PendingRead>) {

@@ -30,7 +30,11 @@ impl Driver {
         if let Some(group) = self.log.group() {
             group.expect_follower_reads(read_lease::LEASE);
         }
-        let mut result = self.turn(|machine, fx| machine.propose(command, resets, self.now(), fx))?;
+        let level = self.env.catalog.format_level();
+        let mut result = self.turn(|machine, fx| {
+            machine.set_format_level(level);
+            machine.propose(command, resets, self.now(), fx)
+        })?;
         loop {
             let pauses = self.read(|machine| machine.slices.pauses());
             match tokio::time::timeout(COMMAND_TIMEOUT, &mut result).await {

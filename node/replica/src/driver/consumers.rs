@@ -16,7 +16,9 @@ const LEASE_PAUSE_NS: u64 = 20_000_000;
 /// Deadlines are on the wall clock, which can jump.
 const SLEEP_MAX: Duration = Duration::from_secs(30);
 /// Dead letters of one stream that are being stored at a time.
-const DEAD_LETTERS_MAX: usize = 256;
+pub(super) const DEAD_LETTERS_MAX: usize = 256;
+/// Advisories about removed messages that one stream queues (I-14).
+const ABANDONED_MAX: usize = 1 << 16;
 
 /// Reaches the task without a turn.
 pub(crate) struct ConsumerTask {
@@ -24,6 +26,8 @@ pub(crate) struct ConsumerTask {
     /// Push consumers whose deliver subject gained or lost a subscriber.
     rebound: Mutex<Vec<ConsumerId>>,
     pub(super) dead_letters: Semaphore,
+    /// One permit for each advisory about a removed message that waits to be sent.
+    pub(super) abandoned: Arc<Semaphore>,
     /// Held from deciding until applying a change that must not interleave with another.
     pub(crate) changing: tokio::sync::Mutex<()>,
 }
@@ -34,6 +38,7 @@ impl Default for ConsumerTask {
             notify: Notify::new(),
             rebound: Mutex::default(),
             dead_letters: Semaphore::new(DEAD_LETTERS_MAX),
+            abandoned: Arc::new(Semaphore::new(ABANDONED_MAX)),
             changing: tokio::sync::Mutex::default(),
         }
     }

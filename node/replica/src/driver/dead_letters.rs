@@ -1,9 +1,11 @@
-//! Stores the advisory about a message before a consumer gives that message up.
+//! Stores the advisory about a message before a consumer gives that message up, or after the stream has removed it.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use headwater_core::consumer::{ConsumerEvent, ConsumerId};
+use futures::future::join_all;
+use headwater_core::consumer::{ConsumerEvent, ConsumerId, Pending};
 use headwater_core::ids::{StreamSeq, Term, Timestamp};
 use headwater_core::stream::PubRefusal;
 use headwater_protocol::headers::HeaderBuilder;
@@ -11,6 +13,7 @@ use serde_json::Value;
 
 use super::Driver;
 use super::advisories::names;
+use super::consumers::DEAD_LETTERS_MAX;
 use crate::machine::Machine;
 use crate::ports::Message;
 
@@ -31,10 +34,7 @@ impl Driver {
     pub(super) async fn store_dead_letter(self: Arc<Self>, letter: DeadLetter) {
         let DeadLetter { term, consumer, name, seq, delivered_at, event } = letter;
         let (subject, body) = (self.event_subject(&name, &event), self.event_body(&name, &event));
-        let id = format!("{}.{}.{}.{seq}.{}", names(&event).0, self.spec.stream, consumer.get(), delivered_at.get());
-        let mut headers = HeaderBuilder::new();
-        headers.add("Nats-Msg-Id", id);
-        let headers = headers.finish();
+        let headers = self.dead_letter_headers(&event, consumer, seq, delivered_at);
         let msg = Message { subject: subject.as_bytes(), reply: None, headers: &headers, payload: body.as_bytes() };
         let is_awaited = |machine: &Machine| {
             machine.leader().is_some_and(|leader| leader.term == term) && machine.consumer(consumer).is_some()
@@ -53,6 +53,74 @@ impl Driver {
             }
             tokio::time::sleep(STORE_RETRY).await;
         }
+    }
+
+    /// Publishes an advisory for each message that left the stream unacknowledged, a slice at a time.
+    pub(super) fn advise_abandoned(
+        self: &Arc<Self>,
+        machine: &Machine,
+        messages: &[(ConsumerId, Pending)],
+        unlisted: usize,
+    ) {
+        let mut wanted: BTreeMap<ConsumerId, Option<Arc<str>>> = BTreeMap::new();
+        let (mut letters, mut dropped) = (Vec::new(), unlisted);
+        for (id, entry) in messages {
+            let name = wanted.entry(*id).or_insert_with(|| {
+                let name = machine.state().consumers().get(*id)?.config().name.as_str();
+                self.is_wanted(&self.event_subject(name, &ConsumerEvent::abandoned(entry))).then(|| name.into())
+            });
+            let Some(name) = name else { continue };
+            match Arc::clone(&self.consumers.abandoned).try_acquire_owned() {
+                Ok(permit) => letters.push((Arc::clone(name), *id, *entry, permit)),
+                Err(_) => dropped += 1,
+            }
+        }
+        if dropped > 0 {
+            tracing::warn!(
+                stream = self.spec.name,
+                dropped,
+                "too many unacknowledged messages were removed: advisories dropped"
+            );
+        }
+        if letters.is_empty() {
+            return;
+        }
+        let this = Arc::clone(self);
+        self.spawn(async move {
+            for slice in letters.chunks(DEAD_LETTERS_MAX) {
+                let sends: Vec<_> =
+                    slice.iter().map(|(name, id, entry, _)| this.send_abandoned(name, *id, entry)).collect();
+                join_all(sends).await;
+                tokio::task::yield_now().await;
+            }
+        });
+    }
+
+    /// Retries while this replica runs, whether it leads or not: no other one knows of the message.
+    async fn send_abandoned(&self, name: &str, consumer: ConsumerId, entry: &Pending) {
+        let event = ConsumerEvent::abandoned(entry);
+        let (subject, body) = (self.event_subject(name, &event), self.event_body(name, &event));
+        let msg = Message { subject: subject.as_bytes(), reply: None, headers: &[], payload: body.as_bytes() };
+        self.clients.publish(&msg);
+        let headers = self.dead_letter_headers(&event, consumer, entry.seq, entry.delivered_at);
+        let _permit = self.consumers.dead_letters.acquire().await;
+        while !self.try_store(Message { headers: &headers, ..msg }).await && !self.status.has_ended() {
+            tokio::time::sleep(STORE_RETRY).await;
+        }
+    }
+
+    /// Gives an advisory an id that is the same in every attempt.
+    fn dead_letter_headers(
+        &self,
+        event: &ConsumerEvent,
+        consumer: ConsumerId,
+        seq: StreamSeq,
+        delivered_at: Timestamp,
+    ) -> Vec<u8> {
+        let id = format!("{}.{}.{}.{seq}.{}", names(event).0, self.spec.stream, consumer.get(), delivered_at.get());
+        let mut headers = HeaderBuilder::new();
+        headers.add("Nats-Msg-Id", id);
+        headers.finish()
     }
 
     /// False if another attempt may succeed where this one did not.

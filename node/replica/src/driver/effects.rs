@@ -35,6 +35,7 @@ impl Driver {
                 }
                 Effect::Watch(consumer) => self.watch_subscribers(machine, consumer),
                 Effect::Advise(advisory) => self.send_advisory(advisory),
+                Effect::Abandoned { messages, unlisted } => self.advise_abandoned(machine, &messages, unlisted),
                 Effect::Flush(job) => self.submit_flush(*job),
                 Effect::WriteMark => self.write_mark(machine),
                 Effect::EraseLog => self.erase_log(machine),

@@ -7,9 +7,10 @@ use headwater_core::consumer::{
     Tracking, encode_ops,
 };
 use headwater_core::ids::{StreamSeq, Timestamp};
-use headwater_core::stream::{Applied, Command, StreamView};
+use headwater_core::stream::{Applied, Command, Retention, StreamView};
 use headwater_protocol::api::consumer::{ConsumerInfo, PriorityGroupState, SequenceInfo};
 use headwater_protocol::api::consumer_config::ConsumerConfig;
+use headwater_protocol::api::consumer_rules::replicas_on;
 use headwater_protocol::api::error::ApiError;
 use headwater_protocol::api::stream::ClusterInfo;
 use headwater_protocol::rfc3339::ApiTime;
@@ -40,7 +41,10 @@ impl Replica {
     pub async fn consumer_ops(&self, ops: &[ConsumerOp]) -> Result<Box<Applied>, CommandError> {
         let mut body = Vec::new();
         encode_ops(ops, &mut body);
-        let resets = ops.iter().find(|op| matches!(op, ConsumerOp::Reset { .. })).and_then(ConsumerOp::id);
+        let resets = ops
+            .iter()
+            .find(|op| matches!(op, ConsumerOp::Reset { .. } | ConsumerOp::Update { .. }))
+            .and_then(ConsumerOp::id);
         self.0.command(Command::Consumers(body.into()), resets).await
     }
 
@@ -137,7 +141,11 @@ impl Replica {
         let now = self.0.now();
         let time = |at: Timestamp| ApiTime::from_ns(at.get());
         self.with_pump(name, |pump, consumer, view| {
-            let config: ConsumerConfig = serde_json::from_str(consumer.config_json()).ok()?;
+            let mut config: ConsumerConfig = serde_json::from_str(consumer.config_json()).ok()?;
+            if config.num_replicas > i64::from(view.state.settings().retention == Retention::Limits) {
+                let stream = serde_json::from_str(view.state.config_json()).ok();
+                config.num_replicas = stream.map_or(config.num_replicas, |stream| replicas_on(&config, &stream));
+            }
             pump.check_subscribers(&*self.0, now);
             let found = pump.info(consumer, view, now);
             // What left the stream undelivered is behind the consumer.

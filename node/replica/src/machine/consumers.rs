@@ -212,6 +212,22 @@ impl Machine {
         }
     }
 
+    /// Logs the positions that are kept in memory, ahead of the entry that lets positions decide what is removed.
+    pub(super) fn log_local_positions(&mut self, now: Timestamp, fx: &mut Effects) {
+        let Some(leader) = &mut self.leader else { return };
+        leader.pumps.leaves_limits = true;
+        let mut batch = OpsBatch::default();
+        for (id, _) in self.state.consumers().iter() {
+            if let Some((token, ops)) = leader.pumps.set.wake(id).and_then(|pump| pump.start_logging(now)) {
+                encode_ops(&ops, &mut batch.body);
+                batch.tokens.push((id, token));
+            }
+        }
+        if !batch.is_empty() {
+            self.propose_ops(batch, now, fx);
+        }
+    }
+
     /// Stops delivery and logs every consumer's position.
     pub(crate) fn park_consumers(&mut self, now: Timestamp, fx: &mut Effects) {
         let Some(leader) = &mut self.leader else { return };

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use headwater_core::consumer::{ConsumerId, Notice, PumpAction};
+use headwater_core::consumer::{ConsumerId, Notice, Pending, PumpAction};
 use headwater_core::durability::{Durability, SyncMode};
 use headwater_core::fast_batch::Told;
 use headwater_core::ids::Timestamp;
@@ -39,6 +39,11 @@ pub(crate) enum Effect {
     /// Watch the subscribers of a push consumer.
     Watch(ConsumerId),
     Advise(Advisory),
+    /// Publish advisories for messages that left the stream unacknowledged. There were `unlisted` more.
+    Abandoned {
+        messages: Vec<(ConsumerId, Pending)>,
+        unlisted: usize,
+    },
     Flush(Box<Job>),
     /// Write a snapshot mark for what the WAL has synced.
     WriteMark,

@@ -2,8 +2,9 @@
 
 use bytes::Bytes;
 use headwater_core::consumer::ConsumerId;
+use headwater_core::format_level::FormatLevel;
 use headwater_core::ids::{LogPosition, Ordinal, Term, Timestamp};
-use headwater_core::stream::Command;
+use headwater_core::stream::{Command, Retention};
 use headwater_raft::Proposed;
 use tokio::sync::oneshot;
 
@@ -15,7 +16,14 @@ use crate::PublishOutcome;
 const QUEUED_MAX: usize = 1024;
 
 impl Machine {
-    /// Queues a command. The pump of the consumer that it `resets` waits for the outcome, however long that takes.
+    /// Lets the leader's entries follow the rules of the cluster's format level.
+    pub(crate) fn set_format_level(&mut self, level: FormatLevel) {
+        if let Some(leader) = &mut self.leader {
+            leader.admission.set_format_level(level);
+        }
+    }
+
+    /// Queues a command. The pump of the consumer that it `resets` or updates waits for the outcome, however long that takes.
     pub(crate) fn propose(
         &mut self,
         command: Command,
@@ -23,6 +31,11 @@ impl Machine {
         now: Timestamp,
         fx: &mut Effects,
     ) -> Result<oneshot::Receiver<CommandResult>, CommandError> {
+        if matches!(&command, Command::Config(change) if change.settings.retention != Retention::Limits)
+            && self.state.settings().retention == Retention::Limits
+        {
+            self.log_local_positions(now, fx);
+        }
         let leader = self.leader.as_mut().ok_or(CommandError::NotLeader)?;
         let proposed = leader.admission.propose(&self.state, command, now).map_err(CommandError::Rejected)?;
         let token = resets.and_then(|id| Some((id, leader.pumps.set.get_mut(id)?.await_reset(now))));

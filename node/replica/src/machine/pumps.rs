@@ -4,7 +4,7 @@ use std::any::Any;
 use std::collections::BTreeMap;
 
 use headwater_core::consumer::{
-    ConsumerEffects, ConsumerId, ConsumerPump, ConsumerState, CreateOutcome, EndReason, PumpAction, PumpSet,
+    ConsumerEffects, ConsumerId, ConsumerPump, ConsumerState, CreateOutcome, EndReason, Pending, PumpAction, PumpSet,
     StreamTraits, Token, Tracking,
 };
 use headwater_core::frame::Frame;
@@ -23,6 +23,8 @@ pub(crate) struct Pumps {
     /// Dropping one ends the watch on a push consumer's subject.
     pub(super) watches: BTreeMap<ConsumerId, Box<dyn Any + Send>>,
     has_peers: bool,
+    /// A change of retention is in flight, so new consumers must log their position already.
+    pub(super) leaves_limits: bool,
 }
 
 impl Pumps {
@@ -33,7 +35,7 @@ impl Pumps {
         now: Timestamp,
         fx: &mut Effects,
     ) -> Self {
-        let mut pumps = Self { set: PumpSet::default(), watches: BTreeMap::new(), has_peers };
+        let mut pumps = Self { set: PumpSet::default(), watches: BTreeMap::new(), has_peers, leaves_limits: false };
         pumps.set.set_budget(budget.clone());
         for (id, consumer) in state.consumers().iter() {
             pumps.insert(state, ConsumerPump::start(id, pumps.tracking(state, consumer), consumer, now), fx);
@@ -58,7 +60,7 @@ impl Pumps {
     }
 
     fn tracking(&self, state: &StreamState, consumer: &ConsumerState) -> Tracking {
-        let limits_retention = state.settings().retention == Retention::Limits;
+        let limits_retention = state.settings().retention == Retention::Limits && !self.leaves_limits;
         Tracking::of(consumer.config(), StreamTraits { replicated: self.has_peers, limits_retention })
     }
 
@@ -83,6 +85,7 @@ impl Pumps {
             self.set.messages_stored(state.consumers(), messages, stored.last);
         }
         if !applied.removed.is_empty() && !self.set.is_empty() {
+            self.report_abandoned(state, fx);
             let ranges = applied.removed.iter().map(|range| (range.first, range.last));
             self.set.messages_removed(state.consumers(), state, ranges);
         }
@@ -90,8 +93,9 @@ impl Pumps {
             if let StreamEvent::Consumers(changes) = event {
                 self.consumers_changed(state, changes, now, fx);
             } else if let StreamEvent::Configured(_) = event {
+                self.leaves_limits = false;
                 for (id, consumer) in state.consumers().iter() {
-                    self.log_if_required(state, id, consumer, now, fx);
+                    self.log_if_required(state, id, consumer);
                 }
             }
         }
@@ -120,7 +124,7 @@ impl Pumps {
             {
                 pump.config_changed(consumer);
                 self.insert(state, pump, fx);
-                self.log_if_required(state, *id, consumer, now, fx);
+                self.log_if_required(state, *id, consumer);
             }
         }
         for id in &changes.reset {
@@ -137,22 +141,24 @@ impl Pumps {
         }
     }
 
-    /// Restarts a consumer that kept its position in memory and must log it after a change of configuration.
-    fn log_if_required(
-        &mut self,
-        state: &StreamState,
-        id: ConsumerId,
-        consumer: &ConsumerState,
-        now: Timestamp,
-        fx: &mut Effects,
-    ) {
-        let tracking = self.tracking(state, consumer);
-        if tracking != Tracking::Local
+    /// Tells a consumer that keeps its position in memory if it must log it after a change of configuration.
+    fn log_if_required(&mut self, state: &StreamState, id: ConsumerId, consumer: &ConsumerState) {
+        if self.tracking(state, consumer) != Tracking::Local
             && self.set.get(id).is_some_and(|pump| pump.tracking() == Tracking::Local)
-            && let Some(old) = self.set.remove(id)
+            && let Some(pump) = self.set.wake(id)
         {
-            end_pump(old, EndReason::LeadershipChange, fx);
-            self.insert(state, ConsumerPump::start(id, tracking, consumer, now), fx);
+            pump.want_logging();
+        }
+    }
+
+    /// Reports the delivered messages that the last entry removed, unless their ack is on its way.
+    fn report_abandoned(&self, state: &StreamState, fx: &mut Effects) {
+        let (listed, unlisted) = state.consumers().abandoned();
+        let is_open =
+            |(id, entry): &&(ConsumerId, Pending)| self.set.get(*id).is_some_and(|pump| !pump.is_settling(entry.seq));
+        let messages: Vec<_> = listed.iter().filter(is_open).copied().collect();
+        if !messages.is_empty() || unlisted > 0 {
+            fx.push(Effect::Abandoned { messages, unlisted });
         }
     }
 }

@@ -30,7 +30,7 @@ use super::fence::Fences;
 use super::relay::{AdminRelay, FromPeer};
 use super::streams::check_account;
 use crate::jetstream::consumers::ConsumerApi;
-use crate::jetstream::consumers::create::{Author, META_OWNER};
+use crate::jetstream::consumers::create::{Author, META_OWNER, stored_config};
 use crate::jetstream::stream_catalog::ChangeError;
 use crate::meta::Meta;
 use crate::meta::nodes::Nodes;
@@ -81,7 +81,7 @@ pub(super) async fn list(
             else {
                 continue;
             };
-            let found = report(&replica.spec().account, info, limits.clone());
+            let found = report(&replica, info, limits.clone());
             bytes += found.config.to_string().len();
             page.consumers.push(found);
             if bytes >= PAGE_CONFIG_BYTES {
@@ -111,14 +111,20 @@ fn limits(replica: &Replica) -> Value {
     config["consumer_limits"].clone()
 }
 
-fn report(account: &str, mut info: ConsumerInfo, limits: Value) -> ConsumerReport {
+fn report(replica: &Replica, mut info: ConsumerInfo, limits: Value) -> ConsumerReport {
+    // A manifest is compared with what it set, not with what a resize of the stream has made of that.
+    if info.config.num_replicas > 0
+        && let Some(stored) = replica.read(|view| stored_config(view, &info.name))
+    {
+        info.config.num_replicas = stored.num_replicas;
+    }
     let owner = info.config.metadata.remove(META_OWNER);
     info.config.metadata.retain(|key, _| !key.starts_with(META_SERVER_PREFIX));
     let config = json!(info.config);
     let mut hasher = DefaultHasher::new();
     (config.to_string(), &owner, info.created).hash(&mut hasher);
     ConsumerReport {
-        account: account.to_owned(),
+        account: replica.spec().account.clone(),
         stream: info.stream_name,
         name: info.name,
         config,
@@ -174,7 +180,7 @@ impl AdminConsumers {
     async fn current(&self, replica: &Replica, name: &str) -> Result<ConsumerReport, Refusal> {
         let stream = &replica.spec().name;
         match consumers::one(&self.nodes, &self.shard, replica, name).await {
-            Some(info) => Ok(report(&replica.spec().account, info, limits(replica))),
+            Some(info) => Ok(report(replica, info, limits(replica))),
             None if replica.leads() && replica.read(|view| view.state.consumers().id_of(name)).is_none() => {
                 Err(Refusal::not_found(format!("stream {stream} has no consumer {name}")))
             }
@@ -210,7 +216,7 @@ impl AdminConsumers {
             consumer_api.apply(&account, &route, &stream, request, Author::Admin).await
         });
         match applied.await {
-            Ok(info) => Ok(Json(report(&replica.spec().account, info, limits(&replica))).into_response()),
+            Ok(info) => Ok(Json(report(&replica, info, limits(&replica))).into_response()),
             Err(e) if e == error::CONSUMER_ALREADY_EXISTS || e == error::CONSUMER_DOES_NOT_EXIST => {
                 Err(stale(put.generation))
             }

@@ -40,6 +40,7 @@ mod rejoin;
 mod removals;
 mod resize;
 mod rolling;
+mod rules;
 mod scale;
 mod self_repair;
 mod sequences;

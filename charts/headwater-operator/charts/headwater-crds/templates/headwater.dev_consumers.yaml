@@ -172,7 +172,7 @@ spec:
                 pattern: ^[^\s.]+(\.[^\s.]+)*$
                 type: string
               filterSubjects:
-                description: Deliver only messages that match one of these subjects, which may not overlap.
+                description: Deliver only messages that match one of these subjects. None may contain another.
                 items:
                   maxLength: 255
                   minLength: 1

@@ -31,7 +31,7 @@ impl ConsumerPump {
             let takes_effect = self.take_ack(&ack, state, view, now, decided);
             // A former leader may have sent what the log does not know as delivered: it will be sent again, so an ack of
             // it must not be confirmed.
-            let unknown = ack.seq > state.delivered().stream && ack.seq >= self.cursor.position();
+            let unknown = state.is_ahead(ack.seq) && !self.cursor.is_ahead_of_log(ack.seq, state);
             if let Some(to) = ack.reply.as_ref().filter(|_| takes_effect || !unknown) {
                 if takes_effect {
                     decided.replies.push(to.clone());
@@ -58,10 +58,9 @@ impl ConsumerPump {
     /// The event for an ack that terminates an outstanding message.
     fn termination(&self, ack: &Ack, state: &ConsumerState) -> Option<ConsumerEvent> {
         let Ack { seq, cseq, verb: AckVerb::Term { ref reason }, .. } = *ack else { return None };
-        let sent_ahead = seq > state.delivered().stream && seq < self.cursor.position();
+        let sent_ahead = self.cursor.is_ahead_of_log(seq, state);
         let deliveries = state.pending(seq).map(|entry| entry.deliveries).or(sent_ahead.then_some(1))?;
-        let is_open = seq > self.ack_all_through && !self.settling.contains(&seq);
-        is_open.then(|| ConsumerEvent::Terminated { seq, cseq, deliveries, reason: reason.clone() })
+        (!self.is_settling(seq)).then(|| ConsumerEvent::Terminated { seq, cseq, deliveries, reason: reason.clone() })
     }
 
     fn sample(&mut self, ack: &Ack, state: &ConsumerState, now: Timestamp) {
@@ -91,7 +90,7 @@ impl ConsumerPump {
             return false;
         }
         let entry = state.pending(seq);
-        let sent_ahead = entry.is_none() && seq > state.delivered().stream && seq < self.cursor.position();
+        let sent_ahead = entry.is_none() && self.cursor.is_ahead_of_log(seq, state);
         // A message that was removed before its delivery is applied never counts as pending, so nothing is freed by it.
         let sent_ahead = sent_ahead && view.contains(seq);
         let acked = matches!(ack.verb, AckVerb::Ack | AckVerb::Next(_));
@@ -118,7 +117,7 @@ impl ConsumerPump {
             }
             return false;
         }
-        if self.settling.contains(&seq) {
+        if self.is_settling(seq) {
             return false;
         }
         match &ack.verb {
@@ -141,13 +140,31 @@ impl ConsumerPump {
                 if self.redelivering.contains(&seq) && self.has_unsent() {
                     return false;
                 }
-                let due = now.plus_ns(delay_ns.unwrap_or(0));
-                decided.naks.entry(due).or_default().push(seq);
+                decided.naks.insert(seq, now.plus_ns(delay_ns.unwrap_or(0)));
                 decided.events.push(ConsumerEvent::Naked { seq, cseq: ack.cseq, deliveries });
             }
-            AckVerb::Progress => decided.progress.push(seq),
+            // Clients send progress from a timer, which can fire once more after they have handed the message back.
+            AckVerb::Progress if self.is_handed_back(seq, state, now, decided) => return false,
+            AckVerb::Progress => decided.restart_wait(seq),
         }
         true
+    }
+
+    /// Whether the newest nak, which may not be applied yet, has made the message due.
+    fn is_handed_back(&self, seq: StreamSeq, state: &ConsumerState, now: Timestamp, decided: &Decided) -> bool {
+        let in_flight = || self.in_flight.iter().rev().find_map(|flight| flight.naks.get(&seq));
+        let applied = || {
+            let entry = state.pending(seq)?;
+            let timeout = entry.delivered_at.plus_ns(state.config().wait_after_ns(entry.deliveries));
+            (entry.due != timeout).then_some(entry.due)
+        };
+        decided.naks.get(&seq).or_else(in_flight).copied().or_else(applied).is_some_and(|due| due <= now)
+    }
+
+    /// Whether an ack, a term or a give-up of the message is decided, and possibly not applied yet.
+    #[doc(hidden)]
+    pub fn is_settling(&self, seq: StreamSeq) -> bool {
+        seq <= self.ack_all_through || self.settling.contains(&seq)
     }
 
     pub(super) fn settle_in(&mut self, seq: StreamSeq, decided: &mut Decided) {

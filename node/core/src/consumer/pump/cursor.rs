@@ -55,6 +55,9 @@ pub(super) struct Cursor {
     counted: Option<Counted>,
     /// The last message reported to [`Self::message_stored`].
     last_stored: Option<StreamSeq>,
+    /// The consumer's backfill comes first. What precedes this is handed out.
+    backfill_next: StreamSeq,
+    is_at_backfill: bool,
 }
 
 impl Cursor {
@@ -71,12 +74,23 @@ impl Cursor {
             listing: None,
             counted: None,
             last_stored: None,
+            backfill_next: StreamSeq::FIRST,
+            is_at_backfill: false,
         }
     }
 
     /// The first sequence that is not dealt with.
     pub(super) fn position(&self) -> StreamSeq {
         self.next
+    }
+
+    /// Whether the cursor is past a message whose first delivery the state does not have yet.
+    pub(super) fn is_ahead_of_log(&self, seq: StreamSeq, state: &ConsumerState) -> bool {
+        if seq > state.delivered().stream {
+            seq < self.next
+        } else {
+            seq < self.backfill_next && state.is_backfill(seq)
+        }
     }
 
     /// Does a slice of the work that makes [`Self::peek`] and [`Self::pending`] cheap, and returns whether they are.
@@ -123,11 +137,24 @@ impl Cursor {
 
     /// The next message to deliver for the first time.
     pub(super) fn peek(&mut self, state: &ConsumerState, view: &dyn MessageView) -> Option<StreamSeq> {
+        let backfill = self.next_backfill(state);
+        self.is_at_backfill = backfill.is_some();
+        if backfill.is_some() {
+            return backfill;
+        }
         while self.ahead.pop_front_if(|seq| !view.contains(*seq)).is_some() {}
         if self.ahead.is_empty() {
             self.look_ahead(state, view);
         }
         self.ahead.front().copied()
+    }
+
+    fn next_backfill(&self, state: &ConsumerState) -> Option<StreamSeq> {
+        state.backfill.select(self.backfill_passed(state)).map(StreamSeq::new)
+    }
+
+    fn backfill_passed(&self, state: &ConsumerState) -> u64 {
+        state.backfill.rank(before(self.backfill_next).get())
     }
 
     fn look_ahead(&mut self, state: &ConsumerState, view: &dyn MessageView) {
@@ -152,6 +179,10 @@ impl Cursor {
 
     /// Moves past the peeked message.
     pub(super) fn advance(&mut self, seq: StreamSeq) {
+        if self.is_at_backfill {
+            self.backfill_next = seq.next();
+            return;
+        }
         self.ahead.pop_front();
         self.next = seq.next();
         if let Some(initial) = &mut self.initial {
@@ -167,7 +198,8 @@ impl Cursor {
     /// Matching messages never delivered.
     pub(super) fn pending(&mut self, state: &ConsumerState, view: &dyn MessageView) -> u64 {
         self.load_initial(state, view);
-        let pending = self.count_tail(state, view) + self.initial.as_ref().map_or(0, |initial| initial.left);
+        let backfill = state.backfill.len() - self.backfill_passed(state);
+        let pending = backfill + self.count_tail(state, view) + self.initial.as_ref().map_or(0, |initial| initial.left);
         // Zero tells a watcher that it has every key, so a value that replaced another and is not durable yet counts.
         if pending == 0 && state.last_per_subject_through().is_some() {
             return view.count_withheld(&state.config().filters);

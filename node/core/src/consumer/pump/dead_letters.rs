@@ -6,6 +6,7 @@
 use hashbrown::{HashMap, HashSet};
 
 use super::super::state::ConsumerState;
+use super::super::window::Pending;
 use super::{Ack, ConsumerEvent, ConsumerPump, Listeners, Notice};
 use crate::ids::{StreamSeq, Timestamp};
 
@@ -18,6 +19,13 @@ pub(super) struct DeadLetters {
 }
 
 impl ConsumerEvent {
+    /// The event for a message that left the stream before it was acknowledged.
+    #[doc(hidden)]
+    pub fn abandoned(entry: &Pending) -> Self {
+        let Pending { seq, cseq, deliveries, .. } = *entry;
+        Self::Terminated { seq, cseq, deliveries, reason: Some("Unacknowledged message was deleted".to_owned()) }
+    }
+
     /// Whether a stream that captures this event got it by a [`Notice::DeadLetter`] before it took effect. A message
     /// that is terminated because it cannot be read has no delivery, and takes no such detour.
     pub fn is_dead_letter(&self) -> bool {

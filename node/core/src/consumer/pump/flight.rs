@@ -64,8 +64,8 @@ impl ConsumerPump {
         }
     }
 
-    /// A reset is being proposed. The pump proposes nothing until the returned token is reported as applied or refused,
-    /// since that would be applied after the reset, with the old position.
+    /// A reset or an update is being proposed. The pump proposes nothing until the returned token is reported as applied or refused,
+    /// since that would be applied afterwards, with the old position or filters.
     pub fn await_reset(&mut self, now: Timestamp) -> Token {
         self.resync = true;
         self.enter_flight(Decided::default(), now, &mut Vec::new())
@@ -81,6 +81,7 @@ impl ConsumerPump {
         let local = self.local.take();
         self.land(token, local.as_ref().unwrap_or(state), now, out);
         self.local = local;
+        self.position_applied(token);
     }
 
     /// The proposal's entry is void, and so is every one behind it: their tokens are refused as well, or were
@@ -124,12 +125,8 @@ impl ConsumerPump {
         self.deleting |= delete;
         let redelivering =
             deliveries.iter().filter(|assigned| !assigned.is_new()).map(|assigned| assigned.seq).collect();
-        let timed = naks
-            .into_values()
-            .flatten()
-            .chain(progress)
-            .chain(deliveries.iter().map(|assigned| assigned.seq))
-            .collect();
+        let timed =
+            naks.keys().copied().chain(progress).chain(deliveries.iter().map(|assigned| assigned.seq)).collect();
         let deliveries = if self.tracking == Tracking::LoggedAfter {
             for assigned in &deliveries {
                 self.send(assigned, now, out);
@@ -148,6 +145,7 @@ impl ConsumerPump {
             settling,
             redelivering,
             timed,
+            naks,
             events,
             deletes: delete,
         });

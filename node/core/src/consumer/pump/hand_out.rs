@@ -106,7 +106,7 @@ impl ConsumerPump {
             let pending = self.cursor.pending(state, view) + self.returned.len() as u64;
             let assigned = if let Source::Returned(returned) = source {
                 // The log has this delivery already: only its ack wait starts again.
-                decided.progress.push(seq);
+                decided.restart_wait(seq);
                 Assigned { request, pending, bytes, is_returned: true, ..returned }
             } else {
                 let cseq = self.next_cseq;
@@ -127,7 +127,7 @@ impl ConsumerPump {
     ) -> Option<(StreamSeq, Source)> {
         let config = state.config();
         while let Some((&seq, returned)) = self.returned.first_key_value() {
-            let is_open = !config.tracks_acks() || seq > state.delivered().stream || state.pending(seq).is_some();
+            let is_open = !config.tracks_acks() || state.is_ahead(seq) || state.pending(seq).is_some();
             if is_open && view.contains(seq) && seq > self.ack_all_through && !self.settling.contains(&seq) {
                 return Some((seq, Source::Returned(*returned)));
             }

@@ -13,6 +13,7 @@ mod dead_letters;
 mod flight;
 mod hand_out;
 mod inactivity;
+mod local;
 mod notice;
 mod pacing;
 mod pressure;
@@ -83,6 +84,7 @@ struct InFlight {
     redelivering: Vec<StreamSeq>,
     /// Messages whose due time this proposal sets.
     timed: Vec<StreamSeq>,
+    naks: BTreeMap<StreamSeq, Timestamp>,
     events: Vec<ConsumerEvent>,
     deletes: bool,
 }
@@ -94,6 +96,7 @@ pub struct ConsumerPump {
     tracking: Tracking,
     /// The whole state of a [`Tracking::Local`] consumer.
     local: Option<ConsumerState>,
+    switch: local::Switch,
     cursor: Cursor,
     next_cseq: ConsumerSeq,
     requests: Requests,
@@ -155,6 +158,7 @@ impl ConsumerPump {
             id,
             tracking,
             local: (tracking == Tracking::Local).then(|| state.clone()),
+            switch: local::Switch::NotWanted,
             cursor: Cursor::at(state),
             next_cseq: state.delivered().consumer.next(),
             requests: Requests::default(),
@@ -272,7 +276,7 @@ impl ConsumerPump {
     /// Messages `first..=last` left the stream; to be called when the replicated state is told.
     pub fn messages_removed(&mut self, first: StreamSeq, last: StreamSeq) {
         if let Some(local) = &mut self.local {
-            local.messages_removed(first, last);
+            local.messages_removed(first, last, |_| {});
         }
         if last.get().saturating_sub(first.get()) < self.settling.len() as u64 {
             for seq in first.get()..=last.get() {

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::super::op::{ConsumerId, ConsumerOp, DeliveredRun};
+use super::super::op::{ConsumerId, ConsumerOp};
 use super::super::set::{ConsumerSet, REMOVED_MAX};
 use super::super::view::{LiveMessages, MessageView};
 use super::{ConsumerPump, Listeners, Notice, PumpAction};
@@ -184,12 +184,7 @@ impl PumpSet {
     /// Without them, SDKs would resume a key listing by sequence, count old revisions as keys and end it early.
     pub fn park(&mut self, now: Timestamp) -> Vec<ConsumerOp> {
         self.parked = true;
-        let position = |pump: &ConsumerPump| {
-            let last = pump.local.as_ref().filter(|_| pump.returned.is_empty())?.delivered();
-            let runs = vec![DeliveredRun { seq: last.stream, cseq: last.consumer, len: 1 }];
-            (last.consumer.get() > 0).then_some(ConsumerOp::Delivered { id: pump.id, ts: now, runs })
-        };
-        self.slots.values().filter_map(|slot| position(&slot.pump)).collect()
+        self.slots.values().filter_map(|slot| slot.pump.position_op(slot.pump.local.as_ref()?, now)).collect()
     }
 
     /// Resumes delivery after a transfer that failed.

@@ -29,7 +29,8 @@ pub(super) struct Decided {
     pub(super) replies: Vec<bytes::Bytes>,
     pub(super) acked: Vec<StreamSeq>,
     pub(super) ack_all: Option<StreamSeq>,
-    pub(super) naks: BTreeMap<Timestamp, Vec<StreamSeq>>,
+    /// When each message is due again. The last nak counts, unless progress followed it.
+    pub(super) naks: BTreeMap<StreamSeq, Timestamp>,
     pub(super) terminated: Vec<StreamSeq>,
     pub(super) progress: Vec<StreamSeq>,
     pub(super) exhausted: Vec<StreamSeq>,
@@ -41,6 +42,11 @@ pub(super) struct Decided {
 }
 
 impl Decided {
+    pub(super) fn restart_wait(&mut self, seq: StreamSeq) {
+        self.naks.remove(&seq);
+        self.progress.push(seq);
+    }
+
     /// The operations, in the order in which they must be applied: room is made before it is used.
     fn ops(&self, pump: &ConsumerPump, now: Timestamp) -> Vec<ConsumerOp> {
         let id = pump.id;
@@ -58,12 +64,14 @@ impl Decided {
         if !self.exhausted.is_empty() {
             ops.push(ConsumerOp::Exhausted { id, runs: runs(&self.exhausted) });
         }
-        for (due, seqs) in &self.naks {
-            ops.push(ConsumerOp::Nak { id, due: *due, runs: runs(seqs) });
-        }
         if !self.progress.is_empty() {
             ops.push(ConsumerOp::Progress { id, ts: now, runs: runs(&self.progress) });
         }
+        let mut by_due: BTreeMap<Timestamp, Vec<StreamSeq>> = BTreeMap::new();
+        for (seq, due) in &self.naks {
+            by_due.entry(*due).or_default().push(*seq);
+        }
+        ops.extend(by_due.into_iter().map(|(due, seqs)| ConsumerOp::Nak { id, due, runs: runs(&seqs) }));
         if self.deliveries.iter().any(|assigned| !assigned.is_returned) {
             ops.push(ConsumerOp::Delivered { id, ts: now, runs: delivered_runs(&self.deliveries) });
         }
@@ -106,6 +114,11 @@ impl ConsumerPump {
         self.hold_until = self.hold_until.filter(|until| *until > now);
         if self.resync && self.in_flight.is_empty() {
             self.resynchronize(current);
+        }
+        if !self.is_blocked()
+            && let Some((token, ops)) = self.propose_position(current, now)
+        {
+            out.push(PumpAction::Propose { token, ops });
         }
         let mut work = Budget::slice();
         let is_asked = self.requests.wants()
@@ -170,7 +183,7 @@ impl ConsumerPump {
         self.timers = Timers::of(state);
         self.next_cseq = state.delivered().consumer.next();
         self.last_sent = state.delivered().consumer;
-        self.returned.retain(|seq, _| *seq <= state.delivered().stream);
+        self.returned.retain(|seq, _| !state.is_ahead(*seq));
         self.ready.clear();
         self.settling.clear();
         self.redelivering.clear();
@@ -184,7 +197,9 @@ impl ConsumerPump {
     /// Moves due messages to the ready queue, or gives them up.
     fn collect_due(&mut self, state: &ConsumerState, listeners: &dyn Listeners, now: Timestamp, decided: &mut Decided) {
         if std::mem::take(&mut self.redeliver_all) && state.pending_count() > 0 {
-            decided.naks.entry(now).or_default().extend(state.iter_pending().map(|entry| entry.seq));
+            for entry in state.iter_pending() {
+                decided.naks.entry(entry.seq).or_insert(now);
+            }
             // New messages wait behind them.
             self.resync = true;
         }

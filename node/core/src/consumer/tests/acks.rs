@@ -268,3 +268,80 @@ fn an_ack_of_a_removed_message_makes_no_room() {
     world.settle();
     assert_eq!(world.state().pending_count(), 3);
 }
+
+#[test]
+fn acks_for_one_message_apply_in_arrival_order() {
+    let nak = |seconds: u64| AckVerb::Nak { delay_ns: (seconds > 0).then_some(seconds * SECOND) };
+    let cases = [
+        (vec![AckVerb::Progress, nak(0)], 0),
+        (vec![AckVerb::Progress, nak(5)], 5),
+        (vec![nak(9), nak(5)], 5),
+        (vec![nak(9), nak(0)], 0),
+        (vec![nak(5), AckVerb::Progress], 30),
+        (vec![nak(5), AckVerb::Progress, nak(2)], 2),
+        // A message that was handed back stays due.
+        (vec![nak(0), AckVerb::Progress], 0),
+    ];
+    let between: [fn(&mut World); 3] = [|_| {}, World::poll, |world| drop(world.settle())];
+    for (verbs, seconds) in cases {
+        for (pace, between) in between.iter().enumerate() {
+            let mut world = world();
+            world.publish(1);
+            world.pull(request("a", 1));
+            world.settle();
+            world.wait(SECOND);
+            for verb in &verbs {
+                world.ack(1, verb.clone());
+                between(&mut world);
+            }
+            world.settle();
+            let due = world.state().pending(StreamSeq::FIRST).unwrap().due.get();
+            assert_eq!(due, world.now + seconds * SECOND, "{verbs:?} at pace {pace}");
+            world.wait(seconds * SECOND);
+            world.pull(request("a", 1));
+            assert_eq!(delivered(&world.settle()), [(1, 2)], "{verbs:?} at pace {pace}");
+        }
+    }
+}
+
+#[test]
+fn a_backfill_is_delivered_first_and_once_through_refusals_and_failovers() {
+    for tracking in [Tracking::LoggedFirst, Tracking::LoggedAfter] {
+        let mut world = World::new(explicit(), tracking);
+        world.publish(6);
+        let skip = ConsumerOp::Skip { id: world.id, through: StreamSeq::new(5) };
+        world.set.apply(&skip, &world.messages, &mut world.effects);
+        world.set.set_backfill(world.id, [2, 4].into());
+        world.fail_over();
+        assert_eq!(world.info().num_pending, 3);
+        world.pull(request("a", 1));
+        world.poll();
+        world.refuse_all();
+        world.settle();
+        world.fail_over();
+        let open: Vec<_> = [2, 4, 6].into_iter().filter(|seq| world.state().is_ahead(StreamSeq::new(*seq))).collect();
+        assert_eq!(world.info().num_pending, open.len() as u64);
+        world.pull(request("b", 9));
+        world.poll();
+        // With `LoggedAfter`, an ack can arrive before the delivery is applied.
+        world.ack(4, AckVerb::Ack);
+        let seqs: Vec<_> = delivered(&world.settle()).into_iter().map(|(seq, _)| seq).collect();
+        assert_eq!(seqs, open);
+        let pending: Vec<_> = world.state().iter_pending().map(|entry| (entry.seq.get(), entry.deliveries)).collect();
+        assert_eq!((pending, world.info().num_pending), (vec![(2, 1), (6, 1)], 0));
+    }
+}
+
+#[test]
+fn a_local_consumer_that_starts_logging_repeats_nothing() {
+    let mut world = World::new(ConsumerConfig { ack_policy: AckPolicy::None, ..explicit() }, Tracking::Local);
+    world.publish(2);
+    world.pull(request("a", 9));
+    assert_eq!(delivered(&world.settle()), [(1, 1), (2, 1)]);
+    world.pump.want_logging();
+    world.publish(1);
+    world.poll();
+    world.refuse_all();
+    assert_eq!(delivered(&world.settle()), [(3, 1)]);
+    assert_eq!((world.pump.tracking(), world.state().delivered().stream.get()), (Tracking::LoggedAfter, 3));
+}

@@ -76,10 +76,29 @@ impl Admission {
         }
         let stored = plan.rewritten(publish);
         check_size(self.settings(state), &stored)?;
-        let net = self.check_limits(state, records, &stored, found.rollup.is_some())?;
-        self.check_account(state, &stored, plan.flags, net)?;
-        self.check_growth(state, &stored, plan.flags)?;
+        let net = self.check_capacity(state, records, &stored, plan.flags)?;
         Ok(Decision::Store(Plan { net, ..plan }))
+    }
+
+    /// The limits of the stream, its account and the node. Returns what the message will change about the totals.
+    pub(super) fn check_capacity(
+        &mut self,
+        state: &StreamState,
+        records: &dyn Records,
+        publish: &Publish<'_>,
+        flags: RecordFlags,
+    ) -> Result<Net, PubRefusal> {
+        if self.bypasses_limits(state, publish.subject) {
+            // Its id outlives it.
+            if flags.has(RecordFlags::HAS_MSG_ID) {
+                self.check_growth(state, publish, flags)?;
+            }
+            return Ok(Net::default());
+        }
+        let net = self.check_limits(state, records, publish, flags)?;
+        self.check_account(state, publish, flags, net)?;
+        self.check_growth(state, publish, flags)?;
+        Ok(net)
     }
 
     /// Whether the stream takes any message.
@@ -154,12 +173,12 @@ impl Admission {
     }
 
     /// Limits that refuse, and what the message will change about the totals.
-    pub(super) fn check_limits(
+    fn check_limits(
         &mut self,
         state: &StreamState,
         records: &dyn Records,
         publish: &Publish<'_>,
-        is_rollup: bool,
+        flags: RecordFlags,
     ) -> Result<Net, PubRefusal> {
         let settings = self.settings(state);
         let limits = settings.limits;
@@ -173,6 +192,7 @@ impl Admission {
         if settings.discard == Discard::Old {
             return Ok(net);
         }
+        let is_rollup = flags.bits() & RecordFlags::ROLLUPS != 0;
         let per_subject = settings.discard_new_per_subject && !is_rollup;
         if let Some(max) = limits.max_msgs_per_subject {
             let max = max.max(1);
@@ -202,7 +222,10 @@ impl Admission {
             return Err(PubRefusal::MaxMessages);
         }
         let bytes = after(bytes, self.in_flight.net.bytes, net.bytes);
-        if net.bytes > 0 && limits.max_bytes.is_some_and(|max| bytes > i128::from(max)) {
+        if net.bytes > 0
+            && limits.max_bytes.is_some_and(|max| bytes > i128::from(max))
+            && !self.is_key_removal(state, publish, flags)
+        {
             return Err(PubRefusal::MaxBytes);
         }
         Ok(net)

@@ -155,8 +155,12 @@ impl Admission {
         self.seal_open();
         self.copies.cursors.insert(origin.id, cursor);
         self.copies.is_open = true;
+        let copied_before = state.copied_before(origin, cursor);
         for message in new.iter().take(FRAME_COUNT_MAX as usize) {
-            match self.copy(state, records, origin, message, now) {
+            let is_repeat = copied_before
+                .iter()
+                .any(|(filters, last)| message.seq <= last.get() && filters.matches(&message.subject));
+            match if is_repeat { Ok(Some(false)) } else { self.copy(state, records, origin, message, now) } {
                 Ok(Some(is_stored)) => (cursor.seq, is_covered) = (StreamSeq::new(message.seq), is_stored),
                 other => {
                     stop = Some(other.map(|_| Copied::Part));
@@ -289,9 +293,7 @@ impl Admission {
         };
         let (subject, headers) = (mapped.as_deref().unwrap_or(subject), headers.as_deref().unwrap_or(&message.headers));
         let publish = Publish { subject, headers, payload: &message.payload, now: ts };
-        let net = self.check_limits(state, records, &publish, rollup != RecordFlags::NONE).map_err(rejected)?;
-        self.check_account(state, &publish, flags, net).map_err(rejected)?;
-        self.check_growth(state, &publish, flags).map_err(rejected)?;
+        let net = self.check_capacity(state, records, &publish, flags).map_err(rejected)?;
         let (last_seq, last_ts) = (self.last_seq, self.last_ts);
         if origin.is_mirror() {
             self.skip_through(state, StreamSeq::new(message.seq - 1))?;

@@ -15,6 +15,12 @@ const STALE_IDS_MAX: usize = 256;
 const ID_GRACE_NS: u64 = 1_000_000_000;
 /// The longest history of a key-value bucket.
 const HISTORY_MAX: u64 = 64;
+/// The most headers and payload of a message that may exceed a limit on bytes because it deletes something.
+const MARKER_BYTES_MAX: usize = 256;
+
+fn is_key_marker(publish: &Publish<'_>) -> bool {
+    matches!(HeaderBlock(publish.headers).get("KV-Operation"), Some(b"DEL" | b"PURGE"))
+}
 
 impl Admission {
     /// Makes admission obey `budget`. Without one, it rejects nothing for memory.
@@ -35,13 +41,19 @@ impl Admission {
         flags: RecordFlags,
         net: Net,
     ) -> Result<(), PubRefusal> {
-        const MARKER_BYTES_MAX: usize = 256;
         let Some(room) = self.account_room else { return Ok(()) };
         let after = state.totals_for_admission().1.saturating_add_signed(self.in_flight.net.bytes + net.bytes);
         let is_marker =
             publish.headers.len() + publish.payload.len() <= MARKER_BYTES_MAX && self.deletes(state, publish, flags);
         let fits = after.min(self.settings(state).limits.max_bytes.unwrap_or(u64::MAX)) <= room;
         if fits || is_marker { Ok(()) } else { Err(PubRefusal::AccountFull) }
+    }
+
+    /// Whether the message deletes or purges an existing key, which must be possible in a bucket that is full.
+    pub(super) fn is_key_removal(&self, state: &StreamState, publish: &Publish<'_>, flags: RecordFlags) -> bool {
+        publish.headers.len() + publish.payload.len() <= MARKER_BYTES_MAX
+            && is_key_marker(publish)
+            && self.deletes(state, publish, flags)
     }
 
     pub(super) fn pressure(&self) -> Pressure {
@@ -78,7 +90,7 @@ impl Admission {
     fn deletes(&self, state: &StreamState, publish: &Publish<'_>, flags: RecordFlags) -> bool {
         // The bucket's history bounds the number of markers on a key.
         let is_marker = self.settings(state).limits.max_msgs_per_subject.is_some_and(|max| max <= HISTORY_MAX)
-            && matches!(HeaderBlock(publish.headers).get("KV-Operation"), Some(b"DEL" | b"PURGE"));
+            && is_key_marker(publish);
         let deletes_subject = is_marker || flags.has(RecordFlags::ROLLUP_SUBJECT);
         flags.has(RecordFlags::ROLLUP_ALL) || (deletes_subject && state.subjects().get(publish.subject).is_some())
     }

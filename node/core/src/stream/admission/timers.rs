@@ -232,7 +232,8 @@ impl Admission {
     ) -> Result<(), PubRefusal> {
         let Publish { subject, headers, payload, now } = *publish;
         let bytes = stored_len(state.settings().storage, subject.len(), headers.len(), payload.len()) as i64;
-        let net = Net { messages: i64::from(!flags.has(RecordFlags::MARKER)), bytes };
+        let messages = i64::from(!flags.has(RecordFlags::MARKER));
+        let net = if self.bypasses_limits(state, subject) { Net::default() } else { Net { messages, bytes } };
         let publish = Publish { now: now.max(self.last_ts), ..*publish };
         self.store(state, records, &publish, None, Plan { flags, net, ..Plan::default() }).map(drop)
     }

@@ -16,6 +16,7 @@ impl StreamState {
         &mut self,
         at: LogPosition,
         command: Command,
+        backfills: bool,
         done: &mut Done,
     ) -> Result<Steps, Rejection> {
         Ok(match command {
@@ -46,7 +47,7 @@ impl StreamState {
             }
             Command::Consumers(body) => {
                 let ops = decode_ops(&body).map_err(|_| Rejection::Malformed)?;
-                smallvec![Step::Consumers(Box::new(Operations::new(ops)))]
+                smallvec![Step::Consumers(Box::new(Operations::new(ops, backfills)))]
             }
             Command::Durability(command) => match self.durability.apply(at.index, &command) {
                 DurabilityOutcome::Done => {

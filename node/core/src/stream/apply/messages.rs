@@ -5,10 +5,9 @@ use crate::frame::{Record, RecordFlags};
 use crate::ids::StreamSeq;
 use crate::stream::remove::Removals;
 use crate::stream::slice::{Source, Stop};
-use crate::stream::{Discard, StreamState, headers, schedule};
+use crate::stream::{Discard, Retention, StreamState, headers, schedule};
 use crate::subject_index::SubjectSlot;
 
-const ROLLUPS: u8 = RecordFlags::ROLLUP_SUBJECT.bits() | RecordFlags::ROLLUP_ALL.bits();
 /// Budget units for storing a message. A full frame of known subjects fits one slice.
 const STORE_COST: u64 = 3;
 /// Further units for each subject that is new.
@@ -25,6 +24,7 @@ impl StreamState {
         let Some(frame) = source.frame else { return Ok(None) };
         let limits = self.settings.limits;
         let limited = limits.max_msgs.is_some() || limits.max_bytes.is_some() || limits.max_msgs_per_subject.is_some();
+        let drops_unwanted = self.settings.retention == Retention::Interest && frame.has_level_4_retention();
         for record in (*next..).map_while(|nth| frame.get(nth)) {
             let slot = match *stored {
                 Some(slot) => slot,
@@ -40,7 +40,10 @@ impl StreamState {
                     slot
                 }
             };
-            if limited || record.flags.bits() & ROLLUPS != 0 {
+            if drops_unwanted && !self.consumers.needs(record.seq, record.subject()) {
+                self.roll_up(&record, slot, source, removals)?;
+                self.remove_one(record.seq, source, removals)?;
+            } else if limited || record.flags.bits() & RecordFlags::ROLLUPS != 0 {
                 self.enforce_limits(&record, slot, source, removals)?;
             }
             (*next, *stored) = (*next + 1, None);
@@ -96,16 +99,27 @@ impl StreamState {
     ) -> Result<(), Stop> {
         let before = StreamSeq::new(record.seq.get() - 1);
         let limits = self.settings.limits;
-        if record.flags.has(RecordFlags::ROLLUP_ALL) {
-            self.remove_front(before, source, removals, |_| true)?;
-        } else if record.flags.has(RecordFlags::ROLLUP_SUBJECT) {
-            self.trim_subject(slot, 1, source, removals)?;
-        }
+        self.roll_up(record, slot, source, removals)?;
         if let Some(max) = limits.max_msgs_per_subject {
             self.trim_subject(slot, max.max(1), source, removals)?;
         }
         if self.settings.discard == Discard::Old {
             self.enforce_totals(before, source, removals)?;
+        }
+        Ok(())
+    }
+
+    fn roll_up(
+        &mut self,
+        record: &Record<'_>,
+        slot: SubjectSlot,
+        source: &Source<'_>,
+        removals: &mut Removals,
+    ) -> Result<(), Stop> {
+        if record.flags.has(RecordFlags::ROLLUP_ALL) {
+            self.remove_front(StreamSeq::new(record.seq.get() - 1), source, removals, |_| true)?;
+        } else if record.flags.has(RecordFlags::ROLLUP_SUBJECT) {
+            self.trim_subject(slot, 1, source, removals)?;
         }
         Ok(())
     }

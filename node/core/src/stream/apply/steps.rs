@@ -8,7 +8,7 @@ use smallvec::SmallVec;
 
 use super::{Done, StreamEvent};
 use crate::ids::{Generation, StreamSeq};
-use crate::stream::consumers::Operations;
+use crate::stream::consumers::{Backfill, Operations};
 use crate::stream::remove::Removals;
 use crate::stream::slice::{Source, Stop};
 use crate::stream::{FRAME_COUNT_MAX, StreamState, headers};
@@ -20,7 +20,7 @@ pub(in crate::stream) type Steps = SmallVec<[Step; 3]>;
 pub(in crate::stream) enum Step {
     /// Stores the frame's messages from `next` on. With a `slot`, that one is stored and its limits are not yet enforced.
     Store { next: u32, slot: Option<SubjectSlot> },
-    /// Removes the frame's messages from `next` on that no consumer wants.
+    /// Removes the frame's messages from `next` on that no consumer wants, in an entry from before format level 4.
     DropUnwanted { next: u32 },
     /// Forgets the ids that have left the duplicate window.
     ExpireIds,
@@ -38,6 +38,8 @@ pub(in crate::stream) enum Step {
     Remove { seqs: Box<Peekable<IntoIter>>, which: Which },
     /// Applies consumer operations, and adds the steps that retention needs.
     Consumers(Box<Operations>),
+    /// Finds the messages behind a work queue's consumer that its new filters add.
+    Backfill(Box<Backfill>),
     /// Shows a new configuration, once its limits hold.
     Configure { config_json: String, generation: Generation },
 }
@@ -86,6 +88,7 @@ impl StreamState {
                     let retention = self.apply_operations(operations, source, &mut done.events)?;
                     steps.extend(retention);
                 }
+                Step::Backfill(backfill) => self.find_backfill(backfill, source)?,
                 Step::Configure { config_json, generation } => {
                     (self.config_json, self.generation) = (std::mem::take(config_json), *generation);
                     done.events.push(StreamEvent::Configured(*generation));

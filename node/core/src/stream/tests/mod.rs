@@ -9,6 +9,7 @@ mod features;
 mod growth;
 mod invariants;
 mod model;
+mod retention;
 mod rewind;
 mod slices;
 mod timer_model;

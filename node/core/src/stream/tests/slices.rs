@@ -89,25 +89,25 @@ fn fill(world: &mut World, messages: u64, subjects: u64) {
     world.drain();
 }
 
-fn operate(world: &mut World, ops: &[ConsumerOp]) -> Applied {
+pub(super) fn operate(world: &mut World, ops: &[ConsumerOp]) -> Applied {
     let mut body = Vec::new();
     encode_ops(ops, &mut body);
     world.propose(Command::Consumers(body.into()))
 }
 
-fn config(name: &str, filters: &[&str]) -> ConsumerConfig {
+pub(super) fn config(name: &str, filters: &[&str]) -> ConsumerConfig {
     let filters = Filters::new(filters.iter().copied());
     ConsumerConfig { name: name.into(), filters, ack_policy: AckPolicy::All, ..ConsumerConfig::default() }
 }
 
-fn create(config: ConsumerConfig, start: StartAt) -> ConsumerOp {
+pub(super) fn create(config: ConsumerConfig, start: StartAt) -> ConsumerOp {
     ConsumerOp::Create {
         ts: Timestamp::new(1),
         create: Box::new(CreateConsumer { config, config_json: "{}".into(), start }),
     }
 }
 
-fn deliver(id: ConsumerId, first: u64, len: u64) -> ConsumerOp {
+pub(super) fn deliver(id: ConsumerId, first: u64, len: u64) -> ConsumerOp {
     let runs = vec![DeliveredRun { seq: StreamSeq::new(first), cseq: ConsumerSeq::new(first), len }];
     ConsumerOp::Delivered { id, ts: Timestamp::new(2), runs }
 }

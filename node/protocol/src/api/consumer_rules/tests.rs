@@ -88,6 +88,7 @@ fn refusals() {
             "consumer cannot have both FilterSubject and FilterSubjects specified",
         ),
         (r#"{"filter_subjects":["a.1",""]}"#, 10139, "consumer filter in FilterSubjects cannot be empty"),
+        (r#"{"filter_subjects":["a.>","b","a.*.c"]}"#, 10138, "consumer subject filters cannot overlap"),
         (r#"{"filter_subjects":["a.1","a.*"]}"#, 10138, "consumer subject filters cannot overlap"),
         (r#"{"filter_subject":"a..b"}"#, 10052, "invalid subject"),
         (r#"{"rate_limit_bps":5}"#, 10086, "consumer in pull mode can not have rate limit set"),

@@ -1,7 +1,9 @@
 //! Creating and updating a consumer.
 
 use headwater_broker::Router;
-use headwater_core::consumer::{ConsumerOp, CreateConsumer, CreateOutcome, DeliverPolicy, StartAt, UpdateConsumer};
+use headwater_core::consumer::{
+    ConsumerOp, ConsumerSet, ConsumerState, CreateConsumer, CreateOutcome, DeliverPolicy, StartAt, UpdateConsumer,
+};
 use headwater_core::format_level::FormatLevel;
 use headwater_core::ids::{Account, StreamSeq};
 use headwater_core::memory::Limit;
@@ -9,7 +11,8 @@ use headwater_core::stream::{Applied, Search, StreamEvent};
 use headwater_protocol::api::consumer::{ConsumerAction, ConsumerInfo, CreateConsumerRequest};
 use headwater_protocol::api::consumer_config::ConsumerConfig;
 use headwater_protocol::api::consumer_rules::{
-    ConsumerChange, decide_consumer_change, named_config, validate_consumer_config,
+    ConsumerChange, decide_consumer_change, named_config, replicas_on, validate_consumer_config,
+    validate_consumer_update,
 };
 use headwater_protocol::api::error::ApiError;
 use headwater_protocol::api::route::ApiRoute;
@@ -72,7 +75,10 @@ impl ConsumerApi {
         {
             stream.max_consumers = max.cast_signed();
         }
-        let config = validate_consumer_config(named, &stream, self.nodes.is_clustered())?;
+        let config = match replica.read(|view| stored_config(view, &named.name)) {
+            Some(current) => validate_consumer_update(named, &current, &stream, self.nodes.is_clustered())?,
+            None => validate_consumer_config(named, &stream, self.nodes.is_clustered())?,
+        };
         if let Some(field) = config.level_3_field() {
             self.formats.require(FormatLevel::STREAM_FEATURES, field).await.map_err(error::consumer_create)?;
         }
@@ -113,6 +119,21 @@ impl ConsumerApi {
     }
 }
 
+/// A consumer's configuration as it was last set.
+pub(crate) fn stored_config(view: &View<'_>, name: &str) -> Option<ConsumerConfig> {
+    serde_json::from_str(view.state.consumers().by_name(name)?.1.config_json()).ok()
+}
+
+/// The consumers that this server keeps for mirrors and sources do not count.
+fn is_at_limit(consumers: &ConsumerSet, max_consumers: i64) -> bool {
+    let reaches = |count: usize| (1..=count as i64).contains(&max_consumers);
+    let is_implicit = |consumer: &ConsumerState| {
+        consumer.config().name.starts_with("JS_")
+            && serde_json::from_str(consumer.config_json()).is_ok_and(|config: ConsumerConfig| config.sourcing)
+    };
+    reaches(consumers.len()) && reaches(consumers.iter().filter(|(_, consumer)| !is_implicit(consumer)).count())
+}
+
 /// The operation that a validated request comes to; `None` if the consumer is as requested.
 fn decide(
     router: &Router,
@@ -125,8 +146,13 @@ fn decide(
 ) -> Result<Option<ConsumerOp>, ApiError> {
     let consumers = view.state.consumers();
     let existing = consumers.by_name(&config.name);
-    let current: Option<ConsumerConfig> =
-        existing.and_then(|(_, state)| serde_json::from_str(state.config_json()).ok());
+    let mut current = stored_config(view, &config.name);
+    // A client that sends back what consumer info shows asks for no change.
+    if let Some(current) = current.as_mut().filter(|_| author != Author::Admin)
+        && replicas_on(current, stream) == config.num_replicas
+    {
+        current.num_replicas = config.num_replicas;
+    }
     let owner = current.as_ref().and_then(|current| current.metadata.get(META_OWNER));
     if author != Author::Admin {
         config.pause_until = current.as_ref().map_or(config.pause_until, |current| current.pause_until);
@@ -147,7 +173,7 @@ fn decide(
     {
         return Err(error::CONSUMER_NAME_IN_USE);
     }
-    if existing.is_none() && (1..=consumers.len() as i64).contains(&stream.max_consumers) {
+    if existing.is_none() && is_at_limit(consumers, stream.max_consumers) {
         return Err(error::MAXIMUM_CONSUMERS_LIMIT);
     }
     let level = config.required_level();
