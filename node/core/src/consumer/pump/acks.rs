@@ -22,6 +22,11 @@ impl ConsumerPump {
                 let request = request.clone();
                 self.arrivals.push_back((request, None));
             }
+            if let Some(waiting) = self.dead_letters.storing.get_mut(&ack.seq).filter(|waiting| !waiting.is_empty()) {
+                // A term came first and waits for its advisory, so all that is left of this ack is its reply.
+                waiting.extend(ack.reply.is_some().then(|| without_pull(ack)));
+                continue;
+            }
             if let Some(event) = self.termination(&ack, state)
                 && let Some(waiting) = self.await_dead_letter(ack.seq, &event, state, listeners, now)
             {

@@ -12,7 +12,7 @@ use crate::ids::{StreamSeq, Timestamp};
 
 #[derive(Debug, Default)]
 pub(super) struct DeadLetters {
-    /// Messages whose advisory is being stored, with the terminations that wait for it.
+    /// Messages whose advisory is being stored, with the term that waits for it and the acks behind that.
     pub(super) storing: HashMap<StreamSeq, Vec<Ack>>,
     /// Messages whose advisory was stored since the last turn.
     pub(super) stored: HashSet<StreamSeq>,
@@ -42,7 +42,7 @@ impl ConsumerPump {
     pub fn dead_letter_stored(&mut self, seq: StreamSeq, state: &ConsumerState) {
         let Some(terminations) = self.dead_letters.storing.remove(&seq) else { return };
         self.dead_letters.stored.insert(seq);
-        self.acks.extend(terminations);
+        terminations.into_iter().rev().for_each(|ack| self.acks.push_front(ack));
         if let Some(due) = self.state(state).pending(seq).map(|entry| entry.due) {
             self.timers.push(due, seq);
         }

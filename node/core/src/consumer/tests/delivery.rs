@@ -203,6 +203,22 @@ fn a_message_is_given_up_only_after_its_advisory_is_stored() {
 }
 
 #[test]
+fn no_ack_overtakes_a_term_that_waits_for_its_advisory() {
+    let mut leader = with_messages(1, 1);
+    leader.subscribers.captures = true;
+    let id = leader.create(json!({}));
+    leader.pull(id, "a", 1);
+    leader.run(0);
+    leader.ack(id, 1, AckVerb::Term { reason: None });
+    leader.ack(id, 1, AckVerb::Ack);
+    leader.run(0);
+    assert_eq!(leader.info(id).num_ack_pending, 1, "the next leader must still owe the advisory");
+    leader.pumps.wake(id).unwrap().dead_letter_stored(StreamSeq::FIRST, leader.state.consumers().get(id).unwrap());
+    leader.run(0);
+    assert_eq!(leader.info(id).num_ack_pending, 0);
+}
+
+#[test]
 fn a_watcher_is_not_told_that_it_has_every_key_while_one_is_being_replaced() {
     let limits = Limits { max_msgs_per_subject: Some(1), ..Limits::default() };
     let mut leader = Leader::new(Settings { limits, ..Settings::default() });
