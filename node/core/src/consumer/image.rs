@@ -31,6 +31,12 @@ impl ConsumerSet {
         Self { consumers: self.consumers.clone(), ids_given: self.ids_given, ..Self::default() }
     }
 
+    /// Whether the image needs format level 4.
+    #[doc(hidden)]
+    pub fn has_backfill(&self) -> bool {
+        self.consumers.values().any(|state| !state.backfill.is_empty())
+    }
+
     /// Everything, in a form that [`Self::from_image`] reads. Equal sets have equal images.
     pub fn image(&self) -> Vec<u8> {
         let mut out = Vec::new();
@@ -41,7 +47,7 @@ impl ConsumerSet {
     pub(crate) fn append_image(&self, out: &mut Vec<u8>) {
         // A buffer that grows is held twice for a moment, while capacity that stays unused takes no memory.
         out.reserve(self.consumers.values().map(|state| 512 + 2 * state.config_json.len()).sum());
-        let has_backfill = self.consumers.values().any(|state| !state.backfill.is_empty());
+        let has_backfill = self.has_backfill();
         out.push(if has_backfill { VERSION_WITH_BACKFILL } else { VERSION });
         put_u64(out, self.ids_given);
         put_u64(out, self.consumers.len() as u64);

@@ -45,6 +45,7 @@ impl Backups {
             item_bytes: self.budget.limit()
                 / if caller.is_admin { ADMIN_MEMORY_DIVISOR } else { CLIENT_MEMORY_DIVISOR },
             consumers: in_account.unwrap_or(u64::MAX).min(self.budget.limits().max(Limit::Consumers) as u64),
+            format_level: self.formats.get(),
         };
         let store = Arc::clone(&self.store);
         let start = move |work: &mut Work| {

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use headwater_core::account::storage::StreamSize;
 use headwater_core::archive::{ArchiveError, Decoder, Item};
 use headwater_core::consumer::{ConsumerSet, ConsumerState, UpdateConsumer};
+use headwater_core::format_level::FormatLevel;
 use headwater_core::frame::Frame;
 use headwater_core::ids::{GroupId, StreamId, StreamSeq, Timestamp};
 use headwater_core::stream::{BATCH_BYTES_MAX, Restoration, RestorePoint};
@@ -36,6 +37,7 @@ pub(super) struct Limits {
     /// For the image, and for a frame that is larger than any atomic batch.
     pub(super) item_bytes: u64,
     pub(super) consumers: u64,
+    pub(super) format_level: FormatLevel,
 }
 
 pub(super) struct Staging {
@@ -155,6 +157,9 @@ impl Staging {
         }
         if consumers.len() as u64 > self.limits.consumers {
             return Err(error::MAXIMUM_CONSUMERS_LIMIT);
+        }
+        if consumers.has_backfill() && self.limits.format_level < FormatLevel::FOUR {
+            return Err(rejected("a consumer whose filter was widened needs format level 4"));
         }
         consumers.reconfigure(|consumer| {
             self.adapt(consumer).map_err(|why| {
