@@ -104,6 +104,7 @@ impl Ledger {
             };
             self.messages.insert(seq, message);
             self.live.insert(seq);
+            self.drop_if_unwanted(seq, state);
             self.enforce_limits(state);
         }
         Ok(())

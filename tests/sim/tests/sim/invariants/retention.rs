@@ -43,6 +43,14 @@ impl Ledger {
         Ok(*found.with_context(|| format!("{request:?} succeeded without an entry"))?.0)
     }
 
+    /// An interest stream drops a new message that no consumer matches before a limit can count it.
+    pub(super) fn drop_if_unwanted(&mut self, seq: u64, state: &StreamState) {
+        let is_wanted = interested(state, &self.messages[&seq].subject).next().is_some();
+        if self.config(state).retention == Retention::Interest && !is_wanted {
+            self.due.insert(seq, "removed-without-interest");
+        }
+    }
+
     pub(super) fn enforce_limits(&mut self, state: &StreamState) {
         let config = self.config(state);
         if config.max_msgs.max(config.max_bytes).max(config.max_msgs_per_subject) <= 0 {
