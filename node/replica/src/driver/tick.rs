@@ -37,7 +37,6 @@ impl Driver {
                 machine.observe_recovery(group.as_ref()) && *machine.health().phase.phase() == Phase::Recovered;
             self.record_phase(machine, now);
             if machine.leader().is_some() {
-                machine.set_format_level(env.catalog.format_level());
                 machine.set_capacity(self.capacity(group.as_ref()));
                 machine.set_format_level(env.catalog.format_level());
                 machine.tick_leader(&**self, self.is_low_on_space(), now, fx);

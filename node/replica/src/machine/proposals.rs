@@ -2,7 +2,6 @@
 
 use bytes::Bytes;
 use headwater_core::consumer::ConsumerId;
-use headwater_core::format_level::FormatLevel;
 use headwater_core::ids::{LogPosition, Ordinal, Term, Timestamp};
 use headwater_core::stream::{Command, Retention};
 use headwater_raft::Proposed;
@@ -16,13 +15,6 @@ use crate::PublishOutcome;
 const QUEUED_MAX: usize = 1024;
 
 impl Machine {
-    /// Lets the leader's entries follow the rules of the cluster's format level.
-    pub(crate) fn set_format_level(&mut self, level: FormatLevel) {
-        if let Some(leader) = &mut self.leader {
-            leader.admission.set_format_level(level);
-        }
-    }
-
     /// Queues a command. The pump of the consumer that it `resets` or updates waits for the outcome, however long that takes.
     pub(crate) fn propose(
         &mut self,

@@ -37,6 +37,7 @@ impl Machine {
     /// Tells a leader which entries it may write.
     pub(crate) fn set_format_level(&mut self, level: FormatLevel) {
         if let Some(leader) = &mut self.leader {
+            leader.admission.set_format_level(level);
             leader.admission.allow_rewind(level >= FormatLevel::FOUR);
         }
     }

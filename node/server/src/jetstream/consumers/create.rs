@@ -63,9 +63,8 @@ impl ConsumerApi {
         let generated = format!("{:08x}", rand::random::<u32>());
         let named = named_config(route, request, &generated)?;
         let replica = leader_of(&self.meta, &self.shard, account, stream)?;
-        let stored =
-            |view: &View<'_>| serde_json::from_str(view.state.consumers().by_name(&named.name)?.1.config_json()).ok();
-        limits::check_consumer(&named, replica.read(stored).as_ref())?;
+        let stored = replica.read(|view| stored_config(view, &named.name));
+        limits::check_consumer(&named, stored.as_ref())?;
         let mut stream: StreamConfig = replica
             .read(|view| serde_json::from_str(view.state.config_json()))
             .map_err(|_| error::CLUSTER_NOT_AVAILABLE)?;
@@ -75,7 +74,7 @@ impl ConsumerApi {
         {
             stream.max_consumers = max.cast_signed();
         }
-        let config = match replica.read(|view| stored_config(view, &named.name)) {
+        let config = match stored {
             Some(current) => validate_consumer_update(named, &current, &stream, self.nodes.is_clustered())?,
             None => validate_consumer_config(named, &stream, self.nodes.is_clustered())?,
         };
