@@ -34,6 +34,7 @@ fn time_returns_once_no_message_is_ahead() {
     for (has_ttls, steps) in [false, true].into_iter().flat_map(|ttls| (0..3).map(move |steps| (ttls, steps))) {
         let settings = settings(3 * SECOND, has_ttls);
         let mut w = World::new(settings.clone());
+        w.now = HOUR;
         publish_ahead(&mut w);
         w.tick(SECOND);
         w.start(Command::Purge(Purge::default()));
@@ -49,6 +50,7 @@ fn time_returns_once_no_message_is_ahead() {
         assert_eq!((w.seq("a", &[ID]), w.seq("a", &[("Nats-Msg-Id", "2")])), (1, 2), "both ids are in the window");
 
         w.tick(3 * SECOND);
+        w.drain();
         assert_eq!(w.live(), [0; 0]);
         w.leader.restart();
         assert_eq!((w.seq("a", &[ID]), w.seq("a", &[("Nats-Msg-Id", "2")])), (3, 4), "both ids have expired");
@@ -67,6 +69,7 @@ fn a_ttl_counts_from_the_right_time_and_older_messages_keep_theirs() {
     w.seq("a", &[("Nats-TTL", "1s")]);
     w.drain();
     w.tick(SECOND);
+    w.drain();
     assert_eq!((w.live(), time_of(&w, 1)), (vec![1], first));
 }
 
