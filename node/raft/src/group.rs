@@ -217,8 +217,6 @@ pub struct RaftGroup {
     group: GroupId,
     raft_id: RaftNodeId,
     told: Arc<Told>,
-    /// Last index of the log when the member was opened.
-    opened_at: u64,
     closed: Arc<AtomicBool>,
     was_rejected: Arc<AtomicBool>,
     containment: Containment,
@@ -249,7 +247,6 @@ impl RaftGroup {
         let containment = Containment::default();
         let opened = containment.clone().run(open_raft(storage, factory)).await;
         let raft = opened.map_err(|_| StartError::Raft { group, why: containment.panic().unwrap_or_default() })??;
-        let opened_at = raft.metrics().borrow_watched().last_log_index.unwrap_or(0);
         // They include when the leader was last heard, so each append would wake the tasks that watch them.
         raft.server_metrics().wake_only_for(|m| {
             let members = (*m.membership_config.log_id(), *m.committed_membership_config.log_id());
@@ -272,7 +269,7 @@ impl RaftGroup {
             spawn(super::doubt::settle(member, wal, group));
         }
         let was_rejected = Arc::default();
-        Ok(Self { raft, receiver, kind, group, raft_id, told, opened_at, closed, was_rejected, containment })
+        Ok(Self { raft, receiver, kind, group, raft_id, told, closed, was_rejected, containment })
     }
 
     pub fn group(&self) -> GroupId {
@@ -440,8 +437,7 @@ impl RaftGroup {
             accepted: LogIndex::new(m.last_log_index.unwrap_or(0)),
             committed: LogIndex::new(committed),
             commit_known: match role {
-                // A leader that restarted within its term goes on leading with the commit index it had saved.
-                Role::Leader => of_term && committed >= self.opened_at,
+                Role::Leader => of_term,
                 _ => m.current_leader.is_some() && told > 0,
             },
             applied: LogIndex::new(index(&m.last_applied)),
