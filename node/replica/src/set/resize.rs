@@ -45,10 +45,12 @@ impl Replicas {
         let may_be_sole_voter =
             || state.members.voters().len() == 1 || replica.0.turn_and_flush(Machine::may_be_sole_voter);
         let is_fewer = |voters: &BTreeSet<_>| state.members.configs.first().is_some_and(|now| voters.len() < now.len());
-        if !is_fewer(&wanted) {
-            replica.0.verification.lock().expire();
-        } else if shrink::revert_if_corrupt(env, replica, &state).await {
+        if is_fewer(&wanted) && shrink::revert_if_corrupt(env, replica, &state).await {
             return;
+        }
+        // A joint membership may end in fewer voters than the placement has by now.
+        if !is_fewer(&wanted) && !state.members.is_joint() {
+            replica.0.verification.lock().expire();
         }
         match membership::next_change(&state, &wanted, &BTreeSet::new()) {
             Some(Change::SetVoters(voters)) if is_fewer(&voters) && !self.is_verified(replica) => {}
