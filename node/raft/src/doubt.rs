@@ -4,6 +4,7 @@
 
 use std::collections::BTreeSet;
 use std::io;
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use bytes::BytesMut;
@@ -16,9 +17,12 @@ use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::raft::VoteRequest;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
+use tokio::time::Instant;
 
 use super::codec;
+use super::group::GroupKind;
 use super::receiver::Member;
+use super::timing::Timing;
 use super::types::*;
 
 /// More elections than a member misses before it votes in one.
@@ -28,11 +32,17 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The least that a candidate's log must reach for this member to support it, or to be that candidate.
 #[derive(Default)]
-pub(super) struct Floor(Mutex<Option<LogPos>>);
+pub(super) struct Floor {
+    least: Mutex<Option<LogPos>>,
+    /// Skipping terms makes openraft forget the last leader, whose lease may last until then.
+    leased_until: OnceLock<Instant>,
+}
 
 impl Floor {
     pub(super) fn admits(&self, request: &VoteRequest<TypeConfig>) -> bool {
-        self.0.lock().is_none_or(|floor| request.last_log_id.as_ref().map(from_log_id).unwrap_or_default() >= floor)
+        let last = request.last_log_id.as_ref().map(from_log_id).unwrap_or_default();
+        self.leased_until.get().is_none_or(|until| Instant::now() >= *until)
+            && self.least.lock().is_none_or(|least| last >= least)
     }
 
     /// Turns a request that is not admitted into one that openraft answers with a rejection.
@@ -44,8 +54,9 @@ impl Floor {
     ///
     /// The member moves to a term beyond any vote that it has forgotten. That also deposes a leader which counts on
     /// the entries that were cut.
-    pub(super) async fn raise(&self, wal: &Wal, group: GroupId, own: RaftNodeId) -> io::Result<()> {
+    pub(super) async fn raise(&self, wal: &Wal, kind: GroupKind, group: GroupId, own: RaftNodeId) -> io::Result<()> {
         let Some(doubt) = wal.doubt(group) else { return Ok(()) };
+        self.leased_until.get_or_init(|| Instant::now() + Duration::from_millis(Timing::of(kind).election_max));
         let log = wal.group(group);
         let vote = log.as_ref().and_then(|log| log.vote.clone());
         let vote = vote.map(|vote| codec::read_vote(&mut SharedReader::new(vote))).transpose();
@@ -54,7 +65,7 @@ impl Floor {
         synced(|done| wal.vote(group, codec::vote_bytes(&Vote::new(term, own.get())), done)).await?;
         // An entry of that term comes from a leader that was elected under this rule.
         let elected = log_pos(term, 0);
-        *self.0.lock() = Some(match doubt {
+        *self.least.lock() = Some(match doubt {
             Doubt::Upto(lost) => lost.min(elected),
             Doubt::Anything => elected,
         });
@@ -84,7 +95,7 @@ async fn synced(start: impl FnOnce(Done)) -> io::Result<()> {
 ///
 /// Whenever all voters answer, the floor drops to the most up-to-date of their logs, because nobody has more.
 pub(super) async fn settle(member: Member, wal: Wal, group: GroupId) {
-    let floor = &member.told.floor.0;
+    let floor = &member.told.floor.least;
     let Some(raised) = *floor.lock() else { return };
     let (mut needed, mut logged) = (raised, BTreeSet::new());
     while last_of(&wal, group) < needed {

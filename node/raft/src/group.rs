@@ -227,7 +227,7 @@ impl RaftGroup {
     pub async fn start(params: GroupParams) -> Result<Self, StartError> {
         let GroupParams { kind, group, raft_id, wal, sync, replica, net, receiver, staging, own_files } = params;
         let told = Arc::<Told>::default();
-        let raised = told.floor.raise(&wal, group, raft_id).await;
+        let raised = told.floor.raise(&wal, kind, group, raft_id).await;
         raised.map_err(|error| StartError::Raft { group, why: error.to_string() })?;
         let doubted = wal.doubt(group).map(|_| wal.clone());
         let factory = Factory { net: net.clone(), group, kind, told: Arc::clone(&told) };

@@ -114,5 +114,7 @@ fn clear_log(wal: &Wal, group: GroupId) -> io::Result<()> {
     wal.sync_all(Box::new(move |result| {
         let _received = done.send(result);
     }));
-    synced.recv().map_err(io::Error::other)?.map_err(io::Error::other)
+    synced.recv().map_err(io::Error::other)?.map_err(io::Error::other)?;
+    // The group's next member must not inherit it.
+    wal.settle_doubt(group)
 }
