@@ -47,6 +47,9 @@ impl Records for Probe<'_> {
 impl Admission {
     /// Whether [`admit`](Self::admit) would not wait for the disk; see [`Records::is_ready`].
     pub fn is_ready(&mut self, state: &StreamState, records: &dyn Records, publish: &Publish<'_>) -> bool {
+        if self.rewind_needs_read(state, records, publish.now) {
+            return false;
+        }
         if !self.settings(state).allow_msg_counter && !self.measures_evictions(state) && !self.is_expiring() {
             return true;
         }

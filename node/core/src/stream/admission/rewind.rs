@@ -20,9 +20,21 @@ impl Admission {
     /// Must precede whatever takes the stream's time.
     #[inline]
     pub(super) fn rewind_if_ahead(&mut self, state: &StreamState, records: &dyn Records, now: Timestamp) {
-        if self.last_ts.since_ns(now) > AHEAD_NS_MAX && self.may_rewind {
+        if self.is_ahead(now) {
             self.rewind(state, records, now);
         }
+    }
+
+    /// Whether a rewind waits for the newest message to be loaded. A publish that went first would be ahead too.
+    #[inline]
+    pub(super) fn rewind_needs_read(&self, state: &StreamState, records: &dyn Records, now: Timestamp) -> bool {
+        self.is_ahead(now)
+            && !state.is_applying()
+            && state.last_live_up_to(state.last_seq()).is_some_and(|seq| !records.is_ready(seq))
+    }
+
+    fn is_ahead(&self, now: Timestamp) -> bool {
+        self.last_ts.since_ns(now) > AHEAD_NS_MAX && self.may_rewind
     }
 
     /// Live messages keep their times and their order, so the time goes back only if none of them is ahead.
