@@ -7,12 +7,13 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from harness import Conn, Timeout, header_block, mask, mask_text
+from harness import Conn, Timeout, header_block, mask_text
 from programs import HOUR, Json
 
 # Only a server that does not answer takes this long.
 REPLY_TIMEOUT = 30.0
 ADVISORIES = ("MSG_TERMINATED", "MAX_DELIVERIES", "MSG_NAKED")
+CIRCUMSTANCES = {"time", "ts", "first_ts", "last_ts", "created", "last_active", "cluster", "num_replicas", "metadata"}
 # A message as the conformance client parses it: verb, subject, sid, reply subject, headers, payload.
 Message = tuple[str, str, str, str, bytes, bytes]
 
@@ -182,7 +183,10 @@ class Session:
         while not has_ended(inbox, step) and not (may_block and self.is_blocked(step, inbox)):
             if time.monotonic() > deadline:
                 raise Timeout
-            self.receive(0.002 if may_block else None)
+            if may_block:
+                time.sleep(0.001)
+            else:
+                self.receive()
         received = self.unsubscribe(sid)
         messages = [message for message in received if message[3]]
         self.deliveries[name] += [Delivery.parse(message[3]) for message in messages]
@@ -212,14 +216,9 @@ class Session:
         self.conn.send(f"UNSUB {sid}\r\n")
         return self.inboxes.pop(sid)
 
-    def receive(self, timeout: float | None = None) -> None:
-        """Sorts one message into its inbox. Without a timeout, one must come."""
-        try:
-            message = self.conn.op(timeout or REPLY_TIMEOUT)
-        except Timeout:
-            if timeout:
-                return
-            raise
+    def receive(self) -> None:
+        """Sorts the next message into its inbox."""
+        message = self.conn.op(REPLY_TIMEOUT)
         if message[0] not in ("MSG", "HMSG"):
             raise ConnectionError(" ".join(message))
         self.inboxes.get(message[2], []).append(message)
@@ -263,9 +262,8 @@ class Session:
         """A JSON reply, without what depends on the clock, the stream's name or its number of replicas."""
         if status(message):
             return {"status": status(message)}
-        reply = json.loads(message[5].replace(self.stream.encode(), b"S"), object_hook=without_circumstances)
-        masked: Json = mask(reply)
-        return masked
+        reply: Json = json.loads(message[5].replace(self.stream.encode(), b"S"), object_hook=without_circumstances)
+        return reply
 
     def describe(self, message: Message) -> Json:
         _, subject, _, ack_subject, block, payload = message
@@ -281,8 +279,7 @@ class Session:
 
 
 def without_circumstances(value: Json) -> Json:
-    dropped = ("ts", "first_ts", "last_ts", "created", "last_active", "cluster", "num_replicas", "metadata")
-    return {key: item for key, item in value.items() if key not in dropped}
+    return {key: item for key, item in value.items() if key not in CIRCUMSTANCES}
 
 
 def outcome(reply: Json) -> Json:

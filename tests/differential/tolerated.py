@@ -42,8 +42,12 @@ def update(**config: object) -> Json:
     return {"op": "update_stream", "config": config}
 
 
+def change(**config: object) -> Json:
+    return {"op": "update_consumer", "consumer": "A", "config": config}
+
+
 def refilter(subject: str | None) -> Json:
-    return {"op": "update_consumer", "consumer": "A", "config": {"filter_subject": subject}}
+    return change(filter_subject=subject)
 
 
 def publish(subject: str, **fields: object) -> Json:
@@ -219,6 +223,22 @@ def larger_replacement(seen: Observation) -> list[str]:
 
 
 @tolerate(
+    stream(max_msgs=2, allow_rollup_hdrs=True),
+    burst("s.c", "s.a.a"),
+    publish("s.a.a", headers={"Nats-Rollup": "sub"}),
+    diverges=True,
+)
+def rollup_at_limit(seen: Observation) -> list[str]:
+    if not is_purge(seen.step) or not updated(seen, "publish") or not stored(seen.theirs) < stored(seen.ours):
+        return []
+    config, ours = seen.ours["config"], seen.ours["stream"]
+    limits = [(ours["messages"], config["max_msgs"]), (ours["bytes"], config["max_bytes"])]
+    fits = [used <= limit for used, limit in limits if limit > 0]
+    are_oldest = max(stored(seen.ours) - stored(seen.theirs)) < min(stored(seen.theirs), default=0)
+    return DATA if fits and all(fits) and are_oldest and ours["subjects"][seen.step["subject"]] == 1 else []
+
+
+@tolerate(
     stream(discard="new", discard_new_per_subject=True, max_msgs_per_subject=2),
     burst("s.c", "s.c"),
     update(max_msgs_per_subject=1),
@@ -384,6 +404,56 @@ def nak_around_purge(seen: Observation) -> list[str]:
         return []
     is_affected = (history.naked or is_overtaken(seen, name) for name, history in seen.after.consumers.items())
     return [NOTHING] if any(is_affected) else []
+
+
+@tolerate(stream(), consumer(), burst("s.c"), pull(), ack("-NAK"), change(ack_wait=2 * HOUR), pull(), diverges=True)
+def nak_before_new_wait(seen: Observation) -> list[str]:
+    if not updated(seen, "update_consumer"):
+        return []
+    name = seen.step["consumer"]
+    is_changed = any(
+        seen.before.config(name).get(key) != seen.after.config(name).get(key) for key in ("ack_wait", "backoff")
+    )
+    return [NOTHING] if is_changed and seen.after.consumers[name].naked else []
+
+
+@tolerate(stream(), consumer(), burst("s.c"), pull(), ack("-NAK"), change(max_deliver=1), diverges=True)
+def give_up_time(seen: Observation) -> list[str]:
+    if not updated(seen, "update_consumer"):
+        return []
+    name = seen.step["consumer"]
+    exhausted = [seq for seq in seen.after.consumers[name].naked if seen.after.is_last_delivery(name, seq)]
+    counts = [f"consumers.{name}.{key}" for key in ("ack_floor", "num_ack_pending", "num_redelivered")]
+    return counts + [f"advisories.MAX_DELIVERIES:{name}:{seq}" for seq in exhausted] if exhausted else []
+
+
+@tolerate(
+    stream(),
+    consumer(ack_policy="all"),
+    burst("s.c", "s.c"),
+    pull(),
+    ack("-NAK", back=1),
+    pull(),
+    ack("+ACK"),
+    ack("+ACK", back=1),
+    diverges=True,
+)
+def ack_all_of_redelivery(seen: Observation) -> list[str]:
+    if seen.step["op"] not in ("ack", "pull") or seen.before.config(seen.step["consumer"])["ack_policy"] != "all":
+        return []
+    name = seen.step["consumer"]
+    history = seen.before.consumers[name]
+    indexes = seen.step.get("indexes", [seen.step["ack_index"]] if "ack_index" in seen.step else [])
+    passes_later_message = any(
+        earlier["seq"] > history.deliveries[index]["seq"] and earlier["seq"] in history.pending
+        for index in indexes
+        for earlier in history.deliveries[:index]
+    )
+    settles = any(not kind.startswith(("-NAK", "+WPI")) for _, kind in seen.before.acks(seen.step))
+    if not passes_later_message or not settles:
+        return []
+    is_right = seen.ours["consumers"][name]["num_ack_pending"] == len(seen.after.consumers[name].pending)
+    return DATA if is_right and len(indexes) > 1 else [NOTHING]
 
 
 @tolerate(
