@@ -326,6 +326,25 @@ def unneeded_messages(seen: Observation) -> list[str]:
     return DATA if holds_what_is_needed(seen) else []
 
 
+@tolerate(
+    stream(retention="interest"),
+    consumer(deliver_policy="by_start_sequence", opt_start_seq=2),
+    burst("s.c"),
+    diverges=True,
+)
+def before_consumer_start(seen: Observation) -> list[str]:
+    if seen.ours["config"].get("retention") != "interest":
+        return []
+    passed_over = {
+        reply["seq"]
+        for subject, reply in publishes(seen.step, seen.ours["reply"])
+        if reply.get("seq", 0) > seen.before.state["stream"]["last_seq"]
+        and not is_dropped({"subject": subject}, seen.before)
+        and not seen.before.is_needed(reply["seq"], subject)
+    }
+    return ["reply", *DATA] if passed_over and not passed_over & stored(seen.ours) else []
+
+
 @tolerate(stream(), consumer(ack_policy="none"), update(retention="interest"), burst("s.c"), pull(), diverges=True)
 def unacked_after_change(seen: Observation) -> list[str]:
     if (
@@ -417,6 +436,23 @@ def nak_before_new_wait(seen: Observation) -> list[str]:
     return [NOTHING] if is_changed and seen.after.consumers[name].naked else []
 
 
+@tolerate(
+    stream(),
+    consumer(),
+    burst("s.c", "s.c"),
+    pull(),
+    ack("-NAK", back=1),
+    ack("-NAK"),
+    pull() | {"max_bytes": 10},
+    pull(),
+    diverges=True,
+)
+def redelivery_too_large(seen: Observation) -> list[str]:
+    if seen.step["op"] != "pull" or len(seen.after.consumers[seen.step["consumer"]].naked) < 2:
+        return []
+    return [NOTHING] if any("Exceeds MaxBytes" in end["status"] for end in seen.ours["reply"]["end"]) else []
+
+
 @tolerate(stream(), consumer(), burst("s.c"), pull(), ack("-NAK"), change(max_deliver=1), diverges=True)
 def give_up_time(seen: Observation) -> list[str]:
     if not updated(seen, "update_consumer"):
@@ -483,6 +519,17 @@ def overlapping_filters(seen: Observation) -> list[str]:
                 f"advisories.MSG_TERMINATED:{name}:{seq}" for seq in abandoned(seen.before, seen.after, seen.step, name)
             ]
     return paths
+
+
+@tolerate(stream(), burst("s.c", "s.c"), request("delete", seq=2), consumer(deliver_policy="last"), diverges=True)
+def deliver_last(seen: Observation) -> list[str]:
+    if not updated(seen, "create_consumer") or seen.step["config"].get("deliver_policy") != "last":
+        return []
+    name, remaining = seen.step["consumer"], stored(seen.ours)
+    if not remaining or seen.ours["stream"]["last_seq"] in remaining or is_filtered(seen.after.config(name)):
+        return []
+    is_right = seen.after.ahead(name) == {max(remaining)} and seen.ours["consumers"][name]["num_pending"] == 1
+    return [f"consumers.{name}.{key}" for key in ("delivered", "num_pending")] if is_right else []
 
 
 @tolerate(stream(retention="interest"), consumer(filter_subject="s.c"), burst("s.a.a"))
@@ -562,6 +609,26 @@ def no_wait_at_limit(seen: Observation) -> list[str]:
     return (
         ["reply.end"] if is_full and [end["status"] for end in seen.ours["reply"]["end"]] == ["404 No Messages"] else []
     )
+
+
+@tolerate(
+    stream(),
+    consumer(ack_policy="all", max_ack_pending=1),
+    burst("s.c", "s.c"),
+    pull(1),
+    pull(1) | {"with_ack_of": 0},
+    diverges=True,
+)
+def no_wait_with_ack_all(seen: Observation) -> list[str]:
+    if "ack_index" not in seen.step or not seen.step["may_block"]:
+        return []
+    name = seen.step["consumer"]
+    config, (theirs, ours) = seen.before.config(name), (side["reply"]["messages"] for side in (seen.theirs, seen.ours))
+    was_full = (
+        len(seen.before.consumers[name].pending) + sum(m["count"] == 1 for m in ours) >= config["max_ack_pending"]
+    )
+    is_shorter = len(ours) < len(theirs) and ours == theirs[: len(ours)]
+    return ["reply", f"consumers.{name}"] if config["ack_policy"] == "all" and was_full and is_shorter else []
 
 
 @tolerate(stream(), consumer(), burst("s.c"), pull(), replicas=3)
