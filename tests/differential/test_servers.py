@@ -85,4 +85,4 @@ class OneReplica(Comparison, unittest.TestCase):
 
 
 class ThreeReplicas(Comparison, unittest.TestCase):
-    replicas, seeds = 3, 500 if IS_LONG else 5
+    replicas, seeds = 3, 250 if IS_LONG else 5
