@@ -201,9 +201,11 @@ mod tests {
         let anywhere = "x\nabc\n1234\nsecret\nadmin\nadmin-token\nsésame\nuser:pass\nYQ==\nQUJD=\na=b\n!@#$%^&*\n$ecret\n{abc}\n\
             xK9mP2qL:\n[xK9mP2qL]\n<xK9#mP2qL>\n\"quoted\"\neyJhbGc.eyJzdWI.c2ln\ntwo words\ncorrect horse battery staple\n\
             Correct Horse Battery Staple\nmy secret is in the garden\nCLUSTER_SECRET=9f86d081884c7d65\n\
-            {\"secret\":\"9f86d081884c7d65\"}\n550e8400-e29b-41d4-a716-446655440000";
+            {\"secret\":\"9f86d081884c7d65\"}\n550e8400-e29b-41d4-a716-446655440000\nCLUSTER_SECRET=correct-horse-battery-staple";
         assert_eq!(read(anywhere).unwrap(), anywhere.lines().collect::<Vec<_>>());
-        for line in anywhere.lines().chain(["token", "admin token", "My dog is in the garden", "TOKEN=abc"]) {
+        for line in
+            anywhere.lines().chain(["token", "admin token", "My dog is in the garden", "TOKEN=abc", "admin=hunter2"])
+        {
             assert_eq!(read(line).unwrap(), [line]);
         }
         assert!(warnings(&format!("# tokens\n{TOKEN}\nabc1")).is_empty() && warnings("new\nold").is_empty());

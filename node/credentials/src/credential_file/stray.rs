@@ -14,6 +14,9 @@ const SENTENCE_WORDS: &str = "the this these is are for of to on by in with and 
 /// Ends of here-documents, and what tools print for a missing value.
 const NON_VALUES: [&str; 9] = ["EOF", "EOT", "EOL", "EOM", "END", "null", "None", "nil", "undefined"];
 
+/// An assigned value of this length is hard to guess even if it consists of words.
+const PASSPHRASE_BYTES_MIN: usize = 24;
+
 /// What a line is, judged without the rest of its file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
@@ -76,8 +79,13 @@ fn setting(line: &str, is_nested: bool) -> Option<Verdict> {
     let (key, value) = assignment.or(spaced).filter(|(key, _)| is_name(key))?;
     let has_value = value.contains(char::is_alphanumeric) && syntax(value.trim()).is_none();
     let is_sentence = key.trim().contains(' ') && !key.starts_with("Error");
-    let may_be_meant = has_value && !is_nested && (names_credential(key) || is_sentence);
-    Some(if may_be_meant { Verdict::Doubtful("a setting") } else { Verdict::Stray("a setting") })
+    let may_be_meant =
+        has_value && !is_nested && (names_credential(key) || is_sentence || assignment.is_some_and(|_| is_known(key)));
+    Some(match may_be_meant {
+        true if assignment.is_some() && value.len() >= PASSPHRASE_BYTES_MIN => Verdict::Decorated("a setting"),
+        true => Verdict::Doubtful("a setting"),
+        false => Verdict::Stray("a setting"),
+    })
 }
 
 fn prose(line: &str) -> Option<Verdict> {

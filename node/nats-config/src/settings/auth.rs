@@ -276,6 +276,7 @@ pub(crate) fn listed_logins(layers: &[&[Entry]]) -> HashSet<String> {
     let mut pending: Vec<&Entry> = layers.iter().copied().flatten().filter(|entry| entry.key != "cluster").collect();
     while let Some(entry) = pending.pop() {
         match &entry.value {
+            _ if matches!(entry.key.as_str(), "permissions" | "default_permissions") => {}
             syntax::Value::Text(text) if !OTHER_KEYS.contains(&entry.key.as_str()) => listed.extend([text.clone()]),
             syntax::Value::List(entries) | syntax::Value::Map(entries) => pending.extend(entries),
             _ => {}

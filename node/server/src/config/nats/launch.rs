@@ -103,11 +103,12 @@ impl Launch {
     }
 
     /// Whether the new logins mean under the running settings what they mean under the new ones. A user without a
-    /// password may rely on a `verify` or a `host` that takes effect only after a restart.
+    /// password may rely on a `verify`, a CA or a `host` that takes effect only after a restart.
     fn can_enforce(&self, new: &Settings, logins: &str) -> bool {
         let is_open = || {
             auth_file::parse(logins).is_ok_and(|file| {
-                file.no_auth_user.is_some() || file.users.iter().any(|user| matches!(user.proof, Proof::None))
+                file.no_auth_user.is_some()
+                    || file.users.iter().any(|user| matches!(user.proof, Proof::None | Proof::Certificate(_)))
             })
         };
         new.is_on("map-certificates") == self.settings.is_on("map-certificates")
