@@ -7,7 +7,9 @@ use super::limits::Retention;
 use super::remove::Removals;
 use super::slice::{Source, Stop};
 use super::state::StreamState;
-use crate::consumer::{ConsumerEffects, ConsumerId, ConsumerOp, Filters, LiveMessages, MessageView, Readable};
+use crate::consumer::{
+    AckPolicy, ConsumerEffects, ConsumerId, ConsumerOp, Filters, LiveMessages, MessageView, Readable,
+};
 use crate::ids::{StreamSeq, Timestamp};
 use crate::subject_index::{PerSubject, Selection};
 
@@ -192,13 +194,14 @@ pub(super) struct Backfill {
 }
 
 impl Backfill {
-    /// `None` unless the operation changes a consumer's filters.
+    /// `None` unless the operation changes a consumer's filters. A source's consumer gets none either: the source never
+    /// goes back, and its acks would remove those messages uncopied.
     fn after(op: &ConsumerOp, consumers: &ConsumerSet, live: &Live<'_>) -> Option<Self> {
         let ConsumerOp::Update { id, update } = op else { return None };
         let state = consumers.get(*id).filter(|state| state.config().name == update.config.name)?;
         let (previous, filters) = (&state.config().filters, &update.config.filters);
         let behind = live.first..=state.delivered().stream.min(live.last);
-        (previous != filters).then(|| Self {
+        (previous != filters && update.config.ack_policy == AckPolicy::Explicit).then(|| Self {
             id: *id,
             previous: previous.clone(),
             selection: Selection::new(filters.as_slice(), behind, PerSubject::All),

@@ -199,3 +199,19 @@ fn a_source_with_new_filters_copies_nothing_twice_and_its_republished_messages_a
         shows(&client, "STREAM.INFO.T", "/state/messages", 14).await.map(drop)
     });
 }
+
+#[test]
+fn a_source_with_an_earlier_start_copies_what_it_had_left_out() {
+    run_on(one_node(), async |cluster| {
+        let client = cluster.client(0).await?;
+        stream(&client, "CREATE", json!({"name": "S", "subjects": ["s.*"]})).await?;
+        publish(&client, &["s.a"; 4]).await?;
+        let late = json!({"name": "S", "filter_subject": "s.a", "opt_start_seq": 3});
+        stream(&client, "CREATE", json!({"name": "Q", "sources": [late]})).await?;
+        shows(&client, "STREAM.INFO.Q", "/state/messages", 2).await?;
+        stream(&client, "UPDATE", json!({"name": "Q", "sources": [{"name": "S", "filter_subject": "s.*"}]})).await?;
+        publish(&client, &["s.b"]).await?;
+        shows(&client, "STREAM.INFO.Q", "/sources/0/seq", 5).await?;
+        shows(&client, "STREAM.INFO.Q", "/state/messages", 5).await.map(drop)
+    });
+}

@@ -157,9 +157,8 @@ impl Admission {
         self.copies.is_open = true;
         let copied_before = state.copied_before(origin, cursor);
         for message in new.iter().take(FRAME_COUNT_MAX as usize) {
-            let is_repeat = copied_before
-                .iter()
-                .any(|(filters, last)| message.seq <= last.get() && filters.matches(&message.subject));
+            let is_repeat =
+                copied_before.iter().any(|(source, last)| message.seq <= last.get() && source.covers(message));
             match if is_repeat { Ok(Some(false)) } else { self.copy(state, records, origin, message, now) } {
                 Ok(Some(is_stored)) => (cursor.seq, is_covered) = (StreamSeq::new(message.seq), is_stored),
                 other => {

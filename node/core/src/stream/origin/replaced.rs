@@ -2,6 +2,8 @@
 //! it must know what its predecessors have copied.
 
 use headwater_protocol::api::stream_config::{StreamConfig, StreamSource};
+use headwater_protocol::copy::Message;
+use headwater_protocol::rfc3339::ApiTime;
 use serde::{Deserialize, Serialize};
 
 use super::{Cursor, Origin, OriginId};
@@ -12,7 +14,7 @@ use crate::stream::{Settings, StreamState};
 /// The oldest are forgotten when all together take more than about this (I-14).
 const REPLACED_BYTES_MAX: usize = 512 << 10;
 
-/// What a former source copied: the messages under its filters, up to its cursor.
+/// What a former source copied: the messages under its filters, from its start up to its cursor.
 #[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplacedSource {
@@ -20,6 +22,8 @@ pub struct ReplacedSource {
     name: String,
     api: String,
     filters: Filters,
+    start_seq: u64,
+    start_ns: u64,
 }
 
 fn api_of(source: &StreamSource) -> &str {
@@ -30,11 +34,17 @@ impl ReplacedSource {
     fn of(origin: &Origin) -> Self {
         let Origin { id, source, .. } = origin;
         let filters = Filters::new(source.filters());
-        Self { id: *id, name: source.name.clone(), api: api_of(source).to_owned(), filters }
+        let (start_seq, start_ns) = (source.opt_start_seq, source.opt_start_time.and_then(ApiTime::ns).unwrap_or(0));
+        Self { id: *id, name: source.name.clone(), api: api_of(source).to_owned(), filters, start_seq, start_ns }
+    }
+
+    /// Whether it copied the message, if its cursor had come that far.
+    pub(in crate::stream) fn covers(&self, message: &Message) -> bool {
+        message.seq >= self.start_seq && message.time_ns >= self.start_ns && self.filters.matches(&message.subject)
     }
 
     fn bytes(&self) -> usize {
-        64 + self.name.len() + self.api.len() + self.filters.as_slice().iter().map(|f| f.len() + 3).sum::<usize>()
+        128 + self.name.len() + self.api.len() + self.filters.as_slice().iter().map(|f| f.len() + 3).sum::<usize>()
     }
 }
 
@@ -59,14 +69,18 @@ impl StreamState {
         replaced
     }
 
-    /// What former sources have copied from the same stream beyond `cursor`: filters, each up to a sequence.
-    pub(in crate::stream) fn copied_before(&self, origin: &Origin, cursor: Cursor) -> Vec<(&Filters, StreamSeq)> {
+    /// The former sources that have copied from the same stream beyond `cursor`, each up to a sequence.
+    pub(in crate::stream) fn copied_before(
+        &self,
+        origin: &Origin,
+        cursor: Cursor,
+    ) -> Vec<(&ReplacedSource, StreamSeq)> {
         let same_stream = |old: &&ReplacedSource| old.name == origin.source.name && old.api == api_of(&origin.source);
         let former = self.settings.replaced_sources.iter().filter(same_stream);
         former
-            .map(|old| (&old.filters, self.cursor(old.id)))
+            .map(|old| (old, self.cursor(old.id)))
             .filter(|(_, old)| old.incarnation == cursor.incarnation && old.seq > cursor.seq)
-            .map(|(filters, old)| (filters, old.seq))
+            .map(|(source, old)| (source, old.seq))
             .collect()
     }
 }

@@ -1,11 +1,15 @@
 //! Where retention by consumers meets limits, filter updates and format levels.
 
-use super::slices::{config, create, deliver, operate};
+use super::slices::{self, create, deliver, operate};
 use super::world::World;
-use crate::consumer::{ConsumerId, ConsumerOp, SeqRun, StartAt, UpdateConsumer, encode_ops};
+use crate::consumer::{AckPolicy, ConsumerConfig, ConsumerId, ConsumerOp, SeqRun, StartAt, UpdateConsumer, encode_ops};
 use crate::format_level::FormatLevel;
 use crate::ids::StreamSeq;
 use crate::stream::{Command, DeleteMessage, Discard, Limits, PubRefusal, Retention, Settings};
+
+fn config(name: &str, filters: &[&str]) -> ConsumerConfig {
+    ConsumerConfig { ack_policy: AckPolicy::Explicit, ..slices::config(name, filters) }
+}
 
 /// A stream with one consumer, on `s.a`.
 fn world(settings: &Settings, level: FormatLevel) -> (World, ConsumerId) {
@@ -112,6 +116,22 @@ fn a_work_queue_consumer_goes_back_for_the_subjects_that_an_update_adds() {
     assert_eq!(pending.map(|entry| (entry.seq.get(), entry.deliveries)).collect::<Vec<_>>(), [(2, 1), (7, 1)]);
     assert_eq!(backfill(&world, id), [6]);
     world.check_replicas(&settings);
+}
+
+#[test]
+fn the_consumer_of_a_source_does_not_go_back() {
+    let mut world = World::new(Settings { retention: Retention::WorkQueue, ..Settings::default() });
+    world.admission.set_format_level(FormatLevel::FOUR);
+    let (id, of_source) =
+        (ConsumerId::new(1), |filters| ConsumerConfig { ack_policy: AckPolicy::All, ..config("c", filters) });
+    operate(&mut world, &[create(of_source(&["s.a"]), StartAt::AfterLast)]);
+    for subject in ["s.b", "s.a"] {
+        world.seq(subject, &[]);
+    }
+    operate(&mut world, &[deliver(id, 2, 1)]);
+    let update = Box::new(UpdateConsumer { config: of_source(&["s.*"]), config_json: "{}".into() });
+    operate(&mut world, &[ConsumerOp::Update { id, update }]);
+    assert!(backfill(&world, id).is_empty());
 }
 
 #[test]
