@@ -13,14 +13,15 @@ impl Driver {
         self: &Arc<Self>,
         handler: impl FnOnce(&mut Machine, PublishFacts<'_>, &mut Effects) -> T,
     ) -> T {
+        let level = self.env.catalog.format_level();
         let facts = PublishFacts {
             is_low_on_space: self.is_low_on_space(),
-            may_compress: self.env.catalog.format_level() >= FormatLevel::COMPRESSED_PAYLOADS,
+            may_compress: level >= FormatLevel::COMPRESSED_PAYLOADS,
             has_lease: &|| self.has_leader_lease(),
             account_room: &|storage| self.env.host.account_room(&self.spec, storage),
         };
         self.turn(|machine, fx| {
-            machine.set_format_level(self.env.catalog.format_level());
+            machine.set_format_level(level);
             handler(machine, facts, fx)
         })
     }

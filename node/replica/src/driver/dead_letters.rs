@@ -14,6 +14,7 @@ use serde_json::Value;
 use super::Driver;
 use super::advisories::names;
 use super::consumers::DEAD_LETTERS_MAX;
+use crate::Replica;
 use crate::machine::Machine;
 use crate::ports::Message;
 
@@ -87,6 +88,10 @@ impl Driver {
         }
         let this = Arc::clone(self);
         self.spawn(async move {
+            // I-5: a crash can still undo the removal in an R1 stream.
+            if !Replica(Arc::clone(&this)).settled().await {
+                return;
+            }
             for slice in letters.chunks(DEAD_LETTERS_MAX) {
                 let sends: Vec<_> =
                     slice.iter().map(|(name, id, entry, _)| this.send_abandoned(name, *id, entry)).collect();
@@ -103,8 +108,13 @@ impl Driver {
         let msg = Message { subject: subject.as_bytes(), reply: None, headers: &[], payload: body.as_bytes() };
         self.clients.publish(&msg);
         let headers = self.dead_letter_headers(&event, consumer, entry.seq, entry.delivered_at);
-        let _permit = self.consumers.dead_letters.acquire().await;
-        while !self.try_store(Message { headers: &headers, ..msg }).await && !self.status.has_ended() {
+        loop {
+            let permit = self.consumers.dead_letters.acquire().await;
+            if self.try_store(Message { headers: &headers, ..msg }).await || self.status.has_ended() {
+                return;
+            }
+            // Advisories for other streams must not wait for this one.
+            drop(permit);
             tokio::time::sleep(STORE_RETRY).await;
         }
     }

@@ -87,7 +87,11 @@ impl Machine {
                 let Some(to) = to else { return true };
                 let ack = rejection(to, PublishOutcome::rejected(&refused.why));
                 match refused.after {
-                    Some(ordinal) => leader.waiters(ordinal).acks.push(ack),
+                    Some(ordinal) => {
+                        leader.waiters(ordinal).acks.push(ack);
+                        // Admission may just have opened that entry, to set the stream's time back.
+                        fx.push(Effect::WakeLog);
+                    }
                     // Without a lease, the state that the rejection rests on may be out of date.
                     None if !(facts.has_lease)() => {
                         fx.push(Effect::Ack(PendingAck { outcome: PublishOutcome::not_ready(), ..ack }))
