@@ -322,7 +322,7 @@ pub(super) fn assemble(
     broker.set_jetstream(Service::new(&wal, &shard, &client_api, &ingress, &snapshot_api));
     broker.set_system(SystemApi::new(&transport, &broker, &meta, &nodes, &formats, &admin_routes));
     tokio::spawn(broker.clone().store_emitted());
-    tokio::spawn(Arc::clone(&clock_watch).run(shutdown.clone()));
+    tokio::spawn(Arc::clone(&clock_watch).run(shutdown));
     broker.set_transport(transport.clone());
     let targets = dial_targets(&config, &meta, &transport);
     peer_router.connect(Recipients {
