@@ -6,7 +6,7 @@ from collections import Counter
 
 from pair import describe, start
 from programs import generate
-from tolerated import TOLERANCES, ack, burst, consumer, pull, request, stream, update
+from tolerated import TOLERANCES, ack, burst, change, consumer, pull, request, stream, update
 
 IS_LONG = bool(os.environ.get("HEADWATER_LONG"))
 FIRST_SEED = int(os.environ.get("HEADWATER_SOAK_SEED", "1")) if IS_LONG else 1
@@ -17,6 +17,15 @@ REGRESSIONS = {
         stream(retention="interest", max_msgs=1),
         consumer(filter_subject="s.c"),
         burst("s.c", "s.a.a"),
+    ],
+    "a nak outlasts a change of ack_wait": [
+        stream(),
+        consumer(),
+        burst("s.c"),
+        pull(),
+        ack("-NAK"),
+        change(ack_wait=10**13),
+        pull(),
     ],
     "a full stream accepts an unwanted message": [
         stream(retention="interest", max_msgs=1, discard="new"),

@@ -425,17 +425,6 @@ def nak_around_purge(seen: Observation) -> list[str]:
     return [NOTHING] if any(is_affected) else []
 
 
-@tolerate(stream(), consumer(), burst("s.c"), pull(), ack("-NAK"), change(ack_wait=2 * HOUR), pull(), diverges=True)
-def nak_before_new_wait(seen: Observation) -> list[str]:
-    if not updated(seen, "update_consumer"):
-        return []
-    name = seen.step["consumer"]
-    is_changed = any(
-        seen.before.config(name).get(key) != seen.after.config(name).get(key) for key in ("ack_wait", "backoff")
-    )
-    return [NOTHING] if is_changed and seen.after.consumers[name].naked else []
-
-
 @tolerate(
     stream(),
     consumer(),

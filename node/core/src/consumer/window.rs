@@ -27,7 +27,16 @@ pub struct Pending {
 impl Pending {
     /// Counts the wait that `config` allows from the last delivery.
     pub(super) fn restart_wait(&mut self, config: &ConsumerConfig) {
-        self.due = self.delivered_at.plus_ns(config.wait_after_ns(self.deliveries));
+        self.due = self.timeout(config);
+    }
+
+    /// Whether a nak has set the due time.
+    pub(super) fn is_naked(&self, config: &ConsumerConfig) -> bool {
+        self.due != self.timeout(config)
+    }
+
+    fn timeout(&self, config: &ConsumerConfig) -> Timestamp {
+        self.delivered_at.plus_ns(config.wait_after_ns(self.deliveries))
     }
 }
 

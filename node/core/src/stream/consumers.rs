@@ -254,6 +254,10 @@ impl StreamState {
                 backfills.extend(Backfill::after(op, &self.consumers, &live));
             }
             let at = position.get_or_insert(StreamSeq::ZERO);
+            if let (ConsumerOp::Update { id, update }, Some(_)) = (op, &backfills) {
+                // From level 4, new waits leave naks alone. The update then finds nothing to reschedule.
+                source.run(|budget| self.consumers.reschedule(*id, &update.config, at, true, budget).then_some(()))?;
+            }
             source
                 .run(|budget| self.consumers.apply_within(op, at, is_interest, &live, effects, budget).then_some(()))?;
             (*applied, *position) = (*applied + 1, None);

@@ -158,11 +158,7 @@ impl ConsumerPump {
     /// Whether the newest nak, which may not be applied yet, has made the message due.
     fn is_handed_back(&self, seq: StreamSeq, state: &ConsumerState, now: Timestamp, decided: &Decided) -> bool {
         let in_flight = || self.in_flight.iter().rev().find_map(|flight| flight.naks.get(&seq));
-        let applied = || {
-            let entry = state.pending(seq)?;
-            let timeout = entry.delivered_at.plus_ns(state.config().wait_after_ns(entry.deliveries));
-            (entry.due != timeout).then_some(entry.due)
-        };
+        let applied = || state.pending(seq).filter(|entry| entry.is_naked(state.config())).map(|entry| entry.due);
         decided.naks.get(&seq).or_else(in_flight).copied().or_else(applied).is_some_and(|due| due <= now)
     }
 

@@ -38,7 +38,7 @@ impl ConsumerSet {
                 }
                 is_drained
             }
-            ConsumerOp::Update { id, update } => self.reschedule(*id, &update.config, position, budget),
+            ConsumerOp::Update { id, update } => self.reschedule(*id, &update.config, position, false, budget),
             ConsumerOp::Delivered { runs, .. } => {
                 runs.iter().for_each(|run| budget.spend(1 + run.len / 4));
                 true
@@ -87,11 +87,13 @@ impl ConsumerSet {
     }
 
     /// Gives pending messages from `next` on the due times of a new configuration, and returns whether all have them.
-    fn reschedule(
+    /// With `keeps_naks`, a message that was handed back stays due when its nak said.
+    pub(crate) fn reschedule(
         &mut self,
         id: ConsumerId,
         config: &ConsumerConfig,
         next: &mut StreamSeq,
+        keeps_naks: bool,
         budget: &mut Budget,
     ) -> bool {
         let Some(state) = self.consumers.get_mut(&id) else { return true };
@@ -101,7 +103,9 @@ impl ConsumerSet {
         let cut = state.pending.iter_from(*next).nth(budget.left()).map(|entry| entry.seq);
         state.pending.update_range(*next, cut.unwrap_or(StreamSeq::new(u64::MAX)), |entry| {
             budget.spend(1);
-            entry.restart_wait(config);
+            if !(keeps_naks && entry.is_naked(&state.config)) {
+                entry.restart_wait(config);
+            }
         });
         match cut {
             Some(last) => *next = last.next(),
