@@ -177,7 +177,7 @@ mod tests {
             Admin tokens\nHeadwater cluster secret\nTokens for the admin API\nkind: Secret\napiVersion: v1\n\
             \x20 name: headwater-admin\n  token: OWY4NmQwODE4ODRj\n\"token\": \"9f86d081884c\",\nname = \"prod\"\nTOKEN=\n\
             HEADWATER_PORT=4222\ntoken: |\n${ADMIN_TOKEN}\n$ADMIN_TOKEN\n$(openssl rand -hex 32)\n{{ .Values.token }}\n\
-            <your token>\n<!-- old -->\ncat > token <<EOF\n$ cat token\n> note\n<<<<<<< HEAD\n>>>>>>> 1a2b3c4d\n\
+            <your token>\n<!-- old -->\ncat > token <<EOF\n$ cat token\n> note\n**Tokens**\n__Tokens:__\nYOUR_TOKEN_HERE\nREPLACE_ME\n<<<<<<< HEAD\n>>>>>>> 1a2b3c4d\n\
             bash: openssl: command not found\nError from server (NotFound): secrets \"a\" not found";
         let beside_a_credential =
             "token\nTokens\nProduction\nname,token\nadmin tokens\nDo not share\nRotated 2026-01-01\ntoken: abc";

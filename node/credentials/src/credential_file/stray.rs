@@ -61,6 +61,8 @@ fn syntax(line: &str) -> Option<&'static str> {
         _ if NON_VALUES.contains(&line) => "a keyword",
         _ if is_substitution || is_between(line, "<", ">") => "a placeholder or a tag",
         _ if variable.is_some_and(|name| is_variable(name) && names_credential(name)) => "a placeholder",
+        _ if is_variable(line) && is_instruction(line) => "a placeholder",
+        _ if is_between(line, "*_", "*_") && line.contains(char::is_alphabetic) && is_title(line) => "a Markdown title",
         _ if is_between(line, "{", "}") && line.contains([' ', '"', '.', ':']) => "JSON or a template",
         _ if is_between(line, "[", "]") && is_name(line.trim_matches(['[', ']'])) => "a section header",
         _ if line.strip_suffix(':').is_some_and(is_name) => "a label",
@@ -111,6 +113,17 @@ fn prose(line: &str) -> Option<Verdict> {
         (true, false) if !has_random_word(line) => Some(Verdict::Decorated("words")),
         _ => None,
     }
+}
+
+/// `YOUR_TOKEN_HERE` or `REPLACE_ME`, but not `CHANGE_ME`, which development setups really use.
+fn is_instruction(line: &str) -> bool {
+    ["YOUR_", "REPLACE_", "PASTE_", "INSERT_"].iter().any(|start| line.starts_with(start)) || line.ends_with("_HERE")
+}
+
+/// Whether it has only words of titles, whatever stands between them.
+fn is_title(line: &str) -> bool {
+    let mut words = line.split(|c: char| !c.is_alphanumeric()).filter(|word| !word.is_empty());
+    words.all(|word| is_listed(CREDENTIAL_WORDS, word) || is_listed(TITLE_WORDS, word))
 }
 
 /// Also matches a plural.
