@@ -270,6 +270,12 @@ impl Receiver {
         Self { disk, members: Arc::default(), streams: Arc::default(), sleepers: Sleepers::default() }
     }
 
+    /// How many groups have a member on this node.
+    #[doc(hidden)]
+    pub fn group_count(&self) -> usize {
+        self.members.lock().len()
+    }
+
     pub(super) fn add(&self, group: GroupId, member: Member) {
         self.members.lock().insert(group, member);
     }

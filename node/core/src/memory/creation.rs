@@ -15,6 +15,8 @@ const READERS_RESERVED: usize = 8;
 /// An election, a checkpoint and a snapshot transfer each handle all of a stream's consumers at once. Together they
 /// briefly take about this much for each.
 const CONSUMER_HEADROOM_BYTES: u64 = 1536;
+/// A sleeping Raft group takes about this much more when all groups elect leaders or catch up at once.
+const GROUP_HEADROOM_BYTES: u64 = 96 << 10;
 /// A smaller configuration can always be updated, for example to lower its limits.
 const SMALL_CONFIG_BYTES: usize = 4096;
 /// This close to a count limit, creations run one at a time, so that concurrent ones do not exceed it.
@@ -44,6 +46,17 @@ impl MemoryBudget {
         } else {
             Err(error::MAXIMUM_STREAMS_LIMIT)
         }
+    }
+
+    /// Admits one more replicated stream, judged by a node that is in `groups` Raft groups.
+    #[doc(hidden)]
+    pub fn admit_raft_group(&self, groups: usize) -> Result<(), ApiError> {
+        let awake = self.used().saturating_add((groups as u64).saturating_mul(GROUP_HEADROOM_BYTES));
+        if Pressure::Normal.next(awake, self.limit()) < Pressure::Critical {
+            return Ok(());
+        }
+        self.count_rejection(Growth::Stream);
+        Err(NO_MEMORY_FOR_STREAM)
     }
 
     /// Admits a change in the size of a stream's configuration.

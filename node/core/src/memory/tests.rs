@@ -88,3 +88,15 @@ fn many_consumers_leave_room_for_elections_and_checkpoints() {
     assert_eq!((admits(true), admits(false)), ([true, false, false], [true, true, false]));
     assert_eq!([Growth::Consumer, Growth::Reader].map(|growth| group.node().rejections(growth)), [2, 1]);
 }
+
+#[test]
+fn sleeping_groups_leave_memory_for_waking_at_once() {
+    let budget = MemoryBudget::new(256 << 20, Limits::default());
+    let admits = |groups: usize| {
+        budget.observe((20 << 20) + groups as u64 * (64 << 10));
+        budget.admit_raft_group(groups).is_ok()
+    };
+    assert_eq!([1_000, 2_000].map(admits), [true, false]);
+    assert!(budget.pressure() < High, "the measured use alone would admit it");
+    assert_eq!(budget.rejections(Growth::Stream), 1);
+}

@@ -183,7 +183,7 @@ pub(super) fn assemble(
     let ingress = Ingress::new(&transport, &broker, &meta, &shard, &shutdown);
     let remotes = Remotes::new(&config);
     let stream_catalog =
-        StreamCatalog::new(&meta, &nodes, &accounts, &formats, &placer, &advisories, &config, &remotes);
+        StreamCatalog::new(&meta, &nodes, &accounts, &formats, &placer, &advisories, &config, &remotes, &receiver);
     let stream_infos = StreamInfos::new(&transport, &meta, &nodes, &shard, &config.budget);
     let stream_api =
         StreamApi::new(&meta, &nodes, &shard, &catch_up, &balancer, &stream_catalog, &stream_infos, &config.budget);

@@ -17,6 +17,7 @@ use headwater_protocol::api::error::ApiError;
 use headwater_protocol::api::stream_config::{PersistMode, Storage, StreamConfig};
 use headwater_protocol::api::stream_rules::Context as Rules;
 use headwater_protocol::api::{error, level, limits, stream_rules};
+use headwater_raft::Receiver;
 use headwater_replica::config::config_of;
 
 use super::account_limits;
@@ -43,6 +44,7 @@ pub(crate) struct StreamCatalog {
     placer: Arc<Placer>,
     advisories: Arc<Advisories>,
     budget: Arc<MemoryBudget>,
+    groups: Receiver,
     sync_interval: Option<Duration>,
     remotes: Arc<Remotes>,
     /// Held by a creation near the limit on streams, and by changes in an account with limits or to a stream with origins.
@@ -101,6 +103,7 @@ impl StreamCatalog {
         advisories: &Arc<Advisories>,
         config: &NodeConfig,
         remotes: &Arc<Remotes>,
+        groups: &Receiver,
     ) -> Arc<Self> {
         Arc::new(Self {
             meta: Arc::clone(meta),
@@ -110,6 +113,7 @@ impl StreamCatalog {
             placer: Arc::clone(placer),
             advisories: Arc::clone(advisories),
             budget: Arc::clone(&config.budget),
+            groups: groups.clone(),
             sync_interval: config.nats.sync_interval,
             remotes: Arc::clone(remotes),
             creating: tokio::sync::Mutex::default(),
@@ -163,6 +167,9 @@ impl StreamCatalog {
         }
         self.check_origins(account, &config)?;
         self.budget.admit_stream(count())?;
+        if config.num_replicas > 1 {
+            self.budget.admit_raft_group(self.groups.group_count())?;
+        }
         self.meta.read(|c| account_limits::check(c, &key, &limits, None, &config))?;
         if owner.is_none() {
             self.apply_sync_interval(&mut config);
