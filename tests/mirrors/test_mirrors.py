@@ -188,6 +188,26 @@ class Origins(Nodes):
         for subject, body, text in (("STREAM.CREATE.other", second, "down"), ("CONSUMER.CREATE.up.C", wider, "filter")):
             self.assertIn(text, self.request(f"$JS.API.{subject}", json.dumps(body))["error"]["description"])
 
+    def test_a_named_consumer_with_a_wider_filter_removes_no_job_that_was_not_copied(self):
+        self.stream("chores", subjects=["chores.*"], retention="workqueue")
+        feed = {"name": "C", "deliver_subject": "chore-feed"}
+        config = {**feed, "durable_name": "C", "ack_policy": "flow_control", "filter_subject": "chores.a"}
+        self.api("CONSUMER.CREATE.chores.C", stream_name="chores", config=config)
+        self.stream("taken", sources=[{"name": "chores", "consumer": feed}])
+        for token in "bab":
+            self.request(f"chores.{token}", token)
+        self.request("chores.a", "a")
+        self.holds("taken", 2)
+        self.holds("chores", 2)
+        self.api("CONSUMER.DELETE.chores.C")
+        self.api("CONSUMER.CREATE.chores.C", stream_name="chores", config={**config, "filter_subject": "chores.*"})
+        self.request("chores.b", "new")
+        self.until(lambda: self.api("CONSUMER.INFO.chores.C")["ack_floor"]["stream_seq"], 5)
+        self.holds("taken", 3)
+        self.holds("chores", 2)
+        reset = self.request("$JS.API.CONSUMER.RESET.chores.C", json.dumps({"seq": 1}))
+        self.assertIn("cannot go back", reset["error"]["description"])
+
     def test_an_earlier_start_removes_no_job_that_was_not_copied(self):
         self.stream("tasks", retention="workqueue")
         for n in range(3):

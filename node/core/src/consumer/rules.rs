@@ -4,6 +4,7 @@ use headwater_protocol::api::error::{self, ApiError};
 use headwater_protocol::subject::FilterSet;
 
 use super::config::{ConsumerConfig, DeliverPolicy};
+use super::options::Options;
 use super::set::ConsumerSet;
 use super::state::ConsumerState;
 use super::view::MessageView;
@@ -40,6 +41,10 @@ impl ConsumerState {
         let why = match self.config.deliver_policy {
             _ if asked == StreamSeq::ZERO => return Ok(self.ack_floor().stream.next()),
             _ if !asked.is_countable() => "invalid reset: sequence is too large",
+            // The copy keeps its own position, so what lies before it would be acknowledged without being copied.
+            _ if asked <= self.ack_floor().stream && Options::of(self).push.is_some_and(|push| push.feeds_copy) => {
+                "invalid reset: a consumer that feeds a mirror or source cannot go back"
+            }
             DeliverPolicy::ByStartSequence(start) if asked < start => "invalid reset: below start seq",
             DeliverPolicy::ByStartTime(start) if asked < view.first_at_or_after(start) => {
                 "invalid reset: below start time"

@@ -9,7 +9,7 @@ use headwater_protocol::copy::Batch;
 use headwater_replica::Replica;
 use tokio::time::{Instant, timeout_at};
 
-use super::retention;
+use super::retention::{self, Resume};
 use crate::jetstream::pick::first_since;
 use crate::peer::copy::Fetch;
 
@@ -38,15 +38,26 @@ pub(super) async fn serve(replica: &Replica, mut fetch: Fetch) -> Result<Batch, 
         return Err(error::stream_general(format!("the origin ends at sequence {last}, but {after} was copied")));
     }
     let start = start_of(replica, &fetch).await?;
-    if let Some(floor) = retention::acknowledge(replica, &mut fetch, start).await? {
-        after = after.max(floor);
-    }
+    // Told that it has caught up, the copier stores what it has before it fetches again.
+    let nothing = Batch { incarnation, after: after.get(), through: after.get(), ..Batch::default() };
+    let consumer = match retention::acknowledge(replica, &mut fetch, start).await? {
+        Resume::Anywhere => None,
+        Resume::After(id, floor) => {
+            after = after.max(floor);
+            Some(id)
+        }
+        Resume::OnceStored => return Ok(nothing),
+    };
     let (deadline, mut has_waited) = (Instant::now() + WAIT, false);
     loop {
         // In this order, a message that arrives before a future start time is beyond `last`.
         let last = replica.read(|view| view.state.last_seq());
         let from = start_of(replica, &fetch).await?.max(after.next());
         let batch = read(replica, scan(replica, &fetch.filters, from, last, fetch.bytes_max).await?, &fetch).await?;
+        if consumer.is_some_and(|id| replica.read(|view| view.state.consumers().get(id).is_none())) {
+            // Its successor may want what its filters passed over.
+            return Ok(nothing);
+        }
         if !batch.messages.is_empty() || batch.through < last.get() || !fetch.waits || Instant::now() >= deadline {
             // A message that a crash could still lose must not be copied (I-5).
             let batch = Batch { incarnation, after: fetch.after.seq.get(), ..batch };

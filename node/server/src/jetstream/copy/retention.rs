@@ -4,7 +4,7 @@
 
 use headwater_core::consumer::{ConsumerId, ConsumerOp, ConsumerState, CreateConsumer, StartAt};
 use headwater_core::ids::{Account, StreamSeq};
-use headwater_core::stream::Retention;
+use headwater_core::stream::{Retention, Scanned};
 use headwater_protocol::api::consumer_config::{AckPolicy, ConsumerConfig};
 use headwater_protocol::api::error::{self, ApiError};
 use headwater_protocol::api::level;
@@ -21,20 +21,43 @@ const COPIER_KEY: &str = "_nats.headwater.copier";
 /// The position is logged after this many sequences without a match, so that later fetches do not search them again.
 const PASSED_MAX: u64 = 4096;
 
-/// Acknowledges what the copier has stored, and returns the consumer's position if the copier has one here.
-/// A named consumer's filters become those of the fetch.
-pub(super) async fn acknowledge(
-    replica: &Replica,
-    fetch: &mut Fetch,
-    start: StreamSeq,
-) -> Result<Option<StreamSeq>, ApiError> {
+/// Where a fetch may continue.
+pub(super) enum Resume {
+    /// The copier has no consumer here.
+    Anywhere,
+    /// After its consumer's ack floor at the earliest, and only while that consumer exists.
+    After(ConsumerId, StreamSeq),
+    /// Nowhere until the copier has stored all that it has received.
+    OnceStored,
+}
+
+struct Found {
+    id: ConsumerId,
+    floor: StreamSeq,
+    /// A client has created it, and it has served no fetch yet.
+    is_new: bool,
+}
+
+/// Acknowledges what the copier has stored. A named consumer's filters become those of the fetch.
+pub(super) async fn acknowledge(replica: &Replica, fetch: &mut Fetch, start: StreamSeq) -> Result<Resume, ApiError> {
     replica.between_entries().await;
     if replica.read(|view| lacks_consumer(view, fetch)) {
         // Only a consumer that existed while messages were copied can tell which ones were.
         replica.change_consumers(create(replica, fetch, start.max(fetch.stored.next()))).await?;
         replica.between_entries().await;
     }
-    let Some((id, mut floor)) = replica.read(|view| find(view, fetch))? else { return Ok(None) };
+    let Some(Found { id, mut floor, is_new }) = replica.read(|view| find(view, fetch))? else {
+        return Ok(Resume::Anywhere);
+    };
+    if is_new {
+        // It may replace one with other filters, so it skips what the copier has passed and acknowledges none of it.
+        if fetch.stored < fetch.after.seq {
+            return Ok(Resume::OnceStored);
+        }
+        floor = floor.max(fetch.stored);
+        let passed = Scanned { seqs: Vec::new(), through: floor, pending: 0 };
+        replica.settle_copied(id, passed).await.map_err(|why| command_error(&why))?;
+    }
     while floor < fetch.stored {
         let copied = scan(replica, &fetch.filters, start.max(floor.next()), fetch.stored, usize::MAX).await?;
         let passed = copied.through.get() - std::mem::replace(&mut floor, copied.through).get();
@@ -43,7 +66,7 @@ pub(super) async fn acknowledge(
         }
         tokio::task::yield_now().await;
     }
-    Ok(Some(floor))
+    Ok(Resume::After(id, floor))
 }
 
 fn name_of(fetch: &Fetch) -> &str {
@@ -61,7 +84,7 @@ fn lacks_consumer(view: &View<'_>, fetch: &Fetch) -> bool {
         && view.state.consumers().id_of(name_of(fetch)).is_none()
 }
 
-fn find(view: &View<'_>, fetch: &mut Fetch) -> Result<Option<(ConsumerId, StreamSeq)>, ApiError> {
+fn find(view: &View<'_>, fetch: &mut Fetch) -> Result<Option<Found>, ApiError> {
     let (name, is_implicit) = (name_of(fetch), matches!(fetch.consumer, FeedConsumer::Implicit(_)));
     let Some((id, consumer)) = view.state.consumers().by_name(name) else {
         return if is_implicit { Ok(None) } else { Err(error::CONSUMER_NOT_FOUND) };
@@ -77,7 +100,8 @@ fn find(view: &View<'_>, fetch: &mut Fetch) -> Result<Option<(ConsumerId, Stream
         _ if consumer.config().pause_until > Some(headwater_host::clock::now()) => "is paused",
         _ => {
             fetch.filters = config.filters().into_iter().map(str::to_owned).collect();
-            return Ok(Some((id, consumer.ack_floor().stream)));
+            let is_new = !is_implicit && consumer.last_delivered_at().is_none();
+            return Ok(Some(Found { id, floor: consumer.ack_floor().stream, is_new }));
         }
     };
     Err(error::stream_general(format!("the origin's consumer {name:?} {problem}")))
