@@ -41,6 +41,7 @@ impl ConsumerPump {
         let (is_push, allowance) = (self.is_bound(), self.flow_allowance());
         // What was written together is looked at together.
         let mut readable = StreamSeq::ZERO..=StreamSeq::ZERO;
+        let acked = if self.requests.wants() { self.acked_by_all(state) } else { 0 };
         while self.requests.wants() && turn_bytes < allowance {
             if decided.deliveries.len() >= self.turn_max
                 || lost >= LOST_MAX
@@ -49,7 +50,7 @@ impl ConsumerPump {
                 self.backlog = true;
                 return;
             }
-            let ack_pending = self.ack_pending(state, new_in_turn);
+            let ack_pending = self.ack_pending(state, new_in_turn).saturating_sub(acked);
             let Some((seq, source)) = self.next_message(state, view, ack_pending, now) else { return };
             if !self.choose_request(state, view, ack_pending) {
                 return;
@@ -160,7 +161,13 @@ impl ConsumerPump {
         }
     }
 
-    /// Unacknowledged messages once everything in flight is applied.
+    /// Pending messages that a cumulative ack in flight settles.
+    fn acked_by_all(&self, state: &ConsumerState) -> u64 {
+        let covered = state.iter_pending().take_while(|entry| entry.seq <= self.ack_all_through);
+        covered.filter(|entry| !self.settling.contains(&entry.seq)).count() as u64
+    }
+
+    /// Unacknowledged messages once the deliveries and single acks in flight are applied.
     fn ack_pending(&self, state: &ConsumerState, new_in_turn: usize) -> u64 {
         (state.pending_count() + self.new_in_flight + new_in_turn).saturating_sub(self.settling.len()) as u64
     }

@@ -181,6 +181,20 @@ fn ack_all_settles_everything_up_to_it() {
 }
 
 #[test]
+fn a_cumulative_ack_makes_room_for_the_no_wait_pull_that_comes_with_it() {
+    let config = ConsumerConfig { ack_policy: AckPolicy::All, max_ack_pending: Some(3), ..explicit() };
+    for tracking in [Tracking::LoggedFirst, Tracking::LoggedAfter, Tracking::Local] {
+        let mut world = World::new(config.clone(), tracking);
+        world.publish(9);
+        world.pull(request("a", 3));
+        world.settle();
+        world.ack(2, AckVerb::Next(PullRequest { no_wait: true, ..request("b", 9) }));
+        assert_eq!(delivered(&world.settle()), [(4, 1), (5, 1)], "{tracking:?}");
+        assert_eq!(world.info().num_ack_pending, 3);
+    }
+}
+
+#[test]
 fn where_an_ack_settles_all_a_term_does_too() {
     let config = ConsumerConfig { ack_policy: AckPolicy::All, ..explicit() };
     for tracking in [Tracking::LoggedFirst, Tracking::LoggedAfter, Tracking::Local] {
