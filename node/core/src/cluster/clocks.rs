@@ -9,7 +9,7 @@ use crate::ids::RaftNodeId;
 const SECOND: i64 = 1_000_000_000;
 /// Clocks that differ by no more than this agree. It exceeds the error of a peer's reading.
 const TOLERANCE: u64 = 2 * SECOND.unsigned_abs();
-/// How long the system clock must stay ahead before the node follows it. Expired messages cannot be brought back.
+/// How long a step of the system clock must last before the node follows it. Expired messages and ids do not come back.
 const STEP_DELAY: i64 = 30 * SECOND;
 /// How long a peer's reading counts.
 const READING_AGE_MAX: i64 = 60 * SECOND;
@@ -21,12 +21,10 @@ fn agree(one: i64, other: i64) -> bool {
 /// The clocks that one node knows.
 #[derive(Debug)]
 pub struct Clocks {
-    /// The system clock, without a step forward that has not lasted yet.
+    /// The system clock, without a step that has not lasted yet.
     own: i64,
     /// That step, and the uptime when it was first seen.
     step: Option<(i64, i64)>,
-    /// What `own` was before it last stepped back. It may return there at once.
-    before_step_back: Option<i64>,
     /// Each peer's own clock, and the uptime when it was read.
     peers: BTreeMap<RaftNodeId, (i64, i64)>,
     chosen: i64,
@@ -35,7 +33,7 @@ pub struct Clocks {
 impl Clocks {
     /// Starts from the system clock.
     pub fn new(system: i64) -> Self {
-        Self { own: system, step: None, before_step_back: None, peers: BTreeMap::new(), chosen: system }
+        Self { own: system, step: None, peers: BTreeMap::new(), chosen: system }
     }
 
     /// What this node reports to its peers. It never depends on theirs, so an error cannot circulate.
@@ -70,12 +68,10 @@ impl Clocks {
         let step = self.step.take().filter(|(to, _)| agree(*to, system));
         if !agree(system, self.own) {
             let since = step.map_or(uptime, |(_, since)| since);
-            let returns = self.before_step_back.is_some_and(|before| agree(before, system));
-            if system > self.own && !returns && uptime - since < STEP_DELAY {
+            if uptime - since < STEP_DELAY {
                 self.step = Some((system, since));
                 return;
             }
-            self.before_step_back = (system < self.own).then_some(self.own);
         }
         self.own = system;
     }
@@ -88,7 +84,7 @@ mod tests {
     const HOUR: i64 = 3600 * SECOND;
 
     #[test]
-    fn a_step_forward_is_followed_only_if_it_lasts() {
+    fn a_step_is_followed_only_if_it_lasts() {
         let mut clocks = Clocks::new(0);
         for (second, system, chosen) in [
             (1, SECOND, SECOND),
@@ -97,10 +93,11 @@ mod tests {
             (21, HOUR, 0),
             (50, HOUR, 0),
             (51, HOUR, HOUR),
-            (52, 0, 0),
-            (53, -HOUR, -HOUR),
-            (54, 0, 0),
-            (55, HOUR, 0),
+            (52, 0, HOUR),
+            (53, HOUR, HOUR),
+            (54, 0, HOUR),
+            (83, 0, HOUR),
+            (84, 0, 0),
         ] {
             assert_eq!(clocks.choose(system, second * SECOND), chosen, "at {second} s");
             assert_eq!(clocks.error(system), (system != chosen).then_some(system - chosen));
