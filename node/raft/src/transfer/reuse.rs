@@ -21,8 +21,8 @@ pub(crate) struct Reuse {
     check: fn(&dyn Disk, &Path) -> io::Result<()>,
     /// Verifying can take longer than the sender waits. Its next attempt then continues from here.
     verified: HashSet<FileEntry>,
-    /// When the last transfer was installed, unless another has begun since.
-    installed: Option<Instant>,
+    /// When files were last added to those.
+    verified_at: Option<Instant>,
 }
 
 impl Default for Reuse {
@@ -33,7 +33,7 @@ impl Default for Reuse {
 
 impl Reuse {
     pub(super) fn checking(check: fn(&dyn Disk, &Path) -> io::Result<()>) -> Self {
-        Self { check, verified: HashSet::new(), installed: None }
+        Self { check, verified: HashSet::new(), verified_at: None }
     }
 
     /// Returns the intact ones of the staged files `kept`, and removes the others.
@@ -43,7 +43,7 @@ impl Reuse {
         mut kept: Vec<FileEntry>,
         superseded: &CancellationToken,
     ) -> io::Result<Vec<FileEntry>> {
-        if self.installed.take().is_some_and(|at| at.elapsed() > FOLLOW_UP) {
+        if self.verified_at.is_some_and(|at| at.elapsed() > FOLLOW_UP) {
             self.expire();
         }
         let due: Vec<FileEntry> = kept.iter().filter(|file| !self.verified.contains(file)).cloned().collect();
@@ -67,16 +67,43 @@ impl Reuse {
         });
         let (kept, intact) = checking.await?;
         self.verified.extend(intact);
+        self.verified_at = Some(Instant::now());
         unless(superseded, async { Ok(kept) }).await
     }
 
     /// These files were reused or received, and so verified, and are now the replica's own.
     pub(crate) fn installed(&mut self, files: &[FileEntry]) {
-        (self.verified, self.installed) = (files.iter().cloned().collect(), Some(Instant::now()));
+        (self.verified, self.verified_at) = (files.iter().cloned().collect(), Some(Instant::now()));
     }
 
     /// The sender has waited, so a transfer that breaks from here on is followed by a new verification.
     pub(super) fn expire(&mut self) {
         self.verified = HashSet::new();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use headwater_storage::disk::RealDisk;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_verification_counts_only_for_an_attempt_that_follows_at_once() {
+        static CHECKS: AtomicUsize = AtomicUsize::new(0);
+        let mut reuse = Reuse::checking(|_, _| {
+            CHECKS.fetch_add(1, Ordering::Relaxed);
+            Ok(())
+        });
+        let staging = Staging { disk: Arc::new(RealDisk), dir: "unused".into() };
+        let block = FileEntry { name: "blocks/0000000001.blk".into(), bytes: 1, identity: Some(1) };
+        for (pause, checks) in [(Duration::ZERO, 1), (FOLLOW_UP / 2, 1), (FOLLOW_UP, 2)] {
+            tokio::time::advance(pause).await;
+            reuse.verify(&staging, vec![block.clone()], &CancellationToken::new()).await.unwrap();
+            assert_eq!(CHECKS.load(Ordering::Relaxed), checks, "after {pause:?}");
+        }
     }
 }
