@@ -167,9 +167,7 @@ impl StreamCatalog {
         }
         self.check_origins(account, &config)?;
         self.budget.admit_stream(count())?;
-        if config.num_replicas > 1 {
-            self.budget.admit_raft_group(self.groups.group_count())?;
-        }
+        self.admit_replication(&config)?;
         self.meta.read(|c| account_limits::check(c, &key, &limits, None, &config))?;
         if owner.is_none() {
             self.apply_sync_interval(&mut config);
@@ -235,6 +233,9 @@ impl StreamCatalog {
         }
         let size = |config| serde_json::to_vec(config).map_or(0, |json| json.len());
         self.budget.admit_stream_update(size(&current), size(&next))?;
+        if current.num_replicas <= 1 {
+            self.admit_replication(&next)?;
+        }
         let limits = self.accounts.limits(account.as_str()).unwrap_or_default();
         let depends_on_others = account_limits::are_shared(&limits) || next.has_origins();
         let _one_at_a_time = if depends_on_others { Some(self.creating.lock().await) } else { None };
@@ -285,6 +286,11 @@ impl StreamCatalog {
                 Ok(())
             }
         }
+    }
+
+    /// Checks that there is memory for the Raft group of a stream that has none yet.
+    fn admit_replication(&self, config: &StreamConfig) -> Result<(), ApiError> {
+        if config.num_replicas > 1 { self.budget.admit_raft_group(self.groups.group_count()) } else { Ok(()) }
     }
 
     fn config_named(&self, account: &Account, stream: &str) -> Option<StreamConfig> {

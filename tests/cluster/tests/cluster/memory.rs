@@ -104,7 +104,7 @@ fn a_follower_near_its_memory_limit_stops_growth_until_a_purge() {
 }
 
 #[test]
-fn an_idle_replicated_stream_counts_only_the_memory_that_it_takes() {
+fn replicated_streams_are_admitted_while_there_is_memory_to_wake_them() {
     run(async |cluster| {
         if !cluster.is_headwater() {
             return Ok(());
@@ -113,10 +113,22 @@ fn an_idle_replicated_stream_counts_only_the_memory_that_it_takes() {
         cluster.set_env("HEADWATER_MEMORY_LIMIT", "64MiB");
         cluster.start_all().await?;
         let client = cluster.client(0).await?;
-        for number in 0..64 {
-            expect(0, create_stream(&client, &format!("S{number}"), 3).await?)?;
+        let mut count = 0;
+        while create_stream(&client, &format!("S{count}"), 3).await?["error"]["err_code"] != 10028 {
+            count += 1;
+            ensure!(count < 512, "64 MiB cannot wake {count} streams");
         }
-        Ok(())
+        ensure!(count >= 64, "only {count} streams fit");
+        // Memory that is freed meanwhile makes room for a few more.
+        for name in (0..64).map(|number| format!("GROWN{number}")) {
+            expect(0, create_stream(&client, &name, 1).await?)?;
+            let config = serde_json::to_value(Cluster::stream_config(&name, 3))?;
+            let answer = api(&client, &format!("STREAM.UPDATE.{name}"), &config).await?;
+            if !answer["error"].is_null() {
+                return expect(10028, answer);
+            }
+        }
+        anyhow::bail!("a resize is not held to the limit")
     });
 }
 

@@ -77,6 +77,7 @@ impl StreamCatalog {
         let limits = limits
             .ok_or_else(|| rejected(format_args!("account {} does not exist or lacks JetStream", key.account)))?;
         let account = Account::new(&key.account);
+        self.admit_replication(config)?;
         self.check_origin_access(&account, config)?;
         stream_rules::check_restored_origins(config, |name| self.config_named(&account, name))?;
         self.meta.read(|catalog| {
