@@ -97,6 +97,24 @@ class Directory(unittest.TestCase):
         eventually(lambda: sizes() == [6, 12, 0])
         self.assertEqual(ledger(self.client, "MIRROR")["messages"], ledger(self.client, "LOG")["messages"])
 
+    def test_a_restored_source_remembers_what_its_former_filters_copied(self):
+        def copies(pattern, count):
+            config = self.client.api("STREAM.INFO.COPY")["config"]
+            self.client.api("STREAM.UPDATE.COPY", {**config, "sources": [{"name": "LOG", "filter_subject": pattern}]})
+            eventually(lambda: self.client.api("STREAM.INFO.COPY")["sources"][0].get("seq", 0) >= count)
+            eventually(lambda: self.client.api("STREAM.INFO.COPY")["state"]["messages"] == count)
+
+        create(self.client, "LOG")
+        create(self.client, "COPY", subjects=[])
+        for token in "abc":
+            self.client.request(f"LOG.{token}")
+        copies("LOG.a", 1)
+        copies("LOG.b", 2)
+        self.backup("create", self.url, "--stream=COPY")
+        self.client.api("STREAM.DELETE.COPY")
+        self.backup("restore", self.url)
+        copies("LOG.*", 3)
+
     def test_configurations_that_only_an_update_can_reach(self):
         create(self.client, "COUNTER", allow_msg_counter=True)
         create(self.client, "SCHEDULES", 1, allow_msg_schedules=True)

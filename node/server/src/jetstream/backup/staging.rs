@@ -195,11 +195,16 @@ impl Staging {
     /// Checks that the archive is complete, and makes the files durable.
     pub(super) fn seal(self, created: Timestamp) -> Result<StagedStream, ApiError> {
         self.decoder.finish().map_err(unreadable)?;
-        let size = self.size();
+        let (size, format_level) = (self.size(), self.limits.format_level);
         let Self { stream, group, options: RestoreOptions { config, .. }, restoration, blocks, mut dir, .. } = self;
         let config_json = serde_json::to_string(&config).expect("a configuration is plain data");
         let restoration = restoration.expect("a complete archive has an image");
-        let state = restoration.finish(stream, settings(&config), config_json, created).map_err(unreadable)?;
+        let mut settings = settings(&config);
+        // A stream with origins is restored whole, so it still has what its former sources copied.
+        if config.has_origins() && format_level >= FormatLevel::FOUR {
+            settings.replaced_sources.clone_from(&restoration.settings().replaced_sources);
+        }
+        let state = restoration.finish(stream, settings, config_json, created).map_err(unreadable)?;
         let state = CheckpointImage {
             group,
             applied: state.applied(),
