@@ -20,6 +20,8 @@ const ITEMS_MAX: usize = 10_000;
 const TOKENS_MAX: usize = 100_000;
 /// Largest configuration as JSON. Only a raised `max_payload` lets a client exceed it.
 const CONFIG_BYTES_MAX: usize = 2 << 20;
+/// What an update may add beyond that, so that the settings of a full configuration can still be changed.
+const UPDATE_MARGIN_BYTES: usize = 4096;
 /// Metadata keys by which nodes signal to each other.
 const RESERVED_PREFIX: &str = "_headwater.";
 
@@ -60,10 +62,8 @@ fn check<T: Limited>(wanted: &T, current: Option<&T>) -> Result<(), String> {
             return Err(format!("{field}: {size} {unit}, maximum allowed is {max}"));
         }
     }
-    // One that is too large already may grow a little, so that its other settings can be changed.
     let bytes = json::to_string(wanted).len();
-    if bytes > CONFIG_BYTES_MAX && current.map(|old| json::to_string(old).len()).is_none_or(|old| is_growth(old, bytes))
-    {
+    if bytes > CONFIG_BYTES_MAX && current.is_none_or(|old| bytes > updated_bytes_max(json::to_string(old).len())) {
         return Err(format!("configuration: {bytes} bytes, maximum allowed is {CONFIG_BYTES_MAX}"));
     }
     let is_new = |key: &&String| current.is_none_or(|old| !old.metadata().contains_key(*key));
@@ -73,8 +73,10 @@ fn check<T: Limited>(wanted: &T, current: Option<&T>) -> Result<(), String> {
     }
 }
 
-fn is_growth(old_bytes: usize, new_bytes: usize) -> bool {
-    new_bytes > old_bytes + SUBJECT_BYTES_MAX
+fn updated_bytes_max(old_bytes: usize) -> usize {
+    let max = CONFIG_BYTES_MAX + UPDATE_MARGIN_BYTES;
+    // Only a release without the limit can have stored a larger one.
+    if old_bytes > max { old_bytes + UPDATE_MARGIN_BYTES } else { max }
 }
 
 fn tokens<'a>(subjects: impl Iterator<Item = &'a str>) -> usize {
@@ -183,7 +185,10 @@ mod tests {
             ("consumer.deliver_subject", |n| json!({"mirror": {"consumer": {"deliver_subject": long(n)}}})),
             ("placement.tags", |n| json!({"placement": {"tags": list(n)}})),
             ("subject_transforms", |n| json!({"sources": [{"subject_transforms": vec![json!({}); ITEMS_MAX + n]}]})),
-            ("configuration", |n| json!({"placement": {"cluster": "x".repeat(n * CONFIG_BYTES_MAX)}})),
+            (
+                "configuration",
+                |n| json!({"placement": {"cluster": "x".repeat(n * (CONFIG_BYTES_MAX + UPDATE_MARGIN_BYTES))}}),
+            ),
             ("metadata key", reserved),
         ]);
     }
@@ -201,6 +206,14 @@ mod tests {
             ("priority_groups", |n| json!({"priority_groups": list(n)})),
             ("metadata key", reserved),
         ]);
+    }
+
+    #[test]
+    fn small_updates_do_not_add_up_beyond_the_size_limit() {
+        let sized = |bytes| ConsumerConfig { description: "x".repeat(bytes), ..ConsumerConfig::default() };
+        let configs = [CONFIG_BYTES_MAX - 1000, CONFIG_BYTES_MAX + 2000, CONFIG_BYTES_MAX + 5000].map(sized);
+        assert_eq!(check(&configs[1], Some(&configs[0])), Ok(()));
+        assert!(check(&configs[2], Some(&configs[1])).is_err());
     }
 
     #[test]
