@@ -27,6 +27,17 @@ REGRESSIONS = {
         change(ack_wait=10**13),
         pull(),
     ],
+    "a message replaces one that is not yet committed": [
+        stream(discard="new", max_bytes=50, max_msgs_per_subject=1),
+        burst(*["s.c"] * 200),
+    ],
+    "a cumulative ack makes room for its pull": [
+        stream(),
+        consumer(ack_policy="all", max_ack_pending=1),
+        burst("s.c", "s.c"),
+        pull(1),
+        pull(1) | {"with_ack_of": 0},
+    ],
     "a full stream accepts an unwanted message": [
         stream(retention="interest", max_msgs=1, discard="new"),
         consumer(filter_subject="s.c"),

@@ -191,18 +191,6 @@ def larger_than_stream(seen: Observation) -> list[str]:
     return ["reply.error"] if error(seen.theirs) else ["reply", *DATA]
 
 
-@tolerate(stream(discard="new", max_bytes=50, max_msgs_per_subject=1), burst(*["s.c"] * 200), diverges=True)
-def pipelined_replacement(seen: Observation) -> list[str]:
-    config = seen.ours["config"]
-    if seen.step["op"] != "burst" or config["discard"] != "new" or config["max_bytes"] < 0:
-        return []
-    if not 0 < config["max_msgs_per_subject"] < max(Counter(seen.step["subjects"]).values()):
-        return []
-    is_rejected = any(reply.get("error", {}).get("description") == FULL for reply in seen.ours["reply"])
-    # Whether it occurs depends on how the messages are batched, so the program ends either way.
-    return ["reply", *DATA] if is_rejected else [NOTHING]
-
-
 @tolerate(
     stream(discard="new", max_bytes=60, max_msgs_per_subject=1), publish("s.c", size=0), publish("s.c"), diverges=True
 )
@@ -598,26 +586,6 @@ def no_wait_at_limit(seen: Observation) -> list[str]:
     return (
         ["reply.end"] if is_full and [end["status"] for end in seen.ours["reply"]["end"]] == ["404 No Messages"] else []
     )
-
-
-@tolerate(
-    stream(),
-    consumer(ack_policy="all", max_ack_pending=1),
-    burst("s.c", "s.c"),
-    pull(1),
-    pull(1) | {"with_ack_of": 0},
-    diverges=True,
-)
-def no_wait_with_ack_all(seen: Observation) -> list[str]:
-    if "ack_index" not in seen.step or not seen.step["may_block"]:
-        return []
-    name = seen.step["consumer"]
-    config, (theirs, ours) = seen.before.config(name), (side["reply"]["messages"] for side in (seen.theirs, seen.ours))
-    was_full = (
-        len(seen.before.consumers[name].pending) + sum(m["count"] == 1 for m in ours) >= config["max_ack_pending"]
-    )
-    is_shorter = len(ours) < len(theirs) and ours == theirs[: len(ours)]
-    return ["reply", f"consumers.{name}"] if config["ack_policy"] == "all" and was_full and is_shorter else []
 
 
 @tolerate(stream(), consumer(), burst("s.c"), pull(), replicas=3)

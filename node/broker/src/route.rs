@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use headwater_core::ids::StreamId;
+use headwater_protocol::headers::name::STREAM_SOURCE;
 use headwater_protocol::headers::{HeaderBlock, HeaderBuilder};
 use headwater_protocol::wire_error::WireError;
 use headwater_protocol::{status, subject};
@@ -27,7 +28,6 @@ use crate::{Inbound, Inner, Router, Turn};
 const SMALL_FANOUT: usize = 8;
 /// Queue groups of one filter that a lookup examines.
 const GROUPS_SEARCHED_MAX: usize = 1024;
-const SOURCE_HEADER: &str = "Nats-Stream-Source";
 const API_PREFIX: &[u8] = b"$JS.";
 const SYSTEM_PREFIX: &[u8] = b"$SYS.REQ.";
 
@@ -301,10 +301,10 @@ impl Router {
     pub fn emit_except(&self, origin: Option<StreamId>, to: &[u8], msg: &Inbound<'_>) -> Reach {
         let after = self.inner.walk(Envelope { to, msg, source: Source::Node, queues: &[] });
         // A stream rejects a message that names its source, which here is true of the stream it came from.
-        let is_sourced = !after.streams.is_empty() && HeaderBlock(msg.headers).get(SOURCE_HEADER).is_some();
+        let is_sourced = !after.streams.is_empty() && HeaderBlock(msg.headers).get(STREAM_SOURCE).is_some();
         let headers = is_sourced.then(|| {
             let mut headers = HeaderBuilder::from_block(msg.headers);
-            headers.remove(SOURCE_HEADER);
+            headers.remove(STREAM_SOURCE);
             headers.finish()
         });
         let msg = &Inbound { headers: headers.as_deref().unwrap_or(msg.headers), ..*msg };

@@ -35,6 +35,9 @@ pub mod name {
         UP_TO_SEQUENCE = "Nats-UpTo-Sequence";
         /// Body size when only headers are delivered.
         MSG_SIZE = "Nats-Msg-Size";
+        /// Where a sourced message came from.
+        #[doc(hidden)]
+        STREAM_SOURCE = "Nats-Stream-Source";
     }
 }
 

@@ -37,6 +37,7 @@ pub use pump::{
     Ack, AckVerb, ConsumerEvent, ConsumerInfo, ConsumerPump, Delivery, EndReason, GroupRequest, Listeners, Notice, Pin,
     PullRequest, PumpAction, PumpSet, StreamTraits, Token, Tracking, Turn,
 };
+pub(crate) use set::Rules;
 pub use set::{ConsumerEffects, ConsumerSet, CreateOutcome};
 pub use state::{ConsumerState, SequencePair};
 pub use status::Status;

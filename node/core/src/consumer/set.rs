@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 
 use roaring::RoaringTreemap;
 
+pub(crate) use self::sliced::Rules;
 use super::codec::Malformed;
 use super::lookup::{Lookup, distinct};
 use super::op::{ConsumerId, ConsumerOp, CreateConsumer, SeqRun, UpdateConsumer, decode_ops};

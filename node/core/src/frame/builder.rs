@@ -3,7 +3,7 @@
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::{
-    COPIED, FRAME_LEN_MAX, FrameCrc, FrameKind, HEADER_LEN, LEVEL_4_RETENTION, LZ4, RECORD_HEADER_LEN, RecordFlags,
+    COPIED, FRAME_LEN_MAX, FrameCrc, FrameKind, HEADER_LEN, LEVEL_4_RULES, LZ4, RECORD_HEADER_LEN, RecordFlags,
     VERSION, u32_at,
 };
 use crate::crc::crc32c;
@@ -61,9 +61,9 @@ impl FrameBuilder {
         self.buf[9] |= COPIED;
     }
 
-    /// See [`Frame::has_level_4_retention`](super::Frame::has_level_4_retention).
-    pub(crate) fn mark_level_4_retention(&mut self) {
-        self.buf[9] |= LEVEL_4_RETENTION;
+    /// See [`Frame::has_level_4_rules`](super::Frame::has_level_4_rules).
+    pub(crate) fn mark_level_4_rules(&mut self) {
+        self.buf[9] |= LEVEL_4_RULES;
     }
 
     /// Makes room ahead of time for `bytes` more, so that filling does not grow step by step.

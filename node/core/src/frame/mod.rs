@@ -8,7 +8,7 @@
 //! | 0 | 4 | `len`: bytes of the whole frame |
 //! | 4 | 4 | `crc`: CRC32C of bytes 8..64, then each record's 4 CRC bytes, then the table |
 //! | 8 | 1 | `version` = 1 |
-//! | 9 | 1 | `flags`: 1 for a [part](Frame::parts) of a frame, whose first record has a `seq_delta` above 0; 2 for [copies](Frame::is_copied); 4 for the retention rules of format level 4 |
+//! | 9 | 1 | `flags`: 1 for a [part](Frame::parts) of a frame, whose first record has a `seq_delta` above 0; 2 for [copies](Frame::is_copied); 4 for the rules of format level 4 |
 //! | 10 | 1 | `kind`, see [`FrameKind`] |
 //! | 11 | 1 | `codec`: 1 if payloads may be compressed, else 0 |
 //! | 12 | 4 | `key_id` = 0 (reserved for encryption at rest) |
@@ -70,8 +70,8 @@ const LZ4: u8 = 1;
 const PART: u8 = 1;
 /// The flag of messages that were copied from another stream.
 const COPIED: u8 = 2;
-/// The flag of an entry that follows the retention rules of format level 4.
-const LEVEL_4_RETENTION: u8 = 4;
+/// The flag of an entry that follows the rules of format level 4.
+const LEVEL_4_RULES: u8 = 4;
 /// No frame is longer than this; a length above it is damage, not data.
 pub const FRAME_LEN_MAX: usize = 128 << 20;
 

@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::record::{OwnedRecord, Record, StoredRecord};
 use super::{
-    COPIED, FRAME_LEN_MAX, FrameCrc, FrameHeader, FrameKind, HEADER_LEN, LEVEL_4_RETENTION, LZ4, PART, VERSION, u32_at,
+    COPIED, FRAME_LEN_MAX, FrameCrc, FrameHeader, FrameKind, HEADER_LEN, LEVEL_4_RULES, LZ4, PART, VERSION, u32_at,
     u64_at,
 };
 use crate::ids::{Ordinal, StreamId, StreamSeq, Term, Timestamp};
@@ -185,10 +185,10 @@ impl Frame {
         self.bytes[9] & COPIED != 0
     }
 
-    /// Whether interest is decided before limits, and a work queue's consumer goes back for the subjects that an update
-    /// adds. The leader sets this, so an entry has the same result whenever it is applied (ADR 50).
-    pub(crate) fn has_level_4_retention(&self) -> bool {
-        self.bytes[9] & LEVEL_4_RETENTION != 0
+    /// Whether interest is decided before limits, a widened filter gets older jobs, and naks outlast new waits.
+    /// The leader sets this, so an entry has the same result whenever it is applied (ADR 50).
+    pub(crate) fn has_level_4_rules(&self) -> bool {
+        self.bytes[9] & LEVEL_4_RULES != 0
     }
 
     /// The frame's bytes.

@@ -131,7 +131,6 @@ pub struct Admission {
     /// While an atomic batch is admitted: the last sequence before it, which is what its messages may expect.
     before_batch: Option<StreamSeq>,
     halted: bool,
-    may_rewind: bool,
     compressor: Option<Compressor>,
     timers: timers::Timers,
     copies: copies::Copies,
@@ -142,8 +141,6 @@ pub struct Admission {
     /// The bytes that the account leaves for each replica.
     account_room: Option<u64>,
     format_level: FormatLevel,
-    /// Whether the open frame belongs to an interest stream.
-    is_open_for_interest: bool,
 }
 
 /// Where the sequencer stood before an atomic batch.
@@ -165,9 +162,8 @@ impl Admission {
     pub fn reset(&mut self, state: &StreamState, term: Term) {
         // The Begin must come after every ordinal that this term has seen.
         let unused = if term == self.term { self.next_ordinal } else { Ordinal::new(1) };
-        let (compressor, may_rewind, format_level) = (self.compressor.take(), self.may_rewind, self.format_level);
-        let budget = self.budget.take();
-        *self = Self { compressor, may_rewind, budget, format_level, ..Self::start(state, term, unused) };
+        let (compressor, budget, format_level) = (self.compressor.take(), self.budget.take(), self.format_level);
+        *self = Self { compressor, budget, format_level, ..Self::start(state, term, unused) };
     }
 
     fn start(state: &StreamState, term: Term, unused: Ordinal) -> Self {
@@ -187,7 +183,6 @@ impl Admission {
             batches: batch::OpenBatches::default(),
             before_batch: None,
             halted: false,
-            may_rewind: false,
             compressor: None,
             recent_lens: [0; 2],
             timers: timers::Timers::default(),
@@ -197,7 +192,6 @@ impl Admission {
             budget: None,
             account_room: None,
             format_level: FormatLevel::ONE,
-            is_open_for_interest: false,
         };
         admission.begin(state);
         admission
@@ -294,7 +288,7 @@ impl Admission {
         builder.reserve(RECORD_HEADER_LEN + body.len() + 8);
         builder.push_body(body).map_err(|_| Rejection::TooLarge)?;
         if kind == FrameKind::Consumers && self.format_level >= FormatLevel::FOUR {
-            builder.mark_level_4_retention();
+            builder.mark_level_4_rules();
         }
         let ordinal = self.take_ordinal();
         self.push_sealed(ordinal, kind, builder.finish(), Net::default());
@@ -325,9 +319,6 @@ impl Admission {
         if let Some(Open { mut builder, ordinal, net }) = self.open.take() {
             if self.copies.is_open {
                 builder.mark_copied();
-            }
-            if self.is_open_for_interest && self.format_level >= FormatLevel::FOUR {
-                builder.mark_level_4_retention();
             }
             self.recent_lens = [self.recent_lens[1], builder.len()];
             self.push_sealed(ordinal, FrameKind::Messages, builder.finish(), net);
@@ -481,7 +472,13 @@ impl Admission {
         let stored = plan.rewritten(publish);
         let copy = self.copy_to_republish(state, records, &stored);
         let (seq, ordinal) = self.append(&stored, msg_id, plan.flags, plan.net)?;
-        self.is_open_for_interest = self.settings(state).retention == Retention::Interest;
+        if self.settings(state).retention == Retention::Interest
+            && self.format_level >= FormatLevel::FOUR
+            && let Some(open) = &mut self.open
+        {
+            open.builder.mark_level_4_rules();
+        }
+        self.note_len(state, &stored, seq);
         if let Some(copy) = copy {
             self.republished.push_back((ordinal, copy));
         }

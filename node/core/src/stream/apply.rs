@@ -267,7 +267,7 @@ impl StreamState {
                     self.begin_copied(frame);
                 }
                 let mut steps: Steps = smallvec![Step::Store { next: 0, slot: None }, Step::ExpireIds];
-                if !frame.has_level_4_retention() {
+                if !frame.has_level_4_rules() {
                     steps.push(Step::DropUnwanted { next: 0 });
                 }
                 Ok(steps)
@@ -282,7 +282,7 @@ impl StreamState {
                 Ok(Steps::new())
             }
             kind => match frame.body().map(|body| decode_command(kind, body)) {
-                Some(Ok(command)) => self.plan_command(at, command, frame.has_level_4_retention(), &mut done),
+                Some(Ok(command)) => self.plan_command(at, command, frame.has_level_4_rules(), &mut done),
                 _ => Err(Rejection::Malformed),
             },
         };

@@ -8,7 +8,7 @@ use super::remove::Removals;
 use super::slice::{Source, Stop};
 use super::state::StreamState;
 use crate::consumer::{
-    AckPolicy, ConsumerEffects, ConsumerId, ConsumerOp, Filters, LiveMessages, MessageView, Readable,
+    AckPolicy, ConsumerEffects, ConsumerId, ConsumerOp, Filters, LiveMessages, MessageView, Readable, Rules,
 };
 use crate::ids::{StreamSeq, Timestamp};
 use crate::subject_index::{PerSubject, Selection};
@@ -221,13 +221,13 @@ pub(super) struct Operations {
     /// The first `merged` runs of `effects.settled`. Many consumers acknowledge the same message in one entry.
     settled: RoaringTreemap,
     merged: usize,
-    /// `None` if the entry is from before format level 4.
-    backfills: Option<Vec<Backfill>>,
+    has_level_4_rules: bool,
+    backfills: Vec<Backfill>,
 }
 
 impl Operations {
-    pub(super) fn new(ops: Vec<ConsumerOp>, backfills: bool) -> Self {
-        Self { ops, backfills: backfills.then(Vec::new), ..Self::default() }
+    pub(super) fn new(ops: Vec<ConsumerOp>, has_level_4_rules: bool) -> Self {
+        Self { ops, has_level_4_rules, ..Self::default() }
     }
 }
 
@@ -239,27 +239,21 @@ impl StreamState {
         source: &Source<'_>,
         events: &mut Vec<StreamEvent>,
     ) -> Result<Steps, Stop> {
-        let Operations { ops, applied, position, effects, released, settled, merged, backfills } = operations;
+        let Operations { ops, applied, position, effects, released, settled, merged, has_level_4_rules, backfills } =
+            operations;
         let live = Live { first: self.first_seq, last: self.last_seq, deleted: &self.deleted };
         let is_interest = self.settings.retention == Retention::Interest;
+        let rules = Rules { releases: is_interest, keeps_naks: *has_level_4_rules };
         while let Some(op) = ops.get(*applied) {
             source.check()?;
             if is_interest && position.is_none() {
                 released.extend(released_by(&self.consumers, op).cloned());
             }
-            if let Some(backfills) = backfills
-                && self.settings.retention == Retention::WorkQueue
-                && position.is_none()
-            {
+            if *has_level_4_rules && self.settings.retention == Retention::WorkQueue && position.is_none() {
                 backfills.extend(Backfill::after(op, &self.consumers, &live));
             }
             let at = position.get_or_insert(StreamSeq::ZERO);
-            if let (ConsumerOp::Update { id, update }, Some(_)) = (op, &backfills) {
-                // From level 4, new waits leave naks alone. The update then finds nothing to reschedule.
-                source.run(|budget| self.consumers.reschedule(*id, &update.config, at, true, budget).then_some(()))?;
-            }
-            source
-                .run(|budget| self.consumers.apply_within(op, at, is_interest, &live, effects, budget).then_some(()))?;
+            source.run(|budget| self.consumers.apply_within(op, at, rules, &live, effects, budget).then_some(()))?;
             (*applied, *position) = (*applied + 1, None);
         }
         while let Some(run) = effects.settled.get(*merged).filter(|_| self.settings.retention != Retention::Limits) {
@@ -275,7 +269,7 @@ impl StreamState {
         released.sort_unstable_by(|a, b| a.as_slice().cmp(b.as_slice()));
         released.dedup();
         steps.extend(released.iter().map(|filters| self.drop_unneeded(filters)));
-        steps.extend(backfills.take().into_iter().flatten().map(|backfill| Step::Backfill(Box::new(backfill))));
+        steps.extend(backfills.drain(..).map(|backfill| Step::Backfill(Box::new(backfill))));
         events.push(StreamEvent::Consumers(std::mem::take(effects)));
         Ok(steps)
     }

@@ -72,6 +72,8 @@ pub(super) struct InFlight {
     pub(super) last_msg_id: Option<(StreamSeq, Option<Box<[u8]>>)>,
     /// Subjects of messages in flight; kept only while someone needs them.
     subjects: Option<SubjectIndex>,
+    /// Stored lengths of messages that a later one may replace under `max_bytes`, ascending.
+    pub(super) lens: VecDeque<(StreamSeq, u64)>,
     /// Removals, in log order.
     pub(super) removals: VecDeque<(Ordinal, Removal)>,
     /// Filters that may gain a consumer, in log order.
@@ -109,6 +111,7 @@ impl InFlight {
         self.schedules.pop_after(last_seq);
         self.ended_schedules.pop_after(last_seq);
         self.ids.pop_after(last_seq);
+        while self.lens.pop_back_if(|(seq, _)| *seq > last_seq).is_some() {}
         // Found again in the sealed frames by whoever needs them next.
         self.subjects = None;
     }
@@ -130,6 +133,7 @@ impl InFlight {
                 continue;
             }
             self.ids.pop_through(pending.last_seq);
+            while self.lens.pop_front_if(|(seq, _)| *seq <= pending.last_seq).is_some() {}
             self.counters.pop_through(pending.last_seq);
             self.schedules.pop_through(pending.last_seq);
             self.ended_schedules.pop_through(pending.last_seq);
@@ -150,6 +154,10 @@ impl InFlight {
         if self.stream_removal.is_some_and(|at| at <= ordinal) {
             self.stream_removal = None;
         }
+    }
+
+    pub(super) fn len_of(&self, seq: StreamSeq) -> Option<u64> {
+        self.lens.binary_search_by_key(&seq, |(seq, _)| *seq).ok().map(|at| self.lens[at].1)
     }
 
     /// Stops keeping subjects when nothing is in flight.

@@ -7,6 +7,7 @@ mod replaced;
 
 use headwater_protocol::api::stream_config::{StreamConfig, StreamSource};
 use headwater_protocol::copy::Message;
+use headwater_protocol::headers::name::STREAM_SOURCE;
 use headwater_protocol::headers::{HeaderBlock, HeaderBuilder};
 use headwater_protocol::mapping::Mapping;
 pub use replaced::ReplacedSource;
@@ -17,7 +18,6 @@ use crate::frame::Frame;
 use crate::hash;
 use crate::ids::StreamSeq;
 
-const SOURCE_HEADER: &str = "Nats-Stream-Source";
 /// A source that is removed and added again resumes, unless more than this many were removed (I-14).
 const REMOVED_CURSORS_MAX: usize = 1024;
 
@@ -110,20 +110,20 @@ impl Origin {
         let mut headers = HeaderBuilder::new();
         for (name, value) in HeaderBlock(&message.headers).iter() {
             let name = String::from_utf8_lossy(name);
-            if name != SOURCE_HEADER && !name.starts_with("Nats-Expected-") && !name.starts_with("Nats-Batch-") {
+            if name != STREAM_SOURCE && !name.starts_with("Nats-Expected-") && !name.starts_with("Nats-Batch-") {
                 headers.add(&name, value);
             }
         }
         let (name, subject) = (&self.source.name, String::from_utf8_lossy(&message.subject));
-        headers.add(SOURCE_HEADER, format!("{name} {} {} {subject} {:x}", message.seq, self.label, self.id.0));
+        headers.add(STREAM_SOURCE, format!("{name} {} {} {subject} {:x}", message.seq, self.label, self.id.0));
         headers.finish()
     }
 }
 
 /// A message's size without the header that a source has added, so that streams with equal limits can form a chain.
 pub(super) fn published_len(message: &Message) -> usize {
-    const FRAMING: usize = "NATS/1.0\r\n: \r\n\r\n".len() + SOURCE_HEADER.len();
-    let added = HeaderBlock(&message.headers).get(SOURCE_HEADER).map_or(0, |value| FRAMING + value.len());
+    const FRAMING: usize = "NATS/1.0\r\n: \r\n\r\n".len() + STREAM_SOURCE.len();
+    let added = HeaderBlock(&message.headers).get(STREAM_SOURCE).map_or(0, |value| FRAMING + value.len());
     message.headers.len().saturating_sub(added) + message.payload.len()
 }
 

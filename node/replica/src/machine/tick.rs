@@ -38,7 +38,6 @@ impl Machine {
     pub(crate) fn set_format_level(&mut self, level: FormatLevel) {
         if let Some(leader) = &mut self.leader {
             leader.admission.set_format_level(level);
-            leader.admission.allow_rewind(level >= FormatLevel::FOUR);
         }
     }
 

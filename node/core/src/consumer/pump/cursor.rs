@@ -57,7 +57,6 @@ pub(super) struct Cursor {
     last_stored: Option<StreamSeq>,
     /// The consumer's backfill comes first. What precedes this is handed out.
     backfill_next: StreamSeq,
-    is_at_backfill: bool,
 }
 
 impl Cursor {
@@ -75,7 +74,6 @@ impl Cursor {
             counted: None,
             last_stored: None,
             backfill_next: StreamSeq::FIRST,
-            is_at_backfill: false,
         }
     }
 
@@ -137,10 +135,8 @@ impl Cursor {
 
     /// The next message to deliver for the first time.
     pub(super) fn peek(&mut self, state: &ConsumerState, view: &dyn MessageView) -> Option<StreamSeq> {
-        let backfill = self.next_backfill(state);
-        self.is_at_backfill = backfill.is_some();
-        if backfill.is_some() {
-            return backfill;
+        if let Some(backfill) = self.next_backfill(state) {
+            return Some(backfill);
         }
         while self.ahead.pop_front_if(|seq| !view.contains(*seq)).is_some() {}
         if self.ahead.is_empty() {
@@ -179,7 +175,8 @@ impl Cursor {
 
     /// Moves past the peeked message.
     pub(super) fn advance(&mut self, seq: StreamSeq) {
-        if self.is_at_backfill {
+        // Only the backfill lies behind the cursor.
+        if seq < self.next {
             self.backfill_next = seq.next();
             return;
         }

@@ -8,6 +8,15 @@ use crate::ids::StreamSeq;
 /// Budget units for looking up a consumer and updating its index entries.
 const CONSUMER_COST: u64 = 8;
 
+/// How the stream wants operations applied.
+#[derive(Clone, Copy)]
+pub(crate) struct Rules {
+    /// The unacknowledged messages of a consumer that is deleted or reset count as settled.
+    pub(crate) releases: bool,
+    /// When an update changes the waits, a message that was handed back stays due when its nak said.
+    pub(crate) keeps_naks: bool,
+}
+
 impl ConsumerSet {
     /// Budget units for one call of [`Self::needs`].
     pub(crate) fn needs_cost(&self) -> u64 {
@@ -16,13 +25,12 @@ impl ConsumerSet {
 
     /// Applies as much of an operation as the budget allows, and returns whether that was all.
     ///
-    /// `position` starts at zero and is kept between calls. With `releases`, the unacknowledged messages of a consumer
-    /// that is deleted or reset count as settled.
+    /// `position` starts at zero and is kept between calls.
     pub(crate) fn apply_within(
         &mut self,
         op: &ConsumerOp,
         position: &mut StreamSeq,
-        releases: bool,
+        Rules { releases, keeps_naks }: Rules,
         live: &dyn LiveMessages,
         effects: &mut ConsumerEffects,
         budget: &mut Budget,
@@ -38,7 +46,7 @@ impl ConsumerSet {
                 }
                 is_drained
             }
-            ConsumerOp::Update { id, update } => self.reschedule(*id, &update.config, position, false, budget),
+            ConsumerOp::Update { id, update } => self.reschedule(*id, &update.config, position, keeps_naks, budget),
             ConsumerOp::Delivered { runs, .. } => {
                 runs.iter().for_each(|run| budget.spend(1 + run.len / 4));
                 true
@@ -87,8 +95,7 @@ impl ConsumerSet {
     }
 
     /// Gives pending messages from `next` on the due times of a new configuration, and returns whether all have them.
-    /// With `keeps_naks`, a message that was handed back stays due when its nak said.
-    pub(crate) fn reschedule(
+    fn reschedule(
         &mut self,
         id: ConsumerId,
         config: &ConsumerConfig,

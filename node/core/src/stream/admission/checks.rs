@@ -172,6 +172,18 @@ impl Admission {
         if Some(last.get()) == expected { Ok(()) } else { Err(PubRefusal::WrongLastSequence(last)) }
     }
 
+    /// Remembers how much room a message makes if a later one on its subject replaces it before it is applied.
+    pub(super) fn note_len(&mut self, state: &StreamState, stored: &Publish<'_>, seq: StreamSeq) {
+        let Settings { discard, limits, .. } = self.settings(state);
+        if *discard == Discard::New
+            && limits.max_bytes.is_some()
+            && limits.max_msgs_per_subject.is_some()
+            && !self.bypasses_limits(state, stored.subject)
+        {
+            self.in_flight.lens.push_back((seq, len_in(state, stored)));
+        }
+    }
+
     /// Limits that refuse, and what the message will change about the totals.
     fn check_limits(
         &mut self,
@@ -182,8 +194,7 @@ impl Admission {
     ) -> Result<Net, PubRefusal> {
         let settings = self.settings(state);
         let limits = settings.limits;
-        let len =
-            stored_len(state.settings().storage, publish.subject.len(), publish.headers.len(), publish.payload.len());
+        let len = len_in(state, publish);
         // Even discarding all that is older would not make room.
         if limits.max_bytes.is_some_and(|max| len > max) {
             return Err(PubRefusal::MaxBytes);
@@ -197,20 +208,25 @@ impl Admission {
         if let Some(max) = limits.max_msgs_per_subject {
             let max = max.max(1);
             let open = self.open.as_ref().map(|open| &open.builder);
-            let count_of = |set: Option<&crate::seq_set::SeqSet>| set.map_or(0, |set| set.len());
-            let in_flight = count_of(self.in_flight.subjects(open, false).get(publish.subject));
+            let in_flight = self.in_flight.subjects(open, false).get(publish.subject);
             let stored = state.subjects().get(publish.subject);
             // The messages of a partly applied frame are in both indexes.
-            let total = stored.map_or(0, |set| set.rank(state.last_seq())) + in_flight;
+            let applied = stored.map_or(0, |set| set.rank(state.last_seq()));
+            let total = applied + in_flight.map_or(0, |set| set.len());
             if total >= max {
                 if per_subject {
                     return Err(PubRefusal::MaxMessagesPerSubject);
                 }
                 // The subject's oldest will go: the one after those that messages in flight push out.
                 net.messages = 0;
-                let evicted = stored.and_then(|set| set.nth(total - max));
-                if let Some(evicted) = evicted.filter(|_| limits.max_bytes.is_some()) {
-                    net.bytes -= records.stored_len(state.settings().storage, evicted) as i64;
+                if limits.max_bytes.is_some() {
+                    let freed = match stored.and_then(|set| set.nth(total - max)) {
+                        Some(evicted) => Some(records.stored_len(state.settings().storage, evicted)),
+                        None => in_flight
+                            .and_then(|set| set.nth((total - max).checked_sub(applied)?))
+                            .and_then(|evicted| self.in_flight.len_of(evicted)),
+                    };
+                    net.bytes -= freed.unwrap_or(0) as i64;
                 }
             }
         }
@@ -230,6 +246,10 @@ impl Admission {
         }
         Ok(net)
     }
+}
+
+fn len_in(state: &StreamState, publish: &Publish<'_>) -> u64 {
+    stored_len(state.settings().storage, publish.subject.len(), publish.headers.len(), publish.payload.len())
 }
 
 fn check_size(settings: &Settings, publish: &Publish<'_>) -> Result<(), PubRefusal> {

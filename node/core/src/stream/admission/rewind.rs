@@ -1,6 +1,7 @@
 //! Brings the stream's time back after a wrong clock has moved it ahead (ADR 47).
 
 use super::Admission;
+use crate::format_level::FormatLevel;
 use crate::frame::FrameKind;
 use crate::ids::{Ordinal, Timestamp};
 use crate::stream::command::BeginBody;
@@ -11,12 +12,6 @@ use crate::stream::{Records, StreamState};
 const AHEAD_NS_MAX: u64 = 5_000_000_000;
 
 impl Admission {
-    /// Whether the stream's time may go back, which needs format level 4.
-    #[doc(hidden)]
-    pub fn allow_rewind(&mut self, is_allowed: bool) {
-        self.may_rewind = is_allowed;
-    }
-
     /// Must precede whatever takes the stream's time.
     #[inline]
     pub(super) fn rewind_if_ahead(&mut self, state: &StreamState, records: &dyn Records, now: Timestamp) {
@@ -34,7 +29,7 @@ impl Admission {
     }
 
     fn is_ahead(&self, now: Timestamp) -> bool {
-        self.last_ts.since_ns(now) > AHEAD_NS_MAX && self.may_rewind
+        self.last_ts.since_ns(now) > AHEAD_NS_MAX && self.format_level >= FormatLevel::FOUR
     }
 
     /// Live messages keep their times and their order, so the time goes back only if none of them is ahead.

@@ -24,7 +24,7 @@ impl StreamState {
         let Some(frame) = source.frame else { return Ok(None) };
         let limits = self.settings.limits;
         let limited = limits.max_msgs.is_some() || limits.max_bytes.is_some() || limits.max_msgs_per_subject.is_some();
-        let drops_unwanted = self.settings.retention == Retention::Interest && frame.has_level_4_retention();
+        let drops_unwanted = self.settings.retention == Retention::Interest && frame.has_level_4_rules();
         for record in (*next..).map_while(|nth| frame.get(nth)) {
             let slot = match *stored {
                 Some(slot) => slot,

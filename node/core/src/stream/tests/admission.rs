@@ -94,6 +94,23 @@ fn a_full_stream_lets_a_key_be_replaced_by_one_of_its_size() {
 }
 
 #[test]
+fn a_full_stream_lets_a_key_be_replaced_while_its_value_is_in_flight() {
+    let len = stored_len(Default::default(), 1, 0, 10);
+    for history in [1, 3] {
+        let max_bytes = (history + 1) * len;
+        let limits = Limits { max_bytes: Some(max_bytes), max_msgs_per_subject: Some(history), ..Limits::default() };
+        let mut world = World::new(limited(limits));
+        world.publish("b", &[], &[0; 10]).unwrap();
+        for _ in 0..20 {
+            world.publish("a", &[], &[0; 10]).unwrap();
+        }
+        assert_eq!(world.publish("a", &[], &[0; 11]), Err(PubRefusal::MaxBytes));
+        world.drain();
+        assert_eq!((world.live()[0], world.leader.state.bytes()), (1, max_bytes));
+    }
+}
+
+#[test]
 fn expectations_count_what_is_in_flight() {
     let mut world = World::new(Settings { name: "S".into(), ..Settings::default() });
     let subject_seq = "Nats-Expected-Last-Subject-Sequence";

@@ -1,6 +1,7 @@
 //! The stream's time after a leader's clock was ahead.
 
 use super::world::World;
+use crate::format_level::FormatLevel;
 use crate::ids::StreamSeq;
 use crate::stream::{Command, DeleteMessage, Limits, Purge, Settings};
 
@@ -15,12 +16,16 @@ fn settings(max_age_ns: u64, allow_msg_ttl: bool) -> Settings {
 
 /// Stores a message an hour ahead, and continues under a leader with the right time.
 fn publish_ahead(w: &mut World) {
+    publish_ahead_at(w, FormatLevel::FOUR);
+}
+
+fn publish_ahead_at(w: &mut World, level: FormatLevel) {
     w.now += HOUR;
     w.seq("a", &[ID]);
     w.drain();
     w.now -= HOUR;
     w.new_term();
-    w.admission.allow_rewind(true);
+    w.admission.set_format_level(level);
     w.drain();
 }
 
@@ -77,8 +82,7 @@ fn a_ttl_counts_from_the_right_time_and_older_messages_keep_theirs() {
 fn time_stays_while_a_live_message_is_ahead_or_the_format_level_is_low() {
     for is_allowed in [true, false] {
         let mut w = World::new(settings(2 * HOUR, false));
-        publish_ahead(&mut w);
-        w.admission.allow_rewind(is_allowed);
+        publish_ahead_at(&mut w, if is_allowed { FormatLevel::FOUR } else { FormatLevel::STREAM_FEATURES });
         w.start(Command::Purge(Purge { keep: is_allowed.then_some(1), ..Purge::default() }));
         for seq in [2, 3] {
             w.seq("a", &[]);
