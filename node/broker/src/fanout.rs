@@ -251,7 +251,7 @@ impl<'a> Fanout<'a> {
         let Some(transport) = self.node.transport.get().filter(|_| !self.shares.is_empty()) else { return };
         let Envelope { to, msg, .. } = self.envelope;
         if !peer_wire::is_routable(to, msg) {
-            tracing::warn!(account = %self.account, "a subject is too long to be sent to subscribers on other nodes");
+            tracing::debug!(account = %self.account, "a subject is too long to be sent to subscribers on other nodes");
             self.outcome.is_unroutable = true;
             return self.shares.clear();
         }

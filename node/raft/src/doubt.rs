@@ -25,7 +25,7 @@ use super::receiver::Member;
 use super::timing::Timing;
 use super::types::*;
 
-/// More elections than a member misses before it votes in one.
+/// More elections than a member misses before it votes in one, unless a peer has just skipped terms too (ADR 46).
 const SKIPPED_TERMS: u64 = 1000;
 const POLL: Duration = Duration::from_millis(200);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);

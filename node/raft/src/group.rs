@@ -17,7 +17,7 @@ use openraft::network::{NetSnapshot, RaftNetworkFactory};
 use openraft::{ChangeMembers, EntryPayload, Precondition, ServerState, SnapshotPolicy};
 use tokio::sync::oneshot;
 
-use super::containment::Containment;
+use super::containment::{Containment, uncontained};
 use super::elections::VoteSyncs;
 use super::log_store::{EffectiveSync, LogStore};
 use super::machine::{Machine, Replica, SnapshotBody};
@@ -182,7 +182,9 @@ where
     let files = Arc::clone(&replica);
     let persisted = Arc::new(move || files.snapshot().map_or(LogIndex::new(0), |head| head.at.index));
     let found = match replica.recovered().0 {
-        Some(at) if drop_contradicted(&wal, group, at).map_err(|e| fail(e.to_string()))? => wal.group(group),
+        Some(at) if uncontained(|| drop_contradicted(&wal, group, at)).map_err(|e| fail(e.to_string()))? => {
+            wal.group(group)
+        }
         _ => found,
     };
     let mut log = LogStore::open(wal, group, found.as_ref(), sync, persisted).map_err(|e| fail(e.to_string()))?;

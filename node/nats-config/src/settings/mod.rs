@@ -57,12 +57,12 @@ impl Settings {
         self.parsed(name) == Some(true)
     }
 
-    /// The settings that differ, apart from users and accounts.
+    #[doc(hidden)]
     pub fn changes_from<'a>(&'a self, before: &'a Self) -> impl Iterator<Item = &'a Origin> {
         self.changes_except(before, &[])
     }
 
-    /// Like [`Self::changes_from`], without the `ignored` settings.
+    /// The settings that differ, apart from users, accounts and the `ignored` ones.
     pub fn changes_except<'a>(&'a self, before: &'a Self, ignored: &'a [&str]) -> impl Iterator<Item = &'a Origin> {
         let names: BTreeSet<&'static str> = self.values.keys().chain(before.values.keys()).copied().collect();
         let changed = names.into_iter().filter(|name| !ignored.contains(name) && self.text(name) != before.text(name));

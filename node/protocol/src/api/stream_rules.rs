@@ -12,8 +12,7 @@ pub use graph::{check_consumers, check_origins, check_restored_origins};
 
 use crate::api::error::{self, ApiError};
 use crate::api::stream_config::{
-    Discard, HEADWATER_KEYS, PersistMode, Retention, SYNC_INTERVAL, SYNC_MODE, Storage, StreamConfig,
-    keep_unnamed_settings, unknown_setting,
+    Discard, HEADWATER_KEYS, PersistMode, Retention, Storage, StreamConfig, keep_unnamed_settings, unknown_setting,
 };
 use crate::api::{level, unsupported};
 use crate::subject::{self, FilterSet};
@@ -106,14 +105,8 @@ pub fn validate_stream_update(
 /// # Errors
 /// The first rule that is broken, mostly `10052`.
 #[doc(hidden)]
-pub fn validate_restored_config(mut config: StreamConfig, context: &Context) -> Result<StreamConfig, ApiError> {
-    // The server adds these keys after it has checked the size of the metadata.
-    for key in [level::META_LEVEL, level::META_VERSION, level::META_REQUIRED_LEVEL] {
-        config.metadata.remove(key);
-    }
-    let sync_settings = [SYNC_MODE, SYNC_INTERVAL].map(|key| config.metadata.remove_entry(key));
+pub fn validate_restored_config(config: StreamConfig, context: &Context) -> Result<StreamConfig, ApiError> {
     let mut config = normalized(config, context)?;
-    config.metadata.extend(sync_settings.into_iter().flatten());
     if config.sealed {
         seal(&mut config);
     }

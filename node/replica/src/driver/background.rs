@@ -53,7 +53,7 @@ impl Driver {
         saved.is_ok()
     }
 
-    /// The entry that allows the mode is synced first, so that the log explains every weak mode in the file.
+    /// A replicated stream first syncs the entry that allows the mode, so that its log explains every weak mode in the file.
     pub(super) fn record_weak_mode(self: &Arc<Self>, mode: SyncMode, machine: &Machine) {
         let (this, in_use) = (Arc::clone(self), machine.flush().use_files());
         let grant = machine.log().has_peers().then(|| machine.applied());

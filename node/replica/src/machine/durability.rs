@@ -79,9 +79,9 @@ impl Machine {
     /// return to the weaker one.
     pub(crate) fn tick_weakest_mode(&mut self, wal_end: impl FnOnce() -> Option<LogIndex>, fx: &mut Effects) {
         // Until a possible loss is settled, the next start must be able to find it again.
-        let is_in_doubt =
+        let has_unsettled_loss =
             self.health.has_unsaved_losses || matches!(self.health.phase.phase(), Phase::Quarantined { .. });
-        if self.weakest_mode.lagging().is_none() || is_in_doubt || self.lifecycle.has_ended() {
+        if self.weakest_mode.lagging().is_none() || has_unsettled_loss || self.lifecycle.has_ended() {
             return;
         }
         let applied = self.applied();

@@ -53,7 +53,7 @@ impl Replicas {
             replica.0.verification.lock().expire();
         }
         match membership::next_change(&state, &wanted, &BTreeSet::new()) {
-            Some(Change::SetVoters(voters)) if is_fewer(&voters) && !self.is_verified(replica) => {}
+            Some(Change::SetVoters(voters)) if is_fewer(&voters) && !self.poll_verified(replica) => {}
             Some(Change::SetVoters(voters)) if voters.len() == 1 && !may_be_sole_voter() => {}
             Some(Change::HandOver) => {
                 let staying = wanted.iter().map(|member| env.peers.node_of(*member)).collect();

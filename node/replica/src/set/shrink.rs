@@ -1,7 +1,7 @@
 //! Keeps a stream from giving up intact replicas for a corrupt one.
 //!
-//! Corruption in an old block shows only when the block is read. So the leader, which always stays, reads all of its
-//! own before its group shrinks.
+//! Corruption in an old block shows only when the block is read. So the leader, once it is a replica that stays, reads
+//! all of its own before its group shrinks.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -48,7 +48,7 @@ impl Verification {
 
 impl Replicas {
     /// Whether all of the replica's blocks were just found intact. Otherwise starts to verify them in the background.
-    pub(super) fn is_verified(&self, replica: &Replica) -> bool {
+    pub(super) fn poll_verified(&self, replica: &Replica) -> bool {
         let mut verification = replica.0.verification.lock();
         if verification.is_valid() || matches!(*verification, Verification::Running) {
             return verification.is_valid();

@@ -43,7 +43,7 @@ impl Migration {
             while after < source.last_seq {
                 let batch = self.source.next_batch(&mut reader, after).await?;
                 if batch.incarnation != incarnation {
-                    let is_same = self.has_history(&stream, [incarnation, batch.incarnation], through, last).await?;
+                    let is_same = self.is_same_stream(&stream, [incarnation, batch.incarnation], through, last).await?;
                     ensure!(is_same, "the source's stream was recreated");
                     incarnation = batch.incarnation;
                 }

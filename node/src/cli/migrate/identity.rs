@@ -16,7 +16,7 @@ impl Migration {
         let reader = self.target.reader(name);
         let last = self.target.retry(async || reader.landmark(through).await).await?;
         let last = last.or_else(|| Landmark::end_of(copy).filter(|_| copy.state.last_seq == through));
-        self.has_history(name, [incarnation, source.incarnation()], through, last).await
+        self.is_same_stream(name, [incarnation, source.incarnation()], through, last).await
     }
 
     /// Fails unless the source's stream, which now has this `incarnation`, is the one that the run began with.
@@ -24,13 +24,13 @@ impl Migration {
         let (through, last) = (plan.source.state.last_seq, Landmark::end_of(&plan.source));
         let before = plan.source.incarnation();
         ensure!(
-            incarnation == before || self.has_history(plan.name(), [before, incarnation], through, last).await?,
+            incarnation == before || self.is_same_stream(plan.name(), [before, incarnation], through, last).await?,
             "the source's stream was recreated"
         );
         Ok(())
     }
 
-    pub(super) async fn has_history(
+    pub(super) async fn is_same_stream(
         &self,
         name: &str,
         incarnations: [u64; 2],

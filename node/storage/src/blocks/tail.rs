@@ -20,8 +20,8 @@ pub(super) fn was_complete(rest: &[u8], offset: u64) -> bool {
     let (stated, derived) = (u32_at(rest, 0), u32_at(rest, 60).saturating_add(u32_at(rest, 56).saturating_mul(4)));
     let frame_of = |len: u32| rest.get(..len as usize).filter(|frame| frame.len() >= HEADER_LEN);
     if let Some(frame) = frame_of(derived).filter(|_| derived != stated) {
-        let mended = Bytes::from([&derived.to_le_bytes(), &frame[4..]].concat());
-        if Frame::parse(mended).is_ok() {
+        let repaired = Bytes::from([&derived.to_le_bytes(), &frame[4..]].concat());
+        if Frame::parse(repaired).is_ok() {
             // The length may begin in a sector that was not written. The ninth byte is the version.
             return !has_gap(&frame[..9], offset);
         }

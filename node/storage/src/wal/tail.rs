@@ -41,7 +41,7 @@ impl<'a, 'f> Tail<'a, 'f> {
         synced: u64,
         last_stop: LastStop,
     ) -> io::Result<Option<BTreeMap<GroupId, Doubt>>> {
-        if self.mended(at)?.is_none() && self.is_torn(at, synced, last_stop)? {
+        if self.repaired(at)?.is_none() && self.is_torn(at, synced, last_stop)? {
             return Ok(None);
         }
         let (mut doubts, mut is_all_known) = (BTreeMap::new(), true);
@@ -81,9 +81,9 @@ impl<'a, 'f> Tail<'a, 'f> {
 
     /// The header and the padded length of an invalid record, if they can be trusted.
     fn identify(&mut self, at: u64) -> io::Result<Option<(Head, u64)>> {
-        let mended = self.mended(at)?;
+        let repaired = self.repaired(at)?;
         let unverified = self.next_entry(at)?.zip(self.stated_len(at)?);
-        Ok(mended.or(unverified.map(|(head, len)| (head, padded(len) as u64))))
+        Ok(repaired.or(unverified.map(|(head, len)| (head, padded(len) as u64))))
     }
 
     /// The header at `at`, if it names exactly the next entry of a known group, which corruption would hardly do.
@@ -99,7 +99,7 @@ impl<'a, 'f> Tail<'a, 'f> {
 
     /// The header and the padded length of an invalid record that a wrong salt or a single changed byte explains.
     /// Such a record is still cut, because the explanation can be chance.
-    fn mended(&mut self, at: u64) -> io::Result<Option<(Head, u64)>> {
+    fn repaired(&mut self, at: u64) -> io::Result<Option<(Head, u64)>> {
         let salt = self.salt;
         let has_salt = self.has_salt(at)?;
         let valid = |bytes: &[u8]| match parse(bytes, salt) {
@@ -108,7 +108,7 @@ impl<'a, 'f> Tail<'a, 'f> {
         };
         if let Some(len) = self.stated_len(at)? {
             let bytes = self.window.take(at, len)?;
-            if let Some(found) = mend(bytes, at, salt).and_then(|bytes| valid(&bytes)) {
+            if let Some(found) = repair(bytes, at, salt).and_then(|bytes| valid(&bytes)) {
                 return Ok(Some(found));
             }
         }
@@ -214,7 +214,7 @@ impl<'a, 'f> Tail<'a, 'f> {
 }
 
 /// Restores the salt of a record that is at `offset`, or else the one byte that differs from what was written.
-fn mend(mut record: Vec<u8>, offset: u64, salt: u64) -> Option<Vec<u8>> {
+fn repair(mut record: Vec<u8>, offset: u64, salt: u64) -> Option<Vec<u8>> {
     if u32_at(&record, 8) != salt as u32 {
         record[8..12].copy_from_slice(&(salt as u32).to_le_bytes());
         return Some(record);

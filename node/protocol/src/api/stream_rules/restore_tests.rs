@@ -5,6 +5,7 @@ use proptest::sample::select;
 use serde_json::{Value, json};
 
 use super::*;
+use crate::api::stream_config::{SYNC_INTERVAL, SYNC_MODE};
 
 const RULES: Context = Context { clustered: true, nodes: 3, pedantic: false };
 
