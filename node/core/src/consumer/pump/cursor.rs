@@ -135,8 +135,8 @@ impl Cursor {
 
     /// The next message to deliver for the first time.
     pub(super) fn peek(&mut self, state: &ConsumerState, view: &dyn MessageView) -> Option<StreamSeq> {
-        if let Some(backfill) = self.next_backfill(state) {
-            return Some(backfill);
+        if let left @ 1.. = self.backfill_left(state) {
+            return state.backfill.select(state.backfill.len() - left).map(StreamSeq::new);
         }
         while self.ahead.pop_front_if(|seq| !view.contains(*seq)).is_some() {}
         if self.ahead.is_empty() {
@@ -145,12 +145,10 @@ impl Cursor {
         self.ahead.front().copied()
     }
 
-    fn next_backfill(&self, state: &ConsumerState) -> Option<StreamSeq> {
-        state.backfill.select(self.backfill_passed(state)).map(StreamSeq::new)
-    }
-
-    fn backfill_passed(&self, state: &ConsumerState) -> u64 {
-        state.backfill.rank(before(self.backfill_next).get())
+    #[inline]
+    fn backfill_left(&self, state: &ConsumerState) -> u64 {
+        let backfill = &state.backfill;
+        if backfill.is_empty() { 0 } else { backfill.len() - backfill.rank(before(self.backfill_next).get()) }
     }
 
     fn look_ahead(&mut self, state: &ConsumerState, view: &dyn MessageView) {
@@ -195,7 +193,7 @@ impl Cursor {
     /// Matching messages never delivered.
     pub(super) fn pending(&mut self, state: &ConsumerState, view: &dyn MessageView) -> u64 {
         self.load_initial(state, view);
-        let backfill = state.backfill.len() - self.backfill_passed(state);
+        let backfill = self.backfill_left(state);
         let pending = backfill + self.count_tail(state, view) + self.initial.as_ref().map_or(0, |initial| initial.left);
         // Zero tells a watcher that it has every key, so a value that replaced another and is not durable yet counts.
         if pending == 0 && state.last_per_subject_through().is_some() {
