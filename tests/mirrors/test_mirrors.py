@@ -208,6 +208,23 @@ class Origins(Nodes):
         reset = self.request("$JS.API.CONSUMER.RESET.chores.C", json.dumps({"seq": 1}))
         self.assertIn("cannot go back", reset["error"]["description"])
 
+    def test_a_source_that_lost_its_consumer_removes_no_job_that_it_had_passed_over(self):
+        self.stream("errands", subjects=["errands.*"], retention="workqueue")
+        feed = {"name": "C", "deliver_subject": "errand-feed"}
+        config = {**feed, "durable_name": "C", "ack_policy": "flow_control", "filter_subject": "errands.a"}
+        self.api("CONSUMER.CREATE.errands.C", stream_name="errands", config=config)
+        self.stream("fetched", sources=[{"name": "errands", "consumer": feed}])
+        for token in "abb":
+            self.request(f"errands.{token}", token)
+        self.until(lambda: self.info("fetched")["sources"][0].get("seq"), 1)
+        time.sleep(2.5)  # The source passes over the other two when its fetch ends, and does not log that.
+        self.api("CONSUMER.DELETE.errands.C")
+        self.fails_with("fetched", "consumer not found")
+        self.request("errands.a", "a")
+        self.api("CONSUMER.CREATE.errands.C", stream_name="errands", config={**config, "filter_subject": "errands.*"})
+        self.holds("errands", 0)
+        self.holds("fetched", 4)
+
     def test_an_earlier_start_removes_no_job_that_was_not_copied(self):
         self.stream("tasks", retention="workqueue")
         for n in range(3):

@@ -23,6 +23,19 @@ impl Replica {
         }
     }
 
+    /// Waits for what an earlier reader of the origin left in flight, and forgets how far it had searched.
+    ///
+    /// The next reader may select other messages. Admission would drop those as repeats, and the origin remove them.
+    #[doc(hidden)]
+    pub async fn restart_copy(&self, origin: OriginId) {
+        let newest = self.0.read(|machine| {
+            let admission = &machine.leader()?.admission;
+            Some((admission.term(), admission.newest_in_flight()?))
+        });
+        self.0.until(|machine| machine.leader().is_none() || Some(machine.state().last_effective()) >= newest).await;
+        self.0.turn(|machine, _| machine.forget_cursor(origin));
+    }
+
     /// The applied cursor, once it is as durable as the stream promises. `None` if the replica stops first.
     pub async fn stored_cursor(&self, origin: OriginId) -> Option<Cursor> {
         let cursor = self.read_in_slices(|view, _| Some(view.state.cursor(origin))).await?;

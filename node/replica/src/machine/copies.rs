@@ -1,7 +1,7 @@
 //! Admits copied messages at the leader.
 
 use headwater_core::ids::Timestamp;
-use headwater_core::stream::{Copied, CopyError, Origin, PubRefusal};
+use headwater_core::stream::{Copied, CopyError, Origin, OriginId, PubRefusal};
 use headwater_protocol::copy::Batch;
 use tokio::sync::oneshot;
 
@@ -21,6 +21,12 @@ impl Receipt {
 }
 
 impl Machine {
+    pub(crate) fn forget_cursor(&mut self, origin: OriginId) {
+        if let Some(leader) = &mut self.leader {
+            leader.admission.forget_cursor(origin);
+        }
+    }
+
     /// `None` if the batch must be passed again.
     pub(crate) fn copy(
         &mut self,

@@ -130,6 +130,12 @@ impl Admission {
         self.copies.cursors.is_empty() || self.in_flight.pending.len() < ENTRIES_MAX
     }
 
+    /// Lets an origin's next batch continue from the applied cursor. None of its copies may be in flight.
+    #[doc(hidden)]
+    pub fn forget_cursor(&mut self, origin: OriginId) {
+        self.copies.cursors.remove(&origin);
+    }
+
     /// Admits the messages of a batch that are beyond the origin's cursor, in frames of their own.
     pub fn admit_copies(
         &mut self,

@@ -89,9 +89,10 @@ impl FeedTask {
         }
     }
 
-    /// Continues from the applied cursor. Admission drops what an earlier attempt left in flight.
+    /// Continues from the applied cursor.
     async fn copy(&self, last_copied: &Arc<LastCopied>) -> Result<Infallible, ApiError> {
         let Feed { origin, progress } = &*self.feed;
+        self.replica.restart_copy(origin.id).await;
         let cursor = self.replica.stored_cursor(origin.id).await.ok_or(error::CLUSTER_NOT_AVAILABLE)?;
         let (holder, started) = (self.holder(), Instant::now());
         let mut reader = Reader::open(&self.api, &self.copier, origin, cursor, last_copied);
