@@ -7,7 +7,7 @@ from cases import apply
 from encryption import stored
 from world import (
     CLUSTERS,
-    NEXT_IMAGE,
+    IMAGE,
     OPERATOR_SPACE,
     ROOT,
     SPACE,
@@ -58,9 +58,9 @@ def _publish(*login: str) -> subprocess.CompletedProcess[str]:
 def upgrade_pinned(world: Any) -> None:
     """an upgrade leaves a pinned format level as it is"""
     operator = ["headwater-operator", ROOT / "charts/headwater-operator", "-n", OPERATOR_SPACE]
-    helm("upgrade", *operator, "--reset-then-reuse-values", "--set=image.tag=next", "--wait")
+    helm("upgrade", *operator, "--reset-then-reuse-values", "--wait")
     _set(SPACE, "rollout.canaryDuration=2s")
-    _wait_for_image(world, SPACE, NEXT_IMAGE)
+    _wait_for_image(world, SPACE, IMAGE)
     cluster = world.cluster()
     expect(cluster["status"]["formatLevel"] == cluster["spec"]["config"]["formatLevel"], cluster["status"])
 

@@ -122,7 +122,8 @@ fn a_crashed_node_comes_back_as_the_other_build() {
             cluster.set_build(&[node], build);
             cluster.restart(node)?;
             cluster.wait_recovered(node, RECOVERED).await?;
-            ensure!(has_mount_identity || rejoins(cluster) > before, "n{} trusted its unsynced writes", node + 1);
+            let has_rejoined = rejoins(cluster) > before;
+            ensure!(has_rejoined != has_mount_identity, "n{} has rejoined: {has_rejoined}", node + 1);
         }
         load.finish().await?;
         cluster.wait_replicas("CRASH").await?;
