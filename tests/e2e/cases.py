@@ -380,7 +380,7 @@ def a_crashed_container_keeps_its_interval_replica(world):
 @functools.partial(under_load, longest_gap=LONGEST_GAP_OF_TWO)
 @on_our_own
 def a_stream_changed_from_no_wait_recovers_as_always(world):
-    """after a change from noWait to always, one pod freezes and another is killed: two of three serve, by local replay and without DataLost"""
+    """after a change from noWait to always, two of three pods serve, and killed pods replay their own logs without DataLost"""
     set_durability(world, syncMode="noWait")
     patch(STREAMS, "orders", {"syncMode": "always"})
     recovers_as_always("orders", world.ledger, tell_pod)
