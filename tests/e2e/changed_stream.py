@@ -38,6 +38,13 @@ def recovers_as_always(stream: str, ledger: Any, tell_pod: Callable[[str, str, s
     # These messages are only in the WAL.
     time.sleep(1)
     ledger.rest()
+    try:
+        _survives_crashes(stream, tell_pod)
+    finally:
+        ledger.publish()
+
+
+def _survives_crashes(stream: str, tell_pod: Callable[[str, str, str], None]) -> None:
     # The kubelet delays the restart of a container that has crashed before.
     killed, second, frozen = sorted(_replicas(stream), key=_restarts)
     boots = {pod: replica["bootId"] for pod, replica in _replicas(stream).items()}
@@ -66,4 +73,3 @@ def recovers_as_always(stream: str, ledger: Any, tell_pod: Callable[[str, str, s
         replays_locally(pod)
     loss = condition(get(STREAMS, stream, SPACE), "DataLost")
     expect(loss[0] != "True", f"a loss is reported: {loss}")
-    ledger.publish()
