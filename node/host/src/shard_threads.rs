@@ -38,13 +38,16 @@ fn count_for(cpus: usize) -> usize {
     cpus.saturating_sub(1).clamp(1, DEFAULT_MAX)
 }
 
+/// Of each runtime. Every thread keeps a heap of its own, and a trickle of jobs keeps alive all that one burst has started.
+const BLOCKING_THREADS_MAX: usize = 64;
+
 /// A runtime for one data thread.
 ///
 /// # Errors
 /// If the process has no file descriptors left.
 pub fn runtime() -> io::Result<Runtime> {
     // A turn serves many ready sockets before it looks for new ones, which makes batches larger under load.
-    Builder::new_current_thread().enable_all().event_interval(61).build()
+    Builder::new_current_thread().enable_all().event_interval(61).max_blocking_threads(BLOCKING_THREADS_MAX).build()
 }
 
 /// The runtimes of all shards. Clones refer to the same ones.
@@ -98,6 +101,23 @@ impl ShardThreads {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_burst_of_blocking_jobs_shares_a_bounded_number_of_threads() {
+        let (runtime, gate) = (runtime().unwrap(), Arc::new(parking_lot::RwLock::new(())));
+        let closed = gate.write();
+        let job = |gate: Arc<parking_lot::RwLock<()>>| {
+            runtime.spawn_blocking(move || {
+                drop(gate.read());
+                thread::current().id()
+            })
+        };
+        let jobs: Vec<_> = (0..4 * BLOCKING_THREADS_MAX).map(|_| job(Arc::clone(&gate))).collect();
+        drop(closed);
+        let threads: std::collections::HashSet<_> =
+            jobs.into_iter().map(|job| runtime.block_on(job).unwrap()).collect();
+        assert!(threads.len() <= BLOCKING_THREADS_MAX, "{} threads", threads.len());
+    }
 
     #[test]
     fn the_default_leaves_a_cpu_for_the_disk_threads() {
