@@ -18,6 +18,7 @@ mod notices;
 pub mod pace;
 mod receiver;
 pub mod refound;
+mod registration;
 mod runtime;
 mod sleep;
 #[cfg(test)]

@@ -7,12 +7,14 @@
 use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::sync::Arc;
-use std::task::{Context, Poll, Waker};
+use std::task::{Poll, Waker, ready};
 
 use openraft::rt::OptionalSend;
 use openraft::rt::mpsc::{self, SendError, TryRecvError};
 use parking_lot::{Mutex, MutexGuard};
-use tokio::task::coop::cooperative;
+use tokio::task::coop::{cooperative, poll_proceed};
+
+use crate::registration::{Registration, WakeCount};
 
 /// An empty channel with more slots than this frees them.
 const KEPT_SLOTS_MAX: usize = 32;
@@ -29,11 +31,20 @@ struct State<T> {
     sending: Vec<Waker>,
 }
 
-pub struct Sender<T>(Arc<Mutex<State<T>>>);
+struct Shared<T> {
+    state: Mutex<State<T>>,
+    /// Of `receiving`.
+    wakes: WakeCount,
+}
 
-pub struct WeakSender<T>(Arc<Mutex<State<T>>>);
+pub struct Sender<T>(Arc<Shared<T>>);
 
-pub struct Receiver<T>(Arc<Mutex<State<T>>>);
+pub struct WeakSender<T>(Arc<Shared<T>>);
+
+pub struct Receiver<T> {
+    shared: Arc<Shared<T>>,
+    registered: Option<Registration>,
+}
 
 impl mpsc::Mpsc for Mpsc {
     type Sender<T: OptionalSend> = Sender<T>;
@@ -43,16 +54,27 @@ impl mpsc::Mpsc for Mpsc {
     fn channel<T: OptionalSend>(limit: usize) -> (Sender<T>, Receiver<T>) {
         let state =
             State { queue: VecDeque::new(), limit, senders: 1, has_receiver: true, receiving: None, sending: vec![] };
-        let state = Arc::new(Mutex::new(state));
-        (Sender(Arc::clone(&state)), Receiver(state))
+        let shared = Arc::new(Shared { state: Mutex::new(state), wakes: WakeCount::default() });
+        (Sender(Arc::clone(&shared)), Receiver { shared, registered: None })
     }
 }
 
-fn wake_receiver<T>(mut state: MutexGuard<'_, State<T>>) {
-    let receiving = state.receiving.take();
-    drop(state);
-    if let Some(waker) = receiving {
-        waker.wake();
+impl<T> Shared<T> {
+    fn wake_receiver(&self, mut state: MutexGuard<'_, State<T>>) {
+        if let Some(waker) = state.receiving.take() {
+            self.wakes.increment();
+            drop(state);
+            waker.wake();
+        }
+    }
+
+    fn push(&self, mut state: MutexGuard<'_, State<T>>, message: T) -> Result<(), SendError<T>> {
+        if !state.has_receiver {
+            return Err(SendError(message));
+        }
+        state.queue.push_back(message);
+        self.wake_receiver(state);
+        Ok(())
     }
 }
 
@@ -62,24 +84,15 @@ fn wake_senders<T>(mut state: MutexGuard<'_, State<T>>) {
     sending.into_iter().for_each(Waker::wake);
 }
 
-fn push<T>(mut state: MutexGuard<'_, State<T>>, message: T) -> Result<(), SendError<T>> {
-    if !state.has_receiver {
-        return Err(SendError(message));
-    }
-    state.queue.push_back(message);
-    wake_receiver(state);
-    Ok(())
-}
-
 impl<T> Sender<T> {
     pub(super) fn has_room(&self) -> bool {
-        let state = self.0.lock();
+        let state = self.0.state.lock();
         state.has_receiver && state.queue.len() < state.limit
     }
 
     /// Sends without regard to the limit.
     pub(super) fn push(&self, message: T) -> Result<(), SendError<T>> {
-        push(self.0.lock(), message)
+        self.0.push(self.0.state.lock(), message)
     }
 }
 
@@ -87,14 +100,14 @@ impl<T: OptionalSend> mpsc::MpscSender<Mpsc, T> for Sender<T> {
     fn send(&self, message: T) -> impl Future<Output = Result<(), SendError<T>>> + OptionalSend {
         let mut message = Some(message);
         cooperative(poll_fn(move |cx| {
-            let mut state = self.0.lock();
+            let mut state = self.0.state.lock();
             if state.has_receiver && state.queue.len() >= state.limit {
                 if !state.sending.iter().any(|waker| waker.will_wake(cx.waker())) {
                     state.sending.push(cx.waker().clone());
                 }
                 return Poll::Pending;
             }
-            Poll::Ready(push(state, message.take().expect("it is not polled after it is ready")))
+            Poll::Ready(self.0.push(state, message.take().expect("it is not polled after it is ready")))
         }))
     }
 
@@ -105,7 +118,7 @@ impl<T: OptionalSend> mpsc::MpscSender<Mpsc, T> for Sender<T> {
 
 impl<T: OptionalSend> mpsc::MpscWeakSender<Mpsc, T> for WeakSender<T> {
     fn upgrade(&self) -> Option<Sender<T>> {
-        let mut state = self.0.lock();
+        let mut state = self.0.state.lock();
         (state.senders > 0).then(|| {
             state.senders += 1;
             Sender(Arc::clone(&self.0))
@@ -114,16 +127,18 @@ impl<T: OptionalSend> mpsc::MpscWeakSender<Mpsc, T> for WeakSender<T> {
 }
 
 impl<T> Receiver<T> {
-    /// If it is empty, the next message wakes `cx`.
-    fn take(&self, cx: Option<&Context<'_>>) -> Result<T, TryRecvError> {
-        let mut state = self.0.lock();
+    /// If it is empty, the next message wakes `waker`.
+    fn take(&mut self, waker: Option<&Waker>) -> Result<T, TryRecvError> {
+        let mut state = self.shared.state.lock();
         let Some(message) = state.queue.pop_front() else {
-            if let Some(cx) = cx
-                && !state.receiving.as_ref().is_some_and(|waker| waker.will_wake(cx.waker()))
-            {
-                state.receiving = Some(cx.waker().clone());
+            if state.senders == 0 {
+                return Err(TryRecvError::Disconnected);
             }
-            return Err(if state.senders == 0 { TryRecvError::Disconnected } else { TryRecvError::Empty });
+            if let Some(waker) = waker {
+                state.receiving = Some(waker.clone());
+                self.registered = Some(self.shared.wakes.registration(waker));
+            }
+            return Err(TryRecvError::Empty);
         };
         if state.queue.is_empty() {
             if state.queue.capacity() > KEPT_SLOTS_MAX {
@@ -140,10 +155,19 @@ impl<T> Receiver<T> {
 
 impl<T: OptionalSend> mpsc::MpscReceiver<T> for Receiver<T> {
     fn recv(&mut self) -> impl Future<Output = Option<T>> + OptionalSend {
-        cooperative(poll_fn(|cx| match self.take(Some(cx)) {
-            Err(TryRecvError::Empty) => Poll::Pending,
-            taken => Poll::Ready(taken.ok()),
-        }))
+        poll_fn(|cx| {
+            if self.registered == Some(self.shared.wakes.registration(cx.waker())) {
+                return Poll::Pending;
+            }
+            let budget = ready!(poll_proceed(cx));
+            match self.take(Some(cx.waker())) {
+                Err(TryRecvError::Empty) => Poll::Pending,
+                taken => {
+                    budget.made_progress();
+                    Poll::Ready(taken.ok())
+                }
+            }
+        })
     }
 
     fn try_recv(&mut self) -> Result<T, TryRecvError> {
@@ -153,7 +177,7 @@ impl<T: OptionalSend> mpsc::MpscReceiver<T> for Receiver<T> {
 
 impl<T> Clone for Sender<T> {
     fn clone(&self) -> Self {
-        self.0.lock().senders += 1;
+        self.0.state.lock().senders += 1;
         Self(Arc::clone(&self.0))
     }
 }
@@ -166,17 +190,17 @@ impl<T> Clone for WeakSender<T> {
 
 impl<T> Drop for Sender<T> {
     fn drop(&mut self) {
-        let mut state = self.0.lock();
+        let mut state = self.0.state.lock();
         state.senders -= 1;
         if state.senders == 0 {
-            wake_receiver(state);
+            self.0.wake_receiver(state);
         }
     }
 }
 
 impl<T> Drop for Receiver<T> {
     fn drop(&mut self) {
-        let mut state = self.0.lock();
+        let mut state = self.shared.state.lock();
         state.has_receiver = false;
         // Dropped after the lock is released, because a message may hold a sender.
         let _unread = (std::mem::take(&mut state.queue), state.receiving.take());

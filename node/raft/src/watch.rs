@@ -8,12 +8,15 @@ use std::future::poll_fn;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
 use std::sync::{Arc, OnceLock};
-use std::task::{Poll, Waker};
+use std::task::{Poll, Waker, ready};
 
 use openraft::rt::watch::{self, RecvError, SendError};
 use openraft::rt::{OptionalSend, OptionalSync};
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use smallvec::SmallVec;
+use tokio::task::coop;
+
+use crate::registration::{Registration, WakeCount};
 
 pub struct Watch;
 
@@ -26,6 +29,7 @@ struct Shared<T> {
     next_receiver: AtomicU64,
     /// By receiver.
     waiting: Mutex<SmallVec<[(u64, Waker); 2]>>,
+    wakes: WakeCount,
     /// Whether a new value counts as a change. Without it, all do.
     is_change: OnceLock<Mutex<Filter<T>>>,
 }
@@ -34,8 +38,14 @@ type Filter<T> = Box<dyn FnMut(&T) -> bool + Send>;
 
 impl<T> Shared<T> {
     fn wake_all(&self) {
-        let waiting = std::mem::take(&mut *self.waiting.lock());
-        waiting.into_iter().for_each(|(_, waker)| waker.wake());
+        let mut waiting = self.waiting.lock();
+        if waiting.is_empty() {
+            return;
+        }
+        self.wakes.increment();
+        let woken = std::mem::take(&mut *waiting);
+        drop(waiting);
+        woken.into_iter().for_each(|(_, waker)| waker.wake());
     }
 }
 
@@ -45,6 +55,7 @@ pub struct Receiver<T> {
     shared: Arc<Shared<T>>,
     id: u64,
     seen: u64,
+    registered: Option<Registration>,
 }
 
 impl watch::Watch for Watch {
@@ -60,6 +71,7 @@ impl watch::Watch for Watch {
             receivers: AtomicUsize::new(0),
             next_receiver: AtomicU64::new(0),
             waiting: Mutex::default(),
+            wakes: WakeCount::default(),
             is_change: OnceLock::new(),
         });
         let receiver = Receiver::new(&shared, 0);
@@ -104,23 +116,30 @@ impl<T: OptionalSend + OptionalSync> watch::WatchSender<Watch, T> for Sender<T> 
 
 impl<T: OptionalSend + OptionalSync> watch::WatchReceiver<Watch, T> for Receiver<T> {
     fn changed(&mut self) -> impl Future<Output = Result<(), RecvError>> {
-        tokio::task::coop::cooperative(poll_fn(|cx| {
+        poll_fn(|cx| {
+            if self.registered == Some(self.shared.wakes.registration(cx.waker())) {
+                return Poll::Pending;
+            }
+            let budget = ready!(coop::poll_proceed(cx));
             let mut waiting = self.shared.waiting.lock();
             // Read first, so that the last sender's last value is not missed.
             let is_closed = self.shared.senders.load(SeqCst) == 0;
             let version = self.shared.version.load(SeqCst);
             if std::mem::replace(&mut self.seen, version) != version {
+                budget.made_progress();
                 return Poll::Ready(Ok(()));
             }
             if is_closed {
+                budget.made_progress();
                 return Poll::Ready(Err(RecvError(())));
             }
             match waiting.iter_mut().find(|(id, _)| *id == self.id) {
                 Some((_, waker)) => waker.clone_from(cx.waker()),
                 None => waiting.push((self.id, cx.waker().clone())),
             }
+            self.registered = Some(self.shared.wakes.registration(cx.waker()));
             Poll::Pending
-        }))
+        })
     }
 
     fn borrow_watched(&self) -> RwLockReadGuard<'_, T> {
@@ -152,7 +171,7 @@ impl<T> Drop for Sender<T> {
 impl<T> Receiver<T> {
     fn new(shared: &Arc<Shared<T>>, seen: u64) -> Self {
         shared.receivers.fetch_add(1, SeqCst);
-        Self { shared: Arc::clone(shared), id: shared.next_receiver.fetch_add(1, SeqCst), seen }
+        Self { shared: Arc::clone(shared), id: shared.next_receiver.fetch_add(1, SeqCst), seen, registered: None }
     }
 
     /// From now on, a new value wakes the channel's receivers only if its `key` differs. They always read the newest
