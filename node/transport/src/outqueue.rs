@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::io::{self, IoSlice};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::task::Poll;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -168,15 +169,17 @@ impl OutQueue {
                 skip = 0;
                 continue;
             }
-            let mut slices = [IoSlice::new(&[]); SLICES_MAX];
-            let mut count = 0;
-            for (slice, chunk) in slices.iter_mut().zip(chunks) {
-                *slice = IoSlice::new(chunk);
-                count += 1;
-            }
-            slices[0] = IoSlice::new(&first[skip..]);
-            let mut written =
-                tokio::time::timeout(WRITE_STALL, to.write_vectored(&slices[..count])).await.map_err(stalled)??;
+            let mut written = if chunks.len() == 1 {
+                // `send` takes a shorter path through the kernel than `writev`.
+                unless_stalled(to.write(&first[skip..])).await?
+            } else {
+                let mut slices = [IoSlice::new(&[]); SLICES_MAX];
+                for (slice, chunk) in slices.iter_mut().zip(chunks) {
+                    *slice = IoSlice::new(chunk);
+                }
+                slices[0] = IoSlice::new(&first[skip..]);
+                unless_stalled(to.write_vectored(&slices[..chunks.len().min(SLICES_MAX)])).await?
+            };
             if written == 0 {
                 return Err(io::ErrorKind::WriteZero.into());
             }
@@ -192,12 +195,19 @@ impl OutQueue {
                 skip = 0;
             }
         }
-        tokio::time::timeout(WRITE_STALL, to.flush()).await.map_err(stalled)?
+        unless_stalled(to.flush()).await
     }
 }
 
-fn stalled(_: tokio::time::error::Elapsed) -> io::Error {
-    io::Error::new(io::ErrorKind::TimedOut, "peer takes no bytes")
+/// Fails a write that takes longer than [`WRITE_STALL`]. Most finish at once, and need no timer.
+async fn unless_stalled<T>(write: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+    let mut write = std::pin::pin!(write);
+    match std::future::poll_fn(|cx| Poll::Ready(write.as_mut().poll(cx))).await {
+        Poll::Ready(result) => result,
+        Poll::Pending => tokio::time::timeout(WRITE_STALL, write)
+            .await
+            .unwrap_or_else(|_| Err(io::Error::new(io::ErrorKind::TimedOut, "the peer has stopped reading"))),
+    }
 }
 
 #[cfg(test)]
