@@ -19,6 +19,7 @@ use openraft::errors::RaftError;
 use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, VoteRequest};
 use openraft::rt::mpsc::{Mpsc as _, MpscReceiver as _, SendError};
 use parking_lot::Mutex;
+use tokio::sync::Semaphore;
 use tokio::task::unconstrained;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -172,8 +173,9 @@ impl Incoming {
     }
 
     /// Removes what a transfer that never ended has left.
-    async fn clear(&self, disk: Arc<dyn Disk>) -> io::Result<()> {
+    async fn clear(&self, disk: Arc<dyn Disk>, removals: &Semaphore) -> io::Result<()> {
         let _turn = self.turn.lock().await;
+        let _permit = removals.acquire().await.map_err(io::Error::other)?;
         let staging = self.staging.clone();
         tokio::task::spawn_blocking(move || disk.remove_dir_all(&staging)).await.map_err(io::Error::other)?
     }
@@ -256,7 +258,11 @@ pub struct Receiver {
     members: Arc<Mutex<HashMap<GroupId, Member>>>,
     streams: Arc<Mutex<Streams>>,
     pub(super) sleepers: Sleepers,
+    removals: Arc<Semaphore>,
 }
+
+/// Each removal of a staging directory takes a thread, and thousands of replicas can finish their recovery in one tick.
+const REMOVALS_AT_ONCE: usize = 2;
 
 impl Default for Receiver {
     fn default() -> Self {
@@ -267,7 +273,8 @@ impl Default for Receiver {
 impl Receiver {
     /// A receiver that stages incoming snapshots on `disk`.
     pub fn staging_on(disk: Arc<dyn Disk>) -> Self {
-        Self { disk, members: Arc::default(), streams: Arc::default(), sleepers: Sleepers::default() }
+        let removals = Arc::new(Semaphore::new(REMOVALS_AT_ONCE));
+        Self { disk, members: Arc::default(), streams: Arc::default(), sleepers: Sleepers::default(), removals }
     }
 
     /// How many groups have a member on this node.
@@ -303,7 +310,7 @@ impl Receiver {
     pub(super) async fn clear_staging(&self, group: GroupId, disk: Arc<dyn Disk>) -> io::Result<()> {
         let incoming = self.members.lock().get(&group).map(|member| Arc::clone(&member.incoming));
         match incoming {
-            Some(incoming) => incoming.clear(disk).await,
+            Some(incoming) => incoming.clear(disk, &self.removals).await,
             None => Ok(()),
         }
     }
