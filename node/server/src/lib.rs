@@ -9,7 +9,7 @@
 //! | `peer` | Typed messages between nodes |
 //! | `store` | The data directory: opening, free space, self-repair |
 //! | `meta` | The catalog, the node directory, accounts, the format level |
-//! | `shard` | One data thread's replicas, routes and queues |
+//! | `shard` | The data threads, and the replicas, routes and queues that they serve |
 //! | `cluster` | Joining, membership, admission, balancing, forced recovery |
 //! | `jetstream` | Publishes, pulls and the JetStream API |
 //! | `admin` | The HTTP API, and the tasks that act on its reports |

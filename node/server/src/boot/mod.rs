@@ -85,7 +85,7 @@ async fn run(mut config: NodeConfig) -> anyhow::Result<ExitCode> {
             tracing::info!(clients = %config.listen, http = %config.http, threads = config.threads, "serving");
             shutdown.requested.cancelled().await;
         }
-        // Told to stop before it had joined a cluster.
+        // Shutdown was requested before the node had joined a cluster.
         Err(_) if shutdown.requested.is_cancelled() => {}
         Err(error) => return Err(error),
     }
@@ -94,7 +94,7 @@ async fn run(mut config: NodeConfig) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Starts before the store opens, so that recovery obeys the budget too.
+/// Call this before the store opens, so that recovery obeys the memory budget too.
 fn start_memory_monitor(
     config: &NodeConfig,
 ) -> anyhow::Result<tokio::sync::watch::Receiver<headwater_core::memory::Pressure>> {
@@ -137,7 +137,7 @@ fn is_disk_full(error: &anyhow::Error) -> bool {
     causes.any(|cause| matches!(cause.kind(), StorageFull | QuotaExceeded))
 }
 
-/// Secrets and certificates are read again when their files change.
+/// Starts the tasks that reload secrets and certificates when their files change.
 fn follow_files(config: &NodeConfig) {
     tokio::spawn(crate::config::secrets_backup::keep(config.clone()));
     if let Some(tokens) = config.admin_tokens.clone() {

@@ -47,7 +47,7 @@ pub(super) fn handle_signals(config: &NodeConfig, shutdown: &Shutdown) -> anyhow
     Ok(())
 }
 
-/// Deletes what must not outlast the process when it is dropped.
+/// The files that must not outlast the process. Dropping this deletes them.
 #[derive(Default)]
 pub(super) struct ProcessFiles {
     files: Vec<PathBuf>,
@@ -83,7 +83,7 @@ impl ProcessFiles {
     #[expect(clippy::disallowed_methods, reason = "no file of the store")]
     fn add(&mut self, path: PathBuf, text: &str) -> anyhow::Result<()> {
         std::fs::write(&path, text).with_context(|| format!("cannot write {}", path.display()))?;
-        // Not /dev/null, for example.
+        // Only a regular file is deleted later, not /dev/null for example.
         if path.symlink_metadata().is_ok_and(|found| found.is_file()) {
             self.files.push(path);
         }
@@ -108,8 +108,8 @@ fn url(scheme: &str, mut address: SocketAddr) -> String {
     format!("{scheme}://{address}")
 }
 
-/// Logs the lines that harnesses wait for. A single node first waits until it can create streams. A cluster's node does
-/// not, because the harness may start the next node only then.
+/// Logs the lines that test harnesses wait for. A standalone node first waits until it can create streams. A clustered
+/// node does not, because a harness may start the next node only after it has seen these lines.
 pub(super) async fn announce(config: Arc<NodeConfig>, meta: Arc<Meta>, probes: Arc<Probes>) {
     if config.nats.launch.is_none() {
         return;

@@ -1,4 +1,4 @@
-//! Hands each frame and link event to the component that it is for.
+//! Dispatches each frame from a peer, and each link event, to the component that handles it.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;
@@ -81,13 +81,13 @@ impl Recipients {
         self.shard.threads().post(shard, body.len(), move || handle(&this, body));
     }
 
-    /// Handles a frame that begins with a stream's id on that stream's thread.
+    /// Handles a frame that begins with a stream id on that stream's home thread.
     fn at_home(self: &Arc<Self>, body: Bytes, handle: impl FnOnce(&Self, Bytes) + Send + 'static) {
         self.on_shard(self.shard.home_for_peer(StreamId::new(first_number(&body))), body, handle);
     }
 }
 
-/// A frame that is too short is reported by its handler.
+/// The `u64` that a frame begins with. Returns 0 for a shorter frame, which its handler then reports.
 fn first_number(body: &[u8]) -> u64 {
     body.first_chunk().copied().map_or(0, u64::from_le_bytes)
 }
@@ -292,7 +292,8 @@ fn ask_replicas(to: &Arc<Recipients>, from: NodeId, request: PeerRequest, body: 
                 tokio::spawn(answer);
             }
         };
-        // A read index must cover what the follower has forwarded.
+        // A read index must cover the publishes that the follower forwarded earlier, so it waits behind those that are
+        // held.
         if request == PeerRequest::ReadIndex {
             to.shard.after_held((stream, Lane::Forwarded(from)), start)
         } else {

@@ -1,4 +1,4 @@
-//! The start and the signals of the process.
+//! Process setup: the start time, stop signals and file permissions.
 
 use std::sync::OnceLock;
 
@@ -6,7 +6,7 @@ use anyhow::Context as _;
 use headwater_replica::recorder::Start;
 use tokio_util::sync::CancellationToken;
 
-/// A token that SIGTERM or Ctrl-C cancels, from now on.
+/// Installs the signal handlers, and returns a token that SIGTERM or Ctrl-C cancels.
 pub fn stop_signal() -> anyhow::Result<CancellationToken> {
     use tokio::signal::unix::{SignalKind, signal};
     let (mut term, mut int) = (
@@ -31,7 +31,7 @@ pub(super) fn die_with_parent() {
     if let Err(error) = headwater_platform::platform().terminate_with_parent() {
         tracing::warn!(%error, "this node may outlive the command that started it");
     }
-    // The parent may have gone before the line above.
+    // The parent may have exited before the call above took effect.
     if rustix::process::getppid().map(rustix::process::Pid::as_raw_nonzero).is_none_or(|p| p.get() != parent) {
         tracing::warn!("the command that started this node is gone");
         #[expect(clippy::exit, reason = "nothing has been started yet")]
@@ -39,8 +39,8 @@ pub(super) fn die_with_parent() {
     }
 }
 
-/// Keeps new files from other users. The group may read them only in a setgid directory, which is how Kubernetes shares
-/// a volume with its `fsGroup`.
+/// Sets the umask so that other users cannot read new files. The group may read them only in a setgid directory, which
+/// is how Kubernetes shares a volume with its `fsGroup`.
 pub(super) fn make_files_private(store_dir: &std::path::Path) {
     use rustix::fs::Mode;
     let nearest = store_dir.ancestors().find_map(|dir| rustix::fs::stat(dir).ok());

@@ -17,7 +17,8 @@ use crate::runtime::{Shutdown, TimeSlice, blocking, join_sliced};
 use crate::shard::Shard;
 use crate::store::Store;
 
-/// How long it takes to hear from peers that are told to stop at the same moment.
+/// How long to wait for the `Leaving` messages of peers that are stopping at the same moment, so that leadership is not
+/// transferred to them.
 const LEAVING_DELAY: Duration = Duration::from_millis(100);
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(20);
@@ -51,7 +52,7 @@ impl Stopper {
         })
     }
 
-    /// `clients` ends when every client has taken its last bytes or timed out.
+    /// Stops the node. The `clients` task ends when every client has received its remaining output or timed out.
     pub(super) async fn stop(&self, clients: JoinHandle<()>) {
         tracing::info!("stopping");
         self.broker.lame_duck();
@@ -66,7 +67,7 @@ impl Stopper {
         }
         let flushed = timeout(FLUSH_TIMEOUT, self.persist()).await == Ok(true);
         self.shard.threads().finish_posted().await;
-        // Every answer that may go out is in its connection's buffer now.
+        // Every reply that will be sent is in its connection's buffer at this point.
         self.broker.close_clients();
         self.shutdown.stopped.cancel();
         for replica in self.shard.replicas().all() {
@@ -97,7 +98,7 @@ impl Stopper {
         tokio::join!(streams, meta);
     }
 
-    /// Returns whether every replica is persisted. One that has failed is not.
+    /// Persists every replica. Returns false if one has failed, because that one cannot be persisted.
     async fn persist(&self) -> bool {
         let mut slice = TimeSlice::start();
         for replica in self.shard.replicas().all() {

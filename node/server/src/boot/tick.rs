@@ -86,8 +86,9 @@ impl Ticker {
         }
     }
 
-    /// An idle group must not pin the WAL that all groups share, so it gives up what it keeps for lagging followers.
-    /// What is not persisted yet stays until a later call.
+    /// Purges the Raft logs that keep old WAL segments from being freed. All groups share the WAL, so an idle group
+    /// must drop the entries that it keeps for lagging followers. Entries that are not persisted yet stay until a later
+    /// call.
     async fn release_wal(&self) {
         let pinned_groups = self.store.wal().pinned_groups();
         self.net.release_log(pinned_groups.iter().filter_map(|pinned| Some((pinned.group, pinned.release_index?))));

@@ -96,7 +96,7 @@ use crate::store::memory::Memory;
 use crate::store::repair::StoreOrigin;
 use crate::store::space::Space;
 
-/// What is left to start, in this order.
+/// The parts of an assembled node that the caller still has to start, in this order.
 pub(super) struct Assembled {
     pub(super) http: BoxFuture<'static, ()>,
     pub(super) clients: BoxFuture<'static, ()>,
@@ -106,7 +106,7 @@ pub(super) struct Assembled {
     pub(super) stopper: Arc<Stopper>,
 }
 
-/// It never yields, so no peer is served before every component exists.
+/// Creates and connects every component. It never yields, so no peer is served before they all exist.
 #[expect(clippy::too_many_arguments, reason = "all that exists before the components do")]
 pub(super) fn assemble(
     config: Arc<NodeConfig>,

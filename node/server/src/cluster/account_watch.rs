@@ -1,4 +1,5 @@
-//! Tells the peers what accounts with limits use on this node, and adds up what they report.
+//! Reports to the peers how many connections and bytes each limited account uses on this node, and adds up the peers'
+//! reports. Account limits apply to the whole cluster.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,7 +22,7 @@ use crate::runtime::{Shutdown, TimeSlice};
 use crate::shard::Shard;
 
 const POLL: Duration = Duration::from_millis(250);
-/// Everything is reported again after this many polls. The others report only what has changed.
+/// A full report is sent once in this many polls. The polls in between report only what has changed.
 const REPEAT_POLLS: u64 = 40;
 const SIZES_PER_MESSAGE: usize = 1024;
 /// Connections are reported at most this often.
@@ -99,7 +100,8 @@ impl AccountWatch {
                     ledger.record(size);
                 }
             }
-            // Only the end of the outgoing link clears a report, so one that arrives without that link could stay forever.
+            // A report is cleared only when the outgoing link goes down, so one that arrives while that link is down
+            // could stay forever.
             AccountUsage::Connections(counts) if self.transport.is_up(from) => self.set_peer_connections(from, counts),
             AccountUsage::Connections(_) => {}
         }
@@ -109,7 +111,7 @@ impl AccountWatch {
         self.has_new_peer.store(true, Ordering::Relaxed);
     }
 
-    /// Its clients reconnect to other nodes.
+    /// Stops counting the peer's connections, because its clients reconnect to other nodes.
     pub(crate) fn on_peer_down(&self, peer: NodeId) {
         let accounts: Vec<String> = self.peer_connections.lock().keys().cloned().collect();
         self.set_peer_connections(peer, accounts.into_iter().map(|account| (account, 0)));

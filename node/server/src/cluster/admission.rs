@@ -1,4 +1,7 @@
-//! The handshake: what this node says of itself, and which peers it admits.
+//! The peer handshake: how this node describes itself, and which peers it admits.
+//!
+//! The handshake precedes any Raft traffic. It is where a node that has lost fsynced WAL records, or that runs on an
+//! old copy of its store, is stopped before it can vote.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -91,12 +94,13 @@ impl Admission {
         })
     }
 
-    /// Whether an administrator has declared the node lost. Its link may have been up at the time.
+    /// Whether an administrator has declared the node lost. A link that was up at the time stays up, so the handshake
+    /// alone does not exclude the node.
     pub(crate) fn is_lost(&self, node: NodeId) -> bool {
         self.store.identity().is_lost(node)
     }
 
-    /// No later boot of the peer is admitted with a shorter WAL.
+    /// Records how far the peer has fsynced its WAL. A later boot of the peer is rejected if its WAL is shorter.
     pub(crate) fn on_wal_synced(&self, peer: NodeId, synced: WalSynced) {
         self.wal_synced.lock().insert(peer, synced);
     }

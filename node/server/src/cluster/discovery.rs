@@ -1,4 +1,4 @@
-//! Finds the other nodes through routes, by asking each peer whom it knows.
+//! Discovers the other nodes through nats-server's routes, by asking each peer which nodes it knows.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -21,7 +21,8 @@ use crate::runtime::Shutdown;
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL: Duration = Duration::from_secs(1);
-/// Longer than the pause between two dials, so that a running cluster reaches one or two seeds that have lost their stores.
+/// How long a cluster of one or two seeds waits before it bootstraps. The seeds may be members that have lost their
+/// stores, so this is longer than the pause between two dials of a running cluster.
 const FEW_SEEDS_DELAY: Duration = Duration::from_secs(3);
 
 pub(crate) struct Discovery {
@@ -48,7 +49,7 @@ impl Discovery {
         })
     }
 
-    /// What this node knows.
+    /// Answers a [`RoutesQuery`] with this node's cluster, routes and peers.
     pub(crate) async fn describe(&self) -> RoutesReply {
         let routes = match &self.config.nats.routes {
             Some(routes) if self.nodes.cluster_id().is_none() && shared_name(routes).await.is_none() => routes.names(),
@@ -62,7 +63,8 @@ impl Discovery {
         }
     }
 
-    /// Finds members whose addresses have changed, which they cannot register without a link to the meta leader.
+    /// Looks for members whose addresses have changed. They cannot register the new address until they have a link to
+    /// the catalog's leader.
     pub(crate) async fn run(self: Arc<Self>, shutdown: Shutdown) {
         let Some(routes) = &self.config.nats.routes else { return };
         while shutdown.sleep(POLL).await {
@@ -106,7 +108,7 @@ impl Discovery {
         replies
     }
 
-    /// The next move of an empty node, or why it must wait.
+    /// What this node must do next while its store is empty, or why it must wait.
     pub(super) async fn next_move(&self, routes: &Routes) -> Result<Move, String> {
         let replies = self.survey(routes).await;
         for (peer, (_, reply)) in &replies {
@@ -145,7 +147,8 @@ impl Discovery {
     }
 }
 
-/// A route whose host name stands for several nodes. It leads each caller elsewhere, so pairs could bootstrap apart.
+/// Finds a route whose host name resolves to several nodes. Each node could reach a different peer through it, and
+/// separate groups of nodes could then bootstrap separate clusters.
 async fn shared_name(routes: &Routes) -> Option<String> {
     for (_, route) in routes.targets().into_iter().filter(|(name, route)| name != route) {
         let found = tokio::time::timeout(CALL_TIMEOUT, tokio::net::lookup_host(route.clone())).await;

@@ -1,4 +1,4 @@
-//! Keeps links, client URLs, the format level and the shard in line with the catalog.
+//! Keeps the peer links, client URLs, format level, routes and replicas in line with the catalog.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -73,7 +73,8 @@ impl CatalogFollower {
         }
     }
 
-    /// A node that was removed while it ran learns of that in its next handshake.
+    /// Closes the links to removed nodes. One that is still running reconnects, and learns of its removal in the
+    /// handshake.
     fn hang_up_on_removed(&self) {
         let removed: Vec<NodeId> = self
             .meta
@@ -84,7 +85,7 @@ impl CatalogFollower {
     }
 }
 
-/// Records who has answered at each route, and tells the transport whom to dial.
+/// Records which node has answered at each route, and gives the transport the current dial targets.
 pub(super) fn update_targets(config: &NodeConfig, meta: &Meta, transport: &Transport) {
     if let Some(routes) = &config.nats.routes {
         routes.learn(transport);
@@ -92,8 +93,9 @@ pub(super) fn update_targets(config: &NodeConfig, meta: &Meta, transport: &Trans
     transport.set_targets(dial_targets(config, meta, transport));
 }
 
-/// The nodes to dial. A seed's host name is resolved at every dial, so it survives address changes. Other nodes state
-/// their address in the catalog, or on their own link, which a newcomer opens first.
+/// The nodes to dial. A seed's host name is resolved at every dial, so it survives address changes. The address of any
+/// other node comes from the catalog, from peers, or from the link that the node opened to this one. A joining node
+/// always connects first.
 pub(crate) fn dial_targets(config: &NodeConfig, meta: &Meta, transport: &Transport) -> Vec<Target> {
     let mut targets = BTreeMap::new();
     let gossip = config.nats.routes.as_ref().map(|routes| routes.gossip.lock().clone()).unwrap_or_default();

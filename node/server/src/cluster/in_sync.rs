@@ -4,7 +4,8 @@ use headwater_core::durability::{Durability, DurabilityState};
 use headwater_core::ids::RaftNodeId;
 use headwater_core::stream::StorageKind;
 
-/// Whether every voter has what is wanted, as far as that has an effect on such a stream.
+/// Whether every voter uses the `wanted` durability and none is still switching. Settings that have no effect on this
+/// kind of stream are ignored.
 pub(crate) fn is_in_sync(
     state: &DurabilityState,
     wanted: Durability,

@@ -1,4 +1,8 @@
-//! How an empty node becomes a member: it bootstraps a cluster, or asks to join and is invited.
+//! How a node with an empty store becomes a member of a cluster.
+//!
+//! Either it bootstraps a new cluster, or it sends a [`JoinRequest`] to a member. That member registers the node in the
+//! catalog and sends it an [`Invitation`] with the cluster id. The node is a member once it has saved that id in its
+//! hard state.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
@@ -28,13 +32,13 @@ use crate::store::Store;
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY: Duration = Duration::from_millis(200);
-/// How often a node that is part of no cluster logs that.
+/// How often a node warns that it has not joined a cluster yet.
 const WARN_EVERY: Duration = Duration::from_secs(15);
-/// How long the link back to a node that asks to join may take.
+/// How long a member waits for its own link to a joining node to come up.
 const LINK_TIMEOUT: Duration = Duration::from_secs(2);
 const LINK_POLL: Duration = Duration::from_millis(20);
 
-/// Both sides of joining.
+/// Joins a cluster, and serves the join requests of other nodes.
 pub(crate) struct Joiner {
     config: Arc<NodeConfig>,
     store: Arc<Store>,
@@ -48,7 +52,7 @@ pub(crate) struct Joiner {
     pub(crate) discovery: Arc<Discovery>,
 }
 
-/// Why a node was not taken in.
+/// Why a node could not join.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum JoinError {
     #[error("it is part of no cluster itself")]
@@ -92,7 +96,7 @@ impl Joiner {
         })
     }
 
-    /// Returns once this node is a member and its member of the meta group runs.
+    /// Returns once this node has joined a cluster and started its member of the catalog's Raft group.
     pub(crate) async fn start(&self, stop_requested: &CancellationToken) -> anyhow::Result<()> {
         let seeds: Vec<String> = self.config.peers.iter().map(|peer| peer.name.clone()).collect();
         let (mut last_move, mut last_error) = (None, None);
@@ -158,7 +162,7 @@ impl Joiner {
     /// Registers an empty node under the addresses from its handshake, and invites it.
     pub(crate) async fn serve_join(&self, JoinRequest { node_id, name }: JoinRequest) -> Result<(), JoinError> {
         self.nodes.cluster_id().ok_or(JoinError::NoCluster)?;
-        // It would displace a running node and its data.
+        // Registering a second node under this name would displace the running node and its data.
         if self.nodes.id_of(&NodeName::new(&*name)).is_some_and(|id| id != node_id && self.nodes.is_up(id)) {
             return Err(JoinError::NameInUse(name));
         }
@@ -205,8 +209,9 @@ impl Joiner {
         let cluster_id = format!("{:016x}", rand::random::<u64>());
         tracing::info!(cluster_id, ?voters, "bootstrapping the cluster");
         let raft = self.meta_member.open().await?;
-        // First the membership in the log, then the cluster id in the hard state, then the invitations. A crash in
-        // between leaves an empty node that bootstraps again, never a member of a cluster that does not exist.
+        // The order matters: first the membership in the Raft log, then the cluster id in the hard state, then the
+        // invitations. A crash in between leaves an empty node that bootstraps again, never a member of a cluster that
+        // does not exist.
         if let Err(why) = raft.initialize(voters.iter().map(|(_, id)| *id).collect()).await {
             bail!("the meta group could not be bootstrapped: {why}");
         }
@@ -216,7 +221,7 @@ impl Joiner {
                 self.try_invite(node).await;
             }
         }
-        // The first votes were requested before the others could give them.
+        // Campaign again, because the first vote requests went out before the other nodes could answer them.
         tokio::spawn(raft.stand_early(|| true));
         let (meta, level_raiser) = (Arc::clone(&self.meta), Arc::clone(&self.level_raiser));
         tokio::spawn(async move {
@@ -253,7 +258,7 @@ impl Joiner {
         }
     }
 
-    /// An invitation that fails is repeated every second.
+    /// Only logs a failure, because [`Joiner::repeat_invitations`] retries every second.
     async fn try_invite(&self, node: NodeId) {
         if let Err(error) = self.invite(node).await {
             tracing::debug!(%node, %error, "invitation not taken");

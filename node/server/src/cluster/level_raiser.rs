@@ -1,6 +1,8 @@
 //! Raises the cluster's format level once every node supports a newer one and has recovered.
 //!
-//! First every store is marked, so that no older build opens it. Then the catalog says that the level is in use.
+//! The format level says which disk and wire formats may be written. Raising it rules out a rollback, so the catalog's
+//! leader first asks every node whether it is ready. Each node then marks its store, so that no older build opens it.
+//! Only then does the catalog record the new level, and the nodes start to write the new formats.
 
 use std::collections::HashMap;
 use std::fmt::Debug;
@@ -24,7 +26,7 @@ use crate::shard::Shard;
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Both sides of raising the level.
+/// Raises the level while this node leads the catalog, and serves the requests of the catalog's leader.
 pub(crate) struct LevelRaiser {
     transport: Transport,
     meta: Arc<Meta>,
@@ -65,7 +67,7 @@ impl LevelRaiser {
         })
     }
 
-    /// Only the catalog's leader acts.
+    /// Raises the level if every node is ready. Does nothing unless this node leads the catalog.
     pub(super) async fn raise_when_ready(&self) {
         if self.meta.leads() {
             self.raise(&[LevelStep::Ask, LevelStep::Allow]).await;
@@ -75,7 +77,8 @@ impl LevelRaiser {
     /// A new cluster has no data to roll back to, so nothing waits for recovery. If this fails,
     /// [`LevelRaiser::raise_when_ready`] raises the level later.
     pub(super) async fn raise_at_bootstrap(&self) {
-        // A seed beyond the catalog's voters is no member yet, and must not be locked out before it can join.
+        // A seed that is not among the catalog's first voters has not joined yet. If its build is older, a higher level
+        // would lock it out.
         if self.formats.all_support(self.formats.supported()) {
             self.raise(&[LevelStep::Allow]).await;
         }
@@ -99,7 +102,8 @@ impl LevelRaiser {
         let current = self.meta.read(|c| c.format_level());
         let Some(level) = next_level(current, members.iter().map(|node| supported.get(node).copied())) else { return };
         for &step in steps {
-            // A node that goes down between the steps leaves the other stores marked. The level stays until it is back.
+            // If a node goes down between the steps, the other stores stay marked. The level does not rise until that
+            // node is back.
             if let Err(why) =
                 try_join_all(members.iter().map(|node| self.ask(*node, LevelRequest { level, step }))).await
             {
@@ -120,7 +124,8 @@ impl LevelRaiser {
         peer::call(&self.transport, node, &request, CALL_TIMEOUT).await.map_err(|error| NotReady::Peer(node, error))
     }
 
-    /// Until everything here works with this build, an administrator may want the previous one back.
+    /// Checks that every replica here has recovered with this build. Until then, an administrator may need to roll
+    /// back.
     async fn check_recovered(&self) -> Result<(), NotReady> {
         if !self.meta.replica().is_recovered() {
             return Err(NotReady::CatalogRecovering);

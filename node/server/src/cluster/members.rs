@@ -1,4 +1,4 @@
-//! Moves the groups that this node leads towards the members that the catalog wants.
+//! Changes the membership of the Raft groups that this node leads, one step at a time, until it matches the catalog.
 
 use std::sync::Arc;
 
@@ -21,11 +21,11 @@ const IDLE_PASSES: u64 = 10;
 #[derive(Default)]
 struct Passes {
     turn: u64,
-    /// Of the catalog, before the last pass.
+    /// The catalog's applied index at the start of the last pass.
     applied: Option<LogIndex>,
 }
 
-/// Makes one pass at a time.
+/// Runs the passes over all groups, one at a time.
 pub(crate) struct MemberKeeper {
     store: Arc<Store>,
     meta: Arc<Meta>,
@@ -62,7 +62,8 @@ impl MemberKeeper {
         self.joiner.repeat_invitations().await;
         self.keep_meta_members().await;
         self.level_raiser.raise_when_ready().await;
-        // Every change of a stream's members is written to the catalog, before or after.
+        // Every change of a stream's members is also written to the catalog, so none can proceed while the catalog has
+        // no leader.
         if self.meta.leader().is_none() {
             return;
         }
@@ -81,13 +82,14 @@ impl MemberKeeper {
         }
     }
 
-    /// Runs another change of members between two passes.
+    /// Runs a membership change that must not overlap with a pass.
     pub(super) async fn between_passes<T>(&self, change: impl Future<Output = T>) -> T {
         let _exclusive = self.pass.lock().await;
         change.await
     }
 
-    /// Only with the lease: before that, the catalog may be outdated, and a predecessor's change may still win.
+    /// Takes one step in changing the members of the catalog's Raft group. This needs the leader lease: without it the
+    /// local catalog may be stale, and a change by the previous leader may still commit.
     async fn keep_meta_members(&self) {
         let Some(raft) = self.meta.raft().filter(|_| self.meta.has_leader_lease()) else { return };
         let (state, lost) = (raft.state(), self.store.identity().lost());
@@ -110,7 +112,7 @@ impl MemberKeeper {
         }
     }
 
-    /// A node that came back with a new store takes its place in every stream that had a replica on it.
+    /// Gives a node that came back with an empty store a new replica of every stream that had one on its old store.
     async fn adopt_new_stores(&self) {
         for id in self.meta.scan_streams(|c, stream| replicas_on_new_stores(c, stream).map(|_| stream.id)).await {
             if let Some(replicas) = self.meta.read(|c| replicas_on_new_stores(c, c.stream(id)?)) {

@@ -1,4 +1,4 @@
-//! Tells the peers and the log when this node's memory pressure changes.
+//! Reports changes of this node's memory pressure to the peers, and logs them.
 
 use std::sync::Arc;
 use std::time::Duration;

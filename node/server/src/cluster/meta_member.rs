@@ -1,4 +1,4 @@
-//! Starts and supervises this node's member of the meta group.
+//! Starts and supervises this node's member of the catalog's Raft group.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use crate::runtime::Shutdown;
 use crate::shard::advisories::Advisories;
 use crate::store::Store;
 
-/// Opens the member at the start, and again after a forced recovery.
+/// Opens the member when the node starts, and again after a forced recovery.
 pub(crate) struct MetaMember {
     store: Arc<Store>,
     net: RaftNet,
@@ -70,7 +70,8 @@ impl MetaMember {
         Ok(raft)
     }
 
-    /// Signals leader changes and reports checkpoints to Raft, until the member is `closed` to be reopened.
+    /// Signals leader changes and reports checkpoints to Raft. Returns when `closed` is cancelled, which means that the
+    /// member is about to be reopened. If the Raft task dies, the node restarts.
     async fn supervise(self: Arc<Self>, raft: RaftGroup, closed: CancellationToken) {
         let mut watch = raft.watch();
         let mut announced = None;
@@ -90,7 +91,7 @@ impl MetaMember {
                 () = self.meta.replica().checkpointed() => raft.persisted_moved().await,
             }
         }
-        // Checked only now, because the token is cancelled before the member is stopped.
+        // `closed` is cancelled before the member is stopped, so an intended stop is always visible here.
         if closed.is_cancelled() || self.shutdown.stopped.is_cancelled() || self.meta.replica().failure().is_some() {
             return;
         }

@@ -1,4 +1,8 @@
-//! Takes this node out of service when the cluster remembers more than its store holds.
+//! Takes this node out of service when the cluster rejects its store.
+//!
+//! A store that is older than the cluster remembers, such as a restored copy, has lost votes and acknowledged entries,
+//! so the node must not vote or serve from it (I-9). A peer's handshake or the catalog reports this as a [`Ban`]. A
+//! node is also banned once it has left the cluster and been forgotten.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -12,7 +16,7 @@ use crate::runtime::Shutdown;
 use crate::shard::Shard;
 use crate::store::Store;
 
-/// How long a ban waits for the catalog's log to be read.
+/// How long to wait for the catalog's Raft log to load before a ban is checked against the catalog.
 const CATALOG_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL: Duration = Duration::from_millis(100);
 
@@ -42,10 +46,11 @@ impl Quarantine {
         })
     }
 
-    /// Lasts until the process ends. It does not yield between replicas, because none may vote in the meantime.
+    /// Quarantines the node until the process ends. Does not yield between replicas, because none may vote in the
+    /// meantime.
     pub(crate) async fn enter(&self, why: &str) {
         self.shutdown.clients_rejected.cancel();
-        // First, so that a replica which another thread opens meanwhile finds out by itself.
+        // The catalog is marked first, so that a replica that another thread is opening sees the quarantine too.
         self.meta.replica().quarantine(why);
         for replica in self.shard.replicas().all() {
             replica.quarantine(why);
@@ -55,7 +60,8 @@ impl Quarantine {
         }
     }
 
-    /// Acts on a ban of this node's store, whether a peer or the catalog reported it. It also applies to later starts.
+    /// Acts on a ban of this node's store, whether a peer or the catalog reported it. The ban is saved in the hard
+    /// state, so it also applies to later starts.
     pub(crate) async fn on_ban(&self, ban: Ban) {
         let why = match ban {
             Ban::Quarantined(why) => why,
@@ -73,7 +79,8 @@ impl Quarantine {
         tokio::join!(self.enter(&why), self.record(Ban::Quarantined(why.clone())));
     }
 
-    /// The sender of a ban may be a stranger, or outdated. So the store is wiped only if its own catalog agrees.
+    /// Whether the local catalog agrees that this node has left. The sender of a ban may be stale or belong to another
+    /// cluster, so its word alone must not wipe the store.
     async fn has_left(&self) -> bool {
         let deadline = Instant::now() + CATALOG_TIMEOUT;
         while self.meta.raft().is_none() && Instant::now() < deadline {

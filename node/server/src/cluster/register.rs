@@ -40,7 +40,7 @@ impl Registration {
         })
     }
 
-    /// Retries until the record is current. A rejection quarantines the node.
+    /// Retries until the catalog's entry for this node is current. A rejection quarantines the node.
     pub(crate) async fn run(self: Arc<Self>) {
         let mut last_rejection = None;
         while let Some(command) = self.command() {
@@ -66,7 +66,7 @@ impl Registration {
         }
     }
 
-    /// `None` if the record is current.
+    /// The command that updates this node's entry, or `None` if the entry is current.
     fn command(&self) -> Option<CatalogCommand> {
         let (config, identity) = (&self.config, self.store.identity());
         let (name, incarnation, boot_epoch) = (NodeName::new(&*config.name), identity.node_id(), identity.boot_epoch());

@@ -1,9 +1,17 @@
-//! Going on without replicas that never come back, by a person's order: hears the members, has it decided
-//! ([`headwater_core::regroup`]), and sees to it.
+//! Forced recovery of a Raft group that has permanently lost its quorum.
 //!
-//! A stream goes on in a new group, through the catalogue. The catalogue's own group keeps its number: whoever is given up
-//! is shut out for good first, on every disk that is left, and then the log of the one that is gone on from gets an entry
-//! that makes it the only voter.
+//! Such a group can neither elect a leader nor change its members. An administrator names the surviving nodes in an
+//! [`Order`]. This module asks each member for the end of its Raft log, lets [`headwater_core::regroup`] choose the
+//! *source*, which is the named member with the most recent log, and restarts the group from that log. Entries that
+//! only the lost members held are gone, even if they were acknowledged.
+//!
+//! If a lost member does come back, it must not disturb the recovered group:
+//!
+//! - A stream gets a new group with new Raft ids, through a command in the catalog. No vote or entry of the old group
+//!   reaches the new one.
+//! - The catalog's Raft group must keep its group id. So the surviving nodes first record the lost nodes in their hard
+//!   state, and reject them permanently. Then the source appends a membership entry to its own log that makes it the
+//!   only voter.
 
 use std::collections::BTreeSet;
 use std::fmt::Debug;
@@ -29,10 +37,10 @@ use crate::store::Store;
 use crate::{meta, peer};
 
 const ASK_TIMEOUT: Duration = Duration::from_secs(2);
-/// Within the patience of who gives the order, together with the asking.
+/// Together with [`ASK_TIMEOUT`], this must be shorter than the timeout of the administrator's request.
 const CATALOGUE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Runs one forced recovery of the catalog at a time.
+/// Plans and runs forced recoveries. Only one recovery of the catalog runs at a time.
 pub(crate) struct Regrouper {
     store: Arc<Store>,
     transport: Transport,
@@ -44,7 +52,7 @@ pub(crate) struct Regrouper {
     running: tokio::sync::Mutex<()>,
 }
 
-/// Why the order was not carried out.
+/// Why a forced recovery was rejected or failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum NotRegrouped {
     #[error("there is no group {0} here; it may have gone on as another")]
@@ -67,12 +75,15 @@ pub(crate) enum NotRegrouped {
     NoMajority,
 }
 
-/// What will be done, or is.
+/// Which member a group is recovered from, and what may be lost. A dry run reports this and changes nothing.
 #[derive(Clone, Debug)]
 pub(crate) struct Plan {
+    /// The node whose Raft log the group restarts from.
     pub(crate) source: NodeName,
     pub(crate) source_id: RaftNodeId,
+    /// Where the source's log ends, and what is known about the entries that it lacks.
     pub(crate) known: Known,
+    /// The nodes of the members that the order does not name.
     pub(crate) given_up: Vec<NodeName>,
 }
 
@@ -98,7 +109,7 @@ impl Regrouper {
         })
     }
 
-    /// Describes the member on this node.
+    /// Describes this node's member of `group`, for the node that plans a recovery.
     pub(crate) fn report(&self, group: GroupId) -> MemberReport {
         let (standing, raft) = if group == meta::GROUP { self.meta_standing() } else { self.stream_standing(group) };
         let state = raft.as_ref().map(RaftGroup::state);
@@ -109,7 +120,7 @@ impl Regrouper {
         }
     }
 
-    /// The stream of a group, and what its replicas being asked comes to.
+    /// Finds the stream that `group` replicates, and plans its recovery. Changes nothing.
     pub(crate) async fn plan_stream(&self, group: GroupId, order: &Order) -> Result<(StreamEntry, Plan), NotRegrouped> {
         let entry = self.meta.read(|c| c.streams().find(|s| s.group == group).cloned());
         let entry = entry.ok_or(NotRegrouped::NoSuchGroup(group))?;
@@ -121,10 +132,11 @@ impl Regrouper {
         Ok((entry, plan))
     }
 
-    /// The stream goes on from what `plan` says; the new group.
+    /// Moves the stream to a new Raft group that starts from the plan's source. Returns the new group's id.
     pub(crate) async fn regroup_stream(&self, entry: &StreamEntry, plan: &Plan) -> Result<GroupId, NotRegrouped> {
-        // A leader without a majority would take the order, and carry it out when the others are back and nobody wants it.
-        // What is written first changes nothing in a founded cluster.
+        // A catalog leader without a quorum would append the command, and commit it when its peers return, long after
+        // the request has failed. So first test for a quorum with `InitCluster`, which is a no-op once the cluster
+        // exists.
         let probe = CatalogCommand::InitCluster { cluster_id: self.nodes.cluster_id().ok_or(MetaError::NoLeader)? };
         let probed = tokio::time::timeout(CATALOGUE_TIMEOUT, self.meta.write(None, probe)).await;
         if !matches!(probed, Ok(Ok(_))) {
@@ -152,7 +164,7 @@ impl Regrouper {
         }
     }
 
-    /// What asking the members of the catalogue's group comes to.
+    /// Plans the recovery of the catalog's Raft group. Changes nothing.
     pub(crate) async fn plan_catalogue(&self, order: &Order) -> Result<Plan, NotRegrouped> {
         let state = self.meta.state().ok_or(NotRegrouped::NoSuchGroup(meta::GROUP))?;
 
@@ -161,7 +173,8 @@ impl Regrouper {
         self.plan(meta::GROUP, &members, order).await
     }
 
-    /// Whoever is a member of the catalogue's group and not named is lost for good; this node goes on with the catalogue.
+    /// Restarts the catalog's Raft group with this node, which must be the plan's source, as its only voter. Every
+    /// voter that `order` does not name is permanently declared lost.
     pub(crate) async fn regroup_catalogue(&self, plan: &Plan, order: &Order) -> Result<(), NotRegrouped> {
         let _alone = self.running.try_lock().map_err(|_| NotRegrouped::Busy)?;
         let state = self.meta.state().ok_or(NotRegrouped::NoSuchGroup(meta::GROUP))?;
@@ -170,7 +183,7 @@ impl Regrouper {
         };
         let stays = |id: &RaftNodeId| *id == self.nodes.own_id() || is_named(id);
         let lost: BTreeSet<RaftNodeId> = state.members.voters().into_iter().filter(|id| !stays(id)).collect();
-        // Learners stay as they are; one that is down hears of it when it comes back.
+        // Learners stay members. One that is down learns of the recovery when it reconnects.
         let left: BTreeSet<RaftNodeId> = state.members.nodes.iter().copied().filter(|id| !lost.contains(id)).collect();
         self.declare_lost(&left, &lost).await?;
         tracing::warn!(
@@ -229,7 +242,8 @@ impl Regrouper {
         self.store.wal().group(group).and_then(|log| log.last).unwrap_or_default()
     }
 
-    /// What each of `members` says: by name, Raft id and node.
+    /// Asks each member for its state. `members` holds the node name, Raft id and node id of each. A member that does
+    /// not answer has no report.
     async fn ask(
         &self,
         group: GroupId,
@@ -248,7 +262,7 @@ impl Regrouper {
         join_all(asked).await
     }
 
-    /// Has it decided what would be done.
+    /// Asks the members for their state, and chooses the source.
     async fn plan(
         &self,
         group: GroupId,
@@ -260,7 +274,7 @@ impl Regrouper {
         let (source_id, last) = decide(&standings, order)?;
         let source = standings.iter().find(|member| member.raft_id == source_id).map(|member| member.node.clone());
         let of_source = heard.iter().find(|(member, _)| member.raft_id == source_id).and_then(|(_, reply)| *reply);
-        // Any of them may know of a commit.
+        // Any member may know of a commit that the source has not seen.
         let committed =
             heard.iter().filter_map(|(_, reply)| reply.map(|reply| reply.committed)).max().unwrap_or(LogIndex::new(0));
         let given_up = standings.iter().filter(|member| !order.named.contains(&member.node));
@@ -272,7 +286,7 @@ impl Regrouper {
         })
     }
 
-    /// Has every node that is left write down who is lost, this one last.
+    /// Has every surviving node that is connected record the lost nodes in its hard state. This node does so last.
     async fn declare_lost(&self, left: &BTreeSet<RaftNodeId>, lost: &BTreeSet<RaftNodeId>) -> Result<(), NotRegrouped> {
         let request = DeclareLost(lost.clone());
         let told = left.iter().filter(|node| self.nodes.is_linked(**node)).map(|node| async {
@@ -290,14 +304,15 @@ impl Regrouper {
     }
 }
 
-/// A leader has all that it confirmed; what it may lack is what others confirmed since it last heard from a majority.
+/// Milliseconds since the member last heard from a quorum, if it leads, or from a leader. The other members may have
+/// acknowledged entries since then, which this member would lack.
 fn heard_ms(raft: &RaftGroup, state: &GroupState) -> Option<u64> {
     let led = state.quorum_ack_ms.filter(|_| state.role == Role::Leader);
     let followed = raft.leader_heard().map(|ago| u64::try_from(ago.as_millis()).unwrap_or(u64::MAX));
     led.into_iter().chain(followed).min()
 }
 
-/// Why a node did not record who is lost.
+/// Why a node did not record the lost nodes.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum NotRecorded {
     #[error("this node is not lost")]

@@ -1,4 +1,5 @@
-//! Measures free space, reports it to the peers with the memory reading, and moves leadership away while it is low.
+//! Measures free disk space, reports it to the peers together with the memory usage, and transfers leadership away
+//! while space is low.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -83,7 +84,8 @@ impl SpaceWatch {
     }
 
     pub(crate) fn on_report(&self, from: NodeId, LowSpace(is_low, reading): LowSpace) {
-        // Only the end of the outgoing link clears a report, so one that arrives without that link could stay forever.
+        // A report is cleared only when the outgoing link goes down, so one that arrives while that link is down could
+        // stay forever.
         if !self.transport.is_up(from) {
             return;
         }
@@ -134,7 +136,8 @@ impl SpaceWatch {
         }
     }
 
-    /// A group that no node with free space can lead stays here, and rejects messages.
+    /// Transfers leadership to nodes that have free space. If a group has no such follower, its leader stays here and
+    /// rejects messages.
     async fn transfer_leadership(&self) {
         let has_space = |node| !self.space.is_low_at(node);
         let log = |why: TransferError| tracing::debug!(%why, "a group stays on a node that is low on space");

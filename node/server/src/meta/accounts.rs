@@ -34,20 +34,20 @@ impl Accounts {
         }
     }
 
-    /// The accounts of the auth file whose limits are `wanted`.
+    /// The names of the accounts in the auth file whose limits satisfy `wanted`.
     pub(crate) fn with(&self, wanted: impl Fn(&AccountLimits) -> bool) -> BTreeSet<String> {
         let file = self.credentials.as_ref().map(Watched::now);
         let all = file.iter().flat_map(|file| file.accounts());
         all.filter(|(_, limits)| wanted(limits)).map(|(name, _)| name.clone()).collect()
     }
 
-    /// Every account, also those that were removed from the auth file and still have streams.
+    /// Every account, including those that were removed from the auth file but still have streams.
     pub(crate) fn names(&self) -> BTreeSet<String> {
         let with_streams: Vec<String> = self.meta.read(|c| c.accounts().map(str::to_owned).collect());
         self.with(|_| true).into_iter().chain(with_streams).chain([GLOBAL_ACCOUNT.to_owned()]).collect()
     }
 
-    /// The bytes that its account's limit leaves for all replicas of a stream.
+    /// The bytes that all replicas of a stream together may use under the account's limit. `None` if there is no limit.
     pub(crate) fn room(&self, account: &str, in_memory: bool, stream: StreamId) -> Option<u64> {
         let limit = self.limits(account)?.max_bytes(in_memory)?;
         Some(self.ledger.read().room(account, in_memory, stream, limit))

@@ -1,4 +1,7 @@
-//! The format level in effect on this node: the catalog's, once the hard state says that the store may hold it.
+//! The format level in effect on this node, which says which disk and wire formats may be written.
+//!
+//! The catalog's level takes effect only after the hard state records it, so that an older build never opens a store
+//! with formats that it cannot read.
 
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -18,7 +21,7 @@ use crate::store::Store;
 const RISE_TIMEOUT: Duration = Duration::from_secs(3);
 const POLL: Duration = Duration::from_millis(5);
 
-/// Cheap enough to ask at every message.
+/// The current level. Reading it is cheap enough to do for every message.
 pub(crate) struct Formats {
     store: Arc<Store>,
     transport: Transport,
@@ -82,14 +85,14 @@ impl Formats {
             return Ok(());
         }
         self.check_supported(level).inspect_err(|why| self.meta.replica().fail(why.to_string()))?;
-        // A member's store is marked already, but not that of a node that has just joined.
+        // The stores of existing members were marked before the level rose, but not that of a node that joined later.
         self.mark_store(level).await?;
         if self.level.fetch_max(level.get(), Ordering::AcqRel) < level.get() {
             tracing::info!(%level, "newer formats are used from now on: no older build can be started here any more");
             // A restart then finds the level without waiting for a catalog leader.
             self.meta.replica().checkpoint();
         }
-        // Links from before the level rose.
+        // Close the links that older builds opened before the level rose.
         for peer in self.transport.callers().into_iter().filter(|peer| peer.format_level < level) {
             self.transport.hang_up(peer.node_id);
         }
@@ -120,7 +123,7 @@ impl Formats {
         Ok(())
     }
 
-    /// From now on, no build below `level` opens the store.
+    /// Records `level` in the hard state. After that, a build that supports only lower levels cannot open the store.
     pub(crate) async fn mark_store(&self, level: FormatLevel) -> Result<(), LevelError> {
         Ok(self.store.update_identity(move |identity| identity.allow_formats(level)).await?)
     }

@@ -1,4 +1,6 @@
-//! The catalog of nodes and streams, replicated by the meta group, and what follows from it directly.
+//! The catalog of nodes and streams, and the state that is derived directly from it.
+//!
+//! The catalog is replicated by a Raft group of its own. Identifiers call that group `meta`, as nats-server does.
 
 pub(crate) mod accounts;
 pub(crate) mod formats;
@@ -12,5 +14,5 @@ use headwater_core::ids::GroupId;
 
 pub(crate) use self::service::{Meta, MetaError};
 
-/// The meta group's id.
+/// The id of the catalog's Raft group.
 pub(crate) const GROUP: GroupId = GroupId::new(headwater_core::catalog::META_GROUP);

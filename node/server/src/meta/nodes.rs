@@ -1,4 +1,7 @@
-//! The node directory: who this node is, who the others are, and which of them can be reached.
+//! The node directory: the names and ids of this node and its peers, and which peers are reachable.
+//!
+//! A node's id is its *incarnation*: a random number that is chosen when its store is created. A node that loses its
+//! store keeps its name and gets a new incarnation.
 
 mod peer_info;
 
@@ -81,7 +84,7 @@ impl Nodes {
         self.identity.cluster_id()
     }
 
-    /// The number of nodes in `--peers`, or of those that routes have led to.
+    /// The number of nodes in `--peers`, or of those discovered through routes.
     pub(crate) fn seed_count(&self) -> usize {
         if self.has_routes { 1 + self.transport.peers().len() } else { self.seed_count }
     }
@@ -94,17 +97,17 @@ impl Nodes {
         &self.cluster_name
     }
 
-    /// Whether it is this node, or the link to it is up.
+    /// Whether `node` is this node, or the link to it is up.
     pub(crate) fn is_up(&self, node: NodeId) -> bool {
         node == self.own_id || self.is_linked(node)
     }
 
-    /// Whether it is another node, and the link to it is up.
+    /// Whether `node` is another node, and the link to it is up.
     pub(crate) fn is_linked(&self, node: NodeId) -> bool {
         self.transport.is_up(node)
     }
 
-    /// Whether it is a current member, by the catalog or by the meta group itself.
+    /// Whether `node` is a current member, according to the catalog or to the membership of the catalog's Raft group.
     pub(crate) fn is_member(&self, node: NodeId) -> bool {
         self.meta.current_nodes().contains(&node) || self.meta.state().is_some_and(|s| s.members.nodes.contains(&node))
     }
@@ -152,7 +155,7 @@ impl Nodes {
         self.name_of(member).unwrap_or_else(|| member.to_string())
     }
 
-    /// Learns where the stream's rejoined members are.
+    /// Records which nodes host the stream's rejoined members.
     pub(crate) fn learn_members(&self, stream: &StreamEntry) {
         if !stream.rejoined.is_empty() {
             self.rejoined.write().extend(stream.rejoined.iter().map(|(id, member)| (*id, member.incarnation)));

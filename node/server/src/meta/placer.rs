@@ -45,12 +45,13 @@ impl Placer {
         })
     }
 
-    /// Checks that there are nodes for another number of replicas. The stream's leader chooses them later.
+    /// Checks that there are enough suitable nodes for a new replica count. The stream's leader chooses the nodes
+    /// later.
     pub(crate) fn check_resize(&self, stream: &StreamEntry, replicas: usize) -> Result<(), ApiError> {
         self.choose(replicas, |catalog, avoid| resized(catalog, stream, replicas, avoid, None)).map(drop)
     }
 
-    /// The node that would get a further replica of a stream.
+    /// The node that would get an additional replica of a stream.
     pub(crate) fn spare_node(&self, stream: &StreamEntry) -> Option<NodeName> {
         let count = stream.replicas.len() + 1;
         let chosen = self.choose(count, |catalog, avoid| resized(catalog, stream, count, avoid, None)).ok()?;

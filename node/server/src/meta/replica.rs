@@ -1,4 +1,8 @@
-//! This node's copy of the catalogue.
+//! This node's replica of the catalog.
+//!
+//! The catalog is kept in memory, and written to a checkpoint file from time to time. At startup the checkpoint is
+//! loaded, and Raft replays the log entries after it. The checkpoint is also the Raft snapshot that lagging members
+//! receive.
 
 mod machine;
 
@@ -35,9 +39,12 @@ struct Inner {
     members: Members,
     applied: Option<LogPos>,
     persisted: Option<SnapshotHead>,
-    /// The checkpoint at `persisted`. Raft asks for it on the data thread, which must not read the disk.
+    /// The encoded checkpoint at `persisted`. It is kept in memory because Raft asks for it on the data thread, which
+    /// must not read the disk.
     file: Bytes,
+    /// The log position and membership that Raft resumes from when the member is opened.
     recovered: (Option<LogPos>, Members),
+    /// A checkpoint is being written, or a snapshot installed.
     writing: bool,
     /// Streams that changed since they were last reconciled. `None` stands for all.
     to_reconcile: Option<BTreeSet<StreamId>>,
@@ -45,13 +52,14 @@ struct Inner {
     recorder: Recorder,
     /// The node started with an empty store.
     is_new_store: bool,
-    /// Whether new entries were proposed here, as of the last tick.
+    /// Whether this node led the catalog at the last tick.
     leads: bool,
     failed: Option<String>,
 }
 
 impl Inner {
-    /// Filling an empty store is a repair only if the node had another one before.
+    /// Completes the recovery record. Filling an empty store counts as a repair only if the node had another store
+    /// before, so a new node gets no record.
     fn finish_recovery(&mut self, own: RaftNodeId) {
         let Some(node) = self.catalog.node_by_incarnation(own) else { return };
         if self.is_new_store && node.past.is_empty() {
@@ -74,21 +82,22 @@ pub(crate) struct MetaReplica {
     wal: Wal,
     dir: PathBuf,
     runtime: tokio::runtime::Handle,
-    /// The catalogue changed.
+    /// Signaled when the catalog, its leader or a link has changed.
     changed: Notify,
-    /// A checkpoint was published.
+    /// Signaled when a checkpoint write has ended.
     persisted_moved: Notify,
 }
 
 impl MetaReplica {
-    /// Opens the catalogue as of its checkpoint; the log brings it up to date.
+    /// Loads the catalog from its checkpoint. Raft then replays the log entries after it.
     pub(crate) fn open(store: &Store) -> io::Result<Arc<Self>> {
         let (disk, wal, dir) = (Arc::clone(store.disk()), store.wal().clone(), layout::meta_dir(store.dir()));
-        // The meta group always syncs, so it replays its own log.
+        // The catalog's Raft group fsyncs every entry, so it can always recover by replaying its own log.
         let last = wal.group(super::GROUP).and_then(|group| group.last).unwrap_or_default();
         let phase = PhaseLatch::new(&RecoveryPlan::Replay { from: LogIndex::new(0) }, last.index);
         disk.create_dir_all(&dir)?;
-        // Purging the log relies on the checkpoint, whose name may not be durable yet.
+        // The log is purged up to the checkpoint, so the checkpoint's directory entry must be durable. The last run may
+        // have ended before it fsynced the directory.
         disk.sync_dir(&dir)?;
         let found = MetaCheckpoint::load(&*disk, &dir).map_err(io::Error::other)?;
         let (catalog, head) = match &found {
@@ -131,12 +140,12 @@ impl MetaReplica {
         inner.recorder.opened(found);
     }
 
-    /// Looks at the catalogue.
+    /// Calls `f` with the catalog locked.
     pub(crate) fn read<T>(&self, f: impl FnOnce(&Catalog) -> T) -> T {
         f(&self.inner.lock().catalog)
     }
 
-    /// Raft has loaded the log.
+    /// Records that Raft has loaded the log.
     pub(crate) fn loaded(&self) {
         self.inner.lock().phase.loaded();
     }
@@ -153,7 +162,7 @@ impl MetaReplica {
         self.inner.lock().recorder.last()
     }
 
-    /// Resolves when the catalog, its leader or a link has changed. For one waiter.
+    /// Resolves when the catalog, its leader or a link has changed. Only one task may wait.
     pub(crate) async fn changed(&self) {
         self.changed.notified().await;
     }
@@ -162,12 +171,12 @@ impl MetaReplica {
         self.changed.notify_one();
     }
 
-    /// Resolves when a checkpoint has been written. For one waiter.
+    /// Resolves when a checkpoint has been written. Only one task may wait.
     pub(crate) async fn checkpointed(&self) {
         self.persisted_moved.notified().await;
     }
 
-    /// Has one stream reconciled with the catalog again.
+    /// Marks a stream to be reconciled with the catalog again.
     pub(crate) fn reconcile_again(&self, id: StreamId) {
         self.inner.lock().mark(id);
         self.changed.notify_one();
@@ -179,7 +188,7 @@ impl MetaReplica {
         (inner.catalog.applied(), inner.to_reconcile.replace(BTreeSet::new()))
     }
 
-    /// Stops this copy: what it holds stays as it is, and the node's member leaves the group.
+    /// Stops this replica until the process restarts. It applies no more entries, and the node then quarantines itself.
     pub(crate) fn fail(&self, why: String) {
         let mut inner = self.inner.lock();
         if inner.failed.is_some() {
@@ -192,13 +201,14 @@ impl MetaReplica {
         self.changed.notify_one();
     }
 
-    /// As [`MetaReplica::fail`]: the cluster remembers more than this disk holds.
+    /// As [`MetaReplica::fail`], for a store that the cluster has rejected.
     pub(crate) fn quarantine(&self, why: &str) {
         self.inner.lock().phase.quarantined(why);
         self.fail(why.to_owned());
     }
 
-    /// The member is opened anew on its log while this process lives: what is applied stays applied.
+    /// Prepares for reopening the Raft member within this process: Raft resumes after the last applied entry, so that
+    /// no entry is applied twice.
     pub(crate) fn reopen(&self) {
         let mut inner = self.inner.lock();
         if inner.applied.is_some() {
@@ -206,12 +216,13 @@ impl MetaReplica {
         }
     }
 
-    /// Why this copy has stopped.
+    /// Why this replica has stopped, if it has.
     pub(crate) fn failure(&self) -> Option<String> {
         self.inner.lock().failed.clone()
     }
 
-    /// Whether this copy has caught up since the start, and so knows all that this node has ever gone by.
+    /// Whether this replica has caught up since the node started. It then includes every change that the node acted on
+    /// before it restarted.
     pub(crate) fn is_current(&self) -> bool {
         matches!(self.inner.lock().phase.phase(), Phase::Persisting | Phase::Recovered)
     }
@@ -224,7 +235,7 @@ impl MetaReplica {
         self.inner.lock().persisted.as_ref().map_or(LogIndex::new(0), |h| h.at.index)
     }
 
-    /// Takes the phase forward, and writes the checkpoint that it waits for.
+    /// Advances the recovery phase, and starts a checkpoint if the phase is waiting for one.
     pub(crate) fn observe_phase(self: &Arc<Self>, own: RaftNodeId, raft: &headwater_raft::GroupState) {
         let waits = {
             let mut inner = self.inner.lock();
@@ -251,7 +262,7 @@ impl MetaReplica {
         }
     }
 
-    /// Writes a checkpoint if anything changed since the last one, once the log is synced that far.
+    /// Starts to write a checkpoint, if an entry was applied since the last one.
     pub(crate) fn checkpoint(self: &Arc<Self>) {
         let (head, image) = {
             let mut inner = self.inner.lock();
@@ -263,7 +274,7 @@ impl MetaReplica {
             (SnapshotHead { at, members: inner.members.clone() }, inner.catalog.deferred_image())
         };
         let this = Arc::clone(self);
-        // The store may never be ahead of its log on disk.
+        // A checkpoint must never be ahead of the log on disk, so wait for the WAL's fsync first.
         self.wal.sync_barrier(
             super::GROUP,
             head.at.index,
@@ -299,7 +310,7 @@ impl MetaReplica {
         inner.writing = false;
         match result {
             Ok(file) => (inner.persisted, inner.file) = (Some(head), file),
-            // The log keeps everything meanwhile.
+            // No data is at risk: the log is not purged until a checkpoint succeeds.
             Err(error) if passes(&error) => {
                 tracing::warn!(%error, "the catalog's checkpoint waits for free disk space; enlarge the volume");
             }

@@ -1,4 +1,4 @@
-//! Using the catalogue: reading it here, writing it at its leader, wherever that is.
+//! Access to the catalog. Reads use the local replica, and writes go to the leader, which may be another node.
 
 use std::collections::BTreeSet;
 use std::fmt::Debug;
@@ -21,14 +21,14 @@ use crate::peer;
 use crate::peer::requests::{CatalogWrite, CatalogWritten};
 use crate::runtime::TimeSlice;
 
-/// How long a write looks for a leader before it gives up.
+/// How long a write waits for a leader, and for a remote leader's answer.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY: Duration = Duration::from_millis(100);
 
 /// Streams that a scan visits under the lock at a time.
 const SCAN_CHUNK: usize = 64;
 
-/// Why a catalogue write has no known result.
+/// Why a catalog write returned no response.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum MetaError {
     #[error("the catalog has no leader")]
@@ -37,10 +37,10 @@ pub(crate) enum MetaError {
     Unknown(String),
 }
 
-/// The catalogue as this node uses it.
+/// The local replica of the catalog, and its Raft member.
 pub(crate) struct Meta {
     replica: Arc<MetaReplica>,
-    /// The member, and what ends the task that follows it.
+    /// The Raft member, and the token that ends its supervisor task.
     raft: Mutex<Option<(RaftGroup, CancellationToken)>>,
     transport: Transport,
 }
@@ -50,7 +50,7 @@ impl Meta {
         Self { replica, raft: Mutex::default(), transport }
     }
 
-    /// The member runs. The token is cancelled when it is stopped to be opened anew.
+    /// Registers the running Raft member. [`Meta::stop_member`] cancels the returned token.
     pub(crate) fn started(&self, raft: RaftGroup) -> CancellationToken {
         let followed = CancellationToken::new();
         let before = self.raft.lock().replace((raft, followed.clone()));
@@ -58,7 +58,7 @@ impl Meta {
         followed
     }
 
-    /// Stops the member, so that it can be opened anew on its log.
+    /// Stops the Raft member, so that it can be reopened.
     pub(crate) async fn stop_member(&self) {
         let stopped = self.raft.lock().take();
         if let Some((raft, followed)) = stopped {
@@ -79,8 +79,8 @@ impl Meta {
         self.state().is_some_and(|s| s.role == Role::Leader)
     }
 
-    /// Whether this node leads, no other can, and its catalog has every acknowledged change. Only then can it tell that
-    /// a stream does not exist.
+    /// Whether this node leads, no other node can, and its catalog has every acknowledged change. Only then can it be
+    /// sure that a stream does not exist.
     pub(crate) fn has_leader_lease(&self) -> bool {
         self.raft().is_some_and(|raft| {
             let state = raft.state();
@@ -92,7 +92,7 @@ impl Meta {
         })
     }
 
-    /// The leader's node id; Raft ids of the meta group are node incarnations.
+    /// The leader's node id. In the catalog's Raft group, a member's Raft id is its node id.
     pub(crate) fn leader(&self) -> Option<NodeId> {
         self.state().and_then(|s| s.leader)
     }
@@ -109,7 +109,7 @@ impl Meta {
         self.raft().filter(|_| self.leads())
     }
 
-    /// Also finds a stream that was created too recently to have a route.
+    /// Looks up a stream in the catalog. Unlike the routing table, that includes streams that were only just created.
     pub(crate) fn stream_id(&self, account: &Account, name: &str) -> Option<StreamId> {
         self.read(|c| c.stream_by_name(&StreamKey::new(account.as_str(), name)).map(|entry| entry.id))
     }
@@ -119,8 +119,8 @@ impl Meta {
         self.read(|c| c.stream(stream).is_some_and(|entry| entry.config["no_ack"] == true))
     }
 
-    /// Collects from every stream, and lets other tasks run in between. Ids only grow, so a stream that is created
-    /// meanwhile is included.
+    /// Collects what `pick` returns for every stream, and lets other tasks run in between. Ids only grow, so a stream
+    /// that is created meanwhile is included.
     pub(crate) async fn scan_streams<T>(&self, mut pick: impl FnMut(&Catalog, &StreamEntry) -> Option<T>) -> Vec<T> {
         let (mut picked, mut next, mut slice) = (Vec::new(), Some(StreamId::new(0)), TimeSlice::start());
         while let Some(first) = next {
@@ -134,7 +134,8 @@ impl Meta {
         picked
     }
 
-    /// Writes one command at the leader and returns what applying it answered there. This node's copy may not have it yet.
+    /// Proposes a command at the leader, and returns the result of applying it there. The local replica may not have
+    /// applied it yet.
     pub(crate) async fn write(
         &self,
         fence: Option<FenceNumber>,
@@ -154,7 +155,7 @@ impl Meta {
         }
     }
 
-    /// Writes one command if this node leads, so that its copy has the change afterwards.
+    /// As [`Meta::write`], but fails unless this node leads. The local replica has then applied the command on return.
     pub(crate) async fn write_as_leader(
         &self,
         fence: Option<FenceNumber>,
@@ -185,7 +186,7 @@ impl Meta {
         }
     }
 
-    /// Proposes another node's entry.
+    /// Proposes an entry that another node forwarded.
     pub(crate) async fn serve_write(&self, CatalogWrite(entry): CatalogWrite) -> Result<CatalogWritten, Rejection> {
         let Some(raft) = self.raft() else { return Ok(CatalogWritten::NotLeader) };
         match self.write_here(&raft, entry).await {
@@ -195,7 +196,7 @@ impl Meta {
         }
     }
 
-    /// The incarnations that are current, for membership.
+    /// The ids of the nodes that are neither removed nor lost.
     pub(crate) fn current_nodes(&self) -> BTreeSet<NodeId> {
         self.read(|c| {
             c.nodes()

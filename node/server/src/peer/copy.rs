@@ -14,11 +14,11 @@ use super::{JsonPayload, Malformed, Payload, Request};
 /// Asks an origin for its next messages.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Fetch {
-    /// The stream that copies.
+    /// The name of the stream that copies.
     pub(crate) copier: String,
-    /// What it has received.
+    /// The position up to which the copier has received messages.
     pub(crate) after: Cursor,
-    /// What it has stored, so that the origin may remove it.
+    /// The sequence up to which the copier has stored messages, so that the origin may remove them.
     pub(crate) stored: StreamSeq,
     pub(crate) start_seq: u64,
     pub(crate) start_ns: Option<u64>,
@@ -26,7 +26,7 @@ pub(crate) struct Fetch {
     pub(crate) consumer: FeedConsumer,
     /// A batch ends with the message that reaches this size.
     pub(crate) bytes_max: usize,
-    /// Whether it ends before that message instead, even if it is then empty.
+    /// Whether the batch ends before that message instead, even if it is then empty.
     #[serde(default)]
     pub(crate) is_strict: bool,
     /// Whether the origin waits a moment if it has no messages.

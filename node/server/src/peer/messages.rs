@@ -89,13 +89,13 @@ impl Payload for LowSpace {
     }
 }
 
-/// What accounts with limits use on the sender.
+/// The sender's usage of the accounts that have limits.
 #[derive(Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum AccountUsage {
-    /// Its clients in some accounts.
+    /// The number of the sender's client connections, for some accounts.
     Connections(std::collections::BTreeMap<String, u64>),
-    /// Some of the streams that it leads.
+    /// The sizes of some of the streams that the sender leads.
     Sizes(Vec<headwater_core::account::storage::StreamSize>),
 }
 
@@ -112,7 +112,7 @@ pub(crate) struct Claim {
     pub(crate) node: NodeId,
 }
 
-/// Tells apart the pauses of one stream.
+/// Distinguishes the pauses of one stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct PauseId(pub(crate) u64);
 
@@ -131,7 +131,7 @@ pub(crate) struct TransferStep {
     pub(crate) step: PauseStep,
     pub(crate) stream: StreamId,
     pub(crate) pause: PauseId,
-    /// The newest that the sender knows. `None` travels as zeros.
+    /// The newest leader announcement that the sender knows. `None` is encoded as zeros.
     pub(crate) claim: Option<Claim>,
 }
 

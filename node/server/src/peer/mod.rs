@@ -55,7 +55,8 @@ pub(crate) enum CallError {
     Malformed(#[from] Malformed),
 }
 
-/// Drops the message if the link is down. Each one is repeated, sent again when the link comes up, or times out.
+/// Sends a one-way message, or drops it if the link is down. That is safe because every message is repeated, is sent
+/// again when the link comes up, or has a timeout.
 pub(crate) fn send<M: Message>(transport: &Transport, to: NodeId, message: &M) {
     let _down = transport.send(to, M::KIND, &parts(message));
 }
@@ -88,7 +89,7 @@ pub(crate) async fn call_in<R: Request>(
     Ok(R::Reply::decode(reply)?)
 }
 
-/// Decodes a message and hands it over.
+/// Decodes a message and passes it to `handle`.
 pub(crate) fn receive<M: Message>(from: NodeId, body: Bytes, handle: impl FnOnce(M)) {
     match M::decode(body) {
         Ok(message) => handle(message),

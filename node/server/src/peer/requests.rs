@@ -28,7 +28,7 @@ impl Request for JoinRequest {
     type Reply = ();
 }
 
-/// A member tells an empty node which cluster it is part of.
+/// A member tells an empty node the id of the cluster that it has joined.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Invitation {
     pub(crate) cluster_id: String,
@@ -43,7 +43,7 @@ impl Request for Invitation {
     type Reply = ();
 }
 
-/// A node with routes asks a peer whom it knows.
+/// A node with routes asks a peer which nodes it knows.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct RoutesQuery {}
 
@@ -196,9 +196,9 @@ pub(crate) struct LevelRequest {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LevelStep {
-    /// Is the node ready? Nothing changes yet.
+    /// Asks whether the node is ready. Changes nothing.
     Ask = 0,
-    /// The node's store may hold the newer formats from now on.
+    /// Marks the node's store as one that may hold the newer formats.
     Allow = 1,
 }
 
@@ -220,7 +220,7 @@ impl Payload for LevelRequest {
     }
 }
 
-/// `group u64`: asks about the receiver's member of a group.
+/// `group u64`: asks for the state of the receiver's member of a group, for a forced recovery.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct StandingQuery(pub(crate) GroupId);
 
@@ -244,13 +244,13 @@ impl Payload for StandingQuery {
 pub(crate) struct MemberReport {
     pub(crate) standing: Option<headwater_core::rejoin::Standing>,
     pub(crate) committed: LogIndex,
-    /// Time since it last heard from a leader or a quorum.
+    /// Time since the member last heard from a leader or a quorum.
     pub(crate) heard_ms: Option<u64>,
 }
 
 impl JsonPayload for MemberReport {}
 
-/// Incarnations that are permanently lost. Answered once that is on disk.
+/// Declares these incarnations permanently lost. Answered once the receiver's hard state records them.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct DeclareLost(pub(crate) BTreeSet<NodeId>);
 
@@ -261,7 +261,7 @@ impl Request for DeclareLost {
     type Reply = ();
 }
 
-/// The name of a stream that the receiver leads.
+/// Asks for the description of a stream, by name, that the receiver leads.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct InfoQuery(pub(crate) String);
 
@@ -318,7 +318,7 @@ impl Payload for ApiCall {
     }
 }
 
-/// Asks what the streams that the receiver leads use. Format level 3.
+/// Asks for the total usage of the streams that the receiver leads. Format level 3.
 pub(crate) struct UsageQuery;
 
 impl Request for UsageQuery {

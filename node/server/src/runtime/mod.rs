@@ -1,4 +1,4 @@
-//! What every task on a data thread needs to share that thread and to end with the node.
+//! Helpers for tasks on a data thread: yielding, blocking work, shutdown and stall detection.
 
 mod shutdown;
 mod time_slice;

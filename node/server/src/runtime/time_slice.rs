@@ -22,7 +22,7 @@ impl TimeSlice {
     }
 }
 
-/// As [`join_all`], which would run the first step of every future in one turn.
+/// As [`join_all`], but yields between futures. `join_all` would poll all of them for the first time without yielding.
 pub(crate) async fn join_sliced<F: Future>(futures: Vec<F>) -> Vec<F::Output> {
     let slice = &tokio::sync::Mutex::new(TimeSlice::start());
     let mut gated = Vec::with_capacity(futures.len());

@@ -1,4 +1,7 @@
-//! Notices when a data thread stands still, and logs where: a node that answers nobody should at least say why.
+//! Detects a stalled data thread and logs what it is blocked in, so that the log explains why a node stopped
+//! responding.
+//!
+//! A task on the data thread increments a heartbeat counter, and a separate thread polls it.
 
 use std::fmt::Debug;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -10,10 +13,10 @@ use headwater_host::shard_threads::ShardThreads;
 use headwater_platform::{ThreadProbe, ThreadState, platform};
 use tokio_util::sync::CancellationToken;
 
-/// How often the data thread shows that it goes on, and how often that is looked at.
+/// How often the heartbeat counter is incremented, and how often it is polled.
 const LOOK: Duration = Duration::from_secs(1);
-/// It stands still after so many looks without a sign. Looks, not seconds: a process that was stopped as a whole had no
-/// chance to give one.
+/// A thread counts as stalled after this many polls without a heartbeat. This counts polls and not seconds, so that
+/// suspending the whole process is not reported as a stall.
 const LOOKS_MAX: u32 = 3;
 
 /// Watches every data thread until `stopping`.
@@ -74,12 +77,12 @@ enum Told {
 #[derive(Default)]
 struct Still {
     signs: u64,
-    /// Without a new sign.
+    /// Consecutive polls without a new heartbeat.
     looks: u32,
 }
 
 impl Still {
-    /// Takes in how many signs there were so far; returns what is news.
+    /// Takes the current heartbeat count. Returns an event when a stall begins or ends.
     fn look(&mut self, signs: u64) -> Option<Told> {
         if signs == self.signs {
             self.looks += 1;

@@ -46,7 +46,7 @@ impl Advisories {
         }
     }
 
-    /// This replica has started to lead. R1 streams have no elections.
+    /// Announces that this replica has become the leader. R1 streams have no elections.
     pub(crate) fn stream_leader_elected(&self, replica: &Replica) {
         let account = &Account::new(&replica.spec().account);
         let stream = &replica.spec().name;
@@ -56,7 +56,7 @@ impl Advisories {
         self.publish(account, &format!("STREAM.LEADER_ELECTED.{stream}"), "stream_leader_elected", fields);
     }
 
-    /// This node has started to lead the catalog.
+    /// Announces that this node has become the catalog's leader.
     pub(crate) fn catalog_leader_elected(&self, raft: &RaftGroup) {
         if self.nodes.is_clustered() {
             self.publish_for_cluster("DOMAIN.LEADER_ELECTED", "domain_leader_elected", || {
@@ -66,7 +66,7 @@ impl Advisories {
         }
     }
 
-    /// This node's free space has fallen below its minimum.
+    /// Announces that this node's free space has fallen below its minimum.
     pub(crate) fn out_of_storage(&self) {
         self.publish_for_cluster("SERVER.OUT_OF_STORAGE", "server_out_of_space", || {
             let cluster = if self.nodes.is_clustered() { self.nodes.cluster_name().to_owned() } else { String::new() };
@@ -75,7 +75,7 @@ impl Advisories {
         });
     }
 
-    /// A client of this node got `response` to an API request.
+    /// Announces that a client of this node got `response` to an API request.
     pub(crate) fn api_audit(
         &self,
         account: &Account,
@@ -99,7 +99,8 @@ impl Advisories {
         });
     }
 
-    /// The leader announces the loss. If it is gone, the first of the members that can still reach each other does.
+    /// Announces that a stream has lost its quorum. The leader does so, and so does the member with the lowest Raft id
+    /// among those that can still reach each other.
     pub(crate) fn quorum_lost(&self, replica: &Replica, state: &GroupState) {
         let account = &Account::new(&replica.spec().account);
         let stream = &replica.spec().name;

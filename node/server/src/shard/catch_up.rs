@@ -1,4 +1,4 @@
-//! Waits until this node, or every node, routes by a current catalog.
+//! Waits until a catalog change is in effect in the routing table of this node, or of every node.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,13 +21,13 @@ use crate::peer::requests::{AppliedQuery, CatalogBarrier};
 const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
 /// The longest that a lagging node delays the reply to a change.
 const BARRIER_TIMEOUT: Duration = Duration::from_secs(1);
-/// So that a stalled node does not delay every change.
+/// How long barriers skip a peer after it timed out, so that a stalled node does not delay every change.
 const SKIP_AFTER_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL: Duration = Duration::from_millis(5);
-/// How long a commit usually takes at most to reach a follower.
+/// The usual upper bound on the time that a commit takes to reach a follower.
 const COMMIT_DELAY: Duration = Duration::from_millis(20);
 
-/// Waits for one shard.
+/// Every wait for another node has a timeout, after which the caller continues with what this node knows.
 pub(crate) struct CatchUp {
     transport: Transport,
     meta: Arc<Meta>,
@@ -56,8 +56,8 @@ impl CatchUp {
         })
     }
 
-    /// Returns when a restarted node knows its streams and its format level. Without a catalog leader it goes by its own
-    /// copy, because core NATS and R1 streams need no quorum.
+    /// Returns when a restarted node knows its streams and its format level. Without a catalog leader it relies on its
+    /// own replica of the catalog, because core NATS and R1 streams need no quorum.
     pub(crate) async fn after_start(&self) {
         if self.nodes.is_clustered() && self.nodes.cluster_id().is_none() {
             return;
@@ -88,8 +88,8 @@ impl CatchUp {
         let _behind = timeout(LEADER_TIMEOUT, caught_up).await;
     }
 
-    /// Returns when this node and all connected ones route by the catalog as it is here, or after a timeout. Until then a
-    /// node would drop publishes to a new subject.
+    /// Returns when this node and all connected peers have routes for the catalog as applied here, or after a timeout.
+    /// Until then a node would drop publishes to a new subject.
     pub(crate) async fn on_every_node(&self) {
         self.timed_out.lock().retain(|_, at| at.elapsed() < SKIP_AFTER_TIMEOUT);
         let index = self.meta.read(|c| c.applied());

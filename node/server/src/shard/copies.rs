@@ -1,4 +1,7 @@
 //! Which streams of the cluster have a mirror or sources, and the progress of those that are led here.
+//!
+//! An *origin* is a stream that is mirrored or sourced. A *copier* is a stream that has origins, and it has one *feed*
+//! for each.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,7 +17,7 @@ use headwater_replica::config::config_of;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::Notify;
 
-/// Does not parse the configuration.
+/// Whether the stream has a mirror or sources. This is cheap, because it does not parse the configuration.
 pub(crate) fn has_origins(entry: &StreamEntry) -> bool {
     ["mirror", "sources"].iter().any(|field| entry.config.get(field).is_some())
 }
@@ -67,7 +70,7 @@ impl Table {
     }
 }
 
-/// Derived from the catalog.
+/// The copiers of the cluster, derived from the catalog.
 #[derive(Default)]
 pub(crate) struct Copies {
     table: RwLock<Table>,

@@ -1,4 +1,4 @@
-//! Publishes on their way to other nodes' leaders, and who waits for their acks here.
+//! Forwards publishes in batches to leaders on other nodes, and relays the acks back to the publishers.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -25,13 +25,13 @@ use crate::meta::Meta;
 
 /// A batch is sent when it has about this many bytes, or at the end of the turn.
 const BATCH_BYTES: usize = 256 << 10;
-/// Bytes under way to all leaders before publishers wait (I-14).
+/// Backpressure: publishers wait while this many bytes are in flight to all leaders together (I-14).
 const IN_FLIGHT_BYTES_MAX: usize = 16 << 20;
-/// What a publisher that awaits its ack takes here: its entry and its reply subject.
+/// The memory counted for each publisher that awaits an ack: its entry and its reply subject.
 const WAITING_BYTES: usize = 96;
-/// Nothing signals that a link has written its queue.
+/// How often a waiting publisher checks the link's queue, because nothing signals that it has drained.
 const LINK_POLL: Duration = Duration::from_millis(5);
-/// A batch without acks for this long is given up: its publishers time out and retry.
+/// A batch that lacks acks after this long is forgotten. Its publishers time out and retry.
 const BATCH_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Batches publishes by leader and stream.
@@ -42,7 +42,7 @@ pub(crate) struct Forwards {
     routes: Arc<Routes>,
     peers_port: Arc<PeersPort>,
     threads: Arc<Threads>,
-    /// For each shard. A batch belongs to the shard that is its number modulo their count.
+    /// One for each shard. A batch belongs to the shard whose index is the batch number modulo the shard count.
     shards: Vec<Mutex<Inner>>,
     in_flight_bytes: RequestBytes,
     relieved: Notify,
@@ -73,7 +73,8 @@ struct Sent {
 struct Inner {
     open: HashMap<(NodeId, StreamId), Open>,
     sent: HashMap<u64, Sent>,
-    /// Starts anywhere: acks of a batch that an earlier boot of this node sent must not match one of this boot.
+    /// The last batch number used. It starts at a random value, so that acks for a batch from an earlier boot of this
+    /// node match no batch of this boot.
     next: u64,
 }
 
@@ -117,14 +118,14 @@ impl Forwards {
         (batch % self.shards.len() as u64) as usize
     }
 
-    /// Takes a message for `node`; false if there is no room for it.
+    /// Adds a message to the batch for `node`. Returns false if too many bytes are in flight.
     pub(crate) fn push(&self, node: NodeId, stream: StreamId, from: Option<&ConnHandle>, msg: &Inbound<'_>) -> bool {
         if !BatchBuilder::fits(msg.reply, msg.subject) {
             self.reject_too_long(stream, from, msg);
             return true;
         }
         let mut inner = self.own().lock();
-        // Publishers that were asked to wait and could not any longer.
+        // The hard limit, for publishers whose wait for backpressure has timed out.
         if !self.in_flight_bytes.admit(2 * IN_FLIGHT_BYTES_MAX) {
             return false;
         }
@@ -135,12 +136,12 @@ impl Forwards {
             inner.open.insert((node, stream), Open { stream, number, builder, waiting: Vec::new() });
         }
         let open = inner.open.get_mut(&(node, stream)).expect("inserted above");
-        // The second of a run of large messages.
+        // A large second message suggests that more will follow, so allocate the whole batch at once.
         if open.waiting.len() == 1 && msg.payload.len() >= BATCH_BYTES / 64 {
             open.builder.reserve(BATCH_BYTES.saturating_sub(open.builder.len()));
         }
         open.builder.push(msg.reply, msg.subject, msg.headers, msg.payload);
-        // Whoever publishes a fast-ingest batch is answered by the leader.
+        // The leader replies directly to the publisher of a fast-ingest batch.
         let waits = msg.reply.filter(|reply| !fast_ingest::is_fast(reply));
         open.waiting.push(waits.map(|reply| Waiting { conn: from.cloned(), reply: Bytes::copy_from_slice(reply) }));
         // Another message like this one would not fit.
@@ -152,7 +153,7 @@ impl Forwards {
         true
     }
 
-    /// Answers as the leader does to a subject that no frame can hold.
+    /// Rejects a subject that is too long for a frame, with the error that the leader would send.
     #[cold]
     fn reject_too_long(&self, stream: StreamId, from: Option<&ConnHandle>, msg: &Inbound<'_>) {
         if let Some(reply) = msg.reply.filter(|_| !self.meta.is_no_ack(stream))
@@ -163,7 +164,7 @@ impl Forwards {
         }
     }
 
-    /// The turn is over: everything gathered leaves.
+    /// Sends every open batch of the calling shard, at the end of its turn.
     pub(crate) fn turn_end(&self) {
         let mut inner = self.own().lock();
         if inner.open.is_empty() {
@@ -175,7 +176,8 @@ impl Forwards {
         }
     }
 
-    /// Whether publishers to leaders on `node` must wait. Batches that want no acks are only in the link's queue.
+    /// Whether publishers to leaders on `node` must wait. Batches that need no acks do not count as in flight, so the
+    /// link's queue is checked too.
     pub(crate) fn is_full(&self, node: NodeId) -> bool {
         let queued = self.transport.queued_bytes(node);
         self.in_flight_bytes.needs_backpressure(IN_FLIGHT_BYTES_MAX)
@@ -193,12 +195,12 @@ impl Forwards {
         }
     }
 
-    /// Whether a batch of the stream that left by `at` still lacks acks.
+    /// Whether a batch of the stream that was sent no later than `at` still lacks acks.
     pub(super) fn awaits_acks(&self, stream: StreamId, at: Instant) -> bool {
         self.own().lock().sent.values().any(|sent| sent.stream == stream && sent.at <= at)
     }
 
-    /// Acks came back from a leader.
+    /// Relays a leader's acks to the publishers.
     pub(crate) fn on_acks(&self, from: NodeId, body: Bytes) {
         let Ok((number, acks)) = read_acks(body) else {
             tracing::warn!("publish acks from a peer do not parse");
@@ -221,7 +223,7 @@ impl Forwards {
             self.in_flight_bytes.remove(bytes);
         }
         drop(inner);
-        // The other node may not know the stream's configuration.
+        // A `no_ack` stream never replies, but the other node may not know the stream's configuration.
         if answers.iter().any(|(_, outcome)| matches!(outcome, PublishOutcome::Refused(_)))
             && self.meta.is_no_ack(stream)
         {
@@ -239,7 +241,8 @@ impl Forwards {
         self.relieved.notify_waiters();
     }
 
-    /// The link to `node` was lost at `at`: nobody will hear about what the calling shard had sent there.
+    /// Forgets the batches that the calling shard sent to `node` before its link went down at `at`. Their acks will not
+    /// arrive.
     pub(crate) fn on_down(&self, node: NodeId, at: Instant) {
         self.forget(self.own(), |sent| sent.node == node && sent.at <= at);
     }
@@ -278,7 +281,7 @@ impl Forwards {
         inner.sent.insert(open.number, sent);
     }
 
-    /// For a stream that has no replica here.
+    /// Builds an ack writer for a stream that has no replica here.
     fn ack_writer(&self, stream: StreamId) -> Option<AckWriter> {
         let key = self.meta.read(|c| c.stream(stream).map(|entry| entry.key.clone()))?;
         let clients = ClientsPort::new(&self.broker, &Account::new(&key.account));

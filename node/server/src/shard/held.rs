@@ -1,4 +1,7 @@
-//! Requests that wait for a stream to open, to get its first or next leader, or to renew a lease.
+//! Holds requests while their stream opens, elects a leader, renews its lease or applies backpressure.
+//!
+//! Held requests are retried in order until they are served or expire, so a short gap in leadership shows as a delay
+//! and not as an error.
 
 use std::collections::{HashMap, VecDeque};
 use std::fmt::Debug;
@@ -19,7 +22,8 @@ use super::Shard;
 /// Backpressure: a connection that adds to a queue is not read while the queue, or the node, holds this many bytes.
 const QUEUE_BYTES_HIGH: usize = 4 << 20;
 const NODE_BYTES_HIGH: usize = 16 << 20;
-/// Further requests are rejected. Peers are not subject to backpressure, but stop at 32 MiB without acks.
+/// Hard limits, above which requests are rejected. Backpressure does not apply to peers, but they stop forwarding at 32
+/// MiB without acks.
 const QUEUE_BYTES_MAX: usize = 64 << 20;
 const NODE_BYTES_MAX: usize = 256 << 20;
 /// Bytes that a queue releases before other tasks run.
@@ -30,7 +34,7 @@ const OVERHEAD_BYTES: usize = 256;
 /// How often publishes that wait for a full replica are checked for expiry.
 const FULL_RECHECK: Duration = Duration::from_millis(500);
 
-/// Requests of one lane and stream keep their order.
+/// The kinds of request that are queued separately. Requests of one lane and stream keep their order.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub(crate) enum Lane {
     Publish,
@@ -51,16 +55,18 @@ impl Lane {
 /// The result of one attempt to serve a request.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Attempt {
+    /// The request was served or forwarded.
     Taken,
-    /// Nothing was done, and the sender is to be told so.
+    /// Nothing was done, and the sender must be notified.
     Rejected,
+    /// The request cannot be served yet, and must be held.
     Later,
 }
 
 /// A request that can wait.
 pub(crate) trait Request: Send + 'static {
     fn bytes(&self) -> usize;
-    /// How long the sender waits, if it said so.
+    /// How long the sender waits for a reply, if the request says so.
     fn expires(&self) -> Option<Duration> {
         None
     }
@@ -144,7 +150,7 @@ impl Held {
         self.bytes.get() > 0 && self.queues.lock().contains_key(&key)
     }
 
-    /// Whether those who add to this queue must wait.
+    /// Whether backpressure applies to the connections that add to this queue.
     pub(crate) fn is_full(&self, key: Key) -> bool {
         if self.bytes.get() == 0 {
             return false;
@@ -153,7 +159,8 @@ impl Held {
         self.queues.lock().get(&key).is_some_and(|queue| node_is_full || queue.bytes >= QUEUE_BYTES_HIGH)
     }
 
-    /// Waits for the whole queue, so that a fast publisher cannot keep it alive.
+    /// Waits until the queue is empty, not just below its limit, so that a fast publisher cannot keep it from ever
+    /// draining.
     pub(crate) async fn until_drained(&self, key: Key) {
         loop {
             let drained = self.drained.notified();
@@ -164,12 +171,12 @@ impl Held {
         }
     }
 
-    /// Only for the task that drains the queue.
+    /// Only the task that drains the queue may call this.
     fn with_queue<T>(&self, key: Key, f: impl FnOnce(&mut Queue) -> T) -> T {
         f(self.queues.lock().get_mut(&key).expect("only its own task removes a queue"))
     }
 
-    /// The oldest entry. An empty queue is removed.
+    /// Takes the oldest entry, or removes the queue if it is empty.
     fn pop(&self, key: Key) -> Option<Entry> {
         let mut queues = self.queues.lock();
         let next = queues.get_mut(&key)?.entries.pop_front();
@@ -182,7 +189,7 @@ impl Held {
     }
 }
 
-/// Something that was sent behind requests which are held.
+/// A callback that is queued behind held requests, so that it does not overtake them.
 struct Behind<F>(Mutex<Option<F>>);
 
 impl<F: FnOnce() + Send + 'static> Request for Behind<F> {
@@ -199,8 +206,8 @@ impl<F: FnOnce() + Send + 'static> Request for Behind<F> {
 }
 
 impl Shard {
-    /// Calls `handle` once the requests that the lane holds now are taken, or drops it if that takes too long. Only at
-    /// the stream's home.
+    /// Calls `handle` after the requests that the lane currently holds, or drops it if that takes too long. Must run on
+    /// the stream's home thread.
     pub(crate) fn after_held(self: &Arc<Self>, key: Key, handle: impl FnOnce() + Send + 'static) {
         if self.held.has_queue(key) {
             self.hold(key.0, key.1, Behind(Mutex::new(Some(handle))));
@@ -209,7 +216,7 @@ impl Shard {
         }
     }
 
-    /// Retries a request until it is taken, and rejects it otherwise.
+    /// Queues a request and retries it. It is rejected if the queue is full or its deadline passes.
     pub(crate) fn hold(self: &Arc<Self>, stream: StreamId, lane: Lane, request: impl Request) {
         let held = &self.held;
         let mut queues = held.queues.lock();

@@ -1,4 +1,5 @@
-//! Which shard serves each stream. The choice lasts until the stream is deleted or the node stops, and is not stored.
+//! Assigns each stream a *home*: the shard that serves it. The choice is not stored, and lasts until the stream is
+//! deleted or the node stops.
 
 use std::collections::HashMap;
 
@@ -13,8 +14,8 @@ pub(crate) enum Duty {
     Forward,
 }
 
-/// Spreads each duty by itself, because a rotation over the shards could fall into step with the leaders' rotation over
-/// the nodes.
+/// Balances each duty separately. A plain round robin over the shards could line up with the round robin of leaders
+/// over the nodes, and put all of a node's leaders on one shard.
 pub(super) struct Homes {
     by_stream: HashMap<StreamId, (usize, Duty)>,
     /// For each shard, its streams by duty.
@@ -30,7 +31,7 @@ impl Homes {
         self.by_stream.get(&stream).map(|(shard, _)| *shard)
     }
 
-    /// A stream that has a home keeps it.
+    /// Assigns the least loaded shard, unless the stream already has a home. Returns the home.
     pub(super) fn assign(&mut self, stream: StreamId, duty: Duty) -> usize {
         let load =
             |counts: &[usize; 3]| (counts[duty as usize], counts[Duty::Lead as usize], counts.iter().sum::<usize>());

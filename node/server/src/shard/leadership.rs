@@ -1,5 +1,11 @@
-//! Planned leadership transfers that publishers do not notice. Every node holds new requests, the leader answers those
-//! in flight, leadership and open batches move, and the held requests go to the new leader.
+//! Planned leadership transfers that publishers do not notice.
+//!
+//! A plain Raft transfer would fail the publishes that are in flight. So the leader first pauses the stream:
+//!
+//! 1. Every node holds new requests for the stream (see [`super::pauses`]).
+//! 2. The leader answers the requests that are in flight.
+//! 3. Leadership moves, and the open batches are sent to the new leader.
+//! 4. The pause ends, and the held requests go to the new leader.
 //!
 //! No publish is sent twice, so a step that times out cannot cause a duplicate.
 
@@ -28,11 +34,11 @@ use crate::runtime::{Shutdown, TimeSlice};
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often a transfer checks that the successor is still up.
 const SUCCESSOR_POLL: Duration = Duration::from_millis(50);
-/// Transfers that run at once when a node gives up all its streams.
+/// How many transfers run at once when a node transfers all its streams.
 const CONCURRENT_TRANSFERS: usize = 32;
 /// After this long the transfer continues without the step: a leader with a stalled disk or peer must still step down.
 const STEP_TIMEOUT: Duration = Duration::from_secs(2);
-/// All steps between holding publishes and the transfer. Held publishes expire after 4 s.
+/// The limit for all steps between the start of the pause and the transfer. Held publishes expire after 4 s.
 const QUIESCE_TIMEOUT: Duration = Duration::from_millis(2_500);
 const POLL_MAX: Duration = Duration::from_millis(20);
 
@@ -103,13 +109,13 @@ impl Leadership {
         }
     }
 
-    /// Transfers a stream to `preferred`, or to the follower that is closest behind.
+    /// Transfers leadership to `preferred`, or else to the follower with the least lag.
     pub(crate) async fn transfer(&self, replica: &Replica, preferred: Option<&NodeName>) -> Result<(), TransferError> {
         let preferred = preferred.map(|name| self.nodes.id_of(name));
         self.transfer_where(replica, |node| preferred.is_none_or(|preferred| preferred == Some(node))).await
     }
 
-    /// Transfers a stream to the follower that is closest behind, of those on `wanted` nodes.
+    /// Transfers leadership to the follower with the least lag among those on `wanted` nodes.
     pub(crate) async fn transfer_where(
         &self,
         replica: &Replica,
@@ -118,7 +124,8 @@ impl Leadership {
         let raft = replica.raft().ok_or(TransferError::NotReplicated)?;
         let to = self.choose(&raft, wanted)?;
         if self.formats.allows(FormatLevel::STREAM_FEATURES) {
-            // On any other thread, the pause could begin between a publish's check for one and its admission.
+            // This must run on the home thread. On any other, the pause could begin after a publish has checked for a
+            // pause but before it is admitted.
             let (this, replica, home) = (self.clone(), replica.clone(), self.threads.home(replica.spec().stream));
             self.threads
                 .run(home, Box::pin(async move { this.move_with_publishes_held(&replica, &raft, to).await }))
@@ -128,8 +135,8 @@ impl Leadership {
         }
     }
 
-    /// Ends the leadership of a replica that reopens with or without a Raft group. For a while after the pause, requests
-    /// wait for a leader instead of being rejected.
+    /// Ends the leadership of a replica that is about to reopen with or without a Raft group. For a while after the
+    /// pause, requests wait for a leader instead of being rejected.
     pub(super) async fn close_for_reopening(&self, replica: Replica) {
         let (this, home) = (self.clone(), self.threads.home(replica.spec().stream));
         let close = async move {
@@ -140,7 +147,7 @@ impl Leadership {
         self.threads.run(home, Box::pin(close)).await;
     }
 
-    /// As [`Leadership::transfer_where`], for the meta group, which has no publishers.
+    /// As [`Leadership::transfer_where`], for the catalog's Raft group, which has no publishers to pause.
     pub(crate) async fn transfer_meta(
         &self,
         raft: &RaftGroup,
@@ -208,7 +215,7 @@ impl Leadership {
         to: RaftNodeId,
     ) -> Result<(), TransferError> {
         let (stream, name) = (replica.spec().stream, &replica.spec().name);
-        // Publishers do not wait while the successor catches up.
+        // Let the successor catch up before the pause begins, so that publishers do not wait for that.
         let committed = raft.state().committed;
         let has_caught_up = || raft.state().matched.iter().any(|(id, at)| *id == to && *at >= committed);
         if !until(|| !replica.leads() || has_caught_up()).await {
@@ -237,7 +244,8 @@ impl Leadership {
         }
         drop(pause);
         if self.shutdown.requested.is_cancelled() {
-            // Clients are disconnected next. First their held publishes leave, then the acks return.
+            // Clients are disconnected next. The first round waits until their held publishes are forwarded, and the
+            // second until the acks have returned.
             for _ in 0..2 {
                 let now = Instant::now();
                 until(|| !self.pauses.has_backlog(stream, now)).await;
@@ -246,7 +254,7 @@ impl Leadership {
         Ok(())
     }
 
-    /// Has every node hold the stream's requests, and answers those in flight. Must run at the stream's home.
+    /// Pauses the stream on every node, and answers the requests in flight. Must run on the stream's home thread.
     async fn quiesce(&self, replica: &Replica) -> Pause<'_> {
         let pause = self.pauses.begin(replica.spec().stream);
         let deadline = tokio::time::Instant::now() + QUIESCE_TIMEOUT;
@@ -264,7 +272,7 @@ impl Leadership {
     }
 }
 
-/// False if the step timed out.
+/// Polls until `is_done`. Returns false if [`STEP_TIMEOUT`] passes first.
 async fn until(is_done: impl Fn() -> bool) -> bool {
     let began = Instant::now();
     while !is_done() {

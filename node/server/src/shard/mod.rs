@@ -1,6 +1,7 @@
 //! The data threads and what they serve: replicas, routes, and the requests that are held or were forwarded.
 //!
-//! The tables are shared, but all work for a stream runs on one thread, its home. Other threads may only read a replica.
+//! A *shard* is one data thread, identified by its index. The tables here are shared by all shards, but all work for a
+//! stream runs on one of them, the stream's *home*. Other threads may only read its replica.
 
 pub(crate) mod advisories;
 pub(crate) mod catch_up;
@@ -36,7 +37,7 @@ use self::threads::Threads;
 use crate::meta::nodes::Nodes;
 use crate::runtime::TimeSlice;
 
-/// The streams of this node.
+/// This node's state for all streams, across all shards: its replicas, a route to every leader, and the request queues.
 pub(crate) struct Shard {
     nodes: Arc<Nodes>,
     replicas: Replicas,
@@ -80,7 +81,8 @@ impl Shard {
         &self.threads
     }
 
-    /// The home of a stream that a peer names. The peer's catalog may be ahead of this node's.
+    /// The home of a stream that a peer names. The peer's catalog may be ahead of this node's, so a stream that is not
+    /// known yet is assigned a home.
     pub(crate) fn home_for_peer(&self, stream: StreamId) -> usize {
         if self.threads.count() == 1 || self.routes.has_reconciled(stream) {
             self.threads.home(stream)
@@ -116,7 +118,7 @@ impl Shard {
     /// The stream's leader, if it can take requests from this node now.
     pub(crate) fn leader(&self, stream: StreamId) -> Owner {
         let owner = match self.routes.owner(stream) {
-            // After a transfer, the replica here may learn of the new leader later than this node does.
+            // After a transfer, the new leader's announcement may arrive before the local replica learns of it.
             Owner::Node(_) | Owner::Nobody if self.pauses.is_recent(stream) => match self.routes.claim(stream) {
                 Some(claim) if claim.node != self.nodes.own_id() => Owner::Node(claim.node),
                 _ => Owner::Nobody,
@@ -165,7 +167,8 @@ impl Shard {
         in_slices(self.replicas.all(), visit).await;
     }
 
-    /// A client of this node may learn of a change to the stream. Its next read must reflect that.
+    /// Call this before a client of this node can learn of a change to the stream, so that its next read reflects the
+    /// change.
     pub(crate) fn note_change(&self, stream: StreamId) {
         if let Some(replica) = self.routes.replica(stream) {
             replica.note_change();
@@ -188,7 +191,7 @@ impl Shard {
         bytes
     }
 
-    /// Transfers every replicated stream that is led here. Returns those that still are, with the reason.
+    /// Transfers leadership of every replicated stream that is led here. Returns the transfers that failed.
     pub(crate) async fn transfer_all(&self, preferred: Option<&NodeName>) -> Vec<(Replica, TransferError)> {
         self.leadership.transfer_each(self.leaders(), preferred).await
     }

@@ -1,4 +1,4 @@
-//! Status 503, for requests that reach nobody.
+//! The "no responders" status (503), for requests that reach no subscriber and no stream leader.
 
 use headwater_broker::{Broker, ConnHandle, Inbound};
 use headwater_core::ids::{Account, StreamId};
@@ -6,7 +6,7 @@ use headwater_core::ids::{Account, StreamId};
 use super::routes::Routes;
 use crate::meta::Meta;
 
-/// `from` is `None` for a client of another node.
+/// Sends the status, unless the client has not asked for it. `from` is `None` for a client of another node.
 pub(crate) fn tell_no_responders(broker: &Broker, account: &Account, from: Option<&ConnHandle>, msg: &Inbound<'_>) {
     if let Some(reply) = msg.reply.filter(|_| from.is_none_or(ConnHandle::wants_no_responders)) {
         let headers = headwater_protocol::status::no_responders(msg.subject);
@@ -14,7 +14,7 @@ pub(crate) fn tell_no_responders(broker: &Broker, account: &Account, from: Optio
     }
 }
 
-/// Answers a publish that reached no leader, unless somebody else may reply to it.
+/// Answers a publish that reached no leader, unless a subscriber may reply to it.
 pub(crate) fn reject_publish(
     meta: &Meta,
     broker: &Broker,

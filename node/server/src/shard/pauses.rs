@@ -1,5 +1,8 @@
-//! Streams whose requests this shard holds because their leader is transferring leadership.
-//! [`super::leadership`] has the leader's side.
+//! Streams whose requests this node holds because their leader is transferring leadership.
+//!
+//! The leader sends `Pause` to every peer. A peer stops forwarding, and answers `Paused` behind the publishes that it
+//! has already forwarded. After the transfer, the former leader sends `Resume`. [`super::leadership`] drives the
+//! transfer.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -17,11 +20,12 @@ use crate::meta::nodes::Nodes;
 use crate::peer;
 use crate::peer::messages::{PauseId, PauseStep, TransferStep};
 
-/// A pause ends after this long if its leader does not end it. An ended one is remembered as long.
+/// A pause ends after this long if its leader does not end it. A pause that was resumed is remembered for the same
+/// time.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Current and recent pauses, by stream. Those of successive leaders can overlap. Without any, a publish takes no lock
-/// here.
+/// Current and recent pauses, by stream. The pauses of successive leaders can overlap. While there are none, a publish
+/// takes no lock here.
 pub(crate) struct Pauses {
     transport: Transport,
     nodes: Arc<Nodes>,
@@ -37,7 +41,7 @@ struct Record {
     leader: NodeId,
     resumed: bool,
     expires: Instant,
-    /// At the leader: peers that may still have requests on their way here.
+    /// On the leader: the peers that have not answered `Paused`, and so may still have requests in flight to it.
     unconfirmed: BTreeSet<NodeId>,
 }
 
@@ -83,7 +87,8 @@ impl Pauses {
         match step {
             PauseStep::Pause => {
                 self.add(stream, pause, from, BTreeSet::new());
-                // A message, not a response: it must travel on the link that the publishes took, behind them.
+                // `Paused` is a one-way message and not a response, because it must follow the forwarded publishes on
+                // the same link.
                 self.forwards.turn_end();
                 self.send(from, PauseStep::Paused, stream, pause);
             }
@@ -99,7 +104,7 @@ impl Pauses {
         }
     }
 
-    /// Has every node hold its clients' requests for the stream, until the result is dropped.
+    /// Makes every node hold its clients' requests for the stream, until the result is dropped.
     pub(super) fn begin(&self, stream: StreamId) -> Pause<'_> {
         let id = PauseId(rand::random());
         let peers: BTreeSet<NodeId> = self.transport.peers().iter().map(|peer| peer.node_id).collect();
@@ -110,7 +115,8 @@ impl Pauses {
         Pause { pauses: self, stream, id, peers }
     }
 
-    /// Whether publishes that this shard had at `at` are still held, or forwarded and not acknowledged.
+    /// Whether publishes are still held, or the calling shard forwarded some no later than `at` that are not
+    /// acknowledged yet.
     pub(super) fn has_backlog(&self, stream: StreamId, at: Instant) -> bool {
         self.held.has_queue((stream, Lane::Publish)) || self.forwards.awaits_acks(stream, at)
     }

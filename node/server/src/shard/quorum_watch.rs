@@ -11,18 +11,18 @@ use super::advisories::Advisories;
 use super::{Shard, in_slices};
 use crate::runtime::Shutdown;
 
-/// A stream has lost its quorum when its leader has counted as gone for longer than an election takes.
+/// A stream counts as having lost its quorum after this long without a leader, which is longer than an election takes.
 const LOST_AFTER: Duration = Duration::from_secs(2);
 const POLL: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy)]
 enum Outage {
     Since(Instant),
-    /// It was announced, or the replica has not had a quorum since it was stopped.
+    /// The outage was already announced, or the replica has not had a quorum since it was stopped.
     Ignored,
 }
 
-/// Runs until the node is told to stop.
+/// Runs until shutdown is requested.
 pub(crate) async fn watch_quorums(shard: Arc<Shard>, advisories: Arc<Advisories>, shutdown: Shutdown) {
     let mut outages: HashMap<StreamId, Outage> = HashMap::new();
     while shutdown.requested.run_until_cancelled(tokio::time::sleep(POLL)).await.is_some() {
@@ -47,7 +47,7 @@ pub(crate) async fn watch_quorums(shard: Arc<Shard>, advisories: Arc<Advisories>
             };
             outages.insert(id, outage);
         };
-        // An idle group wakes when a link is lost.
+        // Sleeping groups need no check, because a group wakes when one of its links goes down.
         in_slices(shard.replicas().busy_or(|id| before.contains_key(&id)), check).await;
     }
 }

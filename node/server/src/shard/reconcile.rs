@@ -63,7 +63,8 @@ impl Shard {
         let r1 = r1.map(|only| entry.incarnation_of(only));
         let (routes, router, replicas) =
             (Arc::clone(&self.routes), broker.router(&account).into_owned(), self.replicas.clone());
-        // In one step at its home, where no request may see the route without the replica's slot.
+        // One job on the home thread does all three, so that no request sees the route before the replica's slot
+        // exists.
         self.threads.post(home, 0, move || {
             routes.upsert(entry.id, &account, &entry.key.name, r1);
             router.add_stream(entry.id, &entry.subjects);

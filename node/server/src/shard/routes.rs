@@ -13,16 +13,18 @@ use tokio::sync::Notify;
 use super::copies::Copies;
 use crate::peer::messages::Claim;
 
-/// Further claims for unknown streams displace those that are remembered.
+/// The most announcements that are kept for unknown streams. At this limit they are all dropped.
 const EARLY_CLAIMS_MAX: usize = 1 << 16;
-/// Not every change is signalled, a link that comes up for one. Waiters check again after this long.
+/// Waiters check again after this long, because some changes are not signaled, such as a link coming up.
 const RECHECK: Duration = Duration::from_millis(20);
 
-/// Who answers for a stream.
+/// Where a stream's leader is.
 pub(crate) enum Owner {
-    /// Its leader is on this node.
+    /// On this node.
     Here(Replica),
+    /// On another node.
     Node(NodeId),
+    /// No leader is known, or it cannot take requests.
     Nobody,
 }
 
@@ -30,7 +32,7 @@ pub(crate) enum Owner {
 pub(crate) struct Routes {
     own: NodeId,
     table: RwLock<Table>,
-    /// The catalog index that is in effect.
+    /// The catalog index up to which the routes are current.
     reconciled: tokio::sync::watch::Sender<Option<LogIndex>>,
     pub(super) copies: Copies,
 }
@@ -39,7 +41,8 @@ pub(crate) struct Routes {
 struct Table {
     by_id: HashMap<StreamId, Route>,
     by_name: BTreeMap<Account, HashMap<String, StreamId>>,
-    /// Claims for streams that this node's catalog does not have yet. A leader announces itself only once.
+    /// Announcements for streams that this node's catalog does not have yet. They are kept because a leader announces
+    /// itself only once.
     early_claims: HashMap<StreamId, Claim>,
 }
 
@@ -63,8 +66,8 @@ impl Routes {
         let Some(route) = table.by_id.get(&stream) else { return Owner::Nobody };
         let leader = match &route.replica {
             Some(replica) if replica.leads() => return Owner::Here(replica.clone()),
-            // Raft knows best. But a new leader's claim may arrive before its first entry, and right behind that a
-            // client that was told of the new stream.
+            // Prefer the leader that Raft knows. Otherwise use the announcement, which can arrive before the new
+            // leader's first entry, closely followed by a client that has just learned of the stream.
             Some(replica) if replica.knows_its_leader() => replica.followed_leader(),
             _ => route.r1_node.or(route.claim.map(|claim| claim.node)),
         };
@@ -75,7 +78,7 @@ impl Routes {
         self.table.read().by_name.get(account)?.get(name).copied()
     }
 
-    /// Peers name a stream by id alone.
+    /// The account of a stream. Messages from peers carry only the stream's id.
     pub(crate) fn account_of(&self, stream: StreamId) -> Option<Account> {
         self.table.read().by_id.get(&stream).map(|route| route.account.clone())
     }
@@ -92,7 +95,7 @@ impl Routes {
         self.table.read().by_id.keys().copied().collect()
     }
 
-    /// The newest leader that has announced itself.
+    /// The leader announcement with the highest term.
     pub(crate) fn claim(&self, stream: StreamId) -> Option<Claim> {
         self.table.read().by_id.get(&stream)?.claim
     }
@@ -106,7 +109,7 @@ impl Routes {
                 route.progress.notify_waiters();
             }
         } else if is_newer(table.early_claims.get(&stream).copied()) {
-            // Claims for streams that were deleted meanwhile are never collected.
+            // The announcements of streams that were deleted meanwhile are never removed otherwise.
             if table.early_claims.len() >= EARLY_CLAIMS_MAX {
                 table.early_claims.clear();
             }
@@ -133,7 +136,8 @@ impl Routes {
         reconciled.wait_for(|done| *done >= Some(index)).await.map(drop).expect("self holds the sender");
     }
 
-    /// Whether the stream's creation is in effect. Its id is the catalog index of that.
+    /// Whether the stream's creation is in effect here. A stream's id is the index of the catalog entry that created
+    /// it.
     pub(crate) fn has_reconciled(&self, stream: StreamId) -> bool {
         *self.reconciled.borrow() >= Some(LogIndex::new(stream.get()))
     }
@@ -150,7 +154,7 @@ impl Routes {
         }
     }
 
-    /// Adds or updates a route. Its replica and claim stay.
+    /// Adds or updates a route. An existing route keeps its replica and its leader announcement.
     pub(super) fn upsert(&self, stream: StreamId, account: &Account, name: &str, r1_node: Option<NodeId>) {
         let mut table = self.table.write();
         let claim = table.early_claims.remove(&stream);

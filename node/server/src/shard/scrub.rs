@@ -13,12 +13,12 @@ use crate::config::NodeConfig;
 use crate::runtime::Shutdown;
 use crate::store::Store;
 
-/// A node that has just started has other things to read.
+/// The first pass waits this long, so that it does not compete with recovery for the disk.
 const FIRST_AFTER: Duration = Duration::from_secs(60);
 /// How often a throttled read checks whether to end.
 const POLL: Duration = Duration::from_millis(100);
 
-/// Scrubs the replicas of a shard.
+/// Scrubs this node's replicas, one after the other.
 pub(crate) struct Scrubber {
     store: Arc<Store>,
     shard: Arc<Shard>,
@@ -70,7 +70,8 @@ impl Scrubber {
 
     async fn scrub(self: &Arc<Self>, replica: &Replica) {
         let (dir, stream) = (replica.dir().to_owned(), replica.spec().stream);
-        // A corrupt checkpoint is found when the stream is opened, unless the next one has replaced it by then.
+        // A corrupt checkpoint is ignored here. Either the next checkpoint replaces it, or it is detected when the
+        // stream is opened.
         let loaded = self.store.with_files(move |disk, _| Checkpoint::load(disk, &dir)).await.ok().flatten();
         let blocks = loaded.filter(|checkpoint| checkpoint.stream == stream).map(|checkpoint| checkpoint.blocks);
         for extent in blocks.unwrap_or_default() {
@@ -87,7 +88,7 @@ impl Scrubber {
         }
     }
 
-    /// Blocks for the time that `bytes` are worth. Returns whether to continue.
+    /// Sleeps for as long as reading `bytes` may take at the configured rate. Returns whether to continue.
     fn throttle(&self, replica: &Replica, bytes: u64) -> bool {
         self.stats.lock().bytes += bytes;
         let mut left = Duration::from_nanos(bytes.saturating_mul(1_000_000_000) / self.bytes_per_second);

@@ -18,7 +18,7 @@ use crate::runtime::TimeSlice;
 
 /// The shard that also runs the catalog, the admin API and the links to peers.
 pub(crate) const CONTROL: usize = 0;
-/// Backpressure: those who post to a queue are not read while it holds this many bytes (I-14).
+/// Backpressure: a connection that posts to a queue is not read while the queue holds this many bytes (I-14).
 const QUEUE_BYTES_HIGH: usize = 2 << 20;
 /// What a job takes in memory besides its messages.
 const JOB_BYTES: usize = 128;
@@ -46,7 +46,7 @@ impl Queue {
             let (jobs, mut slice) = (std::mem::take(&mut *self.jobs.lock()), TimeSlice::start());
             for (bytes, job) in jobs {
                 job();
-                // Whoever finds the queue empty sees what its jobs did.
+                // A thread that finds the queue empty must also see the effects of its jobs.
                 fence(Ordering::Release);
                 self.bytes.remove(bytes);
                 slice.yield_if_spent().await;
@@ -117,14 +117,14 @@ impl Threads {
         if shard == self.current() { job() } else { self.enqueue(shard, bytes, Box::new(job)) }
     }
 
-    /// Ends the caller's turn, so that a shard is woken once for all that was posted to it.
+    /// Wakes the shards that have jobs. Call it at the end of a turn, so that each shard wakes once for all of them.
     pub(crate) fn wake(&self) {
         for queue in self.queues.iter().filter(|queue| queue.bytes.get() > 0) {
             queue.posted.notify_one();
         }
     }
 
-    /// Starts a task on a shard, behind everything that anybody has posted to it.
+    /// Starts a task on a shard, after all jobs that any thread has posted to it.
     pub(crate) fn spawn_in_order(&self, shard: usize, task: impl Future<Output = ()> + Send + 'static) {
         if shard == self.current() && self.queues[shard].bytes.get() == 0 {
             return self.spawn(shard, task);
@@ -186,7 +186,7 @@ impl Threads {
         }
     }
 
-    /// Whether those who post to a shard must wait.
+    /// Whether backpressure applies to the connections that post to a shard.
     pub(crate) fn is_full(&self, shard: usize) -> bool {
         self.queues[shard].is_full()
     }

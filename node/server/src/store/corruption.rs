@@ -1,5 +1,7 @@
-//! Which failures to open a store are corruption. I/O errors, missing files and newer formats are not: they point to a
-//! wrong mount or binary, and the data may be intact.
+//! Decides which failures to open a store are corruption, and so start a self-repair.
+//!
+//! I/O errors, missing files and newer formats are not corruption. They point to a wrong mount or binary, and the data
+//! may be intact.
 
 use std::fmt::Debug;
 use std::io;
@@ -14,7 +16,7 @@ use headwater_storage::wal::WalError;
 use headwater_storage::{FileError, layout};
 use headwater_transport::NodeId;
 
-/// Describes the truncated WAL segment that the last start found.
+/// The file that records which WAL segment the last start found truncated, and where.
 const TRUNCATION_NOTE: &str = "wal-truncated";
 
 /// Corruption that the WAL's own scan does not find.
@@ -28,7 +30,7 @@ pub(crate) enum Corruption {
     Interrupted,
 }
 
-/// The checks that come before the WAL is opened.
+/// Checks for an interrupted repair and a corrupt catalog checkpoint. Runs before the WAL is opened.
 pub(crate) fn check_store(disk: &dyn Disk, store: &Path, incarnation: NodeId) -> anyhow::Result<()> {
     if is_interrupted(disk, store, incarnation.get())? {
         return Err(Corruption::Interrupted.into());
@@ -44,8 +46,8 @@ pub(crate) fn is_corruption(error: &anyhow::Error) -> bool {
         || matches!(error.downcast_ref::<WalError>(), Some(WalError::Corrupt(_) | WalError::Hole { .. }))
 }
 
-/// No crash shortens a WAL segment, but a restore in progress looks that way. So a short segment counts as corrupt only
-/// when a second start finds the same length.
+/// Whether the store may still be in the middle of being copied. A crash never shortens a WAL segment, but an
+/// unfinished copy does. So a short segment counts as corrupt only when a second start finds the same length.
 pub(super) fn may_be_partial_copy(disk: &dyn Disk, store: &Path, error: &anyhow::Error) -> io::Result<bool> {
     let Some(WalError::Corrupt(damage)) = error.downcast_ref::<WalError>() else { return Ok(false) };
     if !disk.open_read(&damage.path).and_then(|file| file.len()).is_ok_and(|len| len <= damage.offset) {

@@ -1,4 +1,4 @@
-//! The memory of this node and of its peers. [`headwater_core::memory`] decides what follows from it.
+//! The memory usage of this node and of its peers. The policy that acts on it is in [`headwater_core::memory`].
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ pub(crate) struct Memory {
     own: NodeId,
     budget: Arc<MemoryBudget>,
     peers: Mutex<BTreeMap<NodeId, PeerMemory>>,
-    /// Bytes of messages in memory-backed replicas.
+    /// The limit on the bytes of messages in memory-backed replicas.
     pub(crate) store_max: StoreLimit,
     is_store_full: AtomicBool,
 }

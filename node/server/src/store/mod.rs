@@ -1,4 +1,4 @@
-//! The node's data directory: its identity, WAL and free space, and what to do when it is corrupt.
+//! The node's data directory: its identity, WAL and free space, and its repair when it is corrupt.
 
 pub(crate) mod corruption;
 pub(crate) mod memory;
@@ -40,7 +40,7 @@ impl Store {
         &self.disk
     }
 
-    /// For reading. On a data thread, change it through [`Store::update_identity`].
+    /// The hard state. Changing it blocks, so on a data thread use [`Store::update_identity`].
     pub(crate) fn identity(&self) -> &Arc<Identity> {
         &self.identity
     }

@@ -1,4 +1,12 @@
-//! Opens the store: checks whose it is, finds out how the last run ended, and scans the WAL.
+//! Opens the store: checks that it belongs to this node, determines how the last run ended, and scans the WAL.
+//!
+//! How the last run ended decides what can be trusted. A clean stop loses nothing. Any other start is an *unclean
+//! boot*: a killed process has lost only what it had not yet written, and after a reboot, a remount or a failed fsync,
+//! writes that were not fsynced may be gone too. The *hard state* file holds the facts that tell these cases apart,
+//! along with the node's identity.
+//!
+//! A store that has lost fsynced data is not opened, because the node would have forgotten votes that it cast and
+//! entries that it acknowledged (I-9).
 
 use std::collections::BTreeSet;
 use std::fmt::Debug;
@@ -26,31 +34,35 @@ use super::corruption::{Corruption, check_store};
 use crate::config::NodeConfig;
 use crate::runtime::random_id;
 
-/// How the node stopped last, as far as its disk can tell.
+/// How the previous run ended, according to the store.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LastRunFacts {
-    /// There was a last run.
+    /// False if the store is new.
     pub(crate) known: bool,
-    /// Its boot epoch.
+    /// The boot epoch of the previous run.
     pub(crate) boot_epoch: u64,
     pub(crate) stop: Stop,
+    /// Whether the previous run may have acknowledged entries that it had not fsynced.
     pub(crate) weak_since: bool,
 }
 
 impl LastRunFacts {
-    /// What of the files may be missing.
+    /// Whether writes that were not fsynced can be assumed to have survived.
     pub(crate) fn last_stop(&self) -> LastStop {
         if self.stop.kept_written() { LastStop::PageCacheKept } else { LastStop::PowerLost }
     }
 }
 
-/// The next boot's number: later than the last, and not the same in two boots of two copies of one disk.
+/// The epoch of the next boot. It is greater than the last one, and follows the clock so that two copies of one store
+/// do not boot with the same epoch.
 fn next_epoch(last: u64) -> u64 {
     (last + 1).max(headwater_host::clock::now().get() / 1_000_000)
 }
 
-/// Locks the store, finds or makes its identity, and opens its log. `last` is how the node stopped last; filled in by the first
-/// try of this process, whose own traces would look like an unclean stop to the next.
+/// Locks the store, loads or creates its hard state, and opens its WAL.
+///
+/// The first call in a process fills in `last`, and retries reuse it. A retry could not derive it again, because the
+/// first call clears the clean-stop marker.
 pub(crate) fn open_store(config: &NodeConfig, last: &mut Option<LastRunFacts>) -> anyhow::Result<Store> {
     let disk = real_disk();
     let store = config.store_dir.clone();
@@ -123,13 +135,15 @@ pub(crate) fn open_store(config: &NodeConfig, last: &mut Option<LastRunFacts>) -
         Some(s) => {
             let boot_epoch = next_epoch(s.boot_epoch);
             let doubts = s.doubts.started(last_run.stop, boot_epoch);
-            // After an orderly stop nothing can be missing yet, so a start that is killed on its way is no power loss.
+            // After a clean stop everything is on disk, so record the current OS boot and mount at once. If this start
+            // is killed, the next one then does not mistake that for a power loss.
             let (os_boot_id, mount_id) =
                 if last_run.stop.clean { (boot.clone(), mount.clone()) } else { (s.os_boot_id, s.mount_id) };
             HardState { boot_epoch, os_boot_id, mount_id, clean_stop: false, doubts, ..s }
         }
         None => {
-            // A new node has none of these; with somebody's left-overs it would serve messages of another life.
+            // A new node has no data directories. If some are left from another node, this one would serve that node's
+            // messages.
             for left in DATA_FOLDERS {
                 if !disk.list(&store.join(left)).map_or(true, |l| l.is_empty()) {
                     bail!(
@@ -162,7 +176,8 @@ pub(crate) fn open_store(config: &NodeConfig, last: &mut Option<LastRunFacts>) -
     let options = WalOptions {
         last_stop: last_run.last_stop(),
         on_failure: Some(Arc::new(move |failure: &WalFailure| {
-            // Nothing more can be confirmed from here: peers go on, and a restart finds out what is on disk.
+            // The node cannot acknowledge anything more. Its peers continue without it, and the next start finds out
+            // what reached the disk.
             tracing::error!(%failure, "the WAL failed; this node stops");
             if failure.may_have_cost_written() {
                 note_failure(&noted, &failure.to_string());
@@ -173,7 +188,8 @@ pub(crate) fn open_store(config: &NodeConfig, last: &mut Option<LastRunFacts>) -
         ..WalOptions::default()
     };
     let wal_dir = layout::wal_dir(&store);
-    // Looked at before it is opened, which begins a segment: the next start must find the same.
+    // Check for missing segments before the WAL is opened. Opening it starts a new segment, which would hide the loss
+    // from the next start.
     if was_member {
         let newest = Wal::newest_on_disk(&*disk, &wal_dir)
             .with_context(|| format!("--store-dir {shown}: the WAL's directory cannot be read"))?;
@@ -191,18 +207,20 @@ pub(crate) fn open_store(config: &NodeConfig, last: &mut Option<LastRunFacts>) -
     }
     let opened = Wal::open(Arc::clone(&disk), &wal_dir, options);
     if let Err(failure @ WalError::Io { op: "sync", .. }) = &opened {
-        // The kernel tells once of what it could not write, be it for a process that is gone by now.
+        // The kernel reports a failed writeback only once, even if an earlier process made the write. So the failure
+        // must be saved for the next start.
         note_failure(&note, &failure.to_string());
     }
     let (wal, scan) = opened.with_context(|| format!("--store-dir {shown}: the WAL cannot be opened"))?;
     tracing::info!(end = ?scan.end, groups = scan.groups.len(), "WAL scanned");
     let last = |group| wal.group(group).and_then(|g| g.last).map_or(LogIndex::new(0), |p| p.index);
     if let Err(lost) = log_check::check(&*disk, &store, !last_run.weak_since, last) {
-        // Its threads must not outlive a repair.
+        // The WAL's threads must end before a repair moves its files.
         wal.shutdown()?;
         return Err(anyhow::Error::new(Corruption::EntriesLost(lost)).context(format!("--store-dir {shown}")));
     }
-    // Only now: if this start had ended before the log was whole again, the next one would have had to be as careful.
+    // After an unclean stop, the current OS boot and mount are recorded only once the WAL is recovered. If this start
+    // had ended earlier, the next one would also have had to assume a power loss.
     let state = HardState { os_boot_id: boot, mount_id: mount, log_segment: wal.newest_segment().get(), ..state };
     state.save(&*disk, &store).with_context(|| format!("--store-dir {shown}: the hard state cannot be written"))?;
     if log_failure.is_some() {
@@ -214,15 +232,16 @@ pub(crate) fn open_store(config: &NodeConfig, last: &mut Option<LastRunFacts>) -
     Ok(Store { dir: store, identity, disk, wal, flushers, last_run, log_end: scan.end_of_records() })
 }
 
-/// Tells the next start that what was written may be gone. A disk that does not even take that is one that has to be
-/// mounted anew before it takes anything.
+/// Records for the next start that writes which were not fsynced may be lost. A disk that fails this write too must be
+/// remounted before it accepts any, and the next start treats a remount as a power loss.
 fn note_failure(note: &FailureNote, why: &str) {
     if let Err(error) = note.set(why) {
         tracing::error!(%error, "the next start may not know of this");
     }
 }
 
-/// A node that has lost part of its log may have voted, and confirmed, what it does not know of.
+/// The error for a WAL that lacks segments. The node may have cast votes and acknowledged entries that it no longer
+/// has.
 fn lost_log(store: &str, why: &str) -> String {
     format!(
         "--store-dir {store}: {why}. This node must not take part with what is left. Put the WAL back, or move the \

@@ -1,5 +1,7 @@
-//! Self-repair: a node with a corrupt WAL or catalog checkpoint sets its store aside and rejoins empty, once the cluster
-//! has confirmed that everything in the store has a healthy quorum elsewhere. See ADR 20.
+//! Self-repair: a node with a corrupt WAL or catalog checkpoint sets its store aside and rejoins empty (ADR 20).
+//!
+//! That is safe only if everything in the store has a healthy quorum on other nodes, so the node first asks its peers
+//! for permission. `admin::repairs` answers for a running node.
 
 use std::fmt::Debug;
 use std::time::Duration;
@@ -20,7 +22,8 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::config::{NodeConfig, PeerTlsSettings};
 
-/// Begins the header of the bulk connection. A JSON array of the stream ids in the store follows.
+/// The prefix of a repair request, which is the header of a bulk connection. A JSON array of the stream ids in the
+/// store follows.
 pub(crate) const REQUEST: &[u8] = b"headwater-repair 1 ";
 
 /// Long enough for the peers to replace the leaders that this node had.
@@ -38,7 +41,7 @@ pub(crate) enum Answer {
     Denied(String),
 }
 
-/// How this process came by its store.
+/// Whether this process kept the store that it found.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum StoreOrigin {
     AsFound,
@@ -46,7 +49,7 @@ pub(crate) enum StoreOrigin {
     Repaired,
 }
 
-/// Why the node may not give up its store.
+/// Why the node may not discard its store.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum NotPermitted {
     #[error("it has no peers to copy from")]
@@ -88,7 +91,8 @@ pub(crate) async fn run(config: &NodeConfig, corruption: &anyhow::Error) -> anyh
     Ok(())
 }
 
-/// Asks the nodes in `--peers`, because an empty node can rejoin only through them. The error says why not.
+/// Asks for permission to discard the store. Only the seeds are asked, because an empty node can rejoin only through
+/// them.
 async fn obtain(config: &NodeConfig, state: &HardState, streams: Vec<StreamId>) -> Result<(), NotPermitted> {
     let peers: Vec<_> = config.seeds().into_iter().filter(|peer| peer.name != config.name).collect();
     if peers.is_empty() {
@@ -115,7 +119,8 @@ async fn obtain(config: &NodeConfig, state: &HardState, streams: Vec<StreamId>) 
 }
 
 async fn ask(config: &NodeConfig, state: &HardState, addr: &str, header: &[u8]) -> anyhow::Result<Answer> {
-    // Without a cluster id: the peer would compare the end of this WAL with what it has seen, and ban the store.
+    // The hello has no cluster id. With one, the peer would compare the end of this WAL with what it remembers, and ban
+    // the store.
     let hello =
         json!({"node_name": config.name, "node_id": state.node_incarnation, "format_level": config.format_level});
     let hello: LocalHello = serde_json::from_value(hello)?;

@@ -16,7 +16,7 @@ pub(crate) struct Space {
     max_store_size: StoreLimit,
     guard: Mutex<SpaceGuard>,
     measured: Mutex<Option<StoreSpace>>,
-    /// Mirrors `measured`, for callers that ask at every message.
+    /// A copy of `measured.is_low` that needs no lock, because it is read for every message.
     is_low: AtomicBool,
     /// `--max-store-size` is reached.
     at_cap: AtomicBool,

@@ -1,4 +1,5 @@
-//! What keeps the balancer away from this node or from a stream that it leads. All of it ends at a restart.
+//! Holds that stop the balancer: a pause or maintenance mode for the whole node, and pins that keep a stream's leader
+//! in place. They are kept in memory, so a restart clears them.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -6,7 +7,8 @@ use std::time::{Duration, Instant};
 use headwater_core::ids::{StreamId, Term};
 use parking_lot::Mutex;
 
-/// How long the balancer respects a transfer that names no single stream or no target.
+/// How long the balancer leaves the result of a requested transfer alone, if the request covered all streams or named
+/// no target.
 pub(crate) const AFTER_TRANSFER: Duration = Duration::from_secs(600);
 
 #[derive(Default)]
@@ -18,7 +20,8 @@ pub(crate) struct Holds {
 }
 
 impl Holds {
-    /// Zero ends the pause. Otherwise it only grows, so the operator's short pauses do not cut an administrator's.
+    /// Pauses balancing. A zero `ttl` ends the pause. Any other can only extend it, so the operator's short pauses do
+    /// not shorten an administrator's long one.
     pub(crate) fn pause(&self, ttl: Duration) {
         let mut until = self.paused_until.lock();
         *until = if ttl.is_zero() { None } else { (*until).max(Some(Instant::now() + ttl)) };

@@ -34,7 +34,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(8);
 /// Concurrent moves. Each transfer is an election, which syncs the WAL on every replica.
 const CONCURRENCY: usize = 32;
 
-/// Plans while this node leads the catalog, and answers the node that does.
+/// Plans moves while this node leads the catalog, and serves the requests of the catalog's leader.
 pub(crate) struct Balancer {
     transport: Transport,
     meta: Arc<Meta>,
@@ -66,7 +66,7 @@ impl Balancer {
         })
     }
 
-    /// Runs until the node is told to stop.
+    /// Runs until shutdown is requested.
     pub(crate) async fn run(self: Arc<Self>, shutdown: Shutdown) {
         let (mut policy, mut pace) = (Policy::default(), Pace::default());
         while shutdown.requested.run_until_cancelled(tokio::time::sleep(POLL_INTERVAL)).await.is_some() {
@@ -110,8 +110,9 @@ impl Balancer {
         Ok(Bytes::new())
     }
 
-    /// Transfers leadership on request, and keeps the balancer from undoing it: for the new leader's whole term if `to`
-    /// names it, otherwise for [`holds::AFTER_TRANSFER`]. The transfer that a durability change needs pins nothing.
+    /// Transfers leadership on request, and pins the new leader so that the balancer does not undo the transfer. The
+    /// pin lasts for the leader's whole term if `to` names it, and otherwise for [`holds::AFTER_TRANSFER`]. A transfer
+    /// during a durability change pins nothing.
     pub(crate) async fn transfer_and_pin(&self, replica: &Replica, to: Option<&NodeName>) -> Result<(), TransferError> {
         let pins = self.formats.allows(FormatLevel::STREAM_FEATURES) && !mover::is_changing_durability(replica);
         self.leadership.transfer(replica, to).await?;

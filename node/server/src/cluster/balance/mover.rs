@@ -23,7 +23,7 @@ use crate::store::space::Space;
 const SILENCE_MS_MAX: u64 = 3_000;
 const LAG_ENTRIES_MAX: u64 = 256;
 
-/// Acts within `--balance` and the current holds.
+/// Moves leaders and replicas, as far as `--balance` and the current [`Holds`] allow.
 pub(crate) struct Mover {
     space: Arc<Space>,
     budget: Arc<MemoryBudget>,
@@ -80,7 +80,7 @@ impl Mover {
         load
     }
 
-    /// Makes a move, unless what it was planned from has changed.
+    /// Makes a planned move, unless the state that it was planned from has changed.
     pub(super) async fn execute(&self, planned: &Move) -> Result<(), BalanceError> {
         let replica = self.shard.routes().replica(planned.stream).ok_or(BalanceError::NoReplica)?;
         let led = self.leadership(&replica);
@@ -111,7 +111,7 @@ impl Mover {
         let is_held = self.holds.is_paused() || self.nodes.is_stopping() || self.space.is_low();
         match self.configured {
             _ if is_held => Mode::Off,
-            // Nobody knows how much memory a further replica would take.
+            // The memory that another replica would need is unknown, so only leaders move.
             Mode::All if self.budget.pressure() > Pressure::Normal => Mode::Leaders,
             mode => mode,
         }
@@ -147,7 +147,7 @@ impl Mover {
 
     async fn record_move(&self, stream: StreamId, from: &NodeName, to: &NodeName) -> Result<(), BalanceError> {
         let entry = self.meta.read(|c| c.stream(stream).cloned()).ok_or(BalanceError::Deleted)?;
-        // Only a cancellation returns to a replica that is leaving.
+        // During a move, the only change allowed is to cancel it by moving back to the replica that is leaving.
         let new = match &entry.leaving[..] {
             [] => headwater_core::catalog::Replica { node: to.clone(), raft_id: random_id() },
             [old] if old.node == *to => old.clone(),

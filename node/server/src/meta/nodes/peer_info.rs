@@ -46,7 +46,7 @@ impl Nodes {
             let (matched, heard, offline) = if node == self.own_id() {
                 (state.accepted, Some(0), false)
             } else if state.role != Role::Leader {
-                // Only the leader knows how far the others are.
+                // Only the leader knows the other members' progress.
                 (state.accepted, state.leader.map(|_| 0), !self.is_linked(node))
             } else {
                 (value_of(&state.matched, id).unwrap_or_default(), value_of(&state.heard_ms, id), !self.is_linked(node))

@@ -1,4 +1,4 @@
-//! The catalog as the meta group's state machine: entries and snapshots.
+//! The catalog as a Raft state machine: applies entries, and sends and installs snapshots.
 
 use std::io;
 use std::sync::Arc;
@@ -14,11 +14,11 @@ use headwater_storage::checkpoint::{CHECKPOINT_FILE, MetaCheckpoint};
 
 use super::{MetaReplica, read_catalog};
 
-/// How often it is looked whether a checkpoint is written.
+/// How often a snapshot install checks whether a checkpoint write has finished.
 const POLL: Duration = Duration::from_millis(2);
 
-/// A checkpoint is written after this many entries, or one per stream if that is more, because it contains every
-/// stream. Quiet catalogs are written on the node's tick.
+/// A checkpoint is written after this many entries, or after one entry per stream if that is more, because its size
+/// grows with the number of streams. The node's tick checkpoints a catalog that changes less often.
 const CHECKPOINT_ENTRIES: u64 = 64;
 
 /// The replica as its Raft group's state machine.
@@ -54,7 +54,7 @@ impl Replica for Machine {
                     Bytes::from(serde_json::to_vec(&response).expect("plain data"))
                 }
                 Err(error) => {
-                    // A newer node wrote it: applying around it would make the catalogues differ.
+                    // A newer build wrote this entry. Skipping it would make the replicas diverge.
                     drop(inner);
                     self.0.fail(format!("catalog entry {}: {:#}", at.index, anyhow::Error::from(error)));
                     Bytes::new()
@@ -91,7 +91,7 @@ impl Replica for Machine {
     fn install(&self, head: SnapshotHead, staged: Staged) -> BoxFuture<'_, io::Result<()>> {
         Box::pin(async move {
             self.0.inner.lock().recorder.installed(head.at.index, false);
-            // One writer at a time: an older checkpoint must not land on top of this one.
+            // Wait for a checkpoint write in progress, which would otherwise overwrite this newer snapshot.
             while std::mem::replace(&mut self.0.inner.lock().writing, true) {
                 tokio::time::sleep(POLL).await;
             }
@@ -127,7 +127,8 @@ impl Replica for Machine {
     }
 
     fn cannot_stage(&self, error: &io::Error) {
-        // The catalogue is small, and needed as long as it can be read: it catches up when there is room.
+        // This does not fail the replica. The node needs the catalog for as long as it is readable, and it is small, so
+        // it catches up once there is free space.
         tracing::warn!(%error, "a snapshot of the catalog cannot be written");
     }
 

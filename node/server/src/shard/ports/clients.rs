@@ -73,7 +73,8 @@ fn inbound<'a>(&Message { subject, reply, headers, payload }: &Message<'a>) -> I
     Inbound { subject, reply, headers, payload }
 }
 
-/// A node that is short of memory calls a receiver crowded long before a replica would.
+/// Under memory pressure, the broker applies backpressure long before a receiver has [`Reach::CROWDED_BYTES`] pending.
+/// Reporting at least that many bytes makes the replica pause too.
 fn reach(reach: &headwater_broker::route::Reach) -> Reach {
     let at_least = if reach.crowded { Reach::CROWDED_BYTES } else { 0 };
     Reach { any: reach.any, pending_bytes: reach.pending_bytes.max(at_least) }

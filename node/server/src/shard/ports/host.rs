@@ -22,7 +22,7 @@ use crate::store::space::Space;
 
 /// The exit code after an IO error that the node cannot continue from.
 const EX_IOERR: i32 = 74;
-/// Blocking jobs at a time. Each takes a thread and a descriptor or two.
+/// How many blocking jobs run at once. Each takes a thread and a file descriptor or two.
 const BLOCKING_MAX: usize = 16;
 
 pub(crate) struct HostPort {
@@ -108,7 +108,7 @@ impl Host for HostPort {
         }
     }
 
-    /// Without the safety record, a loss could go unnoticed.
+    /// Exits, because without the safety record a loss of data could go unnoticed.
     fn abort(&self) {
         std::process::exit(EX_IOERR);
     }
