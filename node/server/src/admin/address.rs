@@ -1,8 +1,8 @@
-//! Where a node's admin API is, and where things are in it.
+//! The URL of a node's admin API, and paths within it.
 
 use headwater_core::catalog::NodeEntry;
 
-/// Where others reach a node's admin API.
+/// The URL at which other hosts reach a node's admin API.
 pub(crate) fn admin_url(scheme: &str, node: &NodeEntry) -> String {
     format!("{scheme}://{}", reachable(node, &node.addresses.http))
 }
@@ -18,7 +18,7 @@ pub(super) fn reachable(node: &NodeEntry, address: &str) -> String {
     }
 }
 
-/// The path of these segments, each one segment whatever characters it has.
+/// Joins segments into a path, percent-encoding each so that it stays one segment.
 pub(crate) fn path(segments: &[&str]) -> String {
     let mut url = reqwest::Url::parse("http://node").expect("a plain address");
     url.path_segments_mut().expect("http has a path").clear().extend(segments);

@@ -1,4 +1,4 @@
-//! A mutating call: who may make one, and its body.
+//! Authorizes the admin API calls that change something, and reads their bodies.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -18,17 +18,17 @@ use crate::config::{AdminTokens, NodeConfig};
 
 /// Largest body that is read (bytes). Configurations are the largest bodies, a few kB.
 const BODY_BYTES_MAX: usize = 1 << 20;
-/// A call whose sender may change things.
+/// An authorized call. Extracting it from a request checks that the sender may make changes.
 pub(crate) struct Call {
     pub(super) method: Method,
     pub(super) path: String,
-    /// Another node passed it on.
+    /// Another node forwarded it.
     pub(super) forwarded: bool,
     pub(super) body: Bytes,
 }
 
 impl Call {
-    /// The body as JSON. A field that nothing reads is refused: whoever sent it meant something by it.
+    /// Parses the body as JSON. Unknown fields are rejected, so that a setting is never silently ignored.
     pub(super) fn parse<T: DeserializeOwned>(&self) -> Result<T, Refusal> {
         json::from_slice_strict(&self.body).map_err(|e| Refusal::bad("bad_body", format!("invalid request body: {e}")))
     }
@@ -80,7 +80,7 @@ pub(super) async fn require_token(
     Ok(next.run(request).await)
 }
 
-/// With a token configured, the call must carry it; without one it must come from this machine.
+/// If tokens are configured, the call must carry one. Otherwise it must come from a loopback address.
 fn authorize(tokens: Option<&AdminTokens>, headers: &HeaderMap, peer: Option<SocketAddr>) -> Result<(), Refusal> {
     let Some(tokens) = tokens else {
         return if peer.is_some_and(|p| p.ip().to_canonical().is_loopback()) {
@@ -107,8 +107,11 @@ fn authorize(tokens: Option<&AdminTokens>, headers: &HeaderMap, peer: Option<Soc
     }
 }
 
-/// Without a token, being on this machine is the right to change things, and a browser on it lends that to every page it
-/// shows. A browser says so with `Origin`, and its `Host` is the page's own name where that was made to point here.
+/// Rejects calls that a web page makes through a local browser. Without a token every loopback caller is authorized,
+/// and that would include any page that the browser shows.
+///
+/// A cross-site request has an `Origin` header. After DNS rebinding, `Host` is the page's own name and not a loopback
+/// name.
 fn not_from_a_web_page(headers: &HeaderMap, uri: &Uri) -> Result<(), Refusal> {
     if headers.contains_key(header::ORIGIN) {
         return Err(Refusal::forbidden(
@@ -124,7 +127,7 @@ fn not_from_a_web_page(headers: &HeaderMap, uri: &Uri) -> Result<(), Refusal> {
     }
 }
 
-/// Whether a host, with or without its port, is this machine's own by its very name.
+/// Whether a host, with or without a port, is `localhost` or a loopback address. Names are not resolved.
 fn is_loopback(host: &str) -> bool {
     let without_port = match host.rsplit_once(':') {
         Some((name, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) && !name.ends_with(':') => name,

@@ -112,7 +112,8 @@ fn limits(replica: &Replica) -> Value {
 }
 
 fn report(replica: &Replica, mut info: ConsumerInfo, limits: Value) -> ConsumerReport {
-    // A manifest is compared with what it set, not with what a resize of the stream has made of that.
+    // Report the replica count that the manifest set, not the one that results from resizing the stream, because the
+    // operator compares the report with the manifest.
     if info.config.num_replicas > 0
         && let Some(stored) = replica.read(|view| stored_config(view, &info.name))
     {

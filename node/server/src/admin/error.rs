@@ -1,4 +1,4 @@
-//! How the admin API refuses: a status, a word for programs, a sentence for people.
+//! The admin API's errors: an HTTP status, a code for programs, and a message for users.
 
 use std::fmt::Debug;
 
@@ -34,12 +34,12 @@ impl Refusal {
         Self::new(StatusCode::BAD_REQUEST, code, message)
     }
 
-    /// 404 with the code by which callers know that it comes from a node.
+    /// 404 with the code `not_found`, by which callers distinguish it from a proxy's 404 or an unknown path.
     pub(super) fn not_found(message: impl Into<String>) -> Self {
         Self::new(StatusCode::NOT_FOUND, "not_found", message)
     }
 
-    /// 409: the state of the cluster speaks against it.
+    /// 409: the request conflicts with the state of the cluster.
     pub(super) fn conflict(code: &str, message: impl Into<String>) -> Self {
         Self::new(StatusCode::CONFLICT, code, message)
     }
@@ -64,19 +64,19 @@ impl Refusal {
         Self::new(StatusCode::SERVICE_UNAVAILABLE, code, message)
     }
 
-    /// 503: nobody leads what the call is about.
+    /// 503: the stream or the catalog has no leader.
     pub(super) fn no_leader(message: impl Into<String>) -> Self {
         Self::unavailable("no_leader", message)
     }
 
-    /// An HTTP status as the JetStream API gives it, or 400 if it is none.
+    /// Converts a JetStream API error. Its code becomes the HTTP status, or 400 if it is not an HTTP error status.
     fn api(e: &ApiError) -> Self {
         let status = StatusCode::from_u16(e.code).ok().filter(|s| s.is_client_error() || s.is_server_error());
         if e.err_code == error::STREAM_NOT_FOUND.err_code {
             return Self::not_found(e.description.clone());
         }
         if e.err_code == error::CLUSTER_NO_PEERS.err_code {
-            // Nodes may still be on their way into the catalogue.
+            // Worth retrying, because nodes may still be registering in the catalog.
             return Self::unavailable("no_peers", e.description.clone());
         }
         Self::new(status.unwrap_or(StatusCode::BAD_REQUEST), &e.err_code.to_string(), e.description.clone())
@@ -127,7 +127,7 @@ impl From<CatalogRefusal> for Refusal {
             CatalogRefusal::StreamNotFound | CatalogRefusal::NodeNotFound { .. } | CatalogRefusal::NodeForgotten => {
                 Self::not_found(message)
             }
-            // The plan was made before somebody else created or changed it.
+            // Another caller created or changed the stream after this call was planned.
             CatalogRefusal::StreamExists
             | CatalogRefusal::WrongGeneration { .. }
             | CatalogRefusal::WrongGroup { .. } => Self::conflict("stale_generation", message),

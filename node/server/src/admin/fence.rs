@@ -1,5 +1,8 @@
-//! `POST /v1/fence`: the meta group issues numbers, and whoever holds the newest live one may change the cluster's plan.
-//! A step under an older number is refused (I-13).
+//! `POST /v1/fence`: acquires, renews and releases the fence.
+//!
+//! The *fence* is a lease with a fencing token, which the catalog grants to one planner at a time. Each new grant has a
+//! higher number. Every step of a plan carries its number, and a step with an older one is rejected (I-13). So a
+//! planner that was paused cannot act on a stale plan.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,13 +20,13 @@ use super::relay::AdminRelay;
 use crate::meta::nodes::Nodes;
 use crate::meta::{Meta, MetaError};
 
-/// Longest time to live (ms): a holder that died must not stop everybody else for long.
+/// The longest time to live (ms), so that a holder that has died does not block other planners for long.
 const TTL_MS_MAX: u64 = 300_000;
 /// How long a request waits for the catalog to have a leader.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(4);
 /// Longest name of a holder (bytes).
 const HOLDER_BYTES_MAX: usize = 253;
-/// Holders with this prefix are nodes themselves.
+/// The prefix of the holder names that the built-in planner uses.
 pub(crate) const NODE_HOLDER: &str = "meta-leader/";
 
 /// Acquires, verifies and releases fences through the catalog.
@@ -73,13 +76,13 @@ impl Fences {
         Arc::new(Self { meta: Arc::clone(meta), nodes: Arc::clone(nodes) })
     }
 
-    /// Extends the holder's own live fence, or gets the next number.
+    /// Renews the holder's fence if it is live, and otherwise acquires a new one.
     pub(crate) async fn obtain(&self, holder: &str, ttl_ms: u64) -> Result<FenceNumber, Refusal> {
         let ttl_ns = ttl_ms.saturating_mul(1_000_000);
         if let Some(number) = self.own(holder) {
             match self.meta.write(None, CatalogCommand::RenewFence { number, ttl_ns }).await? {
                 CatalogResponse::Fenced { number, .. } => return Ok(number),
-                // It went to somebody else meanwhile; that one may have given it back, so ask.
+                // The fence was lost meanwhile. It may be free again, so try to acquire it.
                 CatalogResponse::Refused(_) => {}
                 other => return Err(unexpected(&other)),
             }
@@ -91,7 +94,7 @@ impl Fences {
         }
     }
 
-    /// Gives the holder's own fence back, so that others need not wait for its end.
+    /// Releases the holder's fence, so that other planners need not wait for it to expire.
     pub(crate) async fn give_back(&self, holder: &str) -> Result<FenceNumber, Refusal> {
         let Some(number) = self.own(holder) else {
             return Err(Refusal::conflict("stale_fence", format!("{holder} holds no fence")));
@@ -102,12 +105,13 @@ impl Fences {
         }
     }
 
-    /// Asks the meta group, through its log, whether `number` is the newest and live.
+    /// Checks that `number` is the newest fence and has not expired.
     ///
-    /// This node's own copy may be behind, and an overtaken holder must be refused all the same.
+    /// The check goes through the catalog's Raft log, because the local replica may be behind and would accept a
+    /// superseded holder.
     pub(super) async fn verify(&self, number: u64) -> Result<(), Refusal> {
         let cluster_id = self.nodes.cluster_id().ok_or_else(|| Refusal::no_leader("this node is in no cluster yet"))?;
-        // Changes nothing in a founded cluster: what counts is that the fence is checked before.
+        // `InitCluster` is a no-op once the cluster exists, but its fence is checked like that of any command.
         let probe = CatalogCommand::InitCluster { cluster_id };
         match self.meta.write(Some(FenceNumber::new(number)), probe).await? {
             CatalogResponse::Cluster { .. } => Ok(()),
@@ -119,7 +123,7 @@ impl Fences {
         }
     }
 
-    /// The holder's number, if it is live as far as this node knows.
+    /// The number of the holder's fence, if the local catalog shows it as live.
     fn own(&self, holder: &str) -> Option<FenceNumber> {
         let now = headwater_host::clock::now();
         self.meta.read(|c| {

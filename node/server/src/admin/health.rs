@@ -46,8 +46,8 @@ fn unavailable(error: &str) -> Health {
     (StatusCode::SERVICE_UNAVAILABLE, Json(json!({"status": "unavailable", "error": error})))
 }
 
-/// That every data thread runs, and no more: a node that recovers, or that nobody else can be reached from, is not helped by a
-/// restart.
+/// Checks only that every data thread runs tasks. A restart would not help a node that is recovering or cannot reach
+/// its peers.
 pub(super) async fn livez(State(shard): State<Arc<Shard>>) -> Health {
     shard.threads().ping_all().await;
     ok()
@@ -66,8 +66,8 @@ pub(super) struct HealthzQuery {
     stream: String,
 }
 
-/// Whether the node has joined and serves clients, every replica that belongs here works, and their groups have leaders. One that is
-/// still recovering works.
+/// Whether the node has joined and serves clients, none of its replicas has failed, and their groups have leaders. A
+/// replica that is still recovering counts as healthy.
 pub(super) async fn healthz(
     State(space): State<Arc<Space>>,
     State(accounts): State<Arc<Accounts>>,
@@ -132,12 +132,12 @@ impl Probes {
         self.is_serving.load(Ordering::Acquire)
     }
 
-    /// The client listener is open.
+    /// Records that the client listener is open.
     pub(crate) fn mark_serving(&self) {
         self.is_serving.store(true, Ordering::Release);
     }
 
-    /// What the query names but this node does not have.
+    /// Describes the account, stream or consumer that the query names and this node does not have.
     fn missing(&self, accounts: &Accounts, q: &HealthzQuery) -> Option<String> {
         if !q.account.is_empty() && !accounts.names().contains(&q.account) {
             return Some(format!("there is no account {:?}", q.account));
@@ -184,7 +184,7 @@ impl Probes {
         failed
     }
 
-    /// Why a starting node cannot take its part in the cluster yet.
+    /// Why a starting node is not a working member of the cluster yet.
     fn joining(&self) -> Option<String> {
         if self.meta.read(|c| c.node_by_incarnation(self.nodes.own_id()).is_none()) {
             // No stream could be placed here.
@@ -201,8 +201,8 @@ impl Probes {
     }
 }
 
-/// Whether the node takes clients and can serve them: its catalog works, and the catalog or a stream has a leader.
-/// A failed replica of a stream does not take the node out of service: its streams are served by the others.
+/// Whether the node accepts clients and can serve them: its catalog works, and the catalog or a stream has a leader. A
+/// failed stream replica does not make the node unready, because the other replicas serve that stream.
 pub(crate) async fn readyz(State(meta): State<Arc<Meta>>, State(probes): State<Arc<Probes>>) -> Health {
     let health = probes.serving();
     if health.0 != StatusCode::OK {
@@ -213,7 +213,7 @@ pub(crate) async fn readyz(State(meta): State<Arc<Meta>>, State(probes): State<A
     ready(meta.replica().failure(), has_leader, probes.joining())
 }
 
-/// A copy that has failed may still remember a leader, so it is asked first.
+/// A failure is checked first, because a failed catalog replica may still remember a leader.
 fn ready(failure: Option<String>, has_leader: bool, joining: Option<String>) -> Health {
     match failure {
         Some(why) => unavailable(&format!("the catalog has failed here: {why}")),

@@ -58,7 +58,7 @@ pub(super) struct JszQuery {
     streams: Option<String>,
 }
 
-/// What a request asks for, with what that implies.
+/// The sections that a request asks for, including those that it implies.
 #[derive(Clone, Copy)]
 struct Options {
     accounts: bool,

@@ -1,5 +1,5 @@
-//! `DELETE /v1/streams/{account}/{name}/losses`: a person accepts what a stream has lost, as the node that is asked knows
-//! it.
+//! `DELETE /v1/streams/{account}/{name}/losses`: an administrator accepts the data loss that this node's replica of a
+//! stream reports.
 
 use std::sync::Arc;
 

@@ -1,5 +1,5 @@
-//! `POST /v1/maintenance`: keeps leadership away from this node for a while. It ends by time, by request, or with the
-//! boot, never later.
+//! `POST /v1/maintenance`: keeps transferring leadership away from this node for a given time. Maintenance mode ends
+//! when that time is up, on request, or when the node restarts.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -20,9 +20,9 @@ use crate::meta::nodes::Nodes;
 use crate::runtime::Shutdown;
 use crate::shard::Shard;
 
-/// Longest time (ms) a node may be kept from leading.
+/// The longest maintenance window (ms).
 const TTL_MS_MAX: u64 = 3_600_000;
-/// Pause between two looks at what this node leads.
+/// How often the node checks whether it leads any group.
 const PACE: Duration = Duration::from_millis(500);
 
 /// Transfers leadership away for as long as its window lasts.
@@ -35,14 +35,14 @@ pub(crate) struct MaintenanceMode {
     window: Window,
 }
 
-/// Until when this node must not lead.
+/// The time during which this node must not lead.
 #[derive(Default)]
 pub(super) struct Window(Mutex<Held>);
 
 #[derive(Default)]
 struct Held {
     until: Option<Instant>,
-    /// A task hands over what this node leads.
+    /// Whether the task that transfers leadership is running.
     tended: bool,
 }
 
@@ -53,7 +53,7 @@ impl Window {
         until.checked_duration_since(Instant::now()).filter(|left| !left.is_zero())
     }
 
-    /// Sets the end. True if the caller must start the task that tends to it.
+    /// Makes the window end after `ttl`. Returns true if the caller must start the task that transfers leadership.
     fn set(&self, ttl: Duration) -> bool {
         let mut state = self.0.lock();
         state.until = Some(Instant::now() + ttl);
@@ -63,7 +63,7 @@ impl Window {
         !std::mem::replace(&mut state.tended, true)
     }
 
-    /// The task looks whether it is still needed; if not, the next request starts another.
+    /// Whether the window has ended. If so, the calling task must exit, and the next request starts another.
     fn ended(&self) -> bool {
         let mut state = self.0.lock();
         let over = state.until.is_none_or(|until| until <= Instant::now());

@@ -1,6 +1,6 @@
 //! `/metrics` in Prometheus' text format.
 //!
-//! Every scrape reads what the node knows anyway; nothing is counted twice for it.
+//! Each scrape builds a new registry from the state and counters that the components already keep.
 
 mod lag;
 mod last_recovery;
@@ -38,7 +38,7 @@ use crate::shard::Shard;
 
 const TEXT: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
-/// Every phase, so that the one a replica has left reads 0.
+/// Every phase gets a series, so that a phase that a replica has left reads 0.
 const PHASES: [ReplicaPhase; 9] = [
     ReplicaPhase::LoadingSnapshot,
     ReplicaPhase::ReplayingLog,
@@ -53,7 +53,7 @@ const PHASES: [ReplicaPhase; 9] = [
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct Replica {
-    /// Empty for the catalogue.
+    /// Empty for the catalog.
     stream: String,
 }
 
@@ -108,7 +108,7 @@ fn label(name: &str) -> String {
     out
 }
 
-/// Two accounts can have streams of one name.
+/// The name is qualified by its account, because two accounts can have streams of the same name.
 fn stream_label(group: &GroupReport) -> String {
     label(&group.qualified_name())
 }
@@ -144,7 +144,7 @@ fn clients(broker: &Broker, api_stats: &ApiStats, registry: &mut Registry) {
     counter(registry, "api_errors", "JetStream API requests answered with an error", errors);
 }
 
-/// One gauge a replica.
+/// The name, help text and value of a gauge that has one series per replica.
 type PerReplica = (&'static str, &'static str, fn(&GroupReport) -> u64);
 
 const PER_REPLICA: [PerReplica; 17] = [

@@ -1,7 +1,8 @@
-//! The admin and monitoring API: HTTP and JSON, on the data thread.
+//! The admin and monitoring API: HTTP and JSON, on the first data thread.
 //!
-//! Reading is open by default; changing needs the admin token (or, without one, a caller on this machine) and the live
-//! fence. A call that another node must serve is passed on to it over the peer link, once.
+//! Reads are open by default. A change needs the admin token or, if none is configured, a caller on a loopback address.
+//! Most changes also need the current fence (see [`fence`]). A call that another node must serve is forwarded to it
+//! over the peer link, at most once.
 
 mod address;
 mod backup;
@@ -44,19 +45,19 @@ use std::fmt::Debug;
 use headwater_core::ids::Account;
 use headwater_transport::NodeId;
 
-/// Where leadership is handed over.
+/// The path for leadership transfers.
 pub(crate) const LEADERSHIP_TRANSFER: &str = "/v1/leadership/transfer";
 
-/// Where a step of a durability change is taken.
+/// The path for the steps of a stream's durability change.
 pub(crate) fn durability_path(account: &Account, stream: &str) -> String {
     address::path(&["v1", "streams", account.as_str(), stream, "durability", "step"])
 }
 
-/// What became of a call that one particular node must serve.
+/// The outcome of a step that only one particular node can execute.
 #[derive(Debug)]
 pub(crate) enum Taken {
-    /// It is done, or was before.
+    /// This node executed the step, or it was already done.
     Here,
-    /// That node must do it.
+    /// The step must be forwarded to this node.
     By(NodeId),
 }

@@ -40,7 +40,7 @@ pub(crate) struct Varz {
     cores: usize,
 }
 
-/// What there is, for people.
+/// `GET /`: lists the monitoring pages.
 pub(super) async fn index() -> String {
     INDEX.split(' ').map(|path| format!("/{path}\n")).collect()
 }
@@ -172,7 +172,8 @@ impl Varz {
         nodes.into_iter().map(|(_, url)| url).collect()
     }
 
-    /// Every node of the catalogue and where its admin API is: how a client that knows one node finds the others.
+    /// Every node in the catalog with the URL of its admin API, so that a client that knows one node can find the
+    /// others.
     fn nodes(&self) -> Vec<Value> {
         self.meta.read(|c| {
             c.nodes()

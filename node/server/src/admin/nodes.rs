@@ -1,7 +1,7 @@
-//! `/v1/nodes`: the cluster's nodes, and how one leaves it.
+//! `/v1/nodes`: lists the cluster's nodes, and removes them.
 //!
-//! That a node is to leave stands in the catalogue. What follows from that, its replicas and its vote moving away, is the
-//! business of those groups' leaders.
+//! These routes only record a node's state in the catalog. The leader of each Raft group then moves its replica and
+//! vote off a node that is leaving.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -30,7 +30,7 @@ use crate::meta::formats::Formats;
 use crate::meta::nodes::Nodes;
 use crate::runtime::TimeSlice;
 
-/// Streams of a leaving node of which it is said what they wait for.
+/// For a leaving node, the most streams whose reason for waiting is reported.
 const WAITS_MAX: usize = 20;
 
 /// Describes nodes and changes their state.
@@ -86,7 +86,7 @@ pub(super) async fn forget(
     call: Call,
 ) -> Result<Response, Refusal> {
     let node = NodeName::new(name);
-    // Whether it still votes and runs is what the leader's copy says.
+    // Only the catalog's leader has a current view of whether the node still votes and runs.
     if !meta.leads() {
         return admin_relay.forward_to_meta_leader(&call).await;
     }
@@ -96,7 +96,7 @@ pub(super) async fn forget(
             let why = format!("{node} still votes on the catalog: its vote is about to move");
             return Err(Refusal::conflict("busy", why));
         }
-        // It would come back at once, as a new one.
+        // A running node would rejoin at once as a new node.
         if up {
             return Err(Refusal::conflict("busy", format!("{node} still runs: stop it first")));
         }
@@ -127,7 +127,7 @@ impl NodeAdmin {
     async fn set(&self, name: String, state: NodeState, call: &Call) -> Result<Json<NodeReport>, Refusal> {
         let (body, node) = (call.parse::<NodeChange>()?, NodeName::new(name));
         self.write(&node, state, body.fence).await?;
-        // This node's copy of the catalogue may have it in a moment only.
+        // The local catalog may not have applied the change yet.
         let mut report = self.report(&node)?;
         report.state = wire_state(state);
         Ok(Json(report))
@@ -218,7 +218,7 @@ fn wire_state(state: NodeState) -> wire::NodeState {
     }
 }
 
-/// Why a stream is still on a node that is to leave.
+/// Why a stream still has a replica on a node that is leaving.
 fn waits_for(catalog: &Catalog, stream: &StreamEntry, down: &BTreeSet<NodeName>) -> String {
     let names = |replicas: &mut dyn Iterator<Item = &Replica>| {
         replicas.map(|replica| replica.node.as_str()).collect::<Vec<_>>().join(", ")

@@ -1,8 +1,9 @@
-//! The meta leader as planner: with nobody else to do it, it carries out what plain NATS clients have configured.
+//! The built-in planner, which rolls out the durability changes that plain NATS clients request.
 //!
-//! A client's stream update puts a new durability into the catalogue and, from there, into the stream's log. The moves
-//! of its replicas, one by one, are what is left to do. While everything is in sync, by the replicas that are here,
-//! nothing is asked of any other node and nothing is written.
+//! A client's stream update puts the new durability into the catalog, and from there into the stream's Raft log. The
+//! replicas must then be switched one at a time. An operator does that if it holds the fence. Otherwise the catalog's
+//! leader does it here, with the same planning code. While all streams are known to be in sync, the planner sends no
+//! requests and writes nothing.
 
 use std::collections::HashMap;
 use std::fmt::Debug;
@@ -32,13 +33,13 @@ use crate::meta::nodes::Nodes;
 use crate::runtime::{Shutdown, TimeSlice};
 use crate::shard::Shard;
 
-/// Pause between two looks.
+/// The pause between two turns.
 const PACE: Duration = Duration::from_secs(1);
-/// Pause while a change is on its way: a replica drains in a fraction of a second.
+/// The pause during a rollout. A replica switches in a fraction of a second.
 const MOVING_PACE: Duration = Duration::from_millis(250);
 /// Longest wait for another node's report.
 const LOOK_DEADLINE: Duration = Duration::from_secs(2);
-/// How long the fence is asked for; it is given back after every step.
+/// The fence's time to live. The fence is released after every step.
 const FENCE_TTL_MS: u64 = 3_000;
 
 /// Takes at most one step for each stream in a turn.
@@ -73,7 +74,7 @@ impl Planner {
         })
     }
 
-    /// Runs while the node does.
+    /// Runs until the node stops.
     pub(crate) async fn run(self: Arc<Self>, shutdown: Shutdown) {
         let mut memory = Memory::default();
         let mut pace = PACE;
@@ -90,7 +91,7 @@ impl Planner {
         format!("{}{}", admin::fence::NODE_HOLDER, self.nodes.own_name())
     }
 
-    /// Whether planning is this node's business now.
+    /// Whether this node leads the catalog and no other planner holds the fence.
     fn is_due(&self) -> bool {
         if !self.meta.leads() {
             return false;
@@ -102,7 +103,8 @@ impl Planner {
         })
     }
 
-    /// One look at every stream that may have changed; at most one step for each. True if anything is on its way.
+    /// Checks every stream that may have changed, and takes at most one step for each. Returns whether a rollout is
+    /// making progress.
     async fn turn(&self, memory: &mut Memory) -> bool {
         if !self.is_due() {
             memory.told.clear();
@@ -147,7 +149,7 @@ impl Planner {
         moving
     }
 
-    /// Every node's report; this one's without a detour.
+    /// Collects every node's recovery report.
     async fn look(&self) -> Vec<NodeAnswer> {
         let nodes: Vec<(String, NodeId)> = self.meta.read(|c| {
             let current = c.nodes().filter(|n| n.state != NodeState::Removed);
@@ -164,7 +166,7 @@ impl Planner {
         .await
     }
 
-    /// Plans one stream and takes the step, if there is one. True if its replicas are on their way.
+    /// Plans one stream and takes the step, if there is one. Returns whether its rollout is making progress.
     async fn pass(&self, memory: &mut Memory, entry: &StreamEntry, answers: &[NodeAnswer]) -> bool {
         let (account, name) = (&entry.key.account, &entry.key.name);
         let server = ServerStream::from(stream_report(entry));
@@ -197,12 +199,13 @@ impl Planner {
         let fence = self.fences.obtain(&holder, FENCE_TTL_MS).await.map_err(StepError::Here)?;
         let call = rollout_request(step, account, stream, fence.get()).expect("the plan's checks allow no other step");
         let result = self.execute(&Account::new(account), &call, stream).await;
-        // An operator that waits for the fence gets it between two steps; if this fails the fence runs out.
+        // Releasing the fence after each step lets a waiting operator take over. If the release fails, the fence
+        // expires.
         let _runs_out = self.fences.give_back(&holder).await;
         result
     }
 
-    /// Takes the step here if it can be taken here, otherwise at the node that must.
+    /// Executes the step here, or forwards it to the node that must execute it.
     async fn execute(&self, account: &Account, call: &Request, stream: &str) -> Result<(), StepError> {
         match call {
             Request::Durability(step) => {
@@ -217,7 +220,7 @@ impl Planner {
                     self.admin_relay.post(node, admin::LEADERSHIP_TRANSFER, transfer).await?;
                 }
             }
-            // A wish without a manifest never asks for these.
+            // Only plans for manifests contain these requests.
             Request::Put(_) | Request::Delete(_) => {}
         }
         Ok(())
@@ -233,32 +236,33 @@ enum StepError {
     There(#[from] PeerError),
 }
 
-/// What one turn leaves for the next.
+/// What the planner remembers between turns.
 #[derive(Default)]
 struct Memory {
-    /// Streams without a replica here that were seen in sync, at which generation of their configuration.
+    /// For streams without a replica here, the configuration generation at which each was last seen in sync.
     settled: HashMap<StreamId, Generation>,
     /// The catalog's index, if the last turn found nothing to do. While it stays the same, idle streams stay in sync.
     all_settled_at: Option<LogIndex>,
-    /// What was last said about each stream, so that a wait is told once.
+    /// The last wait that was logged for each stream, so that it is logged only once.
     told: HashMap<StreamId, String>,
 }
 
 fn in_sync_here(replica: &Replica, entry: &StreamEntry) -> bool {
     let config = config_of(entry);
     let Ok(wanted) = headwater_replica::config::durability(&config) else {
-        // The catalogue holds checked configurations only.
+        // Cannot happen: configurations are validated before they enter the catalog.
         return true;
     };
     let voters = replica.voters();
     replica.read(|View { state, .. }| {
-        // Replicas start with the durability of the first configuration, which may still be on its way.
+        // Replicas start with the durability of the first configuration, which this one has not applied yet if its
+        // generation is 0.
         state.generation().get() == 0
             || is_in_sync(state.durability(), wanted, &voters, replica.is_replicated(), state.settings().storage)
     })
 }
 
-/// Logs what is awaited when that changes.
+/// Logs what a stream's rollout is waiting for, unless that was also the last thing logged.
 fn tell(memory: &mut Memory, entry: &StreamEntry, what: &str) {
     let told = memory.told.entry(entry.id).or_default();
     if told != what {

@@ -22,7 +22,7 @@ struct Sample {
     percent: f64,
 }
 
-/// Samples on demand, so a node that nobody monitors needs no timer.
+/// Samples on demand, so an unmonitored node needs no timer.
 pub(super) struct CpuMeter(Mutex<Sample>);
 
 impl CpuMeter {

@@ -1,4 +1,7 @@
-//! `POST /v1/groups/{id}/recover`: a person orders a group to go on from the replicas that are left.
+//! `POST /v1/groups/{id}/recover`: an administrator forces a Raft group that has lost its quorum to restart from a
+//! surviving replica. See [`crate::cluster::regroup`].
+//!
+//! Without `accept_loss` the call is a dry run, which only reports what would be lost.
 
 use std::sync::Arc;
 
@@ -18,7 +21,7 @@ use crate::meta;
 use crate::meta::Meta;
 use crate::meta::nodes::Nodes;
 
-/// Most voters that an order may name.
+/// The most voters that a request may name.
 const VOTERS_MAX: usize = 16;
 
 pub(super) async fn post(
@@ -36,7 +39,8 @@ pub(super) async fn post(
     let named = body.voters.iter().map(|name| NodeName::new(name.as_str())).collect();
     let group = GroupId::new(group);
     if group == meta::GROUP {
-        // Who is shut out for good and runs would go on by itself: no force helps.
+        // `force` does not apply to the catalog. The voters that are not named must be down, because one that is
+        // running would continue with a catalog of its own.
         let order = Order { named, less_will_do: false, shuts_out: true };
         catalogue(&meta, &nodes, &regrouper, &admin_relay, &body, &order, &call).await
     } else {

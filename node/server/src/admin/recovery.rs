@@ -1,4 +1,4 @@
-//! `GET /v1/recovery`: what this node knows of every group it keeps a replica of.
+//! `GET /v1/recovery`: the phase, watermarks and durability of every replica on this node.
 
 use std::sync::Arc;
 
@@ -28,7 +28,7 @@ use crate::store::Store;
 use crate::store::memory::Memory;
 use crate::store::space::Space;
 
-/// The catalogue is always synced, and written to its file now and then.
+/// The catalog fsyncs every Raft entry, and writes its checkpoint asynchronously.
 const META_DURABILITY: Durability =
     Durability { sync_mode: SyncMode::Always, sync_interval_ms: None, allow_async_flush: true };
 
@@ -49,7 +49,7 @@ pub(super) async fn get(
 ) -> Response {
     let report = reporter.report().await;
     if peer.is_some() {
-        // Peers only plan with it.
+        // Peers use the report only for planning, and need no details.
         return blocking(move || Json(report).into_response()).await;
     }
     let memory = super::memory::describe(Reading::of(memory.budget()));
@@ -109,7 +109,7 @@ impl Reporter {
 
     /// The report of this node.
     pub(crate) async fn report(&self) -> RecoveryReport {
-        // In this order a replica that opens meanwhile is in both lists, not in neither.
+        // The unopened list is read first, so a replica that opens in between is in both lists and not in neither.
         let (mut unopened, open) = (self.shard.replicas().unopened(), self.shard.replicas().all());
         unopened.retain(|(id, _)| open.binary_search_by_key(id, |replica| replica.spec().stream).is_err());
         let (mut groups, mut slice) = (Vec::new(), TimeSlice::start());
@@ -134,7 +134,7 @@ impl Reporter {
         }
     }
 
-    /// A replica whose files are being read, or could not be: nothing is known of it but that it is to be here.
+    /// The report of a replica that is still opening or failed to open. Most of it comes from the catalog.
     pub(super) fn unopened_report(&self, id: StreamId, why: Option<String>) -> Option<GroupReport> {
         let entry = self.meta.read(|c| c.stream(id).cloned())?;
         let desired = headwater_replica::config::durability(&config_of(&entry))
@@ -143,7 +143,7 @@ impl Reporter {
         let lost = self.shard.replicas().lost_since(id).zip(why.clone());
         let (phase, phase_why) = match why {
             Some(_) => (ReplicaPhase::Failed, why),
-            // A node whose catalogue has stopped opens nothing any more, for the same reason.
+            // A node whose catalog has failed opens no more replicas, so they report the catalog's phase.
             None if self.meta.replica().failure().is_some() => report::phase(&self.meta.replica().phase()),
             None => (ReplicaPhase::LoadingSnapshot, None),
         };
@@ -176,7 +176,7 @@ impl Reporter {
             None if id == self.nodes.own_id() => self.nodes.own_name().to_owned(),
             None => id.to_string(),
         };
-        // Lowest watermark first, so that none can be overtaken by the next while they are read.
+        // Read the lowest watermark first. They only grow, so the values then keep their order (I-4).
         let persisted = self.meta.replica().persisted().get();
         let applied = self.meta.replica().applied().map_or(0, |at| at.index.get());
         let phase = self.meta.replica().phase();

@@ -1,6 +1,7 @@
-//! Admin calls between nodes: they travel over the peer link and meet the same routes as those that come over HTTP.
+//! Admin calls between nodes. They travel over the peer link, and are served by the same routes as calls over HTTP.
 //!
-//! Peers need no token and no address of their own for this: whoever may append to the log may take a step of a plan.
+//! A peer needs no admin token, because it is already trusted to append to the Raft logs. Nor does it need to reach the
+//! other node's admin port.
 
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -28,9 +29,9 @@ use crate::peer::CallError;
 use crate::peer::requests::{AdminCall, AdminReply};
 use crate::runtime::blocking;
 
-/// Longest wait for the other node: it may have to wait for its quorum.
+/// How long to wait for the other node, which may have to wait for its quorum.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(12);
-/// Largest answer that is passed on (bytes). A report is about 500 bytes a group.
+/// The largest answer that is relayed (bytes). A report takes about 500 bytes per group.
 const ANSWER_BYTES_MAX: usize = 16 << 20;
 
 /// Calls other nodes' admin APIs.
@@ -40,11 +41,11 @@ pub(crate) struct AdminRelay {
     nodes: Arc<Nodes>,
 }
 
-/// Marks a request that a peer passed on: it is authorised, and not passed on again.
+/// Marks a request that a peer forwarded. It is already authorized, and is not forwarded again.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct FromPeer;
 
-/// Why another node did not do what was asked.
+/// Why a call to another node failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum PeerError {
     #[error(transparent)]
@@ -60,7 +61,7 @@ impl AdminRelay {
         Arc::new(Self { transport: transport.clone(), meta: Arc::clone(meta), nodes: Arc::clone(nodes) })
     }
 
-    /// Asks a node for something as JSON.
+    /// Sends a `GET` to another node, and parses the JSON answer.
     pub(crate) async fn get<A: serde::de::DeserializeOwned + Send + 'static>(
         &self,
         node: NodeId,
@@ -72,21 +73,21 @@ impl AdminRelay {
         blocking(move || json::from_slice(&body).map_err(|e| PeerError::Malformed(e.to_string()))).await
     }
 
-    /// Asks a node to change something.
+    /// Sends a `POST` to another node.
     pub(crate) async fn post(&self, node: NodeId, path: &str, body: &impl Serialize) -> Result<(), PeerError> {
         let body = serde_json::to_vec(body).expect("plain data");
         let (status, body) = self.ask(node, &Method::POST, path, &body, DEADLINE).await?;
         accepted(status, &body)
     }
 
-    /// Passes a call on, once.
+    /// Forwards a call to `node`, unless it has been forwarded already.
     pub(super) async fn forward(&self, call: &Call, node: NodeId) -> Result<Response, Refusal> {
         let entry = self.meta.read(|c| c.node_by_incarnation(node).cloned());
         let Some(NodeEntry { name, .. }) = entry.filter(|n| n.state != NodeState::Removed) else {
             return Err(Refusal::no_leader(format!("node {node} leads, and the catalog does not know it")));
         };
         if call.forwarded || node == self.nodes.own_id() {
-            // Two nodes think of each other as the leader: that ends when the next one is elected.
+            // The nodes disagree about which one leads. The next election resolves that.
             return Err(Refusal::unavailable(
                 "not_leader",
                 format!("leadership is moving; {name} was said to lead last"),
@@ -102,7 +103,7 @@ impl AdminRelay {
             .map_err(|e| Refusal::unavailable("bad_answer", e.to_string()))
     }
 
-    /// Passes a call on to the node that leads the catalogue.
+    /// Forwards a call to the catalog's leader.
     pub(super) async fn forward_to_meta_leader(&self, call: &Call) -> Result<Response, Refusal> {
         match self.meta.leader() {
             Some(leader) => self.forward(call, leader).await,
@@ -145,7 +146,7 @@ pub(crate) enum BadCall {
     AnswerTooLong,
 }
 
-/// Serves a peer's call by the routes of the admin API.
+/// Serves a peer's call with the admin API's routes.
 pub(crate) async fn serve(
     router: axum::Router,
     AdminCall { method, path, body }: AdminCall,

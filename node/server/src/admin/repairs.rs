@@ -1,5 +1,7 @@
-//! A running node's part in self-repair. It tells a corrupt peer whether that may give up its store.
-//! It deletes a store that was set aside, after a day or when its space is needed. The image has no shell to do it with.
+//! A running node's part in self-repair (see [`crate::store::repair`]).
+//!
+//! It tells a peer with a corrupt store whether the peer may discard that store. It also deletes its own store that was
+//! set aside, after a day or when the space is needed, because the container image has no shell to delete it with.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -118,7 +120,8 @@ impl Repairs {
         Ok(())
     }
 
-    /// The other copies may have been lost since the repair. Each local stream must be healthy here or elsewhere.
+    /// Whether the store that was set aside can be deleted. Other replicas may have been lost since the repair, so each
+    /// local stream must be healthy here or elsewhere.
     async fn is_redundant(&self) -> bool {
         let Ok(check) = self.replace_checker.check(self.nodes.own_name()).await else { return false };
         let local = self.reporter.report().await.groups.into_iter().filter(|group| group.phase.serves());
@@ -145,7 +148,8 @@ impl Repairs {
         if check.up {
             return Answer::NotYet(format!("another process is running as {name}"));
         }
-        // After a forced recovery of the catalog, such a directory may be an only copy.
+        // After a forced recovery of the catalog, a directory that the catalog does not know may hold the last copy of
+        // a stream.
         let is_unknown = |id: StreamId| self.meta.read(|c| matches!(c.verdict(id, &name), Verdict::Unknown));
         match streams.iter().find(|id| is_unknown(**id)) {
             Some(id) => Answer::NotYet(format!("the catalog does not know the data in streams/{id}")),

@@ -17,7 +17,7 @@ use crate::meta::Meta;
 use crate::meta::nodes::Nodes;
 use crate::runtime::blocking;
 
-/// Longest wait for another node's report. Who does not answer in time does not count.
+/// A node that takes longer to report does not count towards any quorum.
 const DEADLINE: Duration = Duration::from_millis(1500);
 
 pub(super) async fn get(
@@ -26,7 +26,7 @@ pub(super) async fn get(
     State(reporter): State<Arc<Reporter>>,
     State(admin_relay): State<Arc<AdminRelay>>,
 ) -> Response {
-    // Ours first: what the others say after it can only be further on.
+    // The local report is taken first, so the peers' reports are at least as recent.
     let own = reporter.report().await;
     let reports = ask(&meta, &nodes, &admin_relay).await;
     blocking(move || Json(check(&own, &reports)).into_response()).await

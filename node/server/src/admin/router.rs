@@ -155,7 +155,7 @@ pub(crate) fn build(handlers: Handlers) -> Router {
 }
 
 pub(super) async fn unknown(uri: Uri) -> Response {
-    // Not `not_found`: that word means that a stream or node does not exist.
+    // Not the code `not_found`, which means that a stream or node does not exist.
     Refusal {
         status: StatusCode::NOT_FOUND,
         code: "no_such_path".to_owned(),

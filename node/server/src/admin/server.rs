@@ -1,4 +1,4 @@
-//! Serves the routes on their port: so many connections, none of them idle for ever.
+//! Serves the admin API on its port, with a limit on connections and a timeout for idle ones.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -22,7 +22,7 @@ use crate::config::NodeConfig;
 const HEAD_TIMEOUT: Duration = Duration::from_secs(30);
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 const USE_HTTPS: &[u8] = b"HTTP/1.0 400 Bad Request\r\n\r\nThis port serves HTTPS. Use an https:// URL.\n";
-/// After a failed accept (too many open files, say).
+/// The pause after a failed accept, such as one for too many open files.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 /// Serves until the task is dropped. A failure to listen ends the API, not the node.

@@ -1,4 +1,4 @@
-//! `GET`, `PUT` and `DELETE /v1/streams/{account}/{name}`: the catalogue's entry of a stream.
+//! `GET`, `PUT` and `DELETE /v1/streams/{account}/{name}`: a stream's entry in the catalog.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,7 +26,7 @@ use crate::meta::Meta;
 use crate::meta::accounts::Accounts;
 use crate::shard::catch_up::CatchUp;
 
-/// Stands before the UID of an owner that took over a stream which was there before it.
+/// The prefix of the stored UID of an owner that adopted an existing stream.
 const ADOPTED: &str = "adopted:";
 
 type Name = Path<(String, String)>;
@@ -42,7 +42,8 @@ fn entry(meta: &Meta, account: &Account, name: &str) -> Option<StreamEntry> {
     meta.read(|c| c.stream_by_name(&StreamKey::new(account.as_str(), name)).cloned())
 }
 
-/// A leader that is cut off must not answer from its copy of the catalog. One that was just elected gets a moment.
+/// Waits briefly for the leader lease, which a newly elected leader does not have yet. A leader that is cut off must
+/// not answer from its replica of the catalog.
 async fn require_lease(meta: &Meta) -> Result<(), Refusal> {
     let leased = async {
         while !meta.has_leader_lease() {
@@ -71,7 +72,7 @@ fn owner_record(owner: &wire::Owner) -> Owner {
     Owner { namespace: owner.namespace.clone(), name: owner.name.clone(), uid: Some(uid).filter(|u| !u.is_empty()) }
 }
 
-/// The catalogue's entry in the admin API's words.
+/// Converts a catalog entry into the admin API's type.
 pub(crate) fn stream_report(entry: &StreamEntry) -> StreamReport {
     let created = serde_json::to_value(ApiTime::from_ns(entry.created.get()));
     StreamReport {
@@ -93,7 +94,7 @@ pub(super) async fn get(
 ) -> Result<Response, Refusal> {
     let account = &check_account(&account, &name)?;
     if !meta.leads() {
-        // Only the leader's copy is the newest: "there is none" from another would be a guess.
+        // Only the leader's catalog is current. Any other node could wrongly report that the stream does not exist.
         let call = Call {
             method: Method::GET,
             path: uri.path().to_owned(),
@@ -145,7 +146,8 @@ async fn put_here(
         return Err(Refusal::bad("bad_config", format!("config.name is {:?}, the path says {name:?}", config.name)));
     }
     let fence = FenceNumber::new(put.fence);
-    // Where nothing is left to do the catalogue is not written, so the fence is asked for in any case.
+    // Verify the fence here, because a call that changes nothing does not write to the catalog, where it would be
+    // checked.
     fences.verify(put.fence).await?;
     require_lease(meta).await?;
     let owner = put.owner.as_ref().map(owner_record);
@@ -158,7 +160,7 @@ async fn put_here(
     if current.generation.get() != put.generation {
         let same_owner = owner.is_none() || owner == current.owner;
         if same_owner && config.is_same_request(&config_of(&current)) {
-            // The same call again.
+            // The stream already matches, so this is a retry of a call that succeeded.
             return Ok(current);
         }
         return Err(Refusal::conflict(

@@ -1,4 +1,4 @@
-//! `$JS.API.INFO` and the meta group's leadership.
+//! `$JS.API.INFO`, and the step-down of the catalog's leader.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -105,7 +105,7 @@ impl AccountApi {
 
     pub(crate) async fn info(&self, account: &Account, route: &ApiRoute<'_>) -> Answer {
         let streams = self.meta.read(|c| c.streams_of(account.as_str()).count()) as u64;
-        // Like nats-server, it reports -1 for a limit that nobody has set.
+        // As in nats-server, a limit that is not set is reported as -1.
         let configured = |limit| match self.limits.max(limit) {
             max if max == Limits::default().max(limit) => -1,
             max => max as i64,
@@ -162,7 +162,7 @@ impl AccountApi {
         peers.into_iter().flatten().chain([here]).collect()
     }
 
-    /// The same with one request per stream, which older builds answer too.
+    /// As [`Self::by_node`], with one request per stream, which older builds can answer too.
     async fn by_stream(&self, account: &Account) -> StreamUsage {
         let (_, names) = self.stream_infos.page_of_names(account, &StreamListRequest::default(), usize::MAX).await;
         let mut usage = StreamUsage::default();

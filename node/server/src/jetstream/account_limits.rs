@@ -5,7 +5,7 @@ use headwater_credentials::auth_file::AccountLimits;
 use headwater_protocol::api::error::{self, ApiError};
 use headwater_protocol::api::stream_config::{Storage, StreamConfig};
 
-/// Whether checks of two streams of the account depend on each other.
+/// Whether the account has limits that its streams share, so that two streams must not be checked concurrently.
 pub(super) fn are_shared(limits: &AccountLimits) -> bool {
     limits.max_streams.or(limits.max_storage).or(limits.max_memory).is_some()
 }
@@ -31,7 +31,7 @@ pub(super) fn check(
     let is_alike = |entry: &&StreamEntry| (entry.config["storage"] == "memory") == in_memory;
     let number = |entry: &StreamEntry, field: &str| entry.config[field].as_i64().unwrap_or(0);
     let reserved = others().filter(is_alike).map(|e| reservation(number(e, "max_bytes"), number(e, "num_replicas")));
-    // A stream without `max_bytes` needs room for at least one byte.
+    // A stream without `max_bytes` needs at least one byte of the limit.
     match reserved.fold(wanted.max(1), u64::saturating_add) > limit {
         true if in_memory => Err(error::MEMORY_RESOURCES_EXCEEDED),
         true => Err(error::STORAGE_RESOURCES_EXCEEDED),

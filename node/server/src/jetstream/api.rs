@@ -1,4 +1,4 @@
-//! API requests with an answer: executed where they must be, whichever node the client is on.
+//! Routes each JetStream API request to the node that must execute it, whichever node the client is connected to.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,9 +22,9 @@ use crate::shard::held::Lane;
 use crate::shard::routes::Owner;
 use crate::shard::threads::CONTROL;
 
-/// A request is passed on at most so often: leadership may move while it travels.
+/// How many times a request may be forwarded. Leadership may move while it is in flight.
 const HOPS_MAX: u8 = 3;
-/// How long a request looks for a leader before it is told that there is none.
+/// How long a request waits for a leader before it fails.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(4);
 /// How long a node waits for another node's answer.
 ///
@@ -49,7 +49,7 @@ pub(crate) struct ApiRelay {
     endpoints: Arc<Endpoints>,
 }
 
-/// Success as an answer.
+/// Encodes a successful response.
 pub(crate) fn ok<T: serde::Serialize>(route: &ApiRoute<'_>, payload: &T) -> Answer {
     Ok(envelope::success(route.response_type(), payload))
 }
@@ -71,7 +71,8 @@ impl ApiRelay {
         })
     }
 
-    /// The response. Its body is empty for a relayed request that this node cannot answer.
+    /// Executes a request here or on another node. `hops` counts how often it has been forwarded. The response body is
+    /// empty for a forwarded request that this node cannot answer.
     pub(crate) async fn call(
         &self,
         account: &Account,
@@ -91,7 +92,8 @@ impl ApiRelay {
         if let Err(e) = self.endpoints.authorize(account, &route) {
             return fail(&e);
         }
-        // Nobody can tell when such a node joins, and a request that is carried out long after its sender gave up helps nobody.
+        // Fail at once if this node has not joined a cluster. That can take any time, and the request must not be
+        // executed long after its sender has timed out.
         if self.nodes.is_clustered() && self.nodes.cluster_id().is_none() {
             return fail(&error::CLUSTER_NOT_AVAILABLE);
         }
@@ -100,7 +102,7 @@ impl ApiRelay {
         loop {
             match self.place(account, &route) {
                 Place::Here => match self.execute(account, &route, subject, payload).await {
-                    // Leadership moved while it was handled, and nothing was done: look again.
+                    // Leadership moved while the request was handled, and nothing was done. Retry.
                     Err(e) if e == error::CLUSTER_NOT_AVAILABLE && tokio::time::Instant::now() < deadline => {}
                     Ok(body) => return Ok(Bytes::from(body)),
                     Err(e) => return fail(&e),
@@ -122,7 +124,7 @@ impl ApiRelay {
                 }
                 Place::Node(_) | Place::Nobody => {}
             }
-            // A relayed request goes back to where it came from, which looks again.
+            // Only the client's node retries. An empty body tells it to look for the leader again.
             if hops > 0 {
                 return Err(Bytes::new());
             }
@@ -194,19 +196,19 @@ impl ApiRelay {
         match self.meta.stream_id(account, stream) {
             Some(id) => match self.shard.leader(id) {
                 Owner::Here(replica) if replica.has_leader_lease() => Place::Here,
-                // It may have been stopped while another one was elected: it is looked again.
+                // Without the lease, another leader may have been elected while this one was paused. Retry.
                 Owner::Here(_) => Place::Nobody,
                 Owner::Node(node) => Place::Node(node),
                 Owner::Nobody => Place::Nobody,
             },
-            // This node's catalogue may be behind: the leader's is not.
+            // This node's catalog may be behind, so ask the catalog's leader.
             None => self.meta_leader(),
         }
     }
 }
 
-/// Whether a request may be sent again when it is unknown whether it was carried out. A second delete would report
-/// "not found", or remove what was created in between.
+/// Whether a request may be sent again when it is unknown whether it was executed. A second delete would report "not
+/// found", or remove what was created in between.
 fn is_repeatable(route: &ApiRoute<'_>) -> bool {
     use ApiRoute as R;
     !matches!(
@@ -227,7 +229,7 @@ enum Place {
     Nobody,
 }
 
-/// The stream whose leader carries a request out.
+/// The stream whose leader executes the request.
 pub(super) fn stream_of<'r>(route: &'r ApiRoute<'_>) -> Option<&'r str> {
     use ApiRoute as R;
     match route {
@@ -251,7 +253,7 @@ pub(super) fn stream_of<'r>(route: &'r ApiRoute<'_>) -> Option<&'r str> {
     }
 }
 
-/// The error for an endpoint that is known and not served, so that nobody takes it for a typing error.
+/// The error for a known endpoint that is not supported. It names the endpoint, so that users do not suspect a typo.
 pub(super) fn not_served(route: &ApiRoute<'_>) -> ApiError {
     use ApiRoute as R;
     let name = match route {

@@ -11,7 +11,7 @@ const BODY_BYTES_MAX: usize = 256;
 pub(super) fn log(account: &Account, from: Option<&ConnHandle>, route: &ApiRoute<'_>, request: &Inbound<'_>) {
     use ApiRoute as R;
     let is_change = match route {
-        // Every watch and ordered read creates an ephemeral consumer.
+        // Ephemeral consumers are not logged, because every watch and ordered read creates one.
         R::ConsumerCreate { .. } => CreateConsumerRequest::parse(request.payload).is_ok_and(|r| r.config.is_durable()),
         R::StreamCreate { .. }
         | R::StreamUpdate { .. }
@@ -35,7 +35,7 @@ pub(super) fn log(account: &Account, from: Option<&ConnHandle>, route: &ApiRoute
     if let Some(from) = from.filter(|_| is_change) {
         let (user, subject) = (from.user(), String::from_utf8_lossy(request.subject));
         let remote = from.remote().map(tracing::field::display);
-        // The subject of these does not say what was removed.
+        // The subject of these requests does not say what was removed, so their body is logged too.
         let is_removal = matches!(
             route,
             R::StreamPurge { .. } | R::StreamMsgDelete { .. } | R::StreamPeerRemove { .. } | R::ServerRemove

@@ -40,7 +40,7 @@ impl ApiStats {
     }
 }
 
-/// What the task of a request takes besides its message.
+/// The memory of a request's task, without its message.
 const TASK_BYTES: usize = 4096;
 const OVERLOADED: &[u8] = br#"{"error":{"code":503,"err_code":10008,"description":"JetStream system temporarily unavailable: too many requests for the node's memory limit"}}"#;
 
@@ -128,7 +128,7 @@ impl ClientApi {
         }
     }
 
-    /// Makes sure that the client's next request to this node sees what this one changed.
+    /// Ensures that the client's next request to this node sees what this request changed.
     async fn make_visible(&self, account: &Account, route: &ApiRoute<'_>) {
         use ApiRoute as R;
         let stream = match route {

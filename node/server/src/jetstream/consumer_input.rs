@@ -22,7 +22,7 @@ pub(super) fn stream_of_response(subject: &[u8]) -> Option<&str> {
     AckSubject::parse(subject).map(|ack| ack.stream).or_else(|| Some(FlowSubject::parse(subject)?.stream))
 }
 
-/// Hands a message to its consumer; false if there is none.
+/// Passes a message to its consumer. Returns false if there is no such consumer.
 pub(super) fn take(router: &Router, replica: &Replica, msg: &Inbound<'_>) -> bool {
     if let Some(ack) = AckSubject::parse(msg.subject) {
         return take_ack(router, replica, &ack, msg);
@@ -36,8 +36,8 @@ pub(super) fn take(router: &Router, replica: &Replica, msg: &Inbound<'_>) -> boo
     }
 }
 
-/// Takes an ack; false if its consumer is gone or takes none. Only the leader's word counts: without one, an ack gets
-/// no answer rather than a wrong one.
+/// Applies an ack. Returns false if its consumer does not exist or accepts no acks. Only the leader can know that, so
+/// on any other replica the ack gets no answer rather than a wrong one.
 fn take_ack(router: &Router, replica: &Replica, ack: &AckSubject<'_>, msg: &Inbound<'_>) -> bool {
     let kind = parse_kind(msg.payload);
     let (verb, reply) = match kind {
@@ -45,7 +45,7 @@ fn take_ack(router: &Router, replica: &Replica, ack: &AckSubject<'_>, msg: &Inbo
         AckKind::Nak { delay_ns } => (Some(AckVerb::Nak { delay_ns }), msg.reply),
         AckKind::InProgress => (Some(AckVerb::Progress), msg.reply),
         AckKind::Terminate { reason } => (Some(AckVerb::Term { reason: reason.map(str::to_owned) }), msg.reply),
-        // Its reply subject is where the next messages go: it gets no confirmation beside them.
+        // The reply subject of `+NXT` receives the next messages, so the ack itself gets no reply.
         AckKind::Next(_) => (Some(AckVerb::Ack), None),
         AckKind::Unknown => (None, None),
     };
@@ -56,7 +56,7 @@ fn take_ack(router: &Router, replica: &Replica, ack: &AckSubject<'_>, msg: &Inbo
         (None, ..) => !replica.leads(),
         (Some(false), ..) => false,
         (_, AckKind::Next(payload), _) => take_pull(router, replica, ack.consumer, &Inbound { payload, ..*msg }),
-        // It changes nothing, and whoever asks hears that it came, as from nats-server.
+        // An unknown kind of ack changes nothing, but still gets a reply, as in nats-server.
         (_, AckKind::Unknown, Some(reply)) => {
             router.publish(&Inbound { subject: reply, reply: None, headers: &[], payload: &[] });
             true

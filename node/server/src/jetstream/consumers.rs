@@ -1,4 +1,4 @@
-//! Consumers through the API, at their stream's leader.
+//! The consumer endpoints of the JetStream API. They run on the stream's leader.
 
 mod control;
 pub(crate) mod create;
@@ -56,7 +56,7 @@ impl ConsumerApi {
         })
     }
 
-    /// Carries out a request about consumers.
+    /// Executes a consumer request.
     pub(super) async fn serve(&self, account: &Account, route: &ApiRoute<'_>, payload: &[u8]) -> Answer {
         use ApiRoute as R;
         if let Some(replica) = super::api::stream_of(route).and_then(|stream| self.shard.replica_named(account, stream))
@@ -151,7 +151,7 @@ impl ConsumerApi {
     }
 }
 
-/// Why a consumer has no pump here.
+/// The error for a consumer that is not running here. Only the leader can say that it does not exist.
 fn missing(replica: &Replica) -> error::ApiError {
     if replica.leads() { error::CONSUMER_NOT_FOUND } else { error::CLUSTER_NOT_AVAILABLE }
 }

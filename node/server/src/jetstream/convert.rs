@@ -1,4 +1,4 @@
-//! Between the API's configurations and what the state machines act on.
+//! Converts the API's consumer configuration into the one that the state machine uses.
 
 use headwater_core::consumer as core_consumer;
 use headwater_core::ids::{StreamSeq, Timestamp};

@@ -24,7 +24,8 @@ const CROWDED_PAUSE: Duration = Duration::from_millis(50);
 /// The memory of a request that waits, without its payload.
 const WAITING_BYTES: usize = 1024;
 
-/// Answers one request; false if the stream does not allow direct gets, so that the caller has no responder.
+/// Answers one request. Returns false if the stream does not allow direct gets, and the client then gets "no
+/// responders".
 pub(crate) fn serve(router: &Router, replica: &Replica, msg: &Inbound<'_>) -> bool {
     let Some(ApiRoute::DirectGet { subject, stream }) = ApiRoute::parse(msg.subject) else { return false };
     // A mirror is asked under its origin's name only if it has `mirror_direct`.
@@ -107,7 +108,8 @@ impl Outbox<'_> {
         true
     }
 
-    /// Sends a stored message, and returns its length and whether anybody took it. `None` if it no longer exists.
+    /// Sends a stored message, and returns its length and whether a subscriber received it. `None` if it no longer
+    /// exists.
     fn send(
         &mut self,
         view: &View<'_>,
@@ -125,7 +127,7 @@ impl Outbox<'_> {
         Ok(Some(((subject.len() + headers.len() + payload.len()) as u64, self.push(&block, payload))))
     }
 
-    /// Returns whether anybody took it, as far as is known.
+    /// Sends or holds one message. Returns false if it is known to have reached no subscriber.
     fn push(&mut self, headers: &[u8], payload: &[u8]) -> bool {
         if let Some(held) = &mut self.held {
             held.push((headers.to_vec(), payload.to_vec()));
@@ -136,7 +138,8 @@ impl Outbox<'_> {
         reach.any
     }
 
-    /// Sends what was held back once it is durable. False if the replica stopped first: the requester asks again.
+    /// Sends the held messages once they are durable. Returns false if the replica stopped first, and the requester
+    /// must then retry.
     async fn release(&mut self) -> bool {
         let Some(held) = self.held.take() else { return true };
         self.replica.settled().await && held.iter().all(|(headers, payload)| self.push(headers, payload))

@@ -75,12 +75,13 @@ impl Endpoints {
         }
     }
 
-    /// Carries a request out; what the answer tells of can no longer be lost.
+    /// Executes a request. The answer is returned only when the state that it reveals is as durable as the sync mode
+    /// promises (I-5).
     pub(super) async fn execute(&self, account: &Account, route: &ApiRoute<'_>, payload: &[u8]) -> Answer {
         use ApiRoute as R;
         let answer = self.carry_out(account, route, payload).await;
-        // What changes something has waited for that itself, and must not be done again. A rejection has not waited,
-        // nor has a create that found its consumer.
+        // A successful change has already waited for durability, and failing it here would make the relay repeat it.
+        // Reads, rejections and a create that found an existing consumer have not waited.
         let is_rejected = answer.as_ref().is_err_and(|why| why.err_code != error::CLUSTER_NOT_AVAILABLE.err_code);
         let (stream, shows_consumers) = match route {
             R::StreamInfo { stream } | R::StreamMsgGet { stream } => (stream, false),

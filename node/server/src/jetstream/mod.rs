@@ -1,4 +1,4 @@
-//! The JetStream API: finds who answers a request, and answers the ones that are ours.
+//! The JetStream API: routes each request to the node that must answer it, and executes it there.
 
 pub(crate) mod account;
 mod account_limits;
@@ -31,11 +31,13 @@ use crate::peer::copy::{CopyReply, CopyRequest};
 use crate::peer::messages::AccountUsage;
 use crate::peer::requests::ApiCall;
 
-/// Any bytes as what nodes ask of each other for clients: the first byte says whether the rest is an API call, an account's usage, a
-/// mirror's request or its reply, or a message for a stream's leader. See `headwater::decoders`.
+/// Decodes arbitrary bytes as a JetStream message between nodes, for fuzzing. See `headwater::decoders`.
+///
+/// The first byte selects the decoder for the rest: an API call, an account's usage, a mirror's request or its reply,
+/// or a message for a stream's leader.
 ///
 /// # Panics
-/// If a decoder contradicts itself.
+/// If encoding a decoded message gives different bytes.
 pub fn decode_any(bytes: &[u8]) {
     match bytes.split_first() {
         Some((0, body)) => {

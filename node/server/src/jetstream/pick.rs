@@ -19,7 +19,7 @@ impl Picker {
         Self { pick, search: Search::default(), picked: None }
     }
 
-    /// Where the request starts to look, whether a message is there or not.
+    /// The sequence at which the search starts, whether or not a message exists there.
     pub(super) fn start(&self, view: &View<'_>) -> Option<StreamSeq> {
         match &self.pick {
             Pick::Seq(seq) | Pick::NextBySubject { seq, .. } => Some(StreamSeq::new(*seq)),

@@ -57,7 +57,8 @@ pub(super) fn check_update(
     Ok(())
 }
 
-/// Whether the stream is on its way to the nodes of its placement. A move that may be stuck can be replaced.
+/// Whether the stream is moving to the nodes of its placement. False while a node is unreachable, so that a move that
+/// may be stuck can be replaced.
 fn is_moving(meta: &Meta, nodes: &Nodes, entry: &StreamEntry, config: &StreamConfig) -> bool {
     let Ok(tags) = required_tags(meta, nodes, config) else { return false };
     nodes.unreachable().is_empty()

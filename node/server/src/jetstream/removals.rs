@@ -65,7 +65,7 @@ impl Removals {
         ok(route, &Success::YES)
     }
 
-    /// Has a node leave the cluster, as `headwater nodes leave` does.
+    /// Makes a node leave the cluster, as `headwater nodes leave` does.
     pub(super) async fn server(&self, route: &ApiRoute<'_>, payload: &[u8]) -> Answer {
         let request = self.parse(payload)?;
         let is_wanted =

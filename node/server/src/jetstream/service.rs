@@ -16,8 +16,8 @@ use super::ingress::Ingress;
 use crate::shard::Shard;
 use crate::shard::held::Lane;
 
-/// A session waits at most this long. Then it reads on: its publishes are rejected while the queue is full, and
-/// everything else is served.
+/// A session waits for backpressure at most this long, and then resumes reading. Its publishes are rejected while the
+/// queue is full, and its other requests are served.
 const BACKPRESSURE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Keeps no state. Backpressure is recorded in each session's [`Turn`].

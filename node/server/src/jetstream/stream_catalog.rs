@@ -32,7 +32,7 @@ use crate::meta::{Meta, MetaError};
 use crate::shard::advisories::Advisories;
 use crate::shard::copies::has_origins;
 
-/// How long a new cluster's nodes take at most to be written down.
+/// How long to wait for the nodes of a new cluster to register in the catalog.
 const FOUNDERS_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Runs at the catalog's leader.
@@ -47,7 +47,8 @@ pub(crate) struct StreamCatalog {
     groups: Receiver,
     sync_interval: Option<Duration>,
     remotes: Arc<Remotes>,
-    /// Held by a creation near the limit on streams, and by changes in an account with limits or to a stream with origins.
+    /// Serializes the changes whose checks depend on other streams: a creation near the limit on streams, and a change
+    /// in an account with limits or to a stream with origins.
     creating: tokio::sync::Mutex<()>,
 }
 
@@ -86,7 +87,7 @@ impl From<ChangeError> for ApiError {
     }
 }
 
-/// What a create came to.
+/// The result of a create. `is_new` is false if an identical stream already existed.
 pub(crate) struct Created {
     pub(crate) entry: StreamEntry,
     pub(crate) is_new: bool,
@@ -120,7 +121,7 @@ impl StreamCatalog {
         })
     }
 
-    /// Creates a stream in the catalogue; only at the catalogue's leader.
+    /// Creates a stream in the catalog. Must run on the catalog's leader.
     pub(crate) async fn create_in_catalog(
         &self,
         account: &Account,
@@ -130,7 +131,7 @@ impl StreamCatalog {
         fence: Option<FenceNumber>,
     ) -> Result<Created, ChangeError> {
         self.await_nodes(config.num_replicas).await;
-        // An existing stream that exceeds a limit can still be asked for again.
+        // Repeating the create of an existing stream succeeds even if that stream exceeds a limit.
         limits::check_stream(&config, self.config_named(account, &config.name).as_ref())?;
         let mut config = stream_rules::validate_stream_config(config, &self.rules(pedantic))?;
         if owner.is_none() && config.metadata.contains_key(SYNC_INTERVAL_KEY) {
@@ -196,11 +197,11 @@ impl StreamCatalog {
             self.advisories.stream_created(account, &key.name);
         }
         let entry = self.meta.read(|c| c.stream_by_name(&key).cloned()).ok_or(CatalogRefusal::StreamNotFound)?;
-        // It may have been updated already.
+        // The stream may have been updated already, so return the configuration of this request.
         Ok(Created { entry: StreamEntry { config, ..entry }, is_new })
     }
 
-    /// Changes a stream in the catalogue; only at the catalogue's leader. Returns the entry with this change.
+    /// Updates a stream in the catalog, and returns the entry with this change. Must run on the catalog's leader.
     ///
     /// The change is validated against the current configuration, so it fails with `WrongGeneration` if another one
     /// comes first.
@@ -219,7 +220,7 @@ impl StreamCatalog {
         if config.num_replicas > config_of(&entry).num_replicas {
             self.await_nodes(config.num_replicas).await;
             self.check_lease()?;
-            // It may have been changed meanwhile.
+            // The stream may have changed during the wait.
             entry = find()?;
         }
         let current = config_of(&entry);
@@ -245,7 +246,7 @@ impl StreamCatalog {
         level::stamp_stored(&mut stored.metadata, next.required_level());
         check_update(&self.meta, &self.nodes, &entry, &current, &next, fence.is_some())?;
         if next.num_replicas != current.num_replicas && next.placement == current.placement {
-            // Its leader chooses them; whether there is a place for them is said now.
+            // The stream's leader chooses the nodes later. Fail now if there are not enough.
             self.placer.check_resize(&entry, usize::try_from(next.num_replicas).unwrap_or(1))?;
         }
         entry.config = serde_json::to_value(&stored).expect("a configuration is plain data");
@@ -269,7 +270,7 @@ impl StreamCatalog {
         }
     }
 
-    /// Removes a stream from the catalogue; nodes remove the data when they see that record.
+    /// Removes a stream from the catalog. Each node deletes the stream's data when it applies the removal.
     pub(crate) async fn delete_in_catalog(
         &self,
         account: &Account,
@@ -338,7 +339,8 @@ impl StreamCatalog {
         Ok(())
     }
 
-    /// Records the node's `sync_interval` in a new file stream that chooses no sync mode. Its own interval stays.
+    /// Applies the node's `sync_interval` to a new file stream that chooses no sync mode. A stream that sets its own
+    /// interval keeps it.
     fn apply_sync_interval(&self, config: &mut StreamConfig) {
         let has_chosen = config.metadata.contains_key(SYNC_MODE_KEY) || config.persist_mode == PersistMode::Async;
         if let Some(interval) = self.sync_interval.filter(|_| !has_chosen && config.storage == Storage::File) {
@@ -350,7 +352,8 @@ impl StreamCatalog {
         }
     }
 
-    /// After a wait, another node may lead and have a newer catalog.
+    /// Checks the leader lease again after a wait, during which another node may have been elected and changed the
+    /// catalog.
     fn check_lease(&self) -> Result<(), MetaError> {
         if self.meta.has_leader_lease() { Ok(()) } else { Err(MetaError::NoLeader) }
     }
@@ -360,7 +363,7 @@ impl StreamCatalog {
         Rules { clustered: self.nodes.is_clustered(), nodes, pedantic }
     }
 
-    /// Waits for the nodes of a cluster that has just been founded: they are about to be written down.
+    /// Waits until `wanted` nodes have registered in the catalog, which takes a moment after a cluster is bootstrapped.
     async fn await_nodes(&self, wanted: i64) {
         let wanted = usize::try_from(wanted).unwrap_or(0).min(self.nodes.seed_count());
         let deadline = tokio::time::Instant::now() + FOUNDERS_TIMEOUT;

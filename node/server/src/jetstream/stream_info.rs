@@ -38,7 +38,7 @@ use crate::shard::routes::Owner;
 
 /// How long a create or update waits for the stream to be ready.
 const READY_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long an update waits until a stricter promise holds: clients wait for 5 s.
+/// How long an update waits for stricter durability to take effect. Clients time out after 5 s.
 const PROMISE_TIMEOUT: Duration = Duration::from_secs(4);
 /// How long a large response waits for its turn. Without a bound, requests whose clients have given up would pile up.
 const LARGE_DETAILS_TIMEOUT: Duration = Duration::from_secs(30);
@@ -85,8 +85,10 @@ impl StreamInfos {
         })
     }
 
-    /// Waits until the stream's leader has this generation, and describes it. If it is to confirm by a stricter mode than before,
-    /// that is waited for as well, though not for ever: a replica may be down.
+    /// Waits until the stream's leader has applied the entry's generation, and describes the stream.
+    ///
+    /// After a change to stricter durability, this also waits until acknowledgements use the new settings. That wait
+    /// has a timeout, because a replica may be down.
     pub(crate) async fn ready_info(&self, account: &Account, entry: &StreamEntry) -> Result<Description, ApiError> {
         let started = Instant::now();
         let mut deadline = started + READY_TIMEOUT;
@@ -214,7 +216,7 @@ impl StreamInfos {
             (is_listed || is_large).then_some(is_large)
         });
         let _permit = if is_large.await.ok_or(error::CLUSTER_NOT_AVAILABLE)? {
-            // It holds nothing while it waits.
+            // Drop the partial listing, so that it takes no memory during the wait.
             listing = new_listing();
             let permit = tokio::time::timeout(LARGE_DETAILS_TIMEOUT, self.large_details.acquire()).await;
             Some(permit.map_err(|_| error::CLUSTER_NOT_AVAILABLE)?)
@@ -234,7 +236,8 @@ impl StreamInfos {
                 "deleted_details lists at most {max} sequences on this node, and the stream has {count}"
             )));
         }
-        // The caller waits for this too, but then without the permit and with the whole response in memory.
+        // The caller also waits for durability, but only after the permit is released and the whole response is in
+        // memory.
         if !replica.settled().await {
             return Err(error::CLUSTER_NOT_AVAILABLE);
         }
@@ -278,7 +281,7 @@ impl StreamInfos {
         }
     }
 
-    /// The description of a stream from its leader, with its generation in it.
+    /// Gets a stream's description from its leader. The description includes the internal metadata keys.
     async fn ask(&self, account: &Account, stream: &str) -> Option<Description> {
         let created = self.meta.read(|c| Some(c.stream_by_name(&StreamKey::new(account.as_str(), stream))?.created))?;
         let info = match self.await_leader(account, stream).await {
@@ -319,11 +322,13 @@ impl StreamInfos {
     }
 }
 
-/// Internal key by which a leader says which generation its description has; never shown to clients.
+/// Internal metadata key for the generation of the configuration in a leader's description. Clients never see it.
 const GENERATION_KEY: &str = "_headwater.generation";
-/// Internal key by which a leader says that it still confirms by a weaker mode than its description has.
+/// Internal metadata key. It is set while the stream still acknowledges with weaker durability than its configuration
+/// says.
 const PENDING_KEY: &str = "_headwater.pending";
-/// Its value while a large entry delays a new configuration. Older builds hide this key, and would show a new one.
+/// The value of [`PENDING_KEY`] while a large entry delays a new configuration. The key is reused because older builds
+/// hide it from clients, and would show a new one.
 const APPLYING: &str = "applying";
 
 fn generation_of(info: &StreamInfo) -> u64 {
@@ -348,7 +353,7 @@ fn describe_view(view: &View<'_>) -> Option<StreamInfo> {
     }
     let config: StreamConfig = serde_json::from_str(state.config_json()).ok()?;
     let mut config = config.for_response();
-    // An older build let clients set it.
+    // An older build let clients set this key.
     config.metadata.remove(PENDING_KEY);
     config.metadata.insert(GENERATION_KEY.to_owned(), state.generation().get().to_string());
     let durability = state.durability();
@@ -357,7 +362,7 @@ fn describe_view(view: &View<'_>) -> Option<StreamInfo> {
     }
     let counts = state.counts();
     let time = |seq: StreamSeq| {
-        // One that cannot be read is told of by the replica's phase.
+        // An unreadable message gets the default time. The replica's phase reports the corruption.
         let stored = view.store.stored_record(seq).ok().flatten();
         stored.map_or(ApiTime::default(), |stored| ApiTime::from_ns(stored.as_record().ts.get()))
     };

@@ -1,4 +1,5 @@
-//! Streams through the API: created and changed in the catalogue, purged by their leader.
+//! The JetStream API endpoints that change a stream. Create, update and delete run on the catalog's leader, and purge
+//! and step-down on the stream's leader.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,7 +27,7 @@ use crate::shard::Shard;
 use crate::shard::catch_up::CatchUp;
 use crate::shard::routes::Owner;
 
-/// How long a creation waits for its turn. By then its sender has given up.
+/// How long a creation waits for a permit. By then its client has timed out.
 const CREATION_WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// The endpoints that change a stream.
@@ -42,7 +43,7 @@ pub(crate) struct StreamApi {
     creations: tokio::sync::Semaphore,
 }
 
-/// The leader of a stream, which is here; otherwise why it is not.
+/// The local replica of a stream if it leads, or else the error for the client.
 pub(crate) fn leader_of(meta: &Meta, shard: &Shard, account: &Account, stream: &str) -> Result<Replica, ApiError> {
     let id = meta.stream_id(account, stream).ok_or(error::STREAM_NOT_FOUND)?;
     match shard.routes().owner(id) {
@@ -51,7 +52,7 @@ pub(crate) fn leader_of(meta: &Meta, shard: &Shard, account: &Account, stream: &
     }
 }
 
-/// A command's failure in the API's words.
+/// Converts a command's failure into an API error.
 pub(crate) fn command_error(e: &CommandError) -> ApiError {
     match e {
         CommandError::NotLeader => error::CLUSTER_NOT_AVAILABLE,
@@ -99,7 +100,8 @@ impl StreamApi {
         let until_open = created.is_new.then_some(permit);
         let info = self.stream_infos.ready_info(account, &created.entry).await?;
         drop(until_open);
-        // Not earlier, so that the new leader's announcement is ahead of the barrier.
+        // This comes after the stream is ready, so that the new leader's announcement reaches the peers before the
+        // barrier.
         self.catch_up.on_every_node().await;
         ok(route, &info.map(|info| StreamCreateResponse { info, did_create: created.is_new }))
     }

@@ -33,7 +33,7 @@ pub(super) struct Row<'a> {
 #[derive(Serialize)]
 struct Replica<'a> {
     node: &'a str,
-    /// Its part in a durability change.
+    /// The replica's progress in a durability change.
     progress: Option<&'static str>,
     state: Option<ReplicaState>,
 }
@@ -54,7 +54,7 @@ struct Change {
     /// `None` if only the set of replicas changes.
     target: Option<Durability>,
     barrier: Option<u64>,
-    /// Each completes "Waiting for".
+    /// Each item completes the phrase "Waiting for".
     waiting: Vec<String>,
 }
 

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::lag::Lag;
 use super::recoveries::Recovery;
 
-/// A little about every replica of a node.
+/// A short summary of every replica of a node.
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct Summary {
     pub(super) replicas: Vec<Brief>,
@@ -32,7 +32,7 @@ pub(super) struct Brief {
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub(super) struct LeaderBrief {
     pub(super) committed: u64,
-    /// `None` unless all voters have the same.
+    /// `None` unless all voters use the same settings.
     pub(super) durability: Option<Durability>,
     pub(super) last_seq: Option<u64>,
     pub(super) bytes: u64,
@@ -41,7 +41,7 @@ pub(super) struct LeaderBrief {
     pub(super) cannot_copy: bool,
 }
 
-/// All about a node and a few of its replicas.
+/// A node's usage, and full reports on a few of its replicas.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Details {
     pub(super) usage: Usage,

@@ -24,7 +24,7 @@ impl Probes {
         self.transport.peers().into_iter().find(|peer| is_awaited(peer.node_id)).map(|peer| peer.node_name)
     }
 
-    /// Whether a node whose catalog has no leader is still of use: some stream has one.
+    /// Whether this node can reach the leader of some stream. If so, it is useful even while the catalog has no leader.
     pub(super) async fn serves_a_stream(&self) -> bool {
         let had_leader = self.meta.leads() || self.meta.raft().is_some_and(|raft| raft.leader_heard().is_some());
         let is_served = |stream: StreamId| match self.shard.routes().owner(stream) {

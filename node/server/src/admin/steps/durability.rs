@@ -36,7 +36,7 @@ pub(crate) async fn post(
 }
 
 impl Steps {
-    /// Takes the step if the stream is led here. Taking it again does no more than taking it once.
+    /// Executes the step if the stream is led here, and otherwise returns the leader's node. Idempotent.
     pub(crate) async fn durability_step(
         &self,
         account: &Account,
@@ -87,7 +87,7 @@ async fn propose(replica: &Replica, step: &DurabilityStep) -> Result<(), Refusal
     if step.generation <= generation.get() {
         return Err(stale(step.generation, generation));
     }
-    // Every voter is pinned to what it has; grants move them on.
+    // Every voter keeps its current settings until a grant switches it to the new ones.
     let change =
         DurabilityCommand::Change { desired, generation: Generation::new(step.generation), voters: replica.voters() };
     replica.command(Command::Durability(change)).await?;

@@ -1,4 +1,4 @@
-//! `POST /v1/leadership/transfer`: the node that leads hands over.
+//! `POST /v1/leadership/transfer`: transfers leadership of one stream, or of all streams, away from a node.
 
 use std::sync::Arc;
 
@@ -35,7 +35,7 @@ pub(crate) async fn post(
 }
 
 impl Steps {
-    /// Hands over if `from` is this node; otherwise names the node that must.
+    /// Transfers leadership if `from` is this node, and otherwise returns the node that must do it.
     pub(crate) async fn transfer(&self, account: &Account, body: &LeadershipTransfer) -> Result<Taken, Refusal> {
         let known = |name: &str| self.nodes.id_of(&NodeName::new(name));
         let from = known(&body.from).ok_or_else(|| Refusal::not_found(format!("there is no node {}", body.from)))?;
@@ -71,7 +71,7 @@ impl Steps {
             Owner::Node(leader) => {
                 let name = self.nodes.label(leader);
                 if Some(&name) == body.to.as_ref() {
-                    // The same call again.
+                    // The target already leads, so this is a retry of a call that succeeded.
                     return Ok(Taken::Here);
                 }
                 Err(Refusal::conflict("not_leader", format!("{name} leads {stream}, not {}", body.from)))

@@ -34,7 +34,7 @@ const IN_PROGRESS_MAX: usize = 16;
 /// Requests that are served at a time, for `$SYS` and for all other accounts together. Each may hold a page of every node.
 const FETCHING_MAX: usize = 2;
 
-/// Clones share it.
+/// Serves the system requests. Clones share their state.
 #[derive(Clone)]
 pub(crate) struct SystemApi(Arc<Inner>);
 
@@ -184,7 +184,7 @@ fn server_id(node: &NodeEntry) -> String {
     format!("HW{:X}", node.incarnation)
 }
 
-/// One node's answer. `None` if it has nothing to say.
+/// Wraps one node's page as nats-server would. `None` if no reply is to be sent for that node.
 fn envelope(server: Value, page: Page, is_scoped: bool, fetched: Result<AdminReply, String>) -> Option<Value> {
     let failure = |code: u16, why: &Value| Some(json!({"server": server, "error": {"code": code, "description": why}}));
     let (status, mut data) = match fetched {

@@ -4,7 +4,7 @@ use headwater_core::catalog::NodeEntry;
 use headwater_credentials::auth_file::SYSTEM_ACCOUNT;
 use serde_json::{Map, Value};
 
-/// What is asked for.
+/// The monitoring page that a request asks for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Page {
     Idz,
@@ -19,7 +19,7 @@ pub(super) enum Page {
     Accstatz,
 }
 
-/// What a subject asks.
+/// The page, nodes and account that a request's subject selects.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Target<'a> {
     pub(super) page: Page,
@@ -30,7 +30,7 @@ pub(super) struct Target<'a> {
 }
 
 impl<'a> Target<'a> {
-    /// `None` if nothing answers `subject` for a client of `own`.
+    /// `None` if a client in the account `own` gets no answer on `subject`.
     pub(super) fn parse(own: &'a str, subject: &'a str) -> Option<Self> {
         let tokens: Vec<&str> = subject.strip_prefix("$SYS.REQ.")?.split('.').collect();
         let (page, server, account) = match (own == SYSTEM_ACCOUNT, &tokens[..]) {
@@ -134,7 +134,7 @@ impl Options {
             let (name, value) = parameter(target.page, key, value);
             query.insert(name, value);
         }
-        // Last, so that no option can widen it.
+        // The account is set last, so that no option can override it.
         query.extend(target.account.map(|account| ("acc".to_owned(), account.to_owned())));
         let mut url = reqwest::Url::parse("http://node").expect("a plain address");
         url.query_pairs_mut().extend_pairs(query);
@@ -168,7 +168,7 @@ pub(super) fn host_of(node: &NodeEntry) -> &str {
     node.addresses.client.rsplit_once(':').map_or("", |(host, _)| host.trim_matches(['[', ']']))
 }
 
-/// Any bytes as a subject, a line feed and a body: see `headwater::decoders`.
+/// Decodes arbitrary bytes as a subject, a line feed and a body, for fuzzing. See `headwater::decoders`.
 ///
 /// # Panics
 /// If a client outside the system account could learn of another account.

@@ -67,7 +67,7 @@ impl Backups {
         through: StreamSeq,
     ) -> Result<Bytes, ApiError> {
         let frames = self.transfers.with(id, move |work| export_of(work)?.read(from, through).map_err(failed)).await?;
-        // The disk works while the response is on its way.
+        // Prefetch the next messages while the response is being sent.
         let (this, id) = (Arc::clone(self), id.to_owned());
         tokio::spawn(async move { this.transfers.with(&id, |work| export_of(work).map(Export::prefetch)).await });
         Ok(frames)

@@ -54,7 +54,7 @@ pub(crate) struct Backups {
     pub(crate) transfers: Transfers,
 }
 
-/// Who starts a transfer, and in which account.
+/// The kind of user that starts a transfer, and its account.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Caller {
     pub(crate) account: String,

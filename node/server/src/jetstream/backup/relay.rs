@@ -1,4 +1,4 @@
-//! Takes an operation to the node that must execute it.
+//! Routes an operation to the node that must execute it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -71,7 +71,7 @@ impl Backups {
         }
     }
 
-    /// In a task of its own, an operation finishes even if its caller disconnects.
+    /// Runs an operation in a task of its own, so that it finishes even if its caller disconnects.
     fn spawn(self: &Arc<Self>, operation: Operation, data: Bytes) -> BoxFuture<'static, Result<Bytes, ApiError>> {
         let task = tokio::spawn(Arc::clone(self).execute(operation, data));
         Box::pin(async { task.await.map_err(unavailable)? })

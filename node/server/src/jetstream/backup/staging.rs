@@ -34,7 +34,7 @@ use crate::store::Store;
 
 #[derive(Clone, Copy)]
 pub(super) struct Limits {
-    /// For the image, and for a frame that is larger than any atomic batch.
+    /// The size limit for the image, and for a frame that is larger than any atomic batch.
     pub(super) item_bytes: u64,
     pub(super) consumers: u64,
     pub(super) format_level: FormatLevel,
@@ -142,7 +142,7 @@ impl Staging {
         let RestoreOptions { config, up_to_seq, up_to_time, no_consumers, .. } = &self.options;
         let point = RestorePoint { seq: up_to_seq.map(StreamSeq::new), time: up_to_time.map(Timestamp::new) };
         let mut restoration = Restoration::new(image, point, self.limits.item_bytes).map_err(unreadable)?;
-        // Only the stream that was backed up may exceed a limit, not the request.
+        // The configuration may exceed a limit only where the stream that was backed up already did.
         check_stream(config, serde_json::from_str(restoration.config_json()).ok().as_ref())?;
         let (old, new) = (restoration.settings(), settings(config));
         if (old.storage, old.retention, old.allow_msg_counter) != (new.storage, new.retention, new.allow_msg_counter) {

@@ -18,14 +18,15 @@ use super::Caller;
 use super::staging::Staging;
 use crate::runtime::blocking;
 
-/// For administrators, and again for all clients together, so that clients cannot block a scheduled backup.
+/// The limit for administrators, and separately for all clients together, so that clients cannot block a scheduled
+/// backup.
 const TRANSFERS_MAX: usize = 32;
 const TRANSFERS_PER_ACCOUNT_MAX: usize = 4;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 
 #[derive(Default)]
 pub(super) enum Work {
-    /// It is starting, committing or has failed.
+    /// The transfer is starting, is committing or has failed.
     #[default]
     None,
     Backup(Box<Export>),
@@ -42,7 +43,8 @@ struct Entry {
 #[derive(Default)]
 pub(crate) struct Transfers {
     entries: Mutex<BTreeMap<String, Entry>>,
-    /// Shared from asking for a reservation until it is recorded here.
+    /// Read-locked from the request for a reservation until it is recorded here, so that the sweep does not abandon it
+    /// in between.
     pub(super) reserving: tokio::sync::RwLock<()>,
     pub(super) restore_ended: Notify,
 }

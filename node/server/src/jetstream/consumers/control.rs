@@ -1,4 +1,4 @@
-//! Requests that steer an existing consumer: pause, reset and unpin.
+//! Requests that control an existing consumer: pause, reset and unpin.
 
 use headwater_core::consumer::{ConsumerOp, UpdateConsumer};
 use headwater_core::format_level::FormatLevel;

@@ -123,7 +123,7 @@ pub(crate) fn stored_config(view: &View<'_>, name: &str) -> Option<ConsumerConfi
     serde_json::from_str(view.state.consumers().by_name(name)?.1.config_json()).ok()
 }
 
-/// The consumers that this server keeps for mirrors and sources do not count.
+/// Whether the stream has reached `max_consumers`. The implicit consumers of mirrors and sources do not count.
 fn is_at_limit(consumers: &ConsumerSet, max_consumers: i64) -> bool {
     let reaches = |count: usize| (1..=count as i64).contains(&max_consumers);
     let is_implicit = |consumer: &ConsumerState| {
@@ -133,7 +133,7 @@ fn is_at_limit(consumers: &ConsumerSet, max_consumers: i64) -> bool {
     reaches(consumers.len()) && reaches(consumers.iter().filter(|(_, consumer)| !is_implicit(consumer)).count())
 }
 
-/// The operation that a validated request comes to; `None` if the consumer is as requested.
+/// The operation for a validated request. `None` if the consumer already matches the request.
 fn decide(
     router: &Router,
     view: &View<'_>,
@@ -146,7 +146,7 @@ fn decide(
     let consumers = view.state.consumers();
     let existing = consumers.by_name(&config.name);
     let mut current = stored_config(view, &config.name);
-    // A client that sends back what consumer info shows asks for no change.
+    // A client that sends back the replica count from consumer info is not asking for a change.
     if let Some(current) = current.as_mut().filter(|_| author != Author::Admin)
         && replicas_on(current, stream) == config.num_replicas
     {
@@ -182,7 +182,7 @@ fn decide(
         consumers.check_work_queue(&core)?;
     }
     if has_generated_name {
-        // Nobody asked for this name, so the configuration as it was asked for does not have it.
+        // The stored configuration is the requested one, which had no name.
         config.name.clear();
     }
     let config_json = serde_json::to_string(&config).expect("a configuration is plain data");
@@ -191,7 +191,7 @@ fn decide(
         return Ok(Some(ConsumerOp::Update { id, update: Box::new(UpdateConsumer { config: core, config_json }) }));
     }
     view.budget().admit_consumer(consumers.len(), config.is_durable(), config_json.len())?;
-    // The caller looks for the start, which can take several slices.
+    // A placeholder. The caller finds the real start, because that can take several slices.
     let start = StartAt::AfterLast;
     let create = Box::new(CreateConsumer { config: core, config_json, start });
     Ok(Some(ConsumerOp::Create { ts: headwater_host::clock::now(), create }))

@@ -23,7 +23,8 @@ pub(super) fn is_requested(payload: &[u8]) -> bool {
 }
 
 impl ConsumerApi {
-    /// Takes two entries. After a failure between them, the same request completes the work.
+    /// Creates the consumer and then sets its position, in two Raft entries. After a failure between them, repeating
+    /// the request completes the work.
     pub(super) async fn create_at(
         &self,
         account: &Account,

@@ -71,7 +71,8 @@ impl FeedTask {
         }
     }
 
-    /// A leader without a quorum does not step down, and would keep its slots for the whole outage.
+    /// Resolves when this leader has lost its quorum. It does not step down then, and would keep its slots for the
+    /// whole outage.
     async fn until_quorum_lost(&self) {
         // A lease can lapse briefly under load.
         let mut misses = 0;
@@ -89,7 +90,7 @@ impl FeedTask {
         }
     }
 
-    /// Continues from the applied cursor.
+    /// Copies batches, starting at the applied cursor, until an error occurs.
     async fn copy(&self, last_copied: &Arc<LastCopied>) -> Result<Infallible, ApiError> {
         let Feed { origin, progress } = &*self.feed;
         self.replica.restart_copy(origin.id).await;
@@ -101,7 +102,8 @@ impl FeedTask {
         loop {
             let batch = reader.next(stored, slot.is_some()).await?;
             let (count, pending) = (batch.messages.len() as u64, batch.pending);
-            // Neither a batch that only announces messages nor the first few of a backlog show that the rest can be stored.
+            // An earlier error is cleared only after real progress. Neither a batch that only announces messages nor
+            // the first few messages of a backlog show that the rest can be stored.
             let has_resumed = pending == 0 || ((slot.is_some() || count > 0) && started.elapsed() >= RETRY_MAX);
             unstored += count;
             {

@@ -38,7 +38,7 @@ pub(super) async fn serve(replica: &Replica, mut fetch: Fetch) -> Result<Batch, 
         return Err(error::stream_general(format!("the origin ends at sequence {last}, but {after} was copied")));
     }
     let start = start_of(replica, &fetch).await?;
-    // Told that it has caught up, the copier stores what it has before it fetches again.
+    // An empty batch tells the copier that it has caught up, so it stores what it has before it fetches again.
     let nothing = Batch { incarnation, after: after.get(), through: after.get(), ..Batch::default() };
     let consumer = match retention::acknowledge(replica, &mut fetch, start).await? {
         Resume::Anywhere => None,
@@ -55,7 +55,7 @@ pub(super) async fn serve(replica: &Replica, mut fetch: Fetch) -> Result<Batch, 
         let from = start_of(replica, &fetch).await?.max(after.next());
         let batch = read(replica, scan(replica, &fetch.filters, from, last, fetch.bytes_max).await?, &fetch).await?;
         if consumer.is_some_and(|id| replica.read(|view| view.state.consumers().get(id).is_none())) {
-            // Its successor may want what its filters passed over.
+            // The consumer was deleted during the scan. Its replacement may want messages that the old filters skipped.
             return Ok(nothing);
         }
         if !batch.messages.is_empty() || batch.through < last.get() || !fetch.waits || Instant::now() >= deadline {
@@ -74,7 +74,8 @@ pub(super) async fn serve(replica: &Replica, mut fetch: Fetch) -> Result<Batch, 
     }
 }
 
-/// The first sequence that the start position allows. With both, the sequence counts, as in nats-server.
+/// The first sequence that the start position allows. If both a sequence and a time are set, the sequence wins, as in
+/// nats-server.
 async fn start_of(replica: &Replica, fetch: &Fetch) -> Result<StreamSeq, ApiError> {
     match fetch.start_ns.filter(|_| fetch.start_seq == 0) {
         Some(ns) => replica.read_in_slices(|view, _| first_since(view, ns)).await.ok_or(error::CLUSTER_NOT_AVAILABLE),
@@ -96,7 +97,7 @@ pub(super) async fn scan(
     found.await.ok_or(error::CLUSTER_NOT_AVAILABLE)
 }
 
-/// Reads the first of the messages, up to `bytes_max`.
+/// Reads the messages that a scan found, up to `bytes_max`.
 async fn read(replica: &Replica, found: Scanned, fetch: &Fetch) -> Result<Batch, ApiError> {
     let (mut left, mut messages, mut bytes) = (found.seqs.as_slice(), Vec::new(), 0);
     let reading = replica.read_in_slices(|view, _| {

@@ -1,4 +1,4 @@
-//! The last message that was copied from a remote, by which its stream is recognized.
+//! The last message that was copied from a remote. It identifies the remote's stream when that has a new creation time.
 
 use headwater_core::ids::StreamSeq;
 use headwater_core::stream::{Origin, Records};
@@ -16,7 +16,8 @@ const READ_COST: u64 = 16;
 pub(super) struct LastCopied {
     replica: Replica,
     origin: Origin,
-    /// With the origin's incarnation. The stream itself may have removed its copy.
+    /// The last message read, with the origin's incarnation. It is remembered because the local stream may have removed
+    /// its copy.
     read: Mutex<Option<(u64, Landmark)>>,
 }
 

@@ -1,4 +1,4 @@
-//! Reads an origin, wherever it is.
+//! Reads an origin in this cluster or in a remote one.
 
 use std::sync::Arc;
 
@@ -15,7 +15,8 @@ use crate::peer::copy::{CopyRequest, CopyVerb, FeedConsumer, Fetch};
 use crate::shard::copies::Copier;
 
 const BATCH_BYTES: usize = 1 << 20;
-/// What a task may fetch without a slot, so that one that keeps up does not wait behind those that do not.
+/// How much a task may fetch without a slot, so that a copy that is up to date does not wait behind those that are
+/// catching up.
 const SMALL_BATCH_BYTES: usize = 8 << 10;
 
 /// Returns consecutive batches. It is opened again after any error.
@@ -51,7 +52,7 @@ pub(super) struct LocalReader {
     api: Arc<CopyApi>,
     account: Account,
     stream: String,
-    /// As configured.
+    /// The configured start sequence. The one in `fetch` may be derived from the start time.
     start_seq: u64,
     fetch: Fetch,
 }
@@ -87,7 +88,7 @@ impl LocalReader {
         let bytes_max = if has_slot { BATCH_BYTES } else { SMALL_BATCH_BYTES };
         let verb = CopyVerb::Fetch(Box::new(Fetch { stored, bytes_max, is_strict: !has_slot, ..self.fetch.clone() }));
         let batch = self.api.call(&self.account, &CopyRequest { stream: self.stream.clone(), verb }).await?;
-        // Times never go back, so a start time needs no more searches once a message has passed it.
+        // Timestamps never decrease, so a start time needs no more searches once a message has passed it.
         if batch.incarnation != self.fetch.after.incarnation {
             self.fetch.start_seq = self.start_seq;
         } else if let (0, Some(_), Some(first)) = (self.fetch.start_seq, self.fetch.start_ns, batch.messages.first())

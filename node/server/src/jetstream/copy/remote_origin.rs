@@ -58,7 +58,8 @@ impl RemoteReader {
         })
     }
 
-    /// Without a slot it only polls, because a request cannot limit the size of a message.
+    /// The next batch. Without a slot this only polls for pending messages, because a request cannot limit the size of
+    /// a message.
     pub(super) async fn next(&mut self, has_slot: bool) -> Result<Batch, ApiError> {
         if !has_slot && !self.pause.is_zero() {
             tokio::time::sleep(self.pause).await;
@@ -114,7 +115,7 @@ impl RemoteReader {
         Ok((batch, self.reader.insert(reader).last_seq().unwrap_or(0)))
     }
 
-    /// Whether the stream that was copied so far is the one that now has another creation time.
+    /// Whether the remote's stream, whose creation time has changed, is still the one that was copied so far.
     async fn is_same_stream(&self, incarnation: u64) -> Result<bool, ApiError> {
         let (last, through) = (self.last_copied.find(self.after.incarnation).await, self.after.seq.get());
         let reader = Reader::new(&self.remotes.connection(&self.account, &self.remote)?, self.selection.clone());
@@ -139,7 +140,8 @@ impl RemoteReader {
     }
 }
 
-/// A copy that fails and resumes repeatedly would otherwise leave a consumer at the remote each time.
+/// Closes the reader. A copy that fails and resumes repeatedly would otherwise leave a consumer at the remote each
+/// time.
 impl Drop for RemoteReader {
     fn drop(&mut self) {
         if let Some(mut reader) = self.reader.take()

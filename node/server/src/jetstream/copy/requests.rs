@@ -1,4 +1,4 @@
-//! Gets a fetch or an import to its stream's leader.
+//! Routes a fetch or an import to its stream's leader.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -50,7 +50,8 @@ pub(super) async fn acknowledge(replica: &Replica, fetch: &mut Fetch, start: Str
         return Ok(Resume::Anywhere);
     };
     if is_new {
-        // It may replace one with other filters, so it skips what the copier has passed and acknowledges none of it.
+        // A new consumer may replace one with other filters. So it skips the messages before the copier's position, and
+        // acknowledges none of them.
         if fetch.stored < fetch.after.seq {
             return Ok(Resume::OnceStored);
         }

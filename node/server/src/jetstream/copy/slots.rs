@@ -12,7 +12,7 @@ use tokio::sync::oneshot;
 const SLOTS_MIN: usize = 4;
 const SLOTS_MAX: usize = 32;
 
-/// Whose share a slot counts against.
+/// The owner whose share a slot counts against.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Holder {
     /// Every copy from this remote.
@@ -50,8 +50,8 @@ pub(super) struct Slot<'a> {
 }
 
 impl Usage {
-    /// A holder gets a slot only while it has fewer than are free, so one that stalls leaves half to the others.
-    /// All remotes together leave a quarter.
+    /// A holder gets a slot only while it has fewer than are free, so one that stalls leaves half to the others. All
+    /// remotes together leave a quarter of the slots to local origins.
     fn try_add(&mut self, holder: &Holder, count: usize) -> bool {
         let is_remote = matches!(holder, Holder::Remote(..));
         let held = self.by_holder.get(holder).copied().unwrap_or(0);
@@ -74,13 +74,13 @@ impl Usage {
 }
 
 impl Slots {
-    /// A batch can exceed its size by a message.
+    /// Sizes a slot for a batch plus one message, by which a batch can exceed its size limit.
     pub(super) fn new(budget: &Arc<MemoryBudget>, max_payload: usize) -> Arc<Self> {
         let slot_bytes = headwater_remote::READ_BYTES + max_payload;
         Arc::new(Self { budget: Arc::clone(budget), slot_bytes, state: Mutex::default() })
     }
 
-    /// Waiters are served in order, except that those whose holder has its share are passed over.
+    /// Waits for a slot. Waiters are served in order, except that those whose holder already has its share are skipped.
     pub(super) async fn take<'a>(&'a self, holder: &'a Holder) -> Slot<'a> {
         let (sender, dequeued) = oneshot::channel();
         let slot = {

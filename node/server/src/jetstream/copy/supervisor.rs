@@ -25,7 +25,8 @@ use crate::shard::routes::Owner;
 const RECHECK: Duration = Duration::from_secs(1);
 /// A consumer is deleted when two sweeps in a row find it abandoned, since this node's catalog can be behind.
 const SWEEP: Duration = Duration::from_secs(2);
-/// While the catalog does not change, only a new leader can find one.
+/// How many sweeps are skipped while the catalog does not change. Only a change of leader can then reveal an abandoned
+/// consumer.
 const IDLE_SWEEPS_SKIPPED: u32 = 15;
 
 struct Running {

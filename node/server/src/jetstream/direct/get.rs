@@ -16,7 +16,7 @@ use crate::jetstream::pick::{Picker, first_since};
 const SLICE_BYTES: u64 = 1 << 20;
 /// Messages of a batch that one slice sends.
 const SLICE_MESSAGES: usize = 1024;
-/// Bytes of one batch at most, also when the request names no limit.
+/// The most bytes in one batch, even if the request sets no limit.
 const BATCH_BYTES_MAX: u64 = 64 << 20;
 
 /// Why a slice did not complete the answer.
@@ -142,7 +142,7 @@ impl Lasts {
             (Some(seq), _) => Ok(seq),
             (None, Some(ns)) => {
                 let after = first_since(view, ns).filter(|after| view.store.is_ready(*after)).ok_or(Stop::Later)?;
-                // If it is unreadable, nobody can tell whether it belongs to the answer.
+                // If this message is unreadable, its time is unknown, and so is whether it belongs to the answer.
                 view.store.stored_record(after)?;
                 Ok(StreamSeq::new(after.get() - 1))
             }
@@ -191,7 +191,8 @@ impl Batch {
             }
             self.next = seq.next();
             if !self.no_hdr {
-                // nats-server counts down only in the headers of messages. Without them, the end has the total.
+                // nats-server counts down only in the headers of messages. Without headers, the end-of-batch status has
+                // the total.
                 self.pending = self.pending.saturating_sub(1);
             }
             // A multi-get is a snapshot, so it includes what was replaced since.

@@ -14,7 +14,7 @@ use super::{BACKPRESSURE_TIMEOUT, Ingress};
 use crate::shard::held::{Attempt, Lane, Request};
 use crate::shard::routes::Owner;
 
-/// How long a forwarded batch waits for the link that its acks need. Then it is stored without.
+/// How long a forwarded batch waits for the link that its acks need. After that it is stored anyway.
 const RETURN_LINK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Publishes that another node forwarded.
@@ -43,7 +43,8 @@ impl Batch {
         self.messages.iter().any(|m| m.wants_ack)
     }
 
-    /// A sender that awaits acks stops at its window. Nothing stops any other, so little is held for it.
+    /// Whether the batch may be held under backpressure. A sender that awaits acks stops when its window is full. Any
+    /// other sender keeps sending, so its batches are held only until the queue is full.
     fn may_wait(&self, stream: StreamId, waited: Duration) -> bool {
         let shard = &self.ingress.shard;
         waited < BACKPRESSURE_TIMEOUT
@@ -66,7 +67,7 @@ impl Batch {
         for (message, _) in (0_u32..).zip(&self.messages).skip(first as usize).filter(|(_, m)| m.wants_ack) {
             acks.push(message, outcome);
         }
-        // If the link is down, the other node has already given up the batch.
+        // If the link is down, the other node has already forgotten the batch.
         let _down = self.ingress.transport.send(self.from, Kind::PublishAcks, &[acks.finish()]);
     }
 }
@@ -112,7 +113,7 @@ impl Request for Batch {
 }
 
 impl Ingress {
-    /// A batch of publishes from another node.
+    /// Handles a batch of publishes from another node.
     pub(crate) fn on_publish_batch(self: &Arc<Self>, from: NodeId, body: Bytes) {
         let bytes = body.len();
         let Ok((stream, number, messages)) = read_batch(body) else {

@@ -21,7 +21,7 @@ use crate::shard::routes::Owner;
 /// Where a pull, an ack or a direct get came from.
 pub(super) enum Origin {
     Client(Option<ConnHandle>),
-    /// It is not forwarded a second time.
+    /// Another node forwarded it, so it is not forwarded again.
     Peer,
 }
 
@@ -60,7 +60,8 @@ impl Ingress {
         self.shard.copies().stand_ins(account, name, local.is_some()).find(has_leader)
     }
 
-    /// Whether a message for an unknown stream goes unanswered: an ack does while the catalog may be behind.
+    /// Whether a message for an unknown stream gets no answer. That is so for an ack while the local catalog may be
+    /// behind.
     fn ignores_unknown(&self, msg: &Inbound<'_>) -> bool {
         consumer_input::stream_of_response(msg.subject).is_some() && !self.meta.replica().is_current()
     }
@@ -90,7 +91,7 @@ impl Ingress {
         attempt != Attempt::Rejected
     }
 
-    /// A SERVICE frame from another node.
+    /// Handles a pull, an ack or a direct get that another node forwarded in a SERVICE frame.
     pub(crate) fn on_forwarded_call(self: &Arc<Self>, account: Account, body: Bytes) {
         let Some(msg) = decode(&body) else { return tracing::warn!("service message from a peer does not parse") };
         let Some(key) = self.key_of(&account, &msg) else {
@@ -102,7 +103,7 @@ impl Ingress {
         let (this, threads) = (Arc::clone(self), self.shard.threads());
         threads.post(threads.home(key.0), body.len(), move || {
             let msg = decode(&body).expect("decoded above");
-            // Not forwarded again: leadership that moved meanwhile is the client's to retry.
+            // If leadership has moved meanwhile, the request is not forwarded again. The client must retry.
             if !this.call_here(&mut Turn::default(), &account, key, Origin::Peer, &msg) {
                 tell_no_responders(&this.broker, &account, None, &msg);
             }
@@ -233,10 +234,10 @@ fn decode(body: &[u8]) -> Option<Inbound<'_>> {
     Some(Inbound { subject, reply: (!reply.is_empty()).then_some(reply), headers, payload })
 }
 
-/// Any bytes as a SERVICE frame: see `headwater::decoders`.
+/// Decodes arbitrary bytes as a SERVICE frame, for fuzzing. See `headwater::decoders`.
 ///
 /// # Panics
-/// If the decoder contradicts itself.
+/// If encoding the decoded message gives different bytes.
 pub(crate) fn decode_any(body: &[u8]) {
     if let Some(msg) = decode(body) {
         assert_eq!(encode(&msg), body);

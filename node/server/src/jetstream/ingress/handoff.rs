@@ -1,4 +1,4 @@
-//! Messages for streams that another shard serves. A turn hands over one batch to each shard.
+//! Passes clients' messages to the shard that serves their stream, in one batch per shard and turn.
 
 use std::sync::Arc;
 
@@ -12,10 +12,10 @@ use super::{Ingress, block_on};
 use crate::shard::held::Lane;
 use crate::shard::no_responders::tell_no_responders;
 
-/// A batch leaves within the turn at this size, so that both shards work at once.
+/// A batch of this size is posted before the turn ends, so that both shards work in parallel.
 const BATCH_BYTES: usize = 128 << 10;
 
-/// What one sender has for one shard.
+/// The messages of one sender for one shard.
 struct Batch {
     account: Account,
     from: Option<ConnHandle>,
@@ -27,7 +27,7 @@ struct Batch {
 struct Message {
     stream: StreamId,
     lane: Lane,
-    /// Of subject, reply, headers and payload. A reply subject is never empty.
+    /// The lengths of the subject, reply subject, headers and payload. A reply length of 0 means that there is none.
     lens: [u32; 4],
 }
 
@@ -88,7 +88,8 @@ impl Ingress {
         if let Some(batch) = open.take_if(|batch| batch.bytes.len() >= BATCH_BYTES) {
             self.post(home, batch);
             threads.wake();
-            // Many sessions resume at once, long before the other shard has admitted anything of theirs.
+            // Check again after every batch: many sessions can resume at once, long before the other shard has admitted
+            // any of their messages.
             self.note_backpressure(turn, home, (stream, lane));
             turn.is_over = threads.is_full(home) || self.shard.held().is_full((stream, lane));
         }
@@ -114,7 +115,8 @@ impl Ingress {
         }
     }
 
-    /// The sender's turn has ended when the other shard meets a full queue, so it looks ahead.
+    /// Checks the receiving shard's queues in advance. By the time that shard meets a full queue, the sender's turn has
+    /// ended.
     fn note_backpressure(&self, turn: &mut Turn, home: usize, key @ (stream, lane): (StreamId, Lane)) {
         if self.shard.threads().is_full(home) {
             block_on(turn, Bottleneck::Shard(home));

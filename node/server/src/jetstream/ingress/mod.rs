@@ -22,7 +22,7 @@ use crate::shard::no_responders::reject_publish;
 /// A held publish stops waiting for backpressure before it would expire. The hard limits still apply.
 const BACKPRESSURE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The way into the streams, for clients and peers.
+/// The entry point for messages to streams, from clients and from peers.
 pub(crate) struct Ingress {
     transport: Transport,
     broker: Broker,

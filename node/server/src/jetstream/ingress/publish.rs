@@ -16,14 +16,14 @@ use crate::shard::routes::Owner;
 /// What happens to a publish that meets backpressure.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum WhenFull {
-    /// Its session waits before it reads more.
+    /// It is admitted, and its session waits before it reads more.
     Admit,
-    /// Its session is on another shard, and may have read more already.
+    /// It is held, because its session is on another shard and may have read more already.
     Hold,
 }
 
 impl Ingress {
-    /// False if there is no responder.
+    /// Admits, forwards or holds a publish. Returns false if there is no responder.
     pub(crate) fn publish(
         self: &Arc<Self>,
         turn: &mut Turn,

@@ -38,7 +38,7 @@ impl StreamCatalog {
         Ok((config, node.ok_or(error::CLUSTER_NO_PEERS)?))
     }
 
-    /// Creates the stream. It can be repeated.
+    /// Creates the stream. Idempotent.
     pub(crate) async fn commit_restore(&self, staged: StagedStream) -> Result<(), ApiError> {
         let StagedStream { size, config, created } = staged;
         let (id, key) = (size.stream, StreamKey::new(&size.account, &config.name));
@@ -54,7 +54,7 @@ impl StreamCatalog {
         if let CatalogResponse::Refused(why) = written.map_err(ChangeError::from)? {
             return Err(refusal(why));
         }
-        // The next restore must count it, even before its leader reports.
+        // Record the size at once, so that the next restore counts it even before the stream's leader reports it.
         if self.accounts.room(&size.account, size.in_memory, id).is_some() {
             self.accounts.ledger.write().record(&size);
         }
@@ -62,7 +62,7 @@ impl StreamCatalog {
         Ok(())
     }
 
-    /// Checks a stream's size against its account's limit. Any node can.
+    /// Checks a stream's size against its account's limit. This works on any node.
     pub(crate) fn check_room(&self, size: &StreamSize) -> Result<(), ApiError> {
         match self.accounts.room(&size.account, size.in_memory, size.stream).is_some_and(|room| size.bytes > room) {
             true if size.in_memory => Err(error::MEMORY_RESOURCES_EXCEEDED),

@@ -14,7 +14,7 @@ use tokio::sync::{Semaphore, mpsc};
 use super::{Backups, Caller};
 use crate::shard::held::OwnedMessage;
 
-/// Starts the subjects of chunks and of their acknowledgements.
+/// The prefix of the subjects of chunks and of their acknowledgements.
 pub(crate) const PREFIX: &[u8] = b"$JS.SNAPSHOT.";
 
 pub(crate) struct SnapshotApi {
@@ -52,7 +52,7 @@ impl SnapshotApi {
         Arc::new(Self { broker: broker.clone(), backups: Arc::clone(backups), inboxes: Mutex::default() })
     }
 
-    /// Takes a message under [`PREFIX`]. False if no session of the account takes it.
+    /// Passes a message under [`PREFIX`] to its session. Returns false if no session of the account accepts it.
     pub(crate) fn receive(&self, account: &Account, msg: &Inbound<'_>) -> bool {
         // An acknowledgement has the chunk's size and number after the session's five tokens.
         let mut dots = msg.subject.iter().enumerate().filter(|(_, byte)| **byte == b'.');

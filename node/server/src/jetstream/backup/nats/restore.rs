@@ -29,7 +29,7 @@ const QUEUED_CHUNKS_MAX: usize = 2;
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(30);
 /// Clients wait an hour for the last reply.
 const REPLICATION_TIMEOUT: Duration = Duration::from_secs(55 * 60);
-/// A stream that this node's catalog lacks so long after the commit was deleted.
+/// If this node's catalog still lacks the stream this long after the commit, the stream was deleted.
 const CATALOG_LAG_MAX: Duration = Duration::from_secs(10);
 const POLL: Duration = Duration::from_millis(50);
 
