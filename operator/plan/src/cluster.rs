@@ -9,7 +9,7 @@ pub mod security;
 
 use headwater_crds::ClusterReason;
 
-/// Why a cluster cannot be as its spec says.
+/// Why a cluster cannot match its spec.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Problem {
     pub reason: ClusterReason,
@@ -21,8 +21,8 @@ impl Problem {
         Self { reason, why: why.into() }
     }
 
-    /// Whether the pods' template is as the spec says all the same: the number of nodes and the size of their volumes are no
-    /// part of it.
+    /// Whether the pod template can match the spec despite this problem. The node count and the volume size are not
+    /// part of the template.
     pub fn spares_template(&self) -> bool {
         matches!(self.reason, ClusterReason::ScaleBlocked | ClusterReason::VolumeProblem)
     }

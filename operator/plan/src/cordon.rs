@@ -1,19 +1,20 @@
-//! Leadership leaves a machine that is about to be emptied before its pods do.
+//! Moves leadership off a cordoned Kubernetes node before its pods are drained.
 
-/// A pod, as far as this is concerned.
+/// What this decision needs to know about a pod.
 #[derive(Clone, Copy, Debug)]
 pub struct Place<'a> {
     /// Its name.
     pub pod: &'a str,
-    /// Whether its machine takes no new pods.
+    /// Whether its Kubernetes node is cordoned.
     pub is_cordoned: bool,
-    /// Whether it serves.
+    /// Whether it is Ready.
     pub is_ready: bool,
-    /// Groups that it leads.
+    /// The number of groups that it leads.
     pub leads: usize,
 }
 
-/// The pods that are to hand over what they lead: those on cordoned machines, while somebody elsewhere can take it.
+/// The pods that should transfer their leaderships: those on cordoned Kubernetes nodes, provided that a ready pod
+/// exists on an uncordoned one.
 pub fn hand_over<'a>(places: &[Place<'a>]) -> Vec<&'a str> {
     let somebody = places.iter().any(|place| place.is_ready && !place.is_cordoned);
     let leaving = places.iter().filter(|place| somebody && place.is_cordoned && place.leads > 0);

@@ -1,4 +1,4 @@
-//! What is wanted, validated. The raw manifest goes no further than here.
+//! Validates a manifest into a [`Desired`] state. The rest of the planner never sees the raw manifest.
 
 mod bucket;
 mod features;
@@ -22,7 +22,7 @@ use crate::wire::Owner;
 pub struct Problem {
     /// Path of the field, as in the manifest.
     pub field: String,
-    /// What is wrong, and what would be right.
+    /// What is wrong, and how to fix it.
     pub message: String,
 }
 
@@ -50,14 +50,14 @@ impl fmt::Display for Problems {
 
 impl std::error::Error for Problems {}
 
-/// A validated wish for one stream.
+/// The validated desired state of one stream.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Desired {
     /// Account of the stream.
     pub account: String,
     /// Name of the stream on the server.
     pub name: String,
-    /// The object that wants it.
+    /// The object that declares the stream.
     pub owner: Owner,
     /// `metadata.generation` of that object; 0 outside Kubernetes.
     pub generation: i64,
@@ -65,21 +65,21 @@ pub struct Desired {
     pub deleting: bool,
     /// Whether changes are paused.
     pub paused: bool,
-    /// What deletion means.
+    /// Whether deleting the object deletes the stream.
     pub deletion: DeletionPolicy,
     /// How far the stream may be changed.
     pub update: UpdatePolicy,
-    /// Whether an existing stream is taken over.
+    /// Whether an existing stream is adopted.
     pub adoption: AdoptionPolicy,
-    /// When the stream was created that the object's status says it manages.
+    /// The creation time of the stream that this object manages, according to its status.
     pub applied_to: Option<String>,
     source: Source,
 }
 
-/// Where the wished configuration comes from.
+/// Where the desired configuration comes from.
 #[derive(Clone, Debug, PartialEq)]
 enum Source {
-    /// A manifest. Its configuration with all defaults was built once, which proves it can be built.
+    /// A manifest. `config` is its configuration with all defaults; having built it proves that the spec converts.
     Manifest {
         metadata_name: String,
         spec: Box<StreamSpec>,
@@ -87,7 +87,7 @@ enum Source {
         /// Replaces `spec` for an adopted bucket, which does not get the defaults of a new one.
         if_adopted: Option<Box<StreamSpec>>,
     },
-    /// The server's own configuration, as plain clients left it.
+    /// The server's own configuration, as NATS clients set it.
     Server,
 }
 
@@ -134,8 +134,8 @@ impl Desired {
         })
     }
 
-    /// The wish behind a stream that no manifest names: what its own configuration says. Planning
-    /// it carries out durability changes that plain clients made.
+    /// The desired state of a stream without a manifest: its own configuration. Planning it rolls out the durability
+    /// changes that NATS clients made.
     pub fn unmanaged(account: &str, name: &str) -> Self {
         Self {
             account: account.to_owned(),
@@ -152,24 +152,25 @@ impl Desired {
         }
     }
 
-    /// Whether a manifest stands behind this wish.
+    /// Whether this state comes from a manifest.
     pub fn is_managed(&self) -> bool {
         matches!(self.source, Source::Manifest { .. })
     }
 
-    /// Whether the object behind this wish manages the stream already. One that was applied anew under the name of the
-    /// owner has yet to adopt it: its manifest need not say what the earlier one said.
+    /// Whether this object already manages the stream. An object that was recreated under the owner's name must adopt
+    /// the stream first, because its manifest may differ from its predecessor's.
     pub fn manages(&self, server: &ServerStream) -> bool {
         let Some(owner) = server.owner.as_ref().filter(|owner| owner.same(&self.owner)) else {
             return false;
         };
         // Outside Kubernetes there are no UIDs, only names.
         let wrote_last = owner.uid == self.owner.uid || owner.uid.is_empty() || self.owner.uid.is_empty();
-        // Earlier operators wrote no UID where the configuration was as wanted: such an object is known by its status.
+        // Earlier operator releases recorded no new UID if the configuration already matched. Such an object is
+        // recognized by its status.
         wrote_last || self.applied_to.as_ref() == Some(&server.created)
     }
 
-    /// The configuration to create the stream with; `None` for a wish without a manifest.
+    /// The configuration to create the stream with; `None` without a manifest.
     pub fn new_config(&self) -> Option<&Value> {
         match &self.source {
             Source::Manifest { config, .. } => Some(config),
@@ -179,13 +180,13 @@ impl Desired {
 
     /// The configuration an existing stream should have.
     ///
-    /// `adopted` says how to read unset fields: as the server has them, or as their defaults.
+    /// If `adopted`, unset fields keep the server's values. Otherwise they take their defaults.
     pub fn config_for(&self, server: &ServerStream, adopted: bool) -> Value {
         let Source::Manifest { metadata_name, spec, if_adopted, .. } = &self.source else {
             return server.config.clone();
         };
         let mut stored = server.config.clone();
-        // What another object declared is not this one's to remove.
+        // This object must not remove a mirror or sources that another object declared.
         if !self.manages(server)
             && let Some(Value::Object(metadata)) = stored.get_mut("metadata")
         {
@@ -204,7 +205,7 @@ impl Desired {
         config
     }
 
-    /// Replicas wanted of a new stream.
+    /// The replica count of a new stream.
     pub fn replicas(&self) -> usize {
         self.new_config()
             .and_then(|config| config.get("num_replicas")?.as_u64())
@@ -218,7 +219,7 @@ impl Desired {
     }
 }
 
-/// The rules of the CRD again: `headwater dev` has no API server in front of it.
+/// Repeats the CRD's rules, because `headwater dev` has no API server to enforce them.
 fn validate(metadata_name: &str, spec: &StreamSpec) -> Vec<Problem> {
     let mut found = Found(Vec::new());
     let name = spec.name.as_deref().unwrap_or(metadata_name);
@@ -325,7 +326,7 @@ impl Found {
 
     fn check_subjects(&mut self, subjects: &[String]) {
         let mut earlier = FilterSet::new();
-        // Which of `subjects` each of `earlier` is.
+        // The index in `subjects` of each filter in `earlier`.
         let mut indexes = Vec::new();
         for (i, subject) in subjects.iter().enumerate() {
             let field = format!("subjects[{i}]");

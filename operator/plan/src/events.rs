@@ -3,7 +3,7 @@
 pub mod cluster_events;
 pub mod object_events;
 
-/// Why an event is written. Each is a promise that docs and alerts may name.
+/// The reason of an event. Docs and alerts refer to these names, so they must stay stable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Reason {

@@ -1,4 +1,4 @@
-//! The planner: from what is wanted and what was seen to the next safe step, or to what is awaited.
+//! The planner: computes the next safe step, or what to wait for, from the desired and the observed state.
 //!
 //! ```text
 //! Stream ──validate──▶ Desired ─┐
@@ -6,10 +6,10 @@
 //! answers ──assemble─▶ Observed ┘                 └──── status ─▶ StreamStatus
 //! ```
 //!
-//! Nothing is remembered between two calls: every decision follows from the observation alone, so a
-//! planner that restarts, or another that takes over, continues where the last one was. What is
-//! unknown counts as unsafe. The operator, `headwater dev` and a bare cluster's meta leader all use
-//! this crate; it does no IO and reads no clock.
+//! The planner keeps no state between calls. Every decision follows from the observation alone, so a restarted process
+//! or a successor continues where the last one stopped. An unknown state counts as unsafe. The operator,
+//! `headwater dev` and, in a cluster without an operator, the catalog's leader all use this logic. It does no IO and
+//! reads no clock.
 
 // A panic here takes a node down, and the order of a hash map differs between replicas.
 #![warn(clippy::unwrap_used, clippy::iter_over_hash_type)]

@@ -1,7 +1,7 @@
-//! Refuses plans that break a rule, whatever produced them.
+//! An independent safety check of the stream planner's plans.
 //!
-//! The rules are stated on the observation, without calling the planner, so that a mistake there is
-//! caught here. A plan with a violation is not executed.
+//! The rules are evaluated on the observation, without calling the planner, so that a bug there is caught here. A plan
+//! that violates a rule is not executed.
 
 use headwater_admin::lint::Checks;
 pub use headwater_admin::lint::{Rule, Violation, withheld};
@@ -103,7 +103,7 @@ impl Lint<'_> {
         }
     }
 
-    /// Nothing is done: then everything is as wanted, or something is awaited.
+    /// A plan without a step must either give a reason for waiting, or find everything in sync.
     fn rest(&mut self, plan: &Plan) {
         if !plan.waiting.is_empty() {
             return;

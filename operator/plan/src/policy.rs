@@ -27,7 +27,7 @@ pub(crate) fn allowed(desired: &Desired, server: &ServerStream) -> Allowed {
         (UpdatePolicy::Enforce, true) => return Allowed::Update,
         (_, false) => {}
     }
-    // An earlier object of the same name is gone: there cannot be two.
+    // An owner with this object's name is a deleted predecessor, since names are unique.
     let other = server.owner.clone().filter(|owner| !owner.same(&desired.owner));
     let may_adopt = match desired.adoption {
         AdoptionPolicy::Never => false,

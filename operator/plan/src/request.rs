@@ -1,4 +1,4 @@
-//! From a step to the admin call that takes it.
+//! Converts a step into the admin API request that executes it.
 
 pub use headwater_admin::request::Request;
 use headwater_admin::request::rollout_request;
@@ -8,7 +8,7 @@ use crate::observed::{Observed, StreamView};
 use crate::step::Step;
 use crate::wire::{Owner, StreamDelete, StreamPut};
 
-/// The call that takes `step` under this fence. Taking it twice does no more than taking it once.
+/// The request that executes `step` with this fencing token. It is idempotent.
 pub fn request(step: &Step, desired: &Desired, observed: &Observed, fence: u64) -> Request {
     match step {
         Step::CreateStream { config } => {
@@ -35,7 +35,7 @@ pub fn request(step: &Step, desired: &Desired, observed: &Observed, fence: u64) 
     }
 }
 
-/// Whether the stream was there before its owner: an update must not forget that.
+/// Whether the owner adopted the stream. An update must preserve that flag.
 fn is_adopted(observed: &Observed) -> bool {
     match &observed.stream {
         StreamView::Present(server) => server.owner.as_ref().is_some_and(|owner| owner.adopted),

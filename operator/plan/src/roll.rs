@@ -1,4 +1,8 @@
-//! The roll: which pod of a StreamCluster may be restarted next, or what is awaited.
+//! Plans a rolling restart (a "roll") of a StreamCluster: which pod may be restarted next, or what to wait for.
+//!
+//! A StatefulSet's own rolling update continues as soon as a pod is Ready. A node can be Ready while its replicas are
+//! still catching up, so restarting the next pod then could cost a Raft group its quorum. The StatefulSet therefore
+//! uses `OnDelete`, and this planner chooses each pod.
 //!
 //! ```text
 //! StatefulSet, pods, answers ──▶ ClusterView ─┐
@@ -6,10 +10,13 @@
 //! status.operation ─────────────▶ Operation ──┘
 //! ```
 //!
-//! Pods that do not run are replaced first; then those that lead least; the pod that leads most is last. None goes before
-//! it has handed over every group, nor while another member of any group is away, recovering or unknown (I-12).
-//! Every pass starts from scratch: `Operation` only keeps what cannot be seen any more once a pod is gone, and since when
-//! something is awaited. A shell writes it down before it acts, so two operators never act on different decisions.
+//! Broken pods are replaced first. The others follow in order of how many groups they lead, fewest first. A working pod
+//! is evicted only after it has transferred all its leaderships, and never while another member of any group is down,
+//! recovering or in an unknown state (I-12).
+//!
+//! Every reconcile decides from scratch. [`Operation`] records only what cannot be observed once a pod is gone, and
+//! when the current stage began. The operator writes it to the status before it acts, so two operator processes never
+//! act on different decisions.
 
 mod budget;
 mod canary;

@@ -1,8 +1,9 @@
-//! The next safe step.
+//! Plans the next safe step for one stream.
 //!
-//! Order of concern: is deletion wanted; does the stream exist; is it ours; is its configuration as
-//! wanted; does the group's log want the same durability; does every voter have it. The first that
-//! is not so decides. [`headwater_admin::rollout`] plans the last two.
+//! The checks run in this order, and the first that needs action decides the step: whether the object is being deleted,
+//! whether the stream exists, whether this object owns it, whether its configuration matches the spec, whether its Raft
+//! log has the desired durability, and whether every voter uses that durability. [`headwater_admin::rollout`] plans the
+//! last two, one replica at a time and the leader last.
 
 pub(crate) use headwater_admin::rollout::acting;
 use headwater_admin::rollout::durability;
@@ -17,9 +18,9 @@ use crate::safety::{self, Progress};
 use crate::step::{Plan, Step, WaitingOn};
 use crate::time::Now;
 
-/// Plans the next step towards `desired` from what was seen.
+/// Plans the next step from `observed` towards `desired`.
 ///
-/// `now` ages the answers in `observed` once more, so that a plan from an old observation is a wait.
+/// The age of the reports in `observed` is checked again against `now`, so a stale observation results in a wait.
 pub fn plan(desired: &Desired, observed: &Observed, now: Now) -> Plan {
     if desired.deleting {
         return deletion(desired, &observed.stream);
@@ -40,7 +41,7 @@ pub(crate) fn deletion(desired: &Desired, entry: &StreamView) -> Plan {
     }
     match entry {
         StreamView::Unknown { why } => Plan::wait(vec![WaitingOn::StreamUnknown { why: why.clone() }]),
-        // Gone, or somebody else's: nothing here is ours to delete.
+        // The stream is gone or has another owner, so there is nothing to delete.
         StreamView::Absent => Plan::default(),
         StreamView::Present(server) if !desired.manages(server) => Plan::default(),
         StreamView::Present(_) if desired.paused => Plan::wait(vec![WaitingOn::Paused]),
@@ -71,15 +72,15 @@ fn existing(desired: &Desired, observed: &Observed, server: &ServerStream, now: 
         }
     }
     let mut plan = durability(observed, server, now);
-    // What is being waited for comes first; standing remarks about drift follow.
+    // List what the rollout waits for first, then the notes about the configuration.
     plan.waiting.append(&mut waiting);
     plan
 }
 
 enum Decision {
-    /// The configuration needs nothing; remarks that stand nevertheless.
+    /// The configuration needs no step now. The notes, such as ignored drift, are still reported.
     Settled(Vec<WaitingOn>),
-    /// This comes first.
+    /// This plan takes precedence over the durability rollout.
     Act(Plan),
 }
 
@@ -101,7 +102,7 @@ fn configuration(desired: &Desired, observed: &Observed, server: &ServerStream) 
         }
         (_, Some(fixed)) => Plan::wait(vec![fixed]),
         (Allowed::Adopt { previous, .. }, None) => {
-            // A resize that has to wait is reported, and made, once the object owns the stream.
+            // Leave out a change of replica count that has to wait. It is reported and applied after the adoption.
             hold_size(observed, server, &mut config, &mut changes);
             Plan::step(Step::Adopt { config, changes, generation, previous })
         }
@@ -119,7 +120,7 @@ pub(crate) fn drift(changes: &[FieldChange]) -> Vec<WaitingOn> {
     vec![WaitingOn::DriftIgnored { fields }]
 }
 
-/// The first change that no server makes.
+/// The first change that the server cannot make to an existing stream.
 pub(crate) fn immutable(changes: &[FieldChange], wanted: &Value) -> Option<WaitingOn> {
     changes.iter().find(|change| change.is_impossible(wanted)).map(cannot_change)
 }
@@ -129,7 +130,7 @@ pub(crate) fn cannot_change(fixed: &FieldChange) -> WaitingOn {
     WaitingOn::ImmutableField { field: fixed.field.clone(), server: text(&fixed.from), wanted: text(&fixed.to) }
 }
 
-/// Changes the configuration; a change of size waits until nothing else moves.
+/// Updates the configuration. A change of replica count is left out while it has to wait.
 fn update(observed: &Observed, server: &ServerStream, mut wanted: Value, mut changes: Vec<FieldChange>) -> Decision {
     match hold_size(observed, server, &mut wanted, &mut changes) {
         Some(why) if changes.is_empty() => Decision::Settled(vec![why]),
@@ -137,7 +138,7 @@ fn update(observed: &Observed, server: &ServerStream, mut wanted: Value, mut cha
     }
 }
 
-/// Leaves the number of replicas as it is if it has to wait, and says for what.
+/// Removes a change of replica count from `wanted` and `changes` if it has to wait, and returns the reason.
 fn hold_size(
     observed: &Observed,
     server: &ServerStream,
@@ -162,10 +163,11 @@ fn resize_waits(observed: &Observed, server: &ServerStream, resize: &FieldChange
     (!may_resize(observed, server)).then_some(WaitingOn::ReplicasChange)
 }
 
-/// Whether every voter is in view, and none is on its way to another durability or being restarted.
+/// Whether the replica count may change: every voter is reachable, none is switching durability, and no pod is being
+/// restarted.
 ///
-/// A change that has yet to reach some voters goes first, unless replicas are changing already: then
-/// that is what holds the durability change up, and a corrected number is the way out.
+/// A durability change that some voters still lack finishes first. The exception is a membership change that is already
+/// under way: it blocks the durability change, and correcting the replica count may be the only way to end it.
 pub(crate) fn may_resize(observed: &Observed, server: &ServerStream) -> bool {
     let Some(group) = &observed.group else {
         return false;

@@ -1,11 +1,11 @@
-//! How a cluster gets more or fewer nodes.
+//! Plans adding nodes to a cluster and removing them.
 //!
-//! New pods join by themselves. A node that is to go first hands over every replica and its part in the catalogue; its pod
-//! ends only then, and its volume stays. One node goes at a time, the newest pod first, because that is the one that a
-//! StatefulSet ends.
+//! New pods join by themselves. A leaving node first moves all its replicas to other nodes and gives up its vote in the
+//! catalog's Raft group. Only then is its pod stopped; its volume is kept. Nodes leave one at a time, highest ordinal
+//! first, because that is the pod that a StatefulSet removes.
 //!
-//! The catalogue decides how many nodes there are, not the object: made anew with a smaller number, a cluster first gets back
-//! every node that has not left.
+//! The catalog, not the spec, is the authority on which nodes are members. If a StreamCluster is recreated with fewer
+//! replicas, it first gets a pod for every node that has not left, and is then scaled in.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -14,39 +14,40 @@ use headwater_protocol::count::counted;
 
 use crate::wire::{NodeReport, NodeState, NodesReport, RecoveryReport};
 
-/// Most streams that are named where they need more nodes than there would be.
+/// The most streams that a message names as needing more nodes than would remain.
 pub const NAMED_MAX: usize = 10;
 
-/// What was seen.
+/// The scale planner's input.
 #[derive(Clone, Copy, Debug)]
 pub struct ScaleView<'a> {
-    /// Pods that the StatefulSet asks for.
+    /// The number of pods that the StatefulSet asks for.
     pub have: usize,
-    /// Pods that the spec asks for.
+    /// The number of pods that the spec asks for.
     pub want: usize,
-    /// Name of the cluster, which is how its pods' names begin.
+    /// The cluster's name, which is the prefix of its pods' names.
     pub cluster: &'a str,
     /// Names of the pods that exist.
     pub pods: &'a [String],
-    /// `GET /v1/nodes`, or why nobody gave an answer.
+    /// The result of `GET /v1/nodes`, or why no node answered it.
     pub nodes: Result<&'a NodesReport, &'a str>,
-    /// Who votes on the catalogue, as each node that answers has it: all there is to go by while it has no leader.
+    /// The catalog's voters according to each reachable node. While the catalog has no leader, this is the only
+    /// information on membership.
     pub electorates: &'a [Electorate],
-    /// Why no node may leave now: something else is done to the pods.
+    /// Why no node may leave now, such as a pod restart in progress.
     pub busy: Option<&'a str>,
 }
 
-/// Who votes on the catalogue, as one node's log has it.
+/// The voters of the catalog's Raft group, according to one node's log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Electorate {
-    /// The node that says so.
+    /// The node that reported them.
     pub node: String,
     /// Names of the voters.
     pub voters: Vec<String>,
 }
 
 impl Electorate {
-    /// What a node's report says of it; `None` if that node knows of no voters yet.
+    /// Reads the voters from a node's report; `None` if that node knows of none yet.
     pub fn of(report: &RecoveryReport) -> Option<Self> {
         let catalogue = report.groups.iter().find(|group| group.stream.is_empty())?;
         let voters: Vec<String> = catalogue.voters.iter().map(|voter| voter.node.clone()).collect();
@@ -54,22 +55,22 @@ impl Electorate {
     }
 }
 
-/// What to do now; each may be done again without harm.
+/// One step of scaling. Every step is idempotent.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ScaleStep {
-    /// As many nodes as there are to be, and no traces of others.
+    /// The cluster has the desired number of nodes, and no removal is left to finish.
     Done,
-    /// Ask for that many pods.
+    /// Scale the StatefulSet up to the spec's size.
     Grow {
-        /// How many.
+        /// The new number of pods.
         to: usize,
     },
-    /// Ask for that many pods: the cluster has nodes there that have not left, whatever the spec says.
+    /// Scale the StatefulSet up beyond the spec's size, because members that have not left lack a pod.
     Resume {
-        /// How many.
+        /// The new number of pods.
         to: usize,
     },
-    /// `POST /v1/nodes/{name}/stay`: it was to leave, and is wanted again.
+    /// `POST /v1/nodes/{name}/stay`: the node was leaving, but the spec wants it again.
     Stay {
         /// The node.
         node: String,
@@ -79,11 +80,11 @@ pub enum ScaleStep {
         /// The node.
         node: String,
     },
-    /// Ask for that many pods: the last one has nothing left.
+    /// Scale the StatefulSet down by one. The last pod's node has left, or was never a member.
     Shrink {
-        /// How many.
+        /// The new number of pods.
         to: usize,
-        /// The node that ends.
+        /// The node whose pod is stopped.
         node: String,
     },
     /// `DELETE /v1/nodes/{name}`: its pod is gone.
@@ -91,11 +92,11 @@ pub enum ScaleStep {
         /// The node.
         node: String,
     },
-    /// Nothing; look again soon.
+    /// Do nothing, and poll again soon.
     Wait {
-        /// The node that leaves, if it has begun.
+        /// The leaving node, if it has begun to leave.
         node: Option<String>,
-        /// What for.
+        /// The reason for waiting.
         why: String,
     },
 }
@@ -115,20 +116,20 @@ impl ScaleStep {
         }
     }
 
-    /// Whether the step may be taken while a roll waits: it takes nothing away, and a roll may wait for a good template for
-    /// days. `have` is the number of pods that the StatefulSet asks for.
+    /// Whether the step may be taken during a roll. Steps that only add capacity may, because a roll can wait days for
+    /// a working template. `have` is the number of pods that the StatefulSet asks for.
     ///
-    /// A node that is alone gets company only once it runs: others could not join anybody.
+    /// A single-node cluster grows only after its roll, because new nodes need a running node to join.
     pub fn goes_beside_a_roll(&self, have: usize) -> bool {
         match self {
             Self::Grow { .. } => have > 1,
-            // Those that come back know the others, and may be what a node that is alone waits for.
+            // Returning members already know their peers, and a lone node may need them for a quorum.
             Self::Resume { .. } | Self::Stay { .. } => true,
             Self::Done | Self::Leave { .. } | Self::Shrink { .. } | Self::Forget { .. } | Self::Wait { .. } => false,
         }
     }
 
-    /// The node that it is about.
+    /// The node that the step concerns.
     pub fn node(&self) -> Option<&str> {
         match self {
             Self::Stay { node } | Self::Leave { node } | Self::Shrink { node, .. } | Self::Forget { node } => {
@@ -157,7 +158,7 @@ impl fmt::Display for ScaleStep {
     }
 }
 
-/// Decides what happens to the cluster's size now.
+/// Decides the next scaling step.
 pub fn decide(view: &ScaleView<'_>) -> ScaleStep {
     let name = |ordinal: usize| format!("{}-{ordinal}", view.cluster);
     if let Ok(report) = view.nodes
@@ -187,7 +188,7 @@ pub fn decide(view: &ScaleView<'_>) -> ScaleStep {
         Err(why) => return ScaleStep::Wait { node: None, why: format!("{last} cannot leave: {why}") },
     };
     match report.nodes.iter().find(|node| node.name == last) {
-        // It never joined, or is forgotten already.
+        // The node never joined, or has already been removed from the catalog.
         None => ScaleStep::Shrink { to: view.have - 1, node: last },
         Some(node) if node.has_left() => ScaleStep::Shrink { to: view.have - 1, node: last },
         Some(node) if node.state == NodeState::Leaving => ScaleStep::Wait { why: keeps(node), node: Some(last) },
@@ -195,25 +196,26 @@ pub fn decide(view: &ScaleView<'_>) -> ScaleStep {
     }
 }
 
-/// The number of a node's pod, if it is one of the cluster's.
+/// The ordinal of a node's pod, if the node's name is that of one of the cluster's pods.
 fn ordinal(cluster: &str, node: &str) -> Option<usize> {
     let (prefix, ordinal) = node.rsplit_once('-')?;
     ordinal.parse().ok().filter(|_| prefix == cluster)
 }
 
-/// How many pods it takes so that every node that has not left has one.
+/// The number of pods needed for every node that has not left to have one.
 fn pods_of_members(cluster: &str, report: &NodesReport) -> usize {
     let members = report.nodes.iter().filter(|node| !node.has_left());
     members.filter_map(|node| ordinal(cluster, &node.name)).max().map_or(0, |last| last + 1)
 }
 
-/// How many pods it takes until a catalogue without a leader can have one; 0 if more would not help, or nobody can say.
+/// The number of pods that a leaderless catalog needs to regain its quorum; 0 if more would not help, or if that is
+/// unknown.
 ///
-/// A node that was away may still count others that have left since. So most pods must answer, and all of these agree:
-/// were the voters all among the pods, one of those that answer would know. No more are asked for than make a majority;
-/// its leader then knows who else there is.
+/// A node that was down may still list voters that have left since. So a majority of the pods must report, and all of
+/// them must agree that more are needed: if the existing pods included all voters, one of that majority would know it.
+/// Only enough pods for a quorum are requested. The elected leader then knows the remaining members.
 fn pods_for_a_majority(view: &ScaleView<'_>) -> usize {
-    // One that is on its way out answers for nobody.
+    // Ignore the report of a pod that the StatefulSet is removing.
     let stays = |node: &&str| ordinal(view.cluster, node).is_some_and(|ordinal| ordinal < view.have);
     let answering: BTreeSet<&str> = view.electorates.iter().map(|seen| seen.node.as_str()).filter(stays).collect();
     if answering.len() * 2 <= view.have {
@@ -222,15 +224,15 @@ fn pods_for_a_majority(view: &ScaleView<'_>) -> usize {
     let needed = |seen: &Electorate| {
         let up = seen.voters.iter().filter(|voter| answering.contains(voter.as_str())).count();
         let missing = (seen.voters.len() / 2 + 1).checked_sub(up).filter(|missing| *missing > 0)?;
-        // A voter whose name is not known may be any of those that answer.
+        // A voter whose name is unknown may be one of the running pods, so draw no conclusion.
         let ordinals: Option<BTreeSet<usize>> = seen.voters.iter().map(|voter| ordinal(view.cluster, voter)).collect();
         ordinals?.into_iter().filter(|ordinal| *ordinal >= view.have).nth(missing - 1).map(|last| last + 1)
     };
     view.electorates.iter().map(|seen| needed(seen).unwrap_or_default()).min().unwrap_or_default()
 }
 
-/// Streams, as account and name, that seem to have more replicas than `nodes`. One that moves has more for a while than it
-/// wants: the catalogue knows.
+/// The account and name of each stream with more members than `nodes`. The caller must check each against the catalog,
+/// because a stream whose replicas are moving temporarily has more members than its configured count.
 pub fn larger_than<'a>(nodes: usize, reports: impl IntoIterator<Item = &'a RecoveryReport>) -> Vec<(&'a str, &'a str)> {
     let groups = reports.into_iter().flat_map(|report| &report.groups).filter(|group| !group.stream.is_empty());
     let large = groups.filter(|group| group.voters.len() + group.learners.len() > nodes);
@@ -238,8 +240,8 @@ pub fn larger_than<'a>(nodes: usize, reports: impl IntoIterator<Item = &'a Recov
     streams.into_iter().collect()
 }
 
-/// Why a cluster cannot have only `nodes` nodes, in the words in which nodes refuse to let one go; `streams` are those that
-/// want more, with how many.
+/// Why a cluster cannot shrink to `nodes` nodes, worded like a node's refusal to leave. `streams` are those with more
+/// replicas than that, each with its replica count.
 pub fn too_few(nodes: usize, streams: &[(&str, usize)]) -> Option<String> {
     let named: Vec<String> = streams.iter().take(NAMED_MAX).map(|(name, wants)| format!("{name} ({wants})")).collect();
     let remain = counted(nodes, "other node");
@@ -249,7 +251,7 @@ pub fn too_few(nodes: usize, streams: &[(&str, usize)]) -> Option<String> {
     (!streams.is_empty()).then(|| format!("{remain} would remain, and streams need more: {named}{others}"))
 }
 
-/// What is left to do about nodes that are to stay after all, or whose pods are gone.
+/// Cancels the departure of a node that the spec wants again, or removes a node that has left and whose pod is gone.
 fn settle(view: &ScaleView<'_>, report: &NodesReport) -> Option<ScaleStep> {
     let leaving = report.nodes.iter().filter(|node| node.state == NodeState::Leaving);
     leaving.filter_map(|node| Some((node, ordinal(view.cluster, &node.name)?))).find_map(|(node, ordinal)| {
@@ -261,7 +263,7 @@ fn settle(view: &ScaleView<'_>, report: &NodesReport) -> Option<ScaleStep> {
     })
 }
 
-/// What still keeps a node.
+/// Why a leaving node has not left yet.
 fn keeps(node: &NodeReport) -> String {
     let NodeReport { name, replicas, waits, .. } = node;
     let streams: Vec<String> = waits
@@ -298,7 +300,7 @@ mod tests {
         }
     }
 
-    /// Plays a cluster that does at once what it is told, and tells every step.
+    /// Simulates a cluster that executes each step at once, and returns the steps as text.
     fn play(mut have: usize, want: usize, mut report: NodesReport) -> Vec<String> {
         let mut steps = Vec::new();
         for _ in 0..50 {
@@ -325,7 +327,7 @@ mod tests {
         panic!("no end: {steps:?}");
     }
 
-    /// A cluster whose catalogue has no leader.
+    /// A cluster whose catalog has no leader.
     fn silent(have: usize, want: usize, electorates: &[Electorate]) -> ScaleView<'_> {
         ScaleView { have, want, cluster: "hw", pods: &[], nodes: Err("nobody leads"), electorates, busy: None }
     }
@@ -358,7 +360,7 @@ mod tests {
         nodes.push(other);
         let steps = play(3, 3, NodesReport { nodes: nodes.clone(), current: true, format_level: 1 });
         assert_eq!(steps, ["forget hw-3", "as many nodes as there are to be"]);
-        // It was stopped in the middle of handing over.
+        // The node was stopped while it was still moving its replicas.
         nodes[3].replicas = 1;
         let steps = play(3, 3, NodesReport { nodes, current: true, format_level: 1 });
         assert_eq!(steps[0], "start pods until there are 4: the cluster has nodes there that have not left");
@@ -377,15 +379,15 @@ mod tests {
             (1, vec![], ScaleStep::Done),
             (3, vec![says(0, 5), says(1, 5), says(2, 5)], ScaleStep::Done),
             (3, vec![says(0, 5), says(2, 5)], ScaleStep::Resume { to: 4 }),
-            // One of them was away when the last two left.
+            // One of them was down when the last two left.
             (3, vec![says(0, 5), says(2, 3)], ScaleStep::Done),
-            // Whoever that is, it may be among the pods.
+            // The unnamed voter may be one of the pods.
             (
                 1,
                 vec![Electorate { node: "hw-0".into(), voters: vec!["hw-0".into(), "hw-1".into(), "77".into()] }],
                 ScaleStep::Done,
             ),
-            // The others may know better.
+            // The pods that did not report may have a newer membership.
             (3, vec![says(0, 5)], ScaleStep::Done),
         ] {
             assert_eq!(decide(&silent(have, have, &seen)), expected, "{have} {seen:?}");

@@ -1,8 +1,8 @@
-//! What the plan and the observation mean for `Stream.status`.
+//! Computes `Stream.status` from the plan and the observation.
 //!
-//! `Ready` pages people, so it is about serving alone: a leader, the configuration, confirmed
-//! publishes. A change on its way or a missing replica shows as `Reconciling`, and as
-//! `DurabilityInSync` or `Recovered` being false.
+//! Alerts page on `Ready`, so it covers only availability: the stream has a leader, has its configuration and
+//! acknowledges publishes. A change in progress or a missing replica shows as `Reconciling`, and as `DurabilityInSync`
+//! or `Recovered` being false.
 
 mod blocked;
 mod details;
@@ -31,7 +31,7 @@ pub use details::{add_details, add_subjects};
 pub use warnings::{copy_warning, resource_warnings, subject_warning};
 pub use write::{INDEX_WRITE_BUSY_MS, INDEX_WRITE_LAG_MS, INDEX_WRITE_STEADY_MS, write_due};
 
-/// The status that follows from what is wanted, what was seen and what will be done.
+/// The status that follows from the desired state, the observation and the plan.
 pub fn report(
     desired: &Desired,
     observed: &Observed,
@@ -51,7 +51,8 @@ pub fn report(
     status
 }
 
-/// That a stream was made anew stays on record until somebody deletes the object.
+/// Carries the previous `DataLost` condition over. That a stream was recreated stays on record until the object is
+/// deleted.
 fn keep_data_lost(conditions: &mut Vec<Condition>, old: &[Condition]) {
     conditions.extend(headwater_crds::conditions::find(old, ConditionType::DataLost).cloned());
 }
@@ -65,7 +66,7 @@ struct Report<'a> {
     now: String,
 }
 
-/// One answer: status, reason, text.
+/// A condition's status, reason and message.
 type Answer = (ConditionStatus, Reason, String);
 
 const YES: ConditionStatus = ConditionStatus::True;
@@ -165,7 +166,7 @@ impl Report<'_> {
         }
     }
 
-    /// The plan says nothing about the configuration: it is equal, or changes are paused.
+    /// `ConfigSynced` when the plan does not mention the configuration: it either matches, or changes are paused.
     fn config_compared(&self) -> Answer {
         let Some(server) = self.server else {
             return (NO, Reason::StreamMissing, "the stream does not exist".to_owned());
@@ -213,8 +214,8 @@ impl Report<'_> {
             return (NO, Reason::MessagesDamaged, format!("it serves all else: {lost}"));
         }
         if config.0 != YES {
-            // What the policy or the pause forbids to correct does not keep the stream from serving.
-            // Neither does another number of replicas that has to wait, or is being asked for: all else is applied before.
+            // Drift that the update policy or a pause leaves uncorrected does not make the stream unready. Nor does a
+            // pending change of replica count, because all other fields are applied before it.
             let other_size =
                 |waiting: &WaitingOn| matches!(waiting, WaitingOn::TooFewNodes { .. } | WaitingOn::ReplicasChange);
             let resizes = matches!(&self.plan.step, Some(Step::UpdateStream { changes, .. })
@@ -260,7 +261,7 @@ impl Report<'_> {
             let texts: Vec<String> = awaited.iter().map(ToString::to_string).collect();
             return (YES, first.reason(), texts.join("; "));
         }
-        // Of what is lost nothing is awaited.
+        // Damaged messages do not recover, so they are nothing to wait for.
         if recovered.0 == NO && recovered.1 != Reason::MessagesDamaged {
             return (YES, recovered.1, recovered.2.clone());
         }
@@ -320,8 +321,8 @@ impl Report<'_> {
             let why = self.observed.no_leader.clone().unwrap_or_default();
             return (UNKNOWN, Reason::Unknown, why);
         };
-        // Of a configuration that is about to be applied, this speaks of the new one: who waits for it must not be told
-        // that the old one is in force.
+        // If a new configuration is about to be applied, compare with that one. Otherwise `kubectl wait` would succeed
+        // while the old durability is still in force.
         let config = match &self.plan.step {
             Some(Step::UpdateStream { config, .. } | Step::Adopt { config, .. }) => config,
             _ => &server.config,
@@ -337,7 +338,7 @@ impl Report<'_> {
         for voter in self.observed.voters() {
             let stage = match safety::progress(voter, group, acting) {
                 Progress::Done => continue,
-                // A voter that is away has what the log recorded, and returns with it.
+                // An unreachable voter restarts with the durability that the Raft log records for it.
                 Progress::Settling if !voter.reach.is_reachable() && recorded(voter, group, acting) => {
                     continue;
                 }
@@ -461,7 +462,7 @@ impl Report<'_> {
         }
     }
 
-    /// What the replicas say is lost so, if anything.
+    /// The losses of this kind that the replicas report, if any.
     fn lost(&self, kind: LossKind) -> Option<String> {
         let of = |replica: &'_ ReplicaView| {
             let said = replica.losses.iter().filter(|loss| loss.kind == kind);
@@ -471,7 +472,7 @@ impl Report<'_> {
         (!texts.is_empty()).then(|| texts.join("; "))
     }
 
-    /// Why confirmed data is gone, if it is.
+    /// Why acknowledged data is gone, if it is.
     fn data_lost(&self) -> Option<(Reason, String)> {
         const SINCE: &str = "; since then: ";
         if let Some(text) = self.recreated() {
@@ -490,9 +491,10 @@ impl Report<'_> {
         }
     }
 
-    /// Whether the condition was about losses that a replica knows, and every replica says that it knows of none.
+    /// Whether `DataLost` may be cleared: it came from a replica's report, and every replica is open and reachable. The
+    /// caller has checked that none reports a loss.
     fn losses_are_over(&self) -> bool {
-        // One that is not opened yet knows of nothing.
+        // A replica that is not open yet cannot report its losses.
         let knows = |replica: &ReplicaView| replica.reach.is_reachable() && replica.role != ReplicaRole::Unknown;
         let old = headwater_crds::conditions::find(self.old(), ConditionType::DataLost);
         let replicas = &self.observed.replicas;
@@ -501,7 +503,7 @@ impl Report<'_> {
             && replicas.iter().all(knows)
     }
 
-    /// Why the stream is not the one that this object had before, if so.
+    /// A message if the stream that this object managed has been deleted or replaced on the server.
     fn recreated(&self) -> Option<String> {
         let known = self.previous?.last_applied.as_ref()?.created.as_deref()?;
         match &self.observed.stream {
@@ -523,7 +525,7 @@ fn answer(status: ConditionStatus, reason: Reason, step: &Step) -> Answer {
     (status, reason, crate::render::step(step))
 }
 
-/// The graver of two reasons.
+/// The more severe of two reasons.
 fn worse(a: Reason, b: Reason) -> Reason {
     let rank = |reason| match reason {
         Reason::ReplicaFailed => 3,
@@ -534,7 +536,7 @@ fn worse(a: Reason, b: Reason) -> Reason {
     if rank(b) > rank(a) { b } else { a }
 }
 
-/// Whether the log says that the voter has what is wanted.
+/// Whether the Raft log records that the voter has switched to the desired durability.
 fn recorded(voter: &ReplicaView, group: &GroupView, acting: Acting) -> bool {
     voter.recorded.is_some_and(|recorded| recorded.granted.is_none() && acting.same(recorded.effective, group.desired))
 }
@@ -560,7 +562,7 @@ fn durability_status(durability: Durability) -> DurabilityStatus {
     }
 }
 
-/// Kubernetes numbers are signed; an index beyond 2^63 is out of any log's reach.
+/// Kubernetes integers are signed. No log reaches an index beyond 2^63.
 fn index(index: u64) -> i64 {
     i64::try_from(index).unwrap_or(i64::MAX)
 }
@@ -569,7 +571,7 @@ fn count(n: usize) -> i32 {
     i32::try_from(n).unwrap_or(i32::MAX)
 }
 
-/// FNV-1a over the canonical text: tells configurations apart, protects nothing.
+/// FNV-1a over the canonical text. It detects changes, and is not a secure hash.
 fn fingerprint(config: &Value) -> String {
     let mut hash: u64 = 0xcbf2_9ce4_8422_2325;
     for byte in canonical(config).bytes() {

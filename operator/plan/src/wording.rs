@@ -1,10 +1,10 @@
-//! What counts in a message, when it is asked whether another is worth a write.
+//! Normalizes messages, so that a change of their numbers alone causes no status write or new event.
 
 /// Longest unit: `MiB`, `ms`, `s`.
 const UNIT_LETTERS_MAX: usize = 3;
 
-/// The message without its numbers: those of waits carry indexes, sizes and ages, which change all the time. A name such
-/// as `n1` is none.
+/// The message without its numbers. Messages about waits contain indexes, sizes and ages, which change constantly. A
+/// name such as `n1` is kept.
 pub fn wording(text: &str) -> String {
     let words: Vec<&str> = text.split_whitespace().filter(|word| !is_number(word)).collect();
     words.join(" ")

@@ -1,4 +1,4 @@
-//! Decides which objects get into the auth file. One that cannot is left out, and affects no other.
+//! Decides which Accounts and Users get into the auth file. An invalid one is left out, and affects no other.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,7 +20,7 @@ const SECRET_BYTES_MAX: usize = 1020 << 10;
 const ENTRY_BYTES_MAX: usize = 64 << 10;
 const UNRESOLVED_NAMED_MAX: usize = 8;
 
-/// What needs the cluster's key or the node's parser.
+/// The operations that need the cluster's password key or the node's parser.
 pub trait Credentials {
     /// The password of a login of the object with this UID. It is the same at every call.
     fn password(&self, uid: &str, login: &str) -> String;
@@ -143,7 +143,7 @@ impl<'a> Entry<'a> {
 struct File<'a> {
     sources: &'a Sources<'a>,
     body: String,
-    /// Who defines each `[accounts.NAME]` table.
+    /// The owner of each `[accounts.NAME]` table, for error messages.
     tables: BTreeMap<String, String>,
     /// The logins of the cluster's own file, and their accounts.
     own_logins: BTreeSet<String>,
@@ -211,8 +211,8 @@ impl<'a> File<'a> {
         }
     }
 
-    /// Admits the entries that are in force first, then the oldest. The text is in the order of names, so that it does
-    /// not change when their statuses do.
+    /// Admits the entries that are already in the file first, then the oldest. The text is sorted by name, so that it
+    /// does not change when their statuses do.
     fn add(&mut self, mut entries: Vec<Result<Entry<'a>, Obstacle>>) -> Vec<Verdict> {
         let mut free = SECRET_BYTES_MAX.saturating_sub(self.body.len() + self.sources.base.len());
         let mut queue: Vec<_> = entries.iter_mut().collect();

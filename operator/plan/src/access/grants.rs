@@ -70,7 +70,7 @@ impl Granted<'_> {
         }
     }
 
-    /// Elsewhere, the same names and subjects belong to other streams.
+    /// Requires the User's own cluster and account. In any other, the same names and subjects belong to other streams.
     fn check_scope(&self, cluster: &str, account: &str) -> Result<(), String> {
         let spec = &self.user.spec;
         if cluster != spec.cluster_ref.name {

@@ -10,7 +10,7 @@ use crate::Now;
 /// A reachable node and the revision of its auth file: 0 if that has none.
 pub type NodeRevision = (String, i64);
 
-/// How far the auth file has spread.
+/// Which revisions of the auth file are stored and loaded.
 #[derive(Clone, Debug, Default)]
 pub struct Progress {
     /// The revision in its Secret.
@@ -19,12 +19,12 @@ pub struct Progress {
     pub nodes: Vec<NodeRevision>,
 }
 
-/// Where one object stands.
+/// The state of one Account or User.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Report {
     /// Its entry in the file.
     pub entry: Option<EntryStatus>,
-    /// Whether the nodes have loaded that entry, so that its credentials can be handed out.
+    /// Whether the nodes have loaded that entry, so that its credentials can be written to the User's Secret.
     pub is_loaded: bool,
     /// Why it is not ready.
     pub obstacle: Option<Obstacle>,
@@ -36,7 +36,7 @@ impl Report {
         let admitted = match verdict {
             Ok(admitted) => admitted,
             Err(obstacle) => {
-                // A file that cannot be written still has what it had.
+                // If the file cannot be written, it still has the object's previous entry.
                 let entry = previous.entry.clone().filter(|_| obstacle.reason == AccessReason::AuthFileUnavailable);
                 return Self { entry, is_loaded: false, obstacle: Some(obstacle.clone()) };
             }

@@ -4,7 +4,7 @@ use headwater_crds::Restore;
 
 use crate::ACCOUNT;
 
-/// One that failed can be retried, and so is unfinished too.
+/// A failed Restore can be retried, so it counts as unfinished too.
 fn is_unfinished(restore: &Restore, cluster: &str) -> bool {
     restore.spec.cluster_ref.name == cluster
         && restore.metadata.deletion_timestamp.is_none()

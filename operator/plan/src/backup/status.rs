@@ -43,7 +43,7 @@ pub fn report(task: &Task<'_>, obstacle: Option<Obstacle>, jobs: &[Job], pods: &
     status
 }
 
-/// What the finished runs amount to.
+/// The `Ready` reason and message that follow from the finished runs.
 fn outcome(task: &Task<'_>, status: &RunStatus, now: Now) -> (RunReason, String) {
     if task.schedule.is_some_and(|schedule| schedule.is_suspended) {
         return (RunReason::Suspended, "spec.suspend is set".to_owned());

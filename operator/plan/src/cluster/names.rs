@@ -4,8 +4,8 @@ use serde_json::json;
 
 use headwater_crds::StreamClusterSpec;
 
-/// Label that every object of a cluster carries, with the cluster's name. Pods are selected by it alone: a label that a
-/// newer template adds is not on the pods that are yet to be restarted.
+/// The label that every object of a cluster carries, with the cluster's name. Pods are selected by this label alone,
+/// because pods that await a restart lack any label that a newer template adds.
 pub const CLUSTER_LABEL: &str = "headwater.dev/cluster";
 
 /// The port on which a node accepts NATS clients.

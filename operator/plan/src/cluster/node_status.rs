@@ -1,4 +1,4 @@
-//! What the answers of its nodes mean for a StreamCluster's status.
+//! Computes the status of an external StreamCluster from its nodes' reports. Some helpers also serve managed clusters.
 
 use headwater_crds::{
     ClusterReason, Condition, ConditionStatus, ConditionType, NodeStatus, Reason, ReplicaPhase, ReplicaRole,
@@ -9,16 +9,16 @@ use crate::cluster::TokenProblem;
 use crate::wording::wording;
 use crate::{NodeAnswer, Now};
 
-/// What is wrong, worst first; `None` when nothing is.
+/// The status, reason and message of the three conditions.
 struct Verdict {
     ready: (ConditionStatus, &'static str, String),
-    /// Why something is awaited.
+    /// What the cluster is waiting for.
     reconciling: Option<(&'static str, String)>,
-    /// Why only a person can go on.
+    /// Why an administrator must act.
     stalled: Option<(&'static str, String)>,
 }
 
-/// The whole status.
+/// The status of an external cluster.
 pub fn report(
     generation: i64,
     answers: &[NodeAnswer],
@@ -58,13 +58,14 @@ pub fn report(
     }
 }
 
-/// The highest that a node knows of: it never falls.
+/// The highest format level that any node reports. A cluster's level never falls.
 pub fn format_level(answers: &[NodeAnswer]) -> Option<i32> {
     let members = answers.iter().filter_map(|answer| answer.report.as_ref().ok()).filter(|r| !r.cluster_id.is_empty());
     members.map(|report| i32::from(report.format_level)).max()
 }
 
-/// Whether a new status differs in more than wording; what a person is to do is told at once all the same.
+/// Whether a new status differs in more than its messages. A reworded `Stalled` message does count, because it tells an
+/// administrator what to do.
 pub fn differs(old: &StreamClusterStatus, new: &StreamClusterStatus) -> bool {
     let quiet = |status: &StreamClusterStatus| {
         let mut status = status.clone();
@@ -162,13 +163,14 @@ pub fn cluster_ids(answers: &[NodeAnswer]) -> Vec<&str> {
     ids
 }
 
-/// Each node whose volume has too little room for new messages, in a sentence.
+/// A message for each node that has too little free space to accept new messages.
 pub fn full<'a>(answers: impl IntoIterator<Item = &'a NodeAnswer>) -> Vec<String> {
     let told = |answer: &NodeAnswer| {
         let space = answer.report.as_ref().ok()?.space.filter(|space| space.is_low)?;
         let (free, least) = (space.free_bytes >> 20, space.min_free_bytes >> 20);
         let name = &answer.name;
-        // Up to an eighth above the reserve, a node may still be waiting for free space.
+        // The volume counts as full until free space is an eighth above the minimum. With more free space than that,
+        // the cause must be `maxStoreSize`.
         if space.free_bytes > space.min_free_bytes.saturating_add(space.min_free_bytes / 8) {
             return Some(format!("the store of {name} is full: raise config.maxStoreSize, or remove messages"));
         }
@@ -179,7 +181,7 @@ pub fn full<'a>(answers: impl IntoIterator<Item = &'a NodeAnswer>) -> Vec<String
     answers.into_iter().filter_map(told).collect()
 }
 
-/// Two URLs behind which one node answers, and its name.
+/// Two URLs that lead to the same node, and that node's name.
 fn same_node(answers: &[NodeAnswer]) -> Option<(&str, &str, &str)> {
     answers.iter().enumerate().find_map(|(at, answer)| {
         let report = answer.report.as_ref().ok()?;
@@ -218,7 +220,7 @@ fn node(answer: &NodeAnswer, published: Option<&StreamClusterStatus>) -> NodeSta
             let known = published.and_then(|published| published.nodes.iter().find(|node| node.url == answer.url));
             NodeStatus {
                 url: answer.url.clone(),
-                // Who it was stays useful; what it did then is no longer known.
+                // Keep the last known name and ID of an unreachable node, but not its stale state.
                 name: known.and_then(|known| known.name.clone()),
                 reachable: false,
                 node_id: known.and_then(|known| known.node_id.clone()),

@@ -1,4 +1,4 @@
-//! `status.operation`, in the planner's words and back.
+//! Converts between `status.operation` and the types of the roll and scale planners.
 
 use headwater_crds::{ClusterOperation, ClusterOperationType, ClusterStep};
 
@@ -6,7 +6,8 @@ use crate::Now;
 use crate::roll::{Operation, PodRef, Stage};
 use crate::scale::ScaleStep;
 
-/// A roll's operation, as status holds it; `None` if it is none, or cannot be read and is decided anew.
+/// The roll that `status.operation` records. `None` if it records another operation or cannot be parsed; the planner
+/// then decides from scratch.
 pub fn recorded(written: &ClusterOperation) -> Option<Operation> {
     let stage = match (written.r#type, written.step) {
         (ClusterOperationType::Roll, ClusterStep::Choose) => Stage::Choose,
@@ -27,7 +28,7 @@ pub fn recorded(written: &ClusterOperation) -> Option<Operation> {
     })
 }
 
-/// A roll's operation, as status is to hold it.
+/// The `status.operation` for a roll.
 pub fn written(operation: &Operation) -> ClusterOperation {
     let pod = operation.pod.as_ref();
     ClusterOperation {
@@ -52,7 +53,7 @@ pub fn written(operation: &Operation) -> ClusterOperation {
     }
 }
 
-/// What is done to a cluster's size, as status is to hold it; `published` is what it holds.
+/// The `status.operation` for a scaling step. `published` is the current one.
 pub fn of_sizing(step: &ScaleStep, published: Option<&ClusterOperation>, now: Now) -> Option<ClusterOperation> {
     let (kind, at) = match step {
         ScaleStep::Done | ScaleStep::Wait { node: None, .. } => return None,

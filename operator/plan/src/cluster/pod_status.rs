@@ -1,4 +1,4 @@
-//! What its pods and their nodes mean for a StreamCluster's status.
+//! Computes the status of a managed StreamCluster from its pods and their nodes' reports.
 
 mod conditions;
 mod details;
@@ -24,29 +24,29 @@ pub use details::Details;
 #[derive(Clone, Copy)]
 pub struct Findings<'a> {
     pub cluster: &'a StreamCluster,
-    /// One per pod there is or should be.
+    /// One for each pod that exists or should exist.
     pub answers: &'a [NodeAnswer],
     pub pods: &'a [Pod],
     pub view: &'a ClusterView,
     pub decision: &'a Decision,
-    /// Whether the nodes take the admin token.
+    /// Whether the nodes accept the admin token.
     pub token: Result<(), &'a TokenProblem>,
-    /// Why Kubernetes makes no pod, where one is missing.
+    /// Why Kubernetes refuses to create a missing pod.
     pub refused: Option<&'a str>,
-    /// What keeps the cluster from being as the spec says.
+    /// What keeps the cluster from matching its spec.
     pub problem: Option<&'a Problem>,
-    /// What is being done, or awaited, in the end.
+    /// The roll or scaling operation to publish.
     pub operation: Option<&'a ClusterOperation>,
 }
 
-/// The whole status.
+/// The status of a managed cluster.
 pub fn report_with(found: Findings<'_>, details: &Details, now: Now) -> StreamClusterStatus {
     let Findings { cluster, answers, pods, view, .. } = found;
     let namespace = cluster.metadata.namespace.as_deref().unwrap_or_default();
     let name = cluster.metadata.name.as_deref().unwrap_or_default();
     let published = cluster.status.as_ref();
     let count = |n: usize| i32::try_from(n).ok();
-    // Those that are to leave count until they have.
+    // During a scale-in, nodes count until they have left.
     let wanted = usize::try_from(cluster.spec.replicas()).unwrap_or_default().max(view.replicas);
     let ready = view.pods.iter().filter(|pod| pod.state == PodState::Ready).count();
     let recovered = answers.iter().filter(|answer| answer.report.as_ref().is_ok_and(has_recovered)).count();
@@ -119,7 +119,7 @@ fn pod_status(answer: &NodeAnswer, found: Findings<'_>) -> Option<PodStatus> {
     })
 }
 
-/// Groups that a node leads and could hand over.
+/// The number of groups that a node leads and that have another voter.
 pub fn led(report: &RecoveryReport) -> usize {
     report.groups.iter().filter(|group| group.role == ReplicaRole::Leader && group.voters.len() > 1).count()
 }

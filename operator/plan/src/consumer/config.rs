@@ -102,7 +102,7 @@ impl DesiredConsumer {
     pub(super) fn compare(&self, server: &ServerStream, limits: &Value, now: Now) -> (Value, Vec<FieldChange>) {
         let merged = self.overlay(&server.config);
         let wanted = if policy::is_adopted(&self.object, server) { merged.clone() } else { self.new_config() };
-        // What breaks a rule is still sent, so that the status carries the server's reason.
+        // An invalid configuration is still sent, so that the status carries the server's reason.
         let to = canonical(completed(wanted.clone(), limits).unwrap_or(merged), now);
         let from = canonical(server.config.clone(), now);
         let fields: BTreeSet<&String> = from.keys().chain(to.keys()).collect();

@@ -22,7 +22,7 @@ pub struct ObservedConsumer {
 }
 
 impl ObservedConsumer {
-    /// No node can say whether it exists.
+    /// No node can report whether the consumer exists.
     pub fn unknown(reason: Reason, why: String) -> Self {
         Self { entry: StreamView::Unknown { why }, reason, ..Self::absent("") }
     }

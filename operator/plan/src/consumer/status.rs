@@ -67,7 +67,7 @@ pub fn report(
     }
 }
 
-/// Why the consumer is not simply as its manifest says.
+/// Why the consumer is not in sync with its manifest, if it is not.
 fn cause(observed: &ObservedConsumer, plan: &Plan) -> Option<(Reason, String)> {
     if let Some(step) = &plan.step {
         let reason = match step {

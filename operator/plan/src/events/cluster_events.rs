@@ -1,4 +1,4 @@
-//! What of a cluster's pods is worth an event: pure comparisons.
+//! Derives a StreamCluster's events from steps and status changes, without IO.
 
 use headwater_crds::conditions::find;
 use headwater_crds::{ClusterOperation, ClusterOperationType, ConditionStatus, ConditionType, StreamClusterStatus};
@@ -8,14 +8,14 @@ use crate::events::Reason;
 use crate::roll::{Decision, RollStep};
 use crate::scale::ScaleStep;
 
-/// Passing waits are no news (ms): a pod that restarts needs some seconds for each of its steps.
+/// Shorter waits get no event (ms), because each stage of a normal restart takes some seconds.
 const WAIT_EVENT_AFTER_MS: i64 = 60_000;
 
 /// An event about a cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClusterEvent {
     pub reason: Reason,
-    /// The pod that it is about: Kubernetes counts events that differ in nothing but their text as one.
+    /// The related pod. Without it, Kubernetes would merge events that differ only in their text.
     pub pod: Option<String>,
     pub note: String,
 }
@@ -75,7 +75,7 @@ pub fn of_sizing(step: &ScaleStep) -> Option<ClusterEvent> {
     }
 }
 
-/// The event of a roll that has waited for the same for so long that somebody may want to look.
+/// The event for a roll that has waited in one stage for long enough to deserve attention.
 pub fn of_waiting(decision: &Decision, now: Now) -> Option<ClusterEvent> {
     let RollStep::Wait { why } = &decision.step else { return None };
     let since = decision.operation.as_ref()?.started_at;
@@ -117,7 +117,7 @@ pub fn between(old: &StreamClusterStatus, new: &StreamClusterStatus) -> Vec<Clus
     events
 }
 
-/// The condition's message, if it has that answer now and had another before, or another reason.
+/// The condition's message, if it now has that status and either its status or its reason has changed.
 fn became(
     old: &StreamClusterStatus,
     new: &StreamClusterStatus,

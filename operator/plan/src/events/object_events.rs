@@ -1,4 +1,4 @@
-//! What is worth an event: pure comparisons of two statuses.
+//! Derives the events of a stream, bucket or consumer from steps and status changes, without IO.
 
 use headwater_crds::conditions::find;
 use headwater_crds::{
@@ -11,7 +11,7 @@ use crate::{Now, Step, render};
 
 /// The event of a step that was taken.
 ///
-/// An update of an object whose newest generation had been applied puts back what somebody else changed.
+/// If the object's newest generation had already been applied, an update corrects drift.
 pub fn of_step(step: &Step, published: Option<&StreamStatus>, generation: i64) -> (Reason, String) {
     let note = render::step(step);
     let reason = match step {
@@ -99,7 +99,7 @@ pub fn between(old: &StreamStatus, new: &StreamStatus) -> Vec<(Reason, String)> 
     events
 }
 
-/// That a replica has come to another phase; that all have recovered is an event of its own.
+/// The event for a replica that has entered another phase. `Recovered` has one event for the whole stream instead.
 fn of_phase(replica: &ReplicaStatus) -> Option<(Reason, String)> {
     let reason = match replica.phase {
         ReplicaPhase::Recovered | ReplicaPhase::Unknown => return None,
@@ -110,7 +110,7 @@ fn of_phase(replica: &ReplicaStatus) -> Option<(Reason, String)> {
     Some((reason, format!("{} is {}{why}", replica.node, replica.phase.as_str())))
 }
 
-/// The condition's message, if it has that answer now and had another before.
+/// The condition's message, if it now has that status and either its status or its reason has changed.
 fn became(old: &StreamStatus, new: &StreamStatus, kind: ConditionType, answer: ConditionStatus) -> Option<String> {
     let condition = find(&new.conditions, kind).filter(|condition| condition.status == answer)?;
     let before = find(&old.conditions, kind);
@@ -126,7 +126,7 @@ fn reason_of(status: &StreamStatus, kind: ConditionType) -> Option<&str> {
     find(&status.conditions, kind).map(|condition| condition.reason.as_str())
 }
 
-/// Says in `Reconciling` why a deletion waits, and how to end the wait by force.
+/// Sets `Reconciling` to say why a deletion is blocked, and how to force it.
 pub fn hold_deletion(
     status: &mut StreamStatus,
     why: &str,

@@ -1,4 +1,5 @@
-//! What others may take from a cluster: whoever drains a machine asks its disruption budget, and not this planner.
+//! Computes the cluster's PodDisruptionBudget. A drain of a Kubernetes node bypasses the roll planner and obeys only
+//! that budget.
 
 use super::fitness;
 use super::step::RollStep;
@@ -8,18 +9,18 @@ use crate::time::Now;
 /// Which pods may be evicted now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Budget {
-    /// Any one.
+    /// Any one pod.
     One,
-    /// Those that do not serve: nothing is taken away with them.
+    /// Only pods that are not ready, since evicting them costs no availability.
     Unready,
-    /// None.
+    /// No pod.
     Nobody,
 }
 
-/// Which pods others may evict, while `step` is taken.
+/// Which pods may be evicted while the roll takes `step`.
 ///
-/// Kubernetes takes a pod for healthy as soon as it serves, but its replicas may still replay what they missed. So the
-/// budget is closed from when a pod goes until everything there has recovered (I-12).
+/// Kubernetes counts a pod as healthy once it is Ready, but its replicas may still be replaying what they missed. So
+/// the budget allows no eviction of a ready pod from when one pod stops until all its replicas have recovered (I-12).
 pub fn budget(view: &ClusterView, step: &RollStep, now: Now) -> Budget {
     let well = || {
         view.pods.len() == view.replicas
@@ -28,13 +29,13 @@ pub fn budget(view: &ClusterView, step: &RollStep, now: Now) -> Budget {
                 .iter()
                 .all(|pod| fitness::unfit(pod, now).or_else(|| fitness::missing(view, pod, now)).is_none())
     };
-    // A node that is alone has nobody to wait for. And what the roll evicts may be the very pod that has not recovered:
-    // everybody else has been seen to.
+    // A single node has no peer to wait for. The roll's own eviction must be allowed too: its target may be the one
+    // unrecovered pod, and the planner has already checked all the others.
     if view.replicas <= 1 || matches!(step, RollStep::Evict { .. }) || well() {
         return Budget::One;
     }
     let serve = view.pods.iter().filter(|pod| pod.state == PodState::Ready).count();
     let starts = view.pods.iter().any(|pod| matches!(pod.state, PodState::Unready { .. }));
-    // One that is about to serve is waited for where another is away as well.
+    // Protect a pod that is starting if another pod is down as well.
     if starts && serve + 1 < view.replicas { Budget::Nobody } else { Budget::Unready }
 }

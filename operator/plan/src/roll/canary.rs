@@ -1,4 +1,6 @@
-//! Judges one pod that runs an unproven revision.
+//! Judges a canary: a pod that runs a revision of the pod template that has not been accepted as good yet.
+//!
+//! A canary passes once it has recovered, has stayed ready for `rollout.canaryDuration` and has applied a test write.
 
 use k8s_openapi::api::core::v1::Pod;
 
@@ -90,7 +92,7 @@ pub(super) fn unready_ms(trial: &Trial<'_>, pod: &Pod) -> i64 {
     if is_ready { 0 } else { readiness_age_ms(trial, pod).unwrap_or(0) }
 }
 
-/// How long a pod that does not run for this reason may still start by itself (ms).
+/// How long to wait before a pod that is not running for this reason counts as failed (ms).
 fn grace_ms(why: &str) -> i64 {
     match why.split(':').next().unwrap_or_default() {
         "Unschedulable" | "SchedulingGated" | "SchedulerError" | "ContainerCreating" => PROVISIONING_MS,

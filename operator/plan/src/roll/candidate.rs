@@ -1,4 +1,4 @@
-//! Who goes next.
+//! Chooses the next pod to restart, and checks whether that pod itself is ready for a restart.
 
 use std::cmp::Reverse;
 
@@ -12,20 +12,21 @@ use crate::observed::failed;
 use crate::time::Now;
 use crate::wire::RiskKind;
 
-/// How much is lost with a pod; less goes first.
+/// How much service a restart of the pod interrupts. The lowest is restarted first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Worth {
-    /// See [`PodView::useless`].
+    /// The pod serves nothing; see [`PodView::useless`].
     Nothing,
-    /// It runs, and some replica there has stopped for good: a restart may be what helps.
+    /// The node runs, but one of its replicas has failed. A restart may fix that.
     Little,
-    /// It works.
+    /// The node runs and no replica has failed.
     Full,
 }
 
-/// The pods that are to be restarted, in the order in which they go.
+/// The outdated pods, in the order in which they are restarted.
 ///
-/// Whoever was chosen before stays chosen among its equals, so that leadership is not moved about for nothing.
+/// A pod that was already chosen stays first among pods of equal impact, so that its leadership transfers are not
+/// wasted.
 pub(super) fn order<'a>(view: &'a ClusterView, chosen: Option<&PodRef>, now: Now) -> Vec<&'a PodView> {
     let mut outdated: Vec<&PodView> = view.pods.iter().filter(|pod| view.is_outdated(pod)).collect();
     outdated.sort_by_cached_key(|pod| {
@@ -45,7 +46,7 @@ fn worth(pod: &PodView, now: Now) -> Worth {
     }
 }
 
-/// Groups that the pod leads and could hand over. One that does not answer may lead any number.
+/// The number of groups that the pod leads and that have another voter. An unreachable pod counts as leading the most.
 pub(super) fn leads(pod: &PodView, now: Now) -> usize {
     let Ok(report) = pod.report(now) else {
         return usize::MAX;
@@ -58,7 +59,7 @@ fn ordinal(name: &str) -> u64 {
     name.rsplit('-').next().and_then(|last| last.parse().ok()).unwrap_or(0)
 }
 
-/// What speaks against restarting this very pod, whatever the others are like.
+/// The reasons not to restart this pod that come from its own state and its node's restart check.
 pub(super) fn reservations(view: &ClusterView, pod: &PodView, now: Now) -> Vec<RollWait> {
     let name = pod.name.clone();
     let report = match pod.report(now) {
@@ -68,7 +69,7 @@ pub(super) fn reservations(view: &ClusterView, pod: &PodView, now: Now) -> Vec<R
     if matches!(pod.state, PodState::Terminating) {
         return vec![RollWait::Terminating { pod: name }];
     }
-    // One that recovers would have to begin again. One that has failed will not get further.
+    // A restart would make a recovering replica start over. A failed replica has no progress to lose.
     if let Some(recovers) = fitness::recovering(pod, report, |phase| !phase.serves() && !failed(phase)) {
         return vec![recovers];
     }
@@ -84,7 +85,8 @@ pub(super) fn reservations(view: &ClusterView, pod: &PodView, now: Now) -> Vec<R
     let mut risks: Vec<RollWait> = check
         .blocked
         .iter()
-        // With one node, or one replica, there is no other way than to be away for a moment.
+        // Accept the downtime of a stream with too few replicas, and of the catalog on a single node: no wait avoids
+        // it.
         .filter(|risk| risk.kind != RiskKind::FewReplicas || (risk.stream.is_empty() && view.replicas > 1))
         .map(|risk| RollWait::Risk { pod: name.clone(), stream: risk.stream.clone(), why: risk.why.clone() })
         .collect();
@@ -95,7 +97,7 @@ pub(super) fn reservations(view: &ClusterView, pod: &PodView, now: Now) -> Vec<R
     risks
 }
 
-/// Streams that do not serve while the pod is away; the catalogue stands for all.
+/// The streams that are unavailable while the pod is down. If the catalog is listed, every stream is affected.
 pub(super) fn interrupts(pod: &PodView, now: Now) -> Vec<String> {
     let check = pod.restart_check(now);
     let blocked = check.into_iter().flat_map(|check| &check.blocked);

@@ -1,7 +1,11 @@
 //! The next step of a roll.
 //!
-//! Order of concern: pods in which nothing runs are replaced at once, because nothing is taken away with them. Then the
-//! pod that went last must be back, and whole. Then everybody else must be at their post, and only then does the next go.
+//! The checks run in this order:
+//!
+//! 1. An outdated pod that serves nothing is replaced at once, because that costs no availability.
+//! 2. The pod that was restarted last must be back, with all its replicas recovered.
+//! 3. Every other pod and every Raft group must be healthy.
+//! 4. The next pod is recorded in the status, then transfers its leaderships, and is then evicted.
 
 use super::candidate;
 use super::fitness;
@@ -10,12 +14,12 @@ use super::step::{Decision, RollStep, RollWait};
 use super::view::{ClusterView, PodState, PodView};
 use crate::time::Now;
 
-/// Decides what happens to a cluster's pods now; `operation` is what `status.operation` holds.
+/// Decides the next step for a cluster's pods. `operation` is the current `status.operation`.
 ///
-/// Only this planner's operations belong in `operation`: others go into [`ClusterView::busy`].
+/// Pass only a roll's operation here. Report any other, such as scaling, in [`ClusterView::busy`].
 pub fn decide(view: &ClusterView, operation: Option<&Operation>, now: Now) -> Decision {
     let Some(revision) = &view.revision else {
-        // Which pods are outdated is not known, so neither is anything else.
+        // Without the newest revision, it is unknown which pods are outdated.
         return Decision {
             step: RollStep::Wait { why: vec![RollWait::Revision] },
             operation: operation.cloned(),
@@ -42,11 +46,12 @@ impl<'a> Pass<'a> {
         let away = self.gone();
         let next = self.order.first().copied();
         if next.is_some() && self.view.settings.paused {
-            // What is gone comes back all the same, and is remembered until then.
+            // A pod that is already down returns even while the roll is paused, so keep its operation.
             let kept = away.and(self.operation).cloned();
             return self.at_ease(RollStep::Wait { why: vec![RollWait::Paused] }, kept);
         }
-        // These wait for nobody: nothing is taken away with them, and the others may need what comes instead.
+        // Replace a pod that serves nothing at once: that costs no availability, and the other pods may need its
+        // replacement for a quorum.
         if let Some(pod) = next
             && let Some(why) = pod.useless(self.now)
         {
@@ -58,7 +63,7 @@ impl<'a> Pass<'a> {
             return self.wait(vec![why], stage, Some(went.clone()));
         }
         match (next, &self.view.busy) {
-            // A pod that has trouble without a roll is not this planner's business.
+            // Without a roll in progress, an unhealthy pod is not this planner's concern.
             (None, _) if self.operation.is_none() => self.answer(RollStep::Done, None),
             (None, _) => self.last(),
             (Some(_), Some(why)) => {
@@ -68,17 +73,17 @@ impl<'a> Pass<'a> {
         }
     }
 
-    /// The pod that this roll took away, unless it is still there.
+    /// The pod of the recorded operation, if it is terminating or has been deleted.
     fn gone(&self) -> Option<&'a PodRef> {
         let pod = self.operation?.pod.as_ref()?;
         let there = self.view.pods.iter().any(|there| there.uid == pod.uid && there.state != PodState::Terminating);
         (!there).then_some(pod)
     }
 
-    /// What the pod that went has yet to do, if anything.
+    /// What the restarted pod has yet to do before the roll continues, if anything.
     fn returning(&self, went: &PodRef) -> Option<(Stage, RollWait)> {
         let Some(pod) = self.view.pod(&went.name) else {
-            // Where no pod is missing, fewer are wanted by now, and this one does not come back.
+            // If no pod is missing, the cluster has been scaled in and this pod will not return.
             let missing = self.view.pods.len() < self.view.replicas;
             return missing.then(|| (Stage::WaitReady, RollWait::Gone { pod: went.name.clone() }));
         };
@@ -88,7 +93,7 @@ impl<'a> Pass<'a> {
         }
         let boot_id = pod.report(self.now).ok().map(|report| &report.boot_id);
         if boot_id.is_some() && boot_id == went.boot_id.as_ref() {
-            // An answer from before the restart says nothing about after it.
+            // The same boot ID means that the report predates the restart.
             return Some((stage, RollWait::SameBoot { pod: pod.name.clone() }));
         }
         fitness::missing(self.view, pod, self.now).map(|why| (stage, why))
@@ -101,7 +106,8 @@ impl<'a> Pass<'a> {
             resource_version: pod.resource_version.clone(),
             why,
         };
-        // How a pod was that went from its work is remembered; of this one there is nothing to remember.
+        // Keep the record of another, working pod that is still down: its boot ID is needed to recognize its return.
+        // The broken pod needs no such record.
         let operation = match self.operation {
             Some(kept) if away.is_some_and(|went| went.name != pod.name && went.boot_id.is_some()) => kept.clone(),
             _ => self.operation(Stage::DeleteBroken, Some(self.reference(pod))),
@@ -109,7 +115,7 @@ impl<'a> Pass<'a> {
         self.answer(step, Some(operation))
     }
 
-    /// Every pod has the newest template; it is a good one if all of them serve.
+    /// Every pod has the newest template. The roll is complete once all of them are ready.
     fn last(&self) -> Decision {
         let (have, want) = (self.view.pods.len(), self.view.replicas);
         let missing = (have < want).then_some(RollWait::PodCount { have, want });
@@ -119,17 +125,17 @@ impl<'a> Pass<'a> {
         if why.is_empty() { self.answer(RollStep::Done, None) } else { self.wait(why, Stage::WaitReady, None) }
     }
 
-    /// The next pod that works: it goes when everybody else is well, and it leads nothing.
+    /// The step for a working pod, which is evicted once all other pods are healthy and it leads no group.
     fn next(&self, pod: &PodView) -> Decision {
         let (name, settings) = (&pod.name, &self.view.settings);
         let chosen = self.operation.filter(|o| o.pod.as_ref().is_some_and(|chosen| chosen.uid == pod.uid));
         let mut why = fitness::objections(self.view, Some(name), self.now);
         if why.is_empty() {
-            // Otherwise the node's own reasons would only repeat these.
+            // Checked only if the other pods are healthy, because the node's restart check would repeat their problems.
             why = candidate::reservations(self.view, pod, self.now);
         }
         if !why.is_empty() {
-            // One that was chosen stays so: what is awaited may be over in a moment.
+            // A chosen pod stays chosen, since the wait may be short.
             return self.wait(why, Stage::Choose, chosen.and_then(|operation| operation.pod.clone()));
         }
         let leads = candidate::leads(pod, self.now);
@@ -140,7 +146,8 @@ impl<'a> Pass<'a> {
         let step = match stage {
             _ if chosen.is_none() => RollStep::Grant { pod: name.clone() },
             Stage::TransferLeaders => {
-                // Long enough for the eviction that follows; it ends with the node's start in any case.
+                // Keep the node from leading until the eviction that follows. Its restart ends maintenance mode in any
+                // case.
                 let ttl_ms = settings.leader_transfer_timeout_ms.saturating_mul(2);
                 RollStep::TransferLeaders { pod: name.clone(), ttl_ms: ttl_ms.unsigned_abs() }
             }
@@ -164,12 +171,12 @@ impl<'a> Pass<'a> {
         self.answer(RollStep::Wait { why }, Some(self.operation(stage, pod)))
     }
 
-    /// An answer that nobody has to hurry about.
+    /// A decision that never counts as overdue, for waits that no timeout applies to.
     fn at_ease(&self, step: RollStep, operation: Option<Operation>) -> Decision {
         Decision { overdue: false, ..self.answer(step, operation) }
     }
 
-    /// The operation at that stage; the clock goes on if it was there already.
+    /// The operation for that stage. It keeps its start time if the stage, pod and revision are unchanged.
     fn operation(&self, stage: Stage, pod: Option<PodRef>) -> Operation {
         let settings = &self.view.settings;
         let limit_ms = match stage {

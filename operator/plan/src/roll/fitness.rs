@@ -1,4 +1,4 @@
-//! What speaks against taking a pod away now.
+//! Checks that the pods and Raft groups are healthy enough for one pod to be restarted.
 
 use std::collections::BTreeMap;
 
@@ -10,12 +10,12 @@ use crate::observed::failed;
 use crate::time::Now;
 use crate::wire::{GroupReport, RecoveryReport, Voter};
 
-/// One replica's word about its group.
+/// One replica's report on its group, with the pod that sent it.
 type Claim<'a> = (&'a PodView, &'a GroupReport);
 
-/// Everything but `except` that is not at its post: pods first, then replicas, then groups.
+/// Everything unhealthy apart from the pod `except`. Pods and their replicas are checked first, then Raft groups.
 ///
-/// Without `except`, this is what keeps the whole cluster from being well.
+/// Without `except`, an empty result means that the whole cluster is healthy.
 pub(super) fn objections(view: &ClusterView, except: Option<&str>, now: Now) -> Vec<RollWait> {
     let mut found = Vec::new();
     if view.pods.len() != view.replicas {
@@ -23,13 +23,14 @@ pub(super) fn objections(view: &ClusterView, except: Option<&str>, now: Now) -> 
     }
     found.extend(view.pods.iter().filter(|pod| Some(pod.name.as_str()) != except).filter_map(|pod| unfit(pod, now)));
     if found.is_empty() {
-        // What groups lack follows from the pods above, and would only repeat it.
+        // Checked only if all pods are healthy, because an unhealthy pod would be reported again for each of its
+        // groups.
         found = groups(view, except, now);
     }
     found
 }
 
-/// Why a pod does not count, if so.
+/// Why the pod is not healthy, if it is not.
 pub(super) fn unfit(pod: &PodView, now: Now) -> Option<RollWait> {
     let name = pod.name.clone();
     match &pod.state {
@@ -41,14 +42,14 @@ pub(super) fn unfit(pod: &PodView, now: Now) -> Option<RollWait> {
         Ok(report) => report,
         Err(why) => return Some(RollWait::Silent { pod: name, why }),
     };
-    // How far its replicas have come says more than that the pod does not serve yet.
+    // The replicas' recovery phase is more informative than "not ready", so report it first.
     recovering(pod, report, |phase| !phase.serves()).or_else(|| match &pod.state {
         PodState::Unready { why } => Some(RollWait::Unready { pod: name, why: why.clone() }),
         PodState::Ready | PodState::Broken { .. } | PodState::Terminating => None,
     })
 }
 
-/// The first replica whose phase is such, and how many more there are.
+/// The pod's first replica whose phase satisfies `is`, and how many more do.
 pub(super) fn recovering(
     pod: &PodView,
     report: &RecoveryReport,
@@ -65,8 +66,8 @@ pub(super) fn recovering(
     })
 }
 
-/// A replica that its group counts on and that its pod does not have, or not yet: a node that has only just started does
-/// not know all of them.
+/// A group whose leader lists this pod as a voter, but for which the pod has no healthy replica. The pod's own report
+/// is not enough, because a node that has just started does not list all its replicas yet.
 pub(super) fn missing(view: &ClusterView, pod: &PodView, now: Now) -> Option<RollWait> {
     claims(view, now).values().find_map(|claims| {
         let lead = leader(claims)?;
@@ -76,12 +77,12 @@ pub(super) fn missing(view: &ClusterView, pod: &PodView, now: Now) -> Option<Rol
     })
 }
 
-/// What groups lack; at most one objection each.
+/// The first blocker of each Raft group.
 fn groups(view: &ClusterView, except: Option<&str>, now: Now) -> Vec<RollWait> {
     claims(view, now).values().filter_map(|claims| lacks(view, claims, except, now)).collect()
 }
 
-/// What is said of each group, by its id.
+/// Every replica's report, by group ID.
 fn claims(view: &ClusterView, now: Now) -> BTreeMap<u64, Vec<Claim<'_>>> {
     let mut claims: BTreeMap<u64, Vec<Claim<'_>>> = BTreeMap::new();
     for pod in &view.pods {
@@ -92,7 +93,8 @@ fn claims(view: &ClusterView, now: Now) -> BTreeMap<u64, Vec<Claim<'_>>> {
     claims
 }
 
-/// The leader's word: only it knows who votes now. A claim to lead is void once somebody is in a later term.
+/// The report of the group's leader, which alone knows the current membership. A leader is ignored if any replica
+/// reports a later term.
 fn leader<'a>(claims: &[Claim<'a>]) -> Option<&'a GroupReport> {
     let term = claims.iter().map(|(_, group)| group.term).max()?;
     let mut leaders = claims.iter().filter(|(_, group)| group.role == ReplicaRole::Leader && group.term == term);
@@ -103,10 +105,11 @@ fn leader<'a>(claims: &[Claim<'a>]) -> Option<&'a GroupReport> {
 fn lacks(view: &ClusterView, claims: &[Claim<'_>], except: Option<&str>, now: Now) -> Option<RollWait> {
     let stream = claims.first().map(|(_, group)| group.stream.clone())?;
     let is_except = |node: &str| Some(node) == except;
-    // A replica that has stopped for good holds up whatever its group is about, and its restart may end that.
+    // A failed replica on the pod to be restarted may be what stalls a membership or durability change, and the restart
+    // may fix it. So such a change does not block the restart.
     let stopped = claims.iter().any(|(pod, group)| is_except(&pod.name) && failed(group.phase));
     if stopped && claims.len() == 1 {
-        // The only copy, and it serves nobody: nothing can be taken from it.
+        // The stream's only replica has failed, so the restart costs no availability.
         return None;
     }
     let Some(lead) = leader(claims) else {
@@ -126,7 +129,7 @@ fn lacks(view: &ClusterView, claims: &[Claim<'_>], except: Option<&str>, now: No
     })
 }
 
-/// Why a voter does not count, if so.
+/// Why a voter does not count towards the quorum, if it does not.
 fn away(view: &ClusterView, claims: &[Claim<'_>], voter: &Voter, now: Now) -> Option<String> {
     let Some(pod) = view.pod(&voter.node) else {
         return Some("there is no such pod".to_owned());

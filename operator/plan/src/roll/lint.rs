@@ -1,7 +1,7 @@
-//! Refuses decisions that break a rule, whatever produced them.
+//! An independent safety check of the roll planner's decisions.
 //!
-//! The rules are stated on what was seen, without the planner's own functions, so that a mistake there is caught here. A
-//! decision with a violation is not carried out.
+//! The rules are evaluated on the observation, without calling the planner's functions, so that a bug there is caught
+//! here. The operator does not execute a decision that violates a rule.
 
 use std::fmt;
 
@@ -16,25 +16,25 @@ use crate::wire::{RecoveryReport, RiskKind};
 /// A broken rule.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum RollRule {
-    /// Nothing is touched while paused.
+    /// No pod is touched while the roll is paused.
     PausedMeansStill,
-    /// Only pods with an older template are touched, and exactly as they were seen.
+    /// Only outdated pods are touched, and only with the UID and resource version that were observed.
     OutdatedOnly,
-    /// A pod that works goes only after that was written down.
+    /// A working pod transfers leadership or is evicted only after `status.operation` names it.
     RecordedFirst,
-    /// Only pods that do nothing are deleted without being asked.
+    /// Only pods that serve nothing are deleted directly, bypassing the eviction API.
     UselessOnly,
-    /// A pod that works goes only with every other pod ready, known and recovered.
+    /// A working pod is evicted only if every other pod is ready, has a recent report and has recovered.
     OthersAtPost,
-    /// A pod that works goes only when it leads nothing that others could lead.
+    /// A working pod is evicted only if it leads no group that has another voter.
     LeadsNothing,
-    /// Every group that could keep a quorum keeps it.
+    /// Every group with at least three voters keeps its quorum.
     QuorumStays,
-    /// The node itself agrees.
+    /// The node's own restart check allows the restart.
     NodeAgrees,
-    /// The roll is over only with every pod on the newest template.
+    /// The roll is done only when every pod has the newest template.
     DoneMeansNewest,
-    /// Doing nothing has a reason.
+    /// Every wait has a reason.
     WaitingSaysWhy,
 }
 
@@ -53,7 +53,7 @@ impl fmt::Display for RollViolation {
     }
 }
 
-/// Checks a decision against every rule; `recorded` is the operation that it was made with.
+/// Checks a decision against every rule. `recorded` is the operation that was passed to the planner.
 ///
 /// # Errors
 /// Every violation at once.

@@ -1,47 +1,47 @@
-//! What `status.operation` remembers of a roll.
+//! The state of a roll that is stored in `status.operation`.
 
 use crate::time::Now;
 
-/// The one thing that is done to a cluster's pods, or awaited.
+/// The current stage of a roll, and the pod that it concerns.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Operation {
-    /// Revision that the pods are to have.
+    /// The revision that the pods are being updated to.
     pub revision: String,
-    /// The pod that it is about; none while it is yet to be chosen.
+    /// The pod being restarted; `None` while none is chosen.
     pub pod: Option<PodRef>,
-    /// How far it has come.
+    /// The current stage.
     pub stage: Stage,
-    /// Since when.
+    /// When this stage began.
     pub started_at: Now,
-    /// Until when this stage should be over.
+    /// When this stage becomes overdue.
     pub deadline: Now,
 }
 
-/// A pod that is to be restarted, or was.
+/// The pod that is being restarted, as it was before the restart.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct PodRef {
     /// Its name.
     pub name: String,
-    /// Its identity before the restart.
+    /// Its UID before the restart.
     pub uid: String,
-    /// Identity of its node's start before the restart, if it was known.
+    /// Its node's boot ID before the restart, if known.
     pub boot_id: Option<String>,
 }
 
 /// Stages, in their order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Stage {
-    /// No pod may go yet.
+    /// Waiting until a pod may be restarted.
     Choose,
-    /// The pod hands over what it leads.
+    /// The pod transfers its leaderships.
     TransferLeaders,
-    /// The pod leads nothing and is asked to go.
+    /// The pod leads no group and is being evicted.
     Evict,
-    /// The pod does not run and is deleted.
+    /// The pod serves nothing and is being deleted.
     DeleteBroken,
-    /// The pod is gone; the new one has to serve.
+    /// Waiting for the replacement pod to become ready.
     WaitReady,
-    /// The new pod serves; every replica there has to recover.
+    /// The replacement pod is ready; waiting for all its replicas to recover.
     WaitRecovered,
 }
 

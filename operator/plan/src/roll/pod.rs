@@ -1,4 +1,4 @@
-//! Pods and StatefulSets as Kubernetes describes them, in the planner's words.
+//! Converts Kubernetes pods and StatefulSets into the planner's view of them.
 
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{ContainerStatus, Pod, PodStatus};
@@ -8,10 +8,11 @@ use crate::time::Now;
 
 /// Label that names the template a StatefulSet's pod was made from.
 const REVISION_LABEL: &str = "controller-revision-hash";
-/// How long a container may take to be created (ms): mounts and networks need seconds, a missing Secret for ever.
+/// How long a container may stay in `ContainerCreating` (ms). Mounts and networking take seconds, but a missing Secret
+/// blocks it indefinitely.
 const CREATION_MS_MAX: i64 = 60_000;
-/// Words of the kubelet for a container that does not run and will not by itself; one that backs off is started again,
-/// in the same way.
+/// The kubelet's waiting reasons for a container that will not run without a fix. That includes a back-off, since the
+/// retry uses the same configuration.
 const HOPELESS: [&str; 11] = [
     "CrashLoopBackOff",
     "ImagePullBackOff",
@@ -68,7 +69,7 @@ fn state(pod: &Pod, now: Now) -> PodState {
     }
 }
 
-/// Why nothing runs in the pod, nor will.
+/// Why the pod is not running and is not expected to start, if so.
 fn broken(status: &PodStatus, age_ms: i64) -> Option<String> {
     if let Some(phase @ ("Failed" | "Succeeded")) = status.phase.as_deref() {
         return Some(told(phase, status.reason.as_deref().or(status.message.as_deref())));

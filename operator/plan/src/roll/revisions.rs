@@ -35,11 +35,11 @@ pub struct Revisions {
     pub good: Option<Good>,
     /// The pod that is being replaced with one of the wanted revision.
     pub window: Option<Window>,
-    /// Every pod has the wanted revision, so none is left to protect from it.
+    /// Every pod has the wanted revision, so the StatefulSet no longer needs to hold the last good template.
     pub is_everywhere: bool,
     /// The last failure, kept while its revision is wanted or any pod has it.
     pub failure: Option<RolloutFailure>,
-    /// The last `kubectl rollout restart` that was seen. Another one retries a failed revision.
+    /// The last `kubectl rollout restart` that was seen. A new one retries a failed revision.
     pub restarted_at: Option<String>,
     /// Pods that rejected writes before they were rolled.
     pub already_full: Vec<String>,
@@ -57,7 +57,7 @@ pub struct Good {
     pub template: Value,
     /// The highest format level at which it was seen to run.
     pub format_level: u16,
-    /// The cluster's format level has risen beyond that.
+    /// The cluster's format level has risen above `format_level`, which rules out a rollback to this revision.
     pub is_obsolete: bool,
 }
 
@@ -67,7 +67,7 @@ impl Good {
     }
 }
 
-/// The replacement of one pod.
+/// The period in which the StatefulSet holds the wanted template, so that exactly one pod is recreated from it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Window {
@@ -80,7 +80,7 @@ pub struct Window {
 }
 
 impl Window {
-    /// Whether the pod that is replaced has not begun to terminate.
+    /// Whether the pod to be replaced has not begun to terminate yet.
     pub fn is_unused(&self, pods: &[Pod]) -> bool {
         pods.iter().any(|pod| pod.metadata.uid == self.uid && pod.metadata.deletion_timestamp.is_none())
     }
@@ -142,7 +142,7 @@ impl Revisions {
         state
     }
 
-    /// Notes the revision that the spec describes.
+    /// Records the revision that the spec describes.
     pub fn want(&mut self, revision: &str) {
         if self.wanted != revision {
             revision.clone_into(&mut self.wanted);
@@ -152,7 +152,7 @@ impl Revisions {
         }
     }
 
-    /// Whether the wanted revision has yet to prove itself against an earlier one.
+    /// Whether the wanted revision differs from the last good one, and so must still pass as a canary on every pod.
     pub fn is_unproven(&self) -> bool {
         self.good.as_ref().is_some_and(|good| good.revision != self.wanted)
     }

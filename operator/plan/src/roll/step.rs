@@ -1,4 +1,4 @@
-//! The planner's answer: a step, what must be written down before it, and what is awaited.
+//! The roll planner's result: the next step, the operation to record before it, and the reasons for waiting.
 
 use std::fmt;
 
@@ -12,22 +12,23 @@ use super::operation::Operation;
 pub struct Decision {
     /// The step.
     pub step: RollStep,
-    /// What `status.operation` must hold before the step is taken. Where it differs from what is there, it is written with
-    /// the resource version that was read; if that fails, nothing is done.
+    /// What `status.operation` must hold before the step is taken. A change is written with the resource version that
+    /// was read. If that write fails, the step is not taken.
     pub operation: Option<Operation>,
-    /// Whether this stage lasts longer than it may. Nothing is skipped for that: a person should look.
+    /// Whether this stage has passed its deadline. No check is skipped because of it; an administrator should
+    /// investigate.
     pub overdue: bool,
-    /// Pods that are still to be restarted, in the order that follows from what is known now.
+    /// The pods that still need a restart, in the currently planned order.
     pub order: Vec<String>,
-    /// Streams that do not serve while the pod of the step is away, because they have too few replicas.
+    /// The streams that are unavailable while the step's pod is down, because they have too few replicas.
     pub interrupts: Vec<String>,
 }
 
-/// Most streams that are named in a sentence; events hold 1 kB.
+/// The most streams that one message names. An event's note holds 1 kB.
 const NAMED_MAX: usize = 5;
 
 impl Decision {
-    /// What does not serve while the pod is away, in words, if anything: the first few streams by name.
+    /// The first few names in `interrupts`, as text; `None` if it is empty.
     pub fn interrupted(&self) -> Option<String> {
         let (named, more) = self.interrupts.split_at(self.interrupts.len().min(NAMED_MAX));
         let named = named.join(", ");
@@ -39,46 +40,46 @@ impl Decision {
     }
 }
 
-/// One step; each may be taken again without harm.
+/// One step of a roll. Every step is idempotent.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RollStep {
-    /// Nothing but writing the operation down: the pod is chosen, and the next look decides whether it may go.
+    /// Only record the chosen pod in `status.operation`. The next reconcile decides whether it may be restarted.
     Grant {
         /// The pod.
         pod: String,
     },
-    /// `POST /v1/maintenance` at the pod's node: it hands over every group that it leads, the catalogue's too, and leads
-    /// none for that long.
+    /// Send `POST /v1/maintenance` to the pod's node. It transfers leadership of every group, including the catalog's
+    /// Raft group, and leads none for `ttl_ms`.
     TransferLeaders {
         /// The pod.
         pod: String,
-        /// How long (ms).
+        /// How long the node stays in maintenance mode (ms).
         ttl_ms: u64,
     },
-    /// Evict the pod, with both preconditions.
+    /// Evict the pod, unless it has been replaced since it was observed.
     Evict {
         /// The pod.
         pod: String,
-        /// Its identity.
+        /// Its UID.
         uid: String,
-        /// Version of the object the decision was made from.
+        /// The resource version that the decision was based on.
         resource_version: String,
     },
-    /// Delete a pod that does nothing, with both preconditions. An eviction could be refused for the very reason that
-    /// the pod does not work.
+    /// Delete a pod that serves nothing, with its UID and resource version as preconditions. An eviction could be
+    /// refused precisely because the pod is unhealthy.
     DeleteBroken {
         /// The pod.
         pod: String,
-        /// Its identity.
+        /// Its UID.
         uid: String,
-        /// Version of the object the decision was made from.
+        /// The resource version that the decision was based on.
         resource_version: String,
-        /// Why it does nothing.
+        /// Why it serves nothing.
         why: String,
     },
-    /// Nothing; look again soon.
+    /// Do nothing, and poll again soon.
     Wait {
-        /// What is awaited; never empty.
+        /// The reasons for waiting; never empty.
         why: Vec<RollWait>,
     },
     /// Every pod has the newest template.
@@ -126,33 +127,33 @@ impl fmt::Display for RollStep {
     }
 }
 
-/// Why no pod is restarted now. `stream` is empty for the catalogue.
+/// Why no pod is restarted now. `stream` is empty for the catalog.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RollWait {
     /// The StatefulSet's controller has yet to see the newest template.
     Revision,
     /// `spec.rollout.paused`.
     Paused,
-    /// The strategy leaves it to a person to hand leadership over.
+    /// With `rollout.strategy: Manual`, an administrator must transfer leadership.
     Manual {
-        /// The pod that may go then.
+        /// The pod that is restarted after that.
         pod: String,
-        /// Groups that it leads.
+        /// The number of groups that it leads.
         leads: usize,
     },
-    /// Something else has the cluster.
+    /// Something else must finish first, such as scaling or a canary.
     Busy {
-        /// What.
+        /// What must finish.
         why: String,
     },
-    /// There are fewer or more pods than there are to be.
+    /// The number of pods differs from the StatefulSet's `replicas`.
     PodCount {
-        /// Pods there are.
+        /// The number of pods that exist.
         have: usize,
-        /// Pods there are to be.
+        /// The number that the StatefulSet asks for.
         want: usize,
     },
-    /// A pod went, and there is none in its place yet.
+    /// A pod was deleted and has not been recreated yet.
     Gone {
         /// The pod.
         pod: String,
@@ -162,28 +163,28 @@ pub enum RollWait {
         /// The pod.
         pod: String,
     },
-    /// Nothing runs in a pod that has the newest template: the template is at fault, or its surroundings.
+    /// A pod with the newest template cannot run. Either the template or its environment is at fault.
     Broken {
         /// The pod.
         pod: String,
         /// Why.
         why: String,
     },
-    /// A pod does not serve.
+    /// A pod is not ready.
     Unready {
         /// The pod.
         pod: String,
         /// Why.
         why: String,
     },
-    /// A node does not answer, and what is not known is not safe.
+    /// A node has no recent, usable report. An unknown state counts as unsafe.
     Silent {
         /// Its pod.
         pod: String,
-        /// Why nothing is known.
+        /// Why there is no report.
         why: String,
     },
-    /// The answers are those of the node's start before the restart.
+    /// The node's report still has the boot ID from before the restart.
     SameBoot {
         /// The pod.
         pod: String,
@@ -192,37 +193,37 @@ pub enum RollWait {
     Recovery {
         /// Its pod.
         pod: String,
-        /// Stream of the first of them.
+        /// The stream of the first unrecovered replica.
         stream: String,
-        /// How far that one has come.
+        /// That replica's recovery phase.
         phase: ReplicaPhase,
-        /// Why.
+        /// The node's explanation of that phase.
         why: Option<String>,
-        /// How many more there are.
+        /// How many more replicas are unrecovered.
         more: usize,
     },
-    /// A group has no leader that was seen to lead.
+    /// No replica reports itself as the group's current leader.
     Leader {
         /// Its stream.
         stream: String,
     },
-    /// A voter of a group is not where it should be.
+    /// A voter of a group is unavailable.
     Voter {
         /// The stream.
         stream: String,
         /// Its node.
         node: String,
-        /// Why it does not count.
+        /// Why it is unavailable.
         why: String,
     },
-    /// A group gets other members.
+    /// A group is in the middle of a membership change.
     Members {
         /// The stream.
         stream: String,
-        /// Nodes that learn.
+        /// The nodes that are catching up as learners.
         learners: Vec<String>,
     },
-    /// A replica is on its way to another durability.
+    /// A replica is switching to another durability.
     Durability {
         /// The stream.
         stream: String,
@@ -240,7 +241,7 @@ pub enum RollWait {
     },
 }
 
-/// A stream in a sentence.
+/// How messages name a group: by its stream, or as "the catalog".
 pub(super) fn named(stream: &str) -> &str {
     if stream.is_empty() { "the catalog" } else { stream }
 }

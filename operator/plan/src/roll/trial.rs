@@ -1,4 +1,7 @@
-//! Takes an unproven revision through the pods, one canary at a time, and back if one fails.
+//! Rolls an unproven revision out one canary at a time, and rolls it back if a canary fails.
+//!
+//! This limits a bad image or setting to one pod where possible. A revision is a version of the pod template. It is
+//! unproven until every pod has passed as a canary with it; see [`super::revisions`].
 //!
 //! It wraps the roll planner: [`Trial::advance`] updates the [`Revisions`], [`Trial::aim`] tells the planner which pods
 //! are outdated, and [`Trial::gate`] holds its step back until the canaries have passed.
@@ -16,7 +19,7 @@ use super::view::{ClusterView, PodState, PodView};
 use super::{container, fitness};
 use crate::time::Now;
 
-/// A refusal to create a pod may be about the previous template for this long (ms).
+/// For this long after a window opens, a refusal to create a pod may still concern the previous template (ms).
 const REFUSAL_MS: i64 = 20_000;
 /// A window stays open this long while its eviction is refused, and then closed this long (ms).
 const EVICTION_MS: i64 = 10_000;
@@ -106,7 +109,8 @@ impl<'a> Trial<'a> {
         }
     }
 
-    /// Kubernetes refuses to create `pod`, as under a quota. The revision at fault gives way to the other one.
+    /// Handles Kubernetes refusing to create `pod`, as under a quota. If the wanted revision is refused, it is
+    /// abandoned. If the last good one is refused, a window opens so that the wanted one is tried.
     pub fn refused(&self, state: &mut Revisions, pod: &str, why: &str) {
         match state.window.as_ref().map(|window| self.now.since_ms(Now::from_unix_ms(window.opened_unix_ms))) {
             Some(open_ms) if open_ms > REFUSAL_MS => state.fail(pod, ClusterReason::Refused, why.to_owned(), self.now),
@@ -117,7 +121,7 @@ impl<'a> Trial<'a> {
         }
     }
 
-    /// Kubernetes refuses an eviction, so the window must not stay open for it.
+    /// Handles a refused eviction: closes the unused window after a while, and delays the next attempt.
     pub fn eviction_refused(&self, state: &mut Revisions) {
         let now = self.now.unix_ms();
         if state
@@ -156,7 +160,7 @@ impl<'a> Trial<'a> {
         view
     }
 
-    /// Why a pod whose revision is no longer wanted is replaced without waiting for it.
+    /// Why a pod whose revision is no longer wanted is replaced without waiting for it to recover, if it is.
     fn given_up(&self, state: &Revisions, pod: &PodView, object: &Pod) -> Option<String> {
         let revision = revision_of(&object.metadata);
         if pod.state == PodState::Terminating || (revision == state.wanted && state.abandoned().is_none()) {
@@ -173,7 +177,7 @@ impl<'a> Trial<'a> {
         if state.good.as_ref().is_none_or(|good| good.revision == revision) {
             return None;
         }
-        // It may still vote, so it goes only while no other pod is in the middle of a restart.
+        // The pod may still be a voter, so replace it only while no pod is in the middle of a restart.
         let is_settled = |pod: &Pod| {
             let since_ms = pod.metadata.deletion_timestamp.as_ref().map(|due| container::since_ms(due, self.now));
             since_ms.unwrap_or_else(|| container::age_ms(pod, self.now)) > RESTART_MS
@@ -184,7 +188,8 @@ impl<'a> Trial<'a> {
         let is_stuck = match (fitness::unfit(pod, self.now).is_some(), self.others_are_fit(pod)) {
             (true, true) => is_culprit || all_settled,
             (true, false) => all_settled && (is_culprit || pod.state != PodState::Ready),
-            // No eviction is granted while another pod is down, and no majority takes writes until this one is replaced.
+            // No eviction is allowed while another pod is down, and no majority accepts writes until this full pod is
+            // replaced.
             (false, false) => all_settled && is_culprit && self.is_full(pod),
             (false, true) => false,
         };

@@ -1,67 +1,68 @@
-//! What was seen of a cluster's pods and nodes.
+//! The roll planner's input: an observation of a cluster's pods and nodes.
 
 use crate::time::Now;
 use crate::wire::{RecoveryReport, RestartCheck};
 
-/// An answer older than this is none (ms): a pod may go down within seconds, so each pass asks anew.
+/// A node's report is ignored once it is older than this (ms). A pod can fail within seconds, so every reconcile polls
+/// the nodes again.
 pub const LOOK_AGE_MAX_MS: i64 = 5_000;
 
-/// One look at a cluster.
+/// One observation of a cluster.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ClusterView {
-    /// Pods that the StatefulSet asks for.
+    /// The number of pods that the StatefulSet asks for.
     pub replicas: usize,
     /// Revision of the newest pod template; absent until the StatefulSet's controller has seen it.
     pub revision: Option<String>,
-    /// Every pod of the cluster, listed anew and by a label that no template changes.
+    /// Every pod of the cluster, listed from the API server by a label that no template changes.
     pub pods: Vec<PodView>,
-    /// What else has the cluster, such as a change of its size: only pods that do not run are replaced meanwhile.
+    /// Another operation in progress, such as scaling. Until it ends, only pods that serve nothing are replaced.
     pub busy: Option<String>,
-    /// How the cluster is to be rolled.
+    /// The settings from `spec.rollout`.
     pub settings: Settings,
 }
 
-/// How a cluster is to be rolled.
+/// The settings from `spec.rollout`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Settings {
-    /// Nothing is touched.
+    /// No pod is restarted.
     pub paused: bool,
-    /// A pod that leads goes only after a person has handed its leadership over.
+    /// A pod that leads a group is restarted only after an administrator has transferred its leadership.
     pub manual: bool,
-    /// How long a pod may take until it has recovered, and anything else that is awaited (ms).
+    /// The timeout for a pod's recovery, and for every other stage except the leadership transfer (ms).
     pub recovery_timeout_ms: i64,
-    /// How long a pod may take to hand over what it leads (ms).
+    /// The timeout for a pod's leadership transfers (ms).
     pub leader_transfer_timeout_ms: i64,
 }
 
-/// One pod, and what its node says.
+/// One pod and its node's reports.
 #[derive(Clone, Debug, PartialEq)]
 pub struct PodView {
     /// Its name, which is also its node's.
     pub name: String,
-    /// Its identity: a pod of the same name made anew has another.
+    /// Its UID, which changes when the pod is recreated.
     pub uid: String,
-    /// Version of the object that was read.
+    /// The resource version that was read.
     pub resource_version: String,
     /// Revision of the template it was made from.
     pub revision: Option<String>,
-    /// What the kubelet says.
+    /// The state that the kubelet reports.
     pub state: PodState,
-    /// What the node says.
+    /// The node's reports.
     pub node: NodeAnswers,
 }
 
 /// A pod, as the kubelet reports it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PodState {
-    /// It serves.
+    /// It is Ready.
     Ready,
-    /// It runs or is about to, and does not serve.
+    /// It is running or starting, but is not Ready.
     Unready {
         /// What the readiness probe or the kubelet said.
         why: String,
     },
-    /// Nothing runs in it, and nothing will as it is.
+    /// It is not running, and is not expected to start without a fix.
     Broken {
         /// Why.
         why: String,
@@ -82,7 +83,7 @@ pub struct NodeAnswers {
 }
 
 impl NodeAnswers {
-    /// No answer at all.
+    /// The answers of a node that could not be reached.
     pub fn none(why: &str, at: Now) -> Self {
         Self { at, recovery: Err(why.to_owned()), restart: Err(why.to_owned()) }
     }
@@ -94,7 +95,7 @@ impl ClusterView {
         self.pods.iter().find(|pod| pod.name == name)
     }
 
-    /// Whether the pod was made from another template than the newest; unknown while that one is.
+    /// Whether the pod's template differs from the newest one. False while the newest revision is unknown.
     pub fn is_outdated(&self, pod: &PodView) -> bool {
         self.revision.is_some() && pod.revision != self.revision
     }
@@ -104,7 +105,7 @@ impl PodView {
     /// The node's report, if it is its own and recent.
     ///
     /// # Errors
-    /// Why nothing is known.
+    /// Why there is no usable report.
     pub fn report(&self, now: Now) -> Result<&RecoveryReport, String> {
         let report = self.node.recovery.as_ref().map_err(Clone::clone)?;
         self.recent(now)?;
@@ -117,14 +118,14 @@ impl PodView {
     /// The node's restart check, if it is recent.
     ///
     /// # Errors
-    /// Why nothing is known.
+    /// Why there is no usable check.
     pub fn restart_check(&self, now: Now) -> Result<&RestartCheck, String> {
         let check = self.node.restart.as_ref().map_err(Clone::clone)?;
         self.recent(now)?;
         Ok(check)
     }
 
-    /// Why nothing is taken away with the pod, if so: nothing runs in it, or its node is part of no cluster yet.
+    /// Why deleting the pod costs no availability, if so: it is broken, or its node has not joined a cluster yet.
     pub fn useless(&self, now: Now) -> Option<String> {
         match &self.state {
             PodState::Broken { why } => Some(why.clone()),

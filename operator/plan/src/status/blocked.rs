@@ -1,4 +1,4 @@
-//! Status of objects that are not planned at all: what is wrong, and what would help.
+//! The status of objects that cannot be planned at all: what is wrong, and how to fix it.
 
 use headwater_crds::conditions::{AccessReason, RunReason, find};
 use headwater_crds::{Condition, ConditionStatus, ConditionType, Reason, StreamStatus};
@@ -20,7 +20,7 @@ pub fn invalid(generation: i64, problems: &Problems, previous: Option<&StreamSta
     )
 }
 
-/// The status of an object whose cluster does not exist; it heals when the cluster appears.
+/// The status of an object whose cluster does not exist. It clears when the cluster appears.
 pub fn cluster_not_found(
     generation: i64,
     cluster: &str,
@@ -34,7 +34,7 @@ pub fn cluster_not_found(
     blocked(generation, (ConditionStatus::False, Reason::ClusterNotFound.as_str(), &text), None, previous, now)
 }
 
-/// The status of an object whose account the nodes do not have; it heals when they do.
+/// The status of an object whose account the nodes do not have yet.
 pub fn account_not_found(generation: i64, account: &str, previous: Option<&StreamStatus>, now: Now) -> StreamStatus {
     let text =
         format!("spec.account: the nodes have no account {account} yet; an Account or their auth file must define it");
@@ -47,8 +47,8 @@ pub fn awaiting_restore(generation: i64, restore: &str, previous: Option<&Stream
     blocked(generation, (ConditionStatus::False, RunReason::AwaitingRestore.as_str(), &text), None, previous, now)
 }
 
-/// What the StreamCluster says is wrong with it, for a stream that cannot be asked for: whoever looks at the stream should
-/// not have to look there as well.
+/// The StreamCluster's own explanation of its outage. It is copied into the status of its unreachable streams, so that
+/// an administrator need not look at both objects.
 pub fn cluster_trouble(cluster: &str, conditions: &[Condition]) -> Option<String> {
     let ready = find(conditions, ConditionType::Ready).filter(|ready| ready.status == ConditionStatus::False)?;
     let stalled = find(conditions, ConditionType::Stalled).filter(|stalled| stalled.status == ConditionStatus::True);
@@ -56,12 +56,12 @@ pub fn cluster_trouble(cluster: &str, conditions: &[Condition]) -> Option<String
     Some(format!("StreamCluster {cluster} does not serve: {reason}: {message}"))
 }
 
-/// The status when the cluster could not be asked at all.
+/// The status when the cluster could not be reached at all.
 pub fn unreachable(generation: i64, why: &str, previous: Option<&StreamStatus>, now: Now) -> StreamStatus {
     blocked(generation, (ConditionStatus::Unknown, Reason::ClusterUnreachable.as_str(), why), None, previous, now)
 }
 
-/// Adds that the server refused a step for a reason that will not pass by itself.
+/// Sets `Stalled` after the server has refused a step for a reason that a retry cannot fix.
 pub fn refused(status: &mut StreamStatus, generation: i64, why: &str, now: Now) {
     let now = now.to_string();
     let old = status.conditions.clone();
@@ -99,7 +99,7 @@ fn blocked(
         make(ConditionType::Reconciling, reconciling, reason, text),
         make(ConditionType::Stalled, stall, why.as_str(), stall_text),
     ];
-    // An invalid spec says something about the configuration; a silent cluster says nothing.
+    // An invalid spec is certainly not applied. With an unreachable cluster, that is unknown.
     let synced = if stalled.is_some() { no } else { unknown };
     conditions.push(make(ConditionType::ConfigSynced, synced, reason, text));
     for kind in [ConditionType::Recovered, ConditionType::DurabilityInSync] {

@@ -1,18 +1,18 @@
-//! When a status is worth a write.
+//! Limits how often `Stream.status` is written.
 
 use headwater_crds::{FlushMode, StreamStatus};
 
-/// Longest time between two writes of index numbers while a replica recovers or drains (ms).
+/// The interval between writes of changed indexes while a step is in progress, or a replica recovers or drains (ms).
 pub const INDEX_WRITE_BUSY_MS: i64 = 10_000;
-/// The same when all is steady, and stores lag behind by another order of magnitude or a count has jumped (ms).
+/// The interval for a steady stream whose lag has changed in magnitude, or whose counts have jumped (ms).
 pub const INDEX_WRITE_LAG_MS: i64 = 60_000;
-/// The same when they do not: a thousand streams in use are then a hundred writes a minute (ms).
+/// The interval otherwise (ms). A thousand busy streams then cause a hundred writes a minute.
 pub const INDEX_WRITE_STEADY_MS: i64 = 600_000;
 
 /// Whether a new status is worth a write, `since_ms` after the last one.
 ///
-/// Words are written at once; index numbers alone only every so often, because every write goes to
-/// all watchers of the object.
+/// A change of state or wording is written at once. Changed numbers alone are written only at intervals, because every
+/// write is sent to all watchers of the object.
 pub fn write_due(old: &StreamStatus, new: &StreamStatus, since_ms: i64) -> bool {
     if quiet(old) != quiet(new) {
         return true;
@@ -41,7 +41,7 @@ fn counts_jumped(old: &StreamStatus, new: &StreamStatus) -> bool {
         .any(|(old, new)| old.abs_diff(new) > old.unsigned_abs() / 10)
 }
 
-/// How far stores lag behind the log, by thousands: less than one, than a thousand of them, and so on.
+/// The magnitude of the persist lag in powers of 1,000: 0 below a thousand entries, 1 below a million, and so on.
 fn lag(status: &StreamStatus) -> Option<u32> {
     Some(status.max_persist_lag?.checked_ilog10().unwrap_or(0) / 3)
 }
@@ -51,19 +51,19 @@ fn origin_lags(status: &StreamStatus) -> impl Iterator<Item = Option<u32>> {
     status.mirror.iter().chain(&status.sources).map(|origin| origin.lag?.checked_ilog10())
 }
 
-/// The status without when it was seen: that alone is no news, and a stream at rest is not written.
+/// The status without its observation times, so that an idle stream causes no writes.
 fn dateless(status: &StreamStatus) -> StreamStatus {
     let mut status = status.clone();
     status.replicas.iter_mut().for_each(|replica| replica.observed_at = None);
     status
 }
 
-/// The status without what changes all the time.
+/// The status without the values that change constantly.
 fn quiet(status: &StreamStatus) -> StreamStatus {
     let mut status = status.clone();
     status.commit_index = None;
     status.max_persist_lag = None;
-    // That a count has become known, or unknown, is written at once.
+    // Keep only whether each count is known, so that a change of that is written at once.
     for count in [&mut status.messages, &mut status.bytes, &mut status.consumers] {
         *count = count.and(Some(0));
     }
@@ -86,7 +86,7 @@ fn quiet(status: &StreamStatus) -> StreamStatus {
     status
 }
 
-/// Messages of waits carry indexes and ages; a change of the words is what counts.
+/// Messages about waits contain indexes and ages. Only a change of their words counts.
 fn without_digits(text: &mut String) {
     text.retain(|c| !c.is_ascii_digit());
 }

@@ -9,7 +9,7 @@ use crate::world::{World, wish};
 const ASYNC: &str = "replicas: 3, allowAsyncFlush: true";
 const SYNC: &str = "replicas: 3, allowAsyncFlush: false";
 
-/// A world in which a change to sync is in the log and nobody has moved: n1 leads.
+/// A world in which a change to sync flush is in the Raft log, but no replica has switched yet. n1 leads.
 fn changing() -> (World, Desired) {
     let mut world = World::with(&wish(ASYNC), 3);
     let wanted = wish(SYNC);

@@ -1,4 +1,4 @@
-//! The planner against a model of a cluster: transcripts to read, properties to try to break.
+//! Tests the stream planner against a model of a cluster, with golden transcripts and property tests.
 
 mod access;
 mod backup;

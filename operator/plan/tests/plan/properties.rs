@@ -1,4 +1,4 @@
-//! Random worlds, random and stale views of them: what must never happen, and what must happen in the end.
+//! Safety and liveness properties of the stream planner, on random clusters with fresh and stale observations.
 
 use headwater_crds::ReplicaPhase;
 use headwater_plan::{Desired, Step, lint, plan};
@@ -54,7 +54,7 @@ fn name(world: &World, which: usize) -> String {
     names[which % names.len()].clone()
 }
 
-/// Replicas that have been told to move and have not, plus those away: all that is not at its post.
+/// The number of replicas that have been granted a durability change and have not completed it.
 fn in_motion(world: &World) -> usize {
     world.nodes.values().filter(|node| node.granted.is_some()).count()
 }
@@ -93,7 +93,7 @@ proptest! {
             world.take(&wish, &seen, &next).unwrap();
             world.pass(0, 200);
         }
-        // Each voter moved once at most, and whoever led moved last.
+        // Each voter switched at most once, and the original leader switched last.
         let mut once = moves.clone();
         once.sort();
         once.dedup();
@@ -162,7 +162,7 @@ proptest! {
                 let busy = in_motion(&world);
                 match &next.step {
                     Some(Step::GrantDurability { node, .. }) => {
-                        // What the planner saw: everybody in view, this one not leading.
+                        // In the planner's observation, every voter was reachable and this one was not the leader.
                         prop_assert!(seen.voters().all(|voter| voter.reach.is_reachable()));
                         prop_assert_ne!(Some(node.as_str()), seen.leader());
                     }
@@ -171,14 +171,14 @@ proptest! {
                     }
                     _ => {}
                 }
-                // A step from a stale view may be refused by the log; it never does harm.
+                // A step from a stale observation may be refused, but must never do harm.
                 let refused = world.take(&wanted, &seen, &next).is_err();
                 prop_assert!(in_motion(&world) <= 1, "{busy} were in motion before {next:?}, refused: {refused}");
             }
             past.push(world.observe());
         }
 
-        // Whatever happened, once all nodes are well the wish is fulfilled.
+        // Whatever happened, the stream converges once all nodes are healthy.
         for node in world.nodes.values_mut() {
             node.up = true;
             node.phase = ReplicaPhase::Recovered;

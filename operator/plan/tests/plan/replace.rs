@@ -1,4 +1,4 @@
-//! When a node's store may be given up, and when a pod may be replaced.
+//! When a node's store may be discarded, and when a pod may be replaced.
 
 use headwater_crds::{ReplicaPhase, ReplicaRole};
 use headwater_plan::Now;

@@ -1,4 +1,4 @@
-//! The operator says that a stream takes no messages exactly when its nodes take none.
+//! The status reports full volumes exactly when the nodes reject messages for lack of free space.
 
 use headwater_core::space::takes_messages;
 

@@ -1,4 +1,4 @@
-//! What people and `kubectl wait` see.
+//! The conditions and fields of `Stream.status`.
 
 use headwater_crds::conditions::find;
 use headwater_crds::{ConditionType, FlushMode, ReplicaPhase, StreamStatus};
@@ -16,7 +16,7 @@ fn report(world: &World, wanted: &Desired, previous: Option<&StreamStatus>) -> S
     status::report(wanted, &seen, &next, previous, world.now())
 }
 
-/// The stream and its world when nothing is left to do.
+/// An idle, converged stream and its status.
 fn at_rest() -> (World, StreamStatus) {
     let world = World::with(&wish(ASYNC), 3);
     let status = report(&world, &wish(ASYNC), None);
@@ -28,7 +28,7 @@ fn conditions(status: &StreamStatus) -> Vec<String> {
     status.conditions.iter().map(|c| format!("{}={}/{}\n", c.r#type, c.status.as_str(), c.reason)).collect()
 }
 
-/// Those conditions that are not as at rest, and those that are at rest only.
+/// The conditions that differ from those of an idle stream, including any that are missing.
 fn differs(status: &StreamStatus) -> String {
     let (_, resting) = at_rest();
     let known = conditions(&resting);
@@ -208,7 +208,7 @@ fn what_a_replica_has_lost_shows_until_it_is_accepted() {
     ");
     let text = &find(&damaged.conditions, ConditionType::DataLost).unwrap().message;
     assert_eq!(text, "n1: 2 of the messages 7 to 9 cannot be read: 1.blk is damaged at offset 4096");
-    // Who knows of it does not answer: it is not over for that.
+    // The loss stays in the status while the node that reported it is unreachable.
     world.node("n1").up = false;
     let away = report(&world, &wish(ASYNC), Some(&damaged));
     assert!(find(&away.conditions, ConditionType::DataLost).is_some());

@@ -1,4 +1,4 @@
-//! Whole changes as a person would read them.
+//! Golden transcripts of whole changes to a stream.
 
 use headwater_crds::ReplicaPhase;
 use headwater_plan::Desired;
@@ -9,13 +9,13 @@ use crate::world::{Script, World, wish};
 const ASYNC: &str = "replicas: 3, allowAsyncFlush: true";
 const SYNC: &str = "replicas: 3, allowAsyncFlush: false";
 
-/// Three nodes with a stream as `from` says, and the wish for `to`.
+/// Three nodes with a stream created from the spec `from`, whose desired spec is now `to`.
 fn script(from: &str, to: &str) -> Script {
     Script::new(World::with(&wish(from), 3), wish(to))
 }
 
-/// The transcript of such a change, with up to `drain` entries persisted between two rounds; `before` says what else is
-/// so when it begins.
+/// The transcript of such a change, with up to `drain` entries persisted between two rounds. `before` prepares the
+/// world.
 fn change(from: &str, to: &str, drain: u64, before: impl FnOnce(&mut World)) -> String {
     let mut script = script(from, to);
     before(&mut script.world);
@@ -206,7 +206,7 @@ fn a_stream_that_was_there_is_adopted_with_its_own_values() {
     ");
 }
 
-/// The wish of an object that was applied anew under the same name.
+/// The desired state of an object that was recreated under the same name.
 fn applied_again(spec: &str) -> Desired {
     let mut wish = wish(spec);
     wish.owner.uid = "u9".into();

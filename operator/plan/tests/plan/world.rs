@@ -1,7 +1,7 @@
-//! A model of a cluster with one stream: as little as the planner can tell apart.
+//! A model of a cluster with one stream. It has only the states that the planner distinguishes.
 //!
-//! Steps are taken as the node's log takes them: an older generation is refused, a relaxation holds
-//! at its grant, a tightening holds when the replica has persisted past the barrier.
+//! Steps behave as in the node's Raft log: an older generation is refused, a weaker durability takes effect at its
+//! grant, and a stricter one once the replica has persisted past the barrier.
 
 use std::collections::BTreeMap;
 
@@ -82,7 +82,7 @@ impl World {
         }
     }
 
-    /// Three nodes with the stream that this wish makes.
+    /// A cluster of `nodes` nodes on which this stream has been created.
     pub(crate) fn with(wish: &Desired, nodes: usize) -> Self {
         let mut world = Self::empty(nodes);
         let observed = world.observe();
@@ -316,12 +316,12 @@ impl World {
         }
     }
 
-    /// Gives the stream away.
+    /// Changes the stream's owner.
     pub(crate) fn set_owner(&mut self, owner: Option<Owner>) {
         self.stream.as_mut().unwrap().owner = owner;
     }
 
-    /// A plain client changes stream metadata.
+    /// A NATS client changes the stream's metadata.
     pub(crate) fn set_metadata(&mut self, key: &str, value: &str) {
         let stream = self.stream.as_mut().unwrap();
         stream.config["metadata"][key] = value.into();
@@ -329,7 +329,7 @@ impl World {
     }
 }
 
-/// Runs plan after plan and writes down what happens.
+/// Runs the planner repeatedly and records a transcript.
 pub(crate) struct Script {
     pub(crate) world: World,
     pub(crate) wish: Desired,

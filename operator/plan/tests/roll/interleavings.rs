@@ -1,7 +1,7 @@
-//! Every order in which an operator looks and acts while pods come, go and crash, and templates change.
+//! Explores every order in which operators observe and act while pods start, stop and crash, and templates change.
 //!
-//! Each state of a three-pod cluster that can be reached is visited once. What an operator acts on may be older than one
-//! such event. That the search ends shows that no pod is restarted for ever.
+//! Each reachable state of a three-pod cluster is visited once. An operator may act on an observation that is stale by
+//! one such event. That the search terminates shows that no pod is restarted forever.
 
 use std::collections::{HashMap, VecDeque};
 use std::rc::Rc;
@@ -13,16 +13,16 @@ use crate::world::{Life, World, index};
 #[derive(Clone, PartialEq, Eq, Hash)]
 struct State {
     world: World,
-    /// What each operator saw last and has not acted on, and whether something happened since.
+    /// Each operator's last observation that it has not acted on, and whether an event has happened since.
     seen: Vec<Option<(Rc<World>, bool)>>,
     crashes: u8,
     failures: u8,
-    /// Whether each template that is yet to come runs.
+    /// For each future template, whether its pods can run.
     templates: Vec<bool>,
 }
 
 impl State {
-    /// Something happens to the cluster. None if a view would get older than the search allows.
+    /// Applies an event to the cluster. `None` if an observation would become more stale than the search allows.
     fn event(&self, change: impl FnOnce(&mut Self) -> bool) -> Option<Self> {
         let mut next = self.clone();
         for (_, stale) in next.seen.iter_mut().flatten() {
@@ -40,7 +40,7 @@ impl State {
             match state.seen[operator].take() {
                 None => state.seen[operator] = Some((Rc::new(self.world.clone()), false)),
                 Some((seen, stale)) => {
-                    // It may as well be killed here, which is the state without the step.
+                    // The operator may also be killed here, which leaves the state without the step.
                     next.push(state.clone());
                     act(&mut state.world, &seen, stale);
                 }
@@ -62,7 +62,7 @@ impl State {
                 fails
             }));
         }
-        // Where a replica has failed on the newest template, a person has to look, and restarts the node.
+        // If a replica has failed on the newest template, an administrator restarts its node.
         for pod in (0..self.world.pods.len()).filter(|pod| self.world.pods[*pod].life == Life::Sick) {
             next.extend(self.event(|state| {
                 state.world.crash(pod);

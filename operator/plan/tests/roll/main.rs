@@ -1,5 +1,5 @@
-//! The roll against a model of a cluster's pods: transcripts to read, properties to try to break, and every order of events
-//! of a small cluster.
+//! Tests the roll planner against a model of a cluster's pods, with golden transcripts, property tests and an
+//! exhaustive search of a small cluster.
 
 mod canaries;
 mod interleavings;

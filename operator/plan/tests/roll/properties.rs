@@ -1,4 +1,4 @@
-//! Random clusters, random and stale views of them: what must never happen, and what must happen in the end.
+//! Safety and liveness properties of the roll planner, on random clusters with fresh and stale observations.
 
 use headwater_plan::Now;
 use headwater_plan::roll::{NodeAnswers, RollStep, decide, lint};
@@ -12,7 +12,7 @@ enum Event {
     Advance(usize),
     Crash(usize),
     Fail(usize),
-    /// A person deletes a pod.
+    /// An administrator deletes a pod.
     Delete(usize),
     Lead(usize, usize),
     Template(bool),
@@ -114,7 +114,8 @@ proptest! {
             past.push(world.clone());
         }
 
-        // Whatever happened, a good template is everywhere in the end; where replicas have failed, a person helps.
+        // Whatever happened, a working template reaches every pod in the end. An administrator restarts nodes with
+        // failed replicas.
         world.template(true);
         world.paused = false;
         for pod in 0..world.pods.len() {

@@ -1,4 +1,4 @@
-//! One look, one answer: what speaks against restarting a pod.
+//! Single decisions of the roll planner: what blocks the restart of a pod.
 
 use headwater_crds::{ReplicaPhase, ReplicaRole};
 use headwater_plan::roll::{Budget, ClusterView, PodState, RollStep, Stage, budget, decide, lint};
@@ -6,7 +6,7 @@ use headwater_plan::wire::{GroupReport, RecoveryReport, RiskKind};
 
 use crate::world::{Life, World};
 
-/// What is decided for three pods with an older template, of which hw-2 has been chosen, if the look differs so.
+/// The decision for three outdated pods, of which hw-2 has been chosen, after `change` has altered the observation.
 fn answer(change: impl FnOnce(&mut ClusterView)) -> String {
     let mut world = World::new(3);
     world.template(true);

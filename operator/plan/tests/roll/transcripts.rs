@@ -1,4 +1,4 @@
-//! Whole rolls as a person would read them.
+//! Golden transcripts of whole rolling restarts.
 
 use headwater_plan::roll::RollStep;
 

@@ -1,5 +1,6 @@
-//! A model of a StreamCluster: pods that come and go, groups that elect, a StatefulSet that fills gaps from its newest
-//! template. As little as the planner can tell apart, so that every state of a small one can be visited.
+//! A model of a StreamCluster: pods start and stop, groups elect leaders, and a StatefulSet recreates missing pods from
+//! its newest template. It has only the states that the planner distinguishes, so a small cluster can be searched
+//! exhaustively.
 
 use headwater_crds::{ReplicaPhase, ReplicaRole, SyncMode};
 use headwater_plan::Now;
@@ -12,12 +13,12 @@ use headwater_plan::wire::{
 
 const ALWAYS: Durability = Durability { sync_mode: SyncMode::Always, sync_interval_ms: None, allow_async_flush: true };
 
-/// How a pod is.
+/// The lifecycle state of a pod.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Life {
-    /// It was told to go.
+    /// It is terminating.
     Leaving,
-    /// There is none; the StatefulSet makes one.
+    /// It does not exist; the StatefulSet will create it.
     Absent,
     /// Its container does not run.
     Broken,
@@ -25,9 +26,9 @@ pub(crate) enum Life {
     Starting,
     /// It serves, and its replicas catch up.
     Recovering,
-    /// All is well.
+    /// It is ready and has recovered.
     Up,
-    /// A replica there has stopped for good; the node serves.
+    /// The node is ready, but its replicas have failed.
     Sick,
 }
 
@@ -37,7 +38,7 @@ pub(crate) struct Pod {
     pub(crate) revision: u32,
     pub(crate) life: Life,
     pub(crate) boot: u32,
-    /// Taken away by a step, and not back yet.
+    /// A step of the roll removed it, and it has not recovered yet.
     pub(crate) taken: bool,
 }
 
@@ -46,7 +47,7 @@ pub(crate) struct Group {
     pub(crate) stream: &'static str,
     pub(crate) voters: Vec<usize>,
     pub(crate) leader: Option<usize>,
-    /// A replica that moves to another durability.
+    /// The replica that is switching to another durability.
     pub(crate) moving: Option<usize>,
 }
 
@@ -62,7 +63,7 @@ pub(crate) struct World {
     pub(crate) paused: bool,
     pub(crate) manual: bool,
     pub(crate) busy: bool,
-    /// A disruption budget of somebody else's refuses every eviction.
+    /// Another PodDisruptionBudget refuses every eviction.
     pub(crate) refuses: bool,
 }
 
@@ -75,7 +76,7 @@ pub(crate) fn index(name: &str) -> usize {
 }
 
 impl World {
-    /// `pods` pods that are well, on revision 1, with a catalogue and a stream that all of them keep. Pod 0 leads both.
+    /// `pods` healthy pods on revision 1, each with a replica of the catalog and of one stream. Pod 0 leads both.
     pub(crate) fn new(pods: usize) -> Self {
         let group = |stream| Group { stream, voters: (0..pods).collect(), leader: Some(0), moving: None };
         let pod = |n: usize| Pod { uid: n as u32, revision: 1, life: Life::Up, boot: 1, taken: false };
@@ -97,7 +98,7 @@ impl World {
         self.groups.push(Group { stream, voters: voters.to_vec(), leader: voters.first().copied(), moving: None });
     }
 
-    /// Somebody changes the pod template.
+    /// Changes the pod template.
     pub(crate) fn template(&mut self, runs: bool) {
         self.revision += 1;
         self.runs = runs;
@@ -107,7 +108,7 @@ impl World {
         Now::from_unix_ms(self.now_ms)
     }
 
-    /// Whether every replica there counts.
+    /// Whether all of the pod's replicas have recovered.
     pub(crate) fn is_fit(&self, pod: usize) -> bool {
         self.pods[pod].life == Life::Up
     }
@@ -136,7 +137,7 @@ impl World {
         }
     }
 
-    /// Time does its work on one pod. False if nothing changes.
+    /// Moves one pod to its next lifecycle state. False if nothing changes.
     pub(crate) fn advance(&mut self, pod: usize) -> bool {
         let next = match self.pods[pod].life {
             Life::Leaving => Life::Absent,
@@ -160,7 +161,7 @@ impl World {
         true
     }
 
-    /// The node's process ends by itself and is started again.
+    /// The node's process crashes and is restarted.
     pub(crate) fn crash(&mut self, pod: usize) {
         if self.answers(pod) {
             self.pods[pod].life = Life::Starting;
@@ -224,7 +225,7 @@ impl World {
         }
     }
 
-    /// As `node/admin/src/restart_check.rs` judges.
+    /// Models `node/admin/src/restart_check.rs`.
     fn check(&self, pod: usize) -> RestartCheck {
         let mut blocked = Vec::new();
         for (id, group) in self.groups.iter().enumerate().filter(|(_, group)| group.voters.contains(&pod)) {
@@ -240,8 +241,8 @@ impl World {
         RestartCheck { safe: blocked.is_empty(), blocked }
     }
 
-    /// Writes the operation down and takes the step, as a shell does; `read` is the operation that the decision was made
-    /// with.
+    /// Records the operation and takes the step, as the operator does. `read` is the operation that the decision was
+    /// based on.
     pub(crate) fn take(&mut self, read: Option<&Operation>, decision: &Decision) -> Result<(), String> {
         if self.recorded.as_ref() != read {
             return Err("the operation was changed meanwhile".into());
@@ -331,7 +332,7 @@ fn group_report(id: u64, group: &Group, pod: usize, phase: ReplicaPhase) -> Grou
     }
 }
 
-/// Runs decision after decision and writes down what happens.
+/// Runs the planner repeatedly and records a transcript.
 pub(crate) struct Script {
     pub(crate) world: World,
     pub(crate) text: String,
@@ -347,7 +348,7 @@ impl Script {
         self.line(&format!("-- {what}"));
     }
 
-    /// What is awaited for longer is written once.
+    /// Appends a line, unless it repeats the previous one.
     fn line(&mut self, line: &str) {
         if self.last != line {
             self.text.push_str(&format!("{line}\n"));

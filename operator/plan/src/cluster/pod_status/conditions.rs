@@ -8,7 +8,7 @@ use crate::cluster::{Problem, TokenProblem};
 use crate::roll::{Decision, PodState, RollStep};
 use crate::{NodeAnswer, Now};
 
-/// A condition's answer, with reason and message.
+/// A condition's status, reason and message.
 type Answer = (ConditionStatus, &'static str, String);
 
 pub(super) fn conditions(found: Findings<'_>, numbers: Numbers, details: &Details, now: Now) -> Vec<Condition> {
@@ -67,7 +67,7 @@ fn full_and_ready(found: Findings<'_>) -> Vec<String> {
     full(found.answers.iter().filter(serves))
 }
 
-/// What only a person can mend, or time that nobody can foretell.
+/// The most important problem that needs an administrator, or that has no foreseeable end.
 fn trouble(found: Findings<'_>, broken: Option<Problem>) -> Option<Problem> {
     if let Some(problem) = found.problem.filter(|problem| !problem.spares_template()) {
         return Some(problem.clone());
@@ -81,11 +81,11 @@ fn trouble(found: Findings<'_>, broken: Option<Problem>) -> Option<Problem> {
     broken.or_else(refused).or_else(|| token(found)).or_else(full).or_else(|| found.problem.cloned())
 }
 
-/// Without a token that the nodes take, nothing can be changed.
+/// A problem with the admin token, without which the operator can change nothing on the nodes.
 fn token(found: Findings<'_>) -> Option<Problem> {
     match found.token {
         Ok(()) => None,
-        // It is made anew at once.
+        // The operator regenerates the Secret at once.
         Err(TokenProblem::NotFound(why)) => Some(Problem::new(ClusterReason::TokenNotFound, why)),
         Err(TokenProblem::Refused(why)) => {
             let text =
@@ -95,7 +95,7 @@ fn token(found: Findings<'_>) -> Option<Problem> {
     }
 }
 
-/// What is on its way.
+/// What the cluster is waiting for that should finish without help.
 fn awaited(found: Findings<'_>, numbers: Numbers, pod: Option<Problem>) -> Option<Problem> {
     if let Some(operation) = found.operation {
         let reason = match operation.r#type {
@@ -165,7 +165,7 @@ fn ready(found: Findings<'_>, numbers: Numbers, trouble: Option<&Problem>, await
     (ConditionStatus::False, reason.as_str(), why)
 }
 
-/// Trouble; or something that takes longer than it may.
+/// The cause of `Stalled`: a problem that needs an administrator, or a wait that has passed its deadline.
 fn stalled(decision: &Decision, trouble: Option<&Problem>, awaited: Option<&Problem>) -> Option<Problem> {
     let late = || {
         let why = awaited.map(|awaited| awaited.why.clone()).unwrap_or_default();

@@ -13,7 +13,7 @@ use crate::Now;
 use crate::cluster::Problem;
 use crate::roll::revisions::{Revisions, revision_of};
 
-/// Findings that a cluster need not have.
+/// Optional inputs of the status.
 #[derive(Debug, Default)]
 pub struct Details {
     pub revisions: Revisions,

@@ -14,7 +14,7 @@ const SCHEDULING_MS: i64 = 15_000;
 /// The scheduler's words for a lack of capacity, which an autoscaler may add.
 const NO_CAPACITY: [&str; 3] = ["Insufficient ", "Too many pods", "no nodes available"];
 
-/// The first pod of each kind that does not serve.
+/// The first pod that needs an administrator, and the first that is expected to start without help.
 #[derive(Default)]
 pub(super) struct Diagnosis {
     /// It needs an administrator.
@@ -45,8 +45,9 @@ fn is_disrupted_by(pod: &Pod, reason: &str) -> bool {
     container::condition(pod, "DisruptionTarget").is_some_and(|target| target.reason.as_deref() == Some(reason))
 }
 
-/// Needs no permission to read Nodes: the kubelet gives a reason when it sets Ready to False, and the node controller,
-/// which does so for a silent kubelet, gives none.
+/// The message for a pod whose Kubernetes node is not ready. This needs no permission to read Nodes: the kubelet gives
+/// a reason when it sets the pod's Ready to False, while the node controller, which does so for an unreachable kubelet,
+/// gives none.
 pub(super) fn lost_node(pod: &PodView, object: &Pod) -> Option<String> {
     let is_marked =
         container::condition(object, "Ready").is_some_and(|ready| ready.status != "True" && ready.reason.is_none());
