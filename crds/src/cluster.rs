@@ -1,4 +1,4 @@
-//! `StreamCluster`: the nodes that keep streams; pods that the operator runs, or nodes that run elsewhere.
+//! `StreamCluster`: the nodes that store streams. They are either pods that the operator manages, or external.
 
 #![expect(unreachable_pub, reason = "the schema derive repeats each type, with its visibility, inside a function")]
 
@@ -261,12 +261,12 @@ pub struct StreamClusterSpec {
 }
 
 impl StreamClusterSpec {
-    /// Number of nodes that the operator is to run; none for an external cluster.
+    /// The number of nodes that the operator runs; 0 for an external cluster.
     pub fn replicas(&self) -> i32 {
         if self.external.is_some() { 0 } else { self.replicas.unwrap_or(DEFAULT_REPLICAS) }
     }
 
-    /// The security settings, whether given or not.
+    /// The security settings, or their defaults.
     pub fn security(&self) -> SecuritySettings {
         self.security.clone().unwrap_or_default()
     }
@@ -276,13 +276,13 @@ impl StreamClusterSpec {
         self.users.as_ref().filter(|users| users.enabled)
     }
 
-    /// The settings of rolls, whether given or not.
+    /// The rolling restart settings, or their defaults.
     pub fn rollout(&self) -> Rollout {
         self.rollout.clone().unwrap_or_default()
     }
 }
 
-/// Nodes of a cluster that does not say how many.
+/// The number of nodes if the spec sets none.
 const DEFAULT_REPLICAS: i32 = 3;
 
 /// Nodes that the operator does not run: it manages only their streams.

@@ -34,12 +34,12 @@ pub fn restore() -> CustomResourceDefinition {
     finish(Restore::crd())
 }
 
-/// What the derive cannot say.
+/// Makes the adjustments that the derive macro cannot express.
 ///
-/// * `nullable` goes, so that the API server drops explicit nulls, and rules see "absent" only.
-/// * `status` gets a default: an object nobody has looked at says so, instead of counting as done.
-/// * So does `spec`: who applies an empty one takes back what was in it, which would leave null, and that is refused.
-///   A spec with required fields cannot be empty, and gets none.
+/// * `nullable` is removed, so that the API server drops explicit nulls and rules see only absent fields.
+/// * `status` gets a default, so that an object that has not been reconciled says so and does not count as ready.
+/// * `spec` gets a default too. Applying an empty spec removes its fields and would leave null, which is rejected. A
+///   spec with required fields cannot be empty, and gets none.
 fn finish(crd: CustomResourceDefinition) -> CustomResourceDefinition {
     let mut value = serde_json::to_value(&crd).expect("a CRD is plain data");
     drop_nullable(&mut value);
@@ -57,9 +57,9 @@ fn finish(crd: CustomResourceDefinition) -> CustomResourceDefinition {
     serde_json::from_value(value).expect("the finished CRD has the shape it was made from")
 }
 
-/// Fields that an API server does not know, and drops or refuses: it was given older CRDs than these.
+/// The fields that an API server would drop or reject because its CRDs are older than these.
 ///
-/// `served` is what it publishes of our group, `/openapi/v3/apis/headwater.dev/VERSION`.
+/// `served` is its response to `/openapi/v3/apis/headwater.dev/VERSION`.
 pub fn unknown_fields(served: &Value) -> Vec<String> {
     let mut unknown = Vec::new();
     let schemas = served.pointer("/components/schemas").and_then(Value::as_object);

@@ -1,8 +1,8 @@
 //! From a [`StreamSpec`] to a JetStream stream configuration (JSON, as `STREAM.CREATE` takes it).
 //!
-//! Two readings of an unset field: on a stream this object created it means the default, so that a
-//! field can be taken back by removing it; on an adopted stream it means "as it is".
-//! Keys of the server's configuration that `StreamSpec` has no field for are never touched.
+//! An unset field has two meanings. On a stream that this object created, it means the default, so removing a field
+//! reverts it. On an adopted stream, it means the stream's current value. Keys of the server's configuration that
+//! `StreamSpec` has no field for are never touched.
 
 mod features;
 mod origins;
@@ -53,8 +53,8 @@ pub fn stream_config(metadata_name: &str, spec: &StreamSpec) -> Result<Value, Ba
     Ok(origins::apply(features::complete(Value::Object(config), spec), spec, &Value::Null))
 }
 
-/// The configuration an own stream should have, given what the server has: managed keys from the
-/// spec, the others as they are.
+/// The desired configuration of a stream that this object created. Managed keys come from the spec or its defaults, and
+/// the others keep the server's values.
 pub fn own_config(metadata_name: &str, spec: &StreamSpec, server: &Value) -> Result<Value, BadDuration> {
     // These two cannot be turned off, so unset keeps the server's value: TTLs outlast the markers that implied them.
     let filled = StreamSpec {
@@ -67,7 +67,7 @@ pub fn own_config(metadata_name: &str, spec: &StreamSpec, server: &Value) -> Res
     Ok(origins::apply(features::complete(overlay(server, wish, Unset::Removes), spec), spec, server))
 }
 
-/// The configuration an adopted stream should have: keys the spec sets, the others as they are.
+/// The desired configuration of an adopted stream. Keys that the spec does not set keep the server's values.
 pub fn adopted_config(spec: &StreamSpec, server: &Value) -> Result<Value, BadDuration> {
     Ok(origins::apply(features::complete(overlay(server, set_keys(spec)?, Unset::Keeps), spec), spec, server))
 }
@@ -106,7 +106,7 @@ fn overlay(server: &Value, wish: Map<String, Value>, unset: Unset) -> Value {
     if sync_mode(&config) != SyncMode::Interval
         && let Some(Value::Object(metadata)) = config.get_mut("metadata")
     {
-        // The server refuses an interval in a mode that has none; it leaves together with the mode.
+        // The server rejects an interval in any other sync mode.
         metadata.remove(META_SYNC_INTERVAL);
     }
     config

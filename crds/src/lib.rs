@@ -54,5 +54,5 @@ pub const DEFAULT_CLUSTER: &str = "headwater";
 pub const STREAM_FINALIZER: &str = "headwater.dev/stream";
 /// Annotation `headwater.dev/paused: "true"` stops every change, while status stays live.
 pub const PAUSED_ANNOTATION: &str = "headwater.dev/paused";
-/// Annotation that drops the finalizer although the cluster could not be asked.
+/// Annotation that removes the finalizer even if the cluster cannot be reached.
 pub const FORCE_FINALIZE_ANNOTATION: &str = "headwater.dev/force-finalize";

@@ -1,6 +1,6 @@
-//! `Stream.status`: what the stream promises now, and where each replica stands.
+//! `Stream.status`: the durability that the stream currently guarantees, and the state of each replica.
 //!
-//! All indexes are Raft log indexes of the stream's group. What is not known is absent, never zero.
+//! All indexes are Raft log indexes of the stream's group. An unknown value is absent, never zero.
 
 mod json;
 
@@ -120,7 +120,7 @@ pub struct DurabilityStatus {
     pub allow_async_flush: bool,
 }
 
-/// Whether stores lag behind the log.
+/// Whether stores lag behind the WAL.
 #[derive(Serialize, Deserialize, JsonSchema, Clone, Debug, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct FlushStatus {

@@ -1,4 +1,4 @@
-//! `Stream`: what its author asks for. Status is in [`crate::status`].
+//! `Stream`: the desired state of a stream. Its status is in [`crate::status`].
 
 #![expect(unreachable_pub, reason = "the schema derive repeats each type, with its visibility, inside a function")]
 

@@ -1,5 +1,5 @@
-//! The schema of the chart `headwater`'s values: what the CRDs say of their specs, so that helm refuses what the API
-//! server would refuse. CEL rules stay with the API server.
+//! Generates the values schema of the chart `headwater` from the CRDs' spec schemas, so that helm rejects what the API
+//! server would reject. Only the API server evaluates the CEL rules.
 
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use serde_json::{Map, Value, json};
@@ -93,7 +93,7 @@ fn spec(crd: &CustomResourceDefinition) -> Value {
     plain(spec.as_object().expect("every kind has a spec"))
 }
 
-/// One schema, and those in it.
+/// Converts a schema and its nested schemas to plain JSON Schema.
 fn plain(schema: &Map<String, Value>) -> Value {
     let has = |key: &str| schema.get(key).is_some_and(|value| value == &Value::Bool(true));
     let mut out = Map::new();
@@ -103,7 +103,7 @@ fn plain(schema: &Map<String, Value>) -> Value {
                 fields.iter().map(|(name, field)| (name.clone(), nested(field))).collect()
             }
             ("items" | "additionalProperties", _) => nested(value),
-            // How many bits a number has.
+            // `format` holds Kubernetes' names for integer widths.
             ("format", _) => continue,
             (key, _) if key.starts_with("x-kubernetes-") => continue,
             _ => value.clone(),

@@ -4,18 +4,18 @@ use std::net::SocketAddr;
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
-/// Name of the Lease that elects the one process that acts, of the operators that watch all namespaces.
+/// The name of the leader-election Lease of operators that watch all namespaces.
 pub(crate) const LEASE_NAME: &str = "headwater-operator";
-/// The same for those that watch only the namespace in which it lies.
+/// The name of the Lease of operators that watch only the Lease's own namespace.
 const LOCAL_LEASE_NAME: &str = "headwater-operator-local";
 
-/// Name of the Lease of an operator that watches one namespace (`is_local`), or all. If both kinds elected one of them,
-/// other namespaces would be without an operator whenever the local one won.
+/// The name of the Lease of an operator that watches one namespace (`is_local`) or all. The two kinds must not share a
+/// Lease: whenever a local operator won it, all other namespaces would have no operator.
 pub(crate) fn lease_name(is_local: bool) -> &'static str {
     if is_local { LOCAL_LEASE_NAME } else { LEASE_NAME }
 }
 
-/// The operator's own version: its image holds the node as well.
+/// The image of the operator's own version, which also contains the node.
 const DEFAULT_NODE_IMAGE: &str = concat!("headwater:", env!("CARGO_PKG_VERSION"));
 
 /// Headwater's Kubernetes operator.
@@ -101,7 +101,8 @@ impl RunArgs {
             }
         };
         match (&namespace, &self.lease_namespace) {
-            // Those that watch the same namespace have to meet, or each would take its clusters from the other.
+            // Operators that watch the same namespace must share a Lease, or they would take its clusters from each
+            // other.
             (Some(watched), Some(name)) if name != watched => {
                 problems
                     .push(format!("--lease-namespace: leave it out, operators of {watched:?} elect one of them there"));
@@ -152,7 +153,7 @@ fn check_label(name: &str, flag: &str, problems: &mut Vec<String>) {
     }
 }
 
-/// Unique per process start, so that a restarted operator never takes its predecessor's Lease for its own.
+/// Unique for each process start, so that a restarted operator never mistakes its predecessor's Lease for its own.
 fn default_identity() -> String {
     let system = rustix::system::uname();
     let host = system.nodename().to_str().unwrap_or_default();

@@ -1,7 +1,7 @@
-//! `headwater-operator`: watches the `headwater.dev` objects and brings clusters to what they say.
+//! `headwater-operator`: watches the `headwater.dev` objects and reconciles clusters with them.
 //!
-//! A shell: it reads Kubernetes and the nodes, asks the planner (`headwater-plan`) for the next safe step, performs it and
-//! reports. Decisions are the planner's.
+//! This crate does the IO: it reads Kubernetes and the nodes, asks the planner (`headwater-plan`) for the next safe
+//! step, executes it and reports the status. The planner makes the decisions.
 
 use std::io::{IsTerminal, Write};
 use std::process::ExitCode;
@@ -41,7 +41,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// Both CRDs as one YAML text.
+/// All CRDs as one YAML stream.
 fn crds() -> String {
     let documents: Vec<String> = headwater_crds::crd::all().iter().map(headwater_crds::crd::yaml).collect();
     documents.join("---\n")
@@ -103,7 +103,7 @@ fn print(text: &str) -> ExitCode {
     }
 }
 
-/// One line on standard error; if even that fails there is nobody left to tell.
+/// Writes one line to standard error. A failure to do so cannot be reported, and is ignored.
 fn complain(text: &str) {
     let _ = writeln!(std::io::stderr(), "headwater-operator: {text}");
 }

@@ -1,4 +1,5 @@
-//! Life of the `run` command: reach the API server, serve probes, win the Lease, run the controllers, leave in order.
+//! The `run` command: serve probes, reach the API server, acquire the Lease, run the controllers and shut down
+//! gracefully.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,7 +32,7 @@ const KNOCK_PAUSE: Duration = Duration::from_secs(2);
 /// Longest wait for running reconciles after SIGTERM; Kubernetes kills after 30 s by default.
 const DRAIN_LIMIT: Duration = Duration::from_secs(20);
 
-/// Longest wait for the nodes to take our fences back.
+/// The longest wait for the nodes to release this process's fences.
 const FAREWELL_LIMIT: Duration = Duration::from_secs(3);
 
 /// Runs until SIGTERM or SIGINT.
@@ -66,13 +67,13 @@ pub(crate) async fn run(settings: &Settings) -> anyhow::Result<()> {
 
     let stop = stop::on_signal()?;
     let outcome = lead(settings, client, quick, metrics, probes, stop, &config.default_namespace).await;
-    // The server may have ended already; then there is nobody to tell.
+    // The server may have stopped already, which makes this send fail.
     let _ = stop_http.send(true);
     server.await.context("the HTTP server panicked")?.context("the HTTP server failed")?;
     outcome
 }
 
-/// Everything between "API server reachable" and "Lease given back".
+/// Waits for the API server, acquires the Lease, runs the controllers and releases the Lease.
 async fn lead(
     settings: &Settings,
     client: Client,
@@ -124,7 +125,7 @@ async fn lead(
     };
     metrics.stopped_leading();
     match lost {
-        // Whatever still runs ends with the process; nodes refuse it by its fence.
+        // Running reconciles end with the process. The nodes reject any late request by its stale fencing token.
         Some(lost) => Err(anyhow!(lost).context("leadership lost")),
         None => {
             if timeout(FAREWELL_LIMIT, context.observer.release_fences()).await.is_err() {

@@ -1,4 +1,4 @@
-//! The one flag that ends the process in order.
+//! The flag that requests a graceful shutdown.
 
 use anyhow::Context as _;
 use futures::FutureExt as _;
@@ -32,7 +32,7 @@ pub(crate) fn on_signal() -> anyhow::Result<watch::Receiver<bool>> {
 /// Resolves when the flag is true.
 pub(crate) async fn until_stopped(mut stop: watch::Receiver<bool>) {
     if stop.wait_for(|stopped| *stopped).await.is_err() {
-        // The sender lives as long as the process; without it nobody can ask to stop.
+        // The sender is gone, so no stop can be requested any more.
         std::future::pending::<()>().await;
     }
 }

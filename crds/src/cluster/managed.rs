@@ -1,4 +1,4 @@
-//! What the operator is told about the pods of a cluster. Defaults are in the accessors, not in the schema.
+//! The settings of a managed cluster's pods. Defaults are in the accessors, not in the schema.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -10,11 +10,11 @@ use serde_json::{Map, Value};
 
 use crate::duration::GoDuration;
 
-/// Size of a volume that does not say.
+/// The volume size if the spec sets none.
 const DEFAULT_SIZE: &str = "10Gi";
 /// How long a restarted node may take to recover.
 const DEFAULT_RECOVERY_TIMEOUT_MS: i64 = 15 * 60 * 1000;
-/// How long handing leadership over may take.
+/// How long a leadership transfer may take.
 const DEFAULT_TRANSFER_TIMEOUT_MS: i64 = 30 * 1000;
 /// How long a pod with a changed template must stay ready.
 const DEFAULT_CANARY_MS: i64 = 30 * 1000;
@@ -53,7 +53,7 @@ pub struct VolumeSettings {
 }
 
 impl VolumeSettings {
-    /// The size, as it is written in a claim.
+    /// The size to request in a PVC.
     pub fn size(&self) -> &str {
         self.size.as_deref().unwrap_or(DEFAULT_SIZE)
     }
@@ -85,7 +85,7 @@ pub struct Resources {
 #[serde(transparent)]
 pub struct Quantity(String);
 
-/// Why a quantity is no number of bytes.
+/// The error for a quantity that is not a number of bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct QuantityError(String);
 
@@ -120,7 +120,7 @@ impl Quantity {
     /// The number of bytes.
     ///
     /// # Errors
-    /// When it is not that.
+    /// If the quantity is not a number of bytes.
     pub fn bytes(&self) -> Result<u64, QuantityError> {
         let number = self.0.trim_end_matches(|c: char| !c.is_ascii_digit());
         let unit = &self.0[number.len()..];
@@ -177,7 +177,7 @@ impl JsonSchema for Quantity {
     }
 }
 
-/// An object that is handed on to Kubernetes as it is, which then checks it.
+/// An object that is passed to Kubernetes unchanged, and validated there.
 #[derive(Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 #[serde(transparent)]
 pub struct RawObject(pub Map<String, Value>);
@@ -359,13 +359,13 @@ impl Rollout {
         milliseconds(self.canary_duration.as_deref(), DEFAULT_CANARY_MS)
     }
 
-    /// How long handing leadership over may take (ms).
+    /// How long a leadership transfer may take (ms).
     pub fn leader_transfer_timeout_ms(&self) -> i64 {
         milliseconds(self.leader_transfer_timeout.as_deref(), DEFAULT_TRANSFER_TIMEOUT_MS)
     }
 }
 
-/// The API server lets only durations by; an unreadable one can but stem from another version of the schema.
+/// The API server admits only valid durations, so an unparsable one must come from another version of the schema.
 fn milliseconds(text: Option<&str>, default: i64) -> i64 {
     text.and_then(|text| text.parse::<GoDuration>().ok()).map_or(default, |duration| duration.as_nanos() / 1_000_000)
 }

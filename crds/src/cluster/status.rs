@@ -1,6 +1,6 @@
-//! `StreamCluster.status`: where each node stands, and what is being done to them.
+//! `StreamCluster.status`: the state of each node, and the operation in progress.
 //!
-//! What is not known is absent, never zero.
+//! An unknown value is absent, never zero.
 
 use kube::KubeSchema;
 use schemars::JsonSchema;
@@ -144,7 +144,7 @@ pub enum ClusterOperationType {
     Roll,
     /// Nodes join.
     ScaleOut,
-    /// A node hands over what it keeps, and leaves.
+    /// A node moves its replicas to other nodes, and leaves.
     ScaleIn,
 }
 
@@ -162,23 +162,23 @@ impl ClusterOperationType {
 /// Step of an operation.
 #[derive(Serialize, Deserialize, JsonSchema, Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClusterStep {
-    /// No pod may go yet.
+    /// Waiting until a pod may be restarted.
     Choose,
-    /// The pod hands over what it leads.
+    /// The pod transfers its leaderships.
     TransferLeaders,
-    /// It leads nothing, and is asked to go.
+    /// The pod leads no group and is being evicted.
     Evict,
-    /// It does not run, and is deleted.
+    /// The pod serves nothing and is being deleted.
     DeleteBroken,
-    /// Its successor starts.
+    /// The replacement pod is starting.
     WaitReady,
-    /// Its successor recovers.
+    /// The replacement pod is recovering.
     WaitRecovered,
-    /// The node hands over what it keeps.
+    /// The node moves its replicas to other nodes.
     Leave,
-    /// The pod ends, and its volume stays.
+    /// The pod is stopped, and its volume is kept.
     Shrink,
-    /// The others forget the node.
+    /// The node is removed from the catalog.
     Forget,
     /// New nodes join.
     Join,

@@ -26,7 +26,7 @@ pub(super) fn apply(mut config: Value, spec: &StreamSpec, server: &Value) -> Val
                 config[key] = wanted;
                 config["metadata"][META_DECLARED] = key.into();
             }
-            // A field that an older CRD pruned looks removed, so promotion also takes subjects.
+            // A field that an older CRD pruned looks removed, so promotion also requires `subjects`.
             None if key == "mirror" && spec.subjects.is_none() && server["metadata"][META_DECLARED] == key => {
                 config["metadata"][META_DECLARED] = key.into();
             }

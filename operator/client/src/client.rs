@@ -1,4 +1,4 @@
-//! A deadline on every call, bounded answers, and a token that does not show.
+//! The admin API client. Every call has a deadline and a response size limit, and the token is never logged.
 
 mod consumers;
 
@@ -24,22 +24,22 @@ use crate::without_login;
 const READ_DEADLINE: Duration = Duration::from_secs(3);
 /// Longest wait for a read for which the node asks its peers.
 const GATHER_DEADLINE: Duration = Duration::from_secs(7);
-/// Longest wait for a change: it passes a Raft log, and may wait for an election first. Two reads and two changes
-/// that run into their deadlines, 22 s, fit into one reconcile of the operator.
+/// The longest wait for a change, which goes through a Raft log and may wait for an election first. Two reads and two
+/// changes that all time out take 22 s, which fits into one reconcile of the operator.
 const CHANGE_DEADLINE: Duration = Duration::from_secs(8);
-/// Longest wait for a connection; a machine without power answers nothing at all.
+/// The longest wait for a connection. A powered-off host does not even refuse one.
 const CONNECT_DEADLINE: Duration = Duration::from_secs(2);
 /// Largest answer that is read (bytes). A report is about 1 300 bytes a group, so this is some 25 000 groups.
 const ANSWER_BYTES_MAX: usize = 32 << 20;
 /// A read of messages can end with a frame of 128 MiB.
 const RAW_ANSWER_BYTES_MAX: usize = 160 << 20;
 
-/// The secret that changes carry. It never shows in logs.
+/// The bearer token of the admin API. It never appears in logs.
 #[derive(Clone, PartialEq, Eq)]
 pub struct AdminToken(String);
 
 impl AdminToken {
-    /// White space around it is no part of it.
+    /// Surrounding white space is trimmed.
     pub fn new(text: &str) -> Self {
         Self(text.trim().to_owned())
     }
@@ -91,7 +91,7 @@ pub struct AdminClient {
 }
 
 impl AdminClient {
-    /// `token` is carried by every call: reads are open at a node, but maybe not at what stands in front of it.
+    /// `token` is sent with every call, because a node or a proxy in front of it may require it for reads too.
     ///
     /// # Errors
     /// If the HTTP client cannot be built.
@@ -125,7 +125,7 @@ impl AdminClient {
         Self { http: self.http.clone(), token }
     }
 
-    /// Whether the node takes clients, and reaches the leader of the catalog or of a stream.
+    /// Whether the node accepts clients, and reaches the leader of the catalog or of a stream.
     pub async fn is_ready(&self, node: &str) -> bool {
         self.read::<IgnoredAny>(node, &["readyz"]).await.is_ok()
     }
@@ -179,10 +179,10 @@ impl AdminClient {
         self.call(node, Method::GET, &["v1", "nodes", name, "replace-check"], None::<&()>, CHANGE_DEADLINE).await
     }
 
-    /// `POST /v1/maintenance`: the node hands over what it leads, and leads nothing for a while.
+    /// `POST /v1/maintenance`: the node transfers all its leaderships, and leads no group for the given time.
     ///
     /// # Errors
-    /// `Overtaken` among others, if the fence is an old one.
+    /// `Overtaken` among others, if the fencing token is stale.
     pub async fn maintenance(&self, node: &str, order: &Maintenance) -> Result<(), ClientError> {
         let IgnoredAny = self.change(node, Method::POST, &["v1", "maintenance"], order).await?;
         Ok(())
@@ -216,7 +216,7 @@ impl AdminClient {
     /// `POST /v1/fence`.
     ///
     /// # Errors
-    /// `Transient` among others, while somebody else holds it.
+    /// `Transient` among others, while another holder has the fence.
     pub async fn fence(&self, node: &str, ask: &FenceRequest) -> Result<Fence, ClientError> {
         self.change(node, Method::POST, &["v1", "fence"], ask).await
     }
@@ -257,8 +257,7 @@ impl AdminClient {
         self.read(node, &["v1", "nodes"]).await
     }
 
-    /// `POST /v1/nodes/{name}/leave`: the node called `name` is to give everything that it has to others. Asked through
-    /// `node`, which may be any.
+    /// `POST /v1/nodes/{name}/leave`: moves all replicas off the node `name`. The request may go through any `node`.
     ///
     /// # Errors
     /// `Terminal` among others, if too few nodes would remain for a stream; the message names it.
@@ -266,7 +265,7 @@ impl AdminClient {
         self.change(node, Method::POST, &["v1", "nodes", name, "leave"], &NodeChange { fence }).await
     }
 
-    /// `POST /v1/nodes/{name}/stay`: takes [`Self::leave`] back.
+    /// `POST /v1/nodes/{name}/stay`: cancels [`Self::leave`].
     ///
     /// # Errors
     /// `NotFound` among others, if it was forgotten.
@@ -286,7 +285,7 @@ impl AdminClient {
     /// `POST /v1/groups/{id}/recover`.
     ///
     /// # Errors
-    /// `Terminal` among others, if the group can go on by itself or not from the named nodes.
+    /// `Terminal` among others, if the group needs no forced recovery, or cannot be recovered from the named nodes.
     pub async fn recover_group(
         &self,
         node: &str,
@@ -296,10 +295,11 @@ impl AdminClient {
         self.change(node, Method::POST, &["v1", "groups", &group.to_string(), "recover"], order).await
     }
 
-    /// Any other change, as the planner asks for it. What the node answers is seen again by the next observation.
+    /// Sends a change that the planner requested. The response is ignored, because the next observation shows the
+    /// result.
     ///
     /// # Errors
-    /// `Overtaken` among others, if the fence or the generation is an old one.
+    /// `Overtaken` among others, if the fencing token or the generation is stale.
     pub async fn send(&self, node: &str, account: &str, name: &str, request: &Request) -> Result<(), ClientError> {
         let stream = ["v1", "streams", account, name];
         let IgnoredAny = match request {
@@ -413,7 +413,7 @@ impl AdminClient {
     }
 }
 
-/// What a person needs: reqwest's own text repeats the URL, the innermost cause says "connection refused".
+/// The innermost cause, such as "connection refused". reqwest's own message only repeats the URL.
 fn cause(error: &reqwest::Error, limit: Duration) -> String {
     if error.is_timeout() && !error.is_connect() {
         return format!("no answer within {} s", limit.as_secs());

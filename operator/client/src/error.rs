@@ -1,4 +1,4 @@
-//! Why a call did not work, and what that means for whoever called.
+//! The errors of admin API calls, and how a caller should react to each.
 
 use headwater_plan::wire::ErrorBody;
 use reqwest::StatusCode;
@@ -7,7 +7,7 @@ use thiserror::Error;
 /// Longest excerpt of an answer that is not JSON (bytes).
 const EXCERPT_BYTES_MAX: usize = 200;
 
-/// Why a call did not work.
+/// Why a call failed.
 #[derive(Debug, Error)]
 pub enum ClientError {
     /// No connection, or no answer in time.
@@ -18,17 +18,17 @@ pub enum ClientError {
         /// The innermost cause.
         why: String,
     },
-    /// The node, or something in front of it, said no.
+    /// The node, or a proxy in front of it, returned an error status.
     #[error("{message} ({})", word(*status, code))]
     Refused {
         /// HTTP status.
         status: u16,
-        /// The node's word for programs; empty if it was not a node that answered.
+        /// The node's machine-readable error code; empty if the response did not come from a node.
         code: String,
-        /// The node's sentence, or an excerpt of what came.
+        /// The node's message, or an excerpt of the response body.
         message: String,
     },
-    /// The answer was too long or not what was asked for.
+    /// The response was too long or could not be parsed.
     #[error("{url} sent an answer that cannot be used: {why}")]
     Malformed {
         /// The node's address.
@@ -38,23 +38,23 @@ pub enum ClientError {
     },
 }
 
-/// What a failure means for whoever called.
+/// What a failure means for the caller.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FailureClass {
     /// The same call may work later, or at another node.
     Transient,
-    /// The fence or the generation was overtaken: observe and plan again.
+    /// The fencing token or the generation is stale: observe and plan again.
     Overtaken,
     /// The admin token is missing or wrong.
     Credentials,
     /// There is no such stream.
     NotFound,
-    /// The request itself is refused and will be until somebody changes it.
+    /// The request is invalid or not allowed, and retrying it unchanged will not help.
     Terminal,
 }
 
 impl ClientError {
-    /// Sorts the failure; what to do about each class is the caller's business.
+    /// Classifies the failure. The caller decides what to do about each class.
     pub fn class(&self) -> FailureClass {
         let Self::Refused { status, code, .. } = self else {
             return FailureClass::Transient;
@@ -63,22 +63,22 @@ impl ClientError {
             (401 | 403, _) => FailureClass::Credentials,
             // Only a node says `not_found`; a bare 404 comes from something else at that address.
             (404, "not_found") => FailureClass::NotFound,
-            // Our number, or what we planned from, is worth nothing any more.
+            // Our fencing token, or the observation that we planned from, is out of date.
             (_, "stale_fence" | "stale_generation") => FailureClass::Overtaken,
-            // Somebody else may act now. Only asking for a fence is answered so, before any step is sent: nothing of
-            // ours is old, and planning anew would bring the same step. So it is a wait, and it is shown as one; the
-            // answer names the holder. A number of ours that was overtaken is `stale_fence`.
+            // Another holder has the fence. Only a request for the fence gets this error, before any step is sent, so
+            // nothing of ours is stale and replanning would give the same step. It is reported as a wait, with the
+            // holder that the message names.
             (_, "fence_held") => FailureClass::Transient,
             (_, "no_leader" | "not_leader" | "busy" | "timeout") => FailureClass::Transient,
             (404 | 408 | 421 | 425 | 429, _) => FailureClass::Transient,
             (400..=499, _) => FailureClass::Terminal,
-            // The JetStream API's own number: it has looked at the configuration and will not have it.
+            // A numeric code is a JetStream API error: the node has rejected the configuration.
             (500, code) if !code.is_empty() && code.bytes().all(|b| b.is_ascii_digit()) => FailureClass::Terminal,
             _ => FailureClass::Transient,
         }
     }
 
-    /// What a call says when there is no node to ask.
+    /// The error for a call when none of the nodes is reachable.
     pub fn nobody(nodes: usize) -> Self {
         let message = format!("0 of {nodes} nodes answer");
         Self::Refused { status: 503, code: "no_leader".to_owned(), message }

@@ -1,7 +1,6 @@
-//! The client of a node's admin API, for everybody who carries out plans: the operator, `headwater dev` and `demo`.
+//! The client of a node's admin API, for the programs that execute plans: the operator, `headwater dev` and `demo`.
 //!
-//! A crate of its own, because the plan is pure and must not know HTTP. What a refusal means is decided here, once:
-//! [`FailureClass`].
+//! It is a separate crate because the planner does no IO. [`FailureClass`] is the one place that interprets errors.
 
 mod client;
 mod error;

@@ -14,7 +14,7 @@ pub(crate) struct Cli {
     pub(crate) command: Command,
 }
 
-/// Where to look; the rest is as in the kubeconfig.
+/// The namespace and context. All other settings come from the kubeconfig.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct Place {
     /// Namespace (default: the context's)

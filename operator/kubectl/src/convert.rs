@@ -1,7 +1,8 @@
-//! NACK's manifests as ours: `jetstream.nats.io` objects become `headwater.dev` ones.
+//! Converts NACK's `jetstream.nats.io` manifests to `headwater.dev` ones.
 //!
-//! What means the same keeps its name. What has no counterpart and does not change which messages a stream keeps is left
-//! out, and a comment and a warning say so. What does change that is an error, unless the caller accepts the loss.
+//! A field with the same meaning keeps its name. A field without a counterpart is left out, with a comment and a
+//! warning. If leaving it out would change which messages a stream stores, that is an error unless the caller accepts
+//! the loss.
 
 pub(crate) mod command;
 mod fields;
@@ -23,13 +24,13 @@ use kinds::Kind;
 /// How to convert.
 #[derive(Clone, Debug)]
 pub(crate) struct Options {
-    /// The StreamCluster that is to keep the streams.
+    /// The StreamCluster that the converted objects refer to.
     pub(crate) cluster: String,
-    /// Leave out even what changes what a stream is.
+    /// Drop objects and fields without a counterpart, even if that changes behavior.
     pub(crate) accept_loss: bool,
 }
 
-/// The manifests, and what should be known about them.
+/// The converted manifests and their warnings.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Converted {
     /// YAML, one document per object.
@@ -39,7 +40,7 @@ pub(crate) struct Converted {
     pub(crate) warnings: Vec<Remark>,
 }
 
-/// Something to say about one field of one document.
+/// A warning or error about one field of one document.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Remark {
     /// Which document, such as `a.yaml, document 2 (Stream shop/orders)`.
@@ -58,7 +59,7 @@ impl fmt::Display for Remark {
     }
 }
 
-/// Annotations that speak of the old object only.
+/// Annotations that describe only the NACK object.
 const STALE_ANNOTATIONS: [&str; 5] = [
     "consumer.nats.io/state",
     "kv.nats.io/state",
@@ -67,10 +68,10 @@ const STALE_ANNOTATIONS: [&str; 5] = [
     "stream.nats.io/state",
 ];
 
-/// Converts every NACK object in `files`, be it of manifests or what `kubectl get -o yaml` printed.
+/// Converts every NACK object in `files`, which hold manifests or the output of `kubectl get -o yaml`.
 ///
 /// # Errors
-/// Everything that is wrong, in all documents at once; then nothing is converted.
+/// Every problem in all documents. Nothing is converted then.
 pub(crate) fn convert(files: &[File], options: &Options) -> Result<Converted, Vec<Remark>> {
     let mut work = Work { options, done: Converted::default(), problems: Vec::new() };
     for object in files.iter().flat_map(headwater_manifest::read) {
@@ -203,7 +204,7 @@ impl Work<'_> {
         }
     }
 
-    /// Whether the operator would take it; the API server's rules are stricter in places and say so themselves.
+    /// Runs the operator's validation. The API server has some stricter rules, and reports those itself.
     fn check(&mut self, kind: Kind, place: &str, object: &Value) {
         match kind.problems(object.clone()) {
             Err(why) => self.problem(place, "", why.to_string()),
@@ -215,7 +216,7 @@ impl Work<'_> {
         }
     }
 
-    /// What the author wrote; not what the API server and NACK added.
+    /// The metadata that the author wrote, without what the API server and NACK added.
     fn metadata(&mut self, place: &str, metadata: Option<&Value>) -> Mapping {
         let mut kept = Mapping::new();
         for key in ["name", "generateName", "namespace", "labels", "annotations"] {
@@ -297,7 +298,7 @@ impl Work<'_> {
             self.warn(place, "spec.storage", why.to_owned());
         }
         if !spec.contains_key("deletionPolicy") {
-            // NACK deletes the stream with its object; here that is to be asked for.
+            // NACK deletes the stream with its object. Headwater does so only if the policy says so.
             spec.insert("deletionPolicy".into(), "Delete".into());
         }
         spec

@@ -1,5 +1,5 @@
-//! `kubectl headwater`: a plugin for people. It shows what the operator wrote into objects, and asks nodes only where
-//! that is not enough.
+//! `kubectl headwater`: a plugin for administrators. It shows the status that the operator wrote, and calls the nodes
+//! only where that is not enough.
 
 mod cli;
 mod console;
@@ -24,7 +24,7 @@ use headwater_admin::table::printable;
 use cli::{Cli, Command, ListArgs, RecoveryArgs, RollArgs};
 use objects::Kubernetes;
 
-/// Pause between two looks with `--watch`.
+/// The poll interval of `--watch`.
 const PACE: Duration = Duration::from_secs(2);
 
 fn main() -> ExitCode {
@@ -43,7 +43,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// What went wrong, from the outside in; of an answer of the API server only its sentence.
+/// The error chain as one line, outermost first. Of an API server's response, only the message is shown.
 fn said(error: &anyhow::Error) -> String {
     let mut text = String::new();
     for cause in error.chain() {
@@ -63,7 +63,7 @@ fn said(error: &anyhow::Error) -> String {
     text
 }
 
-/// Writes to standard error; that nobody reads it is no reason to fail.
+/// Writes to standard error, and ignores a failure to do so.
 fn tell(text: &str) {
     let _ = std::io::stderr().write_all(printable(text).as_bytes());
 }
@@ -88,7 +88,7 @@ fn completions(shell: clap_complete::Shell) -> String {
 }
 
 fn run(cli: &Cli) -> anyhow::Result<ExitCode> {
-    // The HTTP clients take the process-wide provider; nobody else has installed one.
+    // The HTTP clients use the process-wide provider, and none has been installed yet.
     let _ = rustls::crypto::ring::default_provider().install_default();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(ask(cli))

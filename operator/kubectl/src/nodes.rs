@@ -1,4 +1,4 @@
-//! The nodes themselves, for what objects do not say.
+//! Connects to the nodes' admin API, for commands that need more than the objects' status.
 //!
 //! A pod's admin port is reached with `kubectl port-forward`, which needs no route to it and passes its NetworkPolicy.
 
@@ -21,28 +21,29 @@ use crate::objects::Kubernetes;
 
 /// Admin port of the pods of a managed cluster.
 const ADMIN_PORT: u16 = 8222;
-/// Who the nodes take this for. One name for all uses: the next command need not wait for the last one's fence to end.
+/// The fence holder's name. Every command uses the same one, so it need not wait for the previous command's fence to
+/// expire.
 const HOLDER: &str = "kubectl-headwater";
-/// How long a fence is ours (ms): one change takes less.
+/// The TTL of the fence (ms). One change takes less.
 const FENCE_TTL_MS: u64 = 10_000;
-/// How long to wait for somebody else's; the operator holds one for 15 s after a change.
+/// How long to wait for another holder's fence. The operator keeps its own for 15 s after a change.
 const FENCE_PATIENCE: Duration = Duration::from_secs(20);
 
 /// One node, and how to reach it.
 pub(crate) struct Node {
-    /// Its name; of an external cluster, its address.
+    /// Its name, or its URL in an external cluster.
     pub(crate) name: String,
-    /// Its admin API, or why there is no way to it.
+    /// The URL of its admin API, or why it cannot be reached.
     pub(crate) url: Result<String, String>,
     _way: Option<Forward>,
 }
 
-/// Ends with the value.
+/// A `kubectl port-forward` process, which is killed on drop.
 struct Forward(Child);
 
 impl Drop for Forward {
     fn drop(&mut self) {
-        // It may have ended by itself, which is as good.
+        // The process may have exited already.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
@@ -79,7 +80,7 @@ fn open(mut command: Command) -> anyhow::Result<(Forward, u16)> {
     let mut way = Forward(child.context("kubectl cannot be started")?);
     let mut line = String::new();
     if let Some(out) = &mut way.0.stdout {
-        // It stays open afterwards: kubectl ends when it cannot write.
+        // Keep the pipe open afterwards, because kubectl exits when it cannot write.
         BufReader::new(out).read_line(&mut line)?;
     }
     if let Some(port) = forwarded(&line) {
@@ -137,7 +138,7 @@ async fn client(
     Ok(AdminClient::verifying(identity)?.with_token(token))
 }
 
-/// The right to change something, for a moment.
+/// Acquires the cluster's fence, and returns the fencing token that a change must carry.
 pub(crate) async fn fence(client: &AdminClient, url: &str) -> anyhow::Result<u64> {
     let ask = FenceRequest { holder: HOLDER.to_owned(), ttl_ms: FENCE_TTL_MS };
     let give_up = Instant::now() + FENCE_PATIENCE;
@@ -152,7 +153,7 @@ pub(crate) async fn fence(client: &AdminClient, url: &str) -> anyhow::Result<u64
     }
 }
 
-/// Gives the fence back, so that the operator need not wait for it to expire.
+/// Releases the fence, so that the operator need not wait for it to expire.
 pub(crate) async fn release_fence(client: &AdminClient, url: &str) {
     let _expires_anyway = client.fence(url, &FenceRequest { holder: HOLDER.to_owned(), ttl_ms: 0 }).await;
 }

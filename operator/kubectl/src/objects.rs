@@ -20,7 +20,7 @@ use crate::show::Objects;
 const CLUSTER_LABEL: &str = "headwater.dev/cluster";
 const LIST_ALL: &str = "`kubectl headwater status -A` lists those of all namespaces";
 
-/// The API server, and the namespace that is meant.
+/// The API server, and the selected namespace.
 pub(crate) struct Kubernetes {
     pub(crate) client: Client,
     pub(crate) namespace: String,

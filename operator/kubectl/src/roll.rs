@@ -1,4 +1,4 @@
-//! `roll`: what the planner would do now, from what pods and nodes say at this moment.
+//! `roll --dry-run`: runs the roll planner on the current state of the pods and nodes.
 
 #[cfg(test)]
 mod tests;
@@ -20,10 +20,10 @@ use crate::cli::Output;
 use crate::nodes::{self, Node};
 use crate::objects::Kubernetes;
 
-/// What the planner says of a cluster.
+/// The planner's decision for a cluster, as text or JSON.
 ///
 /// # Errors
-/// If the cluster's pods are not the operator's, or the API server does not answer.
+/// If the cluster is external, or the API server does not answer.
 pub(crate) async fn dry_run(
     kubernetes: &Kubernetes,
     cluster: &StreamCluster,
@@ -71,7 +71,7 @@ pub(crate) async fn dry_run(
     Ok(format!("revision {} failed on {}: {}\n{rest}", failure.revision, failure.pod, failure.message))
 }
 
-/// Only pods that the operator runs are its to restart.
+/// Checks that the operator manages the cluster's pods.
 ///
 /// # Errors
 /// For an external cluster.

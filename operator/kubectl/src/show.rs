@@ -1,4 +1,4 @@
-//! What objects say about themselves, as text.
+//! Formats the objects' status as text.
 
 pub(crate) mod access;
 pub(crate) mod consumers;
@@ -20,14 +20,14 @@ const NAMED_MAX: usize = 5;
 pub(crate) struct Objects {
     pub(crate) clusters: Vec<StreamCluster>,
     pub(crate) streams: Vec<Stream>,
-    /// More than one namespace was read, so names carry theirs.
+    /// All namespaces were read, so each name includes its namespace.
     pub(crate) everywhere: bool,
-    /// The namespace that was read, unless that was every one.
+    /// The namespace that was read, unless `everywhere` is set.
     pub(crate) namespace: String,
 }
 
 impl Objects {
-    /// A sentence if there is nothing to tell of.
+    /// A message if there are no objects to show.
     pub(crate) fn nothing(&self) -> Option<String> {
         let found = !self.clusters.is_empty() || !self.streams.is_empty();
         let place = match self.everywhere {
@@ -62,7 +62,7 @@ fn ready(conditions: &[Condition]) -> [String; 2] {
     ]
 }
 
-/// What an object waits for: a person, or time.
+/// The AWAITS column: what an administrator must do, or else what the object is waiting for.
 fn awaits(conditions: &[Condition]) -> String {
     let holds = |kind| find(conditions, kind).filter(|condition| condition.status == ConditionStatus::True);
     match (holds(ConditionType::Stalled), holds(ConditionType::Reconciling)) {
@@ -74,7 +74,7 @@ fn awaits(conditions: &[Condition]) -> String {
     }
 }
 
-/// Clusters and streams, a line each, with what is awaited.
+/// Tables of clusters and streams, with what each is waiting for.
 pub(crate) fn status(objects: &Objects) -> String {
     let mut clusters = Table::kubectl(&["CLUSTER", "READY", "STATUS", "NODES", "AWAITS"]);
     for cluster in &objects.clusters {
@@ -172,7 +172,7 @@ pub(crate) fn recovery(objects: &Objects) -> (String, bool) {
     (format!("{text}{recovered} of {all} replicas have recovered\n"), recovered == all)
 }
 
-/// Everything that is not as it should be, with the reason; empty if all is well.
+/// Every abnormal condition with its reason; empty if all objects are healthy.
 pub(crate) fn blocked(objects: &Objects) -> String {
     let clusters = objects
         .clusters
@@ -194,7 +194,7 @@ fn causes<'a>(objects: impl Iterator<Item = (String, &'a [Condition])>) -> Strin
         let mut told: Vec<&str> = Vec::new();
         for condition in wrong {
             let Condition { r#type, status, reason, message, last_transition_time: since, .. } = condition;
-            // Several conditions often have one cause; it is told once.
+            // Several conditions often have the same message, which is printed once.
             let message = if told.contains(&message.as_str()) { "as above" } else { message };
             told.push(message);
             text.push_str(&format!("  {type} is {} ({reason}) since {since}: {message}\n", status.as_str()));

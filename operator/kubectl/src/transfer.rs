@@ -1,4 +1,4 @@
-//! `transfer-leader`: somebody else leads, by request of a person.
+//! `transfer-leader`: transfers leadership at an administrator's request.
 
 use anyhow::{Context as _, bail};
 use headwater_admin_client::AdminClient;
@@ -10,10 +10,10 @@ use crate::cli::TransferArgs;
 use crate::nodes::{self, Node};
 use crate::objects::Kubernetes;
 
-/// How long a node that handed over everything leads nothing (ms).
+/// How long a node leads no group after `--from` (ms).
 const MAINTENANCE_MS: u64 = 60_000;
 
-/// Hands over; the text says what was asked for.
+/// Requests the transfer, and returns the text to print.
 pub(crate) async fn run(kubernetes: &Kubernetes, args: &TransferArgs) -> anyhow::Result<String> {
     let Some(name) = &args.stream else {
         return everything(kubernetes, args, args.from.as_deref().unwrap_or_default()).await;
@@ -64,7 +64,7 @@ async fn everything(kubernetes: &Kubernetes, args: &TransferArgs, from: &str) ->
     ))
 }
 
-/// The address of a node; one of an external cluster is known by its own name only.
+/// The URL of the named node. The nodes of an external cluster must be asked for their names.
 async fn find(client: &AdminClient, ways: &[Node], name: &str) -> anyhow::Result<String> {
     for node in ways {
         match &node.url {

@@ -36,7 +36,7 @@ const DEADLINE: Duration = Duration::from_secs(30);
 /// Clusters reconciled at a time.
 const CONCURRENCY: usize = 16;
 
-/// What one pass leaves for the next. Only the pace depends on it.
+/// State kept between the passes of one cluster. It affects only their timing.
 #[derive(Default)]
 struct Memory {
     checks: Checks,

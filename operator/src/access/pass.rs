@@ -27,7 +27,8 @@ use crate::telemetry::metrics::Outcome;
 
 /// Pause while the nodes or the caches catch up.
 const ACTIVE_POLL: Duration = Duration::from_secs(2);
-/// A file that has not spread by then waits for something else than the kubelets, so it is polled less often.
+/// If the nodes have not loaded the file after this long, the kubelets' sync is not the cause, so they are polled less
+/// often.
 const SPREADING_MS: i64 = 180_000;
 const SLOW_POLL: Duration = Duration::from_secs(15);
 /// How long a pass reports before it yields to the next, which may have a revocation to store.
@@ -46,7 +47,7 @@ pub(super) async fn reconcile(context: &Context, key: &ClusterKey, checks: &mut 
         return reject_all(context, &objects, &Obstacle::new(AccessReason::ClusterNotFound, why)).await;
     };
     if context.claims.of(&cluster).await != Claim::Ours {
-        // A new claim triggers a pass.
+        // A pass is triggered when this operator claims the cluster.
         return Ok(Next { outcome: Outcome::Settled, after: None });
     }
     let settings = match access::settings(&key.name, &cluster.spec) {

@@ -1,4 +1,4 @@
-//! Reads and writes Secrets, and tells a refusal, which a status reports, from a failure, which is retried.
+//! Reads and writes Secrets. A refusal is reported in a status, while any other failure is retried.
 
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
@@ -49,7 +49,7 @@ pub(super) async fn readable(api: &Api<Secret>, name: &str) -> kube_client::Resu
     Ok(split(api.get_opt(name).await.map_err(Error::from))?.ok().flatten())
 }
 
-/// A change to a Secret. What others have added to it stays.
+/// A change to a Secret. Keys and metadata that others have added are kept.
 pub(super) struct Edit {
     found: Option<Secret>,
     pub(super) wanted: Secret,

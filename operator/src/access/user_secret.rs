@@ -41,7 +41,7 @@ pub(super) struct UserSecrets {
     passwords: Passwords,
     url: String,
     ca: Option<Vec<u8>>,
-    /// The TLS Secret cannot be read, while the nodes go on with the certificate that they have.
+    /// The TLS Secret cannot be read. The nodes keep their current certificate, so the Users' Secrets keep their CA.
     is_ca_unknown: bool,
     poll: Duration,
 }

@@ -1,4 +1,4 @@
-//! Puts a cluster's objects in place, and says why one cannot be.
+//! Applies a cluster's Kubernetes objects, and reports why one cannot be applied.
 
 mod secret_content;
 
@@ -21,10 +21,11 @@ use crate::kubernetes::writes::{code, error_message};
 use crate::observer::now;
 use crate::reconciler::context::FIELD_MANAGER;
 
-/// How long a file system that grows in use may take to (ms).
+/// How long an online file system resize may take (ms).
 const RESIZE_MS: i64 = 120_000;
 
-/// Applies one object, whoever else has changed it, unless its name is taken by an object that is not the cluster's.
+/// Applies one object, overriding other field managers, unless its name is taken by an object that does not belong to
+/// the cluster.
 ///
 /// # Errors
 /// The API server's, unless it refuses the object itself, which is the inner error.
@@ -50,7 +51,7 @@ pub(crate) async fn apply(
             return Ok(Err(problem));
         }
     }
-    // Strict: a field that Kubernetes does not know is a mistake in the spec's raw parts, and not to be dropped in silence.
+    // Validate strictly: an unknown field is a mistake in the spec's raw overrides, and must not be dropped silently.
     let params = PatchParams::apply(FIELD_MANAGER).force().validation_strict();
     match api.patch(&manifest.name, &params, &Patch::Apply(&object)).await {
         Ok(_) => Ok(Ok(())),
@@ -62,9 +63,9 @@ pub(crate) async fn apply(
     }
 }
 
-/// Whether the object is at fault, and not the moment.
+/// Whether the API server rejected the object itself, so that a retry cannot help.
 fn is_refusal(error: &kube_client::Error) -> bool {
-    // A field that no schema has is answered like a fault of the server's own.
+    // The API server reports an unknown field with status 500.
     matches!(code(error), Some(400 | 403 | 422)) || error_message(error).contains("typed patch object")
 }
 
@@ -105,10 +106,11 @@ pub(crate) async fn ensure_secret(
     Ok((!usable).then(|| conflict("Secret", &format!("{} (without the key {})", secret.name, secret.key))))
 }
 
-/// Asks for larger volumes where the spec does. A StatefulSet's own template of claims cannot be changed.
+/// Expands the PVCs that are smaller than the spec asks for. They are patched directly, because a StatefulSet's
+/// `volumeClaimTemplates` are immutable.
 ///
 /// # Errors
-/// The API server's; why a volume does not grow is the inner answer.
+/// The API server's. The returned problem says why a volume does not grow.
 pub(crate) async fn grow_volumes(
     client: &Client,
     namespace: &str,
@@ -146,7 +148,7 @@ pub(crate) async fn grow_volumes(
     Ok(waits)
 }
 
-/// What Kubernetes says of a volume whose file system does not grow while it is in use.
+/// Kubernetes' message for a PVC whose file system resize is waiting for a pod restart.
 fn waits_for_restart(claim: &PersistentVolumeClaim, now: Now) -> Option<String> {
     let conditions = claim.status.as_ref()?.conditions.as_ref()?;
     let pending = conditions.iter().find(|condition| condition.type_ == "FileSystemResizePending")?;
@@ -155,8 +157,8 @@ fn waits_for_restart(claim: &PersistentVolumeClaim, now: Now) -> Option<String> 
     (pending.status == "True" && now.since_ms(since) > RESIZE_MS).then(told)
 }
 
-/// What keeps the StatefulSet's controller from making a pod or its claim, if that is the last thing that it said: a quota,
-/// or a policy. Best effort: it is said in events alone.
+/// Why the StatefulSet controller cannot create a pod or its PVC, such as a quota or a policy, if that is its latest
+/// event. This is best effort, because only events report it.
 pub(crate) async fn refused_pods(client: &Client, namespace: &str, cluster: &str) -> Option<String> {
     let api: Api<Event> = Api::namespaced(client.clone(), namespace);
     let of_set = format!("regarding.kind=StatefulSet,regarding.name={cluster}");
@@ -166,7 +168,7 @@ pub(crate) async fn refused_pods(client: &Client, namespace: &str, cluster: &str
 
 fn last_refusal(events: &[Event]) -> Option<String> {
     let refused = |event: &Event| event.reason.as_deref() == Some("FailedCreate");
-    // Whole seconds: what was refused in the same one as something else was done is still to be made.
+    // Timestamps have whole seconds. A refusal wins a tie, since the success in that second may concern another object.
     let last = events.iter().max_by_key(|event| (event.deprecated_last_timestamp.clone(), refused(event)))?;
     last.note.clone().filter(|_| refused(last))
 }
@@ -219,7 +221,7 @@ pub(crate) async fn named_secret(
     Ok(Err(Problem::new(ClusterReason::SecretNotFound, why)))
 }
 
-/// Field, name and keys of each.
+/// The spec field, name and required keys of each Secret that the spec names.
 fn named_secrets(spec: &StreamClusterSpec) -> Vec<(&'static str, &str, Vec<&'static str>)> {
     let tls = spec.tls.iter().map(|tls| {
         let mut keys = vec!["tls.crt", "tls.key"];

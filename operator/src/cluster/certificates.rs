@@ -44,7 +44,7 @@ pub(crate) fn text(data: &Data, key: &str) -> String {
     data.get(key).map(|bytes| String::from_utf8_lossy(&bytes.0).into_owned()).unwrap_or_default()
 }
 
-/// Whose certificate it is.
+/// The cluster and port that a certificate is for.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Subject<'a> {
     pub(crate) namespace: &'a str,

@@ -1,9 +1,12 @@
-//! Which of several operators a cluster belongs to.
+//! Decides which of several operator installations manages a cluster.
 //!
-//! Two that acted for one cluster would each restart its pods for an image of their own, for ever. So a cluster's status
-//! names the operator that runs it, by its Lease; every other leaves it alone for as long as that Lease is renewed. An
-//! operator of a single namespace goes before one of all: whom else status may name is of all, because those of the same
-//! namespace share a Lease, which is never that of the others (`cli::lease_name`).
+//! Two operators that managed one cluster would restart its pods forever, each with its own default image. So an
+//! operator claims a cluster by writing its Lease's name to `status.operator`, and other operators ignore the cluster
+//! while that Lease is renewed.
+//!
+//! An operator of a single namespace takes precedence over one that watches all namespaces. Any other operator that it
+//! finds in the status must be of the second kind, because the operators of one namespace share a Lease that the
+//! cluster-wide ones never use (`cli::lease_name`).
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -17,23 +20,24 @@ use headwater_crds::StreamCluster;
 
 use crate::cli::lease_name;
 
-/// How long an answer about another operator's Lease is used.
+/// How long the result of reading another operator's Lease is cached.
 const ANSWER_MAX_AGE: Duration = Duration::from_secs(3);
-/// An operator whose Lease does not change for this long is gone. Long, so that none loses its clusters by a restart.
+/// An operator whose Lease has not changed for this long counts as gone. It is long enough that a restart does not cost
+/// an operator its clusters.
 const GONE_AFTER: Duration = Duration::from_secs(60);
 
-/// Whose a cluster is.
+/// Which operator manages a cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Claim {
     /// Status names this operator.
     Ours,
-    /// Nobody's, or somebody's who is gone: status has to name this operator before anything is done.
+    /// The cluster is unclaimed, or may be taken over. This operator must write its claim before it acts.
     Free,
     /// Another operator runs it.
     Theirs(String),
 }
 
-/// What is known of the operators that status names.
+/// Tracks the other operators that cluster statuses name.
 pub(crate) struct Claims {
     client: Client,
     ours: String,
@@ -45,13 +49,13 @@ pub(crate) struct Claims {
 /// Another operator's Lease.
 #[derive(Debug, Default)]
 struct Other {
-    /// Its version, and since when it is that one.
+    /// Its resource version, and when that was first seen.
     last: Option<(Option<String>, Instant)>,
     answer: Option<(Instant, bool)>,
 }
 
 impl Other {
-    /// Whether nobody renews a Lease that has this version `now`.
+    /// Records the Lease's resource version, and returns whether it has been unchanged for [`GONE_AFTER`].
     fn is_over(&mut self, version: Option<String>, now: Instant) -> bool {
         match &self.last {
             Some((last, since)) if *last == version => now.duration_since(*since) >= GONE_AFTER,
@@ -64,7 +68,7 @@ impl Other {
 }
 
 impl Claims {
-    /// `client` must not ask again by itself; `namespace` is that of this operator's Lease.
+    /// `client` must not retry automatically. `namespace` is that of this operator's Lease.
     pub(crate) fn new(client: Client, namespace: &str, is_local: bool) -> Self {
         Self { client, ours: format!("{namespace}/{}", lease_name(is_local)), is_local, others: Mutex::default() }
     }
@@ -74,7 +78,7 @@ impl Claims {
         &self.ours
     }
 
-    /// Whose the cluster is now.
+    /// Which operator manages the cluster now.
     pub(crate) async fn of(&self, cluster: &StreamCluster) -> Claim {
         let named = cluster.status.as_ref().and_then(|status| status.operator.as_deref());
         match named {
@@ -86,10 +90,10 @@ impl Claims {
         }
     }
 
-    /// Whether nobody renews that Lease any more. One that cannot be read is taken to be renewed.
+    /// Whether that Lease is no longer renewed. An unreadable Lease is assumed to be renewed.
     async fn is_gone(&self, named: &str) -> bool {
         let Some((namespace, name)) = named.split_once('/') else { return true };
-        // Held while asking: a thousand streams of one cluster ask once.
+        // Held during the request, so that all streams of a cluster share it.
         let mut others = self.others.lock().await;
         let other = others.entry(named.to_owned()).or_default();
         if let Some((since, gone)) = other.answer
@@ -135,7 +139,7 @@ mod tests {
         assert_eq!(all.of(&run_by(&all)).await, Claim::Ours);
         assert_eq!(local.of(&run_by(&all)).await, Claim::Free);
         assert_eq!(local.of(&run_by(&local)).await, Claim::Ours);
-        // Whether that one is gone cannot be read here.
+        // The other operator's Lease is unreadable here, so it counts as alive.
         assert_eq!(all.of(&run_by(&local)).await, Claim::Theirs("team-a/headwater-operator-local".to_owned()));
     }
 

@@ -1,4 +1,4 @@
-//! Watches StreamClusters and what belongs to them, asks their nodes now and then, and publishes what they say.
+//! Watches StreamClusters and their Kubernetes objects, polls their nodes, and publishes their status.
 
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -35,15 +35,15 @@ use crate::reconciler::requeue::{self, Failure, Guarded, Next, readable, within}
 use crate::stop::{stopped_before_sync, until_stopped};
 use crate::telemetry::metrics::{Kind, Outcome};
 
-/// Clusters looked at at a time.
+/// Clusters reconciled at a time.
 const CONCURRENCY: u16 = 8;
-/// Pause between two looks while a node is missing or a person is needed.
+/// The poll interval while a node is missing or an administrator is needed.
 const ACTIVE_POLL: Duration = Duration::from_secs(4);
-/// Pause between two looks at a sound cluster: whatever goes wrong is in its status within 10 s.
+/// The poll interval of a healthy cluster, so that any fault reaches its status within 10 s.
 pub(crate) const IDLE_POLL: Duration = Duration::from_secs(7);
-/// Pause between two looks at a cluster that another operator runs.
+/// The poll interval of a cluster that another operator manages.
 const LEFT_ALONE: Duration = Duration::from_secs(10);
-/// Pause after a cluster became this operator's.
+/// The pause after this operator has claimed a cluster.
 const AFTER_CLAIM: Duration = Duration::from_millis(100);
 /// Shortest pause between two writes that change only the wording of messages.
 const WORDING_PAUSE: Duration = Duration::from_secs(60);
@@ -80,7 +80,7 @@ pub(crate) async fn run(context: Arc<Context>, stop: watch::Receiver<bool>) {
         .await;
 }
 
-/// Objects of one kind that clusters consist of, whenever one changes or goes.
+/// Watches one kind of the objects that the operator creates for clusters, for changes and deletions.
 fn parts<K>(context: &Context) -> impl Stream<Item = watcher::Result<PartialObjectMeta<K>>> + Send + 'static
 where
     K: Resource<DynamicType = (), Scope = NamespaceResourceScope> + Clone + Debug + DeserializeOwned + Send + 'static,
@@ -97,7 +97,7 @@ fn cluster_of<K>(part: &PartialObjectMeta<K>) -> Option<ObjectRef<Guarded<Stream
     Some(ObjectRef::new(cluster).within(metadata.namespace.as_deref()?))
 }
 
-/// Also has the cluster's objects applied again, because one of them is not as it was.
+/// Like [`cluster_of`], but also makes the next reconcile apply the cluster's objects again, because one has changed.
 fn drifted<K>(
     context: &Arc<Context>,
 ) -> impl Fn(PartialObjectMeta<K>) -> Option<ObjectRef<Guarded<StreamCluster>>> + Send + Sync + 'static {
@@ -129,7 +129,7 @@ fn after_failure(cluster: Arc<Guarded<StreamCluster>>, failure: &Failure, contex
 async fn poll(context: &Context, watched: &StreamCluster, platform: Platform) -> kube_client::Result<Next> {
     let clusters: Api<StreamCluster> =
         Api::namespaced(context.client.clone(), &watched.namespace().unwrap_or_default());
-    // What a watch remembers may lack the last thing that was written down.
+    // The watch cache may lack the latest status write.
     let cluster = clusters.get_opt(&watched.name_any()).await?;
     let Some(mut cluster) = cluster.filter(|cluster| cluster.metadata.deletion_timestamp.is_none()) else {
         return Ok(Next { outcome: Outcome::Settled, after: None });
@@ -147,8 +147,8 @@ async fn poll(context: &Context, watched: &StreamCluster, platform: Platform) ->
     }
     let observation = context.observer.poll(cluster).await;
     if matches!(observation.token, Err(TokenProblem::Refused(_))) && context.tenure.holds() {
-        // The nodes' token may have changed to ours: asking for a fence is the call that tells, and its answer counts
-        // from the next look on.
+        // The nodes may have loaded our token by now. Requesting a fence tests that, and the result shows in the next
+        // poll.
         if let Err(error) = context.observer.fence(&observation).await {
             debug!(cluster = %cluster.name_any(), %error, "the token is still refused");
         }
@@ -166,7 +166,7 @@ async fn poll(context: &Context, watched: &StreamCluster, platform: Platform) ->
     Ok(Next::new(outcome, if outcome == Outcome::Settled { IDLE_POLL } else { ACTIVE_POLL }))
 }
 
-/// Writes down that this operator runs the cluster, before it does anything to it.
+/// Records in the status that this operator manages the cluster. That must precede any other action.
 async fn claim(context: &Context, cluster: &StreamCluster) -> kube_client::Result<Next> {
     if context.tenure.holds() {
         let operator = Some(context.claims.ours().to_owned());

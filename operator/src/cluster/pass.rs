@@ -1,7 +1,8 @@
-//! One reconcile of a StreamCluster whose pods are the operator's: apply, observe, decide, write down, act, report.
+//! One reconcile (a "pass") of a managed StreamCluster: apply its objects, observe, decide, write the status, then act.
 //!
-//! The planner decides what happens to pods (`headwater_plan::roll`). Here its step is written into `status.operation`
-//! first, guarded by the version that was read, so that of two operators only one acts; then it is taken.
+//! `headwater_plan::roll` decides what happens to the pods. Its step is first written to `status.operation`, with the
+//! resource version that was read as a precondition, so that only one of two competing operators acts. Then the step is
+//! taken.
 
 mod details;
 mod objects;
@@ -38,12 +39,12 @@ use crate::reconciler::context::Context;
 use crate::reconciler::requeue::Next;
 use crate::telemetry::metrics::Outcome;
 
-/// Pause after a step, before looking at what it did.
+/// The pause after a step, before its effect is observed.
 const AFTER_STEP: Duration = Duration::from_millis(300);
-/// Pause while something is on its way or awaited.
+/// The poll interval while an operation is in progress or waiting.
 const ACTIVE_POLL: Duration = Duration::from_secs(1);
 
-/// Pause between two looks while only a person can go on; what belongs to the cluster is watched anyway.
+/// The poll interval while an administrator is needed. A change to the cluster's objects triggers a reconcile anyway.
 const STALLED: Duration = Duration::from_secs(4);
 
 /// One reconcile; `cluster` was just read.
@@ -57,7 +58,7 @@ pub(crate) async fn reconcile(context: &Context, cluster: &StreamCluster) -> kub
     Pass { context, cluster, namespace, name, uid, security, certificates }.run().await
 }
 
-/// Pods that the StatefulSet asks for.
+/// The number of pods that the StatefulSet asks for.
 fn pods_wanted(set: Option<&StatefulSet>) -> Option<i32> {
     set?.spec.as_ref()?.replicas
 }
@@ -101,7 +102,7 @@ impl Pass<'_> {
         let recorded = self.recorded();
         let sizing = self.sizing(set.as_ref(), &observation, recorded.as_ref()).await;
         let view = self.view(set.as_ref(), &observation, &sizing).await;
-        // A pod that its StatefulSet asks for and Kubernetes refuses leaves no other trace.
+        // When Kubernetes refuses to create a pod, only the StatefulSet's events say why.
         let refusal = match view.pods.len() < view.replicas {
             true => refused_pods(&self.context.client, &self.namespace, &self.name).await,
             false => None,
@@ -154,7 +155,7 @@ impl Pass<'_> {
         (pod, NodeAnswers { at: answer.at, recovery: answer.report.clone(), restart })
     }
 
-    /// The roll's operation, as status holds it.
+    /// The roll that `status.operation` records.
     fn recorded(&self) -> Option<Operation> {
         let recorded = self.cluster.status.as_ref()?.operation.as_ref()?;
         operation::recorded(recorded)
@@ -167,7 +168,7 @@ impl Pass<'_> {
         };
         let why: Vec<String> = violations.iter().map(ToString::to_string).collect();
         let why = why.join("; ");
-        // A bug of ours: refusing to act is the point of the check.
+        // A violation is a bug in the planner, so the step must not be taken.
         error!(cluster = %self.name, %why, step = %decision.step, "the planner broke a rule; nothing is done");
         let wait = roll::RollWait::Busy { why: format!("the operator's own check refused the plan: {why}") };
         Decision { step: RollStep::Wait { why: vec![wait] }, operation: recorded.cloned(), ..decision }
@@ -218,7 +219,7 @@ impl Pass<'_> {
         computed.conditions.push(spread.condition);
         computed.conditions.extend(observation.cluster_warnings(self.cluster));
         let outcome = crate::cluster::controller::outcome(&computed);
-        // Whatever is done next must be written down before.
+        // A changed operation must reach the status before its step is taken.
         let scales = |operation: Option<&ClusterOperation>| {
             operation.map(|operation| (operation.r#type, operation.step, operation.pod.clone()))
         };

@@ -1,7 +1,7 @@
-//! The Kubernetes objects that a StreamCluster with pods of its own consists of. Pure: the same spec gives the same objects.
+//! Generates the Kubernetes objects of a managed StreamCluster. The same spec always gives the same objects.
 //!
-//! All of them but the volumes' claims and the generated Secrets belong to the StreamCluster, and go with it. A
-//! cluster that is created anew under the same name finds its data, and the nodes the secrets that they know.
+//! The StreamCluster owns all of them except the PVCs and the generated Secrets, which outlive it. A cluster that is
+//! recreated under the same name therefore finds its data, and the secrets that its nodes already use.
 
 mod config;
 mod network;
@@ -33,10 +33,10 @@ pub(crate) use remotes::REMOTES_KEY;
 pub(crate) use revision::WantedSet;
 pub(crate) use secrets::{GeneratedSecret, admin_secret, generated_secrets, retained_metadata};
 
-/// Who made an object, in its labels.
+/// The label that marks an object as created by the operator.
 pub(crate) const MANAGED_BY: (&str, &str) = ("app.kubernetes.io/managed-by", "headwater-operator");
 
-/// For the other nodes.
+/// The port for connections between nodes.
 const CLUSTER_PORT: u16 = 6222;
 
 /// One object, to be applied as it is.
@@ -54,13 +54,13 @@ pub(crate) struct Blueprint<'a> {
     pub(crate) name: &'a str,
     pub(crate) uid: &'a str,
     pub(crate) spec: &'a StreamClusterSpec,
-    /// Image of a cluster that names none.
+    /// The image for a cluster whose spec names none.
     pub(crate) default_image: &'a str,
-    /// Nodes that found the cluster: as many as its first StatefulSet had pods. All others only join.
+    /// The number of nodes in the bootstrap peer list, normally the size of the first StatefulSet. Later nodes join.
     pub(crate) founders: i32,
-    /// Pods there are to be now.
+    /// The StatefulSet's replica count.
     pub(crate) replicas: i32,
-    /// Size in the StatefulSet's template of claims, which cannot be changed; `None` before there is one.
+    /// The size in the StatefulSet's immutable `volumeClaimTemplates`; `None` before the StatefulSet exists.
     pub(crate) claim_size: Option<&'a str>,
     pub(crate) security: SecurityPlan,
 }
@@ -69,7 +69,7 @@ impl Blueprint<'_> {
     /// Every object but the disruption budget, in the order in which they are applied.
     ///
     /// # Errors
-    /// What of the spec cannot be used.
+    /// The setting in the spec that is invalid.
     pub(crate) fn manifests(&self) -> Result<Vec<Manifest>, ConfigProblem> {
         let settings = config::settings(self)?;
         let mut manifests = vec![pods::service_account(self)];
@@ -79,7 +79,7 @@ impl Blueprint<'_> {
         Ok(manifests)
     }
 
-    /// The one object that follows the pods, and not only the spec.
+    /// The PodDisruptionBudget. Unlike the other objects, it depends on the pods' health as well as the spec.
     pub(crate) fn disruption_budget(&self, budget: Budget) -> Manifest {
         pods::disruption_budget(self, budget)
     }
@@ -89,7 +89,7 @@ impl Blueprint<'_> {
         format!("{}-nodes", self.name)
     }
 
-    /// Where a pod is found, whatever its address is.
+    /// A pod's stable DNS name.
     fn host(&self, pod: &str) -> String {
         format!("{pod}.{}.{}.svc", self.nodes_service(), self.namespace)
     }
@@ -132,7 +132,7 @@ fn labels(cluster: &str) -> Map<String, Value> {
     labels.into_iter().map(|(key, value)| (key.to_owned(), value.into())).collect()
 }
 
-/// Puts `more` into `object`, key by key.
+/// Merges `more` into `object` recursively.
 fn merge(object: &mut Value, more: Value) {
     match (object, more) {
         (Value::Object(object), Value::Object(more)) => {
@@ -144,7 +144,7 @@ fn merge(object: &mut Value, more: Value) {
     }
 }
 
-/// What is not given is not applied, and so left to its default.
+/// Removes null fields, so that they are not applied and keep their defaults.
 pub(crate) fn drop_nulls(value: &mut Value) {
     match value {
         Value::Object(map) => {

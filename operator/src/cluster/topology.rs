@@ -70,7 +70,8 @@ pub(crate) async fn reconcile(
         if context.tenure.holds() {
             problem = problem.or(assign(observation, &via.url, &report, &nodes).await.err());
         }
-        // The nodes also know their flags, and where a pod was that is being recreated.
+        // Prefer the nodes' effective topology. It includes their own flags, and the last location of a pod that is
+        // being recreated.
         for node in report.nodes {
             if nodes.get(&node.name).is_none_or(|wanted| *wanted == node.assigned) {
                 nodes.insert(node.name, node.effective);

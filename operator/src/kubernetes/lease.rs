@@ -1,9 +1,9 @@
 //! Leader election on a `coordination.k8s.io` Lease.
 //!
-//! Time is measured on the monotonic clock, from the moment this process *saw* the Lease change: other machines' wall
+//! Time is measured on the monotonic clock, from the moment this process *saw* the Lease change, so other hosts' wall
 //! clocks play no part. The holder gives up after [`Timing::renew_deadline`], which is shorter than the
-//! [`Timing::duration`] that everybody else waits, so two processes never both believe that they lead. A lost Lease
-//! ends the process; nothing tries to stop "leading" in place.
+//! [`Timing::duration`] that other candidates wait, so two processes never both believe that they lead. Losing the
+//! Lease ends the process; there is no attempt to step down and keep running.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -21,7 +21,7 @@ use tracing::{debug, info, warn};
 pub(crate) struct Timing {
     /// How long others wait after the last renewal that they saw.
     pub(crate) duration: Duration,
-    /// How long the holder goes on without a successful renewal.
+    /// How long the holder continues to lead without a successful renewal.
     pub(crate) renew_deadline: Duration,
     /// Pause between attempts.
     pub(crate) retry: Duration,
@@ -37,7 +37,7 @@ impl Default for Timing {
     }
 }
 
-/// Why the holder stopped holding.
+/// Why this process lost the Lease.
 #[derive(Debug, Error)]
 pub(crate) enum Lost {
     #[error("lease taken by {holder}")]
@@ -46,7 +46,7 @@ pub(crate) enum Lost {
     NotRenewed { waited_ms: u128, limit_ms: u128 },
 }
 
-/// What of a Lease changes when its holder is alive.
+/// The fields of a Lease that change while its holder is alive.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Sighting {
     holder: String,
@@ -68,7 +68,7 @@ impl Sighting {
     }
 }
 
-/// One process' view of the Lease: the last sighting, and when (monotonic) it first looked like that.
+/// The last observed state of the Lease, and when this process first saw that state.
 #[derive(Debug, Default)]
 struct View {
     last: Option<(Sighting, Instant)>,
@@ -139,7 +139,8 @@ impl Elector {
         Self { api, name: name.to_owned(), me: me.to_owned(), timing }
     }
 
-    /// Waits until the Lease is ours. After each attempt, `usable` is told whether this process could ever take it.
+    /// Waits until this process holds the Lease. After each attempt, `usable` is called with whether the Lease is
+    /// accessible.
     pub(crate) async fn acquire(self, usable: impl Fn(bool)) -> Held {
         let mut view = View::default();
         let mut waiting_for = String::new();
@@ -210,7 +211,7 @@ enum Attempt {
 }
 
 impl Held {
-    /// Number of times that the Lease changed hands.
+    /// The Lease's transition count.
     pub(crate) fn transitions(&self) -> i32 {
         self.lease.spec.as_ref().and_then(|s| s.lease_transitions).unwrap_or(0)
     }
@@ -219,7 +220,7 @@ impl Held {
         self.tenure.clone()
     }
 
-    /// Renews for as long as it works, and returns why it no longer does.
+    /// Renews the Lease until it is lost, and returns why it was.
     pub(crate) async fn renew_until_lost(&mut self) -> Lost {
         let timing = self.elector.timing;
         loop {
@@ -242,7 +243,7 @@ impl Held {
         }
     }
 
-    /// `Ok(Some(holder))` when somebody else holds it now.
+    /// Returns `Ok(Some(holder))` if another process holds the Lease now.
     async fn renew(&mut self) -> kube_client::Result<Option<String>> {
         let api = &self.elector.api;
         let mut next = self.lease.clone();
@@ -255,7 +256,7 @@ impl Held {
                 Ok(None)
             }
             Err(error) if is_conflict(&error) => {
-                // Somebody touched the object: a rival, or only a label. Look before giving up.
+                // The conflict may come from a rival or only from a changed label, so read the holder before giving up.
                 let lease = api.get(&self.elector.name).await?;
                 let holder = Sighting::of(&lease, self.elector.timing.duration).holder;
                 if holder == self.elector.me {
@@ -309,7 +310,7 @@ mod tests {
         assert!(!view.may_take(&sighting("rival", 1), "me", Instant::now()));
         tokio::time::advance(Duration::from_secs(14)).await;
         assert!(!view.may_take(&sighting("rival", 1), "me", Instant::now()));
-        // A renewal starts the wait anew.
+        // A renewal restarts the wait.
         assert!(!view.may_take(&sighting("rival", 2), "me", Instant::now()));
         tokio::time::advance(Duration::from_secs(14)).await;
         assert!(!view.may_take(&sighting("rival", 2), "me", Instant::now()));

@@ -16,9 +16,9 @@ use crate::kubernetes::definitions::storable_json;
 use crate::reconciler::context::FIELD_MANAGER;
 use crate::reconciler::kind::Object;
 
-/// Publishes the whole status that this operator owns. What it no longer contains disappears.
+/// Applies the whole status that this operator owns. Fields that it no longer contains are removed.
 ///
-/// The UID travels along, so that an object that was deleted and created anew does not get its predecessor's status.
+/// The UID is a precondition, so that a recreated object does not get its predecessor's status.
 ///
 /// # Errors
 /// The API server's.
@@ -89,7 +89,7 @@ pub(crate) fn code(error: &kube_client::Error) -> Option<u16> {
     }
 }
 
-/// What the API server said, without the whole answer around it.
+/// The API server's message, without the rest of its response.
 pub(crate) fn error_message(error: &kube_client::Error) -> String {
     match error {
         kube_client::Error::Api(status) => status.message.clone(),

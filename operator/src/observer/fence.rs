@@ -1,4 +1,7 @@
 //! Acquires, renews and releases a cluster's fence.
+//!
+//! The fence is a short lease in the cluster's catalog, with a fencing token that every change carries. Nodes reject
+//! older tokens, so a deposed operator cannot act, and only one planner changes a cluster at a time.
 
 use std::sync::Arc;
 
@@ -12,10 +15,11 @@ use super::{FENCE_TTL, Observation, Observer, answering, note_refusal};
 use crate::telemetry::metrics::NodeCall;
 
 impl Observer {
-    /// The fencing number of this process in that cluster: extended in time, asked anew when it may have run out.
+    /// This process's fencing token for the cluster. The cached token is used for half its TTL, and then requested
+    /// again.
     ///
     /// # Errors
-    /// The last node's refusal, when no node gives one.
+    /// The last node's refusal, if no node grants the fence.
     pub(crate) async fn fence(&self, observation: &Observation) -> Result<u64, ClientError> {
         let memory = self.memory(&observation.key);
         let mut memory = memory.lock().await;
@@ -52,7 +56,7 @@ impl Observer {
         Err(last)
     }
 
-    /// Gives every live fence back, so that a successor need not wait until it runs out. Best effort.
+    /// Releases every fence that this process holds, so that a successor need not wait for it to expire. Best effort.
     pub(crate) async fn release_fences(&self) {
         let ask = FenceRequest { holder: self.holder.clone(), ttl_ms: 0 };
         let clusters: Vec<_> = {

@@ -9,7 +9,7 @@ use super::{NodeOrder, Observation, Observer, answering};
 use crate::telemetry::metrics::NodeCall;
 
 impl Observer {
-    /// The cluster's nodes, as the first that answers knows them.
+    /// The cluster's nodes, from the first node whose catalog is current.
     ///
     /// # Errors
     /// The last node's failure.
@@ -19,7 +19,7 @@ impl Observer {
             let members = observation.nodes.nodes(&answer.url).await;
             self.metrics.node_called(NodeCall::Observe, members.is_ok());
             match members {
-                // A copy that is behind lacks nodes, and what they keep.
+                // A stale catalog may lack nodes and their replicas.
                 Ok(members) if members.current => return Ok(members),
                 Ok(_) => {}
                 Err(error) => last = error,
@@ -28,16 +28,16 @@ impl Observer {
         Err(last)
     }
 
-    /// Whether every stream finds room on that many nodes. A node that is told to leave is refused only by what the very next
-    /// number makes impossible, and by then others may have left in vain.
+    /// Checks that no stream has more replicas than `nodes`. A request to leave is checked only against the next
+    /// smaller size, so without this some nodes could leave before the scale-in turns out to be impossible.
     ///
     /// # Errors
-    /// A refusal as nodes give it; or that nobody can say.
+    /// A refusal in the form that nodes use, or that no node could answer.
     pub(crate) async fn may_shrink_to(&self, observation: &Observation, nodes: usize) -> Result<(), ClientError> {
         let reports = observation.answers.iter().filter_map(|answer| answer.report.as_ref().ok());
         let mut short = Vec::new();
         for (account, name) in scale::larger_than(nodes, reports) {
-            // The first ones are named; who has that many is not asked about thousands of others.
+            // Only the first few streams are named, so skip the lookup for what may be thousands of others.
             if short.len() >= scale::NAMED_MAX {
                 short.push((qualified_name(account, name), nodes + 1));
                 continue;
@@ -57,7 +57,7 @@ impl Observer {
         }
     }
 
-    /// Tells the cluster that a node leaves, stays or is gone for good.
+    /// Asks the cluster to drain a node, to keep it, or to remove it permanently.
     ///
     /// # Errors
     /// The refusal, or the last node's failure.

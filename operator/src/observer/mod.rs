@@ -1,6 +1,6 @@
-//! What the nodes of each cluster say, asked once for all who want to know at the same time.
+//! Polls the nodes of each cluster, and shares the result between concurrent reconciles.
 //!
-//! A hundred streams of one cluster share one round of questions, and one fence.
+//! All streams of a cluster share one round of requests, and one fence.
 
 mod fence;
 mod membership;
@@ -33,9 +33,10 @@ use headwater_plan::{Desired, NodeAnswer, Now, Observed, Plan, StreamView, statu
 use crate::cluster::resources;
 use crate::telemetry::metrics::{Metrics, NodeCall};
 
-/// How long a round of answers serves everybody.
+/// How long the result of a poll is reused.
 const ROUND_MAX_AGE: Duration = Duration::from_secs(1);
-/// How long a fence stays live without another request. Short, so that a node's own planner may act between two changes.
+/// How long a fence lasts without renewal. It is short, so that the nodes' built-in planner can act between two of the
+/// operator's changes.
 const FENCE_TTL: Duration = Duration::from_secs(15);
 
 /// A StreamCluster's namespace and name.
@@ -51,17 +52,18 @@ impl ClusterKey {
     }
 }
 
-/// One round of answers.
+/// The result of polling every node of a cluster once.
 #[derive(Debug)]
 pub(crate) struct Observation {
     pub(crate) key: ClusterKey,
-    /// Carries the cluster's token.
+    /// A client with the cluster's admin token.
     pub(crate) nodes: AdminClient,
-    /// One per URL of the spec, in its order; or one per pod, by ordinal, those that are missing included.
+    /// For an external cluster, one for each URL in the spec's order. Otherwise one for each pod by ordinal, including
+    /// missing pods.
     pub(crate) answers: Vec<NodeAnswer>,
     /// In the order of `answers`.
     details: Vec<Details>,
-    /// The pods, as they were when their nodes were asked; none of an external cluster.
+    /// The pods at the time of the poll; empty for an external cluster.
     pub(crate) pods: Vec<Pod>,
     pub(crate) token: Result<(), TokenProblem>,
 }
@@ -125,28 +127,28 @@ impl Observation {
     }
 }
 
-/// What a cluster is told of one of its nodes, by name.
+/// A membership change for the named node.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum NodeOrder<'a> {
-    /// It is to hand over everything.
+    /// Move all its replicas to other nodes.
     Leave(&'a str),
-    /// It is to stay after all.
+    /// Cancel its departure.
     Stay(&'a str),
-    /// It is gone for good.
+    /// Remove it from the catalog permanently.
     Forget(&'a str),
 }
 
-/// A node that is to be asked.
+/// A node to poll.
 struct Target {
     /// Base URL of its admin API, or why it cannot be asked.
     url: Result<String, String>,
     pod: Option<String>,
 }
 
-/// What is remembered of one cluster between rounds. Losing it costs a question, nothing else.
+/// What is cached about one cluster between polls. Losing it costs only extra requests.
 #[derive(Debug, Default)]
 struct ClusterCache {
-    /// UID and generation of the object that the rest was learnt from.
+    /// The UID and generation of the StreamCluster that the other fields belong to.
     version: (String, i64),
     token: Option<(Instant, Result<Option<AdminToken>, TokenProblem>)>,
     token_refused: Option<String>,
@@ -155,12 +157,12 @@ struct ClusterCache {
     /// Whether something was changed after `round`.
     changed: bool,
     fence: Option<(Instant, u64)>,
-    /// Last known name of the node at each URL, so that a silent node keeps its name.
+    /// The last known name of the node at each URL, so that an unreachable node keeps its name.
     names: BTreeMap<String, String>,
     consumers: consumers::Listings,
 }
 
-/// Asks nodes, and remembers for a moment.
+/// Polls nodes, and caches their reports briefly.
 pub(crate) struct Observer {
     client: Client,
     nodes: AdminClient,
@@ -185,26 +187,26 @@ impl Observer {
         clusters.remove(key);
     }
 
-    /// Asks every node, whenever that was last done.
+    /// Polls every node, bypassing the cache.
     pub(crate) async fn poll_now(&self, cluster: &StreamCluster) -> Arc<Observation> {
         let memory = self.memory(&ClusterKey::of(cluster));
         memory.lock().await.changed = true;
         self.poll(cluster).await
     }
 
-    /// Asks every node, or returns a round that is younger than a second.
+    /// Polls every node, or returns a result that is younger than a second.
     pub(crate) async fn poll(&self, cluster: &StreamCluster) -> Arc<Observation> {
         self.poll_within(cluster, ROUND_MAX_AGE).await
     }
 
-    /// Asks every node, or returns a round that is younger than that.
+    /// Polls every node, or returns a result that is younger than `max_age`.
     pub(crate) async fn poll_within(&self, cluster: &StreamCluster, max_age: Duration) -> Arc<Observation> {
         let key = ClusterKey::of(cluster);
         let memory = self.memory(&key);
-        // Held while asking: whoever comes meanwhile gets this round's answers.
+        // Held during the poll, so that concurrent callers share its result.
         let mut memory = memory.lock().await;
         let version = (cluster.uid().unwrap_or_default(), cluster.metadata.generation.unwrap_or(0));
-        // Who brings an older object, as a watch remembers it, may use what a newer one led to.
+        // A caller with an older generation from the watch cache may reuse what was cached for a newer one.
         if memory.version.0 != version.0 || memory.version.1 < version.1 {
             *memory = ClusterCache { version, names: known_names(cluster), ..ClusterCache::default() };
         }
@@ -266,7 +268,7 @@ impl Observer {
         Observation { key, nodes, answers, details, pods, token }
     }
 
-    /// Every pod of the cluster, as the API server has it now: what a watch remembers may be old.
+    /// Lists the cluster's pods from the API server, because the watch cache may be stale.
     async fn pods(&self, key: &ClusterKey) -> Result<Vec<Pod>, String> {
         let pods: Api<Pod> = Api::namespaced(self.client.clone(), &key.namespace);
         let listed = pods.list(&ListParams::default().labels(&resources::selector(&key.name))).await;
@@ -302,7 +304,7 @@ impl Observer {
         let class = report.as_ref().err().map(ClientError::class);
         let place = || url.split("://").last().unwrap_or(&url).trim_end_matches('/').to_owned();
         let answer = NodeAnswer {
-            // A node is called as its pod is.
+            // A node has the name of its pod.
             name: pod.clone().or_else(|| names.get(&url).cloned()).unwrap_or_else(place),
             url,
             pod,
@@ -318,7 +320,7 @@ pub(crate) fn ordinal(pod: &str) -> Option<i32> {
     pod.rsplit_once('-')?.1.parse().ok()
 }
 
-/// Whom to ask: every pod there is, and every one that should be.
+/// The nodes to poll: every pod that exists or should exist.
 fn pod_targets(cluster: &str, replicas: i32, pods: Result<&[Pod], &String>) -> Vec<Target> {
     let found = pods.unwrap_or_default();
     let absent = |name: &String| !found.iter().any(|pod| pod.name_any() == *name);
@@ -332,7 +334,7 @@ fn pod_targets(cluster: &str, replicas: i32, pods: Result<&[Pod], &String>) -> V
     targets
 }
 
-/// By address: names of pods are only known inside the cluster, and late.
+/// Uses the pod's IP address, because its DNS name resolves only inside the Kubernetes cluster, and with a delay.
 fn pod_url(pod: &Pod) -> Result<String, String> {
     let address = pod.status.as_ref().and_then(|status| status.pod_ip.as_deref());
     let address = address.ok_or_else(|| "its pod has no address yet".to_owned())?;
@@ -340,7 +342,7 @@ fn pod_url(pod: &Pod) -> Result<String, String> {
     Ok(format!("{}://{}", AdminAccess::of(&pod.metadata).scheme(), SocketAddr::new(ip, resources::HTTP_PORT)))
 }
 
-/// Nodes that answered this round. One that did not is not asked again at once.
+/// The nodes that answered this poll. Further requests skip the others.
 fn answering(observation: &Observation) -> impl Iterator<Item = &NodeAnswer> {
     observation.answers.iter().filter(|answer| answer.report.is_ok())
 }
@@ -355,13 +357,13 @@ fn note_refusal(memory: &mut ClusterCache, error: &ClientError) {
             memory.token_refused = Some(error.to_string());
             memory.token = None;
         }
-        // Somebody else got a later number: ours is worth nothing.
+        // Our token or observation is stale, so request the fence again.
         FailureClass::Overtaken => memory.fence = None,
         FailureClass::Transient | FailureClass::NotFound | FailureClass::Terminal => {}
     }
 }
 
-/// Names from the last published status: after a restart a silent node keeps its name.
+/// The names in the published status, so that an unreachable node keeps its name across an operator restart.
 fn known_names(cluster: &StreamCluster) -> BTreeMap<String, String> {
     let nodes = cluster.status.iter().flat_map(|status| &status.nodes);
     nodes.filter_map(|node| Some((node.url.clone(), node.name.clone()?))).collect()

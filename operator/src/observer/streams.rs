@@ -9,7 +9,7 @@ use super::{Observation, Observer, answering, node_name, note_refusal};
 use crate::telemetry::metrics::NodeCall;
 
 impl Observer {
-    /// The catalogue's entry of a stream, from the first node that can say.
+    /// A stream's catalog entry, from the first node that can answer.
     pub(crate) async fn entry(&self, observation: &Observation, account: &str, name: &str) -> StreamView {
         let mut why = Vec::new();
         for answer in answering(observation) {
@@ -31,7 +31,8 @@ impl Observer {
         StreamView::Unknown { why: why.join("; ") }
     }
 
-    /// Sends a change, to `first` before all others, until a node takes it or refuses it for good.
+    /// Sends a change to one node after another, starting with `first`, until one accepts it or fails with an error
+    /// that is not transient.
     ///
     /// # Errors
     /// The refusal, or the last node's failure.
@@ -63,7 +64,7 @@ impl Observer {
         }
         let memory = self.memory(&observation.key);
         let mut memory = memory.lock().await;
-        // Whatever happened, what was seen before it is old.
+        // Even a failed request may have changed the stream, so the cached poll is stale.
         memory.changed = true;
         if let Err(error) = &result {
             note_refusal(&mut memory, error);

@@ -17,7 +17,7 @@ impl Observer {
     /// everything that its streams had committed on any node at the time of `observation`.
     ///
     /// # Errors
-    /// What it has not done.
+    /// Why the entry was not committed, or that the node has not applied everything.
     pub(crate) async fn test_write(&self, observation: &Observation, pod: &str) -> Result<String, String> {
         let answer = observation.answers.iter().find(|answer| answer.name == pod).ok_or("there is no such pod")?;
         let mut due: HashMap<u64, u64> = HashMap::new();

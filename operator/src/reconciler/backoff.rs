@@ -8,7 +8,8 @@ const FIRST: Duration = Duration::from_secs(1);
 /// Longest pause after failures.
 const LONGEST: Duration = Duration::from_secs(300);
 
-/// `pause` ± 10 %, always the same for one object: a thousand objects that were read together part ways.
+/// `pause` with a jitter of ± 10 % that is fixed for each object, so that objects listed together are not reconciled
+/// together.
 pub(crate) fn spread(pause: Duration, uid: &str) -> Duration {
     let mut hasher = DefaultHasher::new();
     uid.hash(&mut hasher);

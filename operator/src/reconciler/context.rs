@@ -25,31 +25,31 @@ use crate::telemetry::metrics::Metrics;
 
 /// Field manager of every server-side apply.
 pub(crate) const FIELD_MANAGER: &str = "headwater-operator";
-/// Entries in [`Notes`] from which on old ones are dropped.
+/// The size of [`Notes`] at which stale entries start to be dropped.
 const NOTES_SWEEP_FROM: usize = 1024;
-/// An object that was not reconciled for this long is gone: longer than the longest resync period.
+/// An object that was not reconciled for this long is assumed to be gone. This exceeds the longest resync period.
 const NOTES_MAX_AGE: Duration = Duration::from_secs(2 * 3600);
 
 /// What every reconcile shares.
 pub(crate) struct Context {
     pub(crate) client: Client,
-    /// Never asks again by itself: for calls that must not come late.
+    /// A client without automatic retries, for calls that must not take effect late.
     pub(crate) quick: Client,
-    /// Image of the nodes of a cluster that names none.
+    /// The node image for a cluster whose spec names none.
     pub(crate) node_image: String,
     pub(crate) observer: Observer,
     pub(crate) events: Events,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) tenure: Tenure,
-    /// Which clusters are this operator's.
+    /// Which clusters this operator manages.
     pub(crate) claims: Claims,
-    /// Every StreamCluster, as the watch remembers it: good enough to see that nothing is to be done.
+    /// The watch cache of StreamClusters. It may be stale, but is enough to see that nothing needs to be done.
     pub(crate) clusters: OnceLock<Store<Guarded<StreamCluster>>>,
     /// What the auth files are rendered from.
     pub(crate) access: Arc<Inputs>,
     /// `None` watches every namespace.
     namespace: Option<String>,
-    /// Pause between two looks at an object at rest.
+    /// The poll interval of an idle object.
     pub(crate) resync: Duration,
     notes: Notes,
 }
@@ -96,7 +96,7 @@ impl Context {
         }
     }
 
-    /// A cluster, as the watch remembers it; one that is being deleted counts as gone.
+    /// A cluster from the watch cache. One that is being deleted counts as gone.
     pub(crate) fn remembered_cluster(&self, namespace: &str, name: &str) -> Option<StreamCluster> {
         let name = ObjectRef::new(name).within(namespace);
         let cluster = self.clusters.get()?.get(&name)?;
@@ -104,18 +104,18 @@ impl Context {
         cluster.cloned()
     }
 
-    /// What this process remembers of an object. Decisions never depend on it, only their pace does.
+    /// Accesses this process's in-memory state for an object. Decisions never depend on it; only their timing does.
     pub(crate) fn note<R>(&self, uid: &str, change: impl FnOnce(&mut Note) -> R) -> R {
         self.notes.with(uid, change)
     }
 
-    /// Drops what is remembered of an object.
+    /// Drops the in-memory state for an object.
     pub(crate) fn forget(&self, uid: &str) {
         self.notes.lock().remove(uid);
     }
 }
 
-/// A step that a node refused for good.
+/// A step that a node refused with a terminal error.
 #[derive(Clone, Debug)]
 pub(crate) struct Refusal {
     pub(crate) step: Step,
@@ -127,18 +127,18 @@ pub(crate) struct Refusal {
 #[derive(Debug)]
 pub(crate) struct Applied {
     pub(crate) manifests: Vec<Manifest>,
-    /// They are applied again then, in case that a watch missed a change.
+    /// When they are applied again, in case a watch missed a change.
     pub(crate) until: Instant,
 }
 
 impl Applied {
-    /// Whether these are in place.
+    /// Whether exactly these manifests were applied recently.
     pub(crate) fn holds(&self, manifests: &[Manifest]) -> bool {
         self.manifests == manifests && Instant::now() < self.until
     }
 }
 
-/// What is remembered of one object between two reconciles.
+/// The in-memory state for one object between reconciles.
 #[derive(Debug)]
 pub(crate) struct Note {
     /// When this process last wrote its status.
@@ -146,21 +146,21 @@ pub(crate) struct Note {
     /// Failed reconciles in a row.
     pub(crate) failures: u32,
     pub(crate) refusal: Option<Refusal>,
-    /// The objects of a cluster that are in place.
+    /// The cluster's objects as they were last applied.
     pub(crate) applied: Option<Applied>,
-    /// Why the last step of its roll was not taken: Kubernetes refused to evict a pod, or a node to hand over.
+    /// Why the roll's last step failed: Kubernetes refused an eviction, or a node did not transfer leadership.
     pub(crate) step_refused: Option<String>,
-    /// Why its nodes last refused to let one of them go.
+    /// Why the last scaling step was refused.
     pub(crate) leave_refused: Option<String>,
     /// Why an unattended replacement is blocked, as last reported.
     pub(crate) replace_blocked: Option<String>,
-    /// The stage of its roll that somebody was told to look at.
+    /// The stage of the roll, with its start time, for which a `RollBlocked` event was published.
     pub(crate) wait_told: Option<(Stage, Now)>,
     /// Boot IDs of the canaries that have taken a test write.
     pub(crate) test_writes: Vec<String>,
-    /// The operator that it was left to.
+    /// The other operator that manages the cluster, as last reported.
     pub(crate) left_to: Option<String>,
-    /// Nothing was to be done about it, nor awaited: what is remembered of its cluster will do for the next look.
+    /// The last reconcile found nothing to do or wait for, so the next may use cached observations.
     pub(crate) is_settled: bool,
     /// When this process first saw that it is being deleted.
     pub(crate) deletion_seen: Option<Instant>,

@@ -107,7 +107,7 @@ pub(crate) fn shrink<K: ResourceExt>(object: &mut K) {
     }
 }
 
-/// What of a cluster's status concerns its streams: whose it is, and how it is.
+/// A hash of the parts of a cluster's status that affect its streams: its operator, its health and its boot IDs.
 fn standing(cluster: &Guarded<StreamCluster>) -> Option<u64> {
     let status = cluster.0.as_ref().ok()?.status.as_ref()?;
     let of = |kind| find(&status.conditions, kind).map(|found| (found.status.as_str(), found.reason.as_str()));

@@ -1,4 +1,4 @@
-//! When an object carries our finalizer, and when it goes.
+//! Decides when the operator's finalizer is added to an object and when it is removed.
 //!
 //! Only an object whose deletion shall remove data needs one. Without the operator, every other object, and so every
 //! namespace of such objects, can be deleted.
@@ -18,16 +18,16 @@ pub(crate) enum ClusterObject {
     Gone,
 }
 
-/// Why the finalizer goes.
+/// Why the finalizer is removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Release {
-    /// The policy keeps the data; so it does when it was changed after the deletion began.
+    /// The deletion policy is `Retain`, even if it was set after the deletion began.
     Retained,
-    /// Somebody forced it, with the annotation.
+    /// An administrator set the force-finalize annotation.
     Forced,
-    /// There is no cluster object that could be asked any more.
+    /// The StreamCluster is gone, so its nodes cannot be reached.
     ClusterGone,
-    /// The object goes because its CRD is being deleted, which is no request to delete data.
+    /// The object is deleted because its CRD is, which is not a request to delete data.
     DefinitionDeleted,
 }
 
@@ -55,17 +55,17 @@ impl Release {
 /// What to do about the finalizer before anything else.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Finality {
-    /// Nothing: go on.
+    /// Leave it as it is, and continue.
     Keep,
     /// Add it before anything may exist on the server.
     Add,
     /// Remove it; the object may then vanish.
     Remove(Release),
-    /// The policy no longer wants it; the object lives on.
+    /// Remove it from an object that is not being deleted, because the policy no longer needs it.
     Drop,
-    /// Being deleted, and not held by us.
+    /// The object is being deleted and does not have the finalizer.
     Leave,
-    /// Being deleted: remove the data, then the finalizer.
+    /// The object is being deleted: delete the data, then remove the finalizer.
     Delete,
 }
 

@@ -15,7 +15,7 @@ pub(crate) async fn is_gone<K: Object>(context: &Context, namespace: &str, name:
     objects.get_metadata(name).await.is_err_and(|error| says_gone(&error, name))
 }
 
-/// The other object that owns the stream, where it matters whether that still exists.
+/// The other object that owns the stream, if adoption depends on whether that object still exists.
 pub(crate) fn in_the_way<'a>(desired: &Desired, entry: &'a StreamView) -> Option<&'a Owner> {
     let StreamView::Present(server) = entry else { return None };
     let adopts = desired.adoption == AdoptionPolicy::IfUnowned
@@ -25,8 +25,8 @@ pub(crate) fn in_the_way<'a>(desired: &Desired, entry: &'a StreamView) -> Option
     server.owner.as_ref().filter(|owner| adopts && !owner.same(&desired.owner))
 }
 
-/// Whether the API server says that there is no object of this name. It also answers 404, without a name, where it does not
-/// know the kind, as right after its start.
+/// Whether the API server reports that no object has this name. It also returns 404, but without a name, for a kind
+/// that it does not know, as right after its start.
 fn says_gone(error: &kube_client::Error, name: &str) -> bool {
     let kube_client::Error::Api(status) = error else { return false };
     status.code == 404 && status.details.as_ref().is_some_and(|details| details.name == name)

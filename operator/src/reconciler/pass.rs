@@ -1,4 +1,5 @@
-//! One reconcile of a Stream, KeyValue, ObjectStore or Consumer: validate, observe, plan, take one step, report.
+//! One reconcile (a "pass") of a Stream, KeyValue, ObjectStore or Consumer: validate, observe, plan, take one step,
+//! report.
 
 mod deletion;
 mod execute;
@@ -27,9 +28,9 @@ use crate::reconciler::owner;
 use crate::reconciler::requeue::Next;
 use crate::telemetry::metrics::{Kind, Outcome};
 
-/// Pause after a step, before looking at what it did.
+/// The pause after a step, before its effect is observed.
 const AFTER_STEP: Duration = Duration::from_millis(400);
-/// Pause while something is on its way or awaited.
+/// The poll interval while a change is in progress or waiting.
 const ACTIVE_POLL: Duration = Duration::from_secs(2);
 /// Pause while the cluster object is missing; its appearance triggers a reconcile anyway.
 const WITHOUT_CLUSTER: Duration = Duration::from_secs(15);
@@ -37,7 +38,7 @@ const WITHOUT_CLUSTER: Duration = Duration::from_secs(15);
 const DURING_RESTORE: Duration = Duration::from_secs(5);
 /// How long a refused step is not tried again, as long as it stays the same step.
 const REFUSED_PAUSE: Duration = Duration::from_secs(60);
-/// How old the nodes' answers may be for a stream about which nothing is to be done. Its cluster's own looks are closer.
+/// How old the nodes' reports may be for a settled object. The cluster's own reconciles poll more often than this.
 const CACHED_MAX_AGE: Duration = Duration::from_secs(12);
 
 /// One reconcile. Everything but the finalizer follows from the plan.
@@ -54,8 +55,8 @@ pub(crate) async fn reconcile<K: Object>(context: &Context, object: &K) -> kube_
     Box::pin(pass.run()).await
 }
 
-/// Whether status says, for this generation of the object, why a step was not taken. That stays until one is: if every
-/// attempt were announced, `Stalled` would begin anew each time, and nobody would be told of it.
+/// Whether the status says, for this generation, why a step failed. That explanation stays until a step succeeds. If
+/// every retry were published, `Stalled` would restart each time and never last long enough to raise an alert.
 fn explains_refusal(published: Option<&StreamStatus>, generation: i64) -> bool {
     use headwater_crds::Reason::{DeletionBlocked, NoLeader, Refused};
     let conditions = published.map_or(&[][..], |status| &status.conditions);
@@ -240,7 +241,7 @@ impl<T: Target, K: Object<Target = T>> Pass<'_, K> {
         computed.with_shared(shared)
     }
 
-    /// Nothing is to be done now: says so, and when to look again.
+    /// Publishes the status for a plan without a step, and returns when to reconcile next.
     async fn rest(&self, planned: &Plan, computed: T::Status) -> kube_client::Result<Next> {
         let next = self.pace(planned, &computed);
         self.publish(computed).await?;
@@ -248,7 +249,7 @@ impl<T: Target, K: Object<Target = T>> Pass<'_, K> {
         Ok(next)
     }
 
-    /// When to look again.
+    /// The outcome, and when to reconcile next.
     fn pace(&self, planned: &Plan, computed: &T::Status) -> Next {
         let idle = |waiting: &WaitingOn| matches!(waiting, WaitingOn::DriftIgnored { .. } | WaitingOn::Paused);
         if planned.stalled().is_some() {

@@ -1,4 +1,4 @@
-//! What both controllers do around a reconcile: a deadline, counting, and what follows a failure.
+//! What the controllers do around a reconcile: enforce a deadline, record metrics, and back off after a failure.
 
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ pub(crate) type Guarded<K> = DeserializeGuard<K>;
 /// Longest pause after a race with another writer.
 const AFTER_RACE: Duration = Duration::from_secs(1);
 
-/// How a reconcile ended, and when to look again (`None`: at the next change).
+/// How a reconcile ended, and when to run the next (`None`: at the next change).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Next {
     pub(crate) outcome: Outcome,
@@ -42,12 +42,12 @@ pub(crate) enum Failure {
     Deadline(Duration),
 }
 
-/// What to make of a failure.
+/// The class of a failure, which decides how it is logged and retried.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Cause {
-    /// Somebody else wrote in between, or the object is gone: looking again is all that is needed.
+    /// Another writer came first, or the object is gone. Reconciling again is enough.
     Race,
-    /// The API server knows an older CRD than this operator.
+    /// The installed CRD is older than this operator.
     OldCrd,
     Trouble,
 }
@@ -62,7 +62,7 @@ impl Failure {
     }
 }
 
-/// The object, or `None` if it cannot be read: looking again at the next resync is all that can be done.
+/// The object, or `None` if it cannot be deserialized. The caller can only retry at the next resync.
 pub(crate) fn readable<'a, K>(context: &Context, kind: Kind, object: &'a Guarded<K>) -> Option<&'a K>
 where
     Guarded<K>: ResourceExt,
@@ -78,7 +78,7 @@ where
     }
 }
 
-/// Waits for `work` until the deadline, counts how it ended, and says when to look again.
+/// Runs `work` with a deadline, records its outcome, and schedules the next reconcile.
 ///
 /// # Errors
 /// That of `work`, or the deadline; [`after_failure`] deals with both.
@@ -94,7 +94,7 @@ pub(crate) async fn within(
     let next = timeout(limit, Box::pin(work)).await.map_err(|_| Failure::Deadline(limit))??;
     context.metrics.reconciled(kind, next.outcome, started.elapsed());
     let Some(pause) = next.after else {
-        // The object may be gone, and what was remembered of it with it.
+        // The object may be gone, so do not recreate its in-memory state.
         return Ok(Action::await_change());
     };
     context.note(uid, |note| note.failures = 0);

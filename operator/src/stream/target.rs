@@ -104,7 +104,7 @@ impl Target for Desired {
     }
 }
 
-/// The pod that a roll is about: meanwhile no replica moves to another durability.
+/// The pod that a roll is restarting. No replica switches durability meanwhile.
 fn restarting(cluster: &StreamCluster) -> Option<String> {
     let operation = cluster.status.as_ref()?.operation.as_ref()?;
     operation.pod.clone().filter(|_| operation.r#type == ClusterOperationType::Roll)
@@ -134,7 +134,7 @@ mod tests {
 
     use super::*;
 
-    /// What is done about a stream that `nat` of the UID `old` made with many settings, for another manifest.
+    /// The plan for a new manifest, given a stream with many settings that the object `nat` with the UID `old` created.
     fn next_for(metadata: &str, spec: &str, status: &str, is_owned: bool) -> String {
         let wish = |text: &str| {
             let manifest = format!("apiVersion: headwater.dev/v1alpha1\nkind: Stream\n{text}");

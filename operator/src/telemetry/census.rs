@@ -1,5 +1,5 @@
-//! What the watched objects say of themselves, as metrics. It is counted when somebody asks, so an object that is gone is
-//! gone from here too.
+//! Metrics derived from the status of the watched objects. They are recomputed at each scrape, so a deleted object
+//! disappears from them.
 
 use std::sync::{Mutex, OnceLock, PoisonError};
 
@@ -50,7 +50,7 @@ struct CertificateLabels {
 /// Counts the conditions of one kind.
 type Counter = Box<dyn Fn(&Census) + Send>;
 
-/// The objects, and what is counted of them.
+/// The watch caches, and the gauges computed from them.
 #[derive(Default)]
 pub(crate) struct Census {
     kinds: Mutex<Vec<Counter>>,
@@ -85,7 +85,7 @@ impl Census {
         );
     }
 
-    /// Counts these from now on. Only a process that leads watches any.
+    /// Includes these clusters in the metrics. Only the leader watches objects, so a standby reports none.
     pub(crate) fn follow_clusters(&self, clusters: Store<Guarded<StreamCluster>>) {
         // Called once.
         let _ = self.clusters.set(clusters);
@@ -110,7 +110,7 @@ impl Census {
         }));
     }
 
-    /// Counts anew.
+    /// Recomputes all gauges.
     pub(crate) fn refresh(&self) {
         self.conditions.clear();
         self.operations.clear();
@@ -177,7 +177,7 @@ fn reason(kind: Kind, text: &str) -> &'static str {
             let access = AccessReason::ALL.iter().map(|reason| reason.as_str());
             Reason::ALL.iter().map(|reason| reason.as_str()).chain(access).chain(runs).find(|reason| *reason == text)
         }
-        // What keeps both has the words of both.
+        // A StreamCluster's conditions use reasons from both sets.
         Kind::StreamCluster => {
             let own = ClusterReason::ALL.iter().map(|reason| reason.as_str());
             own.chain(Reason::ALL.iter().map(|reason| reason.as_str())).find(|reason| *reason == text)

@@ -34,7 +34,7 @@ impl Probes {
 /// Serves until `stop` turns true.
 ///
 /// # Errors
-/// When accepting connections fails for good.
+/// If accepting connections fails permanently.
 pub(crate) async fn serve(
     listener: TcpListener,
     probes: Arc<Probes>,

@@ -1,4 +1,4 @@
-//! The catalogue of the operator's own metrics. Labels come from closed sets, except for the names of scheduled Backups.
+//! The operator's own metrics. Labels come from closed sets, except for the names of scheduled Backups.
 
 use std::fmt::Write as _;
 use std::time::Duration;
@@ -48,11 +48,11 @@ label_values! {
     Outcome {
         /// Everything as desired.
         Settled = "settled",
-        /// A step was taken, or something is on its way.
+        /// A step was taken, or a change is in progress.
         Progressing = "progressing",
         /// Waiting for something outside, with the reason in status.
         Blocked = "blocked",
-        /// Needs a person.
+        /// An administrator must act.
         Stalled = "stalled",
         /// The Kubernetes API refused or did not answer.
         Error = "error",
@@ -77,7 +77,7 @@ label_values! {
 }
 
 label_values! {
-    /// Whether somebody did what was asked.
+    /// Whether a call or step succeeded.
     Answered { Yes = "yes", No = "no" }
 }
 
@@ -132,7 +132,7 @@ const STREAM_STEPS: &[&str] = &[
 #[derive(Debug)]
 pub(crate) struct Metrics {
     registry: Registry,
-    /// What the watched objects say.
+    /// The gauges derived from the watched objects.
     pub(crate) census: Census,
     steps: Family<StepLabels, Counter>,
     reconciles: Family<ReconcileLabels, Counter>,

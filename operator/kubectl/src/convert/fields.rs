@@ -1,13 +1,13 @@
-//! What becomes of each field of NACK's kinds (jetstream.nats.io/v1beta2).
+//! How each field of NACK's kinds (jetstream.nats.io/v1beta2) is converted.
 
 use serde_yaml::Value;
 
 use super::kinds::Kind;
 
-/// What becomes of a field with that value.
+/// How a field with a given value is converted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Fate {
-    /// It says nothing: NACK's CRD writes such defaults into every object.
+    /// Dropped silently, because the value means "unset". NACK's CRD writes such defaults into every object.
     Nothing,
     /// Same name, same meaning.
     Same,
@@ -15,9 +15,9 @@ pub(super) enum Fate {
     Nanoseconds(i64),
     /// An object with the same name and meaning. Each pair is NACK's name for one of its fields, and ours.
     Nested(&'static [(&'static str, &'static str)]),
-    /// Another field says it; with a remark if that is not quite the same.
+    /// Replaced by another field and value, with a warning if the meaning differs slightly.
     Becomes(&'static str, &'static str, Option<&'static str>),
-    /// It goes, and the stream keeps the same messages without it.
+    /// Dropped with a warning. The stream stores the same messages without it.
     LeftOut(&'static str),
     /// A mirror, or a list of sources.
     Origins,

@@ -16,7 +16,7 @@ use headwater_plan::cluster::rotation::Port;
 use super::Subject;
 use super::files::{Files, encode, validity};
 
-/// It is replaced with a third left, which outlasts the longest `certificateDuration` (ms).
+/// The CA's lifetime (ms). It is replaced when a third is left, which still outlasts the longest `certificateDuration`.
 const CA_DURATION_MS: i64 = 3650 * 86_400_000;
 /// Certificates start this long before they are issued, for nodes whose clocks are behind (ms).
 const BACKDATE_MS: i64 = 3_600_000;

@@ -13,7 +13,7 @@ use super::{Data, Subject};
 
 /// The keys of a cert-manager Secret, in the order that the parsers take them.
 const KEYS: [&str; 3] = ["tls.crt", "tls.key", "ca.crt"];
-/// How far the clock of whoever issued a certificate may be ahead (ms).
+/// How far the issuer's clock may be ahead of the operator's (ms).
 const ISSUER_SKEW_MS: i64 = 10_000;
 
 /// Not `Debug`: it holds a private key.
@@ -45,7 +45,7 @@ impl Files {
         Ok(files)
     }
 
-    /// When the files work, if they ever do.
+    /// Checks that the files are usable for the subject, and returns their validity period.
     pub(super) fn check(&self, subject: Subject<'_>) -> Result<Validity, String> {
         let texts = [self.chain.clone(), self.key.clone(), self.bundle.clone()];
         let parsed = match subject.port {

@@ -19,7 +19,7 @@ use crate::cluster::resources::{self, Blueprint, Manifest, founders, generated_s
 use crate::observer::{Observation, now};
 use crate::reconciler::context::Applied;
 
-/// How long applied objects are taken to be in place, unless a watch says otherwise.
+/// How long applied objects are assumed to be unchanged, unless a watch reports a change.
 const APPLIED_AGE_MAX: Duration = Duration::from_secs(300);
 
 impl Pass<'_> {
@@ -38,7 +38,7 @@ impl Pass<'_> {
         }
     }
 
-    /// Applies what is not in place; says why something cannot be.
+    /// Applies the objects unless they are known to be up to date. Returns the problem if one cannot be applied.
     pub(super) async fn ensure_objects(
         &self,
         set: Option<&StatefulSet>,
@@ -50,7 +50,7 @@ impl Pass<'_> {
             Err(problem) => return Ok(Some(problem)),
         };
         manifests.push(set.manifest(&rollout.state));
-        // Its turn comes once the pods were seen; until then it stays as it is.
+        // Keep the current disruption budget. `limit_disruptions` updates it once the pods have been observed.
         manifests.extend(self.context.note(&self.uid, |note| {
             note.applied.as_ref().and_then(|done| done.manifests.iter().find(|manifest| is_budget(manifest)).cloned())
         }));
@@ -58,10 +58,10 @@ impl Pass<'_> {
             return Ok(None);
         }
         if !self.context.tenure.holds() {
-            // What was read may be long over, and a successor at work.
+            // The Lease has expired, so this reconcile's data may be stale and a successor may be acting.
             return Ok(None);
         }
-        // Before the work: what changes meanwhile is looked at again.
+        // Record this before applying, so that a watch event during the apply invalidates it.
         let applied = Applied { manifests: manifests.clone(), until: Instant::now() + APPLIED_AGE_MAX };
         self.context.note(&self.uid, |note| note.applied = Some(applied));
         let done = match self.apply_all(&manifests).await {
@@ -74,7 +74,7 @@ impl Pass<'_> {
         done
     }
 
-    /// Has the disruption budget say which pods others may evict now; says why it cannot.
+    /// Updates the PodDisruptionBudget to match the pods' health. Returns the problem if it cannot be applied.
     pub(super) async fn limit_disruptions(&self, seen: &Seen<'_>) -> kube_client::Result<Option<Problem>> {
         let Some(replicas) = pods_wanted(seen.set) else { return Ok(None) };
         let budget = roll::budget(seen.view, &seen.decision.step, now());
@@ -116,7 +116,8 @@ impl Pass<'_> {
         Ok(None)
     }
 
-    /// Has the Secret of the admin token made anew if it is gone, and sees whether a refused one is taken by now.
+    /// Schedules the regeneration of a missing admin token Secret, or checks whether the nodes accept a refused token
+    /// by now.
     pub(super) async fn renew_token(&self, observation: &Observation) {
         match &observation.token {
             Ok(()) => {}
@@ -135,9 +136,9 @@ fn is_budget(manifest: &Manifest) -> bool {
     manifest.resource.kind == PodDisruptionBudget::kind(&())
 }
 
-/// How many nodes a new cluster would be founded by. One that was founded by a single node and has grown counts its first
-/// three: alone on an empty disk, that node would found a second cluster. They are so many at once, also where the second
-/// pod comes before the third: each other number restarts the pods.
+/// The number of nodes in the bootstrap peer list. A cluster that was bootstrapped by one node and has grown lists
+/// three, because that node would otherwise bootstrap a second cluster if it lost its disk. The count jumps to three at
+/// once, even with only two pods, because each change of it restarts the pods.
 fn founders_of(recorded: i32, replicas: i32) -> i32 {
     if replicas > 1 { recorded.max(3) } else { recorded }
 }

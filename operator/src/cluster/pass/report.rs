@@ -20,7 +20,7 @@ use crate::telemetry::metrics::Kind;
 const WORDING_PAUSE: Duration = Duration::from_secs(10);
 
 impl Pass<'_> {
-    /// The operation in the API's words, with what it waits for and whose turn comes after.
+    /// The `status.operation` for a roll, with what blocks it and which pods follow.
     pub(super) fn describe(&self, operation: &Operation, decision: &Decision) -> ClusterOperation {
         let refused = self.context.note(&self.uid, |note| note.step_refused.clone());
         let blocked_by = match &decision.step {
@@ -36,7 +36,7 @@ impl Pass<'_> {
         ClusterOperation { blocked_by, plan, ..operation::written(operation) }
     }
 
-    /// Once per stage of a roll that does not get on.
+    /// Publishes one event for each stage in which a roll stalls.
     pub(super) async fn publish_wait_event(&self, decision: &Decision) {
         let since = decision.operation.as_ref().map(|operation| (operation.stage, operation.started_at));
         let events = cluster_events::of_waiting(decision, now());
@@ -47,7 +47,7 @@ impl Pass<'_> {
         }
     }
 
-    /// Writes the status if that is due; `now` if something is to be done next that it tells of.
+    /// Writes the status if it has changed enough. `due` forces the write, because the status records the next step.
     pub(super) async fn publish(&self, computed: StreamClusterStatus, due: bool) -> kube_client::Result<()> {
         let computed = crate::kubernetes::definitions::storable("StreamCluster", computed);
         let published = self.cluster.status.clone().unwrap_or_default();

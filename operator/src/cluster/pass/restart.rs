@@ -19,19 +19,20 @@ use crate::observer::Observation;
 use crate::reconciler::requeue::Next;
 use crate::telemetry::metrics::{Kind, NodeCall, Outcome};
 
-/// How long a pod on a cordoned machine leads nothing (ms); it is asked again while that lasts.
+/// How long a pod on a cordoned Kubernetes node stays in maintenance mode (ms). It is asked again if it leads a group
+/// while still cordoned.
 const CORDONED_MS: u64 = 60_000;
 
-/// What became of a pod that was to go.
+/// The result of evicting or deleting a pod.
 #[derive(Debug, PartialEq, Eq)]
 enum EvictionOutcome {
-    /// It goes.
+    /// The pod is terminating.
     Granted,
-    /// It changed since it was seen, or is gone.
+    /// The pod has changed since it was observed, or is gone.
     Changed,
-    /// Kubernetes says no for now.
+    /// Kubernetes refuses for now, as under a disruption budget.
     NotYet(String),
-    /// Kubernetes says no, and somebody has to change something.
+    /// Kubernetes refuses until an administrator changes something.
     Refused(String),
 }
 
@@ -74,7 +75,7 @@ impl Pass<'_> {
         Ok(Next::new(Outcome::Blocked, pause))
     }
 
-    /// Asks a node to hand over everything that it leads. Whether it has is seen by the next look.
+    /// Asks a node to transfer all its leaderships. The next poll shows whether it has.
     async fn transfer(&self, observation: &Observation, pod: &str, ttl_ms: u64) -> kube_client::Result<Next> {
         let Some(answer) = observation.answers.iter().find(|answer| answer.pod.as_deref() == Some(pod)) else {
             return Ok(Next::new(Outcome::Blocked, ACTIVE_POLL));
@@ -95,8 +96,8 @@ impl Pass<'_> {
         Ok(Next::new(Outcome::Progressing, AFTER_STEP))
     }
 
-    /// Has leadership moved away from machines that are about to be emptied. Best effort: a node that is stopped hands over
-    /// as well, only later.
+    /// Moves leadership off cordoned Kubernetes nodes before they are drained. This is best effort, because a node also
+    /// transfers leadership when it shuts down.
     pub(super) async fn leave_cordoned(&self, observation: &Observation, view: &ClusterView, cordoned: &[String]) {
         if cordoned.is_empty() {
             return;
@@ -125,7 +126,7 @@ impl Pass<'_> {
 /// Reads the API server's answer to an eviction or a deletion.
 ///
 /// # Errors
-/// What is no answer about the pod.
+/// Any failure that is not the API server's verdict on the pod.
 fn eviction_outcome(answer: kube_client::Result<Option<Status>>) -> kube_client::Result<EvictionOutcome> {
     match answer {
         // A pod with two disruption budgets is refused with 500, in the body of a success.

@@ -59,7 +59,7 @@ impl Pass<'_> {
         level.and_then(|level| u16::try_from(level).ok()).unwrap_or(1)
     }
 
-    /// The blueprint with as many pods as there are: that number changes in steps of its own.
+    /// The blueprint with the StatefulSet's current number of pods. Only the scale planner changes that number.
     pub(super) fn current_blueprint<'b>(&'b self, set: Option<&'b StatefulSet>) -> Blueprint<'b> {
         self.blueprint(set, pods_wanted(set).unwrap_or_else(|| self.cluster.spec.replicas()))
     }

@@ -18,7 +18,7 @@ use crate::reconciler::requeue::Next;
 use crate::telemetry::metrics::{Kind, Outcome};
 
 impl Pass<'_> {
-    /// What is to be done about the number of nodes.
+    /// The next scaling step.
     pub(super) async fn sizing(
         &self,
         set: Option<&StatefulSet>,
@@ -57,7 +57,8 @@ impl Pass<'_> {
                 if let Ok(wanted) = &wanted
                     && wanted.set.revision != state.wanted
                 {
-                    // A single node grows. With its former peer list and an empty volume it would bootstrap a second cluster.
+                    // A single-node cluster is growing, and this change must never be rolled back: with its former peer
+                    // list and an empty volume, the node would bootstrap a second cluster.
                     let Some(committed) = state.committed_to(&wanted.set.revision) else {
                         return Ok(Next::new(Outcome::Blocked, ACTIVE_POLL));
                     };
@@ -76,7 +77,7 @@ impl Pass<'_> {
             ScaleStep::Done | ScaleStep::Wait { .. } => return Ok(Next::new(Outcome::Blocked, ACTIVE_POLL)),
         };
         let observer = &self.context.observer;
-        // The number that is wanted in the end must be possible, or nothing is changed.
+        // No node leaves unless every stream fits on the final number of nodes.
         let possible = match step {
             ScaleStep::Leave { .. } => {
                 let want = usize::try_from(self.cluster.spec.replicas()).unwrap_or_default();
@@ -111,13 +112,13 @@ impl Pass<'_> {
     }
 }
 
-/// Whether a step towards another number of nodes may be taken now; `rolls` says whether a roll is under way, `have` how many
-/// pods the StatefulSet asks for.
+/// Whether a scaling step may be taken now. `rolls` says whether a roll is in progress, and `have` is the number of
+/// pods that the StatefulSet asks for.
 pub(super) fn may_resize(sizing: &ScaleStep, have: usize, rolls: bool, problem: Option<&Problem>) -> bool {
     if matches!(sizing, ScaleStep::Done | ScaleStep::Wait { .. }) {
         return false;
     }
-    // The number is applied with the pods' whole template, which must not change while it cannot be as the spec says.
+    // The replica count is applied together with the pod template, so scaling waits while the template has a problem.
     problem.is_none_or(Problem::spares_template) && (!rolls || sizing.goes_beside_a_roll(have))
 }
 

@@ -24,7 +24,7 @@ use crate::observer::now;
 #[derive(Clone, Default)]
 pub(super) struct Certificates {
     status: Vec<CertificateStatus>,
-    /// Why they are not as the spec says.
+    /// Why they do not match the spec.
     pub(super) problem: Option<Problem>,
 }
 

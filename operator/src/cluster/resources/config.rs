@@ -1,4 +1,4 @@
-//! `headwater.toml`: what all nodes of a cluster are told alike.
+//! Generates `headwater.toml`, the configuration that all nodes of a cluster share.
 
 use serde_json::json;
 use thiserror::Error;
@@ -11,7 +11,7 @@ use super::{Blueprint, CLIENT_PORT, CLUSTER_PORT, HTTP_PORT, remotes, secrets, s
 
 /// Name of the file.
 pub(super) const FILE: &str = "headwater.toml";
-/// Folder of everything that a node reads at its start.
+/// The directory with the node's configuration and credential files.
 pub(super) const FOLDER: &str = "/etc/headwater";
 /// Pod annotation with the text of the file. As part of the pod, it cannot change under a pod that has not been rolled.
 pub(super) const ANNOTATION: &str = "headwater.dev/config";
@@ -53,7 +53,7 @@ pub(super) fn settings(cluster: &Blueprint<'_>) -> Result<String, ConfigProblem>
         ("scrub-rate", "scrubRate", config.scrub_rate),
     ] {
         if let Some(bytes) = bytes(field, quantity)? {
-            // As text: the file's numbers end at 2^63, and a node says what is wrong with one that is too large.
+            // Written as a string, because TOML integers end at 2^63. The node reports a value that is too large.
             set(key, bytes.to_string().into());
         }
     }
@@ -84,7 +84,7 @@ pub(super) fn settings(cluster: &Blueprint<'_>) -> Result<String, ConfigProblem>
     Ok(table.to_string())
 }
 
-/// The nodes that found the cluster. Those that are added later are not among them, so a new size restarts nobody.
+/// The bootstrap peer list. Nodes that are added later are not in it, so scaling restarts no pod.
 fn peers(cluster: &Blueprint<'_>) -> String {
     let peer = |ordinal| {
         let pod = format!("{}-{ordinal}", cluster.name);
@@ -93,7 +93,7 @@ fn peers(cluster: &Blueprint<'_>) -> String {
     (0..cluster.founders).map(peer).collect::<Vec<_>>().join(",")
 }
 
-/// A file out of a Secret.
+/// A file that is mounted from a Secret.
 struct SecretFile {
     /// The setting that names the file.
     setting: &'static str,
@@ -123,9 +123,10 @@ fn files(cluster: &Blueprint<'_>) -> Vec<SecretFile> {
     files
 }
 
-/// What the folder is made of: the settings, and the files that they name.
+/// The projected volume's sources: the configuration file, and the files that it names.
 pub(super) fn sources(cluster: &Blueprint<'_>) -> Vec<serde_json::Value> {
-    // Optional: a pod must be able to start without a Secret that its node has a backup of. Otherwise the node exits.
+    // Optional, so that a pod can start without a Secret that its node has a backup of. Without a backup, the node
+    // exits.
     let secret = |file: SecretFile| json!({"secret": {"name": file.secret, "optional": true, "items": [{"key": file.key, "path": file.path}]}});
     let field = format!("metadata.annotations['{ANNOTATION}']");
     let item = json!({"path": FILE, "fieldRef": {"apiVersion": "v1", "fieldPath": field}});

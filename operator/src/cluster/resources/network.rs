@@ -1,4 +1,4 @@
-//! How the nodes are reached, and by whom.
+//! Generates a cluster's Services and NetworkPolicy.
 
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::networking::v1::NetworkPolicy;
@@ -20,7 +20,7 @@ pub(super) fn services(cluster: &Blueprint<'_>) -> [Manifest; 2] {
             &cluster.nodes_service(),
             json!({"spec": {
                 "clusterIP": "None",
-                // Nodes must find each other before they serve: without a majority none ever would.
+                // Nodes must resolve each other before they are ready, because none becomes ready without a quorum.
                 "publishNotReadyAddresses": true,
                 "selector": selector,
                 "ports": [port("client", CLIENT_PORT), port("cluster", CLUSTER_PORT), port("http", HTTP_PORT)],
@@ -36,12 +36,12 @@ pub(super) fn services(cluster: &Blueprint<'_>) -> [Manifest; 2] {
     ]
 }
 
-/// Name of the policy, whether there is to be one or not.
+/// The NetworkPolicy's name. It is also needed to delete a policy that is no longer wanted.
 pub(crate) fn policy_name(cluster: &str) -> &str {
     cluster
 }
 
-/// Clients may come from everywhere; to the other ports only who has business there.
+/// The client port is open to all. The cluster and admin ports admit only the pods that need them.
 pub(super) fn policy(cluster: &Blueprint<'_>) -> Option<Manifest> {
     let wanted = cluster.spec.network_policy.as_ref().and_then(|policy| policy.enabled).unwrap_or(true);
     let nodes = json!({"podSelector": match_labels(cluster.name)});

@@ -1,4 +1,4 @@
-//! The pods: their StatefulSet, what keeps them from going all at once, and the account they run under.
+//! Generates a cluster's StatefulSet, PodDisruptionBudget and ServiceAccount.
 
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::ServiceAccount;
@@ -20,41 +20,42 @@ use super::{
 
 /// Where a node keeps its data.
 pub(super) const STORE: &str = "/data";
-/// On the StatefulSet: how many nodes founded the cluster.
+/// On the StatefulSet: the number of nodes in the bootstrap peer list.
 pub(crate) const FOUNDERS_ANNOTATION: &str = "headwater.dev/founders";
-/// On the StatefulSet: how large the volumes are to be. Its template of claims cannot be changed, and only by this is it
-/// another object once the spec asks for more.
+/// On the StatefulSet: the desired volume size. `volumeClaimTemplates` is immutable, so without this annotation a
+/// larger size would not change the manifest, and nothing would trigger the expansion of the PVCs.
 const VOLUME_SIZE_ANNOTATION: &str = "headwater.dev/volume-size";
-/// The user of distroless images; no other is in the image.
+/// The non-root user of distroless images. The image has no other.
 const USER: u32 = 65532;
-/// Settings, secrets among them: for the group only.
+/// The mode of configuration and credential files: not readable by other users.
 pub(super) const FILE_MODE: u32 = 0o440;
-/// How long a node may take to hand over what it leads and to write down what it has (s).
+/// How long a stopping node may take to transfer leadership and flush its stores (s).
 const GRACE_SECONDS: u32 = 60;
 /// How long a terminating pod keeps serving, so that Services stop sending it new connections first (s).
 const PRE_STOP_SECONDS: u32 = 2;
-/// How long a node may take until it answers at all (s): it first reads its log from end to end.
+/// How long a node may take to answer its startup probe (s). It first scans its whole WAL.
 const START_SECONDS: u32 = 3600;
 
-/// How many nodes founded the cluster that this StatefulSet runs.
+/// The number of nodes in the bootstrap peer list that this StatefulSet records.
 pub(crate) fn founders(set: &StatefulSet) -> Option<i32> {
     set.annotations().get(FOUNDERS_ANNOTATION)?.parse().ok()
 }
 
-/// The size in a StatefulSet's template of claims.
+/// The size in a StatefulSet's `volumeClaimTemplates`.
 pub(crate) fn claim_size(set: &StatefulSet) -> Option<&str> {
     let claims = set.spec.as_ref()?.volume_claim_templates.as_ref()?;
     let requests = claims.first()?.spec.as_ref()?.resources.as_ref()?.requests.as_ref()?;
     requests.get("storage").map(|size| size.0.as_str())
 }
 
-/// Nodes have no business with the Kubernetes API.
+/// Nodes never call the Kubernetes API, so they get no token.
 pub(super) fn service_account(cluster: &Blueprint<'_>) -> Manifest {
     cluster.manifest::<ServiceAccount>(cluster.name, json!({"automountServiceAccountToken": false}))
 }
 
 pub(super) fn disruption_budget(cluster: &Blueprint<'_>, budget: Budget) -> Manifest {
-    // IfHealthyBudget lets a pod that is not ready go only if no more are away than may be; with none that may, never.
+    // With `IfHealthyBudget`, an unready pod may be evicted only within the budget, which means never at
+    // `maxUnavailable: 0`.
     let (away, unready) = match budget {
         Budget::One => (1, "IfHealthyBudget"),
         Budget::Unready => (0, "AlwaysAllow"),
@@ -84,9 +85,9 @@ pub(super) fn stateful_set(cluster: &Blueprint<'_>, settings: &str) -> Manifest 
         "replicas": cluster.replicas,
         "serviceName": cluster.nodes_service(),
         "selector": match_labels(cluster.name),
-        // In order, the first pod would wait for a majority that can never come.
+        // With `OrderedReady`, the first pod would wait forever for a quorum.
         "podManagementPolicy": "Parallel",
-        // Which pod is restarted when is the operator's to decide.
+        // The operator decides when each pod is restarted.
         "updateStrategy": {"type": "OnDelete"},
         "persistentVolumeClaimRetentionPolicy": {"whenDeleted": "Retain", "whenScaled": "Retain"},
         "template": overridden(remotes::mounted(cluster, template(cluster, settings)), cluster.spec.pod_template.as_ref()),
@@ -113,7 +114,7 @@ fn template(cluster: &Blueprint<'_>, settings: &str) -> Value {
         "serviceAccountName": cluster.name,
         "imagePullSecrets": spec.image_pull_secrets,
         "automountServiceAccountToken": false,
-        // Their names would begin with HEADWATER_, as a node's settings do.
+        // The variables of service links could begin with HEADWATER_, and so be read as node settings.
         "enableServiceLinks": false,
         "terminationGracePeriodSeconds": GRACE_SECONDS,
         "securityContext": default_security_context(),
@@ -168,7 +169,8 @@ fn container(cluster: &Blueprint<'_>) -> Value {
         ],
         "ports": [port("client", CLIENT_PORT), port("cluster", CLUSTER_PORT), port("http", HTTP_PORT)],
         "resources": resources(spec.resources.as_ref()),
-        // Both ask only whether the process answers: a node that recovers, or that is alone, is not helped by a restart.
+        // These two probes check only that the process responds. A restart does not help a node that is recovering or
+        // lacks a quorum.
         "startupProbe": probe("/livez", 1, 5, START_SECONDS),
         "livenessProbe": probe("/livez", 10, 10, 6),
         "readinessProbe": probe("/readyz", 2, 3, 2),
@@ -178,7 +180,7 @@ fn container(cluster: &Blueprint<'_>) -> Value {
             "readOnlyRootFilesystem": true,
             "capabilities": {"drop": ["ALL"]},
         },
-        // What a node says before it ends is its reason in status.
+        // The status quotes a failed node's last log line.
         "terminationMessagePolicy": "FallbackToLogsOnError",
         "volumeMounts": [
             {"name": "data", "mountPath": STORE},
@@ -187,12 +189,12 @@ fn container(cluster: &Blueprint<'_>) -> Value {
     })
 }
 
-/// Without requests a node would be among the first to be stopped when memory runs short.
+/// Adds default requests. Without them, a node would be among the first pods to be evicted under memory pressure.
 fn resources(given: Option<&Resources>) -> Value {
     let given = given.cloned().unwrap_or_default();
     let mut requests = given.requests;
     for (resource, least) in [("cpu", "100m"), ("memory", "256Mi")] {
-        // What is limited and not requested is requested as much as it is limited.
+        // If a resource has a limit but no request, Kubernetes uses the limit as the request.
         if !given.limits.contains_key(resource) {
             requests.entry(resource.to_owned()).or_insert_with(|| Quantity::from(least));
         }

@@ -1,5 +1,5 @@
-//! The two Secrets that are generated once. They are never written again, and stay when the cluster's object goes: nodes
-//! that come back with their disks must be known to each other and to the operator.
+//! The two Secrets that are generated once. They are never rewritten and outlive the StreamCluster, so that nodes that
+//! return with their volumes can still authenticate each other and the operator.
 
 use std::collections::BTreeMap;
 
@@ -13,12 +13,12 @@ use super::labels;
 
 /// Key of the token that administrative calls carry.
 pub(super) const ADMIN_KEY: &str = "token";
-/// Key of what the nodes prove to each other.
+/// The key of the secret with which the nodes authenticate each other.
 pub(super) const PEERS_KEY: &str = "secret";
 /// 256 bits.
 const SECRET_BYTES: usize = 32;
 
-/// Name of the Secret that the nodes prove to each other to know.
+/// The name of the Secret with which the nodes authenticate each other.
 pub(super) fn peers_secret(cluster: &str) -> String {
     format!("{cluster}-peers")
 }
@@ -42,7 +42,7 @@ pub(crate) fn retained_metadata(namespace: &str, cluster: &str, name: &str) -> O
     }
 }
 
-/// A Secret whose content is made up when it is created.
+/// A Secret that is created with random content.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct GeneratedSecret {
     pub(crate) name: String,
@@ -58,7 +58,7 @@ pub(crate) fn generated_secrets(cluster: &str) -> [GeneratedSecret; 2] {
 }
 
 impl GeneratedSecret {
-    /// The object, with a content of its own at each call.
+    /// The Secret object, with new random content at each call.
     pub(crate) fn generate(&self, namespace: &str, cluster: &str) -> Secret {
         let mut bytes = [0_u8; SECRET_BYTES];
         rand::rng().fill_bytes(&mut bytes);

@@ -64,7 +64,7 @@ fn every_field_of_the_spec_is_in_the_objects() {
     insta::assert_snapshot!("everything", yaml(&blueprint(&spec(EVERYTHING)).manifests().unwrap()));
 }
 
-/// A misspelt field would be dropped without a word by some, and refused by others.
+/// Kubernetes would either drop a misspelled field silently or reject it.
 #[test]
 fn kubernetes_reads_every_field() {
     fn reads<K: Serialize + DeserializeOwned>(object: &Value) {
@@ -88,7 +88,7 @@ fn kubernetes_reads_every_field() {
     }
 }
 
-/// The pods' template without anything that a change of the cluster's size may touch.
+/// The pod template. A change of it restarts the pods.
 fn template(blueprint: &Blueprint<'_>) -> Value {
     let manifests = blueprint.manifests().unwrap();
     manifests.last().unwrap().object["spec"]["template"].clone()

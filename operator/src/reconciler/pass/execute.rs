@@ -87,7 +87,7 @@ impl<T: Target, K: Object<Target = T>> Pass<'_, K> {
             FailureClass::NotFound if name == "CreateStream" => {
                 return self.await_account(&target.object().account).await;
             }
-            // What we planned from is old: look again before saying anything.
+            // The plan was based on stale state, so observe again before reporting anything.
             FailureClass::Overtaken | FailureClass::NotFound => {
                 return Ok(Next::new(Outcome::Progressing, AFTER_STEP));
             }
@@ -95,7 +95,7 @@ impl<T: Target, K: Object<Target = T>> Pass<'_, K> {
                 let why = format!("{} was not taken: {error}", target.step_event(step, self.published()).1);
                 (WaitingOn::Leader { why }, Next::new(Outcome::Blocked, ACTIVE_POLL))
             }
-            // Its cluster asks again, and another answer brings the stream back here.
+            // The cluster's controller retests the token, and a change of its status triggers this object's reconcile.
             FailureClass::Credentials => {
                 let missing = match &observation.token {
                     Err(TokenProblem::NotFound(why)) => format!("{why}; so "),
@@ -104,7 +104,7 @@ impl<T: Target, K: Object<Target = T>> Pass<'_, K> {
                 let why = format!("{missing}{error}");
                 (WaitingOn::Refused { why }, Next::new(Outcome::Stalled, self.context.resync))
             }
-            // The same goes for room.
+            // Likewise, the cluster's status changes once its volumes have free space again.
             FailureClass::Terminal if !full.is_empty() => {
                 let why = format!("{error}; {}", full.join("; "));
                 (WaitingOn::Refused { why }, Next::new(Outcome::Stalled, self.context.resync))
