@@ -35,7 +35,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_that_listens_everywhere_is_reached_where_its_peers_reach_it() {
+    fn a_wildcard_admin_address_uses_the_host_that_peers_dial() {
         let at = |http: &str, cluster: &str| {
             admin_url(
                 "http",

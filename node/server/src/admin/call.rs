@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_token_only_this_machine_may_change_things() {
+    fn without_a_token_only_loopback_callers_may_make_changes() {
         let none = HeaderMap::new();
         let at = |ip: &str| Some(SocketAddr::new(ip.parse().unwrap(), 1));
         assert!(authorize(None, &none, at("127.0.0.1")).is_ok());
@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn with_a_token_everybody_must_know_it() {
+    fn a_configured_token_is_required_even_on_loopback() {
         let peer = Some(SocketAddr::from(([127, 0, 0, 1], 1)));
         let tokens = AdminTokens::parse("secret").unwrap();
         let ask = |headers: &HeaderMap| authorize(Some(&tokens), headers, peer).map_err(|r| r.status.as_u16());

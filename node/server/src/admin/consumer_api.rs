@@ -35,8 +35,8 @@ use crate::jetstream::stream_catalog::ChangeError;
 use crate::meta::Meta;
 use crate::meta::nodes::Nodes;
 use crate::runtime::TimeSlice;
-use crate::shard::Shard;
-use crate::shard::routes::Owner;
+use crate::shard::LocalStreams;
+use crate::shard::routes::LeaderLocation;
 
 /// A page ends once its configurations reach this size: about a thousand ordinary consumers.
 const PAGE_CONFIG_BYTES: usize = 256 << 10;
@@ -47,7 +47,7 @@ type Name = Path<(String, String, String)>;
 pub(crate) struct AdminConsumers {
     meta: Arc<Meta>,
     nodes: Arc<Nodes>,
-    shard: Arc<Shard>,
+    streams: Arc<LocalStreams>,
     consumer_api: Arc<ConsumerApi>,
     fences: Arc<Fences>,
     admin_relay: Arc<AdminRelay>,
@@ -62,13 +62,13 @@ pub(super) struct ConsumersQuery {
 
 pub(super) async fn list(
     State(nodes): State<Arc<Nodes>>,
-    State(shard): State<Arc<Shard>>,
+    State(streams): State<Arc<LocalStreams>>,
     cursor: Result<Query<ConsumersQuery>, QueryRejection>,
 ) -> Result<Json<ConsumerPage>, Refusal> {
     let Query(cursor) = cursor.map_err(|why| Refusal::bad("bad_query", why.body_text()))?;
     let after = cursor.after.as_deref().unwrap_or(".").split_once('.');
     let after = after.ok_or_else(|| Refusal::bad("bad_query", "after must be STREAM.CONSUMER"))?;
-    let mut replicas = shard.replicas().all();
+    let mut replicas = streams.replicas().all();
     replicas.retain(|replica| *cursor_of(replica) >= *after.0 && replica.leads() && replica.has_leader_lease());
     replicas.sort_by_cached_key(cursor_of);
     let (mut page, mut bytes, mut slice) = (ConsumerPage::default(), 0, TimeSlice::start());
@@ -77,7 +77,7 @@ pub(super) async fn list(
         for name in names_after(&replica, after) {
             slice.yield_if_spent().await;
             let Some(info) =
-                consumers::one(&nodes, &shard, &replica, &name).await.filter(|info| info.config.is_durable())
+                consumers::one(&nodes, &streams, &replica, &name).await.filter(|info| info.config.is_durable())
             else {
                 continue;
             };
@@ -149,7 +149,7 @@ impl AdminConsumers {
     pub(crate) fn new(
         meta: &Arc<Meta>,
         nodes: &Arc<Nodes>,
-        shard: &Arc<Shard>,
+        streams: &Arc<LocalStreams>,
         consumer_api: &Arc<ConsumerApi>,
         fences: &Arc<Fences>,
         admin_relay: &Arc<AdminRelay>,
@@ -157,7 +157,7 @@ impl AdminConsumers {
         Arc::new(Self {
             meta: Arc::clone(meta),
             nodes: Arc::clone(nodes),
-            shard: Arc::clone(shard),
+            streams: Arc::clone(streams),
             consumer_api: Arc::clone(consumer_api),
             fences: Arc::clone(fences),
             admin_relay: Arc::clone(admin_relay),
@@ -167,9 +167,9 @@ impl AdminConsumers {
     /// The node that answers for a stream's consumers. Only the catalog's leader may say that there is no such stream.
     fn leader(&self, account: &Account, stream: &str) -> Result<Leader, Refusal> {
         let id = self.meta.stream_id(account, stream);
-        match id.map(|id| self.shard.routes().owner(id)) {
-            Some(Owner::Here(replica)) if replica.has_leader_lease() => Ok(Leader::Here(replica)),
-            Some(Owner::Node(node)) => Ok(Leader::At(node)),
+        match id.map(|id| self.streams.routes().leader(id)) {
+            Some(LeaderLocation::Here(replica)) if replica.has_leader_lease() => Ok(Leader::Here(replica)),
+            Some(LeaderLocation::Node(node)) => Ok(Leader::At(node)),
             Some(_) => Err(Refusal::no_leader(format!("stream {stream} has no leader"))),
             None if self.meta.leads() && self.meta.has_leader_lease() => {
                 Err(Refusal::not_found(format!("there is no stream {stream}")))
@@ -180,7 +180,7 @@ impl AdminConsumers {
 
     async fn current(&self, replica: &Replica, name: &str) -> Result<ConsumerReport, Refusal> {
         let stream = &replica.spec().name;
-        match consumers::one(&self.nodes, &self.shard, replica, name).await {
+        match consumers::one(&self.nodes, &self.streams, replica, name).await {
             Some(info) => Ok(report(replica, info, limits(replica))),
             None if replica.leads() && replica.read(|view| view.state.consumers().id_of(name)).is_none() => {
                 Err(Refusal::not_found(format!("stream {stream} has no consumer {name}")))
@@ -212,7 +212,7 @@ impl AdminConsumers {
         config.metadata.extend(owner.map(|owner| (META_OWNER.to_owned(), json!(owner).to_string())));
         let request = CreateConsumerRequest { stream_name: stream.clone(), config, action, pedantic: false };
         let (consumer_api, account) = (Arc::clone(&self.consumer_api), account.clone());
-        let applied = self.shard.at_home(&replica, |_| async move {
+        let applied = self.streams.at_home(&replica, |_| async move {
             let route = ApiRoute::ConsumerDurableCreate { stream: &stream, consumer: &name };
             consumer_api.apply(&account, &route, &stream, request, Author::Admin).await
         });

@@ -13,21 +13,26 @@ use headwater_replica::Replica;
 use crate::jetstream::consumers::describe;
 use crate::meta::nodes::Nodes;
 use crate::runtime::TimeSlice;
-use crate::shard::Shard;
+use crate::shard::LocalStreams;
 
 /// Every consumer whose state this replica has, by name.
-pub(super) async fn list(nodes: &Arc<Nodes>, shard: &Shard, replica: &Replica) -> Vec<ConsumerInfo> {
+pub(super) async fn list(nodes: &Arc<Nodes>, streams: &LocalStreams, replica: &Replica) -> Vec<ConsumerInfo> {
     if replica.read(|view| view.state.consumers().is_empty()) {
         return Vec::new();
     }
     let nodes = Arc::clone(nodes);
-    shard.at_home(replica, |replica| async move { list_here(&nodes, &replica).await }).await
+    streams.at_home(replica, |replica| async move { list_here(&nodes, &replica).await }).await
 }
 
 /// One consumer of a replica that leads.
-pub(super) async fn one(nodes: &Arc<Nodes>, shard: &Shard, replica: &Replica, name: &str) -> Option<ConsumerInfo> {
+pub(super) async fn one(
+    nodes: &Arc<Nodes>,
+    streams: &LocalStreams,
+    replica: &Replica,
+    name: &str,
+) -> Option<ConsumerInfo> {
     let (nodes, name) = (Arc::clone(nodes), name.to_owned());
-    shard.at_home(replica, |replica| async move { describe(&nodes, &replica, &name).await }).await
+    streams.at_home(replica, |replica| async move { describe(&nodes, &replica, &name).await }).await
 }
 
 async fn list_here(nodes: &Nodes, replica: &Replica) -> Vec<ConsumerInfo> {

@@ -64,9 +64,9 @@ pub(super) async fn post(
         sleep(Duration::from_millis(10)).await;
     }
     let number = if request.ttl_ms == 0 {
-        fences.give_back(holder).await?
+        fences.release(holder).await?
     } else {
-        fences.obtain(holder, request.ttl_ms).await?
+        fences.acquire(holder, request.ttl_ms).await?
     };
     Ok(Json(wire::Fence { number: number.get(), holder: holder.to_owned(), ttl_ms: request.ttl_ms }).into_response())
 }
@@ -77,7 +77,7 @@ impl Fences {
     }
 
     /// Renews the holder's fence if it is live, and otherwise acquires a new one.
-    pub(crate) async fn obtain(&self, holder: &str, ttl_ms: u64) -> Result<FenceNumber, Refusal> {
+    pub(crate) async fn acquire(&self, holder: &str, ttl_ms: u64) -> Result<FenceNumber, Refusal> {
         let ttl_ns = ttl_ms.saturating_mul(1_000_000);
         if let Some(number) = self.own(holder) {
             match self.meta.write(None, CatalogCommand::RenewFence { number, ttl_ns }).await? {
@@ -95,7 +95,7 @@ impl Fences {
     }
 
     /// Releases the holder's fence, so that other planners need not wait for it to expire.
-    pub(crate) async fn give_back(&self, holder: &str) -> Result<FenceNumber, Refusal> {
+    pub(crate) async fn release(&self, holder: &str) -> Result<FenceNumber, Refusal> {
         let Some(number) = self.own(holder) else {
             return Err(Refusal::conflict("stale_fence", format!("{holder} holds no fence")));
         };

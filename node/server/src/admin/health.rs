@@ -23,7 +23,7 @@ use crate::meta::Meta;
 use crate::meta::accounts::Accounts;
 use crate::meta::nodes::Nodes;
 use crate::runtime::TimeSlice;
-use crate::shard::Shard;
+use crate::shard::LocalStreams;
 use crate::store::space::Space;
 
 type Health = (StatusCode, Json<Value>);
@@ -33,7 +33,7 @@ pub(crate) struct Probes {
     transport: Transport,
     meta: Arc<Meta>,
     nodes: Arc<Nodes>,
-    shard: Arc<Shard>,
+    streams: Arc<LocalStreams>,
     reporter: Arc<Reporter>,
     is_serving: AtomicBool,
 }
@@ -48,8 +48,8 @@ fn unavailable(error: &str) -> Health {
 
 /// Checks only that every data thread runs tasks. A restart would not help a node that is recovering or cannot reach
 /// its peers.
-pub(super) async fn livez(State(shard): State<Arc<Shard>>) -> Health {
-    shard.threads().ping_all().await;
+pub(super) async fn livez(State(streams): State<Arc<LocalStreams>>) -> Health {
+    streams.threads().ping_all().await;
     ok()
 }
 
@@ -115,14 +115,14 @@ impl Probes {
         transport: &Transport,
         meta: &Arc<Meta>,
         nodes: &Arc<Nodes>,
-        shard: &Arc<Shard>,
+        streams: &Arc<LocalStreams>,
         reporter: &Arc<Reporter>,
     ) -> Arc<Self> {
         Arc::new(Self {
             transport: transport.clone(),
             meta: Arc::clone(meta),
             nodes: Arc::clone(nodes),
-            shard: Arc::clone(shard),
+            streams: Arc::clone(streams),
             reporter: Arc::clone(reporter),
             is_serving: AtomicBool::default(),
         })
@@ -144,7 +144,7 @@ impl Probes {
         }
         let account = &Account::new(&q.account);
         let stream = query::text(&q.stream)?;
-        let Some(replica) = self.shard.replica_named(account, stream) else {
+        let Some(replica) = self.streams.replica_named(account, stream) else {
             return Some(format!("this node has no replica of stream {stream:?}"));
         };
         let consumer = query::text(&q.consumer)?;
@@ -171,7 +171,7 @@ impl Probes {
             add("", "", LEADERLESS);
         }
         let mut slice = TimeSlice::start();
-        for replica in self.shard.replicas().all() {
+        for replica in self.streams.replicas().all() {
             slice.yield_if_spent().await;
             if !replica.is_stopped() && replica.raft_state().is_some_and(|state| !state.has_leader()) {
                 add(&replica.spec().account, &replica.spec().name, LEADERLESS);
@@ -227,7 +227,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_whose_catalogue_failed_is_not_ready_whatever_it_remembers() {
+    fn a_node_whose_catalog_failed_is_not_ready_even_if_it_knows_a_leader() {
         for has_leader in [true, false] {
             let (status, body) = ready(Some("disk full".to_owned()), has_leader, None);
             assert_eq!(status, StatusCode::SERVICE_UNAVAILABLE);

@@ -28,7 +28,7 @@ use crate::meta::Meta;
 use crate::meta::accounts::Accounts;
 use crate::meta::nodes::Nodes;
 use crate::runtime::TimeSlice;
-use crate::shard::Shard;
+use crate::shard::LocalStreams;
 use crate::store::space::Space;
 
 /// Builds the JetStream sections of `/jsz` and `/varz`.
@@ -38,7 +38,7 @@ pub(crate) struct Jsz {
     meta: Arc<Meta>,
     nodes: Arc<Nodes>,
     accounts: Arc<Accounts>,
-    shard: Arc<Shard>,
+    streams: Arc<LocalStreams>,
     api_stats: Arc<ApiStats>,
 }
 
@@ -113,7 +113,7 @@ pub(super) struct Usage {
 pub(super) async fn get(
     State(meta): State<Arc<Meta>>,
     State(nodes): State<Arc<Nodes>>,
-    State(shard): State<Arc<Shard>>,
+    State(streams): State<Arc<LocalStreams>>,
     State(jsz): State<Arc<Jsz>>,
     Query(q): Query<JszQuery>,
 ) -> Result<Response, Refusal> {
@@ -128,21 +128,21 @@ pub(super) async fn get(
         None => Vec::new(),
     };
     let mut out = jsz.summary(&listed, options).await;
-    let mut streams = vec![Vec::new(); listed.len()];
+    let mut by_account = vec![Vec::new(); listed.len()];
     if options.streams {
         let mut slice = TimeSlice::start();
-        for replica in shard.replicas().all() {
+        for replica in streams.replicas().all() {
             let Ok(account) = listed.binary_search(&replica.spec().account) else { continue };
             if options.stream_leader_only && !consumers::is_leader(&replica) {
                 continue;
             }
-            let found = if options.consumers { consumers::list(&nodes, &shard, &replica).await } else { Vec::new() };
-            streams[account].push((jsz.stream_detail(&replica, options), found));
+            let found = if options.consumers { consumers::list(&nodes, &streams, &replica).await } else { Vec::new() };
+            by_account[account].push((jsz.stream_detail(&replica, options), found));
             slice.yield_if_spent().await;
         }
     }
     let page = respond(move || {
-        for (account, streams) in streams.into_iter().enumerate().filter(|_| options.streams) {
+        for (account, streams) in by_account.into_iter().enumerate().filter(|_| options.streams) {
             let details = streams.into_iter().map(|(stream, found)| with_consumers(&nodes, stream, found, options));
             out["account_details"][account]["stream_detail"] = details.collect();
         }
@@ -158,7 +158,7 @@ impl Jsz {
         meta: &Arc<Meta>,
         nodes: &Arc<Nodes>,
         accounts: &Arc<Accounts>,
-        shard: &Arc<Shard>,
+        streams: &Arc<LocalStreams>,
         api_stats: &Arc<ApiStats>,
     ) -> Arc<Self> {
         Arc::new(Self {
@@ -167,7 +167,7 @@ impl Jsz {
             meta: Arc::clone(meta),
             nodes: Arc::clone(nodes),
             accounts: Arc::clone(accounts),
-            shard: Arc::clone(shard),
+            streams: Arc::clone(streams),
             api_stats: Arc::clone(api_stats),
         })
     }
@@ -193,7 +193,7 @@ impl Jsz {
     pub(super) async fn usage(&self) -> Usage {
         let mut usage = Usage::default();
         let mut slice = TimeSlice::start();
-        for replica in self.shard.replicas().all() {
+        for replica in self.streams.replicas().all() {
             slice.yield_if_spent().await;
             let led = usize::from(replica.leads());
             usage.replicated += usize::from(replica.is_replicated());
@@ -313,7 +313,7 @@ impl Jsz {
             },
         });
         if let (Value::Object(fields), Value::Object(origins)) =
-            (&mut detail, json!(self.shard.copies().describe(replica)))
+            (&mut detail, json!(self.streams.copies().describe(replica)))
         {
             fields.extend(origins);
         }

@@ -9,15 +9,15 @@ use serde_json::{Value, json};
 
 use super::call::Call;
 use super::error::Refusal;
-use crate::shard::Shard;
+use crate::shard::LocalStreams;
 
 pub(super) async fn delete(
-    State(shard): State<Arc<Shard>>,
+    State(streams): State<Arc<LocalStreams>>,
     Path((account, name)): Path<(String, String)>,
     _call: Call,
 ) -> Result<Json<Value>, Refusal> {
     let account = &super::streams::check_account(&account, &name)?;
-    let here = shard.replica_named(account, &name);
+    let here = streams.replica_named(account, &name);
     let replica = here.ok_or_else(|| Refusal::not_found(format!("this node has no replica of {name}")))?;
     let accepted =
         replica.accept_losses().await.map_err(|error| Refusal::unavailable("not_saved", error.to_string()))?;

@@ -18,32 +18,32 @@ use crate::cluster::balance::holds::Holds;
 use crate::meta::Meta;
 use crate::meta::nodes::Nodes;
 use crate::runtime::Shutdown;
-use crate::shard::Shard;
+use crate::shard::LocalStreams;
 
 /// The longest maintenance window (ms).
 const TTL_MS_MAX: u64 = 3_600_000;
 /// How often the node checks whether it leads any group.
-const PACE: Duration = Duration::from_millis(500);
+const POLL: Duration = Duration::from_millis(500);
 
 /// Transfers leadership away for as long as its window lasts.
 pub(crate) struct MaintenanceMode {
     meta: Arc<Meta>,
     nodes: Arc<Nodes>,
     holds: Arc<Holds>,
-    shard: Arc<Shard>,
+    streams: Arc<LocalStreams>,
     shutdown: Shutdown,
     window: Window,
 }
 
 /// The time during which this node must not lead.
 #[derive(Default)]
-pub(super) struct Window(Mutex<Held>);
+pub(super) struct Window(Mutex<WindowState>);
 
 #[derive(Default)]
-struct Held {
+struct WindowState {
     until: Option<Instant>,
     /// Whether the task that transfers leadership is running.
-    tended: bool,
+    has_task: bool,
 }
 
 impl Window {
@@ -60,7 +60,7 @@ impl Window {
         if ttl.is_zero() {
             return false;
         }
-        !std::mem::replace(&mut state.tended, true)
+        !std::mem::replace(&mut state.has_task, true)
     }
 
     /// Whether the window has ended. If so, the calling task must exit, and the next request starts another.
@@ -68,7 +68,7 @@ impl Window {
         let mut state = self.0.lock();
         let over = state.until.is_none_or(|until| until <= Instant::now());
         if over {
-            state.tended = false;
+            state.has_task = false;
         }
         over
     }
@@ -96,14 +96,14 @@ impl MaintenanceMode {
         meta: &Arc<Meta>,
         nodes: &Arc<Nodes>,
         holds: &Arc<Holds>,
-        shard: &Arc<Shard>,
+        streams: &Arc<LocalStreams>,
         shutdown: &Shutdown,
     ) -> Arc<Self> {
         Arc::new(Self {
             meta: Arc::clone(meta),
             nodes: Arc::clone(nodes),
             holds: Arc::clone(holds),
-            shard: Arc::clone(shard),
+            streams: Arc::clone(streams),
             shutdown: shutdown.clone(),
             window: Window::default(),
         })
@@ -113,19 +113,19 @@ impl MaintenanceMode {
         self.window.remaining()
     }
 
-    async fn tend(self: Arc<Self>) {
+    async fn run(self: Arc<Self>) {
         while !self.window.ended() {
-            self.hand_over_all().await;
+            self.transfer_all().await;
             tokio::select! {
-                () = tokio::time::sleep(PACE) => {}
+                () = tokio::time::sleep(POLL) => {}
                 () = self.shutdown.stopped.cancelled() => return,
             }
         }
         tracing::info!("maintenance is over");
     }
 
-    async fn hand_over_all(&self) {
-        for (replica, why) in self.shard.transfer_all(None).await {
+    async fn transfer_all(&self) {
+        for (replica, why) in self.streams.transfer_all(None).await {
             tracing::debug!(stream = replica.spec().name, %why, "still the leader; retrying the leadership transfer");
         }
         let Some(raft) = self.meta.raft_if_leader() else { return };
@@ -139,7 +139,7 @@ impl MaintenanceMode {
     fn begin(self: &Arc<Self>, ttl: Duration) {
         self.holds.set_maintenance(ttl);
         if self.window.set(ttl) {
-            tokio::spawn(Arc::clone(self).tend());
+            tokio::spawn(Arc::clone(self).run());
         }
     }
 }
@@ -149,7 +149,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_task_tends_and_the_next_request_after_the_end_starts_another() {
+    fn a_window_has_one_task_and_the_next_window_starts_another() {
         let window = Window::default();
         assert!(window.remaining().is_none());
         assert!(window.set(Duration::from_secs(60)));

@@ -34,7 +34,7 @@ use super::recovery::Reporter;
 use crate::jetstream::client_api::ApiStats;
 use crate::meta::nodes::Nodes;
 use crate::runtime::blocking;
-use crate::shard::Shard;
+use crate::shard::LocalStreams;
 
 const TEXT: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
@@ -66,7 +66,7 @@ struct ReplicaPhaseLabels {
 pub(super) async fn get(
     State(broker): State<Broker>,
     State(nodes): State<Arc<Nodes>>,
-    State(shard): State<Arc<Shard>>,
+    State(streams): State<Arc<LocalStreams>>,
     State(api_stats): State<Arc<ApiStats>>,
     State(node_metrics): State<Arc<NodeMetrics>>,
     State(store_metrics): State<Arc<StoreMetrics>>,
@@ -75,17 +75,18 @@ pub(super) async fn get(
     let mut registry = Registry::with_prefix("headwater");
     node_metrics.node(&mut registry);
     memory::register(node_metrics.budget(), &mut registry);
-    shards::register(&shard, &mut registry);
+    shards::register(&streams, &mut registry);
     store_metrics.space(&mut registry);
     clients(&broker, &api_stats, &mut registry);
     store_metrics.wal(&mut registry);
-    let erasing = shard.replicas().all().iter().filter(|replica| replica.read(|view| view.store.is_erasing())).count();
+    let erasing =
+        streams.replicas().all().iter().filter(|replica| replica.read(|view| view.store.is_erasing())).count();
     gauge(&mut registry, "erasing_replicas", "Replicas whose blocks still hold an erased message", erasing);
     store_metrics.resources(&mut registry);
     let groups = reporter.report().await.groups;
     let details = reporter.details().await;
-    let lag = lag::collect(&nodes, &shard).await;
-    let origins = origins::OriginMetrics::collect(&shard).await;
+    let lag = lag::collect(&nodes, &streams).await;
+    let origins = origins::OriginMetrics::collect(&streams).await;
     let encoded = blocking(move || {
         replicas(&groups, &mut registry);
         last_recovery::register(&groups, &details, &mut registry);

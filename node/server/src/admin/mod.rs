@@ -55,9 +55,9 @@ pub(crate) fn durability_path(account: &Account, stream: &str) -> String {
 
 /// The outcome of a step that only one particular node can execute.
 #[derive(Debug)]
-pub(crate) enum Taken {
+pub(crate) enum StepOutcome {
     /// This node executed the step, or it was already done.
-    Here,
+    Done,
     /// The step must be forwarded to this node.
-    By(NodeId),
+    ForwardTo(NodeId),
 }

@@ -24,7 +24,7 @@ use super::address::admin_url;
 use super::call::Call;
 use super::error::Refusal;
 use super::relay::AdminRelay;
-use crate::cluster::admission::Admission;
+use crate::cluster::admission::PeerAdmission;
 use crate::meta::Meta;
 use crate::meta::formats::Formats;
 use crate::meta::nodes::Nodes;
@@ -39,7 +39,7 @@ pub(crate) struct NodeAdmin {
     meta: Arc<Meta>,
     nodes: Arc<Nodes>,
     formats: Arc<Formats>,
-    admission: Arc<Admission>,
+    admission: Arc<PeerAdmission>,
     scheme: &'static str,
 }
 
@@ -91,8 +91,8 @@ pub(super) async fn forget(
         return admin_relay.forward_to_meta_leader(&call).await;
     }
     let body: NodeChange = call.parse()?;
-    if let Ok(NodeReport { state: wire::NodeState::Leaving, up, catalogue, .. }) = node_admin.report(&node) {
-        if catalogue == CatalogueRole::Voter {
+    if let Ok(NodeReport { state: wire::NodeState::Leaving, up, catalogue: role, .. }) = node_admin.report(&node) {
+        if role == CatalogueRole::Voter {
             let why = format!("{node} still votes on the catalog: its vote is about to move");
             return Err(Refusal::conflict("busy", why));
         }
@@ -111,7 +111,7 @@ impl NodeAdmin {
         meta: &Arc<Meta>,
         nodes: &Arc<Nodes>,
         formats: &Arc<Formats>,
-        admission: &Arc<Admission>,
+        admission: &Arc<PeerAdmission>,
         scheme: &'static str,
     ) -> Arc<Self> {
         Arc::new(Self {
@@ -168,7 +168,7 @@ impl NodeAdmin {
     fn describe(&self, catalog: &Catalog, node: &NodeEntry) -> NodeReport {
         let id = node.incarnation;
         let is_up = |id: RaftNodeId| self.nodes.is_up(id);
-        let catalogue = match self.meta.state() {
+        let role = match self.meta.state() {
             Some(state) if state.members.voters().contains(&id) => CatalogueRole::Voter,
             Some(state) if state.members.nodes.contains(&id) => CatalogueRole::Learner,
             _ => CatalogueRole::None,
@@ -198,7 +198,7 @@ impl NodeAdmin {
             admin: admin_url(self.scheme, node),
             up: is_up(id),
             replicas: held().count() as u64,
-            catalogue,
+            catalogue: role,
             version,
             format_level: format_level.map(FormatLevel::get),
             refused: if is_up(id) { None } else { self.admission.last_rejection(node.name.as_str()) },

@@ -19,7 +19,7 @@ use headwater_replica::config::config_of;
 use headwater_replica::{Replica, View};
 use headwater_transport::NodeId;
 
-use super::Taken;
+use super::StepOutcome;
 use super::error::Refusal;
 use super::fence::Fences;
 use super::recovery::Reporter;
@@ -31,14 +31,14 @@ use crate::cluster::in_sync::is_in_sync;
 use crate::meta::Meta;
 use crate::meta::nodes::Nodes;
 use crate::runtime::{Shutdown, TimeSlice};
-use crate::shard::Shard;
+use crate::shard::LocalStreams;
 
 /// The pause between two turns.
-const PACE: Duration = Duration::from_secs(1);
+const POLL: Duration = Duration::from_secs(1);
 /// The pause during a rollout. A replica switches in a fraction of a second.
-const MOVING_PACE: Duration = Duration::from_millis(250);
+const ROLLOUT_POLL: Duration = Duration::from_millis(250);
 /// Longest wait for another node's report.
-const LOOK_DEADLINE: Duration = Duration::from_secs(2);
+const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The fence's time to live. The fence is released after every step.
 const FENCE_TTL_MS: u64 = 3_000;
 
@@ -46,7 +46,7 @@ const FENCE_TTL_MS: u64 = 3_000;
 pub(crate) struct Planner {
     meta: Arc<Meta>,
     nodes: Arc<Nodes>,
-    shard: Arc<Shard>,
+    streams: Arc<LocalStreams>,
     fences: Arc<Fences>,
     reporter: Arc<Reporter>,
     admin_relay: Arc<AdminRelay>,
@@ -57,7 +57,7 @@ impl Planner {
     pub(crate) fn new(
         meta: &Arc<Meta>,
         nodes: &Arc<Nodes>,
-        shard: &Arc<Shard>,
+        streams: &Arc<LocalStreams>,
         fences: &Arc<Fences>,
         reporter: &Arc<Reporter>,
         admin_relay: &Arc<AdminRelay>,
@@ -66,7 +66,7 @@ impl Planner {
         Arc::new(Self {
             meta: Arc::clone(meta),
             nodes: Arc::clone(nodes),
-            shard: Arc::clone(shard),
+            streams: Arc::clone(streams),
             fences: Arc::clone(fences),
             reporter: Arc::clone(reporter),
             admin_relay: Arc::clone(admin_relay),
@@ -76,14 +76,14 @@ impl Planner {
 
     /// Runs until the node stops.
     pub(crate) async fn run(self: Arc<Self>, shutdown: Shutdown) {
-        let mut memory = Memory::default();
-        let mut pace = PACE;
+        let mut cache = Cache::default();
+        let mut pause = POLL;
         loop {
             tokio::select! {
-                () = tokio::time::sleep(pace) => {}
+                () = tokio::time::sleep(pause) => {}
                 () = shutdown.stopped.cancelled() => return,
             }
-            pace = if self.turn(&mut memory).await { MOVING_PACE } else { PACE };
+            pause = if self.turn(&mut cache).await { ROLLOUT_POLL } else { POLL };
         }
     }
 
@@ -105,19 +105,19 @@ impl Planner {
 
     /// Checks every stream that may have changed, and takes at most one step for each. Returns whether a rollout is
     /// making progress.
-    async fn turn(&self, memory: &mut Memory) -> bool {
+    async fn turn(&self, cache: &mut Cache) -> bool {
         if !self.is_due() {
-            memory.told.clear();
-            memory.all_settled_at = None;
+            cache.logged.clear();
+            cache.all_settled_at = None;
             return false;
         }
         let applied = self.meta.state().map(|state| state.applied);
-        let streams: Vec<StreamId> = if memory.all_settled_at.take().is_some_and(|at| Some(at) == applied) {
-            self.shard.replicas().busy_or(|_| false).iter().map(|replica| replica.spec().stream).collect()
+        let streams: Vec<StreamId> = if cache.all_settled_at.take().is_some_and(|at| Some(at) == applied) {
+            self.streams.replicas().busy_or(|_| false).iter().map(|replica| replica.spec().stream).collect()
         } else {
             self.meta.read(|c| {
-                memory.settled.retain(|id, _| c.stream(*id).is_some());
-                memory.told.retain(|id, _| c.stream(*id).is_some());
+                cache.settled.retain(|id, _| c.stream(*id).is_some());
+                cache.logged.retain(|id, _| c.stream(*id).is_some());
                 c.streams().map(|stream| stream.id).collect()
             })
         };
@@ -125,32 +125,32 @@ impl Planner {
         for id in streams {
             slice.yield_if_spent().await;
             let Some(entry) = self.meta.read(|c| c.stream(id).cloned()) else { continue };
-            let is_settled = match self.shard.routes().replica(id) {
+            let is_settled = match self.streams.routes().replica(id) {
                 Some(replica) => in_sync_here(&replica, &entry),
-                None => memory.settled.get(&id) == Some(&entry.generation),
+                None => cache.settled.get(&id) == Some(&entry.generation),
             };
             if !is_settled {
                 unsettled.push(entry);
             }
         }
         if unsettled.is_empty() {
-            memory.all_settled_at = applied;
+            cache.all_settled_at = applied;
             return false;
         }
-        let answers = self.look().await;
+        let answers = self.collect_reports().await;
         let mut moving = false;
         for entry in unsettled {
             slice.yield_if_spent().await;
             if !self.is_due() {
                 break;
             }
-            moving |= self.pass(memory, &entry, &answers).await;
+            moving |= self.pass(cache, &entry, &answers).await;
         }
         moving
     }
 
     /// Collects every node's recovery report.
-    async fn look(&self) -> Vec<NodeAnswer> {
+    async fn collect_reports(&self) -> Vec<NodeAnswer> {
         let nodes: Vec<(String, NodeId)> = self.meta.read(|c| {
             let current = c.nodes().filter(|n| n.state != NodeState::Removed);
             current.map(|n| (n.name.as_str().to_owned(), n.incarnation)).collect()
@@ -159,7 +159,7 @@ impl Planner {
             let report = if node == self.nodes.own_id() {
                 Ok(self.reporter.report().await)
             } else {
-                self.admin_relay.get(node, "/v1/recovery", LOOK_DEADLINE).await.map_err(|e| e.to_string())
+                self.admin_relay.get(node, "/v1/recovery", REPORT_TIMEOUT).await.map_err(|e| e.to_string())
             };
             NodeAnswer { name, url: String::new(), pod: None, at: now(), report }
         }))
@@ -167,7 +167,7 @@ impl Planner {
     }
 
     /// Plans one stream and takes the step, if there is one. Returns whether its rollout is making progress.
-    async fn pass(&self, memory: &mut Memory, entry: &StreamEntry, answers: &[NodeAnswer]) -> bool {
+    async fn pass(&self, cache: &mut Cache, entry: &StreamEntry, answers: &[NodeAnswer]) -> bool {
         let (account, name) = (&entry.key.account, &entry.key.name);
         let server = ServerStream::from(stream_report(entry));
         let view = StreamView::Present(server.clone());
@@ -175,33 +175,33 @@ impl Planner {
         let planned = rollout::checked(&observed, &server, now());
         let Some(step) = &planned.step else {
             if planned.is_done() {
-                memory.settled.insert(entry.id, entry.generation);
+                cache.settled.insert(entry.id, entry.generation);
                 return false;
             }
-            tell(memory, entry, render::plan(&planned).trim_end());
+            log_wait(cache, entry, render::plan(&planned).trim_end());
             return planned.waiting.iter().any(|w| matches!(w, WaitingOn::Drain { .. } | WaitingOn::Settling { .. }));
         };
-        let words = render::step(step);
-        match self.take(step, account, name).await {
+        let description = render::step(step);
+        match self.take_step(step, account, name).await {
             Ok(()) => {
-                tracing::info!(stream = name, step = words, "step taken");
+                tracing::info!(stream = name, step = description, "step taken");
                 true
             }
             Err(error) => {
-                tell(memory, entry, &format!("{words}: {error}"));
+                log_wait(cache, entry, &format!("{description}: {error}"));
                 false
             }
         }
     }
 
-    async fn take(&self, step: &Step, account: &str, stream: &str) -> Result<(), StepError> {
+    async fn take_step(&self, step: &Step, account: &str, stream: &str) -> Result<(), StepError> {
         let holder = self.holder();
-        let fence = self.fences.obtain(&holder, FENCE_TTL_MS).await.map_err(StepError::Here)?;
+        let fence = self.fences.acquire(&holder, FENCE_TTL_MS).await.map_err(StepError::Here)?;
         let call = rollout_request(step, account, stream, fence.get()).expect("the plan's checks allow no other step");
         let result = self.execute(&Account::new(account), &call, stream).await;
         // Releasing the fence after each step lets a waiting operator take over. If the release fails, the fence
         // expires.
-        let _runs_out = self.fences.give_back(&holder).await;
+        let _expires_anyway = self.fences.release(&holder).await;
         result
     }
 
@@ -209,14 +209,16 @@ impl Planner {
     async fn execute(&self, account: &Account, call: &Request, stream: &str) -> Result<(), StepError> {
         match call {
             Request::Durability(step) => {
-                if let Taken::By(node) =
+                if let StepOutcome::ForwardTo(node) =
                     self.steps.durability_step(account, stream, step).await.map_err(StepError::Here)?
                 {
                     self.admin_relay.post(node, &admin::durability_path(account, stream), step).await?;
                 }
             }
             Request::Transfer(transfer) => {
-                if let Taken::By(node) = self.steps.transfer(account, transfer).await.map_err(StepError::Here)? {
+                if let StepOutcome::ForwardTo(node) =
+                    self.steps.transfer(account, transfer).await.map_err(StepError::Here)?
+                {
                     self.admin_relay.post(node, admin::LEADERSHIP_TRANSFER, transfer).await?;
                 }
             }
@@ -238,13 +240,13 @@ enum StepError {
 
 /// What the planner remembers between turns.
 #[derive(Default)]
-struct Memory {
+struct Cache {
     /// For streams without a replica here, the configuration generation at which each was last seen in sync.
     settled: HashMap<StreamId, Generation>,
     /// The catalog's index, if the last turn found nothing to do. While it stays the same, idle streams stay in sync.
     all_settled_at: Option<LogIndex>,
     /// The last wait that was logged for each stream, so that it is logged only once.
-    told: HashMap<StreamId, String>,
+    logged: HashMap<StreamId, String>,
 }
 
 fn in_sync_here(replica: &Replica, entry: &StreamEntry) -> bool {
@@ -263,11 +265,11 @@ fn in_sync_here(replica: &Replica, entry: &StreamEntry) -> bool {
 }
 
 /// Logs what a stream's rollout is waiting for, unless that was also the last thing logged.
-fn tell(memory: &mut Memory, entry: &StreamEntry, what: &str) {
-    let told = memory.told.entry(entry.id).or_default();
-    if told != what {
+fn log_wait(cache: &mut Cache, entry: &StreamEntry, what: &str) {
+    let logged = cache.logged.entry(entry.id).or_default();
+    if logged != what {
         tracing::info!(stream = entry.key.name, plan = what.replace('\n', "; "), "not in sync yet");
-        what.clone_into(told);
+        what.clone_into(logged);
     }
 }
 

@@ -16,7 +16,7 @@ use headwater_core::regroup::{Order, RegroupRefusal};
 use super::call::Call;
 use super::error::Refusal;
 use super::relay::AdminRelay;
-use crate::cluster::regroup::{NotRegrouped, Plan, Regrouper};
+use crate::cluster::regroup::{ForcedRecovery, ForcedRecoveryError, Plan};
 use crate::meta;
 use crate::meta::Meta;
 use crate::meta::nodes::Nodes;
@@ -27,7 +27,7 @@ const VOTERS_MAX: usize = 16;
 pub(super) async fn post(
     State(meta): State<Arc<Meta>>,
     State(nodes): State<Arc<Nodes>>,
-    State(regrouper): State<Arc<Regrouper>>,
+    State(forced_recovery): State<Arc<ForcedRecovery>>,
     State(admin_relay): State<Arc<AdminRelay>>,
     Path(group): Path<u64>,
     call: Call,
@@ -42,38 +42,38 @@ pub(super) async fn post(
         // `force` does not apply to the catalog. The voters that are not named must be down, because one that is
         // running would continue with a catalog of its own.
         let order = Order { named, less_will_do: false, shuts_out: true };
-        catalogue(&meta, &nodes, &regrouper, &admin_relay, &body, &order, &call).await
+        catalog(&meta, &nodes, &forced_recovery, &admin_relay, &body, &order, &call).await
     } else {
         let order = Order { named, less_will_do: body.force, shuts_out: false };
-        stream(&regrouper, group, &body, &order).await.map(|answer| Json(answer).into_response())
+        stream(&forced_recovery, group, &body, &order).await.map(|answer| Json(answer).into_response())
     }
 }
 
 async fn stream(
-    regrouper: &Regrouper,
+    forced_recovery: &ForcedRecovery,
     group: GroupId,
     body: &GroupRecover,
     order: &Order,
 ) -> Result<GroupRecovered, Refusal> {
-    let (entry, plan) = regrouper.plan_stream(group, order).await?;
+    let (entry, plan) = forced_recovery.plan_stream(group, order).await?;
     let mut answer = answer(group, &headwater_admin::qualified_name(&entry.key.account, &entry.key.name), &plan);
     if body.accept_loss {
-        answer.goes_on_as = Some(regrouper.regroup_stream(&entry, &plan).await?.get());
+        answer.goes_on_as = Some(forced_recovery.recover_stream(&entry, &plan).await?.get());
         answer.done = true;
     }
     Ok(answer)
 }
 
-async fn catalogue(
+async fn catalog(
     meta: &Meta,
     nodes: &Nodes,
-    regrouper: &Regrouper,
+    forced_recovery: &ForcedRecovery,
     admin_relay: &AdminRelay,
     body: &GroupRecover,
     order: &Order,
     call: &Call,
 ) -> Result<Response, Refusal> {
-    let plan = regrouper.plan_catalogue(order).await?;
+    let plan = forced_recovery.plan_catalog(order).await?;
     if plan.source.as_str() != nodes.own_name() {
         return admin_relay.forward(call, plan.source_id).await;
     }
@@ -86,7 +86,7 @@ async fn catalogue(
             .collect()
     });
     if body.accept_loss {
-        regrouper.regroup_catalogue(&plan, order).await?;
+        forced_recovery.recover_catalog(&plan, order).await?;
         answer.goes_on_as = Some(meta::GROUP.get());
         answer.done = true;
     }
@@ -110,22 +110,26 @@ fn answer(group: GroupId, stream: &str, plan: &Plan) -> GroupRecovered {
     }
 }
 
-impl From<NotRegrouped> for Refusal {
-    fn from(why: NotRegrouped) -> Self {
+impl From<ForcedRecoveryError> for Refusal {
+    fn from(why: ForcedRecoveryError) -> Self {
         let message = why.to_string();
         match why {
-            NotRegrouped::NoSuchGroup(_) => Self::not_found(message),
-            NotRegrouped::OneReplica(_) => Self::bad("one_replica", message),
-            NotRegrouped::Refused(RegroupRefusal::MajorityAnswers(_)) => Self::conflict("majority_answers", message),
-            NotRegrouped::Refused(RegroupRefusal::NobodyNamed | RegroupRefusal::NotAMember(_)) => {
+            ForcedRecoveryError::NoSuchGroup(_) => Self::not_found(message),
+            ForcedRecoveryError::OneReplica(_) => Self::bad("one_replica", message),
+            ForcedRecoveryError::Refused(RegroupRefusal::MajorityAnswers(_)) => {
+                Self::conflict("majority_answers", message)
+            }
+            ForcedRecoveryError::Refused(RegroupRefusal::NobodyNamed | RegroupRefusal::NotAMember(_)) => {
                 Self::bad("bad_voters", message)
             }
-            NotRegrouped::Refused(_) => Self::conflict("bad_voters", message),
-            NotRegrouped::Catalogue(why) => why.into(),
-            NotRegrouped::ByCatalogue(why) => why.into(),
-            NotRegrouped::Busy => Self::conflict("busy", message),
-            NotRegrouped::NoMajority => Self::conflict("no_majority", message),
-            NotRegrouped::NotDeclared(..) | NotRegrouped::Log(_) => Self::unavailable("not_done", message),
+            ForcedRecoveryError::Refused(_) => Self::conflict("bad_voters", message),
+            ForcedRecoveryError::Catalog(why) => why.into(),
+            ForcedRecoveryError::RejectedByCatalog(why) => why.into(),
+            ForcedRecoveryError::Busy => Self::conflict("busy", message),
+            ForcedRecoveryError::NoMajority => Self::conflict("no_majority", message),
+            ForcedRecoveryError::NotDeclared(..) | ForcedRecoveryError::Log(_) => {
+                Self::unavailable("not_done", message)
+            }
         }
     }
 }

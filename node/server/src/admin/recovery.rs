@@ -23,7 +23,7 @@ use crate::meta::Meta;
 use crate::meta::formats::Formats;
 use crate::meta::nodes::Nodes;
 use crate::runtime::{TimeSlice, blocking};
-use crate::shard::Shard;
+use crate::shard::LocalStreams;
 use crate::store::Store;
 use crate::store::memory::Memory;
 use crate::store::space::Space;
@@ -39,7 +39,7 @@ pub(crate) struct Reporter {
     meta: Arc<Meta>,
     nodes: Arc<Nodes>,
     formats: Arc<Formats>,
-    shard: Arc<Shard>,
+    streams: Arc<LocalStreams>,
 }
 
 pub(super) async fn get(
@@ -74,7 +74,7 @@ impl Reporter {
         meta: &Arc<Meta>,
         nodes: &Arc<Nodes>,
         formats: &Arc<Formats>,
-        shard: &Arc<Shard>,
+        streams: &Arc<LocalStreams>,
     ) -> Arc<Self> {
         Arc::new(Self {
             store: Arc::clone(store),
@@ -82,14 +82,14 @@ impl Reporter {
             meta: Arc::clone(meta),
             nodes: Arc::clone(nodes),
             formats: Arc::clone(formats),
-            shard: Arc::clone(shard),
+            streams: Arc::clone(streams),
         })
     }
 
     /// The last recovery and the counts of every open replica.
     pub(super) async fn details(&self) -> NodeDetails {
         let mut details = NodeDetails::from([(meta::GROUP.get(), self.meta_details())]);
-        self.shard
+        self.streams
             .for_each_replica(|replica| {
                 details.insert(replica.spec().group.get(), self.replica_details(replica));
             })
@@ -102,7 +102,7 @@ impl Reporter {
     }
 
     pub(super) fn replica_details(&self, replica: &Replica) -> ReplicaDetails {
-        let origins = self.shard.copies().describe(replica);
+        let origins = self.streams.copies().describe(replica);
         let sources = origins.sources.into_iter().map(origin_report).collect();
         ReplicaDetails { mirror: origins.mirror.map(origin_report), sources, ..replica.details() }
     }
@@ -110,7 +110,7 @@ impl Reporter {
     /// The report of this node.
     pub(crate) async fn report(&self) -> RecoveryReport {
         // The unopened list is read first, so a replica that opens in between is in both lists and not in neither.
-        let (mut unopened, open) = (self.shard.replicas().unopened(), self.shard.replicas().all());
+        let (mut unopened, open) = (self.streams.replicas().unopened(), self.streams.replicas().all());
         unopened.retain(|(id, _)| open.binary_search_by_key(id, |replica| replica.spec().stream).is_err());
         let (mut groups, mut slice) = (Vec::new(), TimeSlice::start());
         for replica in open {
@@ -140,7 +140,7 @@ impl Reporter {
         let desired = headwater_replica::config::durability(&config_of(&entry))
             .map(report::durability)
             .unwrap_or(META_DURABILITY);
-        let lost = self.shard.replicas().lost_since(id).zip(why.clone());
+        let lost = self.streams.replicas().lost_since(id).zip(why.clone());
         let (phase, phase_why) = match why {
             Some(_) => (ReplicaPhase::Failed, why),
             // A node whose catalog has failed opens no more replicas, so they report the catalog's phase.

@@ -30,7 +30,7 @@ use super::{
     monitor, nodes, recover, recovery, replace_check, restart_check, steps, streams, topology,
 };
 use crate::cluster::balance::holds::Holds;
-use crate::cluster::regroup::Regrouper;
+use crate::cluster::regroup::ForcedRecovery;
 use crate::config::NodeConfig;
 use crate::jetstream::backup::Backups;
 use crate::jetstream::client_api::ApiStats;
@@ -39,7 +39,7 @@ use crate::meta::Meta;
 use crate::meta::accounts::Accounts;
 use crate::meta::formats::Formats;
 use crate::meta::nodes::Nodes;
-use crate::shard::Shard;
+use crate::shard::LocalStreams;
 use crate::shard::catch_up::CatchUp;
 use crate::store::memory::Memory;
 use crate::store::space::Space;
@@ -74,9 +74,9 @@ extractable! {
     accounts: Arc<Accounts>,
     holds: Arc<Holds>,
     formats: Arc<Formats>,
-    shard: Arc<Shard>,
+    streams: Arc<LocalStreams>,
     catch_up: Arc<CatchUp>,
-    regrouper: Arc<Regrouper>,
+    forced_recovery: Arc<ForcedRecovery>,
     backups: Arc<Backups>,
     api_stats: Arc<ApiStats>,
     stream_catalog: Arc<StreamCatalog>,

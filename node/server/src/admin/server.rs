@@ -37,9 +37,9 @@ pub(crate) async fn serve(listener: std::net::TcpListener, config: Arc<NodeConfi
         Ok(listener) => listener,
         Err(error) => return tracing::error!(%error, "the admin API cannot listen"),
     };
-    let room = Arc::new(Semaphore::new(DescriptorBudget::of_process().admin));
+    let permits = Arc::new(Semaphore::new(DescriptorBudget::of_process().admin));
     loop {
-        let Ok(permit) = Arc::clone(&room).acquire_owned().await else { return };
+        let Ok(permit) = Arc::clone(&permits).acquire_owned().await else { return };
         let (stream, from) = match listener.accept().await {
             Ok(accepted) => accepted,
             Err(error) => {

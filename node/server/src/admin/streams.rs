@@ -214,7 +214,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_owner_is_what_it_was_after_the_catalogue_kept_it() {
+    fn an_owner_round_trips_through_the_catalog() {
         for adopted in [false, true] {
             for uid in ["", "0b3c"] {
                 let owner = wire::Owner { namespace: "shop".into(), name: "orders".into(), uid: uid.into(), adopted };

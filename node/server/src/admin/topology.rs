@@ -19,8 +19,8 @@ use crate::meta::Meta;
 use crate::meta::formats::Formats;
 use crate::meta::nodes::Nodes;
 use crate::runtime::{TimeSlice, blocking};
-use crate::shard::Shard;
-use crate::shard::routes::Owner;
+use crate::shard::LocalStreams;
+use crate::shard::routes::LeaderLocation;
 
 const PAUSE_MS_MAX: u64 = 24 * 3_600_000;
 
@@ -28,9 +28,9 @@ const PAUSE_MS_MAX: u64 = 24 * 3_600_000;
 pub(super) async fn get(
     State(meta): State<Arc<Meta>>,
     State(nodes): State<Arc<Nodes>>,
-    State(shard): State<Arc<Shard>>,
+    State(streams): State<Arc<LocalStreams>>,
 ) -> Json<TopologyReport> {
-    let leaders = leader_counts(&meta, &nodes, &shard).await;
+    let leaders = leader_counts(&meta, &nodes, &streams).await;
     let catalog_voters = meta.state().map(|state| state.members.voters()).unwrap_or_default();
     let voters_of = |stream: &StreamEntry| -> Vec<NodeName> {
         stream.members().filter(|replica| stream.votes(replica.raft_id)).map(|replica| replica.node.clone()).collect()
@@ -67,16 +67,16 @@ pub(super) async fn get(
     Json(report.await)
 }
 
-async fn leader_counts(meta: &Meta, nodes: &Nodes, shard: &Shard) -> HashMap<NodeId, u64> {
-    let streams: Vec<StreamId> = meta.read(|c| c.streams().filter(|s| s.is_replicated()).map(|s| s.id).collect());
+async fn leader_counts(meta: &Meta, nodes: &Nodes, streams: &LocalStreams) -> HashMap<NodeId, u64> {
+    let ids: Vec<StreamId> = meta.read(|c| c.streams().filter(|s| s.is_replicated()).map(|s| s.id).collect());
     let mut counts = HashMap::new();
     let mut slice = TimeSlice::start();
-    for stream in streams {
+    for stream in ids {
         slice.yield_if_spent().await;
-        let leader = match shard.routes().owner(stream) {
-            Owner::Here(_) => nodes.own_id(),
-            Owner::Node(node) => node,
-            Owner::Nobody => continue,
+        let leader = match streams.routes().leader(stream) {
+            LeaderLocation::Here(_) => nodes.own_id(),
+            LeaderLocation::Node(node) => node,
+            LeaderLocation::Unavailable => continue,
         };
         *counts.entry(leader).or_insert(0) += 1;
     }

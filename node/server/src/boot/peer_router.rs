@@ -18,13 +18,13 @@ use headwater_transport::{
 
 use crate::admin::repairs::Repairs;
 use crate::cluster::account_watch::AccountWatch;
-use crate::cluster::admission::Admission;
+use crate::cluster::admission::PeerAdmission;
 use crate::cluster::balance::Balancer;
 use crate::cluster::clock_watch::ClockWatch;
 use crate::cluster::join::Joiner;
 use crate::cluster::level_raiser::LevelRaiser;
 use crate::cluster::quarantine::Quarantine;
-use crate::cluster::regroup::Regrouper;
+use crate::cluster::regroup::ForcedRecovery;
 use crate::cluster::space_watch::SpaceWatch;
 use crate::jetstream::account::AccountApi;
 use crate::jetstream::api::ApiRelay;
@@ -35,16 +35,16 @@ use crate::jetstream::stream_info::StreamInfos;
 use crate::meta::Meta;
 use crate::meta::nodes::Nodes;
 use crate::peer::copy::CopyReply;
-use crate::peer::messages::{Claim, Leads, Leaving, TransferStep};
-use crate::peer::requests::{ApiCall, AppliedQuery, ClockQuery, InfoQuery, RoutesQuery, StandingQuery, UsageQuery};
+use crate::peer::messages::{LeaderAnnouncement, Leads, Leaving, TransferStep};
+use crate::peer::requests::{ApiCall, AppliedQuery, ClockQuery, InfoQuery, MemberQuery, RoutesQuery, UsageQuery};
 use crate::peer::{receive, serve};
-use crate::shard::Shard;
+use crate::shard::LocalStreams;
 use crate::shard::catch_up::CatchUp;
 use crate::shard::held::Lane;
 
 /// The transport's handler. The components need the transport, so they are connected once it exists.
 pub(super) struct PeerRouter {
-    admission: Arc<Admission>,
+    admission: Arc<PeerAdmission>,
     budget: Arc<MemoryBudget>,
     recipients: OnceLock<Arc<Recipients>>,
 }
@@ -56,13 +56,13 @@ pub(super) struct Recipients {
     pub(super) receiver: Receiver,
     pub(super) meta: Arc<Meta>,
     pub(super) nodes: Arc<Nodes>,
-    pub(super) shard: Arc<Shard>,
+    pub(super) streams: Arc<LocalStreams>,
     pub(super) catch_up: Arc<CatchUp>,
     pub(super) balancer: Arc<Balancer>,
     pub(super) joiner: Arc<Joiner>,
     pub(super) level_raiser: Arc<LevelRaiser>,
     pub(super) quarantine: Arc<Quarantine>,
-    pub(super) regrouper: Arc<Regrouper>,
+    pub(super) forced_recovery: Arc<ForcedRecovery>,
     pub(super) space_watch: Arc<SpaceWatch>,
     pub(super) clock_watch: Arc<ClockWatch>,
     pub(super) account_watch: Arc<AccountWatch>,
@@ -78,12 +78,12 @@ pub(super) struct Recipients {
 impl Recipients {
     fn on_shard(self: &Arc<Self>, shard: usize, body: Bytes, handle: impl FnOnce(&Self, Bytes) + Send + 'static) {
         let this = Arc::clone(self);
-        self.shard.threads().post(shard, body.len(), move || handle(&this, body));
+        self.streams.threads().post(shard, body.len(), move || handle(&this, body));
     }
 
     /// Handles a frame that begins with a stream id on that stream's home thread.
     fn at_home(self: &Arc<Self>, body: Bytes, handle: impl FnOnce(&Self, Bytes) + Send + 'static) {
-        self.on_shard(self.shard.home_for_peer(StreamId::new(first_number(&body))), body, handle);
+        self.on_shard(self.streams.home_for_peer(StreamId::new(first_number(&body))), body, handle);
     }
 }
 
@@ -93,7 +93,7 @@ fn first_number(body: &[u8]) -> u64 {
 }
 
 impl PeerRouter {
-    pub(super) fn new(admission: &Arc<Admission>, budget: &Arc<MemoryBudget>) -> Arc<Self> {
+    pub(super) fn new(admission: &Arc<PeerAdmission>, budget: &Arc<MemoryBudget>) -> Arc<Self> {
         Arc::new(Self { admission: Arc::clone(admission), budget: Arc::clone(budget), recipients: OnceLock::new() })
     }
 
@@ -143,24 +143,24 @@ impl PeerHandler for PeerRouter {
 
     fn on_up(&self, peer: &PeerHello) {
         let Some(to) = self.recipients.get() else { return };
-        let (node, shard) = (peer.node_id, Arc::clone(&to.shard));
+        let (node, streams) = (peer.node_id, Arc::clone(&to.streams));
         to.joiner.on_peer_up(peer);
         to.broker.peer_up(node);
         to.account_watch.on_peer_up();
         to.nodes.clear_leaving(node);
-        tokio::spawn(
-            async move { shard.for_each_replica(|replica| shard.leadership().announce_to(node, replica)).await },
-        );
+        tokio::spawn(async move {
+            streams.for_each_replica(|replica| streams.leadership().announce_to(node, replica)).await
+        });
         to.meta.replica().notify_changed();
     }
 
     fn on_down(&self, node: NodeId) {
         let Some(to) = self.recipients.get() else { return };
         to.receiver.on_down(node);
-        let (threads, at) = (to.shard.threads(), Instant::now());
+        let (threads, at) = (to.streams.threads(), Instant::now());
         for index in 0..threads.count() {
-            let shard = Arc::clone(&to.shard);
-            threads.post(index, 0, move || shard.forwards().on_down(node, at));
+            let streams = Arc::clone(&to.streams);
+            threads.post(index, 0, move || streams.forwards().on_down(node, at));
         }
         threads.wake();
         to.broker.peer_down(node);
@@ -179,23 +179,23 @@ impl PeerHandler for PeerRouter {
             _ if kind.is_broker() => to.broker.on_peer_message(from, &account, kind, body),
             Kind::PublishBatch => to.at_home(body, move |to, body| to.ingress.on_publish_batch(from, body)),
             Kind::PublishAcks => {
-                let shard = to.shard.forwards().shard_of(first_number(&body));
-                to.on_shard(shard, body, move |to, body| to.shard.forwards().on_acks(from, body));
+                let shard = to.streams.forwards().shard_of(first_number(&body));
+                to.on_shard(shard, body, move |to, body| to.streams.forwards().on_acks(from, body));
             }
             Kind::Service => to.ingress.on_forwarded_call(account, body),
             Kind::TransferStep => receive(from, body, |step: TransferStep| {
-                let home = to.shard.home_for_peer(step.stream);
-                to.on_shard(home, Bytes::new(), move |to, _| to.shard.pauses().on_step(from, step));
+                let home = to.streams.home_for_peer(step.stream);
+                to.on_shard(home, Bytes::new(), move |to, _| to.streams.pauses().on_step(from, step));
             }),
             Kind::Leads => receive(from, body, |Leads { stream, term }| {
-                to.shard.routes().record_claim(stream, Claim { term, node: from })
+                to.streams.routes().record_announcement(stream, LeaderAnnouncement { term, node: from })
             }),
             Kind::Leaving => receive(from, body, |Leaving| to.nodes.mark_leaving(from)),
             Kind::Synced => receive(from, body, |synced| self.admission.on_wal_synced(from, synced)),
             Kind::LowSpace => receive(from, body, |report| to.space_watch.on_report(from, report)),
             Kind::AccountUsage => receive(from, body, |usage| to.account_watch.on_report(from, usage)),
-            Kind::StartOver => to.at_home(body, |to, body| to.shard.replicas().on_start_over(body)),
-            Kind::Drained => to.at_home(body, |to, body| to.shard.replicas().on_drained(body)),
+            Kind::StartOver => to.at_home(body, |to, body| to.streams.replicas().on_start_over(body)),
+            Kind::Drained => to.at_home(body, |to, body| to.streams.replicas().on_drained(body)),
             _ => tracing::warn!(from = from.get(), ?kind, "unknown message from a peer"),
         }
     }
@@ -216,7 +216,7 @@ impl PeerHandler for PeerRouter {
     }
 
     fn is_behind(&self) -> bool {
-        self.recipients.get().is_some_and(|to| to.broker.is_behind() || to.shard.threads().is_behind())
+        self.recipients.get().is_some_and(|to| to.broker.is_behind() || to.streams.threads().is_behind())
     }
 
     fn on_bulk(&self, from: NodeId, bulk: BulkStream) {
@@ -251,9 +251,11 @@ fn route_request(to: Arc<Recipients>, from: NodeId, kind: Kind, body: Bytes, res
         Kind::Bootstrap => serve(body, respond, |r| async move { or_reject(to.joiner.accept(r).await) }),
         Kind::FormatLevel => serve(body, respond, |r| async move { or_reject(to.level_raiser.serve(r).await) }),
         Kind::GroupStanding => {
-            serve(body, respond, |StandingQuery(group)| async move { Ok(to.regrouper.report(group)) })
+            serve(body, respond, |MemberQuery(group)| async move { Ok(to.forced_recovery.report(group)) })
         }
-        Kind::DeclareLost => serve(body, respond, |r| async move { or_reject(to.regrouper.record_lost(r).await) }),
+        Kind::DeclareLost => {
+            serve(body, respond, |r| async move { or_reject(to.forced_recovery.record_lost(r).await) })
+        }
         Kind::Backup => serve(body, respond, |r| async move { Ok(to.backups.serve(r).await) }),
         Kind::Balance => serve(body, respond, |r| async move { or_reject(to.balancer.answer(r).await) }),
         Kind::ApiCall => serve(body, respond, |call: ApiCall| async move {
@@ -282,7 +284,7 @@ fn route_request(to: Arc<Recipients>, from: NodeId, kind: Kind, body: Bytes, res
 /// Answers at once where possible, so that the request keeps its place among the publishes on the link.
 fn ask_replicas(to: &Arc<Recipients>, from: NodeId, request: PeerRequest, body: Bytes, respond: Respond) {
     to.at_home(body, move |to, body| {
-        let (replicas, stream) = (to.shard.replicas().clone(), StreamId::new(first_number(&body)));
+        let (replicas, stream) = (to.streams.replicas().clone(), StreamId::new(first_number(&body)));
         let mut answer =
             Box::pin(
                 async move { respond.send(or_reject(replicas.serve(request, body).await).map(|body| vec![body])) },
@@ -295,7 +297,7 @@ fn ask_replicas(to: &Arc<Recipients>, from: NodeId, request: PeerRequest, body: 
         // A read index must cover the publishes that the follower forwarded earlier, so it waits behind those that are
         // held.
         if request == PeerRequest::ReadIndex {
-            to.shard.after_held((stream, Lane::Forwarded(from)), start)
+            to.streams.after_held((stream, Lane::Forwarded(from)), start)
         } else {
             start()
         }

@@ -14,7 +14,7 @@ use crate::meta::Meta;
 use crate::peer;
 use crate::peer::messages::Leaving;
 use crate::runtime::{Shutdown, TimeSlice, blocking, join_sliced};
-use crate::shard::Shard;
+use crate::shard::LocalStreams;
 use crate::store::Store;
 
 /// How long to wait for the `Leaving` messages of peers that are stopping at the same moment, so that leadership is not
@@ -29,7 +29,7 @@ pub(crate) struct Stopper {
     transport: Transport,
     broker: Broker,
     meta: Arc<Meta>,
-    shard: Arc<Shard>,
+    streams: Arc<LocalStreams>,
     shutdown: Shutdown,
 }
 
@@ -39,7 +39,7 @@ impl Stopper {
         transport: &Transport,
         broker: &Broker,
         meta: &Arc<Meta>,
-        shard: &Arc<Shard>,
+        streams: &Arc<LocalStreams>,
         shutdown: &Shutdown,
     ) -> Arc<Self> {
         Arc::new(Self {
@@ -47,7 +47,7 @@ impl Stopper {
             transport: transport.clone(),
             broker: broker.clone(),
             meta: Arc::clone(meta),
-            shard: Arc::clone(shard),
+            streams: Arc::clone(streams),
             shutdown: shutdown.clone(),
         })
     }
@@ -60,17 +60,17 @@ impl Stopper {
         tokio::time::sleep(LEAVING_DELAY).await;
         // A group that was not transferred elects a new leader, as after a crash.
         let _late = timeout(TRANSFER_TIMEOUT, self.transfer_leadership()).await;
-        self.shard.on_each(self.shard.replicas().all(), Replica::close_intake).await;
+        self.streams.on_each(self.streams.replicas().all(), Replica::close_intake).await;
         // A long purge must not use up the time in which the other streams are persisted.
-        for replica in self.shard.replicas().all() {
+        for replica in self.streams.replicas().all() {
             replica.between_entries().await;
         }
         let flushed = timeout(FLUSH_TIMEOUT, self.persist()).await == Ok(true);
-        self.shard.threads().finish_posted().await;
+        self.streams.threads().finish_posted().await;
         // Every reply that will be sent is in its connection's buffer at this point.
         self.broker.close_clients();
         self.shutdown.stopped.cancel();
-        for replica in self.shard.replicas().all() {
+        for replica in self.streams.replicas().all() {
             if let Some(raft) = replica.raft() {
                 raft.shutdown().await;
             }
@@ -92,7 +92,7 @@ impl Stopper {
     }
 
     async fn transfer_leadership(&self) {
-        let (leadership, leaders) = (self.shard.leadership(), self.shard.leaders());
+        let (leadership, leaders) = (self.streams.leadership(), self.streams.leaders());
         let streams = join_sliced(leaders.iter().map(|replica| leadership.transfer(replica, None)).collect());
         let meta = async { leadership.transfer_meta(&self.meta.raft_if_leader()?, |_| true).await.ok() };
         tokio::join!(streams, meta);
@@ -101,10 +101,10 @@ impl Stopper {
     /// Persists every replica. Returns false if one has failed, because that one cannot be persisted.
     async fn persist(&self) -> bool {
         let mut slice = TimeSlice::start();
-        for replica in self.shard.replicas().all() {
+        for replica in self.streams.replicas().all() {
             replica.persist_all().await;
             slice.yield_if_spent().await;
         }
-        !self.shard.replicas().all().iter().any(Replica::is_stopped)
+        !self.streams.replicas().all().iter().any(Replica::is_stopped)
     }
 }

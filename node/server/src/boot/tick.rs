@@ -11,7 +11,7 @@ use headwater_transport::Transport;
 use crate::cluster::members::MemberKeeper;
 use crate::meta::Meta;
 use crate::runtime::{Shutdown, TimeSlice};
-use crate::shard::Shard;
+use crate::shard::LocalStreams;
 use crate::store::Store;
 use crate::{meta, peer};
 
@@ -25,7 +25,7 @@ pub(crate) struct Ticker {
     transport: Transport,
     net: RaftNet,
     meta: Arc<Meta>,
-    shard: Arc<Shard>,
+    streams: Arc<LocalStreams>,
     member_keeper: Arc<MemberKeeper>,
     shutdown: Shutdown,
 }
@@ -36,7 +36,7 @@ impl Ticker {
         transport: &Transport,
         net: &RaftNet,
         meta: &Arc<Meta>,
-        shard: &Arc<Shard>,
+        streams: &Arc<LocalStreams>,
         member_keeper: &Arc<MemberKeeper>,
         shutdown: &Shutdown,
     ) -> Arc<Self> {
@@ -45,7 +45,7 @@ impl Ticker {
             transport: transport.clone(),
             net: net.clone(),
             meta: Arc::clone(meta),
-            shard: Arc::clone(shard),
+            streams: Arc::clone(streams),
             member_keeper: Arc::clone(member_keeper),
             shutdown: shutdown.clone(),
         })
@@ -68,15 +68,15 @@ impl Ticker {
             if let Some(state) = self.meta.state() {
                 self.meta.replica().observe_phase(identity.node_id(), &state);
             }
-            let ticks = self.shard.on_each(self.shard.replicas().begin_tick(), Replica::tick);
+            let ticks = self.streams.on_each(self.streams.replicas().begin_tick(), Replica::tick);
             if self.shutdown.stopped.run_until_cancelled(ticks).await.is_none() {
                 return;
             }
-            self.shard.pauses().expire(Instant::now());
+            self.streams.pauses().expire(Instant::now());
             if is_full_second {
                 self.store.wal().resources().tick();
                 self.store.wal().release_idle();
-                self.shard.forwards().tick();
+                self.streams.forwards().tick();
                 self.release_wal().await;
                 tokio::spawn(Arc::clone(&self.member_keeper).run_pass());
             }
@@ -100,7 +100,7 @@ impl Ticker {
                     raft.purge_log(upto).await;
                 }
             } else {
-                self.shard.replicas().release_wal(&pinned).await;
+                self.streams.replicas().release_wal(&pinned).await;
             }
             slice.yield_if_spent().await;
         }

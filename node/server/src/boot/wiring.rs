@@ -36,7 +36,7 @@ use crate::admin::replace_check::ReplaceChecker;
 use crate::admin::steps::Steps;
 use crate::admin::system::SystemApi;
 use crate::cluster::account_watch::AccountWatch;
-use crate::cluster::admission::Admission;
+use crate::cluster::admission::PeerAdmission;
 use crate::cluster::balance::Balancer;
 use crate::cluster::balance::holds::Holds;
 use crate::cluster::balance::mover::Mover;
@@ -49,7 +49,7 @@ use crate::cluster::memory_watch::watch_memory;
 use crate::cluster::meta_member::MetaMember;
 use crate::cluster::quarantine::Quarantine;
 use crate::cluster::register::Registration;
-use crate::cluster::regroup::Regrouper;
+use crate::cluster::regroup::ForcedRecovery;
 use crate::cluster::space_watch::SpaceWatch;
 use crate::config::NodeConfig;
 use crate::jetstream::account::AccountApi;
@@ -75,7 +75,7 @@ use crate::meta::nodes::Nodes;
 use crate::meta::placer::Placer;
 use crate::meta::replica::MetaReplica;
 use crate::runtime::Shutdown;
-use crate::shard::Shard;
+use crate::shard::LocalStreams;
 use crate::shard::advisories::Advisories;
 use crate::shard::catch_up::CatchUp;
 use crate::shard::forwards::Forwards;
@@ -121,7 +121,7 @@ pub(super) fn assemble(
     let (node_id, wal) = (store.identity().node_id(), store.wal().clone());
     let space = Arc::new(Space::new(node_id, config.min_free_space, config.max_store_size.clone()));
     let memory = Memory::new(node_id, &config.budget, config.nats.max_memory_store.clone());
-    let admission = Admission::new(&config, &store, &meta_replica);
+    let admission = PeerAdmission::new(&config, &store, &meta_replica);
     let peer_router = PeerRouter::new(&admission, &config.budget);
     let transport =
         Transport::start_with(listeners.cluster, Arc::<PeerRouter>::clone(&peer_router), config.nats.peer_timing);
@@ -160,41 +160,41 @@ pub(super) fn assemble(
         told_to_stop: shutdown.requested.clone(),
         stopping: shutdown.stopped.clone(),
     });
-    let shard = Shard::new(&nodes, &replicas, &routes, &held, &forwards, &leadership, &pauses, &threads);
-    let catch_up = CatchUp::new(&transport, &meta, &nodes, &formats, &shard);
-    let scrubber = Scrubber::new(&config, &store, &shard, &shutdown);
+    let streams = LocalStreams::new(&nodes, &replicas, &routes, &held, &forwards, &leadership, &pauses, &threads);
+    let catch_up = CatchUp::new(&transport, &meta, &nodes, &formats, &streams);
+    let scrubber = Scrubber::new(&config, &store, &streams, &shutdown);
 
     // cluster
-    let quarantine = Quarantine::new(&store, &meta, &nodes, &shard, &shutdown);
+    let quarantine = Quarantine::new(&store, &meta, &nodes, &streams, &shutdown);
     let meta_member = MetaMember::new(&store, &net, &receiver, &meta, &advisories, &shutdown);
-    let level_raiser = LevelRaiser::new(&transport, &meta, &nodes, &formats, &shard);
+    let level_raiser = LevelRaiser::new(&transport, &meta, &nodes, &formats, &streams);
     let joiner = Joiner::new(&config, &store, &transport, &meta, &nodes, &level_raiser, &meta_member);
-    let member_keeper = MemberKeeper::new(&store, &meta, &nodes, &shard, &joiner, &level_raiser);
-    let regrouper = Regrouper::new(&store, &transport, &meta, &nodes, &shard, &meta_member, &shutdown);
-    let space_watch = SpaceWatch::new(&store, &space, &memory, &transport, &meta, &advisories, &shard);
+    let member_keeper = MemberKeeper::new(&store, &meta, &nodes, &streams, &joiner, &level_raiser);
+    let forced_recovery = ForcedRecovery::new(&store, &transport, &meta, &nodes, &streams, &meta_member, &shutdown);
+    let space_watch = SpaceWatch::new(&store, &space, &memory, &transport, &meta, &advisories, &streams);
     let clock_watch = ClockWatch::new(&transport, &formats);
-    let account_watch = AccountWatch::new(&transport, &broker, &meta, &accounts, &shard);
+    let account_watch = AccountWatch::new(&transport, &broker, &meta, &accounts, &streams);
     let holds = Arc::new(Holds::default());
-    let mover = Mover::new(&config, &space, &meta, &nodes, &holds, &shard, &member_keeper);
+    let mover = Mover::new(&config, &space, &meta, &nodes, &holds, &streams, &member_keeper);
     let balancer = Balancer::new(&transport, &meta, &nodes, &holds, &formats, &leadership, &mover);
 
     // jetstream
     let api_stats = ApiStats::new();
-    let ingress = Ingress::new(&transport, &broker, &meta, &shard, &shutdown);
+    let ingress = Ingress::new(&transport, &broker, &meta, &streams, &shutdown);
     let remotes = Remotes::new(&config);
     let stream_catalog =
         StreamCatalog::new(&meta, &nodes, &accounts, &formats, &placer, &advisories, &config, &remotes, &receiver);
-    let stream_infos = StreamInfos::new(&transport, &meta, &nodes, &shard, &config.budget);
+    let stream_infos = StreamInfos::new(&transport, &meta, &nodes, &streams, &config.budget);
     let stream_api =
-        StreamApi::new(&meta, &nodes, &shard, &catch_up, &balancer, &stream_catalog, &stream_infos, &config.budget);
-    let consumer_api = ConsumerApi::new(&broker, &meta, &nodes, &accounts, &formats, &shard);
+        StreamApi::new(&meta, &nodes, &streams, &catch_up, &balancer, &stream_catalog, &stream_infos, &config.budget);
+    let consumer_api = ConsumerApi::new(&broker, &meta, &nodes, &accounts, &formats, &streams);
     let account_api = AccountApi::new(
         &transport,
         &meta,
         &nodes,
         &accounts,
         &formats,
-        &shard,
+        &streams,
         &api_stats,
         &stream_infos,
         *config.budget.limits(),
@@ -208,18 +208,18 @@ pub(super) fn assemble(
         nodes: Arc::clone(&nodes),
         accounts: Arc::clone(&accounts),
         formats: Arc::clone(&formats),
-        shard: Arc::clone(&shard),
+        streams: Arc::clone(&streams),
         catch_up: Arc::clone(&catch_up),
         stream_catalog: Arc::clone(&stream_catalog),
         stream_infos: Arc::clone(&stream_infos),
         transfers: Transfers::default(),
     });
     let snapshot_api = SnapshotApi::new(&broker, &backups);
-    let removals = Removals::new(&meta, &nodes, &placer, &shard, &mover);
+    let removals = Removals::new(&meta, &nodes, &placer, &streams, &mover);
     let endpoints = Endpoints::new(
         &meta,
         &accounts,
-        &shard,
+        &streams,
         &account_api,
         &snapshot_api,
         &consumer_api,
@@ -227,23 +227,23 @@ pub(super) fn assemble(
         &stream_api,
         &removals,
     );
-    let api_relay = ApiRelay::new(&transport, &meta, &nodes, &shard, &endpoints);
-    let copy_api = CopyApi::new(&transport, &meta, &shard, &remotes);
+    let api_relay = ApiRelay::new(&transport, &meta, &nodes, &streams, &endpoints);
+    let copy_api = CopyApi::new(&transport, &meta, &streams, &remotes);
     let client_api =
-        ClientApi::new(&broker, &advisories, &catch_up, &shard, &api_relay, &copy_api, &api_stats, &config.budget);
+        ClientApi::new(&broker, &advisories, &catch_up, &streams, &api_relay, &copy_api, &api_stats, &config.budget);
 
     // admin
     let admin_relay = AdminRelay::new(&transport, &meta, &nodes);
     let fences = Fences::new(&meta, &nodes);
-    let reporter = Reporter::new(&store, &space, &meta, &nodes, &formats, &shard);
+    let reporter = Reporter::new(&store, &space, &meta, &nodes, &formats, &streams);
     let replace_checker = ReplaceChecker::new(&transport, &meta, &nodes, &reporter, &admin_relay);
     let repairs = Repairs::new(&store, origin, &space, &meta, &nodes, &reporter, &replace_checker);
-    let maintenance = MaintenanceMode::new(&meta, &nodes, &holds, &shard, &shutdown);
-    let probes = Probes::new(&transport, &meta, &nodes, &shard, &reporter);
-    let jsz = Jsz::new(&config, &space, &meta, &nodes, &accounts, &shard, &api_stats);
-    let steps = Steps::new(&nodes, &holds, &shard, &balancer, &fences);
+    let maintenance = MaintenanceMode::new(&meta, &nodes, &holds, &streams, &shutdown);
+    let probes = Probes::new(&transport, &meta, &nodes, &streams, &reporter);
+    let jsz = Jsz::new(&config, &space, &meta, &nodes, &accounts, &streams, &api_stats);
+    let steps = Steps::new(&nodes, &holds, &streams, &balancer, &fences);
     let node_admin = NodeAdmin::new(&transport, &meta, &nodes, &formats, &admission, config.admin_port.scheme());
-    let sampler = admin::console::Sampler::new(&space, &memory, &broker, &nodes, &shard, &reporter);
+    let sampler = admin::console::Sampler::new(&space, &memory, &broker, &nodes, &streams, &reporter);
     let admin_routes = admin::router::build(admin::router::Handlers {
         config: Arc::clone(&config),
         space: Arc::clone(&space),
@@ -255,13 +255,13 @@ pub(super) fn assemble(
         accounts,
         holds,
         formats: Arc::clone(&formats),
-        shard: Arc::clone(&shard),
+        streams: Arc::clone(&streams),
         catch_up: Arc::clone(&catch_up),
-        regrouper: Arc::clone(&regrouper),
+        forced_recovery: Arc::clone(&forced_recovery),
         backups: Arc::clone(&backups),
         api_stats,
         stream_catalog,
-        admin_consumers: AdminConsumers::new(&meta, &nodes, &shard, &consumer_api, &fences, &admin_relay),
+        admin_consumers: AdminConsumers::new(&meta, &nodes, &streams, &consumer_api, &fences, &admin_relay),
         fences: Arc::clone(&fences),
         probes: Arc::clone(&probes),
         jsz: Arc::clone(&jsz),
@@ -280,26 +280,26 @@ pub(super) fn assemble(
 
     let member_tasks: Vec<BoxFuture<'static, ()>> = vec![
         Box::pin(
-            CatalogFollower::new(&config, &transport, &broker, &meta, &formats, &shard, &quarantine)
+            CatalogFollower::new(&config, &transport, &broker, &meta, &formats, &streams, &quarantine)
                 .run(shutdown.clone()),
         ),
         Box::pin(Registration::new(&config, &store, &meta, &quarantine, &shutdown).run()),
-        Box::pin(Planner::new(&meta, &nodes, &shard, &fences, &reporter, &admin_relay, &steps).run(shutdown.clone())),
+        Box::pin(Planner::new(&meta, &nodes, &streams, &fences, &reporter, &admin_relay, &steps).run(shutdown.clone())),
         Box::pin(Arc::clone(&balancer).run(shutdown.clone())),
-        Box::pin(Ticker::new(&store, &transport, &net, &meta, &shard, &member_keeper, &shutdown).run()),
+        Box::pin(Ticker::new(&store, &transport, &net, &meta, &streams, &member_keeper, &shutdown).run()),
         Box::pin({
-            let (shard, receiver) = (Arc::clone(&shard), receiver.clone());
-            async move { shard.threads().report_stalls(|is_stalled| receiver.set_stalled(is_stalled)).await }
+            let (streams, receiver) = (Arc::clone(&streams), receiver.clone());
+            async move { streams.threads().report_stalls(|is_stalled| receiver.set_stalled(is_stalled)).await }
         }),
         Box::pin(headwater_raft::pace::keep(receiver.clone(), shutdown.stopped.clone())),
-        Box::pin(watch_quorums(Arc::clone(&shard), advisories, shutdown.clone())),
+        Box::pin(watch_quorums(Arc::clone(&streams), advisories, shutdown.clone())),
         Box::pin(Arc::clone(&repairs).delete_when_due(shutdown.clone())),
         Box::pin(Arc::clone(&space_watch).run(shutdown.clone())),
         Box::pin(Arc::clone(&account_watch).run(shutdown.clone())),
         Box::pin(scrubber.run()),
         Box::pin(Arc::clone(&joiner.discovery).run(shutdown.clone())),
-        Box::pin(CopySupervisor::new(&config, &copy_api, &shard, &shutdown).run()),
-        Box::pin(delete_abandoned_consumers(Arc::clone(&meta), Arc::clone(&shard), shutdown.clone())),
+        Box::pin(CopySupervisor::new(&config, &copy_api, &streams, &shutdown).run()),
+        Box::pin(delete_abandoned_consumers(Arc::clone(&meta), Arc::clone(&streams), shutdown.clone())),
         Box::pin(Arc::clone(&backups).sweep(shutdown.clone())),
         Box::pin(watch_memory(pressure, Arc::clone(&config.budget), Arc::clone(&space_watch), shutdown.clone())),
     ];
@@ -316,10 +316,10 @@ pub(super) fn assemble(
         )),
         joiner: Arc::clone(&joiner),
         member_tasks,
-        stopper: Stopper::new(&store, &transport, &broker, &meta, &shard, &shutdown),
+        stopper: Stopper::new(&store, &transport, &broker, &meta, &streams, &shutdown),
     };
 
-    broker.set_jetstream(Service::new(&wal, &shard, &client_api, &ingress, &snapshot_api));
+    broker.set_jetstream(Service::new(&wal, &streams, &client_api, &ingress, &snapshot_api));
     broker.set_system(SystemApi::new(&transport, &broker, &meta, &nodes, &formats, &admin_routes));
     tokio::spawn(broker.clone().store_emitted());
     tokio::spawn(Arc::clone(&clock_watch).run(shutdown));
@@ -331,13 +331,13 @@ pub(super) fn assemble(
         receiver,
         meta,
         nodes,
-        shard,
+        streams,
         catch_up,
         balancer,
         joiner,
         level_raiser,
         quarantine,
-        regrouper,
+        forced_recovery,
         space_watch,
         clock_watch,
         account_watch,

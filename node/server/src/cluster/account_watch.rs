@@ -19,7 +19,7 @@ use crate::meta::accounts::Accounts;
 use crate::peer;
 use crate::peer::messages::AccountUsage;
 use crate::runtime::{Shutdown, TimeSlice};
-use crate::shard::Shard;
+use crate::shard::LocalStreams;
 
 const POLL: Duration = Duration::from_millis(250);
 /// A full report is sent once in this many polls. The polls in between report only what has changed.
@@ -34,7 +34,7 @@ pub(crate) struct AccountWatch {
     broker: Broker,
     meta: Arc<Meta>,
     accounts: Arc<Accounts>,
-    shard: Arc<Shard>,
+    streams: Arc<LocalStreams>,
     peer_connections: Mutex<BTreeMap<String, BTreeMap<NodeId, u64>>>,
     has_new_peer: AtomicBool,
 }
@@ -45,14 +45,14 @@ impl AccountWatch {
         broker: &Broker,
         meta: &Arc<Meta>,
         accounts: &Arc<Accounts>,
-        shard: &Arc<Shard>,
+        streams: &Arc<LocalStreams>,
     ) -> Arc<Self> {
         Arc::new(Self {
             transport: transport.clone(),
             broker: broker.clone(),
             meta: Arc::clone(meta),
             accounts: Arc::clone(accounts),
-            shard: Arc::clone(shard),
+            streams: Arc::clone(streams),
             peer_connections: Mutex::default(),
             has_new_peer: AtomicBool::default(),
         })
@@ -141,7 +141,7 @@ impl AccountWatch {
             return;
         }
         let (mut sizes, mut slice) = (Vec::new(), TimeSlice::start());
-        for replica in self.shard.replicas().busy_or(|_| repeats) {
+        for replica in self.streams.replicas().busy_or(|_| repeats) {
             if limited.contains(&replica.spec().account) && replica.leads() {
                 let size = size_of(&replica);
                 if self.accounts.ledger.write().record(&size) || repeats {
@@ -158,7 +158,7 @@ impl AccountWatch {
     async fn forget_deleted(&self) {
         let (known, mut slice): (Vec<_>, _) = (self.accounts.ledger.read().streams().collect(), TimeSlice::start());
         for stream in known {
-            if self.shard.routes().has_reconciled(stream) && self.meta.read(|c| c.stream(stream).is_none()) {
+            if self.streams.routes().has_reconciled(stream) && self.meta.read(|c| c.stream(stream).is_none()) {
                 self.accounts.ledger.write().forget(stream);
             }
             slice.yield_if_spent().await;

@@ -17,7 +17,7 @@ use crate::meta::replica::MetaReplica;
 use crate::store::Store;
 
 /// Remembers how far each peer's WAL was synced, and why a member was last rejected.
-pub(crate) struct Admission {
+pub(crate) struct PeerAdmission {
     config: Arc<NodeConfig>,
     store: Arc<Store>,
     meta_replica: Arc<MetaReplica>,
@@ -25,7 +25,7 @@ pub(crate) struct Admission {
     rejected: Mutex<BTreeMap<String, Rejection>>,
 }
 
-impl Admission {
+impl PeerAdmission {
     pub(crate) fn new(config: &Arc<NodeConfig>, store: &Arc<Store>, meta_replica: &Arc<MetaReplica>) -> Arc<Self> {
         Arc::new(Self {
             config: Arc::clone(config),

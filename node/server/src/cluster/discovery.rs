@@ -135,8 +135,8 @@ impl Discovery {
         graph.extend(replies.iter().map(|(name, (_, reply))| (name.clone(), reply.routes.clone())));
         graph.insert(own.to_owned(), routes.names());
         let seeds = seeds(&graph).map_err(|wait| wait.to_string())?;
-        if let Some(founder) = seeds.first().filter(|first| **first != own) {
-            return Ok(Move::AwaitFounder { founder: (*founder).to_owned() });
+        if let Some(first) = seeds.first().filter(|first| **first != own) {
+            return Ok(Move::AwaitFounder { founder: (*first).to_owned() });
         }
         if seeds.len() <= 2 && self.nodes.uptime() < FEW_SEEDS_DELAY {
             return Err("members of an existing cluster may still connect".to_owned());

@@ -13,7 +13,7 @@ use crate::config::NodeConfig;
 use crate::meta::Meta;
 use crate::meta::formats::Formats;
 use crate::runtime::Shutdown;
-use crate::shard::Shard;
+use crate::shard::LocalStreams;
 
 /// A pass runs at least this often.
 const RECHECK: Duration = Duration::from_secs(5);
@@ -25,7 +25,7 @@ pub(crate) struct CatalogFollower {
     broker: Broker,
     meta: Arc<Meta>,
     formats: Arc<Formats>,
-    shard: Arc<Shard>,
+    streams: Arc<LocalStreams>,
     quarantine: Arc<Quarantine>,
 }
 
@@ -36,7 +36,7 @@ impl CatalogFollower {
         broker: &Broker,
         meta: &Arc<Meta>,
         formats: &Arc<Formats>,
-        shard: &Arc<Shard>,
+        streams: &Arc<LocalStreams>,
         quarantine: &Arc<Quarantine>,
     ) -> Arc<Self> {
         Arc::new(Self {
@@ -45,7 +45,7 @@ impl CatalogFollower {
             broker: broker.clone(),
             meta: Arc::clone(meta),
             formats: Arc::clone(formats),
-            shard: Arc::clone(shard),
+            streams: Arc::clone(streams),
             quarantine: Arc::clone(quarantine),
         })
     }
@@ -64,7 +64,7 @@ impl CatalogFollower {
             if let Err(why) = self.formats.follow().await {
                 tracing::warn!(%why, "the cluster's format level is not followed yet");
             }
-            self.shard.reconcile(&self.meta, &self.broker).await;
+            self.streams.reconcile(&self.meta, &self.broker).await;
             tokio::select! {
                 () = self.meta.replica().changed() => {}
                 () = tokio::time::sleep(RECHECK) => {}

@@ -32,7 +32,7 @@ mod tests {
     const STRICT: Durability = Durability { flush: FlushMode::Sync, ..FAST };
 
     #[test]
-    fn in_sync_means_every_voter_and_nobody_on_the_way() {
+    fn in_sync_only_when_every_voter_has_completed_the_change() {
         let voters = [1, 2, 3].map(RaftNodeId::new);
         let (generation, file) = (Generation::new(2), StorageKind::File);
         let mut state = DurabilityState::new(FAST, Generation::new(1));

@@ -22,7 +22,7 @@ use crate::peer;
 use crate::peer::CallError;
 use crate::peer::requests::{LevelRequest, LevelStep};
 use crate::runtime::TimeSlice;
-use crate::shard::Shard;
+use crate::shard::LocalStreams;
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -32,7 +32,7 @@ pub(crate) struct LevelRaiser {
     meta: Arc<Meta>,
     nodes: Arc<Nodes>,
     formats: Arc<Formats>,
-    shard: Arc<Shard>,
+    streams: Arc<LocalStreams>,
 }
 
 /// Why a node is not ready for a higher level.
@@ -56,14 +56,14 @@ impl LevelRaiser {
         meta: &Arc<Meta>,
         nodes: &Arc<Nodes>,
         formats: &Arc<Formats>,
-        shard: &Arc<Shard>,
+        streams: &Arc<LocalStreams>,
     ) -> Arc<Self> {
         Arc::new(Self {
             transport: transport.clone(),
             meta: Arc::clone(meta),
             nodes: Arc::clone(nodes),
             formats: Arc::clone(formats),
-            shard: Arc::clone(shard),
+            streams: Arc::clone(streams),
         })
     }
 
@@ -130,7 +130,7 @@ impl LevelRaiser {
         if !self.meta.replica().is_recovered() {
             return Err(NotReady::CatalogRecovering);
         }
-        let replicas = self.shard.replicas();
+        let replicas = self.streams.replicas();
         if let Some((stream, _)) = replicas.unopened().iter().find(|(id, _)| replicas.lost_since(*id).is_none()) {
             return Err(NotReady::NotOpen(*stream));
         }

@@ -12,7 +12,7 @@ use super::level_raiser::LevelRaiser;
 use crate::meta::Meta;
 use crate::meta::nodes::Nodes;
 use crate::runtime::TimeSlice;
-use crate::shard::Shard;
+use crate::shard::LocalStreams;
 use crate::store::Store;
 
 /// An idle group is visited in one of this many passes, and whenever the catalog has changed.
@@ -30,7 +30,7 @@ pub(crate) struct MemberKeeper {
     store: Arc<Store>,
     meta: Arc<Meta>,
     nodes: Arc<Nodes>,
-    shard: Arc<Shard>,
+    streams: Arc<LocalStreams>,
     joiner: Arc<Joiner>,
     level_raiser: Arc<LevelRaiser>,
     pass: tokio::sync::Mutex<Passes>,
@@ -41,7 +41,7 @@ impl MemberKeeper {
         store: &Arc<Store>,
         meta: &Arc<Meta>,
         nodes: &Arc<Nodes>,
-        shard: &Arc<Shard>,
+        streams: &Arc<LocalStreams>,
         joiner: &Arc<Joiner>,
         level_raiser: &Arc<LevelRaiser>,
     ) -> Arc<Self> {
@@ -49,7 +49,7 @@ impl MemberKeeper {
             store: Arc::clone(store),
             meta: Arc::clone(meta),
             nodes: Arc::clone(nodes),
-            shard: Arc::clone(shard),
+            streams: Arc::clone(streams),
             joiner: Arc::clone(joiner),
             level_raiser: Arc::clone(level_raiser),
             pass: tokio::sync::Mutex::default(),
@@ -74,9 +74,9 @@ impl MemberKeeper {
         let has_changed = std::mem::replace(&mut passes.applied, applied) != applied;
         passes.turn = (passes.turn + 1) % IDLE_PASSES;
         let (turn, mut slice) = (passes.turn, TimeSlice::start());
-        for replica in self.shard.replicas().busy_or(|id| has_changed || id.get() % IDLE_PASSES == turn) {
+        for replica in self.streams.replicas().busy_or(|id| has_changed || id.get() % IDLE_PASSES == turn) {
             if replica.leads() {
-                self.shard.replicas().keep_members(&replica).await;
+                self.streams.replicas().keep_members(&replica).await;
             }
             slice.yield_if_spent().await;
         }
@@ -103,7 +103,7 @@ impl MemberKeeper {
         };
         match next_change(&state, &voters, &learners) {
             Some(Change::HandOver) => {
-                if let Err(why) = self.shard.leadership().transfer_meta(&raft, |node| voters.contains(&node)).await {
+                if let Err(why) = self.streams.leadership().transfer_meta(&raft, |node| voters.contains(&node)).await {
                     tracing::warn!(%why, "this node is leaving, but cannot transfer leadership of the catalog; check `headwater nodes`");
                 }
             }

@@ -13,7 +13,7 @@ use headwater_core::catalog::NodeName;
 use crate::meta::Meta;
 use crate::meta::nodes::Nodes;
 use crate::runtime::Shutdown;
-use crate::shard::Shard;
+use crate::shard::LocalStreams;
 use crate::store::Store;
 
 /// How long to wait for the catalog's Raft log to load before a ban is checked against the catalog.
@@ -25,7 +25,7 @@ pub(crate) struct Quarantine {
     store: Arc<Store>,
     meta: Arc<Meta>,
     nodes: Arc<Nodes>,
-    shard: Arc<Shard>,
+    streams: Arc<LocalStreams>,
     shutdown: Shutdown,
 }
 
@@ -34,14 +34,14 @@ impl Quarantine {
         store: &Arc<Store>,
         meta: &Arc<Meta>,
         nodes: &Arc<Nodes>,
-        shard: &Arc<Shard>,
+        streams: &Arc<LocalStreams>,
         shutdown: &Shutdown,
     ) -> Arc<Self> {
         Arc::new(Self {
             store: Arc::clone(store),
             meta: Arc::clone(meta),
             nodes: Arc::clone(nodes),
-            shard: Arc::clone(shard),
+            streams: Arc::clone(streams),
             shutdown: shutdown.clone(),
         })
     }
@@ -52,7 +52,7 @@ impl Quarantine {
         self.shutdown.clients_rejected.cancel();
         // The catalog is marked first, so that a replica that another thread is opening sees the quarantine too.
         self.meta.replica().quarantine(why);
-        for replica in self.shard.replicas().all() {
+        for replica in self.streams.replicas().all() {
             replica.quarantine(why);
         }
         if let Some(raft) = self.meta.raft() {

@@ -30,23 +30,23 @@ use headwater_transport::{NodeId, Transport};
 use super::meta_member::MetaMember;
 use crate::meta::nodes::Nodes;
 use crate::meta::{Meta, MetaError};
-use crate::peer::requests::{DeclareLost, MemberReport, StandingQuery};
+use crate::peer::requests::{DeclareLost, MemberQuery, MemberReport};
 use crate::runtime::{Shutdown, random_id};
-use crate::shard::Shard;
+use crate::shard::LocalStreams;
 use crate::store::Store;
 use crate::{meta, peer};
 
 const ASK_TIMEOUT: Duration = Duration::from_secs(2);
 /// Together with [`ASK_TIMEOUT`], this must be shorter than the timeout of the administrator's request.
-const CATALOGUE_TIMEOUT: Duration = Duration::from_secs(3);
+const CATALOG_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Plans and runs forced recoveries. Only one recovery of the catalog runs at a time.
-pub(crate) struct Regrouper {
+pub(crate) struct ForcedRecovery {
     store: Arc<Store>,
     transport: Transport,
     meta: Arc<Meta>,
     nodes: Arc<Nodes>,
-    shard: Arc<Shard>,
+    streams: Arc<LocalStreams>,
     meta_member: Arc<MetaMember>,
     shutdown: Shutdown,
     running: tokio::sync::Mutex<()>,
@@ -54,7 +54,7 @@ pub(crate) struct Regrouper {
 
 /// Why a forced recovery was rejected or failed.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum NotRegrouped {
+pub(crate) enum ForcedRecoveryError {
     #[error("there is no group {0} here; it may have gone on as another")]
     NoSuchGroup(GroupId),
     #[error("{0} has one replica, which needs no quorum")]
@@ -62,9 +62,9 @@ pub(crate) enum NotRegrouped {
     #[error(transparent)]
     Refused(#[from] RegroupRefusal),
     #[error(transparent)]
-    Catalogue(#[from] MetaError),
+    Catalog(#[from] MetaError),
     #[error(transparent)]
-    ByCatalogue(CatalogRefusal),
+    RejectedByCatalog(CatalogRefusal),
     #[error("{0} could not write down who is lost: {1}")]
     NotDeclared(NodeName, String),
     #[error("the Raft log could not be changed: {0}")]
@@ -87,13 +87,13 @@ pub(crate) struct Plan {
     pub(crate) given_up: Vec<NodeName>,
 }
 
-impl Regrouper {
+impl ForcedRecovery {
     pub(crate) fn new(
         store: &Arc<Store>,
         transport: &Transport,
         meta: &Arc<Meta>,
         nodes: &Arc<Nodes>,
-        shard: &Arc<Shard>,
+        streams: &Arc<LocalStreams>,
         meta_member: &Arc<MetaMember>,
         shutdown: &Shutdown,
     ) -> Arc<Self> {
@@ -102,7 +102,7 @@ impl Regrouper {
             transport: transport.clone(),
             meta: Arc::clone(meta),
             nodes: Arc::clone(nodes),
-            shard: Arc::clone(shard),
+            streams: Arc::clone(streams),
             meta_member: Arc::clone(meta_member),
             shutdown: shutdown.clone(),
             running: tokio::sync::Mutex::default(),
@@ -111,7 +111,8 @@ impl Regrouper {
 
     /// Describes this node's member of `group`, for the node that plans a recovery.
     pub(crate) fn report(&self, group: GroupId) -> MemberReport {
-        let (standing, raft) = if group == meta::GROUP { self.meta_standing() } else { self.stream_standing(group) };
+        let (standing, raft) =
+            if group == meta::GROUP { self.meta_member_state() } else { self.stream_member_state(group) };
         let state = raft.as_ref().map(RaftGroup::state);
         MemberReport {
             standing,
@@ -121,11 +122,15 @@ impl Regrouper {
     }
 
     /// Finds the stream that `group` replicates, and plans its recovery. Changes nothing.
-    pub(crate) async fn plan_stream(&self, group: GroupId, order: &Order) -> Result<(StreamEntry, Plan), NotRegrouped> {
+    pub(crate) async fn plan_stream(
+        &self,
+        group: GroupId,
+        order: &Order,
+    ) -> Result<(StreamEntry, Plan), ForcedRecoveryError> {
         let entry = self.meta.read(|c| c.streams().find(|s| s.group == group).cloned());
-        let entry = entry.ok_or(NotRegrouped::NoSuchGroup(group))?;
+        let entry = entry.ok_or(ForcedRecoveryError::NoSuchGroup(group))?;
         if !entry.is_replicated() {
-            return Err(NotRegrouped::OneReplica(entry.key.name));
+            return Err(ForcedRecoveryError::OneReplica(entry.key.name));
         }
         let members: Vec<_> = entry.members().map(|r| (r.node.clone(), r.raft_id, entry.incarnation_of(r))).collect();
         let plan = self.plan(group, &members, order).await?;
@@ -133,17 +138,21 @@ impl Regrouper {
     }
 
     /// Moves the stream to a new Raft group that starts from the plan's source. Returns the new group's id.
-    pub(crate) async fn regroup_stream(&self, entry: &StreamEntry, plan: &Plan) -> Result<GroupId, NotRegrouped> {
+    pub(crate) async fn recover_stream(
+        &self,
+        entry: &StreamEntry,
+        plan: &Plan,
+    ) -> Result<GroupId, ForcedRecoveryError> {
         // A catalog leader without a quorum would append the command, and commit it when its peers return, long after
         // the request has failed. So first test for a quorum with `InitCluster`, which is a no-op once the cluster
         // exists.
         let probe = CatalogCommand::InitCluster { cluster_id: self.nodes.cluster_id().ok_or(MetaError::NoLeader)? };
-        let probed = tokio::time::timeout(CATALOGUE_TIMEOUT, self.meta.write(None, probe)).await;
+        let probed = tokio::time::timeout(CATALOG_TIMEOUT, self.meta.write(None, probe)).await;
         if !matches!(probed, Ok(Ok(_))) {
-            return Err(NotRegrouped::NoMajority);
+            return Err(ForcedRecoveryError::NoMajority);
         }
-        let anew = |replica: &Replica| Replica { node: replica.node.clone(), raft_id: random_id() };
-        let replicas = entry.members().map(anew).collect();
+        let with_new_id = |replica: &Replica| Replica { node: replica.node.clone(), raft_id: random_id() };
+        let replicas = entry.members().map(with_new_id).collect();
         let (id, from, source) = (entry.id, entry.group, plan.source_id);
         match self.meta.write(None, CatalogCommand::RegroupStream { id, from, source, replicas }).await? {
             CatalogResponse::Regrouped { group } => {
@@ -159,14 +168,14 @@ impl Regrouper {
                 );
                 Ok(group)
             }
-            CatalogResponse::Refused(why) => Err(NotRegrouped::ByCatalogue(why)),
+            CatalogResponse::Refused(why) => Err(ForcedRecoveryError::RejectedByCatalog(why)),
             other => Err(MetaError::Unknown(format!("{other:?}")).into()),
         }
     }
 
     /// Plans the recovery of the catalog's Raft group. Changes nothing.
-    pub(crate) async fn plan_catalogue(&self, order: &Order) -> Result<Plan, NotRegrouped> {
-        let state = self.meta.state().ok_or(NotRegrouped::NoSuchGroup(meta::GROUP))?;
+    pub(crate) async fn plan_catalog(&self, order: &Order) -> Result<Plan, ForcedRecoveryError> {
+        let state = self.meta.state().ok_or(ForcedRecoveryError::NoSuchGroup(meta::GROUP))?;
 
         let voters = state.members.voters().into_iter();
         let members: Vec<_> = voters.map(|id| (NodeName::new(self.nodes.label(id)), id, id)).collect();
@@ -175,17 +184,18 @@ impl Regrouper {
 
     /// Restarts the catalog's Raft group with this node, which must be the plan's source, as its only voter. Every
     /// voter that `order` does not name is permanently declared lost.
-    pub(crate) async fn regroup_catalogue(&self, plan: &Plan, order: &Order) -> Result<(), NotRegrouped> {
-        let _alone = self.running.try_lock().map_err(|_| NotRegrouped::Busy)?;
-        let state = self.meta.state().ok_or(NotRegrouped::NoSuchGroup(meta::GROUP))?;
+    pub(crate) async fn recover_catalog(&self, plan: &Plan, order: &Order) -> Result<(), ForcedRecoveryError> {
+        let _exclusive = self.running.try_lock().map_err(|_| ForcedRecoveryError::Busy)?;
+        let state = self.meta.state().ok_or(ForcedRecoveryError::NoSuchGroup(meta::GROUP))?;
         let is_named = |id: &RaftNodeId| {
             self.nodes.name_of(*id).is_some_and(|name| order.named.iter().any(|n| n.as_str() == name))
         };
         let stays = |id: &RaftNodeId| *id == self.nodes.own_id() || is_named(id);
         let lost: BTreeSet<RaftNodeId> = state.members.voters().into_iter().filter(|id| !stays(id)).collect();
         // Learners stay members. One that is down learns of the recovery when it reconnects.
-        let left: BTreeSet<RaftNodeId> = state.members.nodes.iter().copied().filter(|id| !lost.contains(id)).collect();
-        self.declare_lost(&left, &lost).await?;
+        let survivors: BTreeSet<RaftNodeId> =
+            state.members.nodes.iter().copied().filter(|id| !lost.contains(id)).collect();
+        self.declare_lost(&survivors, &lost).await?;
         tracing::warn!(
             last = %plan.known.last.index,
             missing = plan.known.missing(),
@@ -195,10 +205,10 @@ impl Regrouper {
         );
         self.meta.stop_member().await;
         self.meta.replica().reopen();
-        let (wal, founder) = (self.store.wal().clone(), self.nodes.own_id());
+        let (wal, own_id) = (self.store.wal().clone(), self.nodes.own_id());
         let changed = tokio::task::spawn_blocking(move || {
-            let seen = wal.group(meta::GROUP).and_then(|log| log.vote);
-            refound::go_on_alone(&wal, meta::GROUP, founder, &left, seen)
+            let vote = wal.group(meta::GROUP).and_then(|log| log.vote);
+            refound::go_on_alone(&wal, meta::GROUP, own_id, &survivors, vote)
         })
         .await;
         if let Err(error) = self.meta_member.open().await {
@@ -206,19 +216,19 @@ impl Regrouper {
             self.shutdown.restart();
         }
         self.meta.replica().notify_changed();
-        let changed = changed.map_err(|e| NotRegrouped::Log(e.to_string()))?;
-        changed.map(|_at| ()).map_err(|e| NotRegrouped::Log(e.to_string()))
+        let changed = changed.map_err(|e| ForcedRecoveryError::Log(e.to_string()))?;
+        changed.map(|_at| ()).map_err(|e| ForcedRecoveryError::Log(e.to_string()))
     }
 
-    pub(crate) async fn record_lost(&self, DeclareLost(lost): DeclareLost) -> Result<(), NotRecorded> {
+    pub(crate) async fn record_lost(&self, DeclareLost(lost): DeclareLost) -> Result<(), RecordLostError> {
         if lost.contains(&self.nodes.own_id()) {
-            return Err(NotRecorded::NamesThisNode);
+            return Err(RecordLostError::NamesThisNode);
         }
         tracing::warn!(?lost, "an administrator has declared these incarnations lost");
         Ok(self.store.update_identity(move |identity| identity.declare_lost(&lost)).await?)
     }
 
-    fn meta_standing(&self) -> (Option<Standing>, Option<RaftGroup>) {
+    fn meta_member_state(&self) -> (Option<Standing>, Option<RaftGroup>) {
         if self.meta.replica().failure().is_some() {
             return (Some(Standing::Damaged), None);
         }
@@ -230,12 +240,12 @@ impl Regrouper {
         (standing, raft)
     }
 
-    fn stream_standing(&self, group: GroupId) -> (Option<Standing>, Option<RaftGroup>) {
+    fn stream_member_state(&self, group: GroupId) -> (Option<Standing>, Option<RaftGroup>) {
         let Some(stream) = self.meta.read(|c| c.streams().find(|s| s.group == group).map(|s| s.id)) else {
             return (None, None);
         };
-        let raft = self.shard.routes().replica(stream).filter(|replica| !replica.is_stopped()).and_then(|r| r.raft());
-        (self.shard.replicas().standing(stream), raft)
+        let raft = self.streams.routes().replica(stream).filter(|replica| !replica.is_stopped()).and_then(|r| r.raft());
+        (self.streams.replicas().standing(stream), raft)
     }
 
     fn log_end(&self, group: GroupId) -> LogPosition {
@@ -253,7 +263,7 @@ impl Regrouper {
             let reply = if *node == self.nodes.own_id() {
                 Some(self.report(group))
             } else {
-                peer::call(&self.transport, *node, &StandingQuery(group), ASK_TIMEOUT).await.ok()
+                peer::call(&self.transport, *node, &MemberQuery(group), ASK_TIMEOUT).await.ok()
             };
             let is_up = self.nodes.is_up(*node);
             let standing = reply.and_then(|reply: MemberReport| reply.standing);
@@ -268,16 +278,19 @@ impl Regrouper {
         group: GroupId,
         members: &[(NodeName, RaftNodeId, NodeId)],
         order: &Order,
-    ) -> Result<Plan, NotRegrouped> {
-        let heard = self.ask(group, members).await;
-        let standings: Vec<Member> = heard.iter().map(|(member, _)| member.clone()).collect();
-        let (source_id, last) = decide(&standings, order)?;
-        let source = standings.iter().find(|member| member.raft_id == source_id).map(|member| member.node.clone());
-        let of_source = heard.iter().find(|(member, _)| member.raft_id == source_id).and_then(|(_, reply)| *reply);
+    ) -> Result<Plan, ForcedRecoveryError> {
+        let replies = self.ask(group, members).await;
+        let candidates: Vec<Member> = replies.iter().map(|(member, _)| member.clone()).collect();
+        let (source_id, last) = decide(&candidates, order)?;
+        let source = candidates.iter().find(|member| member.raft_id == source_id).map(|member| member.node.clone());
+        let of_source = replies.iter().find(|(member, _)| member.raft_id == source_id).and_then(|(_, reply)| *reply);
         // Any member may know of a commit that the source has not seen.
-        let committed =
-            heard.iter().filter_map(|(_, reply)| reply.map(|reply| reply.committed)).max().unwrap_or(LogIndex::new(0));
-        let given_up = standings.iter().filter(|member| !order.named.contains(&member.node));
+        let committed = replies
+            .iter()
+            .filter_map(|(_, reply)| reply.map(|reply| reply.committed))
+            .max()
+            .unwrap_or(LogIndex::new(0));
+        let given_up = candidates.iter().filter(|member| !order.named.contains(&member.node));
         Ok(Plan {
             source: source.unwrap_or_else(|| NodeName::new("?")),
             source_id,
@@ -287,20 +300,24 @@ impl Regrouper {
     }
 
     /// Has every surviving node that is connected record the lost nodes in its hard state. This node does so last.
-    async fn declare_lost(&self, left: &BTreeSet<RaftNodeId>, lost: &BTreeSet<RaftNodeId>) -> Result<(), NotRegrouped> {
+    async fn declare_lost(
+        &self,
+        survivors: &BTreeSet<RaftNodeId>,
+        lost: &BTreeSet<RaftNodeId>,
+    ) -> Result<(), ForcedRecoveryError> {
         let request = DeclareLost(lost.clone());
-        let told = left.iter().filter(|node| self.nodes.is_linked(**node)).map(|node| async {
+        let calls = survivors.iter().filter(|node| self.nodes.is_linked(**node)).map(|node| async {
             let answer = peer::call(&self.transport, *node, &request, ASK_TIMEOUT).await;
             let name = self.nodes.label(*node);
-            answer.map_err(|e| NotRegrouped::NotDeclared(NodeName::new(name), e.to_string()))
+            answer.map_err(|e| ForcedRecoveryError::NotDeclared(NodeName::new(name), e.to_string()))
         });
-        for told in join_all(told).await {
-            told?;
+        for result in join_all(calls).await {
+            result?;
         }
         let own = NodeName::new(self.nodes.own_name().to_owned());
         let lost = lost.clone();
         let declared = self.store.update_identity(move |identity| identity.declare_lost(&lost)).await;
-        declared.map_err(|e| NotRegrouped::NotDeclared(own, format!("{e:#}")))
+        declared.map_err(|e| ForcedRecoveryError::NotDeclared(own, format!("{e:#}")))
     }
 }
 
@@ -314,7 +331,7 @@ fn heard_ms(raft: &RaftGroup, state: &GroupState) -> Option<u64> {
 
 /// Why a node did not record the lost nodes.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum NotRecorded {
+pub(crate) enum RecordLostError {
     #[error("this node is not lost")]
     NamesThisNode,
     #[error(transparent)]

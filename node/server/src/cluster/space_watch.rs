@@ -14,7 +14,7 @@ use crate::meta::Meta;
 use crate::peer;
 use crate::peer::messages::LowSpace;
 use crate::runtime::{Shutdown, TimeSlice};
-use crate::shard::Shard;
+use crate::shard::LocalStreams;
 use crate::shard::advisories::Advisories;
 use crate::shard::leadership::TransferError;
 use crate::store::Store;
@@ -34,7 +34,7 @@ pub(crate) struct SpaceWatch {
     transport: Transport,
     meta: Arc<Meta>,
     advisories: Arc<Advisories>,
-    shard: Arc<Shard>,
+    streams: Arc<LocalStreams>,
 }
 
 impl SpaceWatch {
@@ -45,7 +45,7 @@ impl SpaceWatch {
         transport: &Transport,
         meta: &Arc<Meta>,
         advisories: &Arc<Advisories>,
-        shard: &Arc<Shard>,
+        streams: &Arc<LocalStreams>,
     ) -> Arc<Self> {
         Arc::new(Self {
             store: Arc::clone(store),
@@ -54,7 +54,7 @@ impl SpaceWatch {
             transport: transport.clone(),
             meta: Arc::clone(meta),
             advisories: Arc::clone(advisories),
-            shard: Arc::clone(shard),
+            streams: Arc::clone(streams),
         })
     }
 
@@ -91,13 +91,13 @@ impl SpaceWatch {
         }
         let pressure_changed = self.memory.set_peer(from, reading);
         if self.space.set_peer(from, is_low) || pressure_changed {
-            let shard = Arc::clone(&self.shard);
+            let streams = Arc::clone(&self.streams);
             let refresh = |replica: &Replica| {
                 if replica.leads() {
                     replica.refresh_capacity();
                 }
             };
-            tokio::spawn(async move { shard.for_each_replica(refresh).await });
+            tokio::spawn(async move { streams.for_each_replica(refresh).await });
         }
     }
 
@@ -108,13 +108,13 @@ impl SpaceWatch {
 
     async fn measure(&self) {
         match self.memory.store_max.get() {
-            Some(max) => self.memory.set_store_full(self.shard.bytes_in(StorageKind::Memory).await >= max),
+            Some(max) => self.memory.set_store_full(self.streams.bytes_in(StorageKind::Memory).await >= max),
             None => self.memory.set_store_full(false),
         }
         match self.store.with_files(|_, dir| rustix::fs::statvfs(dir)).await {
             Ok(volume) => {
                 let bytes = |blocks: u64| blocks.saturating_mul(volume.f_frsize);
-                let stored = if self.space.max_store_size().is_some() { self.shard.stored_bytes().await } else { 0 };
+                let stored = if self.space.max_store_size().is_some() { self.streams.stored_bytes().await } else { 0 };
                 self.space.observe(Room { free: bytes(volume.f_bavail), total: bytes(volume.f_blocks) }, stored);
             }
             Err(error) => tracing::debug!(%error, "the file system does not say how much is free"),
@@ -141,8 +141,8 @@ impl SpaceWatch {
     async fn transfer_leadership(&self) {
         let has_space = |node| !self.space.is_low_at(node);
         let log = |why: TransferError| tracing::debug!(%why, "a group stays on a node that is low on space");
-        let (leadership, mut slice) = (self.shard.leadership(), TimeSlice::start());
-        for replica in self.shard.replicas().all() {
+        let (leadership, mut slice) = (self.streams.leadership(), TimeSlice::start());
+        for replica in self.streams.replicas().all() {
             if replica.leads() && replica.is_replicated() {
                 leadership.transfer_where(&replica, has_space).await.unwrap_or_else(log);
             }

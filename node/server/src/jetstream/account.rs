@@ -26,7 +26,7 @@ use crate::meta::nodes::Nodes;
 use crate::peer;
 use crate::peer::requests::{StreamUsage, UsageQuery};
 use crate::runtime::TimeSlice;
-use crate::shard::Shard;
+use crate::shard::LocalStreams;
 
 /// A node that takes longer to report its usage is left out.
 const USAGE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -38,7 +38,7 @@ pub(crate) struct AccountApi {
     nodes: Arc<Nodes>,
     accounts: Arc<Accounts>,
     formats: Arc<Formats>,
-    shard: Arc<Shard>,
+    streams: Arc<LocalStreams>,
     api_stats: Arc<ApiStats>,
     stream_infos: Arc<StreamInfos>,
     limits: Limits,
@@ -60,7 +60,7 @@ impl AccountApi {
         nodes: &Arc<Nodes>,
         accounts: &Arc<Accounts>,
         formats: &Arc<Formats>,
-        shard: &Arc<Shard>,
+        streams: &Arc<LocalStreams>,
         api_stats: &Arc<ApiStats>,
         stream_infos: &Arc<StreamInfos>,
         limits: Limits,
@@ -71,7 +71,7 @@ impl AccountApi {
             nodes: Arc::clone(nodes),
             accounts: Arc::clone(accounts),
             formats: Arc::clone(formats),
-            shard: Arc::clone(shard),
+            streams: Arc::clone(streams),
             api_stats: Arc::clone(api_stats),
             stream_infos: Arc::clone(stream_infos),
             limits,
@@ -80,15 +80,15 @@ impl AccountApi {
 
     /// The usage of the streams that this node leads. Waits briefly for those that a restart is still opening.
     pub(crate) async fn led_here(&self, account: &Account) -> StreamUsage {
-        let opening = || self.shard.replicas().unopened().into_iter().find(|(_, failure)| failure.is_none());
+        let opening = || self.streams.replicas().unopened().into_iter().find(|(_, failure)| failure.is_none());
         while self.nodes.uptime() < USAGE_TIMEOUT
             && let Some((id, _)) = opening()
         {
-            self.shard.routes().progress(Some(id)).await;
+            self.streams.routes().progress(Some(id)).await;
         }
         let mut usage = StreamUsage::default();
         let mut slice = TimeSlice::start();
-        for replica in self.shard.replicas().all() {
+        for replica in self.streams.replicas().all() {
             slice.yield_if_spent().await;
             if replica.spec().account == account.as_str() && replica.leads() && replica.has_leader_lease() {
                 replica.read(|view @ View { state, .. }| {

@@ -17,9 +17,9 @@ use crate::meta::nodes::Nodes;
 use crate::peer;
 use crate::peer::CallError;
 use crate::peer::requests::ApiCall;
-use crate::shard::Shard;
+use crate::shard::LocalStreams;
 use crate::shard::held::Lane;
-use crate::shard::routes::Owner;
+use crate::shard::routes::LeaderLocation;
 use crate::shard::threads::CONTROL;
 
 /// How many times a request may be forwarded. Leadership may move while it is in flight.
@@ -45,7 +45,7 @@ pub(crate) struct ApiRelay {
     transport: Transport,
     meta: Arc<Meta>,
     nodes: Arc<Nodes>,
-    shard: Arc<Shard>,
+    streams: Arc<LocalStreams>,
     endpoints: Arc<Endpoints>,
 }
 
@@ -59,14 +59,14 @@ impl ApiRelay {
         transport: &Transport,
         meta: &Arc<Meta>,
         nodes: &Arc<Nodes>,
-        shard: &Arc<Shard>,
+        streams: &Arc<LocalStreams>,
         endpoints: &Arc<Endpoints>,
     ) -> Arc<Self> {
         Arc::new(Self {
             transport: transport.clone(),
             meta: Arc::clone(meta),
             nodes: Arc::clone(nodes),
-            shard: Arc::clone(shard),
+            streams: Arc::clone(streams),
             endpoints: Arc::clone(endpoints),
         })
     }
@@ -122,7 +122,7 @@ impl ApiRelay {
                         Err(error) => tracing::debug!(%error, %node, "api call to a peer failed"),
                     }
                 }
-                Place::Node(_) | Place::Nobody => {}
+                Place::Node(_) | Place::Unavailable => {}
             }
             // Only the client's node retries. An empty body tells it to look for the leader again.
             if hops > 0 {
@@ -140,11 +140,11 @@ impl ApiRelay {
     /// the error is its response body.
     pub(crate) async fn after_publishes(&self, account: &Account, subject: &[u8], lane: Lane) -> Result<(), Bytes> {
         let Some(route @ ApiRoute::StreamPurge { stream }) = ApiRoute::parse(subject) else { return Ok(()) };
-        let Some(id) = self.shard.routes().id_of(account, stream) else { return Ok(()) };
-        let (threads, shard) = (self.shard.threads(), Arc::clone(&self.shard));
+        let Some(id) = self.streams.routes().id_of(account, stream) else { return Ok(()) };
+        let (threads, streams) = (self.streams.threads(), Arc::clone(&self.streams));
         let at_home = async move {
             let (marker, passed) = tokio::sync::oneshot::channel::<()>();
-            shard.after_held((id, lane), move || {
+            streams.after_held((id, lane), move || {
                 let _cancelled = marker.send(());
             });
             passed.await
@@ -155,12 +155,12 @@ impl ApiRelay {
 
     /// The shard that handles a request: the home of its stream, unless it is for the catalog.
     pub(crate) fn shard_for(&self, account: &Account, subject: &[u8]) -> usize {
-        let id = || self.shard.routes().id_of(account, stream_of(&ApiRoute::parse(subject)?)?);
-        id().map_or(CONTROL, |id| self.shard.threads().home(id))
+        let id = || self.streams.routes().id_of(account, stream_of(&ApiRoute::parse(subject)?)?);
+        id().map_or(CONTROL, |id| self.streams.threads().home(id))
     }
 
     async fn execute(&self, account: &Account, route: &ApiRoute<'_>, subject: &[u8], payload: &[u8]) -> Answer {
-        let (threads, shard) = (self.shard.threads(), self.shard_for(account, subject));
+        let (threads, shard) = (self.streams.threads(), self.shard_for(account, subject));
         if shard == threads.current() {
             return self.endpoints.execute(account, route, payload).await;
         }
@@ -176,7 +176,7 @@ impl ApiRelay {
         match self.meta.leader() {
             Some(node) if node != self.nodes.own_id() => Place::Node(node),
             Some(_) if self.meta.has_leader_lease() => Place::Here,
-            _ => Place::Nobody,
+            _ => Place::Unavailable,
         }
     }
 
@@ -194,12 +194,12 @@ impl ApiRelay {
         }
         let Some(stream) = stream_of(route) else { return Place::Here };
         match self.meta.stream_id(account, stream) {
-            Some(id) => match self.shard.leader(id) {
-                Owner::Here(replica) if replica.has_leader_lease() => Place::Here,
+            Some(id) => match self.streams.leader(id) {
+                LeaderLocation::Here(replica) if replica.has_leader_lease() => Place::Here,
                 // Without the lease, another leader may have been elected while this one was paused. Retry.
-                Owner::Here(_) => Place::Nobody,
-                Owner::Node(node) => Place::Node(node),
-                Owner::Nobody => Place::Nobody,
+                LeaderLocation::Here(_) => Place::Unavailable,
+                LeaderLocation::Node(node) => Place::Node(node),
+                LeaderLocation::Unavailable => Place::Unavailable,
             },
             // This node's catalog may be behind, so ask the catalog's leader.
             None => self.meta_leader(),
@@ -226,7 +226,7 @@ fn is_repeatable(route: &ApiRoute<'_>) -> bool {
 enum Place {
     Here,
     Node(NodeId),
-    Nobody,
+    Unavailable,
 }
 
 /// The stream whose leader executes the request.

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 
 use super::api::ApiRelay;
 use super::copy::requests::{CopyApi, imported_stream};
-use crate::shard::Shard;
+use crate::shard::LocalStreams;
 use crate::shard::advisories::Advisories;
 use crate::shard::catch_up::CatchUp;
 use crate::shard::held::{Lane, OwnedMessage};
@@ -49,7 +49,7 @@ pub(crate) struct ClientApi {
     broker: Broker,
     advisories: Arc<Advisories>,
     catch_up: Arc<CatchUp>,
-    shard: Arc<Shard>,
+    streams: Arc<LocalStreams>,
     api_relay: Arc<ApiRelay>,
     copy_api: Arc<CopyApi>,
     api_stats: Arc<ApiStats>,
@@ -62,7 +62,7 @@ impl ClientApi {
         broker: &Broker,
         advisories: &Arc<Advisories>,
         catch_up: &Arc<CatchUp>,
-        shard: &Arc<Shard>,
+        streams: &Arc<LocalStreams>,
         api_relay: &Arc<ApiRelay>,
         copy_api: &Arc<CopyApi>,
         api_stats: &Arc<ApiStats>,
@@ -72,7 +72,7 @@ impl ClientApi {
             broker: broker.clone(),
             advisories: Arc::clone(advisories),
             catch_up: Arc::clone(catch_up),
-            shard: Arc::clone(shard),
+            streams: Arc::clone(streams),
             api_relay: Arc::clone(api_relay),
             copy_api: Arc::clone(copy_api),
             api_stats: Arc::clone(api_stats),
@@ -98,7 +98,7 @@ impl ClientApi {
         let (this, account, from, msg) = (Arc::clone(self), account.clone(), from.cloned(), OwnedMessage::new(msg));
         let bytes = TASK_BYTES + msg.bytes();
         self.in_progress.add(bytes);
-        self.shard.threads().spawn_in_order(shard, async move {
+        self.streams.threads().spawn_in_order(shard, async move {
             this.answer(&account, from.as_ref(), &msg.get()).await;
             this.in_progress.remove(bytes);
         });
@@ -139,8 +139,8 @@ impl ClientApi {
             R::StreamPurge { stream } | R::StreamMsgDelete { stream } | R::ConsumerDelete { stream, .. } => stream,
             _ => return,
         };
-        if let Some(id) = self.shard.routes().id_of(account, stream) {
-            self.shard.note_change(id);
+        if let Some(id) = self.streams.routes().id_of(account, stream) {
+            self.streams.note_change(id);
         }
     }
 }

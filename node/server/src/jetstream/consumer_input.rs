@@ -111,7 +111,7 @@ pub(super) fn shorten_expiry(msg: &Inbound<'_>, waited: Duration) -> Option<Vec<
 }
 
 /// Ends a pull that expired before it reached its consumer, with status 408.
-pub(super) fn tell_expired(router: &Router, msg: &Inbound<'_>) {
+pub(super) fn send_expired(router: &Router, msg: &Inbound<'_>) {
     let Ok(mut pull) = pull::PullRequest::parse_grouped(msg.headers, msg.payload) else { return };
     pull.expires = -1;
     if let (Some(reply), Some(status)) = (msg.reply, pull.over_before_it_began()) {

@@ -25,7 +25,7 @@ use crate::meta::accounts::Accounts;
 use crate::meta::formats::Formats;
 use crate::meta::nodes::Nodes;
 use crate::runtime::TimeSlice;
-use crate::shard::Shard;
+use crate::shard::LocalStreams;
 
 /// The consumer endpoints.
 pub(crate) struct ConsumerApi {
@@ -34,7 +34,7 @@ pub(crate) struct ConsumerApi {
     nodes: Arc<Nodes>,
     accounts: Arc<Accounts>,
     formats: Arc<Formats>,
-    shard: Arc<Shard>,
+    streams: Arc<LocalStreams>,
 }
 
 impl ConsumerApi {
@@ -44,7 +44,7 @@ impl ConsumerApi {
         nodes: &Arc<Nodes>,
         accounts: &Arc<Accounts>,
         formats: &Arc<Formats>,
-        shard: &Arc<Shard>,
+        streams: &Arc<LocalStreams>,
     ) -> Arc<Self> {
         Arc::new(Self {
             broker: broker.clone(),
@@ -52,14 +52,15 @@ impl ConsumerApi {
             nodes: Arc::clone(nodes),
             accounts: Arc::clone(accounts),
             formats: Arc::clone(formats),
-            shard: Arc::clone(shard),
+            streams: Arc::clone(streams),
         })
     }
 
     /// Executes a consumer request.
     pub(super) async fn serve(&self, account: &Account, route: &ApiRoute<'_>, payload: &[u8]) -> Answer {
         use ApiRoute as R;
-        if let Some(replica) = super::api::stream_of(route).and_then(|stream| self.shard.replica_named(account, stream))
+        if let Some(replica) =
+            super::api::stream_of(route).and_then(|stream| self.streams.replica_named(account, stream))
         {
             replica.between_entries().await;
         }
@@ -88,21 +89,21 @@ impl ConsumerApi {
         if !self.nodes.is_clustered() {
             return Ok(());
         }
-        let replica = leader_of(&self.meta, &self.shard, account, stream)?;
+        let replica = leader_of(&self.meta, &self.streams, account, stream)?;
         replica.between_entries().await;
         replica.read(|view| view.state.consumers().id_of(consumer)).map(drop).ok_or_else(|| missing(&replica))
     }
 
     pub(crate) fn names(&self, account: &Account, route: &ApiRoute<'_>, stream: &str, payload: &[u8]) -> Answer {
         let request: ConsumerListRequest = parse_optional_body(payload)?;
-        let replica = leader_of(&self.meta, &self.shard, account, stream)?;
+        let replica = leader_of(&self.meta, &self.streams, account, stream)?;
         let (page, consumers) = page_of_names(&replica, &request, NAMES_LIMIT);
         ok(route, &ConsumerNamesResponse { page, consumers })
     }
 
     pub(crate) async fn list(&self, account: &Account, route: &ApiRoute<'_>, stream: &str, payload: &[u8]) -> Answer {
         let request: ConsumerListRequest = parse_optional_body(payload)?;
-        let replica = leader_of(&self.meta, &self.shard, account, stream)?;
+        let replica = leader_of(&self.meta, &self.streams, account, stream)?;
         let (mut page, mut names) = page_of_names(&replica, &request, LIST_LIMIT);
         replica.read(|view| {
             let bytes_of =
@@ -129,7 +130,7 @@ impl ConsumerApi {
         payload: &[u8],
     ) -> Answer {
         headwater_protocol::api::expect_no_body(payload)?;
-        let replica = leader_of(&self.meta, &self.shard, account, stream)?;
+        let replica = leader_of(&self.meta, &self.streams, account, stream)?;
         let id = replica.read(|view| view.state.consumers().id_of(consumer)).ok_or(error::CONSUMER_NOT_FOUND)?;
         replica.consumer_op(ConsumerOp::Delete { id }).await.map_err(|e| command_error(&e))?;
         ok(route, &Success::YES)
@@ -144,7 +145,7 @@ impl ConsumerApi {
         payload: &[u8],
     ) -> Answer {
         headwater_protocol::api::expect_no_body(payload)?;
-        let replica = leader_of(&self.meta, &self.shard, account, stream)?;
+        let replica = leader_of(&self.meta, &self.streams, account, stream)?;
         replica.consumer_caught_up(consumer).await;
         let info = describe(&self.nodes, &replica, consumer).await.ok_or_else(|| missing(&replica))?;
         ok(route, &info)

@@ -17,7 +17,7 @@ use super::stream_info::StreamInfos;
 use super::streams::StreamApi;
 use crate::meta::Meta;
 use crate::meta::accounts::Accounts;
-use crate::shard::Shard;
+use crate::shard::LocalStreams;
 
 const NEEDS_SYSTEM_ACCOUNT: ApiError = ApiError::new(403, 10_003, "this request needs a user of the system account");
 
@@ -25,7 +25,7 @@ const NEEDS_SYSTEM_ACCOUNT: ApiError = ApiError::new(403, 10_003, "this request 
 pub(crate) struct Endpoints {
     meta: Arc<Meta>,
     accounts: Arc<Accounts>,
-    shard: Arc<Shard>,
+    streams: Arc<LocalStreams>,
     account_api: Arc<AccountApi>,
     snapshot_api: Arc<SnapshotApi>,
     consumer_api: Arc<ConsumerApi>,
@@ -39,7 +39,7 @@ impl Endpoints {
     pub(crate) fn new(
         meta: &Arc<Meta>,
         accounts: &Arc<Accounts>,
-        shard: &Arc<Shard>,
+        streams: &Arc<LocalStreams>,
         account_api: &Arc<AccountApi>,
         snapshot_api: &Arc<SnapshotApi>,
         consumer_api: &Arc<ConsumerApi>,
@@ -49,7 +49,7 @@ impl Endpoints {
     ) -> Arc<Self> {
         Arc::new(Self {
             meta: Arc::clone(meta),
-            shard: Arc::clone(shard),
+            streams: Arc::clone(streams),
             account_api: Arc::clone(account_api),
             snapshot_api: Arc::clone(snapshot_api),
             consumer_api: Arc::clone(consumer_api),
@@ -79,7 +79,7 @@ impl Endpoints {
     /// promises (I-5).
     pub(super) async fn execute(&self, account: &Account, route: &ApiRoute<'_>, payload: &[u8]) -> Answer {
         use ApiRoute as R;
-        let answer = self.carry_out(account, route, payload).await;
+        let answer = self.dispatch(account, route, payload).await;
         // A successful change has already waited for durability, and failing it here would make the relay repeat it.
         // Reads, rejections and a create that found an existing consumer have not waited.
         let is_rejected = answer.as_ref().is_err_and(|why| why.err_code != error::CLUSTER_NOT_AVAILABLE.err_code);
@@ -102,12 +102,12 @@ impl Endpoints {
             }
             _ => return answer,
         };
-        let Some(replica) = self.shard.replica_named(account, stream) else { return answer };
+        let Some(replica) = self.streams.replica_named(account, stream) else { return answer };
         let is_settled = if shows_consumers { replica.consumers_settled().await } else { replica.settled().await };
         if is_settled { answer } else { Err(error::CLUSTER_NOT_AVAILABLE) }
     }
 
-    async fn carry_out(&self, account: &Account, route: &ApiRoute<'_>, payload: &[u8]) -> Answer {
+    async fn dispatch(&self, account: &Account, route: &ApiRoute<'_>, payload: &[u8]) -> Answer {
         use ApiRoute as R;
         match route {
             R::Info => self.account_api.info(account, route).await,
@@ -121,9 +121,11 @@ impl Endpoints {
             R::StreamInfo { stream } => self.stream_infos.info(account, route, stream, payload).await,
             R::StreamPurge { stream } => self.stream_api.purge(account, route, stream, payload).await,
             R::StreamLeaderStepdown { stream } => self.stream_api.stepdown(account, route, stream, payload).await,
-            R::StreamMsgGet { stream } => messages::get(&self.meta, &self.shard, account, route, stream, payload).await,
+            R::StreamMsgGet { stream } => {
+                messages::get(&self.meta, &self.streams, account, route, stream, payload).await
+            }
             R::StreamMsgDelete { stream } => {
-                messages::delete(&self.meta, &self.shard, account, route, stream, payload).await
+                messages::delete(&self.meta, &self.streams, account, route, stream, payload).await
             }
             R::ConsumerLeaderStepdown { stream, consumer } => {
                 self.consumer_api.check_stepdown(account, stream, consumer).await?;

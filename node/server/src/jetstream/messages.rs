@@ -13,18 +13,18 @@ use super::api::{Answer, ok};
 use super::pick::Picker;
 use super::streams::{command_error, leader_of};
 use crate::meta::Meta;
-use crate::shard::Shard;
+use crate::shard::LocalStreams;
 
 pub(crate) async fn get(
     meta: &Meta,
-    shard: &Shard,
+    streams: &LocalStreams,
     account: &Account,
     route: &ApiRoute<'_>,
     stream: &str,
     payload: &[u8],
 ) -> Answer {
     let MsgGet { pick, no_hdr } = parse_msg_get(payload)?;
-    let replica = leader_of(meta, shard, account, stream)?;
+    let replica = leader_of(meta, streams, account, stream)?;
     let mut picker = Picker::new(pick);
     let found = replica.read_in_slices(|view, budget| {
         let Some(seq) = picker.one(view, budget)? else { return Some(Ok(None)) };
@@ -46,14 +46,14 @@ pub(crate) async fn get(
 
 pub(crate) async fn delete(
     meta: &Meta,
-    shard: &Shard,
+    streams: &LocalStreams,
     account: &Account,
     route: &ApiRoute<'_>,
     stream: &str,
     payload: &[u8],
 ) -> Answer {
     let request = MsgDeleteRequest::parse(payload)?;
-    let replica = leader_of(meta, shard, account, stream)?;
+    let replica = leader_of(meta, streams, account, stream)?;
     let seq = StreamSeq::new(request.seq);
     let not_there =
         || replica.read(|view| request.not_there(view.state.first_seq().get(), view.state.last_seq().get()));

@@ -15,14 +15,14 @@ use crate::cluster::balance::mover::Mover;
 use crate::meta::Meta;
 use crate::meta::nodes::Nodes;
 use crate::meta::placer::Placer;
-use crate::shard::Shard;
+use crate::shard::LocalStreams;
 
 /// The endpoints that take replicas off a node.
 pub(crate) struct Removals {
     meta: Arc<Meta>,
     nodes: Arc<Nodes>,
     placer: Arc<Placer>,
-    shard: Arc<Shard>,
+    streams: Arc<LocalStreams>,
     mover: Arc<Mover>,
 }
 
@@ -35,14 +35,14 @@ impl Removals {
         meta: &Arc<Meta>,
         nodes: &Arc<Nodes>,
         placer: &Arc<Placer>,
-        shard: &Arc<Shard>,
+        streams: &Arc<LocalStreams>,
         mover: &Arc<Mover>,
     ) -> Arc<Self> {
         Arc::new(Self {
             meta: Arc::clone(meta),
             nodes: Arc::clone(nodes),
             placer: Arc::clone(placer),
-            shard: Arc::clone(shard),
+            streams: Arc::clone(streams),
             mover: Arc::clone(mover),
         })
     }
@@ -50,7 +50,7 @@ impl Removals {
     /// Replaces one replica of a stream that this node leads.
     pub(super) async fn peer(&self, account: &Account, route: &ApiRoute<'_>, stream: &str, payload: &[u8]) -> Answer {
         let request = self.parse(payload)?;
-        let id = leader_of(&self.meta, &self.shard, account, stream)?.spec().stream;
+        let id = leader_of(&self.meta, &self.streams, account, stream)?.spec().stream;
         let entry = self.meta.read(|c| c.stream(id).cloned()).ok_or(error::STREAM_NOT_FOUND)?;
         let named = entry.replicas.iter().find(|replica| is_named(&request, &replica.node, replica.raft_id));
         let from = &named.ok_or(error::CLUSTER_PEER_NOT_MEMBER)?.node;

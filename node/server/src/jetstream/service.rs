@@ -13,7 +13,7 @@ use super::backup::nats::{self, SnapshotApi};
 use super::client_api::ClientApi;
 use super::consumer_input;
 use super::ingress::Ingress;
-use crate::shard::Shard;
+use crate::shard::LocalStreams;
 use crate::shard::held::Lane;
 
 /// A session waits for backpressure at most this long, and then resumes reading. Its publishes are rejected while the
@@ -23,7 +23,7 @@ const BACKPRESSURE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Keeps no state. Backpressure is recorded in each session's [`Turn`].
 pub(crate) struct Service {
     wal: Wal,
-    shard: Arc<Shard>,
+    streams: Arc<LocalStreams>,
     client_api: Arc<ClientApi>,
     ingress: Arc<Ingress>,
     snapshot_api: Arc<SnapshotApi>,
@@ -32,14 +32,14 @@ pub(crate) struct Service {
 impl Service {
     pub(crate) fn new(
         wal: &Wal,
-        shard: &Arc<Shard>,
+        streams: &Arc<LocalStreams>,
         client_api: &Arc<ClientApi>,
         ingress: &Arc<Ingress>,
         snapshot_api: &Arc<SnapshotApi>,
     ) -> Arc<Self> {
         Arc::new(Self {
             wal: wal.clone(),
-            shard: Arc::clone(shard),
+            streams: Arc::clone(streams),
             client_api: Arc::clone(client_api),
             ingress: Arc::clone(ingress),
             snapshot_api: Arc::clone(snapshot_api),
@@ -83,10 +83,10 @@ impl JetStream for Service {
         if turn.blocked_on.is_empty() && full_wal.is_none() {
             return None;
         }
-        let shard = Arc::clone(&self.shard);
+        let streams = Arc::clone(&self.streams);
         let relieved = async move {
             for bottleneck in turn.blocked_on {
-                until_relieved(&shard, bottleneck).await;
+                until_relieved(&streams, bottleneck).await;
             }
             if let Some(wal) = full_wal {
                 let (tx, rx) = tokio::sync::oneshot::channel();
@@ -97,22 +97,22 @@ impl JetStream for Service {
             }
         };
         Some(Box::pin(async move {
-            let _reads_on = tokio::time::timeout(BACKPRESSURE_TIMEOUT, relieved).await;
+            let _timed_out = tokio::time::timeout(BACKPRESSURE_TIMEOUT, relieved).await;
         }))
     }
 }
 
-async fn until_relieved(shard: &Shard, bottleneck: Bottleneck) {
+async fn until_relieved(streams: &LocalStreams, bottleneck: Bottleneck) {
     match bottleneck {
         Bottleneck::Replica(stream) => {
-            if let Some(replica) = shard.routes().replica(stream) {
+            if let Some(replica) = streams.routes().replica(stream) {
                 replica.until_not_full().await;
             }
         }
-        Bottleneck::Link(node) => shard.forwards().until_not_full(node).await,
-        Bottleneck::Shard(index) => shard.threads().until_not_full(index).await,
-        Bottleneck::HeldPublishes(stream) => shard.held().until_drained((stream, Lane::Publish)).await,
-        Bottleneck::HeldReads(stream) => shard.held().until_drained((stream, Lane::Read)).await,
-        Bottleneck::HeldConsumerInput(stream) => shard.held().until_drained((stream, Lane::Consumer)).await,
+        Bottleneck::Link(node) => streams.forwards().until_not_full(node).await,
+        Bottleneck::Shard(index) => streams.threads().until_not_full(index).await,
+        Bottleneck::HeldPublishes(stream) => streams.held().until_drained((stream, Lane::Publish)).await,
+        Bottleneck::HeldReads(stream) => streams.held().until_drained((stream, Lane::Read)).await,
+        Bottleneck::HeldConsumerInput(stream) => streams.held().until_drained((stream, Lane::Consumer)).await,
     }
 }

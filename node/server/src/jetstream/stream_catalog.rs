@@ -33,7 +33,7 @@ use crate::shard::advisories::Advisories;
 use crate::shard::copies::has_origins;
 
 /// How long to wait for the nodes of a new cluster to register in the catalog.
-const FOUNDERS_TIMEOUT: Duration = Duration::from_secs(3);
+const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Runs at the catalog's leader.
 pub(crate) struct StreamCatalog {
@@ -366,7 +366,7 @@ impl StreamCatalog {
     /// Waits until `wanted` nodes have registered in the catalog, which takes a moment after a cluster is bootstrapped.
     async fn await_nodes(&self, wanted: i64) {
         let wanted = usize::try_from(wanted).unwrap_or(0).min(self.nodes.seed_count());
-        let deadline = tokio::time::Instant::now() + FOUNDERS_TIMEOUT;
+        let deadline = tokio::time::Instant::now() + REGISTRATION_TIMEOUT;
         while self.meta.read(|c| c.active_nodes().count()) < wanted && tokio::time::Instant::now() < deadline {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }

@@ -33,13 +33,13 @@ use crate::meta::nodes::Nodes;
 use crate::peer;
 use crate::peer::requests::InfoQuery;
 use crate::runtime::join_sliced;
-use crate::shard::Shard;
-use crate::shard::routes::Owner;
+use crate::shard::LocalStreams;
+use crate::shard::routes::LeaderLocation;
 
 /// How long a create or update waits for the stream to be ready.
 const READY_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long an update waits for stricter durability to take effect. Clients time out after 5 s.
-const PROMISE_TIMEOUT: Duration = Duration::from_secs(4);
+const DURABILITY_TIMEOUT: Duration = Duration::from_secs(4);
 /// How long a large response waits for its turn. Without a bound, requests whose clients have given up would pile up.
 const LARGE_DETAILS_TIMEOUT: Duration = Duration::from_secs(30);
 const PEER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -62,7 +62,7 @@ pub(crate) struct StreamInfos {
     transport: Transport,
     meta: Arc<Meta>,
     nodes: Arc<Nodes>,
-    shard: Arc<Shard>,
+    streams: Arc<LocalStreams>,
     budget: Arc<MemoryBudget>,
     large_details: Semaphore,
 }
@@ -72,14 +72,14 @@ impl StreamInfos {
         transport: &Transport,
         meta: &Arc<Meta>,
         nodes: &Arc<Nodes>,
-        shard: &Arc<Shard>,
+        streams: &Arc<LocalStreams>,
         budget: &Arc<MemoryBudget>,
     ) -> Arc<Self> {
         Arc::new(Self {
             transport: transport.clone(),
             meta: Arc::clone(meta),
             nodes: Arc::clone(nodes),
-            shard: Arc::clone(shard),
+            streams: Arc::clone(streams),
             budget: Arc::clone(budget),
             large_details: Semaphore::new(1),
         })
@@ -104,7 +104,7 @@ impl StreamInfos {
                     deadline = Instant::now() + READY_TIMEOUT;
                 }
                 if Generation::new(generation_of(&info)) >= entry.generation
-                    && (pending.is_none() || started.elapsed() >= PROMISE_TIMEOUT)
+                    && (pending.is_none() || started.elapsed() >= DURABILITY_TIMEOUT)
                     && (!is_connecting || started.elapsed() >= PEER_TIMEOUT)
                 {
                     // A later update may have been applied too, but the answer is about this one.
@@ -120,13 +120,13 @@ impl StreamInfos {
             if self.meta.read(|c| c.stream(entry.id).is_none()) {
                 return Err(error::STREAM_NOT_FOUND);
             }
-            self.shard.routes().progress(Some(entry.id)).await;
+            self.streams.routes().progress(Some(entry.id)).await;
         }
     }
 
     /// Describes a stream that is led here, for a peer.
     pub(crate) async fn serve_info(&self, account: &Account, stream: &str) -> Option<Description> {
-        let Owner::Here(replica) = self.await_leader(account, stream).await else { return None };
+        let LeaderLocation::Here(replica) = self.await_leader(account, stream).await else { return None };
         self.describe_settled(replica).await
     }
 
@@ -180,7 +180,7 @@ impl StreamInfos {
 
     pub(crate) async fn info(&self, account: &Account, route: &ApiRoute<'_>, stream: &str, payload: &[u8]) -> Answer {
         let request = StreamInfoRequest::parse(payload)?;
-        let replica = leader_of(&self.meta, &self.shard, account, stream)?;
+        let replica = leader_of(&self.meta, &self.streams, account, stream)?;
         if request.deleted_details || !request.subjects_filter.is_empty() {
             return self.info_with_details(&replica, route, &request).await;
         }
@@ -190,8 +190,8 @@ impl StreamInfos {
     }
 
     fn origins_and_alternates(&self, replica: &Replica) -> OriginsInfo {
-        let (spec, mut origins) = (replica.spec(), self.shard.copies().describe(replica));
-        let mirrors = self.shard.copies().mirror_names(&Account::new(&spec.account), &spec.name);
+        let (spec, mut origins) = (replica.spec(), self.streams.copies().describe(replica));
+        let mirrors = self.streams.copies().mirror_names(&Account::new(&spec.account), &spec.name);
         if self.nodes.is_clustered() && !mirrors.is_empty() {
             let names = [spec.name.clone()].into_iter().chain(mirrors);
             origins.alternates =
@@ -261,23 +261,25 @@ impl StreamInfos {
     }
 
     /// The stream's leader. Waits briefly while the stream is created, opened or reconfigured on this node.
-    async fn await_leader(&self, account: &Account, stream: &str) -> Owner {
+    async fn await_leader(&self, account: &Account, stream: &str) -> LeaderLocation {
         let deadline = Instant::now() + STARTING_TIMEOUT;
         loop {
             let id = self.meta.stream_id(account, stream);
-            let owner = id.map_or(Owner::Nobody, |id| self.shard.leader(id));
-            let waits = id.is_none_or(|id| match &owner {
-                Owner::Here(replica) => {
+            let leader = id.map_or(LeaderLocation::Unavailable, |id| self.streams.leader(id));
+            let waits = id.is_none_or(|id| match &leader {
+                LeaderLocation::Here(replica) => {
                     let wanted = self.meta.read(|c| c.stream(id).map(|entry| entry.generation));
                     !replica.has_leader_lease() || Some(replica.read(|view| view.state.generation())) < wanted
                 }
-                Owner::Node(_) => false,
-                Owner::Nobody => !self.shard.routes().has_reconciled(id) || self.shard.replicas().is_starting(id),
+                LeaderLocation::Node(_) => false,
+                LeaderLocation::Unavailable => {
+                    !self.streams.routes().has_reconciled(id) || self.streams.replicas().is_starting(id)
+                }
             });
             if !waits || Instant::now() >= deadline {
-                return owner;
+                return leader;
             }
-            self.shard.routes().progress(id).await;
+            self.streams.routes().progress(id).await;
         }
     }
 
@@ -285,11 +287,11 @@ impl StreamInfos {
     async fn ask(&self, account: &Account, stream: &str) -> Option<Description> {
         let created = self.meta.read(|c| Some(c.stream_by_name(&StreamKey::new(account.as_str(), stream))?.created))?;
         let info = match self.await_leader(account, stream).await {
-            Owner::Here(replica) => self.describe_settled(replica).await,
-            Owner::Node(node) => {
+            LeaderLocation::Here(replica) => self.describe_settled(replica).await,
+            LeaderLocation::Node(node) => {
                 peer::call_in(&self.transport, account, node, &InfoQuery(stream.to_owned()), PEER_TIMEOUT).await.ok()
             }
-            Owner::Nobody => None,
+            LeaderLocation::Unavailable => None,
         };
         // A node whose catalog is behind describes a deleted stream of the same name.
         info.filter(|found| found.info.created >= ApiTime::from_ns(created.get()))
@@ -304,7 +306,7 @@ impl StreamInfos {
         if replica.read(|view| view.state.is_applying() && Some(view.state.generation()) < wanted) {
             info.config.metadata.insert(PENDING_KEY.to_owned(), APPLYING.to_owned());
         }
-        replica.settled().await.then(|| WithOrigins { info, origins: self.shard.copies().describe(&replica) })
+        replica.settled().await.then(|| WithOrigins { info, origins: self.streams.copies().describe(&replica) })
     }
 
     /// Describes a stream that is led here; `None` before its configuration is applied.

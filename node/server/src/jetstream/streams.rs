@@ -23,9 +23,9 @@ use super::stream_info::StreamInfos;
 use crate::cluster::balance::Balancer;
 use crate::meta::nodes::Nodes;
 use crate::meta::{Meta, MetaError};
-use crate::shard::Shard;
+use crate::shard::LocalStreams;
 use crate::shard::catch_up::CatchUp;
-use crate::shard::routes::Owner;
+use crate::shard::routes::LeaderLocation;
 
 /// How long a creation waits for a permit. By then its client has timed out.
 const CREATION_WAIT_MAX: Duration = Duration::from_secs(30);
@@ -34,7 +34,7 @@ const CREATION_WAIT_MAX: Duration = Duration::from_secs(30);
 pub(crate) struct StreamApi {
     meta: Arc<Meta>,
     nodes: Arc<Nodes>,
-    shard: Arc<Shard>,
+    streams: Arc<LocalStreams>,
     catch_up: Arc<CatchUp>,
     balancer: Arc<Balancer>,
     stream_catalog: Arc<StreamCatalog>,
@@ -44,11 +44,16 @@ pub(crate) struct StreamApi {
 }
 
 /// The local replica of a stream if it leads, or else the error for the client.
-pub(crate) fn leader_of(meta: &Meta, shard: &Shard, account: &Account, stream: &str) -> Result<Replica, ApiError> {
+pub(crate) fn leader_of(
+    meta: &Meta,
+    streams: &LocalStreams,
+    account: &Account,
+    stream: &str,
+) -> Result<Replica, ApiError> {
     let id = meta.stream_id(account, stream).ok_or(error::STREAM_NOT_FOUND)?;
-    match shard.routes().owner(id) {
-        Owner::Here(replica) => Ok(replica),
-        Owner::Node(_) | Owner::Nobody => Err(error::CLUSTER_NOT_AVAILABLE),
+    match streams.routes().leader(id) {
+        LeaderLocation::Here(replica) => Ok(replica),
+        LeaderLocation::Node(_) | LeaderLocation::Unavailable => Err(error::CLUSTER_NOT_AVAILABLE),
     }
 }
 
@@ -70,7 +75,7 @@ impl StreamApi {
     pub(crate) fn new(
         meta: &Arc<Meta>,
         nodes: &Arc<Nodes>,
-        shard: &Arc<Shard>,
+        streams: &Arc<LocalStreams>,
         catch_up: &Arc<CatchUp>,
         balancer: &Arc<Balancer>,
         stream_catalog: &Arc<StreamCatalog>,
@@ -80,7 +85,7 @@ impl StreamApi {
         Arc::new(Self {
             meta: Arc::clone(meta),
             nodes: Arc::clone(nodes),
-            shard: Arc::clone(shard),
+            streams: Arc::clone(streams),
             catch_up: Arc::clone(catch_up),
             balancer: Arc::clone(balancer),
             stream_catalog: Arc::clone(stream_catalog),
@@ -127,7 +132,7 @@ impl StreamApi {
 
     pub(crate) async fn purge(&self, account: &Account, route: &ApiRoute<'_>, stream: &str, payload: &[u8]) -> Answer {
         let request = PurgeRequest::parse(payload)?;
-        let replica = leader_of(&self.meta, &self.shard, account, stream)?;
+        let replica = leader_of(&self.meta, &self.streams, account, stream)?;
         let command = Command::Purge(Purge {
             filter: Some(request.filter).filter(|f| !f.is_empty()),
             seq: Some(request.seq).filter(|s| *s > 0).map(StreamSeq::new),
@@ -146,7 +151,7 @@ impl StreamApi {
         payload: &[u8],
     ) -> Answer {
         let request = StepdownRequest::parse(payload)?;
-        let replica = leader_of(&self.meta, &self.shard, account, stream)?;
+        let replica = leader_of(&self.meta, &self.streams, account, stream)?;
         if replica.raft().is_none() {
             return Err(error::CLUSTER_REQUIRED);
         }

@@ -48,7 +48,7 @@ impl Accounts {
     }
 
     /// The bytes that all replicas of a stream together may use under the account's limit. `None` if there is no limit.
-    pub(crate) fn room(&self, account: &str, in_memory: bool, stream: StreamId) -> Option<u64> {
+    pub(crate) fn available_bytes(&self, account: &str, in_memory: bool, stream: StreamId) -> Option<u64> {
         let limit = self.limits(account)?.max_bytes(in_memory)?;
         Some(self.ledger.read().room(account, in_memory, stream, limit))
     }

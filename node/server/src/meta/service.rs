@@ -52,17 +52,17 @@ impl Meta {
 
     /// Registers the running Raft member. [`Meta::stop_member`] cancels the returned token.
     pub(crate) fn started(&self, raft: RaftGroup) -> CancellationToken {
-        let followed = CancellationToken::new();
-        let before = self.raft.lock().replace((raft, followed.clone()));
+        let closed = CancellationToken::new();
+        let before = self.raft.lock().replace((raft, closed.clone()));
         assert!(before.is_none(), "the meta member was started twice");
-        followed
+        closed
     }
 
     /// Stops the Raft member, so that it can be reopened.
     pub(crate) async fn stop_member(&self) {
         let stopped = self.raft.lock().take();
-        if let Some((raft, followed)) = stopped {
-            followed.cancel();
+        if let Some((raft, closed)) = stopped {
+            closed.cancel();
             raft.shutdown().await;
         }
     }

@@ -107,7 +107,7 @@ impl super::JsonPayload for AccountUsage {}
 
 /// A node's announcement that it leads a stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Claim {
+pub(crate) struct LeaderAnnouncement {
     pub(crate) term: Term,
     pub(crate) node: NodeId,
 }
@@ -132,7 +132,7 @@ pub(crate) struct TransferStep {
     pub(crate) stream: StreamId,
     pub(crate) pause: PauseId,
     /// The newest leader announcement that the sender knows. `None` is encoded as zeros.
-    pub(crate) claim: Option<Claim>,
+    pub(crate) announcement: Option<LeaderAnnouncement>,
 }
 
 impl Message for TransferStep {
@@ -141,7 +141,8 @@ impl Message for TransferStep {
 
 impl Payload for TransferStep {
     fn encode(&self) -> Bytes {
-        let (term, leader) = self.claim.map_or((0, 0), |claim| (claim.term.get(), claim.node.get()));
+        let (term, leader) =
+            self.announcement.map_or((0, 0), |announcement| (announcement.term.get(), announcement.node.get()));
         words([self.step as u64, self.stream.get(), self.pause.0, term, leader])
     }
 
@@ -154,7 +155,7 @@ impl Payload for TransferStep {
             _ => return Err(Malformed::Not("a transfer step")),
         };
         let (stream, pause) = (StreamId::new(body.u64()?), PauseId(body.u64()?));
-        let claim = Claim { term: Term::new(body.u64()?), node: NodeId::new(body.u64()?) };
-        Ok(Self { step, stream, pause, claim: (claim.node.get() != 0).then_some(claim) })
+        let announcement = LeaderAnnouncement { term: Term::new(body.u64()?), node: NodeId::new(body.u64()?) };
+        Ok(Self { step, stream, pause, announcement: (announcement.node.get() != 0).then_some(announcement) })
     }
 }

@@ -222,14 +222,14 @@ impl Payload for LevelRequest {
 
 /// `group u64`: asks for the state of the receiver's member of a group, for a forced recovery.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct StandingQuery(pub(crate) GroupId);
+pub(crate) struct MemberQuery(pub(crate) GroupId);
 
-impl Request for StandingQuery {
+impl Request for MemberQuery {
     const KIND: Kind = Kind::GroupStanding;
     type Reply = MemberReport;
 }
 
-impl Payload for StandingQuery {
+impl Payload for MemberQuery {
     fn encode(&self) -> Bytes {
         words([self.0.get()])
     }

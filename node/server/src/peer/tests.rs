@@ -8,10 +8,10 @@ use headwater_core::memory::{Pressure, Reading};
 use headwater_transport::NodeId;
 
 use super::Payload;
-use super::messages::{Claim, Leads, Leaving, LowSpace, PauseId, PauseStep, TransferStep};
+use super::messages::{LeaderAnnouncement, Leads, Leaving, LowSpace, PauseId, PauseStep, TransferStep};
 use super::requests::{
     AdminReply, ApiCall, CatalogWritten, ClockQuery, ClockReading, DeclareLost, InfoQuery, Invitation, JoinRequest,
-    LevelRequest, LevelStep, MemberReport, StandingQuery,
+    LevelRequest, LevelStep, MemberQuery, MemberReport,
 };
 
 #[track_caller]
@@ -39,9 +39,9 @@ fn payloads_keep_their_wire_format() {
     check(LowSpace(true, None), &[1]);
     let reading = Reading { pressure: Pressure::High, used: 3, limit: 4, rejections: 5 };
     check(LowSpace(false, Some(reading)), &[&[0, 2][..], &le(&[3, 4, 5])].concat());
-    let step = |step, claim| TransferStep { step, stream, pause: PauseId(5), claim };
+    let step = |step, announcement| TransferStep { step, stream, pause: PauseId(5), announcement };
     check(step(PauseStep::Pause, None), &le(&[0, 7, 5, 0, 0]));
-    check(step(PauseStep::Resume, Some(Claim { term, node })), &le(&[2, 7, 5, 3, 9]));
+    check(step(PauseStep::Resume, Some(LeaderAnnouncement { term, node })), &le(&[2, 7, 5, 3, 9]));
     check(JoinRequest { node_id: node, name: "n".into() }, br#"{"node_id":9,"name":"n"}"#);
     check(
         Invitation { cluster_id: "c".into(), node_id: node, name: "n".into() },
@@ -51,7 +51,7 @@ fn payloads_keep_their_wire_format() {
     check(CatalogWritten::NotLeader, &[0]);
     check(LogIndex::new(4), &le(&[4]));
     check(LevelRequest { level: FormatLevel::new(3), step: LevelStep::Allow }, &[3, 0, 1]);
-    check(StandingQuery(GroupId::new(6)), &le(&[6]));
+    check(MemberQuery(GroupId::new(6)), &le(&[6]));
     check(
         MemberReport { standing: None, committed: LogIndex::new(4), heard_ms: Some(2) },
         br#"{"standing":null,"committed":4,"heard_ms":2}"#,

@@ -14,10 +14,10 @@ use headwater_platform::{ThreadProbe, ThreadState, platform};
 use tokio_util::sync::CancellationToken;
 
 /// How often the heartbeat counter is incremented, and how often it is polled.
-const LOOK: Duration = Duration::from_secs(1);
+const POLL: Duration = Duration::from_secs(1);
 /// A thread counts as stalled after this many polls without a heartbeat. This counts polls and not seconds, so that
 /// suspending the whole process is not reported as a stall.
-const LOOKS_MAX: u32 = 3;
+const MISSED_POLLS_MAX: u32 = 3;
 
 /// Watches every data thread until `stopping`.
 pub(crate) async fn start(threads: &ShardThreads, stopping: &CancellationToken) -> io::Result<()> {
@@ -29,24 +29,24 @@ pub(crate) async fn start(threads: &ShardThreads, stopping: &CancellationToken) 
 }
 
 fn watch_this_thread(shard: usize, stopping: CancellationToken) -> io::Result<()> {
-    let signs = Arc::new(AtomicU64::new(0));
-    let (seen, probe) = (Arc::downgrade(&signs), platform().probe_this_thread());
+    let heartbeats = Arc::new(AtomicU64::new(0));
+    let (seen, probe) = (Arc::downgrade(&heartbeats), platform().probe_this_thread());
     thread::Builder::new().name("watchdog".into()).spawn(move || watch(&seen, shard, &probe))?;
     tokio::spawn(stopping.run_until_cancelled_owned(async move {
         loop {
-            signs.fetch_add(1, Ordering::Relaxed);
-            tokio::time::sleep(LOOK).await;
+            heartbeats.fetch_add(1, Ordering::Relaxed);
+            tokio::time::sleep(POLL).await;
         }
     }));
     Ok(())
 }
 
-fn watch(signs: &Weak<AtomicU64>, shard: usize, probe: &ThreadProbe) {
-    let mut still = Still::default();
+fn watch(heartbeats: &Weak<AtomicU64>, shard: usize, probe: &ThreadProbe) {
+    let mut detector = StallDetector::default();
     let mut last = Instant::now();
-    while let Some(now) = signs.upgrade().map(|signs| signs.load(Ordering::Relaxed)) {
-        match still.look(now) {
-            Some(Told::Stands) => {
+    while let Some(now) = heartbeats.upgrade().map(|heartbeats| heartbeats.load(Ordering::Relaxed)) {
+        match detector.poll(now) {
+            Some(Event::Stalled) => {
                 let ThreadState { state, waits_in } = probe();
                 tracing::warn!(
                     state,
@@ -55,42 +55,42 @@ fn watch(signs: &Weak<AtomicU64>, shard: usize, probe: &ThreadProbe) {
                     "this node is stalled and not responding; check its CPU limit and disk latency"
                 );
             }
-            Some(Told::GoesOn) => {
+            Some(Event::Resumed) => {
                 let seconds = last.elapsed().as_secs();
                 tracing::warn!(seconds, shard, "this node resumed after a stall");
             }
             None => {}
         }
-        if still.looks == 0 {
+        if detector.missed_polls == 0 {
             last = Instant::now();
         }
-        thread::sleep(LOOK);
+        thread::sleep(POLL);
     }
 }
 
 #[derive(Debug, PartialEq, Eq)]
-enum Told {
-    Stands,
-    GoesOn,
+enum Event {
+    Stalled,
+    Resumed,
 }
 
 #[derive(Default)]
-struct Still {
-    signs: u64,
+struct StallDetector {
+    heartbeats: u64,
     /// Consecutive polls without a new heartbeat.
-    looks: u32,
+    missed_polls: u32,
 }
 
-impl Still {
+impl StallDetector {
     /// Takes the current heartbeat count. Returns an event when a stall begins or ends.
-    fn look(&mut self, signs: u64) -> Option<Told> {
-        if signs == self.signs {
-            self.looks += 1;
-            return (self.looks == LOOKS_MAX).then_some(Told::Stands);
+    fn poll(&mut self, heartbeats: u64) -> Option<Event> {
+        if heartbeats == self.heartbeats {
+            self.missed_polls += 1;
+            return (self.missed_polls == MISSED_POLLS_MAX).then_some(Event::Stalled);
         }
-        let stood = self.looks >= LOOKS_MAX;
-        *self = Self { signs, looks: 0 };
-        stood.then_some(Told::GoesOn)
+        let was_stalled = self.missed_polls >= MISSED_POLLS_MAX;
+        *self = Self { heartbeats, missed_polls: 0 };
+        was_stalled.then_some(Event::Resumed)
     }
 }
 
@@ -99,12 +99,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn standing_still_is_told_once_and_so_is_going_on() {
-        let mut still = Still::default();
-        let told: Vec<_> = [1, 2, 2, 2, 3, 3, 3, 3, 3, 3, 4, 5].map(|signs| still.look(signs)).into_iter().collect();
-        let mut expected: Vec<Option<Told>> = (0..12).map(|_| None).collect();
-        expected[7] = Some(Told::Stands);
-        expected[10] = Some(Told::GoesOn);
-        assert_eq!(told, expected);
+    fn a_stall_and_its_end_are_each_reported_once() {
+        let mut detector = StallDetector::default();
+        let events: Vec<_> =
+            [1, 2, 2, 2, 3, 3, 3, 3, 3, 3, 4, 5].map(|heartbeats| detector.poll(heartbeats)).into_iter().collect();
+        let mut expected: Vec<Option<Event>> = (0..12).map(|_| None).collect();
+        expected[7] = Some(Event::Stalled);
+        expected[10] = Some(Event::Resumed);
+        assert_eq!(events, expected);
     }
 }

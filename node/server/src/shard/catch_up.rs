@@ -10,7 +10,7 @@ use headwater_transport::{NodeId, Rejection, Transport};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::Shard;
+use super::LocalStreams;
 use crate::meta::Meta;
 use crate::meta::formats::Formats;
 use crate::meta::nodes::Nodes;
@@ -33,7 +33,7 @@ pub(crate) struct CatchUp {
     meta: Arc<Meta>,
     nodes: Arc<Nodes>,
     formats: Arc<Formats>,
-    shard: Arc<Shard>,
+    streams: Arc<LocalStreams>,
     /// When a barrier last timed out, by peer.
     timed_out: Mutex<BTreeMap<NodeId, Instant>>,
 }
@@ -44,14 +44,14 @@ impl CatchUp {
         meta: &Arc<Meta>,
         nodes: &Arc<Nodes>,
         formats: &Arc<Formats>,
-        shard: &Arc<Shard>,
+        streams: &Arc<LocalStreams>,
     ) -> Arc<Self> {
         Arc::new(Self {
             transport: transport.clone(),
             meta: Arc::clone(meta),
             nodes: Arc::clone(nodes),
             formats: Arc::clone(formats),
-            shard: Arc::clone(shard),
+            streams: Arc::clone(streams),
             timed_out: Mutex::default(),
         })
     }
@@ -62,7 +62,7 @@ impl CatchUp {
         if self.nodes.is_clustered() && self.nodes.cluster_id().is_none() {
             return;
         }
-        self.shard.routes().reconciled(LogIndex::new(0)).await;
+        self.streams.routes().reconciled(LogIndex::new(0)).await;
         let current = async {
             while !self.meta.replica().is_current() {
                 sleep(POLL).await;
@@ -70,7 +70,7 @@ impl CatchUp {
                     self.meta.replica().observe_phase(self.nodes.own_id(), &state);
                 }
             }
-            self.shard.routes().reconciled(self.meta.read(|c| c.applied())).await;
+            self.streams.routes().reconciled(self.meta.read(|c| c.applied())).await;
         };
         if self.nodes.is_clustered() {
             let _no_leader = timeout(LEADER_TIMEOUT, current).await;
@@ -83,7 +83,7 @@ impl CatchUp {
     pub(crate) async fn after_change(&self) {
         let caught_up = async {
             let index = self.leader_index().await.unwrap_or_else(|| self.meta.read(|c| c.applied()));
-            self.shard.routes().reconciled(index).await;
+            self.streams.routes().reconciled(index).await;
         };
         let _behind = timeout(LEADER_TIMEOUT, caught_up).await;
     }
@@ -110,7 +110,7 @@ impl CatchUp {
     }
 
     pub(crate) async fn serve_barrier(&self, CatalogBarrier(index): CatalogBarrier) -> Result<LogIndex, Rejection> {
-        timeout(BARRIER_TIMEOUT, self.shard.routes().reconciled(index)).await.map_err(Rejection::failed)?;
+        timeout(BARRIER_TIMEOUT, self.streams.routes().reconciled(index)).await.map_err(Rejection::failed)?;
         Ok(index)
     }
 

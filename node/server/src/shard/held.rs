@@ -17,7 +17,7 @@ use headwater_transport::NodeId;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::Shard;
+use super::LocalStreams;
 
 /// Backpressure: a connection that adds to a queue is not read while the queue, or the node, holds this many bytes.
 const QUEUE_BYTES_HIGH: usize = 4 << 20;
@@ -205,7 +205,7 @@ impl<F: FnOnce() + Send + 'static> Request for Behind<F> {
     fn reject(&self, _stream: StreamId, _waited: Duration) {}
 }
 
-impl Shard {
+impl LocalStreams {
     /// Calls `handle` after the requests that the lane currently holds, or drops it if that takes too long. Must run on
     /// the stream's home thread.
     pub(crate) fn after_held(self: &Arc<Self>, key: Key, handle: impl FnOnce() + Send + 'static) {

@@ -27,7 +27,7 @@ use super::threads::Threads;
 use crate::meta::formats::Formats;
 use crate::meta::nodes::Nodes;
 use crate::peer;
-use crate::peer::messages::{Claim, Leads};
+use crate::peer::messages::{LeaderAnnouncement, Leads};
 use crate::runtime::{Shutdown, TimeSlice};
 
 /// Leadership must have moved within this time.
@@ -96,15 +96,15 @@ impl Leadership {
 
     /// Tells every peer that this node leads the stream.
     pub(super) fn announce(&self, stream: StreamId, term: Term) {
-        self.routes.record_claim(stream, Claim { term, node: self.nodes.own_id() });
+        self.routes.record_announcement(stream, LeaderAnnouncement { term, node: self.nodes.own_id() });
         peer::broadcast(&self.transport, &Leads { stream, term });
     }
 
     /// Repeats the announcement for a peer whose link has come up, if the replica leads.
     pub(crate) fn announce_to(&self, to: NodeId, replica: &Replica) {
-        let standing = replica.raft().map(|raft| raft.standing());
-        if replica.leads() && standing.as_ref().is_none_or(|standing| standing.role == Role::Leader) {
-            let term = standing.map_or(Term::new(1), |standing| standing.term);
+        let state = replica.raft().map(|raft| raft.standing());
+        if replica.leads() && state.as_ref().is_none_or(|state| state.role == Role::Leader) {
+            let term = state.map_or(Term::new(1), |state| state.term);
             peer::send(&self.transport, to, &Leads { stream: replica.spec().stream, term });
         }
     }
@@ -232,9 +232,9 @@ impl Leadership {
         let pause = self.quiesce(replica).await;
         let batches = replica.export_batches();
         self.move_to(raft, to).await?;
-        let elected = || self.routes.claim(stream).filter(|claim| claim.term > term);
+        let elected = || self.routes.announcement(stream).filter(|announcement| announcement.term > term);
         until(|| !replica.leads() && elected().is_some()).await;
-        if let Some(Claim { node, .. }) = elected() {
+        if let Some(LeaderAnnouncement { node, .. }) = elected() {
             for body in batches {
                 if let Err(error) = self.transport.request(node, Kind::OpenBatches, &[body], STEP_TIMEOUT).await {
                     tracing::warn!(stream = name, %error, "open batches did not reach the new leader");
@@ -258,15 +258,10 @@ impl Leadership {
     async fn quiesce(&self, replica: &Replica) -> Pause<'_> {
         let pause = self.pauses.begin(replica.spec().stream);
         let deadline = tokio::time::Instant::now() + QUIESCE_TIMEOUT;
-        let confirmed = until(|| pause.is_confirmed()).await;
+        let paused = until(|| pause.is_acknowledged()).await;
         let answered = tokio::time::timeout_at(deadline, replica.answer_in_flight()).await.unwrap_or(false);
-        if !confirmed || !answered {
-            tracing::warn!(
-                stream = replica.spec().name,
-                confirmed,
-                answered,
-                "leadership ends with publishes in flight"
-            );
+        if !paused || !answered {
+            tracing::warn!(stream = replica.spec().name, paused, answered, "leadership ends with publishes in flight");
         }
         pause
     }

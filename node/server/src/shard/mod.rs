@@ -32,13 +32,13 @@ use self::held::Held;
 use self::homes::Duty;
 use self::leadership::{Leadership, TransferError};
 use self::pauses::Pauses;
-use self::routes::{Owner, Routes};
+use self::routes::{LeaderLocation, Routes};
 use self::threads::Threads;
 use crate::meta::nodes::Nodes;
 use crate::runtime::TimeSlice;
 
 /// This node's state for all streams, across all shards: its replicas, a route to every leader, and the request queues.
-pub(crate) struct Shard {
+pub(crate) struct LocalStreams {
     nodes: Arc<Nodes>,
     replicas: Replicas,
     routes: Arc<Routes>,
@@ -49,7 +49,7 @@ pub(crate) struct Shard {
     threads: Arc<Threads>,
 }
 
-impl Shard {
+impl LocalStreams {
     #[expect(clippy::too_many_arguments, reason = "one for each component")]
     pub(crate) fn new(
         nodes: &Arc<Nodes>,
@@ -116,19 +116,23 @@ impl Shard {
     }
 
     /// The stream's leader, if it can take requests from this node now.
-    pub(crate) fn leader(&self, stream: StreamId) -> Owner {
-        let owner = match self.routes.owner(stream) {
+    pub(crate) fn leader(&self, stream: StreamId) -> LeaderLocation {
+        let leader = match self.routes.leader(stream) {
             // After a transfer, the new leader's announcement may arrive before the local replica learns of it.
-            Owner::Node(_) | Owner::Nobody if self.pauses.is_recent(stream) => match self.routes.claim(stream) {
-                Some(claim) if claim.node != self.nodes.own_id() => Owner::Node(claim.node),
-                _ => Owner::Nobody,
-            },
-            owner => owner,
+            LeaderLocation::Node(_) | LeaderLocation::Unavailable if self.pauses.is_recent(stream) => {
+                match self.routes.announcement(stream) {
+                    Some(announcement) if announcement.node != self.nodes.own_id() => {
+                        LeaderLocation::Node(announcement.node)
+                    }
+                    _ => LeaderLocation::Unavailable,
+                }
+            }
+            leader => leader,
         };
-        match owner {
-            Owner::Here(replica) if !replica.is_configured() => Owner::Nobody,
-            Owner::Node(node) if !self.nodes.is_linked(node) => Owner::Nobody,
-            owner => owner,
+        match leader {
+            LeaderLocation::Here(replica) if !replica.is_configured() => LeaderLocation::Unavailable,
+            LeaderLocation::Node(node) if !self.nodes.is_linked(node) => LeaderLocation::Unavailable,
+            leader => leader,
         }
     }
 

@@ -7,7 +7,7 @@ use super::routes::Routes;
 use crate::meta::Meta;
 
 /// Sends the status, unless the client has not asked for it. `from` is `None` for a client of another node.
-pub(crate) fn tell_no_responders(broker: &Broker, account: &Account, from: Option<&ConnHandle>, msg: &Inbound<'_>) {
+pub(crate) fn send_no_responders(broker: &Broker, account: &Account, from: Option<&ConnHandle>, msg: &Inbound<'_>) {
     if let Some(reply) = msg.reply.filter(|_| from.is_none_or(ConnHandle::wants_no_responders)) {
         let headers = headwater_protocol::status::no_responders(msg.subject);
         broker.router(account).publish(&Inbound { subject: reply, reply: None, headers: &headers, payload: &[] });
@@ -26,6 +26,6 @@ pub(crate) fn reject_publish(
     // For a deleted stream, only the publisher's own node knows the account.
     let Some(account) = from.map(|conn| conn.account().clone()).or_else(|| routes.account_of(stream)) else { return };
     if msg.reply.is_some() && !meta.is_no_ack(stream) && !broker.router(&account).has_interest(msg.subject) {
-        tell_no_responders(broker, &account, from, msg);
+        send_no_responders(broker, &account, from, msg);
     }
 }

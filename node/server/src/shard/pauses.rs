@@ -42,7 +42,7 @@ struct Record {
     resumed: bool,
     expires: Instant,
     /// On the leader: the peers that have not answered `Paused`, and so may still have requests in flight to it.
-    unconfirmed: BTreeSet<NodeId>,
+    unacknowledged: BTreeSet<NodeId>,
 }
 
 impl Pauses {
@@ -83,7 +83,7 @@ impl Pauses {
         self.has_records.store(!records.is_empty(), Ordering::Relaxed);
     }
 
-    pub(crate) fn on_step(&self, from: NodeId, TransferStep { step, stream, pause, claim }: TransferStep) {
+    pub(crate) fn on_step(&self, from: NodeId, TransferStep { step, stream, pause, announcement }: TransferStep) {
         match step {
             PauseStep::Pause => {
                 self.add(stream, pause, from, BTreeSet::new());
@@ -93,11 +93,11 @@ impl Pauses {
                 self.send(from, PauseStep::Paused, stream, pause);
             }
             PauseStep::Paused => self.update(stream, pause, |record| {
-                record.unconfirmed.remove(&from);
+                record.unacknowledged.remove(&from);
             }),
             PauseStep::Resume => {
-                if let Some(claim) = claim {
-                    self.routes.record_claim(stream, claim);
+                if let Some(announcement) = announcement {
+                    self.routes.record_announcement(stream, announcement);
                 }
                 self.resume(stream, pause);
             }
@@ -132,15 +132,19 @@ impl Pauses {
         }
     }
 
-    fn add(&self, stream: StreamId, id: PauseId, leader: NodeId, unconfirmed: BTreeSet<NodeId>) {
+    fn add(&self, stream: StreamId, id: PauseId, leader: NodeId, unacknowledged: BTreeSet<NodeId>) {
         let mut records = self.records.lock();
-        let record = Record { id, leader, resumed: false, expires: Instant::now() + TIMEOUT, unconfirmed };
+        let record = Record { id, leader, resumed: false, expires: Instant::now() + TIMEOUT, unacknowledged };
         records.entry(stream).or_default().push(record);
         self.has_records.store(true, Ordering::Relaxed);
     }
 
     fn send(&self, to: NodeId, step: PauseStep, stream: StreamId, pause: PauseId) {
-        peer::send(&self.transport, to, &TransferStep { step, stream, pause, claim: self.routes.claim(stream) });
+        peer::send(
+            &self.transport,
+            to,
+            &TransferStep { step, stream, pause, announcement: self.routes.announcement(stream) },
+        );
     }
 
     fn resume(&self, stream: StreamId, id: PauseId) {
@@ -162,9 +166,9 @@ pub(super) struct Pause<'a> {
 
 impl Pause<'_> {
     /// Whether everything that peers forwarded before the pause has arrived.
-    pub(super) fn is_confirmed(&self) -> bool {
+    pub(super) fn is_acknowledged(&self) -> bool {
         let Self { pauses, stream, id, peers } = self;
-        !pauses.has(*stream, |r| r.id == *id && r.unconfirmed.iter().any(|peer| pauses.nodes.is_linked(*peer)))
+        !pauses.has(*stream, |r| r.id == *id && r.unacknowledged.iter().any(|peer| pauses.nodes.is_linked(*peer)))
             && !peers.iter().any(|peer| pauses.held.has_queue((*stream, Lane::Forwarded(*peer))))
     }
 }

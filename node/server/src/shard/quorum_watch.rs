@@ -8,7 +8,7 @@ use headwater_core::ids::StreamId;
 use headwater_replica::Replica;
 
 use super::advisories::Advisories;
-use super::{Shard, in_slices};
+use super::{LocalStreams, in_slices};
 use crate::runtime::Shutdown;
 
 /// A stream counts as having lost its quorum after this long without a leader, which is longer than an election takes.
@@ -23,7 +23,7 @@ enum Outage {
 }
 
 /// Runs until shutdown is requested.
-pub(crate) async fn watch_quorums(shard: Arc<Shard>, advisories: Arc<Advisories>, shutdown: Shutdown) {
+pub(crate) async fn watch_quorums(streams: Arc<LocalStreams>, advisories: Arc<Advisories>, shutdown: Shutdown) {
     let mut outages: HashMap<StreamId, Outage> = HashMap::new();
     while shutdown.requested.run_until_cancelled(tokio::time::sleep(POLL)).await.is_some() {
         let before = std::mem::take(&mut outages);
@@ -33,7 +33,7 @@ pub(crate) async fn watch_quorums(shard: Arc<Shard>, advisories: Arc<Advisories>
                 outages.insert(id, Outage::Ignored);
                 return;
             };
-            if replica.is_asleep() || state.has_leader() || shard.replicas().is_starting(id) {
+            if replica.is_asleep() || state.has_leader() || streams.replicas().is_starting(id) {
                 return;
             }
             let outage = match before.get(&id) {
@@ -48,6 +48,6 @@ pub(crate) async fn watch_quorums(shard: Arc<Shard>, advisories: Arc<Advisories>
             outages.insert(id, outage);
         };
         // Sleeping groups need no check, because a group wakes when one of its links goes down.
-        in_slices(shard.replicas().busy_or(|id| before.contains_key(&id)), check).await;
+        in_slices(streams.replicas().busy_or(|id| before.contains_key(&id)), check).await;
     }
 }

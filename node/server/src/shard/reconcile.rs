@@ -6,12 +6,12 @@ use headwater_broker::Broker;
 use headwater_core::catalog::StreamEntry;
 use headwater_core::ids::Account;
 
-use super::Shard;
+use super::LocalStreams;
 use super::homes::Duty;
 use crate::meta::Meta;
 use crate::runtime::TimeSlice;
 
-impl Shard {
+impl LocalStreams {
     /// Handles the streams that changed since the last call. One that changes during the pass is marked for the next.
     pub(crate) async fn reconcile(&self, meta: &Meta, broker: &Broker) {
         let (index, changed) = meta.replica().take_changes();

@@ -11,21 +11,21 @@ use parking_lot::RwLock;
 use tokio::sync::Notify;
 
 use super::copies::Copies;
-use crate::peer::messages::Claim;
+use crate::peer::messages::LeaderAnnouncement;
 
 /// The most announcements that are kept for unknown streams. At this limit they are all dropped.
-const EARLY_CLAIMS_MAX: usize = 1 << 16;
+const EARLY_ANNOUNCEMENTS_MAX: usize = 1 << 16;
 /// Waiters check again after this long, because some changes are not signaled, such as a link coming up.
 const RECHECK: Duration = Duration::from_millis(20);
 
 /// Where a stream's leader is.
-pub(crate) enum Owner {
+pub(crate) enum LeaderLocation {
     /// On this node.
     Here(Replica),
     /// On another node.
     Node(NodeId),
     /// No leader is known, or it cannot take requests.
-    Nobody,
+    Unavailable,
 }
 
 /// The routing table. A lookup is one hash probe under a read lock.
@@ -43,14 +43,14 @@ struct Table {
     by_name: BTreeMap<Account, HashMap<String, StreamId>>,
     /// Announcements for streams that this node's catalog does not have yet. They are kept because a leader announces
     /// itself only once.
-    early_claims: HashMap<StreamId, Claim>,
+    early_announcements: HashMap<StreamId, LeaderAnnouncement>,
 }
 
 struct Route {
     account: Account,
     name: String,
     replica: Option<Replica>,
-    claim: Option<Claim>,
+    announcement: Option<LeaderAnnouncement>,
     /// The node of an R1 stream, unless that is this one.
     r1_node: Option<NodeId>,
     progress: Arc<Notify>,
@@ -61,17 +61,17 @@ impl Routes {
         Arc::new(Self { own, table: RwLock::default(), reconciled: Default::default(), copies: Copies::default() })
     }
 
-    pub(crate) fn owner(&self, stream: StreamId) -> Owner {
+    pub(crate) fn leader(&self, stream: StreamId) -> LeaderLocation {
         let table = self.table.read();
-        let Some(route) = table.by_id.get(&stream) else { return Owner::Nobody };
+        let Some(route) = table.by_id.get(&stream) else { return LeaderLocation::Unavailable };
         let leader = match &route.replica {
-            Some(replica) if replica.leads() => return Owner::Here(replica.clone()),
+            Some(replica) if replica.leads() => return LeaderLocation::Here(replica.clone()),
             // Prefer the leader that Raft knows. Otherwise use the announcement, which can arrive before the new
             // leader's first entry, closely followed by a client that has just learned of the stream.
             Some(replica) if replica.knows_its_leader() => replica.followed_leader(),
-            _ => route.r1_node.or(route.claim.map(|claim| claim.node)),
+            _ => route.r1_node.or(route.announcement.map(|announcement| announcement.node)),
         };
-        leader.filter(|node| *node != self.own).map_or(Owner::Nobody, Owner::Node)
+        leader.filter(|node| *node != self.own).map_or(LeaderLocation::Unavailable, LeaderLocation::Node)
     }
 
     pub(crate) fn id_of(&self, account: &Account, name: &str) -> Option<StreamId> {
@@ -96,24 +96,24 @@ impl Routes {
     }
 
     /// The leader announcement with the highest term.
-    pub(crate) fn claim(&self, stream: StreamId) -> Option<Claim> {
-        self.table.read().by_id.get(&stream)?.claim
+    pub(crate) fn announcement(&self, stream: StreamId) -> Option<LeaderAnnouncement> {
+        self.table.read().by_id.get(&stream)?.announcement
     }
 
-    pub(crate) fn record_claim(&self, stream: StreamId, claim: Claim) {
+    pub(crate) fn record_announcement(&self, stream: StreamId, announcement: LeaderAnnouncement) {
         let mut table = self.table.write();
-        let is_newer = |known: Option<Claim>| known.is_none_or(|known| known.term <= claim.term);
+        let is_newer = |known: Option<LeaderAnnouncement>| known.is_none_or(|known| known.term <= announcement.term);
         if let Some(route) = table.by_id.get_mut(&stream) {
-            if is_newer(route.claim) {
-                route.claim = Some(claim);
+            if is_newer(route.announcement) {
+                route.announcement = Some(announcement);
                 route.progress.notify_waiters();
             }
-        } else if is_newer(table.early_claims.get(&stream).copied()) {
+        } else if is_newer(table.early_announcements.get(&stream).copied()) {
             // The announcements of streams that were deleted meanwhile are never removed otherwise.
-            if table.early_claims.len() >= EARLY_CLAIMS_MAX {
-                table.early_claims.clear();
+            if table.early_announcements.len() >= EARLY_ANNOUNCEMENTS_MAX {
+                table.early_announcements.clear();
             }
-            table.early_claims.insert(stream, claim);
+            table.early_announcements.insert(stream, announcement);
         }
     }
 
@@ -157,13 +157,13 @@ impl Routes {
     /// Adds or updates a route. An existing route keeps its replica and its leader announcement.
     pub(super) fn upsert(&self, stream: StreamId, account: &Account, name: &str, r1_node: Option<NodeId>) {
         let mut table = self.table.write();
-        let claim = table.early_claims.remove(&stream);
+        let announcement = table.early_announcements.remove(&stream);
         table.by_name.entry(account.clone()).or_default().insert(name.to_owned(), stream);
         let route = table.by_id.entry(stream).or_insert_with(|| Route {
             account: account.clone(),
             name: name.to_owned(),
             replica: None,
-            claim,
+            announcement,
             r1_node: None,
             progress: Arc::default(),
         });
@@ -195,16 +195,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_claim_may_come_before_its_stream() {
+    fn an_announcement_may_arrive_before_its_stream() {
         let (routes, stream) = (Routes::new(NodeId::new(1)), StreamId::new(7));
-        let claim = |term, node| routes.record_claim(stream, Claim { term: Term::new(term), node: NodeId::new(node) });
-        claim(3, 30);
-        claim(2, 20);
-        assert!(matches!(routes.owner(stream), Owner::Nobody));
+        let announce = |term, node| {
+            routes.record_announcement(stream, LeaderAnnouncement { term: Term::new(term), node: NodeId::new(node) })
+        };
+        announce(3, 30);
+        announce(2, 20);
+        assert!(matches!(routes.leader(stream), LeaderLocation::Unavailable));
         routes.upsert(stream, &Account::GLOBAL, "S", None);
-        assert!(matches!(routes.owner(stream), Owner::Node(node) if node.get() == 30));
-        claim(4, 40);
-        assert!(matches!(routes.owner(stream), Owner::Node(node) if node.get() == 40));
+        assert!(matches!(routes.leader(stream), LeaderLocation::Node(node) if node.get() == 30));
+        announce(4, 40);
+        assert!(matches!(routes.leader(stream), LeaderLocation::Node(node) if node.get() == 40));
     }
 
     #[test]

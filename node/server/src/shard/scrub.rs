@@ -8,7 +8,7 @@ use headwater_storage::blocks::scrub_block;
 use headwater_storage::checkpoint::Checkpoint;
 use parking_lot::Mutex;
 
-use super::Shard;
+use super::LocalStreams;
 use crate::config::NodeConfig;
 use crate::runtime::Shutdown;
 use crate::store::Store;
@@ -21,7 +21,7 @@ const POLL: Duration = Duration::from_millis(100);
 /// Scrubs this node's replicas, one after the other.
 pub(crate) struct Scrubber {
     store: Arc<Store>,
-    shard: Arc<Shard>,
+    streams: Arc<LocalStreams>,
     shutdown: Shutdown,
     bytes_per_second: u64,
     interval: Duration,
@@ -37,10 +37,15 @@ pub(crate) struct ScrubStats {
 }
 
 impl Scrubber {
-    pub(crate) fn new(config: &NodeConfig, store: &Arc<Store>, shard: &Arc<Shard>, shutdown: &Shutdown) -> Arc<Self> {
+    pub(crate) fn new(
+        config: &NodeConfig,
+        store: &Arc<Store>,
+        streams: &Arc<LocalStreams>,
+        shutdown: &Shutdown,
+    ) -> Arc<Self> {
         Arc::new(Self {
             store: Arc::clone(store),
-            shard: Arc::clone(shard),
+            streams: Arc::clone(streams),
             shutdown: shutdown.clone(),
             bytes_per_second: config.scrub_rate,
             interval: config.scrub_every,
@@ -57,7 +62,7 @@ impl Scrubber {
         let mut wait = self.interval.min(FIRST_AFTER);
         while self.bytes_per_second > 0 && self.shutdown.sleep(wait).await {
             let began = Instant::now();
-            for replica in self.shard.replicas().all() {
+            for replica in self.streams.replicas().all() {
                 self.scrub(&replica).await;
                 if self.shutdown.stopped.is_cancelled() {
                     return;

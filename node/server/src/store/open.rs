@@ -144,10 +144,10 @@ pub(crate) fn open_store(config: &NodeConfig, last: &mut Option<LastRunFacts>) -
         None => {
             // A new node has no data directories. If some are left from another node, this one would serve that node's
             // messages.
-            for left in DATA_FOLDERS {
-                if !disk.list(&store.join(left)).map_or(true, |l| l.is_empty()) {
+            for name in DATA_FOLDERS {
+                if !disk.list(&store.join(name)).map_or(true, |l| l.is_empty()) {
                     bail!(
-                        "--store-dir {shown}: there is a {left} directory but no hard state; put the file {:?} back, or move \
+                        "--store-dir {shown}: there is a {name} directory but no hard state; put the file {:?} back, or move \
                          the directory away",
                         headwater_storage::hard_state::HARD_STATE_FILE
                     );
@@ -194,10 +194,10 @@ pub(crate) fn open_store(config: &NodeConfig, last: &mut Option<LastRunFacts>) -
         let newest = Wal::newest_on_disk(&*disk, &wal_dir)
             .with_context(|| format!("--store-dir {shown}: the WAL's directory cannot be read"))?;
         match newest {
-            None => bail!(lost_log(&shown, "the WAL is gone, and with it this node's votes")),
+            None => bail!(lost_wal_message(&shown, "the WAL is gone, and with it this node's votes")),
             Some(newest) if newest.get() < state.log_segment => {
                 let had = state.log_segment;
-                bail!(lost_log(
+                bail!(lost_wal_message(
                     &shown,
                     &format!("the WAL ends with segment {newest}, and had segment {had} at the last start")
                 ));
@@ -242,7 +242,7 @@ fn note_failure(note: &FailureNote, why: &str) {
 
 /// The error for a WAL that lacks segments. The node may have cast votes and acknowledged entries that it no longer
 /// has.
-fn lost_log(store: &str, why: &str) -> String {
+fn lost_wal_message(store: &str, why: &str) -> String {
     format!(
         "--store-dir {store}: {why}. This node must not take part with what is left. Put the WAL back, or move the \
          directory away: then the node comes back empty and gets its data from its peers"

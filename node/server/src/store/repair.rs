@@ -27,7 +27,7 @@ use crate::config::{NodeConfig, PeerTlsSettings};
 pub(crate) const REQUEST: &[u8] = b"headwater-repair 1 ";
 
 /// Long enough for the peers to replace the leaders that this node had.
-const GIVE_UP_AFTER: Duration = Duration::from_secs(15);
+const PERMISSION_TIMEOUT: Duration = Duration::from_secs(15);
 
 pub(crate) const ANSWER_TIMEOUT: Duration = Duration::from_secs(7);
 
@@ -72,7 +72,7 @@ pub(crate) async fn run(config: &NodeConfig, corruption: &anyhow::Error) -> anyh
         );
     }
     tracing::error!(error = format!("{corruption:#}"), "the store is corrupt: checking that its data exists elsewhere");
-    if let Err(why) = obtain(config, &state, super::corruption::stream_ids(&*disk, store)?).await {
+    if let Err(why) = ask_permission(config, &state, super::corruption::stream_ids(&*disk, store)?).await {
         bail!(
             "{corruption:#}. The node cannot repair itself: {why}. Its data is kept, and it checks again at every start. \
              Start any nodes that are down, or restore the damaged file. To give up this node's data instead, run \
@@ -93,13 +93,13 @@ pub(crate) async fn run(config: &NodeConfig, corruption: &anyhow::Error) -> anyh
 
 /// Asks for permission to discard the store. Only the seeds are asked, because an empty node can rejoin only through
 /// them.
-async fn obtain(config: &NodeConfig, state: &HardState, streams: Vec<StreamId>) -> Result<(), NotPermitted> {
+async fn ask_permission(config: &NodeConfig, state: &HardState, streams: Vec<StreamId>) -> Result<(), NotPermitted> {
     let peers: Vec<_> = config.seeds().into_iter().filter(|peer| peer.name != config.name).collect();
     if peers.is_empty() {
         return Err(NotPermitted::NoPeers);
     }
     let header = [REQUEST, json!(streams).to_string().as_bytes()].concat();
-    let deadline = Instant::now() + GIVE_UP_AFTER;
+    let deadline = Instant::now() + PERMISSION_TIMEOUT;
     loop {
         let answers = join_all(peers.iter().map(|peer| ask(config, state, &peer.addr, &header))).await;
         let (mut not_yet, mut silent) = (None, Vec::new());

@@ -13,7 +13,7 @@ use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 use crate::runtime::TimeSlice;
-use crate::shard::Shard;
+use crate::shard::LocalStreams;
 
 const CONSUMERS_SHOWN: usize = 10;
 /// A busy stream is counted less often the more consumers it has.
@@ -41,14 +41,18 @@ struct Counted {
 }
 
 pub(super) struct LagCache {
-    shard: Arc<Shard>,
+    streams: Arc<LocalStreams>,
     counted: Mutex<HashMap<StreamId, Counted>>,
     counting: Arc<Semaphore>,
 }
 
 impl LagCache {
-    pub(super) fn new(shard: &Arc<Shard>) -> Arc<Self> {
-        Arc::new(Self { shard: Arc::clone(shard), counted: Mutex::default(), counting: Arc::new(Semaphore::new(1)) })
+    pub(super) fn new(streams: &Arc<LocalStreams>) -> Arc<Self> {
+        Arc::new(Self {
+            streams: Arc::clone(streams),
+            counted: Mutex::default(),
+            counting: Arc::new(Semaphore::new(1)),
+        })
     }
 
     pub(super) fn get(&self, stream: StreamId) -> Option<Lag> {
@@ -80,7 +84,7 @@ impl LagCache {
         if last.is_some_and(|(not_before, version)| Instant::now() < not_before || version == replica.lag_version()) {
             return;
         }
-        match timeout(STREAM_TIMEOUT, self.shard.at_home(replica, count)).await {
+        match timeout(STREAM_TIMEOUT, self.streams.at_home(replica, count)).await {
             Ok(counted) if replica.leads() => self.counted.lock().insert(stream, counted),
             _ => self.counted.lock().remove(&stream),
         };

@@ -14,7 +14,7 @@ use crate::admin::memory;
 use crate::admin::recovery::Reporter;
 use crate::meta::nodes::Nodes;
 use crate::runtime::{TimeSlice, blocking};
-use crate::shard::Shard;
+use crate::shard::LocalStreams;
 use crate::store::memory::Memory;
 use crate::store::space::Space;
 
@@ -23,7 +23,7 @@ pub(crate) struct Sampler {
     memory: Arc<Memory>,
     broker: Broker,
     nodes: Arc<Nodes>,
-    shard: Arc<Shard>,
+    streams: Arc<LocalStreams>,
     reporter: Arc<Reporter>,
     lag: Arc<LagCache>,
 }
@@ -34,7 +34,7 @@ impl Sampler {
         memory: &Arc<Memory>,
         broker: &Broker,
         nodes: &Arc<Nodes>,
-        shard: &Arc<Shard>,
+        streams: &Arc<LocalStreams>,
         reporter: &Arc<Reporter>,
     ) -> Arc<Self> {
         Arc::new(Self {
@@ -42,14 +42,14 @@ impl Sampler {
             memory: Arc::clone(memory),
             broker: broker.clone(),
             nodes: Arc::clone(nodes),
-            shard: Arc::clone(shard),
+            streams: Arc::clone(streams),
             reporter: Arc::clone(reporter),
-            lag: LagCache::new(shard),
+            lag: LagCache::new(streams),
         })
     }
 
     pub(super) async fn summary(&self) -> Summary {
-        let leaders: Vec<Replica> = self.shard.replicas().all().into_iter().filter(Replica::leads).collect();
+        let leaders: Vec<Replica> = self.streams.replicas().all().into_iter().filter(Replica::leads).collect();
         self.lag.retain(&leaders);
         self.lag.refresh(leaders).await;
         let (mut replicas, mut records, mut bytes) = (Vec::new(), Vec::new(), 0);
@@ -58,13 +58,13 @@ impl Sampler {
             records.extend(sample.details.last_recovery);
             bytes += sample.details.contents.map_or(0, |contents| contents.bytes);
         };
-        self.visit(&self.shard.replicas().known(), summarize).await;
+        self.visit(&self.streams.replicas().known(), summarize).await;
         Summary { replicas, recoveries: blocking(|| recoveries::merge(records)).await, stored_bytes: Some(bytes) }
     }
 
     pub(super) async fn details(&self, streams: &[u64]) -> Details {
         let streams: Vec<StreamId> = streams.iter().copied().map(StreamId::new).collect();
-        let leaders = streams.iter().filter_map(|id| self.shard.replicas().get(*id)).filter(Replica::leads).collect();
+        let leaders = streams.iter().filter_map(|id| self.streams.replicas().get(*id)).filter(Replica::leads).collect();
         self.lag.refresh(leaders).await;
         let mut replicas = Vec::new();
         self.visit(&streams, |sample| replicas.push(sample)).await;
@@ -74,9 +74,9 @@ impl Sampler {
     /// Samples the catalog and those of the streams that have a replica here.
     async fn visit(&self, streams: &[StreamId], mut visit: impl FnMut(ReplicaSample)) {
         visit(ReplicaSample { details: self.reporter.meta_details(), ..self.reporter.meta_report().into() });
-        let (unopened, mut slice) = (self.shard.replicas().unopened(), TimeSlice::start());
+        let (unopened, mut slice) = (self.streams.replicas().unopened(), TimeSlice::start());
         for id in streams {
-            if let Some(replica) = self.shard.replicas().get(*id) {
+            if let Some(replica) = self.streams.replicas().get(*id) {
                 visit(self.sample(&replica));
             } else if let Ok(at) = unopened.binary_search_by_key(id, |(id, _)| *id)
                 && let Some(report) = self.reporter.unopened_report(*id, unopened[at].1.clone())

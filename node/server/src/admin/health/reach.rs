@@ -7,7 +7,7 @@ use headwater_transport::NodeId;
 
 use super::Probes;
 use crate::runtime::TimeSlice;
-use crate::shard::routes::Owner;
+use crate::shard::routes::LeaderLocation;
 
 /// How long a starting node waits for its peers to find it. Twice the usual DNS TTL on Kubernetes.
 const STARTUP: Duration = Duration::from_secs(60);
@@ -27,16 +27,16 @@ impl Probes {
     /// Whether this node can reach the leader of some stream. If so, it is useful even while the catalog has no leader.
     pub(super) async fn serves_a_stream(&self) -> bool {
         let had_leader = self.meta.leads() || self.meta.raft().is_some_and(|raft| raft.leader_heard().is_some());
-        let is_served = |stream: StreamId| match self.shard.routes().owner(stream) {
-            Owner::Here(replica) => replica.raft_state().is_none_or(|state| state.has_leader()),
-            Owner::Node(node) => self.nodes.is_linked(node),
-            Owner::Nobody => false,
+        let is_served = |stream: StreamId| match self.streams.routes().leader(stream) {
+            LeaderLocation::Here(replica) => replica.raft_state().is_none_or(|state| state.has_leader()),
+            LeaderLocation::Node(node) => self.nodes.is_linked(node),
+            LeaderLocation::Unavailable => false,
         };
         if !had_leader && self.nodes.uptime() < STARTUP {
             return false;
         }
         let mut slice = TimeSlice::start();
-        for stream in self.shard.routes().known() {
+        for stream in self.streams.routes().known() {
             if is_served(stream) {
                 return true;
             }

@@ -15,7 +15,7 @@ use super::{Replica, label, whole};
 use crate::admin::consumers;
 use crate::meta::nodes::Nodes;
 use crate::runtime::TimeSlice;
-use crate::shard::Shard;
+use crate::shard::LocalStreams;
 
 /// A scrape leaves out the consumers of a stream that is busy with one entry for longer than this.
 const ENTRY_TIMEOUT: std::time::Duration = std::time::Duration::from_millis(500);
@@ -51,19 +51,19 @@ pub(super) struct StreamLag {
     omitted: u64,
 }
 
-pub(super) async fn collect(nodes: &Arc<Nodes>, shard: &Shard) -> Vec<StreamLag> {
+pub(super) async fn collect(nodes: &Arc<Nodes>, streams: &LocalStreams) -> Vec<StreamLag> {
     let mut slice = TimeSlice::start();
-    let mut streams = Vec::new();
-    for replica in shard.replicas().all() {
+    let mut lags = Vec::new();
+    for replica in streams.replicas().all() {
         if consumers::is_leader(&replica)
             && tokio::time::timeout(ENTRY_TIMEOUT, replica.between_entries()).await.is_ok()
         {
             let stream = headwater_admin::qualified_name(&replica.spec().account, &replica.spec().name);
-            streams.push(summarize(&stream, &consumers::list(nodes, shard, &replica).await));
+            lags.push(summarize(&stream, &consumers::list(nodes, streams, &replica).await));
         }
         slice.yield_if_spent().await;
     }
-    streams
+    lags
 }
 
 fn summarize(stream: &str, all: &[ConsumerInfo]) -> StreamLag {

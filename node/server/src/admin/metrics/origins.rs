@@ -5,7 +5,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
 use super::{Replica, label, whole};
-use crate::shard::Shard;
+use crate::shard::LocalStreams;
 
 #[derive(Default)]
 pub(super) struct OriginMetrics {
@@ -14,10 +14,10 @@ pub(super) struct OriginMetrics {
 }
 
 impl OriginMetrics {
-    pub(super) async fn collect(shard: &Shard) -> Self {
+    pub(super) async fn collect(streams: &LocalStreams) -> Self {
         let metrics = Self::default();
-        let visits = shard.for_each_replica(|replica| {
-            for origin in shard.copies().describe(replica).iter() {
+        let visits = streams.for_each_replica(|replica| {
+            for origin in streams.copies().describe(replica).iter() {
                 let spec = replica.spec();
                 let labels = Replica { stream: label(&headwater_admin::qualified_name(&spec.account, &spec.name)) };
                 metrics.lag.get_or_create(&labels).inc_by(whole(origin.lag));

@@ -8,20 +8,20 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
 use super::{gauge, whole};
-use crate::shard::Shard;
+use crate::shard::LocalStreams;
 
 type ByShard<M> = Family<[(&'static str, usize); 1], M>;
 
-pub(super) fn register(shard: &Shard, registry: &mut Registry) {
-    let asleep = shard.replicas().all().iter().filter(|replica| replica.is_asleep()).count();
+pub(super) fn register(streams: &LocalStreams, registry: &mut Registry) {
+    let asleep = streams.replicas().all().iter().filter(|replica| replica.is_asleep()).count();
     gauge(registry, "sleeping_replicas", "Replicas whose group is idle and exchanges no heartbeats", asleep);
-    let threads = shard.threads();
-    let (streams, busy) = (ByShard::<Gauge>::default(), ByShard::<Counter<f64, AtomicU64>>::default());
+    let threads = streams.threads();
+    let (counts, busy) = (ByShard::<Gauge>::default(), ByShard::<Counter<f64, AtomicU64>>::default());
     for shard in 0..threads.count() {
         let (count, time) = threads.load(shard);
-        streams.get_or_create(&[("shard", shard)]).set(whole(count));
+        counts.get_or_create(&[("shard", shard)]).set(whole(count));
         busy.get_or_create(&[("shard", shard)]).inc_by(time.as_secs_f64());
     }
-    registry.register("shard_streams", "Streams that each data thread serves, with or without a replica here", streams);
+    registry.register("shard_streams", "Streams that each data thread serves, with or without a replica here", counts);
     registry.register("shard_busy_seconds", "Time that each data thread has spent running tasks", busy);
 }

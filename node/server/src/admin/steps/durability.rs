@@ -14,12 +14,12 @@ use headwater_replica::Replica;
 use serde_json::json;
 
 use super::Steps;
-use crate::admin::Taken;
+use crate::admin::StepOutcome;
 use crate::admin::call::Call;
 use crate::admin::error::Refusal;
 use crate::admin::relay::AdminRelay;
 use crate::admin::streams::check_account;
-use crate::shard::routes::Owner;
+use crate::shard::routes::LeaderLocation;
 
 pub(crate) async fn post(
     State(admin_relay): State<Arc<AdminRelay>>,
@@ -30,8 +30,8 @@ pub(crate) async fn post(
     let account = &check_account(&account, &name)?;
     let body: DurabilityStep = call.parse()?;
     match steps.durability_step(account, &name, &body).await? {
-        Taken::Here => Ok(Json(json!({"generation": body.generation})).into_response()),
-        Taken::By(node) => admin_relay.forward(&call, node).await,
+        StepOutcome::Done => Ok(Json(json!({"generation": body.generation})).into_response()),
+        StepOutcome::ForwardTo(node) => admin_relay.forward(&call, node).await,
     }
 }
 
@@ -42,23 +42,23 @@ impl Steps {
         account: &Account,
         name: &str,
         step: &DurabilityStep,
-    ) -> Result<Taken, Refusal> {
+    ) -> Result<StepOutcome, Refusal> {
         let id = self
-            .shard
+            .streams
             .routes()
             .id_of(account, name)
             .ok_or_else(|| Refusal::not_found(format!("there is no stream {name}")))?;
-        let replica = match self.shard.routes().owner(id) {
-            Owner::Here(replica) => replica,
-            Owner::Node(node) => return Ok(Taken::By(node)),
-            Owner::Nobody => return Err(Refusal::no_leader(format!("stream {name} has no leader"))),
+        let replica = match self.streams.routes().leader(id) {
+            LeaderLocation::Here(replica) => replica,
+            LeaderLocation::Node(node) => return Ok(StepOutcome::ForwardTo(node)),
+            LeaderLocation::Unavailable => return Err(Refusal::no_leader(format!("stream {name} has no leader"))),
         };
         self.fences.verify(step.fence).await?;
         match step.kind {
             DurabilityStepKind::Propose => propose(&replica, step).await?,
             DurabilityStepKind::Grant => self.grant(&replica, step).await?,
         }
-        Ok(Taken::Here)
+        Ok(StepOutcome::Done)
     }
 
     async fn grant(&self, replica: &Replica, step: &DurabilityStep) -> Result<(), Refusal> {
@@ -119,7 +119,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn settings_that_contradict_themselves_are_refused() {
+    fn contradictory_settings_are_rejected() {
         let wire =
             |sync_mode, sync_interval_ms| wire::Durability { sync_mode, sync_interval_ms, allow_async_flush: true };
         use headwater_admin::SyncMode as Wire;

@@ -12,14 +12,14 @@ use headwater_replica::Replica;
 use serde_json::json;
 
 use super::Steps;
-use crate::admin::Taken;
+use crate::admin::StepOutcome;
 use crate::admin::call::Call;
 use crate::admin::error::Refusal;
 use crate::admin::relay::AdminRelay;
 use crate::admin::streams::check_account;
 use crate::cluster::balance::holds::AFTER_TRANSFER;
 use crate::shard::leadership::TransferError;
-use crate::shard::routes::Owner;
+use crate::shard::routes::LeaderLocation;
 
 pub(crate) async fn post(
     State(admin_relay): State<Arc<AdminRelay>>,
@@ -29,14 +29,14 @@ pub(crate) async fn post(
     let body: LeadershipTransfer = call.parse()?;
     let account = &check_account(&body.account, body.stream.as_deref().unwrap_or_default())?;
     match steps.transfer(account, &body).await? {
-        Taken::Here => Ok(Json(json!({"from": body.from, "to": body.to})).into_response()),
-        Taken::By(node) => admin_relay.forward(&call, node).await,
+        StepOutcome::Done => Ok(Json(json!({"from": body.from, "to": body.to})).into_response()),
+        StepOutcome::ForwardTo(node) => admin_relay.forward(&call, node).await,
     }
 }
 
 impl Steps {
     /// Transfers leadership if `from` is this node, and otherwise returns the node that must do it.
-    pub(crate) async fn transfer(&self, account: &Account, body: &LeadershipTransfer) -> Result<Taken, Refusal> {
+    pub(crate) async fn transfer(&self, account: &Account, body: &LeadershipTransfer) -> Result<StepOutcome, Refusal> {
         let known = |name: &str| self.nodes.id_of(&NodeName::new(name));
         let from = known(&body.from).ok_or_else(|| Refusal::not_found(format!("there is no node {}", body.from)))?;
         if let Some(to) = &body.to
@@ -48,35 +48,35 @@ impl Steps {
             return Err(Refusal::bad("bad_body", "`from` and `to` are the same node"));
         }
         if from != self.nodes.own_id() {
-            return Ok(Taken::By(from));
+            return Ok(StepOutcome::ForwardTo(from));
         }
         let to = body.to.as_ref().map(|name| NodeName::new(name.as_str()));
         let Some(stream) = &body.stream else {
             self.fences.verify(body.fence).await?;
             self.holds.pause(AFTER_TRANSFER);
-            let failures = self.shard.transfer_all(to.as_ref()).await;
-            return failures.first().map_or(Ok(Taken::Here), |(replica, why)| Err(self.busy(replica, why)));
+            let failures = self.streams.transfer_all(to.as_ref()).await;
+            return failures.first().map_or(Ok(StepOutcome::Done), |(replica, why)| Err(self.busy(replica, why)));
         };
         let id = self
-            .shard
+            .streams
             .routes()
             .id_of(account, stream)
             .ok_or_else(|| Refusal::not_found(format!("there is no stream {stream}")))?;
-        match self.shard.routes().owner(id) {
-            Owner::Here(replica) => {
+        match self.streams.routes().leader(id) {
+            LeaderLocation::Here(replica) => {
                 self.fences.verify(body.fence).await?;
                 self.balancer.transfer_and_pin(&replica, to.as_ref()).await.map_err(|why| self.busy(&replica, &why))?;
-                Ok(Taken::Here)
+                Ok(StepOutcome::Done)
             }
-            Owner::Node(leader) => {
+            LeaderLocation::Node(leader) => {
                 let name = self.nodes.label(leader);
                 if Some(&name) == body.to.as_ref() {
                     // The target already leads, so this is a retry of a call that succeeded.
-                    return Ok(Taken::Here);
+                    return Ok(StepOutcome::Done);
                 }
                 Err(Refusal::conflict("not_leader", format!("{name} leads {stream}, not {}", body.from)))
             }
-            Owner::Nobody => Err(Refusal::no_leader(format!("stream {stream} has no leader"))),
+            LeaderLocation::Unavailable => Err(Refusal::no_leader(format!("stream {stream} has no leader"))),
         }
     }
 

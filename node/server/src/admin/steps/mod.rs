@@ -9,13 +9,13 @@ use super::fence::Fences;
 use crate::cluster::balance::Balancer;
 use crate::cluster::balance::holds::Holds;
 use crate::meta::nodes::Nodes;
-use crate::shard::Shard;
+use crate::shard::LocalStreams;
 
 /// Takes a step on this node, or names the node that must.
 pub(crate) struct Steps {
     nodes: Arc<Nodes>,
     holds: Arc<Holds>,
-    shard: Arc<Shard>,
+    streams: Arc<LocalStreams>,
     balancer: Arc<Balancer>,
     fences: Arc<Fences>,
 }
@@ -24,14 +24,14 @@ impl Steps {
     pub(crate) fn new(
         nodes: &Arc<Nodes>,
         holds: &Arc<Holds>,
-        shard: &Arc<Shard>,
+        streams: &Arc<LocalStreams>,
         balancer: &Arc<Balancer>,
         fences: &Arc<Fences>,
     ) -> Arc<Self> {
         Arc::new(Self {
             nodes: Arc::clone(nodes),
             holds: Arc::clone(holds),
-            shard: Arc::clone(shard),
+            streams: Arc::clone(streams),
             balancer: Arc::clone(balancer),
             fences: Arc::clone(fences),
         })

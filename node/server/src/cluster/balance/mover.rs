@@ -16,7 +16,7 @@ use crate::config::NodeConfig;
 use crate::meta::Meta;
 use crate::meta::nodes::Nodes;
 use crate::runtime::{TimeSlice, random_id};
-use crate::shard::Shard;
+use crate::shard::LocalStreams;
 use crate::store::space::Space;
 
 /// A follower counts as current if it answered within this time and is at most `LAG_ENTRIES_MAX` behind.
@@ -30,7 +30,7 @@ pub(crate) struct Mover {
     meta: Arc<Meta>,
     nodes: Arc<Nodes>,
     holds: Arc<Holds>,
-    shard: Arc<Shard>,
+    streams: Arc<LocalStreams>,
     member_keeper: Arc<MemberKeeper>,
     configured: Mode,
 }
@@ -42,7 +42,7 @@ impl Mover {
         meta: &Arc<Meta>,
         nodes: &Arc<Nodes>,
         holds: &Arc<Holds>,
-        shard: &Arc<Shard>,
+        streams: &Arc<LocalStreams>,
         member_keeper: &Arc<MemberKeeper>,
     ) -> Arc<Self> {
         Arc::new(Self {
@@ -51,26 +51,26 @@ impl Mover {
             meta: Arc::clone(meta),
             nodes: Arc::clone(nodes),
             holds: Arc::clone(holds),
-            shard: Arc::clone(shard),
+            streams: Arc::clone(streams),
             member_keeper: Arc::clone(member_keeper),
             configured: config.spread.mode,
         })
     }
 
     pub(super) async fn report(&self) -> NodeLoad {
-        self.holds.retain_pins(|stream| self.shard.routes().replica(stream).is_some());
+        self.holds.retain_pins(|stream| self.streams.routes().replica(stream).is_some());
         let mut load = NodeLoad {
             boot_id: self.nodes.boot_id(),
             mode: self.mode(),
             spare_bytes: self.space.report().map_or(0, |space| space.free_bytes.saturating_sub(space.min_free_bytes)),
             quota_bytes: match self.space.max_store_size() {
-                Some(cap) => Some(cap.saturating_sub(self.shard.stored_bytes().await)),
+                Some(cap) => Some(cap.saturating_sub(self.streams.stored_bytes().await)),
                 None => None,
             },
             ..NodeLoad::default()
         };
         let mut slice = TimeSlice::start();
-        for replica in self.shard.replicas().all() {
+        for replica in self.streams.replicas().all() {
             slice.yield_if_spent().await;
             load.leads.extend(self.leadership(&replica));
             if !replica.is_healthy() {
@@ -82,7 +82,7 @@ impl Mover {
 
     /// Makes a planned move, unless the state that it was planned from has changed.
     pub(super) async fn execute(&self, planned: &Move) -> Result<(), BalanceError> {
-        let replica = self.shard.routes().replica(planned.stream).ok_or(BalanceError::NoReplica)?;
+        let replica = self.streams.routes().replica(planned.stream).ok_or(BalanceError::NoReplica)?;
         let led = self.leadership(&replica);
         let led = led.filter(|led| led.term == planned.term).ok_or(BalanceError::LeaderChanged)?;
         if led.is_busy || self.mode() == Mode::Off {
@@ -94,7 +94,7 @@ impl Mover {
         if led.is_pinned || !led.followers.contains(&planned.to) {
             return Err(BalanceError::PinnedOrBehind);
         }
-        self.shard.leadership().transfer(&replica, Some(&planned.to)).await?;
+        self.streams.leadership().transfer(&replica, Some(&planned.to)).await?;
         let elected = replica.raft_state().and_then(|state| self.nodes.name_of(state.leader?));
         if let Some(other) = elected.filter(|name| name.as_str() != planned.to.as_str()) {
             return Err(BalanceError::OtherElected(other));

@@ -27,14 +27,14 @@ impl Backups {
         stream: &str,
         with_consumers: bool,
     ) -> Result<PinnedStream, ApiError> {
-        let replica = leader_of(&self.meta, &self.shard, &caller.account(), stream)?;
+        let replica = leader_of(&self.meta, &self.streams, &caller.account(), stream)?;
         let live =
             self.stream_infos.serve_info(&caller.account(), stream).await.ok_or(CLUSTER_NOT_AVAILABLE)?.info.state;
         if !self.budget.admit(Growth::Reader) {
             return Err(unavailable("the stream's leader is near its memory limit"));
         }
         let id = self.transfers.open(self.nodes.own_id(), caller)?;
-        let export = self.shard.at_home(&replica, |replica| async move {
+        let export = self.streams.at_home(&replica, |replica| async move {
             if !replica.leads() || !replica.has_leader_lease() {
                 return Err(CLUSTER_NOT_AVAILABLE);
             }

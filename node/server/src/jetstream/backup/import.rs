@@ -66,7 +66,7 @@ impl Backups {
     }
 
     pub(super) async fn write(self: &Arc<Self>, id: &str, offset: u64, data: Bytes) -> Result<(), ApiError> {
-        let stored = if self.space.max_store_size().is_some() { self.shard.stored_bytes().await } else { 0 };
+        let stored = if self.space.max_store_size().is_some() { self.streams.stored_bytes().await } else { 0 };
         let this = Arc::clone(self);
         let write = move |work: &mut Work| {
             let Work::Restore(staging) = work else { return Err(not_a_restore()) };
@@ -75,7 +75,7 @@ impl Backups {
             }
             staging.write(offset, &data)?;
             this.check_space(stored + staging.bytes())?;
-            this.stream_catalog.check_room(&staging.size())
+            this.stream_catalog.check_account_limit(&staging.size())
         };
         self.transfers.with(id, write).await
     }

@@ -29,7 +29,7 @@ use crate::meta::Meta;
 use crate::meta::accounts::Accounts;
 use crate::meta::formats::Formats;
 use crate::meta::nodes::Nodes;
-use crate::shard::Shard;
+use crate::shard::LocalStreams;
 use crate::shard::catch_up::CatchUp;
 use crate::store::Store;
 use crate::store::space::Space;
@@ -47,7 +47,7 @@ pub(crate) struct Backups {
     pub(crate) nodes: Arc<Nodes>,
     pub(crate) accounts: Arc<Accounts>,
     pub(crate) formats: Arc<Formats>,
-    pub(crate) shard: Arc<Shard>,
+    pub(crate) streams: Arc<LocalStreams>,
     pub(crate) catch_up: Arc<CatchUp>,
     pub(crate) stream_catalog: Arc<StreamCatalog>,
     pub(crate) stream_infos: Arc<StreamInfos>,

@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep};
 use super::{Backups, Operation, Step, json, node_of};
 use crate::peer;
 use crate::peer::backup::BackupMessage;
-use crate::shard::routes::Owner;
+use crate::shard::routes::LeaderLocation;
 
 /// Long enough for an election.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -85,10 +85,10 @@ impl Backups {
             Operation::Stage { node, .. } => Some(*node),
             Operation::Step(id, _) => node_of(id).or(Some(own)),
             Operation::Pin { caller, stream, .. } => {
-                match self.meta.stream_id(&caller.account(), stream).map(|id| self.shard.leader(id)) {
-                    Some(Owner::Here(_)) => Some(own),
-                    Some(Owner::Node(node)) => Some(node),
-                    Some(Owner::Nobody) => None,
+                match self.meta.stream_id(&caller.account(), stream).map(|id| self.streams.leader(id)) {
+                    Some(LeaderLocation::Here(_)) => Some(own),
+                    Some(LeaderLocation::Node(node)) => Some(node),
+                    Some(LeaderLocation::Unavailable) => None,
                     // Only the catalog's leader can tell that a stream does not exist.
                     None => catalog_leader(),
                 }

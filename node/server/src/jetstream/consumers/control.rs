@@ -25,7 +25,7 @@ impl ConsumerApi {
         payload: &[u8],
     ) -> Answer {
         let request: PauseRequest = parse_optional_body(payload)?;
-        let replica = leader_of(&self.meta, &self.shard, account, stream)?;
+        let replica = leader_of(&self.meta, &self.streams, account, stream)?;
         let now = headwater_host::clock::now();
         let until = request.pause_until.filter(|t| t.ns().is_some_and(|ns| ns > now.get()));
         let op = replica.read(|view| -> Result<_, ApiError> {
@@ -64,7 +64,7 @@ impl ConsumerApi {
         payload: &[u8],
     ) -> Answer {
         let request: ResetRequest = parse_optional_body(payload)?;
-        let replica = leader_of(&self.meta, &self.shard, account, stream)?;
+        let replica = leader_of(&self.meta, &self.streams, account, stream)?;
         self.formats.require(FormatLevel::STREAM_FEATURES, "consumer reset").await.map_err(error::consumer_create)?;
         let reset = async {
             replica.consumer_caught_up(consumer).await;
@@ -89,7 +89,7 @@ impl ConsumerApi {
         payload: &[u8],
     ) -> Answer {
         let request = UnpinRequest::parse(payload)?;
-        let replica = leader_of(&self.meta, &self.shard, account, stream)?;
+        let replica = leader_of(&self.meta, &self.streams, account, stream)?;
         let has_group = replica.unpin(consumer, &request.group).ok_or_else(|| missing(&replica))?;
         if has_group { ok(route, &serde_json::Map::new()) } else { Err(error::CONSUMER_INVALID_PRIORITY_GROUP) }
     }

@@ -62,7 +62,7 @@ impl ConsumerApi {
         let action = request.action;
         let generated = format!("{:08x}", rand::random::<u32>());
         let named = named_config(route, request, &generated)?;
-        let replica = leader_of(&self.meta, &self.shard, account, stream)?;
+        let replica = leader_of(&self.meta, &self.streams, account, stream)?;
         let stored = replica.read(|view| stored_config(view, &named.name));
         limits::check_consumer(&named, stored.as_ref())?;
         let mut stream: StreamConfig = replica

@@ -33,7 +33,7 @@ impl ConsumerApi {
         request: CreateAtRequest,
     ) -> Answer {
         let CreateAtRequest { stream_name, config, position } = request;
-        let replica = leader_of(&self.meta, &self.shard, account, stream)?;
+        let replica = leader_of(&self.meta, &self.streams, account, stream)?;
         let (own, last) = replica
             .read(|view| (serde_json::from_str::<StreamConfig>(view.state.config_json()), view.state.last_seq()));
         let own = own.map_err(|_| error::CLUSTER_NOT_AVAILABLE)?;

@@ -17,9 +17,9 @@ use crate::jetstream::api::Response;
 use crate::meta::Meta;
 use crate::peer;
 use crate::peer::copy::{CopyRequest, CopyVerb};
-use crate::shard::Shard;
+use crate::shard::LocalStreams;
 use crate::shard::copies::{Copier, Progress};
-use crate::shard::routes::Owner;
+use crate::shard::routes::LeaderLocation;
 
 /// How long a request looks for a leader.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(3);
@@ -32,7 +32,7 @@ const NOT_IMPORTING: ApiError =
 pub(crate) struct CopyApi {
     transport: Transport,
     meta: Arc<Meta>,
-    shard: Arc<Shard>,
+    streams: Arc<LocalStreams>,
     pub(super) remotes: Arc<Remotes>,
 }
 
@@ -45,13 +45,13 @@ impl CopyApi {
     pub(crate) fn new(
         transport: &Transport,
         meta: &Arc<Meta>,
-        shard: &Arc<Shard>,
+        streams: &Arc<LocalStreams>,
         remotes: &Arc<Remotes>,
     ) -> Arc<Self> {
         Arc::new(Self {
             transport: transport.clone(),
             meta: Arc::clone(meta),
-            shard: Arc::clone(shard),
+            streams: Arc::clone(streams),
             remotes: Arc::clone(remotes),
         })
     }
@@ -62,7 +62,7 @@ impl CopyApi {
     pub(crate) async fn import(&self, account: &Account, stream: &str, batch: &[u8]) -> Response {
         let (stream, head) = stream.split_once('.').unwrap_or((stream, ""));
         let result =
-            if self.shard.routes().id_of(account, stream).is_some_and(|id| self.shard.copies().get(id).is_none()) {
+            if self.streams.routes().id_of(account, stream).is_some_and(|id| self.streams.copies().get(id).is_none()) {
                 // The leader may be a build that does not know the request.
                 Err(NOT_IMPORTING)
             } else if let Ok(head) = BASE64_URL_SAFE_NO_PAD.decode(head) {
@@ -81,26 +81,26 @@ impl CopyApi {
         let mut deadline = None;
         loop {
             let id = self.meta.stream_id(account, &request.stream).ok_or(error::STREAM_NOT_FOUND)?;
-            let result = match self.shard.leader(id) {
-                Owner::Node(node) => peer::call_in(&self.transport, account, node, request, ANSWER_TIMEOUT)
+            let result = match self.streams.leader(id) {
+                LeaderLocation::Node(node) => peer::call_in(&self.transport, account, node, request, ANSWER_TIMEOUT)
                     .await
                     .map_or(Err(error::CLUSTER_NOT_AVAILABLE), |reply| reply.0),
-                Owner::Here(_) | Owner::Nobody => self.serve(account, request.clone()).await,
+                LeaderLocation::Here(_) | LeaderLocation::Unavailable => self.serve(account, request.clone()).await,
             };
             let is_leaderless = result.as_ref().is_err_and(|why| *why == error::CLUSTER_NOT_AVAILABLE);
             if !is_leaderless || Instant::now() >= *deadline.get_or_insert_with(|| Instant::now() + LEADER_TIMEOUT) {
                 return result;
             }
-            self.shard.routes().progress(Some(id)).await;
+            self.streams.routes().progress(Some(id)).await;
         }
     }
 
     /// Answers for a stream that is led here.
     pub(crate) async fn serve(&self, account: &Account, request: CopyRequest) -> Result<Batch, ApiError> {
         let id = self.meta.stream_id(account, &request.stream).ok_or(error::CLUSTER_NOT_AVAILABLE)?;
-        let Owner::Here(replica) = self.shard.leader(id) else { return Err(error::CLUSTER_NOT_AVAILABLE) };
-        let copier = self.shard.copies().get(id);
-        let answer = self.shard.at_home(&replica, |replica| {
+        let LeaderLocation::Here(replica) = self.streams.leader(id) else { return Err(error::CLUSTER_NOT_AVAILABLE) };
+        let copier = self.streams.copies().get(id);
+        let answer = self.streams.at_home(&replica, |replica| {
             Box::pin(async move {
                 match request.verb {
                     CopyVerb::Fetch(fetch) => super::fetch::serve(&replica, *fetch).await,

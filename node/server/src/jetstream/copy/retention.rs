@@ -14,7 +14,7 @@ use super::fetch::scan;
 use crate::jetstream::convert;
 use crate::jetstream::streams::command_error;
 use crate::peer::copy::{FeedConsumer, Fetch};
-use crate::shard::Shard;
+use crate::shard::LocalStreams;
 
 /// The metadata key that names the copier of an implicit consumer.
 const COPIER_KEY: &str = "_nats.headwater.copier";
@@ -140,14 +140,14 @@ async fn create(replica: &Replica, fetch: &Fetch, start: StreamSeq) -> Result<()
 }
 
 /// The implicit consumers of a stream whose copier, as far as this node knows, no longer copies from it.
-pub(super) fn abandoned(shard: &Shard, replica: &Replica) -> Vec<ConsumerId> {
+pub(super) fn abandoned(streams: &LocalStreams, replica: &Replica) -> Vec<ConsumerId> {
     let implicit: Vec<_> = replica.read(|view| {
         let named = view.state.consumers().iter().filter(|(_, consumer)| consumer.config().name.starts_with("JS_"));
         named.map(|(id, consumer)| (id, config_of(consumer))).filter(|(_, config)| config.sourcing).collect()
     });
     let is_used = |config: &ConsumerConfig| {
-        let id = shard.routes().id_of(&Account::new(&replica.spec().account), config.metadata.get(COPIER_KEY)?)?;
-        let copier = shard.copies().get(id)?;
+        let id = streams.routes().id_of(&Account::new(&replica.spec().account), config.metadata.get(COPIER_KEY)?)?;
+        let copier = streams.copies().get(id)?;
         let mut origins = copier.feeds.iter().map(|feed| &feed.origin).filter(|o| o.source.name == replica.spec().name);
         Some(origins.any(|origin| {
             origin.source.external.is_none()

@@ -17,9 +17,9 @@ use super::slots::Slots;
 use crate::config::NodeConfig;
 use crate::meta::Meta;
 use crate::runtime::{Shutdown, TimeSlice};
-use crate::shard::Shard;
+use crate::shard::LocalStreams;
 use crate::shard::copies::Feed;
-use crate::shard::routes::Owner;
+use crate::shard::routes::LeaderLocation;
 
 /// Not every change of leadership is signaled, so all copiers are checked this often.
 const RECHECK: Duration = Duration::from_secs(1);
@@ -37,17 +37,22 @@ struct Running {
 
 pub(crate) struct CopySupervisor {
     api: Arc<CopyApi>,
-    shard: Arc<Shard>,
+    streams: Arc<LocalStreams>,
     shutdown: Shutdown,
     running: BTreeMap<StreamId, BTreeMap<OriginId, Running>>,
     slots: Arc<Slots>,
 }
 
 impl CopySupervisor {
-    pub(crate) fn new(config: &NodeConfig, api: &Arc<CopyApi>, shard: &Arc<Shard>, shutdown: &Shutdown) -> Self {
+    pub(crate) fn new(
+        config: &NodeConfig,
+        api: &Arc<CopyApi>,
+        streams: &Arc<LocalStreams>,
+        shutdown: &Shutdown,
+    ) -> Self {
         Self {
             api: Arc::clone(api),
-            shard: Arc::clone(shard),
+            streams: Arc::clone(streams),
             shutdown: shutdown.clone(),
             running: BTreeMap::new(),
             slots: Slots::new(&config.budget, config.max_payload),
@@ -61,8 +66,8 @@ impl CopySupervisor {
         loop {
             let streams = tokio::select! {
                 () = self.shutdown.stopped.cancelled() => return,
-                changed = self.shard.copies().changes() => changed,
-                _ = recheck.tick() => self.shard.copies().streams(),
+                changed = self.streams.copies().changes() => changed,
+                _ = recheck.tick() => self.streams.copies().streams(),
             };
             let mut slice = TimeSlice::start();
             for stream in streams {
@@ -74,7 +79,9 @@ impl CopySupervisor {
 
     fn reconcile(&mut self, stream: StreamId) {
         let mut old = self.running.remove(&stream).unwrap_or_default();
-        let (Some(copier), Owner::Here(replica)) = (self.shard.copies().get(stream), self.shard.leader(stream)) else {
+        let (Some(copier), LeaderLocation::Here(replica)) =
+            (self.streams.copies().get(stream), self.streams.leader(stream))
+        else {
             return;
         };
         let feeds = copier.feeds.iter().filter(|feed| !feed.origin.source.is_import());
@@ -86,7 +93,7 @@ impl CopySupervisor {
                 feed: Arc::clone(feed),
                 slots: Arc::clone(&self.slots),
             };
-            let (stop, threads) = (self.shutdown.stopped.child_token(), self.shard.threads());
+            let (stop, threads) = (self.shutdown.stopped.child_token(), self.streams.threads());
             let until_stopped = stop.clone().run_until_cancelled_owned(Box::pin(task.run()));
             threads.spawn(threads.home(stream), async move { until_stopped.await.unwrap_or_default() });
             Running { replica: replica.clone(), feed: Arc::clone(feed), _stop: stop.drop_guard() }
@@ -101,7 +108,7 @@ impl CopySupervisor {
 }
 
 /// Runs until the node stops.
-pub(crate) async fn delete_abandoned_consumers(meta: Arc<Meta>, shard: Arc<Shard>, shutdown: Shutdown) {
+pub(crate) async fn delete_abandoned_consumers(meta: Arc<Meta>, streams: Arc<LocalStreams>, shutdown: Shutdown) {
     let (mut suspects, mut swept, mut skipped) = (BTreeSet::<(StreamId, ConsumerId)>::new(), None, 0);
     while shutdown.sleep(SWEEP).await {
         let (index, earlier) = (meta.read(|catalog| catalog.applied()), std::mem::take(&mut suspects));
@@ -110,15 +117,15 @@ pub(crate) async fn delete_abandoned_consumers(meta: Arc<Meta>, shard: Arc<Shard
             skipped += 1;
             continue;
         }
-        shard.routes().reconciled(index).await;
+        streams.routes().reconciled(index).await;
         (swept, skipped) = (Some(index), 0);
         let mut slice = TimeSlice::start();
-        for replica in shard.leaders() {
-            for id in retention::abandoned(&shard, &replica) {
+        for replica in streams.leaders() {
+            for id in retention::abandoned(&streams, &replica) {
                 let key = (replica.spec().stream, id);
                 if earlier.contains(&key) {
                     let delete = |replica: Replica| async move { replica.consumer_op(ConsumerOp::Delete { id }).await };
-                    let _found_again = shard.at_home(&replica, delete).await;
+                    let _found_again = streams.at_home(&replica, delete).await;
                 }
                 suspects.insert(key);
             }

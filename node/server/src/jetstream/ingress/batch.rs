@@ -12,7 +12,7 @@ use headwater_transport::{Kind, NodeId};
 
 use super::{BACKPRESSURE_TIMEOUT, Ingress};
 use crate::shard::held::{Attempt, Lane, Request};
-use crate::shard::routes::Owner;
+use crate::shard::routes::LeaderLocation;
 
 /// How long a forwarded batch waits for the link that its acks need. After that it is stored anyway.
 const RETURN_LINK_TIMEOUT: Duration = Duration::from_secs(2);
@@ -46,11 +46,11 @@ impl Batch {
     /// Whether the batch may be held under backpressure. A sender that awaits acks stops when its window is full. Any
     /// other sender keeps sending, so its batches are held only until the queue is full.
     fn may_wait(&self, stream: StreamId, waited: Duration) -> bool {
-        let shard = &self.ingress.shard;
+        let streams = &self.ingress.streams;
         waited < BACKPRESSURE_TIMEOUT
             && (self.wants_acks()
-                || shard.pauses().is_recent(stream)
-                || !shard.held().is_full((stream, Lane::Forwarded(self.from))))
+                || streams.pauses().is_recent(stream)
+                || !streams.held().is_full((stream, Lane::Forwarded(self.from))))
     }
 
     /// Links are one-way, and after a restart the one for the acks may come up second.
@@ -59,7 +59,7 @@ impl Batch {
             && self.wants_acks()
             && waited < RETURN_LINK_TIMEOUT
             && !self.ingress.shutdown.requested.is_cancelled()
-            && !self.ingress.shard.held().is_full((stream, Lane::Forwarded(self.from)))
+            && !self.ingress.streams.held().is_full((stream, Lane::Forwarded(self.from)))
     }
 
     fn answer_from(&self, first: u32, outcome: &PublishOutcome) {
@@ -78,14 +78,16 @@ impl Request for Batch {
     }
 
     fn attempt(&self, stream: StreamId, waited: Duration) -> Attempt {
-        let shard = &self.ingress.shard;
-        let replica = match shard.leader(stream) {
-            Owner::Here(_) if self.waits_for_return_link(stream, waited) => return Attempt::Later,
-            Owner::Here(replica) if replica.is_full() && self.may_wait(stream, waited) => return Attempt::Later,
-            Owner::Here(replica) => replica,
-            Owner::Node(_) => return Attempt::Rejected,
-            Owner::Nobody if !shard.routes().has_reconciled(stream) => return Attempt::Later,
-            Owner::Nobody => return self.ingress.without_leader(stream),
+        let streams = &self.ingress.streams;
+        let replica = match streams.leader(stream) {
+            LeaderLocation::Here(_) if self.waits_for_return_link(stream, waited) => return Attempt::Later,
+            LeaderLocation::Here(replica) if replica.is_full() && self.may_wait(stream, waited) => {
+                return Attempt::Later;
+            }
+            LeaderLocation::Here(replica) => replica,
+            LeaderLocation::Node(_) => return Attempt::Rejected,
+            LeaderLocation::Unavailable if !streams.routes().has_reconciled(stream) => return Attempt::Later,
+            LeaderLocation::Unavailable => return self.ingress.without_leader(stream),
         };
         if self.wants_acks() && replica.read(|view| view.state.settings().no_ack) {
             // Otherwise the other node would count the batch as in flight until it times out.
@@ -121,10 +123,10 @@ impl Ingress {
             return;
         };
         let batch = Batch { ingress: Arc::clone(self), from, number, messages, bytes };
-        match self.shard.held().in_order(stream, Lane::Forwarded(from), || batch.attempt(stream, Duration::ZERO)) {
+        match self.streams.held().in_order(stream, Lane::Forwarded(from), || batch.attempt(stream, Duration::ZERO)) {
             Attempt::Taken => {}
             Attempt::Rejected => batch.reject(stream, Duration::ZERO),
-            Attempt::Later => self.shard.hold(stream, Lane::Forwarded(from), batch),
+            Attempt::Later => self.streams.hold(stream, Lane::Forwarded(from), batch),
         }
     }
 }

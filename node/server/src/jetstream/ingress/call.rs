@@ -15,8 +15,8 @@ use headwater_transport::{Kind, NodeId};
 use super::{Ingress, taken_if};
 use crate::jetstream::{consumer_input, direct};
 use crate::shard::held::{Attempt, Key, Lane, OwnedMessage, Request};
-use crate::shard::no_responders::tell_no_responders;
-use crate::shard::routes::Owner;
+use crate::shard::no_responders::send_no_responders;
+use crate::shard::routes::LeaderLocation;
 
 /// Where a pull, an ack or a direct get came from.
 pub(super) enum Origin {
@@ -44,8 +44,8 @@ impl Ingress {
 
     fn key_of(&self, account: &Account, msg: &Inbound<'_>) -> Option<Key> {
         let (name, lane) = stream_of(msg.subject)?;
-        let named = self.shard.routes().id_of(account, name);
-        if lane == Lane::Read && self.shard.copies().is_mirrored(name) {
+        let named = self.streams.routes().id_of(account, name);
+        if lane == Lane::Read && self.streams.copies().is_mirrored(name) {
             return Some((self.stand_in(account, name, named).or(named)?, lane));
         }
         Some((named?, lane))
@@ -53,11 +53,11 @@ impl Ingress {
 
     /// The mirror that answers a direct get for a stream that has lost its leader or is in another cluster.
     fn stand_in(&self, account: &Account, name: &str, local: Option<StreamId>) -> Option<StreamId> {
-        let has_leader = |stream: &StreamId| !matches!(self.shard.leader(*stream), Owner::Nobody);
+        let has_leader = |stream: &StreamId| !matches!(self.streams.leader(*stream), LeaderLocation::Unavailable);
         if local.is_some_and(|stream| has_leader(&stream) || self.without_leader(stream) == Attempt::Later) {
             return None;
         }
-        self.shard.copies().stand_ins(account, name, local.is_some()).find(has_leader)
+        self.streams.copies().stand_ins(account, name, local.is_some()).find(has_leader)
     }
 
     /// Whether a message for an unknown stream gets no answer. That is so for an ack while the local catalog may be
@@ -77,11 +77,11 @@ impl Ingress {
     ) -> bool {
         if lane == Lane::Read && matches!(origin, Origin::Peer) {
             // The peer expects a leader's answer, and leadership may have moved.
-            self.shard.note_change(stream);
+            self.streams.note_change(stream);
         }
-        let attempt = self.shard.held().in_order(stream, lane, || self.try_call(account, stream, lane, &origin, msg));
+        let attempt = self.streams.held().in_order(stream, lane, || self.try_call(account, stream, lane, &origin, msg));
         if attempt == Attempt::Later {
-            self.shard.hold(
+            self.streams.hold(
                 stream,
                 lane,
                 Call { ingress: Arc::clone(self), account: account.clone(), lane, origin, msg: OwnedMessage::new(msg) },
@@ -96,35 +96,37 @@ impl Ingress {
         let Some(msg) = decode(&body) else { return tracing::warn!("service message from a peer does not parse") };
         let Some(key) = self.key_of(&account, &msg) else {
             if !self.ignores_unknown(&msg) {
-                tell_no_responders(&self.broker, &account, None, &msg);
+                send_no_responders(&self.broker, &account, None, &msg);
             }
             return;
         };
-        let (this, threads) = (Arc::clone(self), self.shard.threads());
+        let (this, threads) = (Arc::clone(self), self.streams.threads());
         threads.post(threads.home(key.0), body.len(), move || {
             let msg = decode(&body).expect("decoded above");
             // If leadership has moved meanwhile, the request is not forwarded again. The client must retry.
             if !this.call_here(&mut Turn::default(), &account, key, Origin::Peer, &msg) {
-                tell_no_responders(&this.broker, &account, None, &msg);
+                send_no_responders(&this.broker, &account, None, &msg);
             }
         });
     }
 
     /// One attempt of a [`Call`].
     fn try_call(&self, account: &Account, stream: StreamId, lane: Lane, origin: &Origin, msg: &Inbound<'_>) -> Attempt {
-        if matches!(origin, Origin::Client(_)) && self.shard.pauses().is_paused(stream) {
+        if matches!(origin, Origin::Client(_)) && self.streams.pauses().is_paused(stream) {
             return Attempt::Later;
         }
         if lane == Lane::Read {
             return self.read(account, stream, origin, msg);
         }
-        let attempt = match self.shard.leader(stream) {
-            Owner::Here(replica) if consumer_input::take(&self.broker.router(account), &replica, msg) => Attempt::Taken,
+        let attempt = match self.streams.leader(stream) {
+            LeaderLocation::Here(replica) if consumer_input::take(&self.broker.router(account), &replica, msg) => {
+                Attempt::Taken
+            }
             // The consumer does not exist.
-            Owner::Here(replica) if replica.has_leader_lease() => return Attempt::Rejected,
-            Owner::Here(_) => Attempt::Rejected,
-            Owner::Node(node) => taken_if(self.forward(account, node, origin, msg)),
-            Owner::Nobody => self.without_leader(stream),
+            LeaderLocation::Here(replica) if replica.has_leader_lease() => return Attempt::Rejected,
+            LeaderLocation::Here(_) => Attempt::Rejected,
+            LeaderLocation::Node(node) => taken_if(self.forward(account, node, origin, msg)),
+            LeaderLocation::Unavailable => self.without_leader(stream),
         };
         // Some clients take any reply to an ack as success, even "no responders". An ack that found no leader gets none,
         // and its message is redelivered.
@@ -133,7 +135,7 @@ impl Ingress {
 
     fn read(&self, account: &Account, stream: StreamId, origin: &Origin, msg: &Inbound<'_>) -> Attempt {
         let follower =
-            self.shard.routes().replica(stream).filter(|r| r.is_replicated() && !r.leads() && r.serves_reads());
+            self.streams.routes().replica(stream).filter(|r| r.is_replicated() && !r.leads() && r.serves_reads());
         if let Some(replica) = &follower {
             match replica.read_from() {
                 ReadFrom::Replica => return taken_if(direct::serve(&self.broker.router(account), replica, msg)),
@@ -141,14 +143,14 @@ impl Ingress {
                 ReadFrom::Leader => {}
             }
         }
-        match self.shard.leader(stream) {
-            Owner::Here(replica) if replica.has_leader_lease() => {
+        match self.streams.leader(stream) {
+            LeaderLocation::Here(replica) if replica.has_leader_lease() => {
                 taken_if(direct::serve(&self.broker.router(account), &replica, msg))
             }
-            Owner::Here(_) => Attempt::Later,
-            Owner::Node(node) if self.forward(account, node, origin, msg) => Attempt::Taken,
+            LeaderLocation::Here(_) => Attempt::Later,
+            LeaderLocation::Node(node) if self.forward(account, node, origin, msg) => Attempt::Taken,
             _ if follower.is_some() => Attempt::Later,
-            Owner::Node(_) | Owner::Nobody => self.without_leader(stream),
+            LeaderLocation::Node(_) | LeaderLocation::Unavailable => self.without_leader(stream),
         }
     }
 
@@ -192,11 +194,11 @@ impl Request for Call {
         let msg = self.msg.get();
         match &self.origin {
             _ if self.expires().is_some_and(|expires| waited >= expires) => {
-                consumer_input::tell_expired(&self.ingress.broker.router(&self.account), &msg)
+                consumer_input::send_expired(&self.ingress.broker.router(&self.account), &msg)
             }
             _ if consumer_input::is_response(msg.subject) => {}
-            Origin::Client(from) => tell_no_responders(&self.ingress.broker, &self.account, from.as_ref(), &msg),
-            Origin::Peer => tell_no_responders(&self.ingress.broker, &self.account, None, &msg),
+            Origin::Client(from) => send_no_responders(&self.ingress.broker, &self.account, from.as_ref(), &msg),
+            Origin::Peer => send_no_responders(&self.ingress.broker, &self.account, None, &msg),
         }
     }
 }

@@ -10,7 +10,7 @@ use super::call::Origin;
 use super::publish::WhenFull;
 use super::{Ingress, block_on};
 use crate::shard::held::Lane;
-use crate::shard::no_responders::tell_no_responders;
+use crate::shard::no_responders::send_no_responders;
 
 /// A batch of this size is posted before the turn ends, so that both shards work in parallel.
 const BATCH_BYTES: usize = 128 << 10;
@@ -69,7 +69,7 @@ impl Ingress {
         (stream, lane): (StreamId, Lane),
         msg: &Inbound<'_>,
     ) -> bool {
-        let threads = self.shard.threads();
+        let threads = self.streams.threads();
         let (here, home) = (threads.current(), threads.home(stream));
         if home == here {
             return false;
@@ -91,7 +91,7 @@ impl Ingress {
             // Check again after every batch: many sessions can resume at once, long before the other shard has admitted
             // any of their messages.
             self.note_backpressure(turn, home, (stream, lane));
-            turn.is_over = threads.is_full(home) || self.shard.held().is_full((stream, lane));
+            turn.is_over = threads.is_full(home) || self.streams.held().is_full((stream, lane));
         }
         true
     }
@@ -99,12 +99,12 @@ impl Ingress {
     /// Sends what the caller's turn has gathered for other shards and other nodes.
     pub(crate) fn turn_end(self: &Arc<Self>) {
         self.post_handoffs();
-        self.shard.forwards().turn_end();
+        self.streams.forwards().turn_end();
     }
 
     /// Must precede anything else that the caller's turn posts, which would otherwise overtake its messages.
     pub(crate) fn post_handoffs(self: &Arc<Self>) {
-        let threads = self.shard.threads();
+        let threads = self.streams.threads();
         if threads.count() > 1 {
             for (home, open) in self.handoffs[threads.current()].0.lock().iter_mut().enumerate() {
                 if let Some(batch) = open.take() {
@@ -118,18 +118,18 @@ impl Ingress {
     /// Checks the receiving shard's queues in advance. By the time that shard meets a full queue, the sender's turn has
     /// ended.
     fn note_backpressure(&self, turn: &mut Turn, home: usize, key @ (stream, lane): (StreamId, Lane)) {
-        if self.shard.threads().is_full(home) {
+        if self.streams.threads().is_full(home) {
             block_on(turn, Bottleneck::Shard(home));
         }
         if lane == Lane::Publish {
-            self.note_leader_load(turn, &self.shard.leader(stream), stream);
+            self.note_leader_load(turn, &self.streams.leader(stream), stream);
         }
         self.note_held(turn, key);
     }
 
     fn post(self: &Arc<Self>, home: usize, batch: Batch) {
         let (this, bytes) = (Arc::clone(self), batch.bytes.len() + size_of_val(batch.messages.as_slice()));
-        self.shard.threads().post(home, bytes, move || this.receive(&batch));
+        self.streams.threads().post(home, bytes, move || this.receive(&batch));
     }
 
     fn receive(self: &Arc<Self>, batch: &Batch) {
@@ -142,9 +142,9 @@ impl Ingress {
             } else if !self.call_here(&mut turn, account, (stream, lane), Origin::Client(from.cloned()), &msg)
                 && !self.broker.router(account).has_interest(msg.subject)
             {
-                tell_no_responders(&self.broker, account, from, &msg);
+                send_no_responders(&self.broker, account, from, &msg);
             }
         }
-        self.shard.forwards().turn_end();
+        self.streams.forwards().turn_end();
     }
 }

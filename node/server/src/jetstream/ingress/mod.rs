@@ -15,7 +15,7 @@ use headwater_transport::Transport;
 use self::handoff::Handoffs;
 use crate::meta::Meta;
 use crate::runtime::Shutdown;
-use crate::shard::Shard;
+use crate::shard::LocalStreams;
 use crate::shard::held::{Attempt, Key, Lane};
 use crate::shard::no_responders::reject_publish;
 
@@ -27,7 +27,7 @@ pub(crate) struct Ingress {
     transport: Transport,
     broker: Broker,
     meta: Arc<Meta>,
-    shard: Arc<Shard>,
+    streams: Arc<LocalStreams>,
     shutdown: Shutdown,
     /// For each shard.
     handoffs: Vec<Handoffs>,
@@ -38,28 +38,28 @@ impl Ingress {
         transport: &Transport,
         broker: &Broker,
         meta: &Arc<Meta>,
-        shard: &Arc<Shard>,
+        streams: &Arc<LocalStreams>,
         shutdown: &Shutdown,
     ) -> Arc<Self> {
-        let shards = shard.threads().count();
+        let shards = streams.threads().count();
         Arc::new(Self {
             handoffs: (0..shards).map(|_| Handoffs::new(shards)).collect(),
             transport: transport.clone(),
             broker: broker.clone(),
             meta: Arc::clone(meta),
-            shard: Arc::clone(shard),
+            streams: Arc::clone(streams),
             shutdown: shutdown.clone(),
         })
     }
 
     fn without_leader(&self, stream: StreamId) -> Attempt {
-        let is_expected = self.shard.replicas().is_starting(stream) || self.shard.pauses().is_recent(stream);
+        let is_expected = self.streams.replicas().is_starting(stream) || self.streams.pauses().is_recent(stream);
         if is_expected { Attempt::Later } else { Attempt::Rejected }
     }
 
     /// Makes the sender wait if too many requests of this kind are held.
     fn note_held(&self, turn: &mut Turn, key @ (stream, lane): Key) {
-        if self.shard.held().is_full(key) {
+        if self.streams.held().is_full(key) {
             let bottleneck = match lane {
                 Lane::Publish | Lane::Forwarded(_) => Bottleneck::HeldPublishes,
                 Lane::Read => Bottleneck::HeldReads,
@@ -70,7 +70,7 @@ impl Ingress {
     }
 
     fn reject(&self, stream: StreamId, from: Option<&ConnHandle>, msg: &Inbound<'_>) {
-        reject_publish(&self.meta, &self.broker, self.shard.routes(), stream, from, msg);
+        reject_publish(&self.meta, &self.broker, self.streams.routes(), stream, from, msg);
     }
 }
 

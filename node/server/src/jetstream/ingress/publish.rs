@@ -11,7 +11,7 @@ use headwater_replica::AckTo;
 
 use super::{BACKPRESSURE_TIMEOUT, Ingress, block_on, taken_if};
 use crate::shard::held::{Attempt, Lane, OwnedMessage, Request};
-use crate::shard::routes::Owner;
+use crate::shard::routes::LeaderLocation;
 
 /// What happens to a publish that meets backpressure.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -45,8 +45,8 @@ impl Ingress {
         msg: &Inbound<'_>,
         when_full: WhenFull,
     ) -> bool {
-        let attempt = self.shard.held().in_order(stream, Lane::Publish, || {
-            let leader = self.shard.leader(stream);
+        let attempt = self.streams.held().in_order(stream, Lane::Publish, || {
+            let leader = self.streams.leader(stream);
             if when_full == WhenFull::Hold && self.bottleneck(&leader, stream).is_some() {
                 return Attempt::Later;
             }
@@ -56,47 +56,55 @@ impl Ingress {
         });
         if attempt == Attempt::Later {
             let held = HeldPublish { ingress: Arc::clone(self), from: from.cloned(), msg: OwnedMessage::new(msg) };
-            self.shard.hold(stream, Lane::Publish, held);
+            self.streams.hold(stream, Lane::Publish, held);
             self.note_held(turn, (stream, Lane::Publish));
         }
         attempt != Attempt::Rejected
     }
 
-    pub(super) fn note_leader_load(&self, turn: &mut Turn, leader: &Owner, stream: StreamId) {
-        turn.wrote_wal |= matches!(leader, Owner::Here(_));
+    pub(super) fn note_leader_load(&self, turn: &mut Turn, leader: &LeaderLocation, stream: StreamId) {
+        turn.wrote_wal |= matches!(leader, LeaderLocation::Here(_));
         if let Some(bottleneck) = self.bottleneck(leader, stream) {
             block_on(turn, bottleneck);
         }
     }
 
-    fn bottleneck(&self, leader: &Owner, stream: StreamId) -> Option<Bottleneck> {
+    fn bottleneck(&self, leader: &LeaderLocation, stream: StreamId) -> Option<Bottleneck> {
         match leader {
-            Owner::Here(replica) => replica.is_full().then_some(Bottleneck::Replica(stream)),
-            Owner::Node(node) => self.shard.forwards().is_full(*node).then_some(Bottleneck::Link(*node)),
-            Owner::Nobody => None,
+            LeaderLocation::Here(replica) => replica.is_full().then_some(Bottleneck::Replica(stream)),
+            LeaderLocation::Node(node) => self.streams.forwards().is_full(*node).then_some(Bottleneck::Link(*node)),
+            LeaderLocation::Unavailable => None,
         }
     }
 
-    fn try_publish(&self, leader: &Owner, from: Option<&ConnHandle>, stream: StreamId, msg: &Inbound<'_>) -> Attempt {
-        if self.shard.pauses().is_paused(stream) {
+    fn try_publish(
+        &self,
+        leader: &LeaderLocation,
+        from: Option<&ConnHandle>,
+        stream: StreamId,
+        msg: &Inbound<'_>,
+    ) -> Attempt {
+        if self.streams.pauses().is_paused(stream) {
             return Attempt::Later;
         }
         let fast_reply = msg.reply.filter(|reply| fast_ingest::is_fast(reply));
         taken_if(match (leader, fast_reply) {
-            (Owner::Here(replica), Some(reply)) => replica.publish_fast(msg.subject, msg.headers, msg.payload, reply),
-            (Owner::Here(replica), None) => {
+            (LeaderLocation::Here(replica), Some(reply)) => {
+                replica.publish_fast(msg.subject, msg.headers, msg.payload, reply)
+            }
+            (LeaderLocation::Here(replica), None) => {
                 let to =
                     |reply| AckTo::Reply { conn: from.map(ConnHandle::erase), reply: Bytes::copy_from_slice(reply) };
                 replica.publish(msg.subject, msg.headers, msg.payload, msg.reply.map(to))
             }
-            (Owner::Node(node), _) => {
+            (LeaderLocation::Node(node), _) => {
                 if fast_reply.is_some() {
                     // The leader answers the publisher itself.
-                    self.shard.note_change(stream);
+                    self.streams.note_change(stream);
                 }
-                self.shard.forwards().push(*node, stream, from, msg)
+                self.streams.forwards().push(*node, stream, from, msg)
             }
-            (Owner::Nobody, _) => return self.without_leader(stream),
+            (LeaderLocation::Unavailable, _) => return self.without_leader(stream),
         })
     }
 }
@@ -113,7 +121,7 @@ impl Request for HeldPublish {
     }
 
     fn attempt(&self, stream: StreamId, waited: Duration) -> Attempt {
-        let leader = self.ingress.shard.leader(stream);
+        let leader = self.ingress.streams.leader(stream);
         if waited < BACKPRESSURE_TIMEOUT && self.ingress.bottleneck(&leader, stream).is_some() {
             return Attempt::Later;
         }

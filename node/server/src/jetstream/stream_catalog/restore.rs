@@ -47,7 +47,7 @@ impl StreamCatalog {
             return Ok(());
         }
         self.admit_restore(&key, &config)?;
-        self.check_room(&size)?;
+        self.check_account_limit(&size)?;
         let json = serde_json::to_value(&config).expect("a configuration is plain data");
         let commit = RestoreCommand::Commit { id, key, subjects: config.subjects, config: json, created };
         let written = self.meta.write_as_leader(None, CatalogCommand::Restore(commit)).await;
@@ -55,7 +55,7 @@ impl StreamCatalog {
             return Err(refusal(why));
         }
         // Record the size at once, so that the next restore counts it even before the stream's leader reports it.
-        if self.accounts.room(&size.account, size.in_memory, id).is_some() {
+        if self.accounts.available_bytes(&size.account, size.in_memory, id).is_some() {
             self.accounts.ledger.write().record(&size);
         }
         self.advisories.stream_created(&Account::new(&size.account), &config.name);
@@ -63,8 +63,9 @@ impl StreamCatalog {
     }
 
     /// Checks a stream's size against its account's limit. This works on any node.
-    pub(crate) fn check_room(&self, size: &StreamSize) -> Result<(), ApiError> {
-        match self.accounts.room(&size.account, size.in_memory, size.stream).is_some_and(|room| size.bytes > room) {
+    pub(crate) fn check_account_limit(&self, size: &StreamSize) -> Result<(), ApiError> {
+        let available = self.accounts.available_bytes(&size.account, size.in_memory, size.stream);
+        match available.is_some_and(|max| size.bytes > max) {
             true if size.in_memory => Err(error::MEMORY_RESOURCES_EXCEEDED),
             true => Err(error::STORAGE_RESOURCES_EXCEEDED),
             false => Ok(()),

@@ -82,7 +82,7 @@ impl Host for HostPort {
         if storage == StorageKind::Memory && self.memory.is_store_full() {
             return Some(0);
         }
-        self.accounts.room(&replica.account, storage == StorageKind::Memory, replica.stream)
+        self.accounts.available_bytes(&replica.account, storage == StorageKind::Memory, replica.stream)
     }
 
     fn memory_pressure(&self, node: NodeId) -> Pressure {

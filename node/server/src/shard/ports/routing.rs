@@ -10,7 +10,7 @@ use headwater_transport::NodeId;
 
 use crate::shard::advisories::Advisories;
 use crate::shard::leadership::Leadership;
-use crate::shard::routes::{Owner, Routes};
+use crate::shard::routes::{LeaderLocation, Routes};
 
 /// Also announces elections to peers and clients.
 pub(crate) struct RoutingPort {
@@ -44,9 +44,9 @@ impl Routing for RoutingPort {
     }
 
     fn remote_leader(&self, stream: StreamId) -> Option<NodeId> {
-        match self.routes.owner(stream) {
-            Owner::Node(node) => Some(node),
-            Owner::Here(_) | Owner::Nobody => None,
+        match self.routes.leader(stream) {
+            LeaderLocation::Node(node) => Some(node),
+            LeaderLocation::Here(_) | LeaderLocation::Unavailable => None,
         }
     }
 
