@@ -1,11 +1,13 @@
 import http.client
 import http.server
+import itertools
 import json
 import os
 import re
 import signal
 import threading
 import unittest
+from concurrent.futures import ThreadPoolExecutor
 
 from browser import chromium
 from client import Client
@@ -93,7 +95,7 @@ class Console(unittest.TestCase):
         expect(page.locator("#streams [data-key=n3] .badge")).to_have_count(0)
         scene.fence(0)
         scene.start(2)
-        self.sees("#recoveries", re.compile(r"n3crash .* ago: 2 replicas in"))
+        self.sees("#recoveries", re.compile(r"n3crash .* ago: 1 stream and the catalog in"))
         self.sees("#summary", "All healthy")
         self.sees("#streams article .mode", ["always"] * 3)
         self.shows_the_positions_of(scene, "ORDERS")
@@ -103,6 +105,106 @@ class Console(unittest.TestCase):
         scene.processes[1].send_signal(signal.SIGSTOP if os.environ.get("HEADWATER_LONG") else signal.SIGKILL)
         self.sees("#summary", "n1 cannot reach a majority")
         self.sees("#streams .status", "unavailable")
+
+    def test_a_leadership_transfer_is_never_shown_as_unavailable(self):
+        scene = self.start(3)
+        scene.stream("ORDERS")
+        eventually(lambda: scene.admin("/ui/api/view")["counts"] == {"healthy": 1})
+        with ThreadPoolExecutor() as pool:
+            transfers = pool.submit(lambda: [scene.api("STREAM.LEADER.STEPDOWN.ORDERS") for _ in range(15)])
+            statuses = set()
+            for page in itertools.count(1):
+                # The node caches each page number by itself, so a new number takes a new sample.
+                view = scene.admin(f"/ui/api/view?page={page}")
+                statuses |= {*view["counts"], view["streams"][0]["status"]}
+                if transfers.done():
+                    break
+            transfers.result()
+        self.assertNotIn("unavailable", statuses)
+
+    def test_a_stream_between_two_leaders_says_that_its_leader_is_changing(self):
+        scene = self.start(3)
+        scene.stream("ORDERS")
+        page = self.open(scene.url())
+        self.sees("#summary", "All healthy")
+        # A transfer lasts milliseconds, so the page is given a view from the middle of one.
+        view = scene.admin("/ui/api/view")
+        view["counts"], view["streams"][0]["status"] = {"changing": 1}, "changing"
+        for replica, role in zip(view["streams"][0]["replicas"], ("Follower", "Candidate", "Follower"), strict=True):
+            replica["state"]["role"] = role
+        page.route("**/api/view*", lambda route: route.fulfill(json=view))
+        self.sees("#summary", "1 stream changing")
+        self.sees("#streams .note", "Changing leader.")
+
+    def test_a_page_opened_during_an_outage_shows_it_at_once(self):
+        scene = self.start(3)
+        scene.stream("ORDERS")
+        scene.publish("ORDERS", 1)
+        scene.kill(1)
+        scene.kill(2)
+        page = self.open(scene.url())
+        self.assertEqual(page.locator("#streams .status").inner_text(), "unavailable")
+        self.sees("#streams .note", "No leader with a quorum")
+
+    def test_an_r1_stream_is_shown_without_a_raft_log(self):
+        scene = self.start(1)
+        scene.stream("ORDERS")
+        scene.publish("ORDERS", 5)
+        eventually(lambda: scene.report("ORDERS")["watermarks"]["purged"] > 0)
+        page = self.open(scene.url())
+        self.sees("#streams article [data-label=purged]", "no log")
+        expect(page.locator("#streams .bar .purged")).to_have_count(0)
+        self.assertGreater(page.locator("#streams .bar .persisted").bounding_box()["width"], 0)
+        page.click("#streams .name")
+        self.sees("#streams .details", "An R1 stream has no Raft log.")
+        # The catalog uses Raft even on a single node.
+        expect(page.locator("#catalog .bar .purged")).to_have_count(1)
+        page.click("#catalog .name")
+        self.sees("#catalog .details", "Raft term")
+
+    def test_an_unavailable_r1_stream_names_its_replica_and_no_quorum(self):
+        scene = self.start(3)
+        scene.stream("ORDERS", num_replicas=1)
+        holder = int(eventually(lambda: scene.api("STREAM.INFO.ORDERS")["cluster"]["leader"])[1:]) - 1
+        self.open(scene.url(node=(holder + 1) % 3))
+        self.lists("ORDERS")
+        scene.kill(holder)
+        self.sees("#streams .note", "Its only replica is not serving")
+
+    def test_the_disk_label_gives_the_share_that_the_bar_shows(self):
+        scene = self.start(1, "--max-store-size=1000000")
+        scene.stream("ORDERS")
+        scene.publish("ORDERS", 5, "x" * 50_000)
+        page = self.open(scene.url())
+        self.sees("#nodes", "25% used, 732 KiB free")
+        bar = page.locator(".gauges > :text-is('Disk') + .meter")
+        share = bar.locator("i").bounding_box()["width"] / bar.bounding_box()["width"]
+        self.assertAlmostEqual(share, 0.25, delta=0.01)
+
+    def test_a_node_recovers_the_same_replicas_that_it_holds(self):
+        scene = self.start(3)
+        for name in ("A", "B"):
+            scene.stream(name)
+            scene.publish(name, 1)
+        self.open(scene.url())
+        self.sees("#summary", "All healthy")
+        scene.kill(2)
+        self.sees("#nodes [data-key=n3]", "It holds 2 streams and the catalog.")
+        scene.start(2)
+        self.sees("#recoveries", re.compile(r"n3crash .* ago: 2 streams and the catalog in"))
+
+    def test_each_position_has_its_own_label_at_phone_width(self):
+        page = self.open(self.start(1).url())
+        self.sees("#summary", "All healthy")
+
+        def labels():
+            numbers = page.locator("#catalog article .positions span")
+            return numbers.evaluate_all("all => all.map(each => getComputedStyle(each, '::before').content)")
+
+        self.assertEqual(labels(), ["none"] * 5)
+        page.set_viewport_size({"width": 375, "height": 700})
+        self.assertEqual(labels(), ['"purged"', '"persisted"', '"snapshot"', '"applied"', '"committed"'])
+        self.assertEqual(page.evaluate("document.documentElement.scrollWidth"), 375)
 
     def test_hostile_names_behind_a_proxy_with_a_prefix(self):
         scene, prefix = self.start(1), "/api/v1/namespaces/default/pods/n1:8222/proxy"

@@ -2,6 +2,7 @@
 
 import { el } from "./dom.js";
 import { UNKNOWN, dateTime, duration, exact, plural, visible, words } from "./format.js";
+import { hasRaftLog } from "./replicas.js";
 
 /** @param {string} tag @param {string[]} texts */
 const cells = (tag, texts) => texts.map((text) => el(tag, visible(text)));
@@ -30,7 +31,8 @@ function lastRecovery({ node, state }) {
 }
 
 /** @param {Row} row */
-export function details({ lag, contents, origins, replicas }) {
+export function details(row) {
+  const { lag, contents, origins, replicas } = row;
   const consumers = (lag ?? []).map((each) => [
     each.name,
     ...[each.pending, each.ack_pending, each.redelivered].map(exact),
@@ -43,10 +45,10 @@ export function details({ lag, contents, origins, replicas }) {
   const term = Math.max(...replicas.map(({ state }) => state?.term ?? 0), 0);
   return el(
     ".details",
-    table(["consumer", "pending", "unacknowledged", "redelivered"], consumers),
+    table(["consumer", "lag (pending)", "unacknowledged", "redelivered"], consumers),
     omitted > 0 && el("p.muted", `${plural(omitted, "consumer")} not shown.`),
     table(["copies from", "messages behind"], copies),
     replicas.map(lastRecovery),
-    el("p.muted", `Raft term ${term || UNKNOWN}`),
+    el("p.muted", hasRaftLog(row) ? `Raft term ${term || UNKNOWN}` : "An R1 stream has no Raft log."),
   );
 }

@@ -9,6 +9,12 @@ export const dateTime = new Intl.DateTimeFormat("en-GB", { dateStyle: "medium", 
 /** @param {number} count @param {string} noun */
 export const plural = (count, noun, nouns = `${noun}s`) => `${exact(count)} ${count === 1 ? noun : nouns}`;
 
+/** Names a node's replicas, as in "4 streams and the catalog". @param {number} streams @param {boolean} hasCatalog */
+export function replicasOf(streams, hasCatalog) {
+  if (!hasCatalog) return plural(streams, "stream");
+  return streams > 0 ? `${plural(streams, "stream")} and the catalog` : "the catalog";
+}
+
 /** @param {number} count */
 export function bytes(count) {
   const power = Math.min(Math.floor(Math.log2(Math.max(count, 1)) / 10), 5);

@@ -125,7 +125,7 @@ byId("pause").addEventListener("click", () => {
 });
 document.addEventListener("visibilitychange", () => {
   if (isPaused) return;
-  // A hidden tab is not updated, so it must not go on claiming that all is well.
+  // A hidden tab is not updated, so it must not keep reporting that all is healthy.
   document.title = "Headwater";
   byId("main").classList.add("stale");
   schedule();

@@ -1,7 +1,7 @@
 // One card for each node.
 
 import { attrs, el, mark } from "./dom.js";
-import { UNKNOWN, bytes, duration, exact, plural, short, visible } from "./format.js";
+import { UNKNOWN, bytes, duration, exact, plural, replicasOf, short, visible } from "./format.js";
 import { HISTORY, rates } from "./rates.js";
 import { isLowOnMemory, nodeStatus } from "./summary.js";
 
@@ -24,7 +24,9 @@ function memory(node) {
 function disk({ space, capacity_bytes: capacity, stored_bytes: stored }) {
   if (!space) return null;
   const free = Math.max(Math.min(space.free_bytes - space.min_free_bytes, (capacity ?? Infinity) - (stored ?? 0)), 0);
-  return meter("Disk", capacity ? 1 - free / capacity : 0, `${bytes(free)} free`, space.is_low);
+  const used = capacity ? Math.max(1 - free / capacity, 0) : 0;
+  const share = capacity ? `${Math.floor(100 * used)}% used, ` : "";
+  return meter("Disk", used, `${share}${bytes(free)} free`, space.is_low);
 }
 
 /** @param {NodeView} node @param {string} label @param {"in" | "out"} way */
@@ -59,6 +61,7 @@ export function nodeCard(node) {
   const waits = node.waits.slice(0, WAITS_SHOWN).map(({ account, stream, why }) => {
     return el("p.info", visible(`Waiting for ${account === "$G" ? "" : `${account}/`}${stream}: ${why}`));
   });
+  const held = replicasOf(node.replicas, node.catalogue !== "none");
   const card = el(
     "article.card.node",
     el(
@@ -67,9 +70,7 @@ export function nodeCard(node) {
       el(`span.badge.${tone}`, text),
       el("span.muted", facts.filter(Boolean).join(" · ")),
     ),
-    node.error
-      ? [el("p.bad", node.error), el("p.muted", `It holds ${plural(node.replicas, "replica")}.`)]
-      : gauges(node),
+    node.error ? [el("p.bad", node.error), el("p.muted", `It holds ${held}.`)] : gauges(node),
     !node.error && !node.traffic && el("p.muted", "This node runs an older release, which reports less."),
     waits,
   );

@@ -14,10 +14,13 @@ const PROGRESS_TONES = { queued: "muted", switching: "info", done: "good" };
 /** The share of a bar that stands for all entries that every replica has purged. */
 const PURGED_SHARE = 0.06;
 
+/** An R1 stream writes straight to its files. The catalog uses Raft even on a single node. @param {Row} row */
+export const hasRaftLog = ({ replicas, isCatalog }) => replicas.length > 1 || isCatalog === true;
+
 /** Maps a log index to a fraction of the bar. @param {Row} row @returns {(index: number) => number} */
-function axis({ replicas }) {
-  const marks = replicas.flatMap(({ state }) => state?.watermarks ?? []);
-  const first = Math.min(...marks.map(({ purged }) => purged));
+function axis(row) {
+  const marks = row.replicas.flatMap(({ state }) => state?.watermarks ?? []);
+  const first = hasRaftLog(row) ? Math.min(...marks.map(({ purged }) => purged)) : 0;
   const last = Math.max(...marks.map(({ committed }) => committed));
   const start = first > 0 ? PURGED_SHARE : 0;
   return (index) => (last > first ? start + ((1 - start) * (index - first)) / (last - first) : Math.sign(index));
@@ -30,7 +33,7 @@ function bar({ watermarks, snapshot }, row) {
   const layers = /** @type {const} */ (["committed", "applied", "persisted", "purged"]);
   return el(
     ".bar",
-    layers.map((name) => mark(`i.${name}`, at(watermarks[name]))),
+    layers.map((name) => (name !== "purged" || hasRaftLog(row)) && mark(`i.${name}`, at(watermarks[name]))),
     snapshot?.index ? mark(snapshot.async ? "b.snapshot.async" : "b.snapshot", at(snapshot.index)) : null,
     barrier ? attrs(mark("u.barrier", at(barrier)), { title: `The change starts at index ${exact(barrier)}` }) : null,
   );
@@ -47,7 +50,10 @@ function role(state) {
 export function replicaLine({ node, state, progress }, row) {
   const numbers = POSITIONS.map(([name]) => {
     const index = name === "snapshot" ? state?.snapshot?.index : state?.watermarks[name];
-    return attrs(el("span", index === undefined ? UNKNOWN : exact(index)), { title: name });
+    if (name === "purged" && !hasRaftLog(row)) {
+      return attrs(el("span.muted", "no log"), { title: "An R1 stream has no Raft log", "data-label": name });
+    }
+    return attrs(el("span", index === undefined ? UNKNOWN : exact(index)), { title: name, "data-label": name });
   });
   const line = el(
     ".replica",
@@ -68,7 +74,7 @@ export function legend() {
   const keys = POSITIONS.map(([name, title]) => attrs(el("span", el(`i.key.${name}`), name), { title }));
   const columns = [
     el(".who", "replica"),
-    el(".log", "Raft log", el("span", el("i.key.snapshot.async"), "async snapshot")),
+    el(".log", "positions", el("span", el("i.key.snapshot.async"), "async snapshot")),
     el(".positions.number", keys),
     el(".mode", "durability"),
   ];

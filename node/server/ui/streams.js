@@ -22,13 +22,21 @@ function facts({ contents, rate, lag, is_asleep }) {
   ];
 }
 
+/** @param {Replica[]} replicas */
+function hasLeader(replicas) {
+  const term = Math.max(...replicas.map(({ state }) => state?.term ?? 0));
+  return replicas.some(({ state }) => state?.role === "Leader" && state.term === term);
+}
+
 /** @param {Row} row */
-function notes({ status, problems, origins, change }) {
+function notes({ status, problems, origins, change, replicas }) {
   const failures = origins.flatMap(({ name, error }) => (error ? `Cannot copy from ${name}: ${error}` : []));
-  const all = [...(status === "unavailable" ? ["No leader with a quorum"] : []), ...problems, ...failures];
+  const outage = replicas.length === 1 ? "Its only replica is not serving" : "No leader with a quorum";
+  const all = [...(status === "unavailable" ? [outage] : []), ...problems, ...failures];
   const what = change?.target ? `Changing durability to ${durability(change.target)}.` : "Changing replicas.";
   const waiting = change?.waiting.join(" and ");
   return [
+    status === "changing" && !hasLeader(replicas) && el("p.note.info", el("b", "Changing leader.")),
     change && el("p.note.info", el("b", what), waiting && ` Waiting for ${visible(waiting)}.`),
     all.length > 0 && el(`p.note.${TONES[status]}`, visible(all.join(" · "))),
   ];
@@ -63,7 +71,9 @@ export function streamList(view, expanded) {
 }
 
 /** @param {View} view @param {Set<string>} expanded */
-export const catalog = (view, expanded) => [heading("cluster metadata"), group(view.catalog, "", expanded)];
+export function catalog(view, expanded) {
+  return [heading("catalog"), group({ ...view.catalog, isCatalog: true }, "", expanded)];
+}
 
 /** @param {View} view @param {string} chosen */
 export function statusFilter(view, chosen) {

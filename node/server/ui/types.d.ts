@@ -19,7 +19,9 @@ interface NodeView {
   state: "active" | "leaving";
   version: string | null;
   error: string | null;
+  /** Of streams only. A `Recovery` also counts the catalog's replica. */
   replicas: number;
+  catalogue: "voter" | "learner" | "none";
   leaders: number;
   waits: { account: string; stream: string; why: string }[];
   stored_bytes: number | null;
@@ -54,6 +56,8 @@ interface Row {
   problems: string[];
   change: { target: Durability | null; barrier: number | null; waiting: string[] } | null;
   replicas: Replica[];
+  /** Set by the page. */
+  isCatalog?: true;
 }
 
 interface Replica {
