@@ -103,7 +103,7 @@ fn authorize(tokens: Option<&AdminTokens>, headers: &HeaderMap, peer: Option<Soc
     if scheme.eq_ignore_ascii_case("bearer") && tokens.admit(given.trim()) {
         Ok(())
     } else {
-        Err(Refusal::forbidden("the admin token is not this node's"))
+        Err(Refusal::forbidden("the admin token is not valid on this node"))
     }
 }
 
@@ -121,7 +121,7 @@ fn not_from_a_web_page(headers: &HeaderMap, uri: &Uri) -> Result<(), Refusal> {
     let named = headers.get_all(header::HOST).iter().map(|host| host.to_str().unwrap_or("?"));
     match named.chain(uri.authority().map(|authority| authority.as_str())).find(|host| !is_loopback(host)) {
         Some(host) => Err(Refusal::forbidden(format!(
-            "the host {host:?} is not this machine's own; without --admin-token-file changes are accepted at localhost, 127.0.0.1 and [::1] only"
+            "the host {host:?} is not a loopback host; without --admin-token-file changes are accepted at localhost, 127.0.0.1 and [::1] only"
         ))),
         None => Ok(()),
     }

@@ -47,7 +47,7 @@ pub(super) async fn post(
         return Err(Refusal::bad("bad_holder", format!("holder must be 1 to {HOLDER_BYTES_MAX} bytes")));
     }
     if holder.starts_with(NODE_HOLDER) {
-        return Err(Refusal::bad("bad_holder", format!("holders that start with {NODE_HOLDER} are nodes themselves")));
+        return Err(Refusal::bad("bad_holder", format!("the prefix {NODE_HOLDER} is reserved for nodes")));
     }
     if request.ttl_ms > TTL_MS_MAX {
         return Err(Refusal::bad("bad_ttl", format!("ttl_ms must be at most {TTL_MS_MAX}")));

@@ -154,7 +154,7 @@ impl Probes {
 
     /// The account, stream (empty for the catalog) and description of every problem with a local replica.
     async fn failures(&self) -> Vec<(String, String, String)> {
-        const LEADERLESS: &str = "no leader that a majority answers";
+        const LEADERLESS: &str = "no leader with a quorum";
         let mut failed = Vec::new();
         let mut add = |account: &str, stream: &str, why: &str| {
             let name = qualified_name(account, stream);
@@ -216,8 +216,8 @@ pub(crate) async fn readyz(State(meta): State<Arc<Meta>>, State(probes): State<A
 /// A failure is checked first, because a failed catalog replica may still remember a leader.
 fn ready(failure: Option<String>, has_leader: bool, joining: Option<String>) -> Health {
     match failure {
-        Some(why) => unavailable(&format!("the catalog has failed here: {why}")),
-        None if !has_leader => unavailable("the catalog has no leader that a majority answers"),
+        Some(why) => unavailable(&format!("the catalog has failed on this node: {why}")),
+        None if !has_leader => unavailable("the catalog has no leader with a quorum"),
         None => joining.as_deref().map_or_else(ok, unavailable),
     }
 }
@@ -231,7 +231,7 @@ mod tests {
         for has_leader in [true, false] {
             let (status, body) = ready(Some("disk full".to_owned()), has_leader, None);
             assert_eq!(status, StatusCode::SERVICE_UNAVAILABLE);
-            assert_eq!(body.0["error"], "the catalog has failed here: disk full");
+            assert_eq!(body.0["error"], "the catalog has failed on this node: disk full");
         }
         assert_eq!(ready(None, false, None).0, StatusCode::SERVICE_UNAVAILABLE);
         assert_eq!(ready(None, true, Some("joining".to_owned())).0, StatusCode::SERVICE_UNAVAILABLE);

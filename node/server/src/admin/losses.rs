@@ -21,6 +21,6 @@ pub(super) async fn delete(
     let replica = here.ok_or_else(|| Refusal::not_found(format!("this node has no replica of {name}")))?;
     let accepted =
         replica.accept_losses().await.map_err(|error| Refusal::unavailable("not_saved", error.to_string()))?;
-    tracing::warn!(stream = name, accepted, "what the stream has lost is accepted");
+    tracing::warn!(stream = name, accepted, "an administrator accepted the stream's data loss");
     Ok(Json(json!({ "accepted": accepted })))
 }

@@ -87,7 +87,7 @@ pub(super) async fn post(
     fences.verify(body.fence).await?;
     let ttl = Duration::from_millis(body.ttl_ms);
     maintenance.begin(ttl);
-    tracing::info!(ttl_ms = body.ttl_ms, "maintenance");
+    tracing::info!(ttl_ms = body.ttl_ms, "maintenance mode set");
     Ok(Json(json!({"ttl_ms": body.ttl_ms, "boot_id": nodes.boot_id()})))
 }
 
@@ -121,7 +121,7 @@ impl MaintenanceMode {
                 () = self.shutdown.stopped.cancelled() => return,
             }
         }
-        tracing::info!("maintenance is over");
+        tracing::info!("maintenance mode ended");
     }
 
     async fn transfer_all(&self) {

@@ -160,8 +160,8 @@ impl Varz {
         Json(out)
     }
 
-    /// Client addresses of this node and its connected peers. KEDA tries each host in turn to find a consumer's leader and
-    /// gives up at the first that is down, so this differs from INFO, which lists every active member.
+    /// Client addresses of this node and its connected peers. KEDA tries each host in turn to find a consumer's leader
+    /// and gives up at the first that is down, so this differs from INFO, which lists every active member.
     fn connect_urls(&self) -> Vec<String> {
         let mut nodes: Vec<_> = self.meta.read(|c| {
             let members = c.nodes().filter(|n| n.state != NodeState::Removed);

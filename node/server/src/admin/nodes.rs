@@ -98,7 +98,7 @@ pub(super) async fn forget(
         }
         // A running node would rejoin at once as a new node.
         if up {
-            return Err(Refusal::conflict("busy", format!("{node} still runs: stop it first")));
+            return Err(Refusal::conflict("busy", format!("{node} is still running: stop it first")));
         }
     }
     node_admin.write(&node, NodeState::Removed, body.fence).await?;
@@ -141,7 +141,7 @@ impl NodeAdmin {
         match self.meta.write(Some(FenceNumber::new(fence)), command).await? {
             CatalogResponse::Refused(why) => Err(why.into()),
             _ => {
-                tracing::info!(%node, ?state, "a node's state was set");
+                tracing::info!(%node, ?state, "changed a node's state");
                 Ok(())
             }
         }
@@ -230,7 +230,7 @@ fn waits_for(catalog: &Catalog, stream: &StreamEntry, down: &BTreeSet<NodeName>)
             [only] if !catalog.hosts(stream, only) => {
                 "its only replica was on a disk that is gone: delete the stream".to_owned()
             }
-            [_] => "its only replica is there, and the node is down: start the node, or delete the stream".to_owned(),
+            [_] => "its only replica is on this node, which is down: start the node, or delete the stream".to_owned(),
             _ => format!("most of its replicas are down; they are on {}", names(&mut stream.members())),
         };
     }
@@ -239,15 +239,19 @@ fn waits_for(catalog: &Catalog, stream: &StreamEntry, down: &BTreeSet<NodeName>)
         return format!("its new replica on {catching_up} is catching up");
     }
     if !stream.leaving.is_empty() {
-        return format!("its replica on {} is about to go", names(&mut stream.leaving.iter()));
+        return format!("its replica on {} is about to be removed", names(&mut stream.leaving.iter()));
     }
     match next_move(catalog, stream, down.clone(), None) {
-        Err(why) => format!("there is no place for it elsewhere: {why}"),
+        Err(why) => format!("no other node can take its replica: {why}"),
         Ok(Move::To(next)) => {
             let new = next.iter().filter(|node| stream.replica_on(node.as_str()).is_none());
             let new = new.map(NodeName::as_str).collect::<Vec<_>>().join(", ");
-            if new.is_empty() { "it is about to go".to_owned() } else { format!("{new} is about to take its place") }
+            if new.is_empty() {
+                "its replica is about to be removed".to_owned()
+            } else {
+                format!("its replica is about to move to {new}")
+            }
         }
-        Ok(Move::Settled | Move::UnderWay) => "it is about to go".to_owned(),
+        Ok(Move::Settled | Move::UnderWay) => "its replica is about to be removed".to_owned(),
     }
 }

@@ -184,7 +184,7 @@ impl Planner {
         let description = render::step(step);
         match self.take_step(step, account, name).await {
             Ok(()) => {
-                tracing::info!(stream = name, step = description, "step taken");
+                tracing::info!(stream = name, step = description, "took a step of the durability change");
                 true
             }
             Err(error) => {
@@ -268,7 +268,7 @@ fn in_sync_here(replica: &Replica, entry: &StreamEntry) -> bool {
 fn log_wait(cache: &mut Cache, entry: &StreamEntry, what: &str) {
     let logged = cache.logged.entry(entry.id).or_default();
     if logged != what {
-        tracing::info!(stream = entry.key.name, plan = what.replace('\n', "; "), "not in sync yet");
+        tracing::info!(stream = entry.key.name, plan = what.replace('\n', "; "), "the durability change is waiting");
         what.clone_into(logged);
     }
 }

@@ -90,12 +90,11 @@ impl AdminRelay {
             // The nodes disagree about which one leads. The next election resolves that.
             return Err(Refusal::unavailable(
                 "not_leader",
-                format!("leadership is moving; {name} was said to lead last"),
+                format!("leadership is moving; the last known leader is {name}"),
             ));
         }
         let asked = self.ask(node, &call.method, &call.path, &call.body, DEADLINE).await;
-        let (status, body) =
-            asked.map_err(|e| Refusal::no_leader(format!("{name} leads and could not be asked: {e}")))?;
+        let (status, body) = asked.map_err(|e| Refusal::no_leader(format!("the leader {name} did not answer: {e}")))?;
         Response::builder()
             .status(status)
             .header(CONTENT_TYPE, "application/json")

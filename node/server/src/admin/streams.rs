@@ -190,7 +190,7 @@ pub(super) async fn delete(
         return Err(Refusal::conflict(
             "stale_generation",
             format!(
-                "the stream has generation {}, the decision was made from {}",
+                "the stream has generation {}, the deletion was planned from {}",
                 current.generation, delete.generation
             ),
         ));

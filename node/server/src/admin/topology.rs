@@ -1,4 +1,5 @@
-//! Failure domains, tags and the balancer's pause. These calls are idempotent and part of no plan, so they take no fence.
+//! Failure domains, tags and the balancer's pause. These calls are idempotent and part of no plan, so they take no
+//! fence.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;

@@ -85,7 +85,7 @@ impl Stopper {
             && flushed
             && let Err(error) = self.store.update_identity(Identity::record_clean_stop).await
         {
-            tracing::warn!(%error, "the clean stop could not be marked; the next start counts as one after a crash");
+            tracing::warn!(%error, "cannot record the clean stop; the next start will treat it as a crash");
         }
         let _panic_was_reported = clients.await;
         tracing::info!(flushed, synced, "stopped");

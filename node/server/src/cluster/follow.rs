@@ -62,7 +62,7 @@ impl CatalogFollower {
                 return self.quarantine.enter(&why).await;
             }
             if let Err(why) = self.formats.follow().await {
-                tracing::warn!(%why, "the cluster's format level is not followed yet");
+                tracing::warn!(%why, "cannot switch to the cluster's format level yet");
             }
             self.streams.reconcile(&self.meta, &self.broker).await;
             tokio::select! {

@@ -37,11 +37,8 @@ mod tests {
         let (generation, file) = (Generation::new(2), StorageKind::File);
         let mut state = DurabilityState::new(FAST, Generation::new(1));
         assert!(is_in_sync(&state, FAST, &voters, true, file));
-        assert!(!is_in_sync(&state, STRICT, &voters, true, file), "the log does not know of it yet");
-        assert!(
-            is_in_sync(&state, STRICT, &voters[..1], false, file),
-            "without a log behind it the flush mode acts alike"
-        );
+        assert!(!is_in_sync(&state, STRICT, &voters, true, file), "the change is not in the Raft log yet");
+        assert!(is_in_sync(&state, STRICT, &voters[..1], false, file), "the flush mode has no effect on an R1 stream");
 
         let change = DurabilityCommand::Change { desired: STRICT, generation, voters: voters.to_vec() };
         state.apply(LogIndex::new(7), &change);

@@ -55,13 +55,13 @@ pub(crate) struct Joiner {
 /// Why a node could not join.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum JoinError {
-    #[error("it is part of no cluster itself")]
+    #[error("the peer has not joined a cluster yet")]
     NoCluster,
-    #[error("a node called {0} runs already: this one needs another --name, or that one to stop")]
+    #[error("a node named {0} is already running: stop it, or give this node another --name")]
     NameInUse(String),
     #[error(
-        "there is no link back to {name}, which is dialled at {address}; unless it comes up in a moment, its address \
-         is another (--cluster-advertise, --peers), or a node with that name runs already"
+        "cannot connect back to {name} at {address}; if this persists, the address is wrong (--cluster-advertise, \
+         --peers), or another node with that name is running"
     )]
     NoLinkBack { name: String, address: String },
     #[error(transparent)]
@@ -112,7 +112,7 @@ impl Joiner {
             }
             if last_move.as_ref() != Some(&next) {
                 match &next {
-                    Ok(next) => tracing::info!(next = describe(next), "the disk is empty"),
+                    Ok(next) => tracing::info!(next = describe(next), "the store is empty: looking for a cluster"),
                     Err(why) => tracing::info!("waiting to form a cluster: {why}"),
                 }
                 last_move = Some(next.clone());
@@ -120,14 +120,14 @@ impl Joiner {
             if Instant::now() >= warn_at {
                 match &next {
                     Ok(next) if self.config.nats.routes.is_some() => {
-                        tracing::warn!(next = describe(next), "still part of no cluster")
+                        tracing::warn!(next = describe(next), "not in a cluster yet")
                     }
                     Ok(next) => tracing::warn!(
                         next = describe(next),
-                        "still part of no cluster: to join one, --peers must list a running member; to bootstrap one, \
+                        "not in a cluster yet: to join one, --peers must list a running member; to bootstrap one, \
                          all listed nodes must run with the same --peers"
                     ),
-                    Err(why) => tracing::warn!("still part of no cluster: {why}"),
+                    Err(why) => tracing::warn!("not in a cluster yet: {why}"),
                 }
                 warn_at += WARN_EVERY;
             }
@@ -144,7 +144,7 @@ impl Joiner {
             tokio::select! {
                 () = self.wake.notified() => {}
                 () = tokio::time::sleep(RETRY) => {}
-                () = stop_requested.cancelled() => bail!("stopped before this node was part of a cluster"),
+                () = stop_requested.cancelled() => bail!("stopped before this node joined a cluster"),
             }
         }
         self.meta_member.open().await.map(drop)
@@ -213,7 +213,7 @@ impl Joiner {
         // invitations. A crash in between leaves an empty node that bootstraps again, never a member of a cluster that
         // does not exist.
         if let Err(why) = raft.initialize(voters.iter().map(|(_, id)| *id).collect()).await {
-            bail!("the meta group could not be bootstrapped: {why}");
+            bail!("the catalog's Raft group could not be bootstrapped: {why}");
         }
         self.save_cluster_id(cluster_id.clone()).await?;
         for (_, node) in voters {
@@ -261,7 +261,7 @@ impl Joiner {
     /// Only logs a failure, because [`Joiner::repeat_invitations`] retries every second.
     async fn try_invite(&self, node: NodeId) {
         if let Err(error) = self.invite(node).await {
-            tracing::debug!(%node, %error, "invitation not taken");
+            tracing::debug!(%node, %error, "the invitation failed and will be retried");
         }
     }
 

@@ -107,13 +107,13 @@ impl LevelRaiser {
             if let Err(why) =
                 try_join_all(members.iter().map(|node| self.ask(*node, LevelRequest { level, step }))).await
             {
-                return tracing::debug!(%why, %level, "the format level does not rise yet");
+                return tracing::debug!(%why, %level, "the format level cannot be raised yet");
             }
         }
         match self.meta.write(None, CatalogCommand::RaiseFormatLevel { to: level, ready: members }).await {
-            Ok(CatalogResponse::Refused(why)) => tracing::info!(%why, "the format level does not rise yet"),
-            Ok(_) => tracing::info!(%level, "every node is ready: the cluster's format level has risen"),
-            Err(error) => tracing::info!(%error, "the format level does not rise yet"),
+            Ok(CatalogResponse::Refused(why)) => tracing::info!(%why, "the format level cannot be raised yet"),
+            Ok(_) => tracing::info!(%level, "every node is ready: raised the cluster's format level"),
+            Err(error) => tracing::info!(%error, "the format level cannot be raised yet"),
         }
     }
 

@@ -59,8 +59,8 @@ impl MetaMember {
         let raft = RaftGroup::start(params).await.with_context(|| {
             let store = self.store.dir().display();
             format!(
-                "the catalog in {store} cannot be opened; while its peers run, this node may join them as a new \
-                 one, with {store} moved away"
+                "the catalog in {store} cannot be opened; if the other nodes are running, move {store} away \
+                 and this node rejoins them empty"
             )
         })?;
         self.meta.replica().loaded();
@@ -97,7 +97,7 @@ impl MetaMember {
         }
         // Nothing works without the catalog.
         let why = raft.fatal().unwrap_or_else(|| "stopped".to_owned());
-        tracing::error!(why, "the meta group's task died: this node restarts");
+        tracing::error!(why, "the catalog's Raft task died: this node restarts");
         self.shutdown.restart();
     }
 }

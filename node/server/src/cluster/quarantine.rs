@@ -69,13 +69,13 @@ impl Quarantine {
                 self.record(Ban::Forgotten).await;
                 tracing::warn!(
                     why = %Ban::Forgotten,
-                    "this node ends; at its next start it empties its store, and joins as a new one"
+                    "this node exits; at its next start it erases its store and joins as a new node"
                 );
                 self.shutdown.restart()
             }
-            Ban::Forgotten => format!("{ban}, which its own copy of the catalog does not confirm"),
+            Ban::Forgotten => format!("{ban}, but this node's catalog does not show that it left"),
         };
-        tracing::error!(why, "the cluster refuses this node: it serves nothing");
+        tracing::error!(why, "the cluster rejected this node: it is quarantined and serves nothing");
         tokio::join!(self.enter(&why), self.record(Ban::Quarantined(why.clone())));
     }
 
@@ -92,7 +92,7 @@ impl Quarantine {
 
     async fn record(&self, ban: Ban) {
         if let Err(error) = self.store.update_identity(move |identity| identity.record_ban(&ban)).await {
-            tracing::error!(%error, "the refusal could not be saved: move the store away before the next start");
+            tracing::error!(%error, "the rejection could not be saved: move the store away before the next start");
         }
     }
 }

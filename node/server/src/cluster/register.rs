@@ -51,7 +51,7 @@ impl Registration {
                     }
                     if last_rejection.as_ref() != Some(&rejection) {
                         let why = rejection.to_string();
-                        tracing::error!(why, "the cluster refuses this node: it serves nothing");
+                        tracing::error!(why, "the cluster rejected this node: it is quarantined and serves nothing");
                         self.quarantine.enter(&why).await;
                         last_rejection = Some(rejection);
                     }

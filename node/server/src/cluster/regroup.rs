@@ -55,7 +55,7 @@ pub(crate) struct ForcedRecovery {
 /// Why a forced recovery was rejected or failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ForcedRecoveryError {
-    #[error("there is no group {0} here; it may have gone on as another")]
+    #[error("there is no group {0}; an earlier recovery may have given its stream a new group")]
     NoSuchGroup(GroupId),
     #[error("{0} has one replica, which needs no quorum")]
     OneReplica(String),
@@ -65,11 +65,11 @@ pub(crate) enum ForcedRecoveryError {
     Catalog(#[from] MetaError),
     #[error(transparent)]
     RejectedByCatalog(CatalogRefusal),
-    #[error("{0} could not write down who is lost: {1}")]
+    #[error("{0} could not record the lost nodes: {1}")]
     NotDeclared(NodeName, String),
     #[error("the Raft log could not be changed: {0}")]
     Log(String),
-    #[error("another order is being carried out")]
+    #[error("another forced recovery is in progress")]
     Busy,
     #[error("the catalog has no quorum either, and must be recovered first: --catalogue, or --all for everything")]
     NoMajority,
@@ -332,7 +332,7 @@ fn heard_ms(raft: &RaftGroup, state: &GroupState) -> Option<u64> {
 /// Why a node did not record the lost nodes.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RecordLostError {
-    #[error("this node is not lost")]
+    #[error("the list of lost nodes includes this node")]
     NamesThisNode,
     #[error(transparent)]
     NotSaved(#[from] IdentityError),

@@ -117,7 +117,7 @@ impl SpaceWatch {
                 let stored = if self.space.max_store_size().is_some() { self.streams.stored_bytes().await } else { 0 };
                 self.space.observe(Room { free: bytes(volume.f_bavail), total: bytes(volume.f_blocks) }, stored);
             }
-            Err(error) => tracing::debug!(%error, "the file system does not say how much is free"),
+            Err(error) => tracing::debug!(%error, "cannot measure the free space of the store's file system"),
         }
     }
 

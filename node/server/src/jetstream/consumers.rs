@@ -79,7 +79,8 @@ impl ConsumerApi {
         }
     }
 
-    /// Fails unless the consumer exists. A standalone node rejects every step-down for another reason, as nats-server does.
+    /// Fails unless the consumer exists. A standalone node rejects every step-down for another reason, as nats-server
+    /// does.
     pub(super) async fn check_stepdown(
         &self,
         account: &Account,

@@ -88,7 +88,7 @@ impl Formats {
         // The stores of existing members were marked before the level rose, but not that of a node that joined later.
         self.mark_store(level).await?;
         if self.level.fetch_max(level.get(), Ordering::AcqRel) < level.get() {
-            tracing::info!(%level, "newer formats are used from now on: no older build can be started here any more");
+            tracing::info!(%level, "this node now writes newer formats: older builds can no longer open its store");
             // A restart then finds the level without waiting for a catalog leader.
             self.meta.replica().checkpoint();
         }

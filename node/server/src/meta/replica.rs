@@ -194,7 +194,7 @@ impl MetaReplica {
         if inner.failed.is_some() {
             return;
         }
-        tracing::error!(why, "the catalog stopped here: this node serves nothing until it is started again");
+        tracing::error!(why, "the local catalog has stopped: this node serves nothing until it is restarted");
         inner.phase.failed(why.clone());
         inner.failed = Some(why);
         drop(inner);
@@ -250,7 +250,7 @@ impl MetaReplica {
             };
             inner.leads = raft.leader == Some(own);
             if inner.phase.observe(progress) {
-                tracing::info!(phase = inner.phase.phase().as_str(), "recovery of the catalog");
+                tracing::info!(phase = inner.phase.phase().as_str(), "the catalog entered a new recovery phase");
             }
             if inner.phase.is_recovered() {
                 inner.finish_recovery(own);
@@ -300,7 +300,7 @@ impl MetaReplica {
     fn publish(&self, checkpoint: &MetaCheckpoint) -> io::Result<Bytes> {
         checkpoint.publish(&*self.disk, &self.dir)?;
         if let Err(error) = log_check::clear_installed(&*self.disk, &self.dir) {
-            tracing::warn!(%error, "tried again after the next checkpoint");
+            tracing::warn!(%error, "cannot clear the catalog's snapshot marker; retrying at the next checkpoint");
         }
         Ok(checkpoint.encode().into())
     }

@@ -61,9 +61,9 @@ pub(crate) enum TransferError {
     NotReplicated,
     #[error("no follower that is up can take over")]
     NoSuccessor,
-    #[error("the follower that was to take over is too far behind")]
+    #[error("the chosen follower is too far behind")]
     SuccessorBehind,
-    #[error("the follower that was to take over went away")]
+    #[error("the chosen follower is down or stopping")]
     SuccessorGone,
     #[error("another leadership transfer is in progress")]
     InProgress,

@@ -117,8 +117,8 @@ impl Routes {
         }
     }
 
-    /// Resolves when the stream may have a new leader, configuration or read lease. `None` is a stream that is not known
-    /// here yet.
+    /// Resolves when the stream may have a new leader, configuration or read lease. `None` is a stream that is not
+    /// known here yet.
     pub(crate) async fn progress(&self, stream: Option<StreamId>) {
         let progress = stream.and_then(|id| Some(Arc::clone(&self.table.read().by_id.get(&id)?.progress)));
         let signalled = async {

@@ -89,14 +89,14 @@ pub(crate) fn open_store(config: &NodeConfig, last: &mut Option<LastRunFacts>) -
     };
     if let Some(Ban::Quarantined(why)) = ban {
         bail!(
-            "--store-dir {shown}: the cluster has refused this store: {why}. Put the newest copy back, or move the \
-             directory away: then the node comes back empty and gets its data from its peers"
+            "--store-dir {shown}: the cluster has refused this store: {why}. Restore the newest copy, or move the \
+             directory away so that the node rejoins empty and copies its data from its peers"
         );
     }
     if let Some(level) = found.as_ref().map(|s| s.format_level).filter(|level| *level > config.format_level) {
         bail!(
-            "--store-dir {shown} may hold data of format level {level}, and --format-level {} keeps this node below \
-             that: the cluster uses that level, or was about to, so leave the setting out",
+            "--store-dir {shown} may hold data of format level {level}, but --format-level is {}; remove that \
+             setting, because the cluster uses the higher level or was about to",
             config.format_level
         );
     }
@@ -113,7 +113,7 @@ pub(crate) fn open_store(config: &NodeConfig, last: &mut Option<LastRunFacts>) -
     let (note, log_failure) = FailureNote::open(&*disk, &store)
         .with_context(|| format!("--store-dir {shown}: the WAL failure marker cannot be opened"))?;
     if let Some(why) = &log_failure {
-        tracing::warn!(why, "the WAL had failed: what was written and not synced may be gone");
+        tracing::warn!(why, "the WAL failed in the last run: writes that were not fsynced may be lost");
     }
     let (boot, mount) = (platform().boot_id().unwrap_or_default(), super::mount::identity(&store).unwrap_or_default());
     if mount.is_empty() {
@@ -147,8 +147,8 @@ pub(crate) fn open_store(config: &NodeConfig, last: &mut Option<LastRunFacts>) -
             for name in DATA_FOLDERS {
                 if !disk.list(&store.join(name)).map_or(true, |l| l.is_empty()) {
                     bail!(
-                        "--store-dir {shown}: there is a {name} directory but no hard state; put the file {:?} back, or move \
-                         the directory away",
+                        "--store-dir {shown}: there is a {name} directory but no hard state; restore the file {:?}, \
+                         or move the directory away",
                         headwater_storage::hard_state::HARD_STATE_FILE
                     );
                 }
@@ -227,7 +227,7 @@ pub(crate) fn open_store(config: &NodeConfig, last: &mut Option<LastRunFacts>) -
         note.clear().with_context(|| format!("--store-dir {shown}: the WAL failure marker cannot be cleared"))?;
     }
     let flushers = (0..config.threads).map(|_| Flusher::start(Arc::clone(&disk), wal.clone()));
-    let flushers = flushers.collect::<Result<_, _>>().context("the flusher does not start")?;
+    let flushers = flushers.collect::<Result<_, _>>().context("cannot start the flusher")?;
     let identity = Arc::new(Identity::new(Arc::clone(&disk), store.clone(), state, lock));
     Ok(Store { dir: store, identity, disk, wal, flushers, last_run, log_end: scan.end_of_records() })
 }
@@ -236,7 +236,7 @@ pub(crate) fn open_store(config: &NodeConfig, last: &mut Option<LastRunFacts>) -
 /// remounted before it accepts any, and the next start treats a remount as a power loss.
 fn note_failure(note: &FailureNote, why: &str) {
     if let Err(error) = note.set(why) {
-        tracing::error!(%error, "the next start may not know of this");
+        tracing::error!(%error, "cannot record the WAL failure: the next start may not detect lost writes");
     }
 }
 
@@ -244,7 +244,7 @@ fn note_failure(note: &FailureNote, why: &str) {
 /// has.
 fn lost_wal_message(store: &str, why: &str) -> String {
     format!(
-        "--store-dir {store}: {why}. This node must not take part with what is left. Put the WAL back, or move the \
-         directory away: then the node comes back empty and gets its data from its peers"
+        "--store-dir {store}: {why}. This node may have lost acknowledged entries and must not vote. Restore the \
+         WAL, or move the directory away so that the node rejoins empty and copies its data from its peers"
     )
 }

@@ -31,9 +31,9 @@ impl OriginMetrics {
     pub(super) fn register(self, registry: &mut Registry) {
         registry.register(
             "stream_origin_lag_messages",
-            "Messages that its mirror or sources have yet to copy",
+            "Messages that the stream has yet to copy from its origins",
             self.lag,
         );
-        registry.register("stream_origins_failing", "Its mirror or sources that report an error", self.failing);
+        registry.register("stream_origins_failing", "Origins of the stream that report an error", self.failing);
     }
 }

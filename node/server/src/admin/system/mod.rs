@@ -31,7 +31,8 @@ use crate::shard::held::OwnedMessage;
 const PEER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Requests that one account may have in progress.
 const IN_PROGRESS_MAX: usize = 16;
-/// Requests that are served at a time, for `$SYS` and for all other accounts together. Each may hold a page of every node.
+/// Requests that are served at a time, for `$SYS` and for all other accounts together. Each may hold a page of every
+/// node.
 const FETCHING_MAX: usize = 2;
 
 /// Serves the system requests. Clones share their state.

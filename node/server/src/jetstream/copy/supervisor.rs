@@ -1,4 +1,5 @@
-//! Keeps one task for each origin of the streams that are led here, and deletes the consumers that copiers leave behind.
+//! Keeps one task for each origin of the streams that are led here, and deletes the consumers that copiers leave
+//! behind.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -128,8 +128,8 @@ impl Ingress {
             LeaderLocation::Node(node) => taken_if(self.forward(account, node, origin, msg)),
             LeaderLocation::Unavailable => self.without_leader(stream),
         };
-        // Some clients take any reply to an ack as success, even "no responders". An ack that found no leader gets none,
-        // and its message is redelivered.
+        // Some clients take any reply to an ack as success, even "no responders". An ack that found no leader gets
+        // none, and its message is redelivered.
         if attempt == Attempt::Rejected && consumer_input::is_response(msg.subject) { Attempt::Taken } else { attempt }
     }
 
