@@ -40,13 +40,13 @@ pub enum ArchiveError {
     /// A frame does not decode.
     #[error("the archive is corrupt: {0}")]
     Frame(#[from] FrameError),
-    /// The image lists a message that did not come.
+    /// The image lists a message that the archive lacks.
     #[error("message {0} is missing: the data is truncated or corrupt")]
     Missing(StreamSeq),
     /// A message is deleted, repeated or malformed.
     #[error("message {0} is malformed or out of place")]
     Message(StreamSeq),
-    /// The messages are not those of the image.
+    /// The messages do not match the image's digest.
     #[error("the messages do not match the stream's digest")]
     Digest,
 }

@@ -4,19 +4,19 @@
 
 use bytes::{Buf, Bytes};
 
-/// Bytes that do not hold what they should.
+/// Why input could not be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
-    /// The bytes end inside a field.
-    #[error("the bytes end at {0}, inside a field")]
+    /// The input ends inside a field.
+    #[error("the input is truncated at byte {0}, inside a field")]
     Truncated(usize),
-    /// A varint longer than ten bytes, or a length beyond the bytes.
-    #[error("a length or varint at {0} is impossible")]
+    /// A varint is longer than ten bytes, or a length exceeds the input.
+    #[error("invalid length or varint at byte {0}")]
     Length(usize),
     /// Bytes remain after the last field.
     #[error("{0} bytes remain after the last field")]
     Trailing(usize),
-    /// A tag, version or embedded document that is not known.
+    /// A tag, version or embedded document is unknown or malformed.
     #[error("unknown or malformed {0}")]
     Unknown(&'static str),
 }
@@ -207,7 +207,8 @@ impl<B: Source> ByteReader<B> {
         self.raw(len)
     }
 
-    /// A count of items that take at least one byte each, so that a damaged count cannot ask for memory.
+    /// Reads the number of items in a list. Each item takes at least one byte, so a count above the remaining input is
+    /// rejected: a corrupt count must not cause a huge allocation.
     pub(crate) fn count(&mut self) -> Result<usize, DecodeError> {
         let start = self.offset();
         let count = usize::try_from(self.varint()?).map_err(|_| DecodeError::Length(start))?;
@@ -272,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn fields_come_back_and_ends_are_checked() {
+    fn fields_round_trip_and_bounds_are_checked() {
         let mut out = Writer::new();
         for value in [0, 127, 128, u64::MAX] {
             out.varint(value);

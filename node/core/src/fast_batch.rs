@@ -1,7 +1,8 @@
-//! A fast-ingest batch at its stream's leader (NATS ADR-50): plain publishes, in a row, that are answered now and then.
+//! The leader's state of a fast-ingest batch (NATS ADR-50): a numbered series of ordinary publishes that share periodic
+//! acknowledgements.
 //!
-//! The messages of a batch are admitted one by one like all others. This keeps count of them, and decides what their
-//! publisher is told.
+//! Each message is admitted separately, like any other publish. [`FastBatch`] tracks the messages' numbers, detects
+//! gaps and decides which replies the publisher gets. A message is *settled* once it is known to be stored or refused.
 
 use std::collections::VecDeque;
 
@@ -9,67 +10,67 @@ use headwater_protocol::fast_ingest::Operation;
 
 use crate::ids::{StreamSeq, Timestamp};
 
-/// Messages between two answers at most, as in nats-server.
+/// The most messages between two acknowledgements, as in nats-server.
 const FLOW_MAX: u16 = 500;
-/// A batch that hears nothing for so long is forgotten, as in nats-server.
+/// A batch expires after receiving nothing for this long, as in nats-server.
 const IDLE_NS: u64 = 10_000_000_000;
 
-/// What the publisher is told.
+/// A reply to the publisher.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Told {
-    /// Everything up to `number` has its fate; the next such answer comes after `every` more.
+    /// Every message up to `number` is settled. The next acknowledgement follows after `every` more messages.
     Ack {
-        /// Number in the batch; 0 as it begins.
+        /// The message's number in the batch, or 0 in the acknowledgement that opens the batch.
         number: u64,
-        /// Messages.
+        /// The number of messages between acknowledgements.
         every: u16,
     },
-    /// Messages from `expected` up to, but without, `number` did not come.
+    /// The messages in `expected..number` did not arrive.
     Gap {
-        /// Number in the batch.
+        /// The first missing number.
         expected: u64,
-        /// Number in the batch.
+        /// The number after the last missing one.
         number: u64,
     },
-    /// The batch is over.
+    /// The batch has ended.
     Done {
-        /// The last message's.
+        /// The stream sequence of the last stored message.
         seq: StreamSeq,
-        /// Messages of the batch.
+        /// The number of messages in the batch.
         count: u64,
     },
 }
 
-/// What became of a message.
+/// The outcome of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Settled {
-    /// It is in the stream, and was perhaps there before.
+    /// The message is stored at this sequence, possibly as a duplicate of an earlier publish.
     Stored(StreamSeq),
-    /// It is not, and its publisher was told why.
+    /// The message was not stored, and the publisher has been sent the error.
     Refused,
 }
 
-/// See the module's description.
+/// The progress of one fast-ingest batch.
 #[derive(Debug)]
 pub struct FastBatch {
     gap_ok: bool,
     every: u16,
-    /// The newest message that came.
+    /// The number of the newest message received.
     received: u64,
-    /// Every message up to here has its fate.
+    /// Every message up to this number is settled.
     settled: u64,
-    /// Of the last [`Told::Ack`].
+    /// The number in the last [`Told::Ack`].
     acked: u64,
-    /// Numbers of messages whose fate is open, oldest first.
-    open: VecDeque<u64>,
+    /// The numbers of the messages that are not settled yet, oldest first.
+    in_flight: VecDeque<u64>,
     last: StreamSeq,
-    /// No more messages are taken.
-    ends: bool,
-    heard: Timestamp,
+    /// Whether the batch has stopped accepting messages.
+    is_ending: bool,
+    last_activity: Timestamp,
 }
 
 impl FastBatch {
-    /// A new batch, whose publisher wants an answer after `flow` messages at the latest.
+    /// Starts a batch whose publisher wants an acknowledgement at least every `flow` messages.
     pub fn new(gap_ok: bool, flow: u16, now: Timestamp) -> Self {
         Self {
             gap_ok,
@@ -77,17 +78,18 @@ impl FastBatch {
             received: 0,
             settled: 0,
             acked: 0,
-            open: VecDeque::new(),
+            in_flight: VecDeque::new(),
             last: StreamSeq::ZERO,
-            ends: false,
-            heard: now,
+            is_ending: false,
+            last_activity: now,
         }
     }
 
-    /// What another leader needs to [`resume`](Self::resume) the batch. `None` if it has ended or has messages in flight.
+    /// The state from which another leader can [`resume`](Self::resume) the batch. `None` if the batch has ended or has
+    /// messages in flight.
     pub fn progress(&self) -> Option<Vec<u8>> {
         let fields = [u64::from(self.gap_ok), u64::from(self.every), self.received, self.acked, self.last.get()];
-        (!self.ends && self.open.is_empty()).then(|| fields.map(u64::to_le_bytes).concat())
+        (!self.is_ending && self.in_flight.is_empty()).then(|| fields.map(u64::to_le_bytes).concat())
     }
 
     /// Continues a batch from its [`progress`](Self::progress). `None` if that does not parse.
@@ -97,113 +99,114 @@ impl FastBatch {
         Some(Self { received: field(2)?, settled: field(2)?, acked: field(3)?, last: StreamSeq::new(field(4)?), ..new })
     }
 
-    /// Takes note of a message. Returns whether it is to be stored: then its fate must be [`settled`](Self::settled).
-    pub fn receive(&mut self, number: u64, operation: Operation, now: Timestamp, told: &mut Vec<Told>) -> bool {
-        self.heard = now;
+    /// Records an incoming message and appends any replies. Returns whether the caller should store the message, in
+    /// which case it must later report the outcome to [`settled`](Self::settled).
+    pub fn receive(&mut self, number: u64, operation: Operation, now: Timestamp, replies: &mut Vec<Told>) -> bool {
+        self.last_activity = now;
         if operation == Operation::Ping {
-            self.ping(number, told);
+            self.ping(number, replies);
             return false;
         }
-        if self.ends {
-            // Its publisher waits for the end.
+        if self.is_ending {
+            // The publisher gets no reply here, because it waits for the final one.
             return false;
         }
         let expected = self.received + 1;
         if number > expected {
-            told.push(Told::Gap { expected, number });
+            replies.push(Told::Gap { expected, number });
         }
         if number < expected || (number > expected && !self.gap_ok) {
-            self.end(told);
+            self.end(replies);
             return false;
         }
         if operation == Operation::End {
             self.received = number - 1;
-            self.end(told);
+            self.end(replies);
             return false;
         }
         self.received = number;
-        self.ends = operation == Operation::Commit;
-        if number == 1 && !self.ends {
-            told.push(Told::Ack { number: 0, every: self.every });
+        self.is_ending = operation == Operation::Commit;
+        if number == 1 && !self.is_ending {
+            replies.push(Told::Ack { number: 0, every: self.every });
         }
-        self.open.push_back(number);
+        self.in_flight.push_back(number);
         true
     }
 
-    fn ping(&mut self, number: u64, told: &mut Vec<Told>) {
-        if number > self.received && !self.ends {
-            told.push(Told::Gap { expected: self.received + 1, number: number + 1 });
+    fn ping(&mut self, number: u64, replies: &mut Vec<Told>) {
+        if number > self.received && !self.is_ending {
+            replies.push(Told::Gap { expected: self.received + 1, number: number + 1 });
             if !self.gap_ok {
-                return self.end(told);
+                return self.end(replies);
             }
             self.received = number;
-            if self.advance(told) {
+            if self.advance(replies) {
                 return;
             }
         }
-        told.push(Told::Ack { number: self.acked, every: self.every });
+        replies.push(Told::Ack { number: self.acked, every: self.every });
     }
 
-    /// The message with this number is not stored, which may be known before it is [`settled`](Self::settled). Where
-    /// nothing may be missing the batch ends before it.
+    /// Records that a message was refused, which the caller may know before it can call [`settled`](Self::settled).
+    /// Unless gaps are allowed, the batch ends before that message.
     pub fn refused(&mut self, number: u64) {
         if !self.gap_ok {
             self.received = self.received.min(number.saturating_sub(1));
-            self.ends = true;
-        } else if self.ends && number == self.received {
+            self.is_ending = true;
+        } else if self.is_ending && number == self.received {
             self.received = number.saturating_sub(1);
         }
     }
 
-    /// The fate of the message with this number is known, and may be told.
-    pub fn settled(&mut self, number: u64, fate: Settled, told: &mut Vec<Told>) {
-        // Nearly always the oldest.
-        if let Some(at) = self.open.iter().position(|open| *open == number) {
-            self.open.remove(at);
+    /// Records the outcome of a message, once the publisher may learn of it, and appends any replies.
+    pub fn settled(&mut self, number: u64, outcome: Settled, replies: &mut Vec<Told>) {
+        // This is nearly always the oldest entry, so the search is short.
+        if let Some(at) = self.in_flight.iter().position(|pending| *pending == number) {
+            self.in_flight.remove(at);
         }
-        match fate {
+        match outcome {
             Settled::Stored(seq) => self.last = self.last.max(seq),
             Settled::Refused => self.refused(number),
         }
-        self.advance(told);
+        self.advance(replies);
     }
 
-    fn end(&mut self, told: &mut Vec<Told>) {
-        self.ends = true;
-        self.advance(told);
+    fn end(&mut self, replies: &mut Vec<Told>) {
+        self.is_ending = true;
+        self.advance(replies);
     }
 
-    /// Says how far the batch is, if that is due.
-    fn advance(&mut self, told: &mut Vec<Told>) -> bool {
-        self.settled = self.open.front().map_or(self.received, |open| open - 1);
-        if self.ends {
-            // Whose first message was refused, and nothing may be missing, was told so.
-            if self.open.is_empty() && (self.received > 0 || self.gap_ok) {
-                told.push(Told::Done { seq: self.last, count: self.received });
+    /// Appends an acknowledgement or the final reply if one is due, and returns whether one was due.
+    fn advance(&mut self, replies: &mut Vec<Told>) -> bool {
+        self.settled = self.in_flight.front().map_or(self.received, |oldest| oldest - 1);
+        if self.is_ending {
+            // If gaps are not allowed and the first message was refused, that error is the final reply.
+            if self.in_flight.is_empty() && (self.received > 0 || self.gap_ok) {
+                replies.push(Told::Done { seq: self.last, count: self.received });
             }
-            return self.open.is_empty();
+            return self.in_flight.is_empty();
         }
         let every = u64::from(self.every);
         if self.settled.saturating_sub(self.acked) < every {
             return false;
         }
-        // One answer for all that came together.
+        // One acknowledgement covers all intervals that settled together.
         self.acked += (self.settled - self.acked) / every * every;
-        told.push(Told::Ack { number: self.acked, every: self.every });
+        replies.push(Told::Ack { number: self.acked, every: self.every });
         true
     }
 
-    /// Whether nothing more comes of it: it was ended, and its publisher was told so.
+    /// Whether the batch has ended and all of its messages are settled, so that no more replies follow.
     pub fn is_over(&self) -> bool {
-        self.ends && self.open.is_empty()
+        self.is_ending && self.in_flight.is_empty()
     }
 
-    /// Whether its publisher has been silent for too long.
+    /// Whether the publisher has been silent for longer than the idle timeout.
     pub fn is_idle(&self, now: Timestamp) -> bool {
-        now.since_ns(self.heard) >= IDLE_NS
+        now.since_ns(self.last_activity) >= IDLE_NS
     }
 
-    /// Whether missing messages are no reason to end it.
+    /// Whether the batch continues after missing or refused messages.
     pub fn is_gap_ok(&self) -> bool {
         self.gap_ok
     }
@@ -219,16 +222,16 @@ mod tests {
 
     struct World {
         batch: FastBatch,
-        told: Vec<Told>,
+        replies: Vec<Told>,
     }
 
     impl World {
         fn new(gap_ok: bool, flow: u16) -> Self {
-            Self { batch: FastBatch::new(gap_ok, flow, Timestamp::new(0)), told: Vec::new() }
+            Self { batch: FastBatch::new(gap_ok, flow, Timestamp::new(0)), replies: Vec::new() }
         }
 
         fn send(&mut self, number: u64, operation: Operation) -> bool {
-            self.batch.receive(number, operation, Timestamp::new(1), &mut self.told)
+            self.batch.receive(number, operation, Timestamp::new(1), &mut self.replies)
         }
 
         fn add(&mut self, numbers: std::ops::RangeInclusive<u64>) {
@@ -239,12 +242,12 @@ mod tests {
 
         fn store(&mut self, numbers: std::ops::RangeInclusive<u64>) {
             for number in numbers {
-                self.batch.settled(number, Settled::Stored(StreamSeq::new(100 + number)), &mut self.told);
+                self.batch.settled(number, Settled::Stored(StreamSeq::new(100 + number)), &mut self.replies);
             }
         }
 
-        fn told(&mut self) -> Vec<Told> {
-            std::mem::take(&mut self.told)
+        fn replies(&mut self) -> Vec<Told> {
+            std::mem::take(&mut self.replies)
         }
     }
 
@@ -257,18 +260,18 @@ mod tests {
     }
 
     #[test]
-    fn answers_come_as_often_as_asked_and_at_the_end() {
+    fn acks_follow_the_flow_interval_and_the_commit() {
         let mut world = World::new(false, 3);
         world.add(1..=8);
-        assert_eq!(world.told(), [ack(0, 3)]);
+        assert_eq!(world.replies(), [ack(0, 3)]);
         world.store(1..=7);
-        assert_eq!(world.told(), [ack(3, 3), ack(6, 3)]);
+        assert_eq!(world.replies(), [ack(3, 3), ack(6, 3)]);
         assert!(world.send(9, Operation::Commit));
-        assert!(!world.send(10, Operation::Add), "it is over");
+        assert!(!world.send(10, Operation::Add), "the batch is committed");
         world.store(8..=8);
-        assert_eq!(world.told(), []);
+        assert_eq!(world.replies(), []);
         world.store(9..=9);
-        assert_eq!(world.told(), [done(109, 9)]);
+        assert_eq!(world.replies(), [done(109, 9)]);
         assert!(world.batch.is_over());
     }
 
@@ -277,13 +280,13 @@ mod tests {
         let mut world = World::new(true, 600);
         world.add(1..=2);
         assert!(!world.send(3, Operation::End));
-        assert_eq!(world.told(), [ack(0, 500)]);
+        assert_eq!(world.replies(), [ack(0, 500)]);
         world.store(1..=2);
-        assert_eq!(world.told(), [done(102, 2)]);
+        assert_eq!(world.replies(), [done(102, 2)]);
     }
 
     #[test]
-    fn a_gap_ends_a_batch_or_is_told() {
+    fn a_gap_is_reported_and_ends_the_batch_unless_gaps_are_allowed() {
         for gap_ok in [false, true] {
             let mut world = World::new(gap_ok, 10);
             world.add(1..=2);
@@ -291,72 +294,75 @@ mod tests {
             world.store(1..=2);
             let gap = Told::Gap { expected: 3, number: 5 };
             if gap_ok {
-                assert_eq!(world.told(), [ack(0, 10), gap]);
+                assert_eq!(world.replies(), [ack(0, 10), gap]);
                 world.store(5..=5);
                 assert!(!world.send(6, Operation::End));
-                assert_eq!(world.told(), [done(105, 5)]);
+                assert_eq!(world.replies(), [done(105, 5)]);
             } else {
-                assert_eq!(world.told(), [ack(0, 10), gap, done(102, 2)]);
+                assert_eq!(world.replies(), [ack(0, 10), gap, done(102, 2)]);
             }
         }
     }
 
     #[test]
-    fn after_a_refusal_nothing_more_is_stored_unless_gaps_are_fine() {
+    fn nothing_is_stored_after_a_refusal_unless_gaps_are_allowed() {
         for gap_ok in [false, true] {
             let mut world = World::new(gap_ok, 10);
             world.add(1..=3);
             world.batch.refused(3);
             assert_eq!(world.send(4, Operation::Add), gap_ok);
             world.store(1..=2);
-            world.told();
-            world.batch.settled(3, Settled::Refused, &mut world.told);
-            assert_eq!(world.told(), if gap_ok { vec![] } else { vec![done(102, 2)] });
+            world.replies();
+            world.batch.settled(3, Settled::Refused, &mut world.replies);
+            assert_eq!(world.replies(), if gap_ok { vec![] } else { vec![done(102, 2)] });
         }
     }
 
     #[test]
-    fn what_the_log_refuses_later_ends_a_batch_too() {
+    fn a_refusal_after_admission_also_ends_the_batch() {
         let mut world = World::new(false, 10);
         world.add(1..=7);
         world.store(1..=5);
-        world.told();
+        world.replies();
         for number in [6, 7] {
-            world.batch.settled(number, Settled::Refused, &mut world.told);
+            world.batch.settled(number, Settled::Refused, &mut world.replies);
         }
         assert!(!world.send(8, Operation::Commit));
-        assert_eq!(world.told(), [done(105, 5)]);
+        assert_eq!(world.replies(), [done(105, 5)]);
     }
 
     #[test]
-    fn a_refused_commit_is_answered_where_gaps_are_fine() {
+    fn a_refused_commit_gets_a_final_reply_if_gaps_are_allowed() {
         let mut world = World::new(true, 10);
         assert!(world.send(1, Operation::Commit));
         world.batch.refused(1);
-        world.batch.settled(1, Settled::Refused, &mut world.told);
-        assert_eq!(world.told(), [done(0, 0)]);
+        world.batch.settled(1, Settled::Refused, &mut world.replies);
+        assert_eq!(world.replies(), [done(0, 0)]);
     }
 
     #[test]
-    fn a_ping_repeats_the_last_answer_and_finds_what_is_missing() {
+    fn a_ping_repeats_the_last_ack_and_reports_gaps() {
         let mut world = World::new(true, 2);
         world.add(1..=3);
         world.store(1..=3);
-        world.told();
+        world.replies();
         assert!(!world.send(3, Operation::Ping));
-        assert_eq!(world.told(), [ack(2, 2)]);
+        assert_eq!(world.replies(), [ack(2, 2)]);
         assert!(!world.send(6, Operation::Ping));
-        assert_eq!(world.told(), [Told::Gap { expected: 4, number: 7 }, ack(6, 2)]);
+        assert_eq!(world.replies(), [Told::Gap { expected: 4, number: 7 }, ack(6, 2)]);
     }
 
     proptest! {
-        /// Whatever comes, in whatever order fates are known: a batch ends once at most, answers only go up, and where
-        /// nothing may be missing, what is told to be there is there, without a hole.
+        /// For any mix of messages and outcomes, a batch ends with one count and acknowledgements never decrease. If
+        /// gaps are not allowed, every acknowledged message is stored.
         #[test]
-        fn what_is_told_is_true(
+        fn replies_agree_with_the_stored_messages(
             gap_ok: bool,
             flow in 1..5_u16,
-            steps in proptest::collection::vec((0..4_u8, prop_oneof![9 => 0..3_u64, 1 => Just(u64::MAX - 40)], any::<bool>()), 1..60),
+            steps in proptest::collection::vec(
+                (0..4_u8, prop_oneof![9 => 0..3_u64, 1 => Just(u64::MAX - 40)], any::<bool>()),
+                1..60,
+            ),
         ) {
             let mut world = World::new(gap_ok, flow);
             let (mut next, mut waiting, mut stored) = (1_u64, VecDeque::new(), BTreeSet::new());
@@ -376,11 +382,12 @@ mod tests {
                     }
                     2 => {
                         let Some(number) = waiting.pop_front() else { continue };
-                        let fate = if is_stored { Settled::Stored(StreamSeq::new(number)) } else { Settled::Refused };
+                        let outcome =
+                            if is_stored { Settled::Stored(StreamSeq::new(number)) } else { Settled::Refused };
                         if is_stored {
                             stored.insert(number);
                         }
-                        world.batch.settled(number, fate, &mut world.told);
+                        world.batch.settled(number, outcome, &mut world.replies);
                     }
                     _ => {
                         world.send(next, if next > 1 { Operation::End } else { Operation::Commit });
@@ -390,8 +397,8 @@ mod tests {
                         }
                     }
                 }
-                for told in world.told() {
-                    match told {
+                for reply in world.replies() {
+                    match reply {
                         Told::Ack { number, .. } => {
                             prop_assert!(number >= acked && done.is_none_or(|count| number <= count));
                             acked = number;
@@ -403,8 +410,8 @@ mod tests {
                         Told::Gap { expected, number } => prop_assert!(expected < number),
                     }
                     if !gap_ok {
-                        let there = acked.max(done.unwrap_or(0));
-                        prop_assert!((1..=there).all(|number| stored.contains(&number)), "{there} of {stored:?}");
+                        let through = acked.max(done.unwrap_or(0));
+                        prop_assert!((1..=through).all(|number| stored.contains(&number)), "{through} of {stored:?}");
                     }
                 }
             }
@@ -412,7 +419,7 @@ mod tests {
     }
 
     #[test]
-    fn silence_is_noticed() {
+    fn a_batch_is_idle_after_the_timeout() {
         let mut world = World::new(true, 2);
         world.add(1..=1);
         assert!(!world.batch.is_idle(Timestamp::new(IDLE_NS)));

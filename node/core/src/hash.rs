@@ -41,7 +41,7 @@ pub fn bytes(input: &[u8]) -> u64 {
     fold(fold(read(low) ^ state, read(high) ^ K1), K0)
 }
 
-/// A well-mixed number from two, for the digest: a sum of these over live messages identifies the set.
+/// Hashes two numbers into one. A stream's digest is the sum of these over its live messages.
 pub fn mix64(a: u64, b: u64) -> u64 {
     let mut x = a.wrapping_mul(K0) ^ b.rotate_left(32).wrapping_mul(K1);
     x ^= x >> 32;
@@ -56,7 +56,7 @@ mod tests {
     use std::collections::HashSet;
 
     #[test]
-    fn close_keys_hash_apart() {
+    fn similar_keys_have_well_spread_hashes() {
         let hashes: HashSet<u64> = (0..20_000).map(|i| super::bytes(format!("orders.{i}.new").as_bytes())).collect();
         assert_eq!(hashes.len(), 20_000);
         let low: HashSet<u64> = hashes.iter().map(|h| h & 0xffff).collect();

@@ -1,8 +1,9 @@
-//! A set of sequences as runs: what images hold. The work is by runs, not by sequences.
+//! Run-length encoding of a set of sequences, as state images store it. The cost depends on the number of runs, not on
+//! the number of sequences.
 
 use roaring::RoaringTreemap;
 
-/// First and length of every run, ascending; two runs never touch.
+/// The first sequence and the length of every run, ascending. Adjacent runs are merged.
 pub(crate) fn of(set: &RoaringTreemap) -> impl Iterator<Item = (u64, u64)> {
     let parts = set.bitmaps().flat_map(|(high, part)| {
         let mut part = part.iter();
@@ -26,7 +27,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn long_runs_are_one_whatever_they_are_kept_in() {
+    fn a_run_that_spans_several_bitmaps_is_merged() {
         let mut set = RoaringTreemap::new();
         set.insert_range(5..3 << 32);
         set.insert(7 << 32);
@@ -37,7 +38,9 @@ mod tests {
 
     proptest! {
         #[test]
-        fn runs_are_the_set(ranges in proptest::collection::vec((0u64..200_000, 1u64..70_000, any::<bool>()), 0..12)) {
+        fn runs_rebuild_the_original_set(
+            ranges in proptest::collection::vec((0u64..200_000, 1u64..70_000, any::<bool>()), 0..12),
+        ) {
             let mut set = RoaringTreemap::new();
             for (first, len, adds) in ranges {
                 let range = first..first + len;

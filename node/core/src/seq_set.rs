@@ -1,7 +1,7 @@
-//! A set of sequences that is small when it can be.
+//! A compact set of sequences.
 //!
-//! Most subjects hold one message (key-value), a contiguous run (a single-subject stream), or very
-//! many. Each of these has its own form; a set changes form as it grows and shrinks.
+//! Most subjects hold one message (key-value), a contiguous run (a single-subject stream), or very many. Each case has
+//! its own representation, and a set switches between them as it grows and shrinks.
 
 mod queue;
 
@@ -16,28 +16,28 @@ use crate::stream::Live;
 
 /// Up to this many sequences that are not contiguous stay in a queue, which is then smaller than a bitmap.
 const FEW_MAX: usize = 64;
-/// Sequences that are on average this far apart stay in a queue too. A bitmap would save at most two bytes for each, and
-/// miss the cache several times for every change.
+/// Sequences that are on average this far apart stay in a queue too. A bitmap would save at most two bytes for each,
+/// and miss the cache several times for every change.
 const SPARSE_GAP: u64 = 1 << 8;
-/// Up to this many of those stay in a queue, which bounds the cost of a removal from its middle.
+/// The most sparse sequences in a queue, which bounds the cost of a removal from its middle.
 const SPARSE_MAX: usize = 8192;
 
 /// A set of sequences. Appending is the common case and costs a few nanoseconds.
 #[derive(Clone, Debug, Default)]
 pub enum SeqSet {
-    /// Nothing.
+    /// No sequences.
     #[default]
     Empty,
     /// Every sequence from the first to the second, both included.
     Range(u64, u64),
-    /// A few, sorted.
+    /// A few sequences, or sparse ones, in a sorted queue.
     Few(Box<Queue>),
-    /// Many.
+    /// Many sequences, in a bitmap.
     Many(Box<RoaringTreemap>),
 }
 
 impl SeqSet {
-    /// Adds a sequence higher than all others. Lower ones are ignored (the set stays as it is).
+    /// Appends a sequence. It is ignored unless it is higher than all others.
     pub fn push_back(&mut self, seq: StreamSeq) {
         let seq = seq.get();
         match self {
@@ -63,7 +63,7 @@ impl SeqSet {
                 }
             }
             Self::Many(many) => {
-                // Unlike an insertion it does not search, which would miss the cache at every step.
+                // Unlike `insert`, this does not search, which would miss the cache at every step.
                 let _lower = many.try_push(seq);
             }
         }
@@ -79,7 +79,7 @@ impl SeqSet {
         }
     }
 
-    /// Removes a sequence; whether it was there.
+    /// Removes a sequence, and returns whether it was in the set.
     pub fn remove(&mut self, seq: StreamSeq) -> bool {
         let seq = seq.get();
         match self {
@@ -122,7 +122,7 @@ impl SeqSet {
         }
     }
 
-    /// The lowest.
+    /// The lowest sequence.
     pub fn first(&self) -> Option<StreamSeq> {
         match self {
             Self::Empty => None,
@@ -133,7 +133,7 @@ impl SeqSet {
         .map(StreamSeq::new)
     }
 
-    /// The highest.
+    /// The highest sequence.
     pub fn last(&self) -> Option<StreamSeq> {
         match self {
             Self::Empty => None,
@@ -144,7 +144,7 @@ impl SeqSet {
         .map(StreamSeq::new)
     }
 
-    /// How many.
+    /// The number of sequences.
     pub fn len(&self) -> u64 {
         match self {
             Self::Empty => 0,
@@ -154,12 +154,12 @@ impl SeqSet {
         }
     }
 
-    /// Whether there is none.
+    /// Whether the set is empty.
     pub fn is_empty(&self) -> bool {
         matches!(self, Self::Empty)
     }
 
-    /// Whether `seq` is in it.
+    /// Whether the set contains `seq`.
     pub fn contains(&self, seq: StreamSeq) -> bool {
         let seq = seq.get();
         match self {
@@ -245,7 +245,7 @@ impl SeqSet {
         .map(StreamSeq::new)
     }
 
-    /// All of them in order.
+    /// The sequences, ascending.
     pub fn iter(&self) -> Box<dyn Iterator<Item = StreamSeq> + '_> {
         match self {
             Self::Empty => Box::new(std::iter::empty()),
@@ -273,7 +273,7 @@ pub(crate) fn bitmap_bytes(bitmap: &roaring::RoaringBitmap) -> usize {
 
 impl Live for SeqSet {
     fn live_count(&self, seqs: RangeInclusive<StreamSeq>) -> u64 {
-        // Of a range that ends before it begins there are none.
+        // A reversed range counts as empty.
         self.count_in(seqs.start().get()..seqs.end().next().get())
     }
 
@@ -321,10 +321,10 @@ mod tests {
             let (mut set, mut model, mut next) = (SeqSet::default(), BTreeSet::new(), 0u64);
             for (gap, pick) in steps {
                 if gap == 3 && !model.is_empty() {
-                    let gone = *model.iter().nth(pick.index(model.len())).unwrap();
-                    assert!(set.remove(StreamSeq::new(gone)));
-                    assert!(!set.remove(StreamSeq::new(gone)));
-                    model.remove(&gone);
+                    let removed = *model.iter().nth(pick.index(model.len())).unwrap();
+                    assert!(set.remove(StreamSeq::new(removed)));
+                    assert!(!set.remove(StreamSeq::new(removed)));
+                    model.remove(&removed);
                 } else {
                     next += 1 + gap / 2;
                     set.push_back(StreamSeq::new(next));

@@ -1,4 +1,4 @@
-//! Which live messages each subject has.
+//! The index from each subject to its live messages.
 //!
 //! Subjects live in a slab and a hash table points into it, so iteration order does not depend on hashing. An index of
 //! many subjects also keeps an inverted index of their tokens and a timeline of their messages, which answer wildcard
@@ -58,7 +58,7 @@ struct WildcardIndex {
     timeline: Timeline,
 }
 
-/// The index.
+/// The live messages of each subject of a stream.
 #[derive(Clone, Debug, Default)]
 pub struct SubjectIndex {
     slab: Slab,
@@ -73,7 +73,7 @@ pub struct SubjectIndex {
     is_for_literals: bool,
 }
 
-/// A place in the index, valid until a subject is removed.
+/// A subject's position in the index, valid until a subject is removed.
 #[derive(Clone, Copy, Debug)]
 pub struct SubjectSlot(u32);
 
@@ -106,7 +106,7 @@ impl SubjectIndex {
         self.latest.filter(|&slot| self.is(slot, subject)).or_else(|| self.slot_of(subject))
     }
 
-    /// Notes a message with a sequence above all others.
+    /// Adds a message whose sequence is above all others.
     pub fn push_back(&mut self, subject: &[u8], seq: StreamSeq) -> SubjectSlot {
         // Not done in `remove`, because callers hold the slot of a new message while limits remove other subjects.
         if self.wildcards.is_some() && self.len <= SHRINK_AT {
@@ -123,7 +123,8 @@ impl SubjectIndex {
         SubjectSlot(slot)
     }
 
-    /// As [`push_back`](Self::push_back), for the subject of an earlier push; no subject was removed since.
+    /// As [`push_back`](Self::push_back), for the slot that an earlier push returned. No subject may have been removed
+    /// since.
     pub fn push_at(&mut self, slot: SubjectSlot, seq: StreamSeq) {
         let Some(entry) = self.slab.get_mut(slot.0) else { return };
         entry.seqs.push_back(seq);
@@ -173,7 +174,8 @@ impl SubjectIndex {
         self.slab.get(slot.0).map_or(NONE, |entry| &entry.seqs)
     }
 
-    /// Forgets a message; whether it was there. A subject without messages is forgotten.
+    /// Removes a message, and returns whether it was indexed. Removing a subject's last message also removes the
+    /// subject.
     pub fn remove(&mut self, subject: &[u8], seq: StreamSeq) -> bool {
         let Some(slot) = self.recent_slot_of(subject) else { return false };
         let Some(entry) = self.slab.get_mut(slot) else { return false };
@@ -203,7 +205,7 @@ impl SubjectIndex {
         self.slab.vacate(slot);
     }
 
-    /// Forgets everything.
+    /// Removes every subject.
     pub fn clear(&mut self) {
         *self = Self { is_for_literals: self.is_for_literals, ..Self::default() };
     }
@@ -219,7 +221,7 @@ impl SubjectIndex {
         u64::from(self.len)
     }
 
-    /// Every subject with its messages, in no promised order.
+    /// Every subject with its messages, in unspecified order.
     pub fn iter(&self) -> impl Iterator<Item = (&[u8], &SeqSet)> {
         self.slab.allocated().filter_map(|slot| self.slab.item(slot))
     }
@@ -230,7 +232,7 @@ impl SubjectIndex {
     }
 }
 
-/// Whether any of the filters covers the subject; no filters cover all.
+/// Whether any of the filters covers the subject. An empty list covers every subject.
 pub fn covers_any<F: AsRef<[u8]>>(filters: &[F], subject: &[u8]) -> bool {
     filters.is_empty()
         || filters.iter().any(|filter| {
@@ -277,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn a_subject_without_messages_is_forgotten_and_its_slot_reused() {
+    fn a_subject_without_messages_is_removed_and_its_slot_reused() {
         let mut index = index();
         assert!(index.remove(b"a.z", StreamSeq::new(6)));
         assert!(!index.remove(b"a.z", StreamSeq::new(6)));

@@ -58,15 +58,15 @@ impl<T> Table<T> {
         self.len == 0
     }
 
-    /// The entry with this hash that `is_it` accepts.
-    pub fn find(&self, hash: u64, is_it: impl FnMut(&T) -> bool) -> Option<&T> {
-        self.shards.get(position(hash, self.shards.len()))?.find(hash, is_it)
+    /// The entry with this hash that `is_match` accepts.
+    pub fn find(&self, hash: u64, is_match: impl FnMut(&T) -> bool) -> Option<&T> {
+        self.shards.get(position(hash, self.shards.len()))?.find(hash, is_match)
     }
 
     /// As [`find`](Self::find). The entry's hash must not change.
-    pub fn find_mut(&mut self, hash: u64, is_it: impl FnMut(&T) -> bool) -> Option<&mut T> {
+    pub fn find_mut(&mut self, hash: u64, is_match: impl FnMut(&T) -> bool) -> Option<&mut T> {
         let at = position(hash, self.shards.len());
-        self.shards.get_mut(at)?.find_mut(hash, is_it)
+        self.shards.get_mut(at)?.find_mut(hash, is_match)
     }
 
     /// Adds an entry that is not in the table.
@@ -80,10 +80,10 @@ impl<T> Table<T> {
     }
 
     /// Removes an entry, and frees capacity that is no longer needed.
-    pub fn remove(&mut self, hash: u64, is_it: impl FnMut(&T) -> bool, hash_of: impl Fn(&T) -> u64) -> Option<T> {
+    pub fn remove(&mut self, hash: u64, is_match: impl FnMut(&T) -> bool, hash_of: impl Fn(&T) -> u64) -> Option<T> {
         let count = self.shards.len();
         let shard = self.shards.get_mut(position(hash, count))?;
-        let (entry, _) = shard.find_entry(hash, is_it).ok()?.remove();
+        let (entry, _) = shard.find_entry(hash, is_match).ok()?.remove();
         self.len -= 1;
         if self.len < LOAD / 2 * (count - 1) {
             self.merge(&hash_of);

@@ -59,12 +59,12 @@ fn restore(image: &[u8], subjects: &[&str]) -> Result<u64, ArchiveError> {
 
 #[test]
 fn an_archive_must_match_its_image() {
-    let honest = |subject| image(subject, "removed", false.into());
-    assert_eq!(restore(&honest("a"), &["a"]).unwrap(), 1);
+    let valid = |subject| image(subject, "removed", false.into());
+    assert_eq!(restore(&valid("a"), &["a"]).unwrap(), 1);
     let cases: [(_, &[&str], _); 7] = [
-        (honest("a"), &["b"], "digest"),
-        (honest("a"), &["a", "a"], "message 2 is malformed"),
-        (honest("a\r\nb"), &["a\r\nb"], "message 1 is malformed"),
+        (valid("a"), &["b"], "digest"),
+        (valid("a"), &["a", "a"], "message 2 is malformed"),
+        (valid("a\r\nb"), &["a\r\nb"], "message 1 is malformed"),
         (image("a", "bytes", 0.into()), &["a"], "digest"),
         (image("a", "id", 8.into()), &["a"], "message 1 is malformed"),
         (image("a", "log_time", u64::MAX.into()), &["a"], "head"),

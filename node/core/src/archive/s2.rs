@@ -1,4 +1,5 @@
-//! S2 framing without compression. The `nats` CLI decodes a snapshot as S2 to show progress, and fails on anything else.
+//! S2 framing without compression. The `nats` CLI decodes a snapshot as S2 to show progress, and fails on any other
+//! format.
 
 use bytes::{Buf as _, BytesMut};
 

@@ -1,4 +1,4 @@
-//! Building a frame: each message is copied once, straight to where it will stay.
+//! Builds a frame. Each message is copied once, directly to its final position.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -9,7 +9,7 @@ use super::{
 use crate::crc::crc32c;
 use crate::ids::{Ordinal, StreamId, StreamSeq, Term, Timestamp};
 
-/// Why a record does not go into this frame. The first two pass with a fresh frame.
+/// Why a record does not fit in this frame. After `TooOld` or `TooLong`, the caller can retry with a new frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FrameFull {
     /// The record's time is more than a `u32` of nanoseconds (4.29 s) after the frame's.
@@ -23,7 +23,7 @@ pub enum FrameFull {
     SubjectTooLong(usize),
 }
 
-/// An open frame.
+/// A frame that still accepts records.
 #[derive(Debug)]
 pub struct FrameBuilder {
     buf: BytesMut,
@@ -66,13 +66,13 @@ impl FrameBuilder {
         self.buf[9] |= LEVEL_4_RULES;
     }
 
-    /// Makes room ahead of time for `bytes` more, so that filling does not grow step by step.
+    /// Reserves capacity for `bytes` more bytes, to avoid repeated reallocation.
     pub fn reserve(&mut self, bytes: usize) {
         self.buf.reserve(bytes);
     }
 
-    /// Appends a message with the next sequence. Times before the frame's count as the frame's. A payload that a
-    /// [`Compressor`](super::Compressor) made shorter comes with [`RecordFlags::COMPRESSED`].
+    /// Appends a message with the next sequence. A timestamp before the frame's is raised to the frame's. If the
+    /// payload came from a [`Compressor`](super::Compressor), `flags` must include [`RecordFlags::COMPRESSED`].
     pub fn push_message(
         &mut self,
         ts: Timestamp,
@@ -84,7 +84,7 @@ impl FrameBuilder {
         let subject_len = u16::try_from(subject.len()).map_err(|_| FrameFull::SubjectTooLong(subject.len()))?;
         let ts_delta = u32::try_from(ts.since_ns(self.base_ts)).map_err(|_| FrameFull::TooOld)?;
         let len = RECORD_HEADER_LEN + subject.len() + headers.len() + payload.len() + 2;
-        // With the table entries still to come, lengths stay far below u32::MAX.
+        // This limit includes the offset table, and keeps every length far below `u32::MAX`.
         if self.len().saturating_add(len).saturating_add(4) > FRAME_LEN_MAX {
             return Err(FrameFull::TooLong);
         }
@@ -117,13 +117,13 @@ impl FrameBuilder {
         self.push_message(self.base_ts, b"", b"", body, RecordFlags::NONE).map(|_| ())
     }
 
-    /// Bytes that [`FrameBuilder::finish`] would return now.
+    /// The length of the frame if it were [finished](Self::finish) at this point.
     #[expect(clippy::len_without_is_empty, reason = "an open frame always has its header")]
     pub fn len(&self) -> usize {
         self.buf.len() + 4 * self.offsets.len()
     }
 
-    /// Records so far.
+    /// The number of records appended.
     pub fn count(&self) -> u32 {
         self.offsets.len() as u32
     }
@@ -138,7 +138,7 @@ impl FrameBuilder {
         self.base_ts
     }
 
-    /// The record bytes so far, without header and table: a view for in-flight look-ups.
+    /// The sequence and subject of each record, for admission's lookups of messages in flight.
     pub(crate) fn subjects(&self) -> impl Iterator<Item = (StreamSeq, &[u8])> {
         self.offsets.iter().enumerate().map(|(i, &at)| {
             let at = at as usize;

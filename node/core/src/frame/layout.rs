@@ -1,7 +1,8 @@
-//! Reading one record of a frame without the others.
+//! Reads and verifies one record of a frame without reading the others.
 //!
-//! A record's CRC does not cover the base sequence and time in the frame header. The frame's CRC does, but it also covers
-//! the CRC of every record. A [`RecordsCrc`] stands in for those, so header and table can be verified on their own.
+//! A record's CRC does not cover the base sequence and time in the frame header. The frame's CRC does, but it also
+//! covers the CRC of every record. A [`RecordsCrc`] stands in for those, so the header and the offset table can be
+//! verified on their own.
 
 use std::ops::Range;
 
@@ -16,7 +17,7 @@ use crate::ids::StreamSeq;
 pub struct RecordsCrc(u32);
 
 impl RecordsCrc {
-    /// From the CRCs of all records of a frame, in order.
+    /// Combines the CRCs of all records of a frame, in order.
     pub fn of(crcs: impl Iterator<Item = u32>) -> Self {
         // CRC32C inverts its state at both ends. Undoing that leaves the linear part, which no prefix changes.
         let mut linear = FrameCrc { crc: !0, ..FrameCrc::new(&[]) };
@@ -41,7 +42,7 @@ impl FrameLayout {
     /// Bytes from the start of a frame that [`parse`](Self::parse) needs.
     pub const HEAD_LEN: usize = HEADER_LEN + RECORD_HEADER_LEN;
 
-    /// Bytes of the table that ends a frame of `count` records.
+    /// The size of the offset table that ends a frame of `count` records.
     pub const fn table_len(count: u32) -> usize {
         4 * count as usize
     }
@@ -57,7 +58,7 @@ impl FrameLayout {
         if stored == found { Ok(Self { header, table }) } else { Err(FrameError::Crc { stored, found }) }
     }
 
-    /// Where record `nth` lies in the frame, if there is one.
+    /// The byte range of record `nth` within the frame, if there is such a record.
     pub fn span(&self, nth: u32) -> Option<Range<u32>> {
         let offset = |nth: u32| (nth < self.header.count).then(|| u32_at(&self.table, Self::table_len(nth)));
         let span = offset(nth)?..offset(nth + 1).unwrap_or(self.header.table);

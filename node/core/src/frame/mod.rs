@@ -1,20 +1,21 @@
-//! The frame: one Raft entry, one block extent, the same bytes from admission to disk.
+//! The frame, which is both a Raft entry and an extent of a block file. The leader encodes it once, and the same bytes
+//! go to the WAL, to followers and to the store (ADR 3).
 //!
-//! Little endian throughout. A frame is a 64-byte header, `count` records back to back, and the
-//! table of their offsets.
+//! All integers are little endian. A frame is a 64-byte header, `count` consecutive records, and the table of their
+//! offsets.
 //!
 //! | offset | size | header field |
 //! |---|---|---|
 //! | 0 | 4 | `len`: bytes of the whole frame |
 //! | 4 | 4 | `crc`: CRC32C of bytes 8..64, then each record's 4 CRC bytes, then the table |
 //! | 8 | 1 | `version` = 1 |
-//! | 9 | 1 | `flags`: 1 for a [part](Frame::parts) of a frame, whose first record has a `seq_delta` above 0; 2 for [copies](Frame::is_copied); 4 for the rules of format level 4 |
+//! | 9 | 1 | `flags`: 1 for a [part](Frame::parts), 2 for [copies](Frame::is_copied), 4 for format level 4's rules |
 //! | 10 | 1 | `kind`, see [`FrameKind`] |
 //! | 11 | 1 | `codec`: 1 if payloads may be compressed, else 0 |
 //! | 12 | 4 | `key_id` = 0 (reserved for encryption at rest) |
 //! | 16 | 8 | `stream` |
-//! | 24 | 8 | `term` under which the leader framed it |
-//! | 32 | 8 | `ordinal` the leader gave it |
+//! | 24 | 8 | `term` in which the leader encoded it |
+//! | 32 | 8 | `ordinal`: its number within that term |
 //! | 40 | 8 | `base_seq` |
 //! | 48 | 8 | `base_ts`, ns since the epoch |
 //! | 56 | 4 | `count` of records |
@@ -32,11 +33,13 @@
 //! | 20 | 4 | `hdr_len` |
 //! | 24 | … | subject, header block (with its final blank line) or nothing, payload, CRLF |
 //!
-//! A compressed payload ([`RecordFlags::COMPRESSED`]) is its own length (u32) and one LZ4 block.
+//! A compressed payload ([`RecordFlags::COMPRESSED`]) is its uncompressed length (u32) followed by one LZ4 block. In a
+//! part of a frame, the first record's `seq_delta` may be above 0.
 //!
-//! Because every record has its own CRC and the frame's CRC covers only those, one message can be
-//! read, erased or compacted alone. A torn write shows as a length beyond the file ([`FrameScan::Torn`])
-//! or as a CRC mismatch ([`FrameScan::Corrupt`]); only the place in the file tells which it was.
+//! Every record has its own CRC, and the frame's CRC covers those CRCs instead of the records' bytes, so one message
+//! can be read, erased or compacted alone. A torn write appears either as a length beyond the end of the file
+//! ([`FrameScan::Torn`]) or as a CRC mismatch ([`FrameScan::Corrupt`]). Only the frame's position in the file
+//! distinguishes such a mismatch from corruption.
 
 mod builder;
 mod compress;
@@ -62,9 +65,9 @@ use crate::ids::{Ordinal, StreamId, StreamSeq, Term, Timestamp};
 pub const HEADER_LEN: usize = 64;
 /// Bytes of a record before its subject.
 pub const RECORD_HEADER_LEN: usize = 24;
-/// The only version written today.
+/// The only frame version.
 pub const VERSION: u8 = 1;
-/// The codec of a frame whose payloads may be compressed. Who does not know it refuses the frame.
+/// The codec of a frame whose payloads may be compressed. A build without compression rejects such a frame.
 const LZ4: u8 = 1;
 /// The flag of a part of a frame.
 const PART: u8 = 1;
@@ -72,7 +75,7 @@ const PART: u8 = 1;
 const COPIED: u8 = 2;
 /// The flag of an entry that follows the rules of format level 4.
 const LEVEL_4_RULES: u8 = 4;
-/// No frame is longer than this; a length above it is damage, not data.
+/// The longest valid frame. A greater length indicates corruption.
 pub const FRAME_LEN_MAX: usize = 128 << 20;
 
 /// What a frame carries.
@@ -81,13 +84,13 @@ pub const FRAME_LEN_MAX: usize = 128 << 20;
 pub enum FrameKind {
     /// Messages: one record each.
     Messages = 1,
-    /// A leader's sequencer starts or restarts; see the void rule.
+    /// A leader's sequencer starts or restarts; see the [void rule](crate::stream#the-void-rule).
     Begin = 2,
-    /// Time has passed: remove what is too old.
+    /// Removes expired messages.
     Expire = 3,
-    /// Remove many messages.
+    /// Removes many messages.
     Purge = 4,
-    /// Remove one message.
+    /// Removes one message.
     DeleteMessage = 5,
     /// A new configuration.
     Config = 6,
@@ -117,20 +120,20 @@ impl FrameKind {
     }
 }
 
-/// The fields of a frame header that carry meaning (lengths are the parser's business).
+/// A decoded frame header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FrameHeader {
     /// What the frame carries.
     pub kind: FrameKind,
     /// Stream it belongs to.
     pub stream: StreamId,
-    /// Term under which it was framed.
+    /// The term in which the leader encoded it.
     pub term: Term,
     /// Its ordinal within that term.
     pub ordinal: Ordinal,
     /// Sequence of the first record (messages), or one past the leader's last sequence (other kinds).
     pub base_seq: StreamSeq,
-    /// What the records' `seq_delta` count from: `base_seq`, unless this is a part of a frame.
+    /// The sequence that each record's `seq_delta` is added to. It equals `base_seq`, except in a part of a frame.
     pub(crate) counts_from: StreamSeq,
     /// Time of the first record.
     pub base_ts: Timestamp,
@@ -142,7 +145,7 @@ pub struct FrameHeader {
     pub table: u32,
 }
 
-/// CRC32C of the parts a frame's CRC covers, gathering record CRCs so that it runs over long slices.
+/// Computes a frame's CRC. It buffers the records' CRCs, because CRC32C is faster on long slices.
 struct FrameCrc {
     crc: u32,
     pending: [u8; 256],

@@ -1,4 +1,4 @@
-//! Reading a frame: every length and CRC is checked before a record is handed out.
+//! Parses a frame, and verifies every length and CRC before it returns a record.
 
 use bytes::Bytes;
 
@@ -9,27 +9,27 @@ use super::{
 };
 use crate::ids::{Ordinal, StreamId, StreamSeq, Term, Timestamp};
 
-/// What is wrong with the bytes of a frame.
+/// Why bytes are not a valid frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
-    /// Shorter than a header, or than the length it states.
-    #[error("the frame is cut short: {have} of {want} bytes")]
+    /// The input is shorter than a header, or than the length in the header.
+    #[error("the frame is truncated: {have} of {want} bytes")]
     Truncated {
         /// Bytes present.
         have: usize,
         /// Bytes needed.
         want: usize,
     },
-    /// The stated length is impossible or differs from the bytes given.
-    #[error("the frame states a length of {0} bytes, which cannot be")]
+    /// The length in the header is out of range, or shorter than the input.
+    #[error("the frame has an invalid length of {0} bytes")]
     Length(usize),
-    /// Written by a version this one does not know.
+    /// This build does not support the frame's version.
     #[error("frame version {0} is not known")]
     Version(u8),
-    /// Not a kind this version knows.
+    /// This build does not support the frame's kind.
     #[error("frame kind {0} is not known")]
     Kind(u8),
-    /// Compressed or encrypted in a way this version does not know.
+    /// This build does not support the frame's compression or encryption.
     #[error("frame codec {codec} with key {key_id} is not known")]
     Codec {
         /// Codec byte.
@@ -37,8 +37,8 @@ pub enum FrameError {
         /// Key id.
         key_id: u32,
     },
-    /// Offset table and records do not fit together.
-    #[error("the frame's table of records does not fit its records")]
+    /// The offset table does not match the records.
+    #[error("the frame's offset table does not match its records")]
     Table,
     /// The frame's own CRC does not match.
     #[error("frame crc mismatch: stored {stored:08x}, computed {found:08x}")]
@@ -48,19 +48,19 @@ pub enum FrameError {
         /// CRC of the bytes.
         found: u32,
     },
-    /// No counting leads to such a sequence or ordinal.
-    #[error("the frame states a sequence or ordinal that no stream reaches")]
+    /// The sequence or ordinal is so large that no stream can have reached it.
+    #[error("the frame's sequence or ordinal is out of range")]
     Numbers,
     /// A record is shorter than its header.
-    #[error("a record is cut short")]
+    #[error("a record is truncated")]
     RecordTruncated,
     /// A record's lengths contradict each other.
     #[error("a record's lengths contradict each other")]
     RecordLengths,
-    /// A record's sequence is not the one its place demands.
-    #[error("a record carries sequence {found} where {expected} belongs")]
+    /// A record's sequence does not match its position in the frame.
+    #[error("a record has sequence {found}, expected {expected}")]
     RecordSequence {
-        /// Sequence that belongs there.
+        /// Sequence expected.
         expected: StreamSeq,
         /// Sequence found.
         found: StreamSeq,
@@ -84,8 +84,7 @@ pub struct Frame {
     header: FrameHeader,
 }
 
-/// Reads and sanity-checks a header, without looking at records. `bytes` may be longer or shorter than
-/// the frame; the length must be possible.
+/// Parses and validates a header, without verifying the records. `bytes` may be longer or shorter than the frame.
 pub(super) fn header(bytes: &[u8]) -> Result<FrameHeader, FrameError> {
     if bytes.len() < HEADER_LEN {
         return Err(FrameError::Truncated { have: bytes.len(), want: HEADER_LEN });
@@ -113,7 +112,7 @@ pub(super) fn header(bytes: &[u8]) -> Result<FrameHeader, FrameError> {
         let first = bytes.get(HEADER_LEN + 8..HEADER_LEN + 12).ok_or(FrameError::RecordTruncated)?;
         base_seq = StreamSeq::new(counts_from.get().saturating_add(u64::from(u32_at(first, 0))));
     }
-    // Counting goes on from both.
+    // Later entries increment both numbers, which must not overflow.
     if !ordinal.is_countable() || !base_seq.is_countable() {
         return Err(FrameError::Numbers);
     }
@@ -132,7 +131,7 @@ pub(super) fn header(bytes: &[u8]) -> Result<FrameHeader, FrameError> {
 }
 
 impl Frame {
-    /// Takes exactly one frame and checks all of it: lengths, table, sequences, every CRC.
+    /// Parses exactly one frame and verifies all of it: lengths, offset table, sequences and every CRC.
     pub fn parse(bytes: Bytes) -> Result<Self, FrameError> {
         let frame = Self::parse_trusted(bytes)?;
         let header = frame.header;
@@ -162,7 +161,7 @@ impl Frame {
         Ok(frame)
     }
 
-    /// Takes bytes that this process framed or checked before: only the header is read.
+    /// Parses only the header. Use it for a frame that this process has built or already verified.
     pub fn parse_trusted(bytes: Bytes) -> Result<Self, FrameError> {
         let header = header(&bytes)?;
         if header.len as usize != bytes.len() {
@@ -185,8 +184,10 @@ impl Frame {
         self.bytes[9] & COPIED != 0
     }
 
-    /// Whether interest is decided before limits, a widened filter gets older jobs, and naks outlast new waits.
-    /// The leader sets this, so an entry has the same result whenever it is applied (ADR 50).
+    /// Whether the entry follows the rules of format level 4: an interest stream drops unwanted messages before it
+    /// enforces limits, a work queue consumer whose filters widen gets the older messages that they add, and a nak's
+    /// delay survives a change of the consumer's ack wait. The leader sets this flag, so an entry has the same result
+    /// whenever it is applied (ADR 50).
     pub(crate) fn has_level_4_rules(&self) -> bool {
         self.bytes[9] & LEVEL_4_RULES != 0
     }
@@ -200,8 +201,7 @@ impl Frame {
         u32_at(&self.bytes, self.header.table as usize + 4 * i as usize) as usize
     }
 
-    /// Record `i`, or `None` if there are not that many or (in a frame that was never checked) the
-    /// bytes there are no record.
+    /// Record `i`. `None` if `i` is out of range, or if the frame was never verified and the record is malformed.
     pub fn get(&self, i: u32) -> Option<Record<'_>> {
         if i >= self.header.count {
             return None;
@@ -210,21 +210,21 @@ impl Frame {
         Record::parse(bytes, self.header.counts_from, self.header.base_ts).ok()
     }
 
-    /// Record `i` of a checked frame.
+    /// Record `i` of a verified frame.
     ///
     /// # Panics
-    /// If `i` is not below the header's `count`, or the frame was never checked and is damaged.
+    /// If `i` is not below the header's `count`, or the frame was never verified and is corrupt.
     pub fn record(&self, i: u32) -> Record<'_> {
         self.get(i).unwrap_or_else(|| panic!("record {i} of {} in a checked frame", self.header.count))
     }
 
-    /// Record `i` as it is here, whose memory it shares. `None` as for [`Frame::get`].
+    /// Record `i` as stored, sharing the frame's memory. `None` as for [`Frame::get`].
     pub fn stored_record(&self, i: u32) -> Option<StoredRecord> {
         let bytes = self.bytes.slice_ref(self.get(i)?.bytes());
         Some(StoredRecord::of_checked(bytes, self.header.counts_from, self.header.base_ts))
     }
 
-    /// Record `i` with its payload as it was published. `None` if there are not that many, or what is there cannot be read.
+    /// Record `i` with its payload decompressed. `None` if `i` is out of range or the record cannot be decoded.
     pub fn owned_record(&self, i: u32) -> Option<OwnedRecord> {
         self.stored_record(i)?.published()
     }
@@ -235,7 +235,7 @@ impl Frame {
         self.get(u32::try_from(delta).ok()?)
     }
 
-    /// All records in order. Stops early only in a damaged frame that was never checked.
+    /// All records in order. Stops early only in a corrupt frame that was never verified.
     pub fn records(&self) -> Records<'_> {
         Records { frame: self, at: HEADER_LEN, left: self.header.count }
     }
@@ -246,7 +246,7 @@ impl Frame {
     }
 }
 
-/// Iterator over a frame's records, by their lengths (they lie back to back).
+/// Iterates over a frame's records. It follows their lengths and does not use the offset table.
 #[derive(Debug)]
 pub struct Records<'a> {
     frame: &'a Frame,

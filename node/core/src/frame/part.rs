@@ -1,4 +1,4 @@
-//! What is left of a frame when some of its messages are removed: the others, byte by byte as they were.
+//! Splits a frame into *parts*: smaller frames that hold the messages that remain after others were removed.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -6,8 +6,8 @@ use super::{Frame, FrameCrc, HEADER_LEN, PART, Record};
 use crate::ids::StreamSeq;
 
 impl Frame {
-    /// The messages that `is_kept` names, as frames of their own: one for each run of them, in order. Their records are the
-    /// same bytes as here, so that their checksums, and what is built on these, stay as they are.
+    /// One frame for each run of messages that `is_kept` accepts, in order. The records are copied unchanged, so their
+    /// CRCs and the stream's digest stay the same.
     pub fn parts(&self, is_kept: impl Fn(StreamSeq) -> bool) -> Vec<Bytes> {
         let mut parts = Vec::new();
         let mut run: Vec<Record<'_>> = Vec::new();

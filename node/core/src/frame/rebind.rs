@@ -4,7 +4,7 @@ use super::{Frame, FrameCrc, HEADER_LEN};
 use crate::ids::StreamId;
 
 impl Frame {
-    /// Appends this frame to `out` as one of `stream`. Its records are unchanged.
+    /// Appends this frame to `out` with its stream id replaced by `stream`. Its records are unchanged.
     pub fn append_as(&self, stream: StreamId, out: &mut Vec<u8>) {
         let start = out.len();
         out.extend_from_slice(self.bytes());

@@ -1,4 +1,4 @@
-//! One record of a frame, borrowed from it or standing alone.
+//! One record of a frame, in borrowed and owned forms.
 
 use bytes::Bytes;
 
@@ -7,12 +7,12 @@ use super::{RECORD_HEADER_LEN, compress, u32_at};
 use crate::crc::crc32c;
 use crate::ids::{StreamSeq, Timestamp};
 
-/// What a record's message asks of `apply`, noted once by the leader.
+/// How `apply` must treat a message. The leader sets these flags at admission.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RecordFlags(u8);
 
 impl RecordFlags {
-    /// Nothing special.
+    /// No flags.
     pub const NONE: Self = Self(0);
     /// The header block has a `Nats-Msg-Id`.
     pub const HAS_MSG_ID: Self = Self(1);
@@ -34,12 +34,12 @@ impl RecordFlags {
     /// The bits of both kinds of rollup.
     pub(crate) const ROLLUPS: u8 = Self::ROLLUP_SUBJECT.0 | Self::ROLLUP_ALL.0;
 
-    /// As stored.
+    /// The flags as stored.
     pub const fn bits(self) -> u8 {
         self.0
     }
 
-    /// From storage; unknown bits are kept.
+    /// Reads stored flags, and keeps unknown bits.
     pub const fn from_bits(bits: u8) -> Self {
         Self(bits)
     }
@@ -65,7 +65,7 @@ pub struct Record<'a> {
     pub ts: Timestamp,
     /// CRC32C of the record, as stored.
     pub crc: u32,
-    /// What the message asks of `apply`.
+    /// How `apply` must treat the message.
     pub flags: RecordFlags,
     bytes: &'a [u8],
     subject_len: u16,
@@ -73,8 +73,8 @@ pub struct Record<'a> {
 }
 
 impl<'a> Record<'a> {
-    /// Reads a record that starts at `bytes`, which may run on beyond its end. Lengths are checked
-    /// against each other and `bytes`; the CRC is not (see [`Record::check_crc`]).
+    /// Parses the record at the start of `bytes`, which may continue beyond it. This validates the lengths but not the
+    /// CRC (see [`Record::check_crc`]).
     pub(super) fn parse(bytes: &'a [u8], base_seq: StreamSeq, base_ts: Timestamp) -> Result<Self, FrameError> {
         if bytes.len() < RECORD_HEADER_LEN {
             return Err(FrameError::RecordTruncated);
@@ -126,12 +126,13 @@ impl<'a> Record<'a> {
         self.body_at() + self.hdr_len as usize
     }
 
-    /// The payload as it is stored, maybe compressed: see [`Frame::owned_record`](super::Frame::owned_record) for what was published.
+    /// The payload as stored, which may be compressed. [`Frame::owned_record`](super::Frame::owned_record) decompresses
+    /// it.
     pub fn stored_payload(&self) -> &'a [u8] {
         &self.bytes[self.payload_at()..self.bytes.len() - 2]
     }
 
-    /// Bytes of the payload that was published.
+    /// The length of the uncompressed payload.
     pub fn payload_len(&self) -> usize {
         let stored = self.stored_payload();
         if !self.flags.has(RecordFlags::COMPRESSED) {
@@ -140,7 +141,8 @@ impl<'a> Record<'a> {
         compress::plain_len(stored).expect("checked when this record was parsed")
     }
 
-    /// The record with its payload as published, if that is compressed here; `Some(None)` if it cannot be read.
+    /// The record with its payload decompressed. `None` if it is not compressed, and `Some(None)` if decompression
+    /// fails.
     fn inflate(&self) -> Option<Option<Vec<u8>>> {
         self.flags.has(RecordFlags::COMPRESSED).then(|| compress::plain_record(self.bytes, self.payload_at()))
     }
@@ -151,8 +153,8 @@ impl<'a> Record<'a> {
     }
 }
 
-/// A record that keeps its bytes alive, as it is stored. It costs nothing to have, and gives no payload: that may be
-/// compressed, and is there after [`StoredRecord::published`].
+/// An owned record in its stored form. Creating one neither copies nor decompresses it, so call
+/// [`StoredRecord::published`] to get the payload.
 #[derive(Clone, Debug)]
 pub struct StoredRecord {
     bytes: Bytes,
@@ -161,7 +163,7 @@ pub struct StoredRecord {
 }
 
 impl StoredRecord {
-    /// From a frame that was checked already.
+    /// Wraps a record that has already been verified.
     pub(super) fn of_checked(bytes: Bytes, base_seq: StreamSeq, base_ts: Timestamp) -> Self {
         Self { bytes, base_seq, base_ts }
     }
@@ -171,7 +173,8 @@ impl StoredRecord {
         Record::parse(&self.bytes, self.base_seq, self.base_ts).expect("lengths were checked when this record was made")
     }
 
-    /// With its payload as it was published; the memory stays shared unless that was compressed. `None` if it cannot be read.
+    /// Decompresses the payload if necessary; an uncompressed record keeps sharing its memory. `None` if decompression
+    /// fails.
     pub fn published(mut self) -> Option<OwnedRecord> {
         if let Some(plain) = self.as_record().inflate() {
             self.bytes = plain?.into();
@@ -186,7 +189,7 @@ impl From<OwnedRecord> for StoredRecord {
     }
 }
 
-/// A record that keeps its bytes alive, with its payload as it was published.
+/// An owned record whose payload is uncompressed, as it was published.
 #[derive(Clone, Debug)]
 pub struct OwnedRecord(StoredRecord);
 
@@ -209,12 +212,12 @@ impl OwnedRecord {
         self.0.as_record().ts
     }
 
-    /// CRC32C of the record as it is stored, which may be another one than that of these bytes.
+    /// The CRC32C of the stored record. It does not match this record's bytes if the payload was decompressed.
     pub fn crc(&self) -> u32 {
         self.0.as_record().crc
     }
 
-    /// What the message asked of `apply`.
+    /// The record's flags, without [`RecordFlags::COMPRESSED`].
     pub fn flags(&self) -> RecordFlags {
         self.0.as_record().flags
     }

@@ -1,29 +1,29 @@
-//! Finding the next frame in a file's bytes, where the end may be torn.
+//! Finds the next frame in a file whose tail may be torn.
 
 use bytes::Bytes;
 
 use super::HEADER_LEN;
 use super::parse::{Frame, FrameError, header};
 
-/// What the bytes at a file position are.
+/// What [`scan`] found at a position in a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FrameScan {
     /// A complete, valid frame of this many bytes.
     Complete(usize),
-    /// The beginning of a frame, or never-written (zeroed) space: the end of what was written.
+    /// An incomplete frame or zeroed space: the written data ends here.
     Torn,
-    /// Complete by its length, but wrong. At the end of the newest file this may be a torn write whose
-    /// pages landed out of order; anywhere else it is damage. The caller knows where it is.
+    /// An invalid frame. At the end of the newest file this may be a torn write whose pages reached the disk out of
+    /// order; anywhere else it is corruption. The caller decides, because it knows the position.
     Corrupt {
         /// What is wrong.
         error: FrameError,
-        /// Where the next frame would start, if the stated length can be believed.
+        /// The offset of the next frame, if the header is valid.
         skip: Option<usize>,
     },
 }
 
-/// Classifies the bytes from a frame boundary to the end of what is readable. Copies the frame it
-/// checks: scanning happens at start, from read buffers that are reused.
+/// Classifies `bytes`, which run from a frame boundary to the end of the readable data. It copies the frame to verify
+/// it, because scans run at startup on reused read buffers.
 pub fn scan(bytes: &[u8]) -> FrameScan {
     let prefix = &bytes[..bytes.len().min(HEADER_LEN)];
     if bytes.len() < HEADER_LEN || prefix.iter().all(|&b| b == 0) {

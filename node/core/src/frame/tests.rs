@@ -34,7 +34,7 @@ fn hex(bytes: &[u8]) -> String {
 }
 
 #[test]
-fn the_layout_is_these_bytes() {
+fn the_encoding_matches_the_golden_bytes() {
     let bytes = sample();
     let expected = concat!(
         "@len",
@@ -68,7 +68,7 @@ const GOLDEN_FRAME_CRC: &str = "f5fe8088";
 const GOLDEN_RECORD_CRC: &str = "6d716dbf";
 
 #[test]
-fn what_was_pushed_comes_back() {
+fn records_round_trip() {
     let frame = Frame::parse(sample()).unwrap();
     let header = frame.header();
     assert_eq!((header.kind, header.count), (FrameKind::Messages, 2));
@@ -105,10 +105,10 @@ fn a_compressed_payload_is_read_as_it_was_published() {
     assert_eq!((owned.payload(), owned.headers(), owned.subject()), (&payload[..], &headers[..], &b"a.c"[..]));
     assert_eq!((owned.crc(), owned.flags(), owned.seq()), (record.crc, RecordFlags::HAS_MSG_ID, StreamSeq::new(42)));
     assert_eq!(frame.owned_record(0).unwrap().payload(), b"plain");
-    // Whoever does not know of compression must not take it for the payload.
+    // The codec byte stops a build without compression from returning the compressed bytes as the payload.
     assert_eq!(frame.bytes()[11], 1);
-    // What no compressor wrote is no payload either, whatever the checksums say.
-    for (bad, is_seen_at_once) in [(&shorter[..3], true), (&shorter[..10], false), (&[0; 9][..], true)] {
+    // Invalid compressed data yields no payload, even if the checksums match.
+    for (bad, fails_to_parse) in [(&shorter[..3], true), (&shorter[..10], false), (&[0; 9][..], true)] {
         let mut builder = FrameBuilder::new(
             FrameKind::Messages,
             StreamId::new(7),
@@ -119,12 +119,12 @@ fn a_compressed_payload_is_read_as_it_was_published() {
         );
         builder.push_message(ts, b"a", b"", bad, RecordFlags::COMPRESSED).unwrap();
         let parsed = Frame::parse(builder.finish());
-        assert_eq!(parsed.is_err(), is_seen_at_once);
+        assert_eq!(parsed.is_err(), fails_to_parse);
         assert!(parsed.is_err() || parsed.unwrap().owned_record(0).is_none());
     }
 }
 
-/// Checksums of records, and with them a stream's digest, outlive what goes from between them.
+/// Removing messages from a frame must not change the CRCs of the others, on which the stream's digest depends.
 #[test]
 fn parts_of_a_frame_keep_their_records() {
     let (first, ts) = (StreamSeq::new(41), Timestamp::new(1_000));
@@ -143,7 +143,7 @@ fn parts_of_a_frame_keep_their_records() {
         let of_part = parts.iter().find_map(|part| part.by_seq(record.seq)).unwrap();
         assert_eq!((of_part.bytes(), of_part.seq, of_part.ts), (record.bytes(), record.seq, record.ts));
     }
-    // What is left of what was left.
+    // A part can be split again.
     let again = Frame::parse(parts[0].parts(|seq| seq.get() == 42).remove(0)).unwrap();
     assert_eq!(again.record(0).bytes(), whole.record(1).bytes());
     assert_eq!(again.owned_record(0).unwrap().seq().get(), 42);
@@ -156,7 +156,7 @@ fn parts_of_a_frame_keep_their_records() {
 }
 
 #[test]
-fn a_record_later_than_the_frame_can_say_is_refused() {
+fn a_record_whose_time_or_subject_overflows_its_field_is_refused() {
     let mut frame = FrameBuilder::new(
         FrameKind::Messages,
         StreamId::new(1),
@@ -176,7 +176,7 @@ fn a_record_later_than_the_frame_can_say_is_refused() {
 }
 
 #[test]
-fn every_flipped_bit_is_noticed() {
+fn every_flipped_bit_is_detected() {
     let good = sample();
     for at in 0..good.len() * 8 {
         let mut bad = good.to_vec();
@@ -185,9 +185,9 @@ fn every_flipped_bit_is_noticed() {
     }
 }
 
-/// Found by fuzzing: counting goes on from a frame's numbers.
+/// Later entries increment a frame's sequence and ordinal, so values near overflow must not parse.
 #[test]
-fn numbers_that_no_counting_leads_to_are_refused() {
+fn sequences_and_ordinals_near_overflow_are_refused() {
     let frame = |ordinal: u64, base_seq: u64| {
         let (stream, term) = (StreamId::new(7), Term::new(1));
         let (ordinal, base_seq) = (Ordinal::new(ordinal), StreamSeq::new(base_seq));
@@ -204,7 +204,7 @@ fn numbers_that_no_counting_leads_to_are_refused() {
 }
 
 #[test]
-fn a_scan_tells_torn_from_corrupt() {
+fn a_scan_distinguishes_torn_from_corrupt() {
     let mut bytes = sample().to_vec();
     let len = bytes.len();
     for cut in 0..len {

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-/// The numbers span less than 2³².
+/// A sorted queue of numbers that span less than 2³².
 #[derive(Clone, Debug)]
 pub struct Queue {
     /// At or below the first number.
@@ -62,9 +62,10 @@ impl Queue {
         true
     }
 
-    /// Whether it was there.
+    /// Removes a number, and returns whether it was in the queue.
     pub(super) fn remove(&mut self, number: u64) -> bool {
-        // A search would miss the cache at every step, and limits remove the first.
+        // Limits usually remove the first number. Checking it first avoids a search, which would miss the cache at
+        // every step.
         let at = if self.get(0) == Some(number) { 0 } else { self.count_below(number) };
         if self.get(at) != Some(number) {
             return false;

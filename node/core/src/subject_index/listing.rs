@@ -21,8 +21,8 @@ enum Pass {
     Sample(Vec<Box<[u8]>>),
     /// Counts the subjects from the previous sample up to each one.
     Rank(Vec<(Box<[u8]>, usize)>),
-    /// Keeps the lowest subjects from `start` on, up to the lowest that did not fit, `end`. The first `skip` of them
-    /// precede the page.
+    /// Collects the lowest subjects in `start..end`, where `end` is the lowest subject that did not fit. The first
+    /// `skip` of them precede the page.
     Collect { start: Box<[u8]>, skip: usize, end: Option<Box<[u8]>> },
 }
 
@@ -33,7 +33,7 @@ fn listed_bytes(subject: &[u8], messages: u64) -> usize {
     String::from_utf8_lossy(subject).len() + 5 * escaped + digits + r#""":,"#.len()
 }
 
-/// A resumable [`SubjectIndex::subjects_page`]. Subjects that come or go meanwhile may be counted or not.
+/// A resumable [`SubjectIndex::subjects_page`]. Subjects that are added or removed meanwhile may or may not be counted.
 #[derive(Debug)]
 pub struct SubjectListing {
     filter: [Box<[u8]>; 1],
@@ -94,7 +94,7 @@ impl SubjectListing {
         self.total
     }
 
-    /// How many subjects it holds at the moment.
+    /// How many subjects the listing currently holds in memory.
     pub fn held(&self) -> usize {
         match &self.pass {
             Pass::Sample(samples) => samples.len(),

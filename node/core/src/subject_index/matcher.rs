@@ -1,10 +1,10 @@
-//! Tests many subjects against many filters without comparing each with each.
+//! Tests many subjects against many filters without comparing every pair.
 
 use headwater_protocol::subject::FilterSet;
 
 use super::{covers_any, is_everything};
 
-/// Up to this many filters, or this many subjects, comparing each with each is cheaper than building a set.
+/// Up to this many filters, or this many subjects, comparing every pair is cheaper than building a set.
 pub(super) const LINEAR_MAX: usize = 16;
 
 #[derive(Debug)]
@@ -20,7 +20,7 @@ impl<'a, F: AsRef<[u8]>> Matcher<'a, F> {
         Self { filters, tested: 0, set: None }
     }
 
-    /// Whether any filter covers the subject; no filters cover all.
+    /// Whether any filter covers the subject. An empty list covers every subject.
     pub(super) fn covers(&mut self, subject: &[u8]) -> bool {
         self.tested += 1;
         if self.filters.len().min(self.tested) <= LINEAR_MAX {

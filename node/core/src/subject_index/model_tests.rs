@@ -28,10 +28,10 @@ impl World {
         self.messages.insert(self.last, subject);
     }
 
-    fn remove_where(&mut self, mut goes: impl FnMut(u64, &str) -> bool) {
-        let mut gone: Vec<_> = self.messages.extract_if(.., |seq, subject| goes(*seq, subject)).collect();
-        gone.sort_by_cached_key(|(seq, _)| mix64(*seq, 0));
-        for (seq, subject) in gone {
+    fn remove_where(&mut self, mut should_remove: impl FnMut(u64, &str) -> bool) {
+        let mut removed: Vec<_> = self.messages.extract_if(.., |seq, subject| should_remove(*seq, subject)).collect();
+        removed.sort_by_cached_key(|(seq, _)| mix64(*seq, 0));
+        for (seq, subject) in removed {
             assert!(self.index.remove(subject.as_bytes(), StreamSeq::new(seq)));
         }
     }
@@ -106,7 +106,7 @@ impl World {
 }
 
 #[test]
-fn queries_agree_with_a_list_while_subjects_come_and_go() {
+fn queries_agree_with_a_list_while_subjects_are_added_and_removed() {
     for seed in 0..2 {
         let mut world = World { seed, ..World::default() };
         for (era, messages) in (0..).zip([150, 6_000, 7_000, 7_000, 5_000, 100, 3_000]) {
@@ -160,7 +160,7 @@ fn messages_that_a_new_column_lacks_are_still_found() {
 }
 
 #[test]
-fn terms_with_the_same_hash_are_told_apart() {
+fn terms_with_the_same_hash_are_distinguished() {
     let mut seen = std::collections::HashMap::new();
     let hash = |id: u32| Term { depth: 2, position: 0, token: id.to_string().as_bytes() }.hash() as u32;
     let (one, other) = (0..).find_map(|id| Some((seen.insert(hash(id), id)?, id))).unwrap();

@@ -15,7 +15,7 @@ impl Packed {
         if width == 0 {
             return Self { base, width, words: Box::default() };
         }
-        // With one spare word, every value can be handled as part of two.
+        // The spare word lets every value be accessed as part of two adjacent words.
         let mut words = vec![0; (values.len() * width).div_ceil(64) + 1];
         for (at, value) in values.enumerate() {
             let bit = at * width;

@@ -1,4 +1,5 @@
-//! Turns filters into the sets of subjects that they cover.
+//! Turns filters into the sets of subjects that they cover. See [`super::terms`] for *depth*, *term*, *rare* and
+//! *frequent*.
 
 use headwater_protocol::subject;
 use roaring::RoaringBitmap;
@@ -13,9 +14,10 @@ use super::{SubjectIndex, is_everything};
 enum Source<'a> {
     /// The subject of a literal filter.
     Slot(u32),
-    /// Those of the `len` subjects of the filter's rarest term that match the filter.
+    /// The filter's rarest term has `len` subjects, and each must be tested against the filter.
     Rare { filter: &'a [u8], term: Term<'a>, len: usize },
-    /// Those subjects of the filter's rarest term that match it, for a filter with a literal token that is no term.
+    /// The filter has a literal token beyond the indexed positions, so each subject of its rarest term must be tested
+    /// against it.
     Deep { filter: &'a [u8], term: &'a Frequent },
     /// The subjects that have all of these terms. There is at least one, and the least frequent comes first.
     Frequent(SmallVec<[&'a Frequent; 4]>),
@@ -27,7 +29,7 @@ pub(super) struct Plan<'a> {
     index: &'a SubjectIndex,
     terms: &'a Terms,
     sources: Vec<Source<'a>>,
-    /// The depths of which one filter is known to cover every subject, ascending.
+    /// The depths at which a single filter is known to cover every subject, ascending.
     whole_depths: SmallVec<[usize; 4]>,
 }
 

@@ -77,13 +77,13 @@ fn are_literal<F: AsRef<[u8]>>(filters: &[F]) -> bool {
 type SubjectCounts = Vec<(Box<[u8]>, u64)>;
 
 impl SubjectIndex {
-    /// Subjects a filter covers, in no promised order.
+    /// Subjects a filter covers, in unspecified order.
     pub fn by_filter<'a>(&'a self, filter: &'a [u8]) -> Box<dyn Iterator<Item = (&'a [u8], &'a SeqSet)> + 'a> {
         self.look_up(&[filter])
             .unwrap_or_else(|| Box::new(self.iter().filter(move |(subject, _)| super::covers_any(&[filter], subject))))
     }
 
-    /// Subjects that any of the filters covers, each once, in no promised order. No filters cover all.
+    /// Subjects that any of the filters covers, each once, in unspecified order. An empty list covers all.
     pub fn by_filters<'a, F: AsRef<[u8]>>(
         &'a self,
         filters: &'a [F],

@@ -38,7 +38,7 @@ impl PerSubject {
 #[derive(Debug)]
 pub struct Selection {
     filters: Vec<Box<[u8]>>,
-    /// The part of the range that is left. Only a scan of the timeline moves its start.
+    /// The part of the range that remains. Only a scan of the timeline moves its start.
     seqs: Range<u64>,
     per_subject: PerSubject,
     walk: Option<Walk>,
@@ -48,7 +48,8 @@ pub struct Selection {
 }
 
 impl Selection {
-    /// Selects among `seqs`, which must not reach beyond the stream's last sequence. No filters cover all.
+    /// Selects among `seqs`, which must not reach beyond the stream's last sequence. An empty list of filters covers
+    /// every subject.
     pub fn new<F: AsRef<[u8]>>(filters: &[F], seqs: RangeInclusive<StreamSeq>, per_subject: PerSubject) -> Self {
         let mut filters: Vec<Box<[u8]>> = filters.iter().map(|filter| filter.as_ref().into()).collect();
         if filters.is_empty() {
@@ -73,7 +74,8 @@ impl Selection {
         (self.found, self.walk, self.paused_at) = (found, None, None);
     }
 
-    /// Runs one slice, and returns the messages that `accept` took once all were seen. Some may be removed by then.
+    /// Runs one slice. The last slice returns the messages that `accept` approved, some of which may have been removed
+    /// since.
     pub(crate) fn advance(
         &mut self,
         index: &SubjectIndex,

@@ -1,4 +1,7 @@
 //! The inverted index: which subjects have each term, and which terms have a timeline column.
+//!
+//! A subject's *depth* is its number of tokens, and a *term* is a token at one position in subjects of one depth. A
+//! *frequent* term has many subjects and keeps them in a bitmap. All other terms are *rare*, and share one multimap.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +16,7 @@ use crate::table::Table;
 
 /// A term becomes frequent when it has this many subjects.
 const FREQUENT_FROM: u32 = 512;
-/// It becomes rare again below this many.
+/// A frequent term becomes rare again below this many subjects.
 const RARE_BELOW: u32 = FREQUENT_FROM / 4;
 /// Only this many leading tokens of a subject are terms. A term that becomes frequent reads all of its subjects, so
 /// indexing every token would take time in proportion to the square of a subject's length.

@@ -1,4 +1,4 @@
-//! The live messages in sequence order, each with the slot of its subject.
+//! The timeline: one row for each live message, in sequence order, with the slot of its subject.
 
 use std::collections::VecDeque;
 use std::ops::Range;

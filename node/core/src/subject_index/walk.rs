@@ -21,8 +21,8 @@ impl Default for Layout {
     }
 }
 
-/// The index may change between slices. A matching subject that exists throughout is visited once. A subject that was
-/// added meanwhile may be visited whether it matches or not.
+/// A resumable walk, during which the index may change. A matching subject that exists throughout is visited once. A
+/// subject that was added meanwhile may be visited whether it matches or not.
 #[derive(Debug, Default)]
 pub(super) struct Walk {
     layout: Option<Layout>,

@@ -23,7 +23,8 @@ struct Entry {
     number: u32,
 }
 
-/// Keeps each key's hash beside its number. Reading a key is a cache miss, which resizing and failed lookups thus avoid.
+/// Keeps each key's hash beside its number, so that resizing and failed lookups avoid the cache miss of reading the
+/// key.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Numbers(Table<Entry>);
 
@@ -32,14 +33,16 @@ impl Numbers {
         self.0.len()
     }
 
-    /// The number with this hash that `is_it` accepts.
-    pub(crate) fn find(&self, hash: KeyHash, is_it: impl Fn(u32) -> bool) -> Option<u32> {
-        self.0.find(hash.widen(), |entry| entry.hash == hash && is_it(entry.number)).map(|entry| entry.number)
+    /// The number with this hash that `is_match` accepts.
+    pub(crate) fn find(&self, hash: KeyHash, is_match: impl Fn(u32) -> bool) -> Option<u32> {
+        self.0.find(hash.widen(), |entry| entry.hash == hash && is_match(entry.number)).map(|entry| entry.number)
     }
 
     /// As [`find`](Self::find), to give the key another number.
-    pub(crate) fn find_mut(&mut self, hash: KeyHash, is_it: impl Fn(u32) -> bool) -> Option<&mut u32> {
-        self.0.find_mut(hash.widen(), |entry| entry.hash == hash && is_it(entry.number)).map(|entry| &mut entry.number)
+    pub(crate) fn find_mut(&mut self, hash: KeyHash, is_match: impl Fn(u32) -> bool) -> Option<&mut u32> {
+        self.0
+            .find_mut(hash.widen(), |entry| entry.hash == hash && is_match(entry.number))
+            .map(|entry| &mut entry.number)
     }
 
     /// Adds a key that is not in the table.
