@@ -1,5 +1,6 @@
-//! The leader's sequencer: everything that may be refused is decided here, against applied plus in-flight
-//! state. What it lets through takes the next sequence and the next place in the log.
+//! The leader's sequencer. It makes every check that can refuse a publish or a command, against the applied state plus
+//! the entries in flight. An admitted message gets the next sequence and is appended to the open frame, which becomes
+//! the next Raft entry.
 
 mod batch;
 mod checks;
@@ -40,7 +41,7 @@ use crate::memory::GroupBudget;
 
 /// An open frame is sealed when the next message would bring it above this, in bytes.
 pub const FRAME_BYTES_TARGET: usize = 256 << 10;
-/// Most records of one frame.
+/// The most records in one frame.
 pub const FRAME_COUNT_MAX: u32 = 4096;
 /// Largest header block, in bytes.
 pub const HEADERS_LEN_MAX: usize = 64 << 10;
@@ -63,9 +64,10 @@ pub struct Publish<'a> {
 /// An admitted message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Admitted {
-    /// Sequence to confirm.
+    /// The sequence to acknowledge.
     pub seq: StreamSeq,
-    /// The confirmation waits until this entry may be confirmed. `None`: a duplicate of an applied message.
+    /// The entry that must be durable before the message is acknowledged. `None` for a duplicate of an applied message,
+    /// and for a buffered message of an atomic batch.
     pub ordinal: Option<Ordinal>,
     /// Set to `seq` if this was a duplicate: nothing was stored.
     pub duplicate_of: Option<StreamSeq>,
@@ -73,14 +75,14 @@ pub struct Admitted {
     pub batch: Option<BatchPart>,
 }
 
-/// What a message did for its atomic batch.
+/// The role of a message in its atomic batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BatchPart {
-    /// It is kept until the commit, has no sequence yet, and may still be lost.
+    /// The message is buffered until the commit. It has no sequence yet, and may still be lost.
     Kept,
-    /// It committed the batch: `seq` is the last one's.
+    /// The message committed the batch. `seq` is the sequence of the batch's last message.
     Committed {
-        /// Messages of the batch.
+        /// The number of messages in the batch.
         count: u64,
     },
 }
@@ -88,14 +90,14 @@ pub enum BatchPart {
 /// A refused message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Refused {
-    /// Why.
+    /// The reason.
     pub why: PubRefusal,
-    /// The decision rests on entries in flight up to this one: the reply must not be sent before it may be
-    /// confirmed, or it would reveal a position that can still be lost (I-5).
+    /// The refusal depends on the entries in flight up to this one. The reply must wait until that entry may be
+    /// acknowledged, or it would reveal a position that can still be lost (I-5).
     pub after: Option<Ordinal>,
 }
 
-/// A command that has its place.
+/// A command that has been sequenced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Proposed {
     /// Its ordinal.
@@ -111,9 +113,9 @@ struct Open {
 
 /// The sequencer of one stream at its leader.
 ///
-/// Make one per term when everything committed before that term is applied, and keep it for the term:
-/// after a refused proposal use [`Admission::refused`] and [`Admission::reset`], which never reuse an
-/// ordinal. Its first frame is a `Begin` that `apply` accepts only on the very state it was made from.
+/// Create one per term, once every entry committed before that term is applied, and keep it for the whole term. After a
+/// refused proposal, call [`Admission::refused`] and [`Admission::reset`], which never reuse an ordinal. The first
+/// frame is a `Begin`, which `apply` accepts only if the state is still the one that the sequencer started from.
 #[derive(Debug)]
 pub struct Admission {
     stream: StreamId,
@@ -123,12 +125,14 @@ pub struct Admission {
     last_seq: StreamSeq,
     last_ts: Timestamp,
     open: Option<Open>,
-    /// The lengths of the last two frames with messages. Growing a frame copies it, so after two large ones it starts full size.
+    /// The lengths of the last two frames with messages. Growing a frame copies it, so after two large frames the next
+    /// one is allocated at full size.
     recent_lens: [usize; 2],
     sealed: VecDeque<(Ordinal, Bytes)>,
     in_flight: InFlight,
     batches: batch::OpenBatches,
-    /// While an atomic batch is admitted: the last sequence before it, which is what its messages may expect.
+    /// Set while an atomic batch is admitted: the last sequence before the batch. Its messages' expected subject
+    /// sequences are compared with the stream up to there.
     before_batch: Option<StreamSeq>,
     halted: bool,
     compressor: Option<Compressor>,
@@ -138,12 +142,12 @@ pub struct Admission {
     /// The counter value that the newest message stored.
     last_total: Option<IBig>,
     budget: Option<GroupBudget>,
-    /// The bytes that the account leaves for each replica.
-    account_room: Option<u64>,
+    /// The bytes that the account's storage limit leaves for each replica.
+    account_capacity: Option<u64>,
     format_level: FormatLevel,
 }
 
-/// Where the sequencer stood before an atomic batch.
+/// The sequencer's position before an atomic batch, for rolling back if the batch is refused.
 struct Mark {
     next_ordinal: Ordinal,
     last_seq: StreamSeq,
@@ -157,10 +161,10 @@ impl Admission {
         Self::start(state, term, Ordinal::new(1))
     }
 
-    /// Starts over from applied state, after a refusal or a void `Begin`. Everything in flight is given
-    /// up: a frame of it that is in the log after all is void there.
+    /// Restarts from applied state, after a refused proposal or a void `Begin`. All frames in flight are abandoned. If
+    /// one still reaches the log after the new `Begin`, it is void; if it takes effect first, that `Begin` is void.
     pub fn reset(&mut self, state: &StreamState, term: Term) {
-        // The Begin must come after every ordinal that this term has seen.
+        // The new `Begin` needs an ordinal above every one used in this term.
         let unused = if term == self.term { self.next_ordinal } else { Ordinal::new(1) };
         let (compressor, budget, format_level) = (self.compressor.take(), self.budget.take(), self.format_level);
         *self = Self { compressor, budget, format_level, ..Self::start(state, term, unused) };
@@ -190,15 +194,15 @@ impl Admission {
             republished: VecDeque::new(),
             last_total: None,
             budget: None,
-            account_room: None,
+            account_capacity: None,
             format_level: FormatLevel::ONE,
         };
         admission.begin(state);
         admission
     }
 
-    /// A proposal was refused. Nothing is admitted any more until [`Admission::reset`]. Returns the first
-    /// and last ordinal that failed: the refused one and all behind it.
+    /// Records that Raft refused a proposal, and halts admission until [`Admission::reset`]. Returns the first and last
+    /// ordinal that failed: the refused entry and all later ones.
     pub fn refused(&mut self, ordinal: Ordinal) -> (Ordinal, Ordinal) {
         self.halted = true;
         self.open = None;
@@ -207,7 +211,8 @@ impl Admission {
         (ordinal, last.max(ordinal))
     }
 
-    /// Whether payloads are compressed from now on, where that pays: only while every node of the cluster can read them.
+    /// Turns payload compression on or off. Turn it on only while every node of the cluster can read compressed
+    /// payloads.
     pub fn set_compressing(&mut self, on: bool) {
         if on != self.compressor.is_some() {
             self.compressor = on.then(Compressor::default);
@@ -230,7 +235,7 @@ impl Admission {
         self.term
     }
 
-    /// The last sequence given out.
+    /// The last sequence assigned.
     pub fn last_seq(&self) -> StreamSeq {
         self.last_seq
     }
@@ -240,9 +245,9 @@ impl Admission {
         self.in_flight.pending_bytes + self.open.as_ref().map_or(0, |open| open.builder.len())
     }
 
-    /// Whether more may be admitted.
+    /// Whether the entries in flight are below their limits. If not, callers must apply backpressure.
     pub fn has_room(&self) -> bool {
-        self.in_flight_bytes() < IN_FLIGHT_BYTES_MAX && self.has_room_for_copies()
+        self.in_flight_bytes() < IN_FLIGHT_BYTES_MAX && self.has_capacity_for_copies()
     }
 
     /// Ordinal of the newest frame, open or sealed, that is not applied.
@@ -253,7 +258,7 @@ impl Admission {
         }
     }
 
-    /// Takes note of what the state has applied. Every call that takes a state does this first.
+    /// Drops the in-flight entries that the state has applied. The methods that sequence entries call this first.
     pub fn sync(&mut self, state: &StreamState) {
         let (term, ordinal) = state.last_effective();
         if term != self.term {
@@ -261,7 +266,7 @@ impl Admission {
         }
         self.in_flight.applied(ordinal);
         if self.open.is_none() && self.in_flight.pending.is_empty() {
-            self.in_flight.rest();
+            self.in_flight.drop_subjects();
         }
     }
 
@@ -305,14 +310,14 @@ impl Admission {
         Mark { next_ordinal: *next_ordinal, last_seq: *last_seq, last_ts: *last_ts, in_flight: in_flight.mark() }
     }
 
-    /// Drops the open frame, which was begun after `mark`, and all that is known of its messages.
-    fn back_to(&mut self, mark: Mark) {
+    /// Discards the open frame, which was started after `mark`, and the in-flight records of its messages.
+    fn roll_back_to(&mut self, mark: Mark) {
         self.open = None;
         self.next_ordinal = mark.next_ordinal;
         self.last_seq = mark.last_seq;
         self.last_ts = mark.last_ts;
         self.republished.retain(|(_, copy)| copy.seq <= mark.last_seq);
-        self.in_flight.back_to(mark.in_flight, mark.last_seq);
+        self.in_flight.roll_back_to(mark.in_flight, mark.last_seq);
     }
 
     fn seal_open(&mut self) {
@@ -333,8 +338,8 @@ impl Admission {
         self.sealed.pop_front()
     }
 
-    /// Gives a command its place, behind everything admitted so far. A purge is stamped with the last
-    /// sequence, so that it never touches a newer message.
+    /// Sequences a command after everything admitted so far. A purge is stamped with the last sequence, so that it
+    /// never removes a newer message.
     pub fn propose(
         &mut self,
         state: &StreamState,
@@ -519,7 +524,7 @@ impl Admission {
         self.republished.pop_front()
     }
 
-    /// Puts a message into the open frame, or into the next one if that is full and does not hold an atomic batch.
+    /// Appends a message to the open frame. If that is full, starts a new frame, except within an atomic batch.
     fn append(
         &mut self,
         publish: &Publish<'_>,
@@ -527,20 +532,20 @@ impl Admission {
         flags: RecordFlags,
         net: Net,
     ) -> Result<(StreamSeq, Ordinal), PubRefusal> {
-        let (ts, whole) = (publish.now, self.before_batch.is_some());
+        let (ts, is_in_batch) = (publish.now, self.before_batch.is_some());
         let mut compressor = self.compressor.take();
-        let shorter = compressor.as_mut().and_then(|compressor| compressor.compress(publish.payload));
-        let flags = if shorter.is_some() { flags.with(RecordFlags::COMPRESSED) } else { flags };
-        let stored = Publish { payload: shorter.unwrap_or(publish.payload), ..*publish };
+        let compressed = compressor.as_mut().and_then(|compressor| compressor.compress(publish.payload));
+        let flags = if compressed.is_some() { flags.with(RecordFlags::COMPRESSED) } else { flags };
+        let stored = Publish { payload: compressed.unwrap_or(publish.payload), ..*publish };
         let record_len = RECORD_HEADER_LEN + stored.subject.len() + stored.headers.len() + stored.payload.len() + 6;
         if let Some(open) = &self.open
-            && !whole
+            && !is_in_batch
             && (open.builder.len() + record_len > FRAME_BYTES_TARGET || open.builder.count() >= FRAME_COUNT_MAX)
         {
             self.seal_open();
         }
         let pushed = match self.push(&stored, ts, flags, record_len) {
-            Err(FrameFull::TooOld) if !whole => {
+            Err(FrameFull::TooOld) if !is_in_batch => {
                 self.seal_open();
                 self.push(&stored, ts, flags, record_len)
             }

@@ -1,7 +1,8 @@
-//! `apply`: one log entry onto the state. It decides nothing but whether the entry is void, and is a function of state
-//! and entry only (I-10).
+//! Applies one Raft entry to a stream's state. The leader has made the admission checks, so this only checks the
+//! [void rule](super#the-void-rule) first. The result depends only on the state and the entry (I-10).
 //!
-//! An entry is planned as a list of resumable steps, so it can be applied in slices (ADR 0026).
+//! An entry is planned as a list of resumable steps, so it can be applied in *slices*: bounded amounts of work between
+//! which other tasks run (ADR 0026).
 
 mod commands;
 mod messages;
@@ -35,30 +36,30 @@ pub struct SeqRange {
     pub last: StreamSeq,
 }
 
-/// Why an entry had no effect, the same on every replica.
+/// Why an entry was void. Every replica reaches the same result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Void {
-    /// Its index was applied before: replay is exactly once.
+    /// Its index was already applied, so replaying it changes nothing.
     AlreadyApplied,
     /// The frame belongs to another stream.
     OtherStream,
-    /// It was framed under another term than it was logged, or its term has no `Begin` yet.
+    /// The frame's term differs from the entry's, or that term has no effective `Begin` yet.
     Term,
-    /// Its ordinal is not the last one's successor.
+    /// Its ordinal does not follow that of the last effective entry.
     Ordinal,
-    /// Its `Begin` built on a state that is not this one.
+    /// It is a `Begin` whose sequencer started from a different state.
     Fence,
-    /// Its messages do not continue the stream.
+    /// Its first message does not have the next sequence, or is older than the stream's last message.
     Sequence,
     /// The stream is removed.
     Removed,
 }
 
-/// Why a command that took its place in the log changed nothing.
+/// Why a command was rejected, by the sequencer or by `apply`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Rejection {
-    /// Its body cannot be read.
-    #[error("the command cannot be read")]
+    /// The command's body cannot be decoded.
+    #[error("the command is malformed")]
     Malformed,
     /// There is no such message.
     #[error("no message found")]
@@ -71,7 +72,7 @@ pub enum Rejection {
         /// Generation in force.
         current: Generation,
     },
-    /// A durability command that cannot be, see [`DurabilityOutcome`].
+    /// The durability state rejected the command; see [`DurabilityOutcome`].
     #[error("durability: {0}")]
     Durability(DurabilityOutcome),
     /// Single deletes are denied.
@@ -94,25 +95,25 @@ pub enum Rejection {
     TooLarge,
 }
 
-/// What an entry came to.
+/// The outcome of applying an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// It had no effect.
+    /// The entry was void.
     Void(Void),
-    /// It took effect.
+    /// The entry took effect.
     Done,
-    /// It took its place, and changed nothing.
+    /// The entry used its ordinal, but its command was rejected and changed nothing.
     Rejected(Rejection),
 }
 
-/// Something that happened beyond messages stored and removed.
+/// An effect of an entry other than storing or removing messages.
 #[derive(Clone, Debug, PartialEq)]
 pub enum StreamEvent {
     /// A leader's sequencer started.
     Began,
     /// Settings or configuration changed.
     Configured(Generation),
-    /// The bytes of a removed message must leave the disk.
+    /// The bytes of a removed message must be erased from the disk.
     Erase(StreamSeq),
     /// Durability state changed; see [`StreamState::durability`].
     Durability,
@@ -125,17 +126,17 @@ pub enum StreamEvent {
 /// Result of [`StreamState::apply`].
 #[derive(Clone, Debug, PartialEq)]
 pub struct Applied {
-    /// What the entry came to.
+    /// The entry's outcome.
     pub outcome: Outcome,
-    /// Messages it stored. The frame goes to the store exactly if this is set.
+    /// The messages that the entry stored. The caller appends the frame to the store if and only if this is set.
     pub stored: Option<SeqRange>,
-    /// Sequences it removed; a range may span some that were removed before.
+    /// The sequences that the entry removed. A range may include some that were already removed.
     ///
     /// [`StreamState::apply_slice`] lists a bounded number of ranges, which includes the highest.
     pub removed: Vec<SeqRange>,
-    /// Live messages it removed.
+    /// The number of live messages that the entry removed.
     pub removed_count: u64,
-    /// What else happened.
+    /// The entry's other effects.
     pub events: Vec<StreamEvent>,
 }
 
@@ -150,7 +151,7 @@ pub enum Progress {
     Reading(StreamSeq),
 }
 
-/// A live message could not be read although it had to be. The state is of no use any more: the replica
+/// A live message that was needed could not be read. If `apply` returns this, the state is unusable and the replica
 /// must be repaired from its peers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("message {seq} is live and cannot be read")]
@@ -160,7 +161,7 @@ pub struct Damaged {
 }
 
 impl StreamState {
-    /// Applies the entry at `at`. Deterministic: state, entry and live records decide everything.
+    /// Applies the entry at `at`. The result depends only on the state, the entry and the live records.
     ///
     /// # Errors
     /// [`Damaged`] if a live message cannot be read; every later call then fails the same way.
@@ -298,13 +299,13 @@ impl StreamState {
         Applied { outcome: entry.outcome, stored, removed: removals.ranges, removed_count: removals.count, events }
     }
 
-    /// Moves past an entry that carries no frame and says nothing of the stream.
+    /// Advances the applied position past a Raft entry that has no frame.
     pub fn skip(&mut self, at: LogPosition) {
         assert!(at <= self.applied || !self.is_applying(), "entry {} follows an unfinished one", at.index);
         self.applied = self.applied.max(at);
     }
 
-    /// Takes in the group's membership, as the entry at `at` has it.
+    /// Applies the membership entry at `at`, which drops former members from the durability state.
     pub fn members_changed(&mut self, at: LogPosition, is_member: impl Fn(RaftNodeId) -> bool) {
         if at > self.applied {
             self.durability.keep_members(is_member);
@@ -312,7 +313,7 @@ impl StreamState {
         self.skip(at);
     }
 
-    /// The void rule.
+    /// Checks the [void rule](super#the-void-rule).
     fn void_reason(&self, at: LogPosition, frame: &Frame) -> Option<Void> {
         let header = frame.header();
         if header.stream != self.id {
@@ -376,7 +377,7 @@ pub(super) struct Done {
 }
 
 impl Applied {
-    /// The message whose bytes must leave the disk.
+    /// The message whose bytes must be erased from the disk.
     pub fn erased(&self) -> Option<StreamSeq> {
         self.events.iter().find_map(|event| if let StreamEvent::Erase(seq) = event { Some(*seq) } else { None })
     }

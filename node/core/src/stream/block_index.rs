@@ -1,5 +1,7 @@
-//! What a block file that takes no more frames holds, without the messages' bodies: a start reads it in the block's
-//! stead. Derived from the block, so losing it loses time and nothing else.
+//! The index of a sealed block file: its frames and the metadata of its messages, without their bodies.
+//!
+//! Startup reads the index instead of the block, which is much faster. The index is derived from the block, so losing
+//! it costs time but no data (I-11).
 
 use self::subjects::Subjects;
 use super::schedule;
@@ -18,26 +20,28 @@ pub use messages::FrameMessages;
 
 const MAGIC: &[u8; 4] = b"HWBI";
 const VERSION: u8 = 1;
-/// Of a block with schedules, which need format level 3.
+/// The version of an index with schedules, which need format level 3.
 const VERSION_WITH_SCHEDULES: u8 = 2;
 
-/// Where a stream's state is rebuilt from at a start: what comes is in the order of the log.
+/// Receives a store's contents in log order, to rebuild a stream's state at startup.
 pub trait Rebuild {
-    /// A frame that was read.
+    /// Adds a frame that was read from a block.
     fn frame(&mut self, frame: &Frame);
-    /// A whole block by its index. False if that does not tell enough and its frames have to be read after all, which
-    /// is not said of a block that cannot be `readable`.
+    /// Adds a whole block from its index. Returns false if the index is not enough, and the caller must read the
+    /// block's frames instead. `readable` is false for a corrupt block, whose index is used even though it lacks
+    /// message ids.
     fn block(&mut self, index: &BlockIndex, readable: bool) -> bool;
-    /// Some of the frames of the only copy of a stream cannot be read: what is live and does not come is gone.
+    /// Reports a *hole*: unreadable frames in an R1 stream. Live messages that the rebuild does not receive are then
+    /// treated as lost.
     fn hole(&mut self);
 }
 
 /// A frame with messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FrameEntry {
-    /// Bytes before it in the file.
+    /// Its offset in the file.
     pub offset: u32,
-    /// Its bytes.
+    /// Its length in bytes.
     pub len: u32,
     /// Its first message.
     pub base_seq: StreamSeq,
@@ -58,11 +62,11 @@ struct RecordEntry {
 pub struct BlockIndex {
     stream: StreamId,
     block: u64,
-    /// Bytes of the file that it is about: all that count.
+    /// The length of the file's valid data, all of which the index covers.
     valid_bytes: u64,
     frames: Vec<FrameEntry>,
     subjects: Subjects,
-    /// Of all frames, in their order.
+    /// The records of all frames, in order.
     records: Vec<RecordEntry>,
     /// Messages with a TTL: number of the record, and when it is due.
     deadlines: Vec<(u32, Timestamp)>,
@@ -72,7 +76,7 @@ pub struct BlockIndex {
     newest_id: Option<Timestamp>,
 }
 
-/// Gathers a block's index while its frames are written or read.
+/// Builds a block's index while its frames are written or read.
 #[derive(Debug)]
 pub struct BlockIndexBuilder {
     index: BlockIndex,
@@ -80,12 +84,12 @@ pub struct BlockIndexBuilder {
     numbers: Numbers,
     /// The subject of the last record: publishers send runs of one subject.
     latest: Option<u32>,
-    /// Sequences that go back cannot be said in an index.
+    /// Whether sequences have only ascended. The format cannot represent any other order.
     ordered: bool,
 }
 
 impl BlockIndexBuilder {
-    /// For a block by its number, none of whose frames were read yet.
+    /// Starts an empty index for the block with this number.
     pub fn new(stream: StreamId, block: u64) -> Self {
         let index = BlockIndex {
             stream,
@@ -101,7 +105,7 @@ impl BlockIndexBuilder {
         Self { index, numbers: Numbers::default(), latest: None, ordered: true }
     }
 
-    /// The next frame, which lies at `offset`.
+    /// Adds the next frame, which is at `offset` in the file.
     pub fn add(&mut self, offset: u32, frame: &Frame) {
         let header = frame.header();
         if header.kind != FrameKind::Messages || header.count == 0 {
@@ -131,7 +135,7 @@ impl BlockIndexBuilder {
         }
     }
 
-    /// The memory that it takes.
+    /// The heap memory in use, in bytes.
     pub fn heap_bytes(&self) -> usize {
         // A table entry is a number and a part of its hash, and half of the entries may be free.
         self.index.heap_bytes() + 16 * self.index.subjects.len()
@@ -151,7 +155,8 @@ impl BlockIndexBuilder {
         *self.latest.insert(number)
     }
 
-    /// The index of a block of `valid_bytes` bytes; `None` for one whose sequences go back, which is always read whole.
+    /// The index of a block of `valid_bytes` bytes. `None` if its sequences do not ascend, in which case the block must
+    /// always be read in full.
     pub fn finish(mut self, valid_bytes: u64) -> Option<BlockIndex> {
         self.index.valid_bytes = valid_bytes;
         self.ordered.then_some(self.index)
@@ -165,7 +170,7 @@ impl FrameEntry {
 }
 
 impl BlockIndex {
-    /// Whether it is about this file at this length.
+    /// Whether this is the index of the given block at the given length.
     pub fn is_of(&self, stream: StreamId, block: u64, valid_bytes: u64) -> bool {
         (self.stream, self.block, self.valid_bytes) == (stream, block, valid_bytes)
     }
@@ -175,12 +180,12 @@ impl BlockIndex {
         &self.frames
     }
 
-    /// How many messages were ever put into the block.
+    /// The number of messages in the block, including removed ones.
     pub fn message_count(&self) -> usize {
         self.records.len()
     }
 
-    /// The memory that it takes.
+    /// The heap memory in use, in bytes.
     pub fn heap_bytes(&self) -> usize {
         let times = self.deadlines.capacity() + self.schedules.capacity();
         self.frames.capacity() * size_of::<FrameEntry>()
@@ -189,12 +194,12 @@ impl BlockIndex {
             + self.subjects.heap_bytes()
     }
 
-    /// How many subjects these have.
+    /// The number of distinct subjects in the block.
     pub fn subject_count(&self) -> usize {
         self.subjects.len()
     }
 
-    /// What it knows of a message.
+    /// The outline of a message, if the block holds it.
     pub fn outline(&self, seq: StreamSeq) -> Option<Outline> {
         let nth = self.frames.partition_point(|frame| frame.end() <= seq);
         let within = seq.get().checked_sub(self.frames.get(nth)?.base_seq.get())?;
@@ -203,7 +208,7 @@ impl BlockIndex {
         (number < self.records.len()).then(|| self.outline_at(number))
     }
 
-    /// What it knows of its nth message. Panics unless that is below [`message_count`](Self::message_count).
+    /// The outline of the block's nth message. Panics unless `number` is below [`message_count`](Self::message_count).
     pub fn outline_at(&self, number: usize) -> Outline {
         let record = &self.records[number];
         let due = self.deadlines.binary_search_by_key(&number, |(of, _)| *of as usize).ok();
@@ -216,7 +221,7 @@ impl BlockIndex {
         }
     }
 
-    /// Bytes of the block's file that it is about.
+    /// The length of the block file that the index covers.
     pub fn valid_bytes(&self) -> u64 {
         self.valid_bytes
     }
@@ -226,14 +231,15 @@ impl BlockIndex {
         (self.stream, self.block)
     }
 
-    /// What tells a block from one with other frames, whose places and checksums are all in the index: its length and its
-    /// own checksum. `tail` is the end of what was [encoded](Self::encode), `len` its length. `None` if that is too short.
+    /// A fingerprint of a block, made of its index's checksum and length. The index holds the position of every frame
+    /// and the CRC of every record, so blocks with different frames get different fingerprints. `tail` is the end of
+    /// the [encoded](Self::encode) index and `len` its full length. `None` if `tail` is too short.
     pub fn identity(tail: &[u8], len: u64) -> Option<u64> {
         let crc = tail.last_chunk::<4>()?;
         Some(u64::from(u32::from_le_bytes(*crc)) << 32 | (len & u64::from(u32::MAX)))
     }
 
-    /// As stored: `docs/formats/block-index.md`.
+    /// Encodes the index; see `docs/formats/block-index.md`.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Writer::new();
         out.raw(MAGIC);
@@ -273,7 +279,7 @@ impl BlockIndex {
     /// Reads what [`encode`](Self::encode) wrote.
     ///
     /// # Errors
-    /// If it is torn, damaged, or of a version that is not known: then the block itself has to be read.
+    /// If the index is torn, corrupt or of an unknown version. The caller must then read the block itself.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         const CRC: DecodeError = DecodeError::Unknown("block index: crc");
         let (body, crc) = bytes.split_last_chunk::<4>().ok_or(CRC)?;
@@ -362,7 +368,7 @@ impl Rebuild for StreamState {
         let (Some(first), Some(last)) = (index.frames.first(), index.frames.last()) else {
             return true;
         };
-        // What a duplicate has to be told from is in the messages' headers.
+        // Message ids are not in the index, so a block whose ids are still in the duplicate window must be read.
         let ids_matter =
             index.newest_id.is_some_and(|newest| self.log_time.since_ns(newest) < self.settings.duplicate_window_ns);
         if index.stream != self.id
@@ -375,7 +381,7 @@ impl Rebuild for StreamState {
         let Some(mut counts) = self.rebuild.take() else {
             return true;
         };
-        counts.pass_over(first.base_seq);
+        counts.skip_to(first.base_seq);
         let mut slots = vec![None; index.subjects.len()];
         let seqs = index
             .frames

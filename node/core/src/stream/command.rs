@@ -10,7 +10,7 @@ use crate::durability::DurabilityCommand;
 use crate::frame::FrameKind;
 use crate::ids::{Generation, Ordinal, StreamSeq, Term, Timestamp};
 
-/// What a sequencer built upon: `apply` accepts its `Begin` only if the state is still there.
+/// The state that a sequencer started from. `apply` accepts its `Begin` only if the state is unchanged.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct BeginBody {
     /// Term of the last effective entry.
@@ -19,12 +19,12 @@ pub struct BeginBody {
     pub after_ordinal: Ordinal,
 }
 
-/// Time has passed, says the leader: removes messages past the age limit or their own TTL.
+/// Advances the log's time to the leader's, and removes the messages that are past the age limit or their own TTL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Expire {
     /// The leader's time.
     pub now: Timestamp,
-    /// At most this many messages go with one entry.
+    /// The most messages that this entry removes.
     pub max_count: u32,
 }
 
@@ -45,10 +45,10 @@ pub struct Purge {
     /// Subject filter; `None` covers all.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub filter: Option<String>,
-    /// Exclusive upper bound: only messages below it go. `None` is no bound, `1` is nothing.
+    /// Exclusive upper bound: only messages below it are removed. `None` or 0 means no bound, and 1 removes nothing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub seq: Option<StreamSeq>,
-    /// This many of the newest covered messages stay.
+    /// The number of newest matching messages to keep.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub keep: Option<u64>,
     /// Last sequence when the leader accepted the purge; stamped by admission.
@@ -67,18 +67,18 @@ pub struct DeleteMessage {
 /// A new configuration.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ConfigChange {
-    /// The part that decides about messages.
+    /// The part that admission and `apply` act on.
     pub settings: Settings,
     /// The whole configuration as the API shows it; opaque here.
     pub config_json: String,
-    /// Its generation in the catalogue; an older one is refused.
+    /// Its generation in the catalog. `apply` rejects a generation older than the stream's.
     pub generation: Generation,
 }
 
 /// The stream is removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Remove {
-    /// Generation of the catalogue's decision.
+    /// The generation at which the catalog removed the stream.
     pub generation: Generation,
 }
 
@@ -199,7 +199,7 @@ impl Command {
     }
 }
 
-/// Reads the body of a frame of this kind; `Messages` and `Begin` have none of these.
+/// Decodes the command in a frame of this kind. `Messages` and `Begin` frames hold no command, and yield an error.
 pub fn decode_command(kind: FrameKind, body: &[u8]) -> Result<Command, DecodeError> {
     Ok(match kind {
         FrameKind::Messages | FrameKind::Begin => return Err(DecodeError::Unknown("command")),
@@ -241,7 +241,7 @@ mod tests {
     use crate::stream::{Cursor, OriginId};
 
     #[test]
-    fn bodies_come_back() {
+    fn bodies_round_trip() {
         let commands = [
             Command::Expire(Expire { now: Timestamp::new(5), max_count: 1_000 }),
             Command::Purge(Purge { filter: Some("a.>".into()), keep: Some(2), ..Purge::default() }),
@@ -314,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn a_command_s_frame_is_these_bytes() {
+    fn a_command_frame_matches_the_documented_example() {
         let page = include_str!("../../../../docs/formats/commands.md");
         let body = Command::Remove(Remove { generation: Generation::new(3) }).encode();
         let (stream, term, ordinal) = (StreamId::new(7), Term::new(3), Ordinal::new(13));

@@ -1,4 +1,5 @@
-//! Consumers inside their stream: what their operations remove, and what removals mean to them.
+//! Connects a stream to its consumers: the view of messages that they read, and the messages that their operations
+//! remove under interest and work queue retention.
 
 use super::Records;
 use super::apply::StreamEvent;
@@ -18,7 +19,7 @@ use roaring::RoaringTreemap;
 
 pub(super) use crate::consumer::ConsumerSet;
 
-/// Which messages exist, borrowed apart from the consumers that ask.
+/// The stream's live sequences, borrowed separately so that the consumers can be borrowed mutably.
 struct Live<'a> {
     first: StreamSeq,
     last: StreamSeq,
@@ -46,16 +47,17 @@ impl LiveMessages for StreamState {
     }
 }
 
-/// A stream's applied messages with their bodies in reach, as a leader's consumers look at them.
+/// A stream's applied messages and their records, as the leader's consumers see them.
 #[derive(Clone, Copy)]
 pub struct StreamView<'a> {
     /// The state.
     pub state: &'a StreamState,
-    /// Its bodies.
+    /// The stored messages.
     pub records: &'a dyn Records,
-    /// Whether others have them too.
+    /// Whether the stream has other replicas.
     pub has_peers: bool,
-    /// The first message that can still be lost, and so is not to be seen.
+    /// The first message that is not durable yet and could still be lost. Consumers see neither it nor any later
+    /// message (I-5).
     pub unsettled: Option<StreamSeq>,
 }
 
@@ -73,7 +75,7 @@ impl StreamView<'_> {
 
 impl LiveMessages for StreamView<'_> {
     fn next_seq(&self) -> StreamSeq {
-        // Whoever has looked at everything goes on from here: not past what it will be shown later.
+        // A consumer that has caught up resumes here, so it must not skip the messages that are still hidden.
         self.unsettled.unwrap_or_else(|| self.state.next_seq())
     }
 
@@ -136,12 +138,12 @@ impl MessageView for StreamView<'_> {
     }
 
     fn message_len(&self, seq: StreamSeq, headers_only: bool) -> Option<u64> {
-        // One that cannot be read is no reason to end a request: whoever delivers it meets the damage.
+        // An unreadable message must not end a pull request here. Its delivery detects the corruption.
         let Ok(stored) = self.records.stored_record(seq) else { return Some(0) };
         let stored = stored?;
         let record = stored.as_record();
         let rest = if headers_only {
-            // As it is delivered: the payload's size instead of the payload.
+            // A headers-only delivery replaces the payload with a header that states its size.
             let mut headers = HeaderBuilder::from_block(record.headers());
             headers.add_number(name::MSG_SIZE, record.payload_len() as u64);
             headers.finish().len()
@@ -155,7 +157,8 @@ impl MessageView for StreamView<'_> {
         match self.records.readable_up_to(seq) {
             Ok(last) => Readable::UpTo(last),
             Err(_) if self.has_peers => Readable::Elsewhere,
-            // Under the other policies it has to be settled, so that it goes.
+            // Only a limits stream can skip a corrupt message. Under interest or work queue retention a consumer must
+            // settle it, or it would stay in the stream.
             Err(_) if self.state.settings.retention == Retention::Limits && self.records.is_damaged(seq) => {
                 Readable::Nowhere
             }
@@ -168,11 +171,11 @@ impl MessageView for StreamView<'_> {
     }
 }
 
-/// The filters under which an operation makes its consumer give up messages that it never got.
+/// The consumer's filters, if the operation may make it release messages that it never received.
 fn released_by<'a>(consumers: &'a ConsumerSet, op: &ConsumerOp) -> Option<&'a Filters> {
     let state = consumers.get(op.id()?)?;
     let filters = &state.config().filters;
-    // In the "last per subject" part, older messages were passed over.
+    // A last-per-subject consumer skips older messages in its initial set, and releases them when that set ends.
     let ends_initial_part = |next: u64| {
         state.last_per_subject_through().is_some_and(|end| state.delivered().stream < end && end.get() < next)
     };
@@ -186,7 +189,8 @@ fn released_by<'a>(consumers: &'a ConsumerSet, op: &ConsumerOp) -> Option<&'a Fi
     releases.then_some(filters)
 }
 
-/// The search for what a work queue's consumer passed over under its previous filters, and now matches.
+/// A search for the messages that a work queue's consumer skipped under its previous filters, and that its new filters
+/// match.
 pub(super) struct Backfill {
     id: ConsumerId,
     previous: Filters,
@@ -194,8 +198,8 @@ pub(super) struct Backfill {
 }
 
 impl Backfill {
-    /// `None` unless the operation changes a consumer's filters. A source's consumer gets none either: the source never
-    /// goes back, and its acks would remove those messages uncopied.
+    /// `None` unless the operation changes a consumer's filters. A source's consumer gets no backfill either: the
+    /// source never rereads earlier sequences, so its acks would remove those messages without copying them.
     fn after(op: &ConsumerOp, consumers: &ConsumerSet, live: &Live<'_>) -> Option<Self> {
         let ConsumerOp::Update { id, update } = op else { return None };
         let state = consumers.get(*id).filter(|state| state.config().name == update.config.name)?;
@@ -274,7 +278,8 @@ impl StreamState {
         Ok(steps)
     }
 
-    /// Messages that the previous filters matched stay behind the consumer, because a reset skipped them on purpose.
+    /// Finds a consumer's backfill. It excludes messages that the previous filters matched, because a reset skipped
+    /// those on purpose.
     pub(super) fn find_backfill(&mut self, backfill: &mut Backfill, source: &Source<'_>) -> Result<(), Stop> {
         let Backfill { id, previous, selection } = backfill;
         let Some(state) = self.consumers.get(*id) else { return Ok(()) };

@@ -1,4 +1,4 @@
-//! The duplicate window: which message ids were stored lately, by the log's time.
+//! The duplicate window: the ids of recently stored messages. They expire by the log's time, so all replicas agree.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ const CAPACITY_KEPT: usize = 64;
 #[derive(Clone, Debug, Default)]
 pub struct DedupWindow {
     ids: IdQueue,
-    /// A number counts the ids ever stored, and wraps around.
+    /// Maps each id to the number of its newest entry. Entries are numbered consecutively, and the numbers wrap around.
     table: Numbers,
 }
 
@@ -118,15 +118,15 @@ impl IdQueue {
 }
 
 impl DedupWindow {
-    /// The message that an id stands for, if one was stored less than `window_ns` before `now`.
+    /// The sequence of the message with this id, if it was stored less than `window_ns` before `now`.
     pub fn lookup(&self, id: &[u8], now: Timestamp, window_ns: u64) -> Option<StreamSeq> {
         let number = self.table.find(KeyHash::of(id), |number| self.ids.by_number(number).0 == id)?;
         let (_, entry) = self.ids.by_number(number);
         (now.since_ns(entry.ts) < window_ns).then_some(entry.seq)
     }
 
-    /// Notes a stored message; it replaces an older one of the same id. Sequences and times must not
-    /// go back.
+    /// Records a stored message's id, which replaces an older entry with the same id. Sequences and times must not
+    /// decrease.
     pub fn insert(&mut self, id: &[u8], seq: StreamSeq, ts: Timestamp) {
         let (hash, new) = (KeyHash::of(id), self.ids.first.wrapping_add(self.ids.len() as u32));
         self.ids.push_back(id, seq, ts, hash);
@@ -141,7 +141,7 @@ impl DedupWindow {
         self.table.remove(entry.hash, self.ids.first.wrapping_add(position as u32));
     }
 
-    /// Forgets what is `window_ns` old or older.
+    /// Removes the ids that are at least `window_ns` old.
     pub fn expire(&mut self, now: Timestamp, window_ns: u64) {
         self.expire_within(now, window_ns, &mut Budget::unlimited());
     }
@@ -159,7 +159,7 @@ impl DedupWindow {
         true
     }
 
-    /// Counts the ids that were stored after `to` as stored then.
+    /// Lowers every timestamp after `to` to `to`.
     pub(super) fn rewind(&mut self, to: Timestamp) {
         let is_ahead = |chunk: &Chunk| chunk.entries.last().is_some_and(|entry| entry.ts > to);
         let full = self.ids.full.iter_mut().rev().take_while(|chunk| is_ahead(chunk)).map(Arc::make_mut);
@@ -168,7 +168,7 @@ impl DedupWindow {
         }
     }
 
-    /// Forgets ids of messages up to `seq`.
+    /// Removes the ids of messages up to `seq`.
     pub(super) fn pop_through(&mut self, seq: StreamSeq) {
         while let Some(entry) = self.ids.entry(0).filter(|entry| entry.seq <= seq) {
             self.unlink(0, entry);
@@ -176,7 +176,7 @@ impl DedupWindow {
         }
     }
 
-    /// Forgets ids of messages after `seq`. An older message of such an id is forgotten, too.
+    /// Removes the ids of messages after `seq`. An older message with one of those ids is no longer found either.
     pub(super) fn pop_after(&mut self, seq: StreamSeq) {
         while let Some(last) = self.ids.len().checked_sub(1)
             && let Some(entry) = self.ids.entry(last).filter(|entry| entry.seq > seq)
@@ -186,17 +186,17 @@ impl DedupWindow {
         }
     }
 
-    /// Forgets everything.
+    /// Removes every id.
     pub fn clear(&mut self) {
         *self = Self::default();
     }
 
-    /// How many ids are remembered.
+    /// The number of distinct ids in the window.
     pub fn len(&self) -> usize {
         self.table.len()
     }
 
-    /// Whether none is.
+    /// Whether the window is empty.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
@@ -216,7 +216,7 @@ mod tests {
     use crate::ids::{StreamSeq, Timestamp};
 
     #[test]
-    fn ids_are_forgotten_by_the_logs_time() {
+    fn ids_expire_by_log_time() {
         let mut window = DedupWindow::default();
         let (seq, at) = (StreamSeq::new, Timestamp::new);
         window.insert(b"a", seq(1), at(100));
@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn ids_are_taken_back_across_chunks_and_their_memory_is_freed() {
+    fn ids_roll_back_across_chunks_and_their_memory_is_freed() {
         let mut window = DedupWindow::default();
         window.ids.first = u32::MAX - 1_500;
         let (seq, at) = (StreamSeq::new, Timestamp::new);
@@ -260,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn many_ids_come_and_go() {
+    fn the_window_slides_over_many_ids() {
         let mut window = DedupWindow::default();
         for i in 0..10_000u64 {
             window.insert(format!("id-{i}").as_bytes(), StreamSeq::new(i + 1), Timestamp::new(i));

@@ -1,4 +1,5 @@
-//! An incremental digest of a stream: O(1) per change, the same in whatever order states were reached.
+//! An incremental digest of a stream, by which replicas are compared. Each change costs O(1), and the result does not
+//! depend on the order of the changes.
 
 use crate::hash::mix64;
 use crate::ids::{Generation, StreamSeq};
@@ -38,7 +39,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn order_does_not_matter_and_everything_else_does() {
+    fn the_digest_depends_on_content_but_not_on_order() {
         let (one, two) = (StreamSeq::new(1), StreamSeq::new(2));
         let mut a = Digest::default();
         a.add(one, 7);

@@ -1,6 +1,6 @@
-//! The few headers that decide about a publish, found in one pass over the block.
+//! Finds the headers that affect a publish, in one pass over the header block.
 //!
-//! Names and values are read as nats-server reads them, to the blank. The block is kept as it came.
+//! Names and values are parsed exactly as nats-server parses them, including whitespace. The block is not modified.
 
 use headwater_protocol::headers::HeaderBlock;
 
@@ -8,7 +8,7 @@ use super::ttl::Ttl;
 use crate::frame::{Record, RecordFlags};
 use crate::ids::Timestamp;
 
-/// A header of ours that is present with a value that is not what it takes.
+/// A known header whose value is malformed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum BadHeader {
     LastSequence,
@@ -41,7 +41,7 @@ pub(super) struct PublishHeaders<'a> {
     pub(super) batch_seq: Option<u64>,
     /// `Nats-Batch-Commit`.
     pub(super) batch_commit: Option<&'a [u8]>,
-    /// `Nats-Stream-Source`: where a message came from, which only a server that copies streams may say.
+    /// Whether `Nats-Stream-Source` is present. It names a message's origin, and only the server may set it.
     pub(super) has_source: bool,
     pub(super) bad: Option<BadHeader>,
 }
@@ -57,7 +57,8 @@ impl<'a> PublishHeaders<'a> {
             let Some(name) = name.strip_prefix(b"Nats-") else {
                 continue;
             };
-            // An empty value counts as absent, as it does for nats-server. Only what is to end a batch is then refused.
+            // An empty value counts as absent, as in nats-server. The exception is `Nats-Batch-Commit`, which is then
+            // refused.
             if value.is_empty() && name != b"Batch-Commit" {
                 continue;
             }
@@ -152,7 +153,7 @@ impl<'a> FeatureHeaders<'a> {
     }
 }
 
-/// Whether the age limit spares a message.
+/// Whether a message is exempt from the age limit.
 pub(super) fn never_expires(record: &Record<'_>) -> bool {
     record.flags.has(RecordFlags::HAS_TTL) && ttl(record.headers()) == Some(Ttl::Never)
 }
@@ -177,7 +178,7 @@ pub(super) fn ttl(block: &[u8]) -> Option<Ttl> {
         .and_then(|(_, v)| Ttl::parse(v))
 }
 
-/// When a message's TTL is over, if it has one.
+/// When a message's TTL expires, if it has one.
 pub(super) fn deadline(record: &Record<'_>) -> Option<Timestamp> {
     if !record.flags.has(RecordFlags::HAS_TTL) {
         return None;
@@ -236,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn other_names_and_empty_values_mean_nothing() {
+    fn unknown_names_and_empty_values_are_ignored() {
         for (name, value) in [
             ("nats-expected-stream", "S"),
             ("Nats-Expected-Streams", "S"),
@@ -254,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn blanks_at_a_values_end_belong_to_it() {
+    fn trailing_spaces_are_part_of_a_value() {
         let block = block(&[("Nats-Msg-Id", "x "), ("Nats-Expected-Last-Sequence", "2 ")]);
         let found = PublishHeaders::scan(&block);
         assert_eq!((found.msg_id, found.bad), (Some(&b"x "[..]), Some(BadHeader::LastSequence)));
@@ -270,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn a_number_that_is_none_is_noted() {
+    fn a_malformed_number_is_flagged() {
         for value in ["-1", "+1", "x", "1 2", "1.0", "99999999999999999999"] {
             let found = |name| PublishHeaders::scan(&block(&[(name, value)])).bad;
             assert_eq!(found("Nats-Expected-Last-Sequence"), Some(BadHeader::LastSequence), "{value}");
@@ -279,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn odd_blocks_yield_nothing() {
+    fn empty_and_malformed_blocks_yield_no_headers() {
         for block in [&b""[..], b"NATS/1.0", b"NATS/1.0\r\n\r\n", b"\n:\n::\n", b"Nats-Msg-Id: x"] {
             assert_eq!(PublishHeaders::scan(block), PublishHeaders::default());
         }

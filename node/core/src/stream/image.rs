@@ -1,7 +1,8 @@
-//! The state image of a checkpoint, and the rebuild of what it leaves out.
+//! The *image*, a stream's serialized state as a checkpoint stores it, and the *rebuild* of the indexes that it omits.
 //!
-//! An image holds everything that cannot be derived from live messages. Subject index, TTLs and the ids of
-//! live messages are rebuilt from block frames; counts and digest prove the result.
+//! An image holds everything that cannot be derived from live messages. The subject index, the TTLs and the ids of live
+//! messages are rebuilt from the frames in the block files, and the result is verified against the image's counts and
+//! digest.
 //!
 //! | part | encoding |
 //! |---|---|
@@ -48,18 +49,18 @@ pub const IMAGE_VERSION: u8 = 1;
 const VERSION_WITH_TIMERS: u8 = 2;
 const MAGIC: &[u8; 4] = b"HWST";
 
-/// Ids of removed messages that an image keeps at most, the newest. Their blocks may be gone, and without
-/// them a publisher's retry after a restart could be stored twice; 65 536 ids are a few MiB.
+/// An image keeps the ids of at most this many removed messages, the newest ones. Their blocks may have been deleted,
+/// and without the ids a publisher's retry after a restart could be stored twice. 65 536 ids take a few MiB.
 const REMOVED_IDS_MAX: usize = 65_536;
 
-/// Removed messages between the first and the last that an image may name: a bound on what a damaged one can allocate,
-/// which is a few dozen bytes for each 65 536 of a run, in memory as here. A stream that overwrites 10 000 messages a
-/// second behind one that stays gets there in 3 years.
+/// The most removed messages that an image may list between its first and last sequence. This bounds what a corrupt
+/// image can allocate, since a run takes a few dozen bytes of memory per 65 536 sequences. A stream that keeps one old
+/// message and overwrites 10 000 messages a second reaches the limit in 3 years.
 const DELETED_MAX: u64 = 1 << 40;
 
-/// A rebuilt state that is not the one its image describes.
+/// The rebuilt state does not match its image.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the blocks hold {what} {found}, the checkpoint says {expected}")]
+#[error("{what} mismatch: {found} in the blocks, {expected} in the checkpoint")]
 pub struct Mismatch {
     /// What differs.
     pub what: &'static str,
@@ -103,7 +104,7 @@ struct IdEntry {
     ts: Timestamp,
 }
 
-/// Counts taken while block frames come in.
+/// The progress of a rebuild, and the totals of the live messages that it has found.
 #[derive(Debug, Default)]
 pub(super) struct RebuildCounts {
     pub(super) next: StreamSeq,
@@ -114,18 +115,19 @@ pub(super) struct RebuildCounts {
     ids: VecDeque<IdEntry>,
     /// Some frames cannot be read.
     pub(super) has_holes: bool,
-    /// Sequences that did not come, in order. All of them are removed ones if there are no holes.
-    passed_over: Vec<SeqRange>,
+    /// The ranges of sequences that the rebuild did not find, ascending. They are recorded only after a hole, because
+    /// until then they can only be removed messages.
+    missing: Vec<SeqRange>,
 }
 
-/// Live messages that went with what cannot be read.
+/// Live messages that were lost because their frames are unreadable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Lost {
-    /// How many.
+    /// The number of lost messages.
     pub messages: u64,
-    /// The first sequence that did not come.
+    /// The first lost sequence.
     pub first: StreamSeq,
-    /// The last one.
+    /// The end of the last missing range that held a live message.
     pub last: StreamSeq,
 }
 
@@ -137,11 +139,11 @@ impl RebuildCounts {
         }
     }
 
-    /// What comes next has this sequence.
-    pub(super) fn pass_over(&mut self, to: StreamSeq) {
+    /// Records that the next sequence found is `to`, so the ones before it are missing.
+    pub(super) fn skip_to(&mut self, to: StreamSeq) {
         let first = self.next.max(StreamSeq::FIRST);
         if self.has_holes && first < to {
-            self.passed_over.push(SeqRange { first, last: StreamSeq::new(to.get() - 1) });
+            self.missing.push(SeqRange { first, last: StreamSeq::new(to.get() - 1) });
         }
     }
 }
@@ -244,8 +246,8 @@ impl StreamState {
         }
     }
 
-    /// Reads an image. The result must be given every message frame of the blocks
-    /// ([`StreamState::rebuild`], oldest first) and then [`StreamState::finish_rebuild`].
+    /// Decodes an image. Pass every message frame of the blocks to [`StreamState::rebuild`], oldest first, and then
+    /// call [`StreamState::finish_rebuild`].
     pub fn from_image(image: &[u8]) -> Result<Self, DecodeError> {
         Self::from_image_within(image, u64::MAX)
     }
@@ -336,8 +338,9 @@ impl StreamState {
         if fits { Ok(()) } else { Err(DecodeError::Unknown("state image: counters")) }
     }
 
-    /// Takes in one frame found in the blocks. Frames must come oldest first; what is no message, not
-    /// live, beyond the image, or was seen before, is passed over.
+    /// Adds one frame from the blocks to the rebuild. Frames must arrive oldest first. Other kinds of frames are
+    /// ignored, as are messages that are beyond the image or were already seen. A removed message contributes only its
+    /// id.
     pub fn rebuild(&mut self, frame: &Frame) {
         let header = frame.header();
         if header.kind != FrameKind::Messages || header.stream != self.id {
@@ -350,7 +353,7 @@ impl StreamState {
             if record.seq > self.last_seq || record.seq < counts.next {
                 continue;
             }
-            counts.pass_over(record.seq);
+            counts.skip_to(record.seq);
             counts.next = record.seq.next();
             if record.flags.has(RecordFlags::HAS_MSG_ID)
                 && self.log_time.since_ns(record.ts) < self.settings.duplicate_window_ns
@@ -371,16 +374,16 @@ impl StreamState {
         self.rebuild = Some(counts);
     }
 
-    /// Ends the rebuild and proves it. Returns how many messages are gone: none, unless there were
-    /// [holes](super::Rebuild::hole).
+    /// Ends the rebuild and verifies it against the image. Returns the lost messages, which only
+    /// [holes](super::Rebuild::hole) can cause.
     ///
     /// # Errors
-    /// [`Mismatch`] if the live messages found are not those of the image: the replica needs repair.
+    /// [`Mismatch`] if the live messages found differ from the image's. The replica then needs repair.
     pub fn finish_rebuild(&mut self) -> Result<Option<Lost>, Mismatch> {
         let Some(mut counts) = self.rebuild.take() else {
             return Ok(None);
         };
-        let lost = if counts.has_holes { self.lose(&mut counts) } else { None };
+        let lost = if counts.has_holes { self.remove_lost(&mut counts) } else { None };
         for (what, expected, found) in [
             ("messages", self.messages, counts.messages),
             ("bytes", self.bytes, counts.bytes),
@@ -397,22 +400,22 @@ impl StreamState {
         Ok(lost)
     }
 
-    /// Removes the live messages that did not come.
-    fn lose(&mut self, counts: &mut RebuildCounts) -> Option<Lost> {
-        counts.pass_over(self.last_seq.next());
+    /// Removes the live messages that the rebuild did not find.
+    fn remove_lost(&mut self, counts: &mut RebuildCounts) -> Option<Lost> {
+        counts.skip_to(self.last_seq.next());
         let messages = self.messages.saturating_sub(counts.messages);
         let has_live = |range: &&SeqRange| {
             let (first, last) = (range.first.max(self.first_seq).get(), range.last.get());
             first <= last && self.deleted.rank(last) - self.deleted.rank(first - 1) <= last - first
         };
-        let mut gone = counts.passed_over.iter().filter(has_live);
-        let lost = gone.next().filter(|_| messages > 0).map(|range| Lost {
+        let mut with_live = counts.missing.iter().filter(has_live);
+        let lost = with_live.next().filter(|_| messages > 0).map(|range| Lost {
             messages,
             first: self.live_from(range.first).next().unwrap_or(range.first),
-            last: gone.next_back().unwrap_or(range).last,
+            last: with_live.next_back().unwrap_or(range).last,
         });
         (self.messages, self.bytes, self.digest) = (counts.messages, counts.bytes, counts.digest);
-        for SeqRange { first, last } in &counts.passed_over {
+        for SeqRange { first, last } in &counts.missing {
             let first = (*first).max(self.first_seq);
             if first <= *last {
                 self.deleted.insert_range(first.get()..=last.get());
@@ -429,7 +432,8 @@ impl StreamState {
     }
 }
 
-/// Runs rather than a bitmap's own serialisation: the same set has one encoding, however it came about.
+/// Writes runs instead of the bitmap's own serialization, so that equal sets have equal encodings whatever their
+/// history.
 fn write_runs(set: &RoaringTreemap, out: &mut Writer) {
     out.varint(runs::of(set).count() as u64);
     let mut end = 0;
@@ -440,7 +444,7 @@ fn write_runs(set: &RoaringTreemap, out: &mut Writer) {
     }
 }
 
-/// Reads the runs of a stream whose messages are `first..=last`: all of them lie behind the first.
+/// Reads the removed runs of a stream whose messages are `first..=last`. Every run must start after `first`.
 fn read_runs(read: &mut Reader<'_>, first: StreamSeq, last: StreamSeq) -> Result<RoaringTreemap, DecodeError> {
     const BAD: DecodeError = DecodeError::Unknown("state image: deleted runs");
     let (mut set, mut long_runs) = (RoaringTreemap::new(), Vec::new());
@@ -455,7 +459,8 @@ fn read_runs(read: &mut Reader<'_>, first: StreamSeq, last: StreamSeq) -> Result
         }
         if len < 32 { set.extend(start..end) } else { long_runs.push(start..end) }
     }
-    // These wait until all are valid, because a few bytes can name a run that takes much memory.
+    // Long runs are inserted only after all runs are validated, because a few bytes can describe a run that takes much
+    // memory.
     for run in long_runs {
         set.insert_range(run);
     }
@@ -473,11 +478,12 @@ pub(super) mod tests {
     use crate::durability::Durability;
     use crate::ids::{ConsumerSeq, LogIndex};
 
-    /// The bytes of the example under `heading` of a page: two hex digits a byte up to two blanks, or JSON as it is.
+    /// The bytes of the example under `heading` in a documentation page. Each line is either JSON, or hex bytes
+    /// followed by two spaces and a description.
     pub(in crate::stream) fn example(page: &str, heading: &str) -> Vec<u8> {
         let (_, rest) = page.split_once(&format!("## {heading}\n")).expect("the page has this heading");
         let (_, rest) = rest.split_once("```text\n").expect("an example follows it");
-        let (block, _) = rest.split_once("```").expect("which ends");
+        let (block, _) = rest.split_once("```").expect("the example's code block is closed");
         let byte = |digits: &str| u8::from_str_radix(digits, 16).expect("hex digits");
         let bytes = block.lines().map(|line| match line.starts_with('{') {
             true => line.as_bytes().to_vec(),
@@ -515,7 +521,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn the_image_is_these_bytes() {
+    fn the_image_matches_the_documented_example() {
         let page = include_str!("../../../../docs/formats/stream-image.md");
         let written = example(page, "Example");
         assert_eq!(hex(&sample().image()), hex(&written), "{}", String::from_utf8_lossy(&sample().image()));
@@ -524,7 +530,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn every_flipped_bit_and_every_cut_of_an_image_is_noticed() {
+    fn a_corrupt_or_truncated_image_is_detected() {
         let good = sample().image();
         for at in 0..good.len() {
             let mut bad = good.clone();
@@ -534,9 +540,9 @@ pub(super) mod tests {
         }
     }
 
-    /// Found by reading: few bytes must not ask for much memory.
+    /// A small image must not cause a large allocation.
     #[test]
-    fn an_image_names_no_more_than_its_stream_can_have_removed() {
+    fn an_image_with_impossible_runs_or_counters_is_refused() {
         let with = |change: &dyn Fn(&mut StreamState)| {
             let mut state = sample();
             change(&mut state);
@@ -544,7 +550,7 @@ pub(super) mod tests {
         };
         assert_eq!(with(&|_| {}), Ok(2));
         assert_eq!(with(&|state| state.deleted = (6..=7).collect()), Ok(2));
-        assert_eq!(with(&|state| state.deleted = (8..=9).collect()), Ok(2), "the last one may be gone");
+        assert_eq!(with(&|state| state.deleted = (8..=9).collect()), Ok(2), "the last message may be removed");
         assert!(with(&|state| state.deleted = (5..=6).collect()).is_err(), "the first is live");
         assert!(with(&|state| state.deleted = (9..=10).collect()).is_err());
         let far = |len: u64| {
@@ -560,7 +566,7 @@ pub(super) mod tests {
         assert!(with(&|state| state.applied.index = LogIndex::new(u64::MAX)).is_err());
     }
 
-    /// One consumer that got messages 5 and 6, acknowledged 5 and wants 6 later.
+    /// One consumer that received messages 5 and 6, acknowledged 5 and sent a delayed nak for 6.
     fn consumer_ops() -> Vec<ConsumerOp> {
         let config = ConsumerConfig {
             name: "worker".into(),
@@ -582,7 +588,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn consumers_and_their_operations_are_these_bytes() {
+    fn consumers_and_their_operations_match_the_documented_examples() {
         let page = include_str!("../../../../docs/formats/consumers.md");
         let mut ops = Vec::new();
         encode_ops(&consumer_ops(), &mut ops);

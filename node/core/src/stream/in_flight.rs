@@ -1,4 +1,5 @@
-//! What the leader has sequenced and the state has not applied yet.
+//! The entries that the leader has sequenced but not applied yet, and their predicted effects. Admission checks each
+//! publish against these as well as the applied state.
 
 mod notes;
 
@@ -16,7 +17,7 @@ use crate::frame::{Frame, FrameBuilder, FrameKind};
 use crate::ids::{Ordinal, StreamSeq, Timestamp};
 use crate::subject_index::SubjectIndex;
 
-/// A sealed frame on its way through the log.
+/// A sealed frame that is not applied yet.
 #[derive(Debug)]
 pub(super) struct Pending {
     pub(super) ordinal: Ordinal,
@@ -27,7 +28,7 @@ pub(super) struct Pending {
     pub(super) net: Net,
 }
 
-/// What frames will change about a stream's totals, as far as admission can tell.
+/// The predicted net effect of frames on a stream's totals.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Net {
     pub(super) messages: i64,
@@ -56,7 +57,7 @@ pub(super) enum Removal {
     /// Messages stored at or before this time.
     StoredBy(Timestamp),
     Purge(Purge),
-    /// Possibly any message up to this one: a limit is lowered.
+    /// Possibly any message up to this one, for example because a limit is lowered.
     AnyThrough(StreamSeq),
 }
 
@@ -70,7 +71,7 @@ pub(super) struct InFlight {
     pub(super) ids: DedupWindow,
     /// Id of the newest message in flight; the inner `None` if it has none.
     pub(super) last_msg_id: Option<(StreamSeq, Option<Box<[u8]>>)>,
-    /// Subjects of messages in flight; kept only while someone needs them.
+    /// The subjects of messages in flight. Built on demand, and dropped when nothing is in flight.
     subjects: Option<SubjectIndex>,
     /// Stored lengths of messages that a later one may replace under `max_bytes`, ascending.
     pub(super) lens: VecDeque<(StreamSeq, u64)>,
@@ -84,13 +85,13 @@ pub(super) struct InFlight {
     pub(super) schedules: SubjectNotes<()>,
     /// Subjects whose schedule is removed.
     pub(super) ended_schedules: SubjectNotes<()>,
-    /// Newest settings on their way.
+    /// The newest settings in flight.
     pub(super) settings: Option<(Ordinal, Box<Settings>)>,
-    /// The stream's removal is on its way.
+    /// The entry that removes the stream, if one is in flight.
     pub(super) stream_removal: Option<Ordinal>,
 }
 
-/// What is in flight, but for messages that came later.
+/// A point to which [`InFlight::roll_back_to`] can return.
 pub(super) struct Mark {
     net: Net,
     last_msg_id: Option<(StreamSeq, Option<Box<[u8]>>)>,
@@ -102,8 +103,8 @@ impl InFlight {
         Mark { net: self.net, last_msg_id: self.last_msg_id.clone(), removals: self.removals.len() }
     }
 
-    /// Forgets messages after `last_seq`, which were noted since `mark` and are in no sealed frame.
-    pub(super) fn back_to(&mut self, mark: Mark, last_seq: StreamSeq) {
+    /// Discards the messages after `last_seq`, which were added since `mark` and are in no sealed frame.
+    pub(super) fn roll_back_to(&mut self, mark: Mark, last_seq: StreamSeq) {
         self.net = mark.net;
         self.last_msg_id = mark.last_msg_id;
         self.removals.truncate(mark.removals);
@@ -112,7 +113,7 @@ impl InFlight {
         self.ended_schedules.pop_after(last_seq);
         self.ids.pop_after(last_seq);
         while self.lens.pop_back_if(|(seq, _)| *seq > last_seq).is_some() {}
-        // Found again in the sealed frames by whoever needs them next.
+        // The next lookup rebuilds this from the sealed frames.
         self.subjects = None;
     }
 
@@ -121,7 +122,7 @@ impl InFlight {
         self.pending.push_back(pending);
     }
 
-    /// Forgets frames that the state has applied.
+    /// Drops the entries up to `ordinal`, which the state has applied.
     pub(super) fn applied(&mut self, ordinal: Ordinal) {
         while self.pending.front().is_some_and(|pending| pending.ordinal <= ordinal) {
             let Some(pending) = self.pending.pop_front() else {
@@ -160,8 +161,8 @@ impl InFlight {
         self.lens.binary_search_by_key(&seq, |(seq, _)| *seq).ok().map(|at| self.lens[at].1)
     }
 
-    /// Stops keeping subjects when nothing is in flight.
-    pub(super) fn rest(&mut self) {
+    /// Drops the subject index. Call this when nothing is in flight.
+    pub(super) fn drop_subjects(&mut self) {
         self.subjects = None;
     }
 
@@ -171,8 +172,8 @@ impl InFlight {
         }
     }
 
-    /// Subjects of all messages in flight, the open frame's included. The first call walks the frames;
-    /// from then on they are kept up to date.
+    /// The subjects of all messages in flight, including those of the open frame. The first call builds the index from
+    /// the frames, and it is then updated incrementally.
     pub(super) fn subjects(&mut self, open: Option<&FrameBuilder>, wildcards: bool) -> &SubjectIndex {
         self.subjects.take_if(|subjects| wildcards && subjects.is_for_literals());
         let pending = &self.pending;
@@ -191,9 +192,9 @@ impl InFlight {
     }
 }
 
-fn each_subject(frame: &Bytes, mut see: impl FnMut(&[u8], StreamSeq)) {
+fn each_subject(frame: &Bytes, mut visit: impl FnMut(&[u8], StreamSeq)) {
     let frame = Frame::parse_trusted(frame.clone()).expect("admission sealed this frame itself");
     for record in frame.records() {
-        see(record.subject(), record.seq);
+        visit(record.subject(), record.seq);
     }
 }

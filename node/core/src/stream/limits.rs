@@ -9,22 +9,22 @@ use super::origin::{OriginId, ReplacedSource};
 use super::republish::RepublishRule;
 use crate::ids::StreamSeq;
 
-/// Where messages live.
+/// Where messages are stored.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum StorageKind {
     /// Block files.
     #[default]
     File,
-    /// Memory only; any restart is a rejoin.
+    /// Memory only. After any restart the replica rejoins its group as a new member.
     Memory,
 }
 
-/// What makes room when a limit is reached.
+/// What happens when a limit is reached.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Discard {
-    /// The oldest messages go.
+    /// The oldest messages are removed.
     #[default]
     Old,
     /// The new message is refused.
@@ -38,9 +38,9 @@ pub enum Retention {
     /// Only limits.
     #[default]
     Limits,
-    /// A message goes when every interested consumer is done with it.
+    /// A message is removed once every interested consumer is done with it.
     Interest,
-    /// A message goes when a consumer is done with it.
+    /// A message is removed once one consumer is done with it.
     WorkQueue,
 }
 
@@ -59,7 +59,7 @@ pub struct Limits {
     pub max_msgs_per_subject: Option<u64>,
 }
 
-/// Everything that decides about messages.
+/// The settings that determine which messages are stored and removed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Settings {
     /// The stream's name, for `Nats-Expected-Stream`.
@@ -68,15 +68,15 @@ pub struct Settings {
     pub subjects: Vec<String>,
     /// Bounds.
     pub limits: Limits,
-    /// What makes room.
+    /// What happens when a limit is reached.
     pub discard: Discard,
-    /// With [`Discard::New`]: whether a full subject refuses, too.
+    /// With [`Discard::New`], whether a subject at its limit also refuses new messages.
     pub discard_new_per_subject: bool,
     /// What else removes messages.
     pub retention: Retention,
-    /// Where messages live.
+    /// Where messages are stored.
     pub storage: StorageKind,
-    /// How long a message id is remembered, in ns; zero turns duplicates off.
+    /// How long a message id is remembered, in ns. Zero turns deduplication off.
     pub duplicate_window_ns: u64,
     /// Whether `Nats-Rollup` is allowed.
     pub allow_rollup: bool,
@@ -94,7 +94,7 @@ pub struct Settings {
     pub deny_purge: bool,
     /// No publish acknowledgements.
     pub no_ack: bool,
-    /// Nothing changes any more.
+    /// Whether the stream is read-only.
     pub sealed: bool,
     /// Sequence of the stream's first message, if it is not 1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -114,10 +114,10 @@ pub struct Settings {
     /// Whether `Nats-Schedule` is allowed.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub allow_msg_schedules: bool,
-    /// What it copies from.
+    /// The origins that the stream mirrors or sources.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub origins: BTreeSet<OriginId>,
-    /// What it copied from before. The leader fills this in when it proposes the settings.
+    /// The sources that updates removed or changed. The leader fills this in when it proposes the settings.
     #[doc(hidden)]
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub replaced_sources: Vec<ReplacedSource>,
@@ -171,10 +171,11 @@ impl Default for Settings {
     }
 }
 
-/// Bytes a message counts for, the one definition that admission and enforcement share. It follows
-/// nats-server's stores, so that `bytes` compares equal: for files a 22-byte head, the subject, a
-/// 4-byte length and the block if there are headers, the payload and an 8-byte hash; for memory
-/// subject, headers, payload and 16.
+/// The size of a message as limits count it. Admission and `apply` share this definition.
+///
+/// It follows nats-server's stores, so that both report the same `bytes`. File storage counts a 22-byte head, the
+/// subject, any header block with a 4-byte length, the payload and an 8-byte hash. Memory storage counts the subject,
+/// the headers, the payload and 16 bytes.
 pub fn stored_len(storage: StorageKind, subject_len: usize, hdr_len: usize, payload_len: usize) -> u64 {
     let content = subject_len + hdr_len + payload_len;
     let overhead = match storage {
@@ -190,7 +191,7 @@ mod tests {
     use super::{StorageKind, stored_len};
 
     #[test]
-    fn sizes_equal_nats_servers() {
+    fn sizes_match_nats_server() {
         assert_eq!(stored_len(StorageKind::File, 3, 0, 5), 38);
         assert_eq!(stored_len(StorageKind::File, 3, 12, 5), 54);
         assert_eq!(stored_len(StorageKind::Memory, 3, 12, 5), 36);

@@ -1,10 +1,21 @@
-//! What a stream is: its replicated state, the commands that change it, and the leader's sequencer.
+//! A stream's replicated state, the commands that change it, and the leader's sequencer.
 //!
 //! ```text
 //! publish ─▶ Admission (leader) ─ frame ─▶ group's log ─▶ StreamState::apply (every replica)
-//!              ▲  decides everything that may be refused        │ decides nothing but void or not
+//!              ▲  makes every check that can refuse a publish   │ only checks the void rule
 //!              └────────────── applied(ordinal) ────────────────┘
 //! ```
+//!
+//! [`Admission`] is the *sequencer*: it assigns sequences and timestamps, and encodes messages and commands as frames.
+//! A frame is *in flight* from then until the leader has applied it. A message is *live* from when it is applied until
+//! it is removed.
+//!
+//! # The void rule
+//!
+//! openraft can reject one proposal and accept a later one, whose sequences would then leave a gap. So each frame
+//! carries its term and an *ordinal*, its number within that term. Every replica treats an entry as *void* (a no-op) if
+//! the frame's term differs from the entry's, or if its ordinal does not follow that of the last *effective* (not void)
+//! entry. After an election or a rejected proposal, the leader resumes from applied state with a `Begin` entry (ADR 3).
 
 mod admission;
 mod apply;
@@ -55,53 +66,53 @@ use crate::frame::{OwnedRecord, StoredRecord};
 use crate::ids::{StreamSeq, Timestamp};
 use crate::seq_set::SeqSet;
 
-/// Where message bodies are: implemented by the store.
+/// Read access to stored messages. The store implements this.
 pub trait Records {
-    /// The message with this sequence, as long as it is live or its removal is not yet covered by a
-    /// checkpoint; `None` if it is not kept here.
+    /// The message with this sequence, or `None` if the store does not have it. The store keeps a message until a
+    /// checkpoint covers its removal.
     ///
     /// # Errors
-    /// [`Damaged`] if it is kept and cannot be read: never to be taken for a message that is not there.
+    /// [`Damaged`] if the message is stored but unreadable. Callers must not treat that as a missing message.
     fn record(&self, seq: StreamSeq) -> Result<Option<OwnedRecord>, Damaged>;
 
-    /// As [`record`](Self::record), without a look at the payload. The state asks for nothing else: what leaves a stream
-    /// is looked up at every publish once that is full, and must not be decompressed for it. So a store has its own.
+    /// As [`record`](Self::record), without decompressing the payload. The state never needs more, and a full stream
+    /// reads the message that it evicts at every publish, so a store should override this default.
     ///
     /// # Errors
-    /// [`Damaged`] if it is kept and cannot be read.
+    /// [`Damaged`] if the message is stored but unreadable.
     fn stored_record(&self, seq: StreamSeq) -> Result<Option<StoredRecord>, Damaged> {
         Ok(self.record(seq)?.map(StoredRecord::from))
     }
 
-    /// As [`record`](Self::record), for several: the last one that was read together with it.
+    /// Reads message `seq`, and returns the last sequence that the same read verified.
     ///
     /// # Errors
-    /// [`Damaged`] if it is kept and cannot be read.
+    /// [`Damaged`] if the message is stored but unreadable.
     fn readable_up_to(&self, seq: StreamSeq) -> Result<StreamSeq, Damaged> {
         self.stored_record(seq).map(|_| seq)
     }
 
-    /// Whether reading this message would not wait for the disk. If it would, the store starts to load it and the caller
-    /// tries again later. The answer differs between replicas, so it may delay a decision but never change one.
+    /// Whether reading this message would not wait for the disk. If it would, the store starts to load it and the
+    /// caller tries again later. The answer differs between replicas, so it may delay a decision but never change one.
     fn is_ready(&self, seq: StreamSeq) -> bool {
         let _ = seq;
         true
     }
 
-    /// Whether a message that could not be read just now is damaged, so that it never can be.
+    /// Whether a message whose read just failed is permanently corrupt, as opposed to temporarily unreadable.
     fn is_damaged(&self, seq: StreamSeq) -> bool {
         let _ = seq;
         false
     }
 
-    /// What the index of its block knows of a message that cannot be read.
+    /// The outline of an unreadable message, taken from its block's index.
     fn outline(&self, seq: StreamSeq) -> Option<Outline> {
         let _ = seq;
         None
     }
 
-    /// The outline of a message, if it is in memory. A store keeps those of large messages, so that removing one does
-    /// not read its payload.
+    /// The outline of a message, if it is in memory. A store keeps the outlines of large messages, so that removing one
+    /// does not read its payload.
     fn resident_outline(&self, seq: StreamSeq) -> Option<Outline> {
         let _ = seq;
         None
@@ -113,7 +124,7 @@ pub trait Records {
         self.resident_outline(seq)
     }
 
-    /// Bytes that a message counts for; 0 if nothing is known of it.
+    /// The size of a message as limits count it, or 0 if neither the message nor its outline can be read.
     fn stored_len(&self, storage: StorageKind, seq: StreamSeq) -> u64 {
         if let Some(outline) = self.resident_outline(seq) {
             return stored_len(storage, outline.subject.len(), outline.headers_len, outline.payload_len);
@@ -130,11 +141,11 @@ pub trait Records {
     }
 }
 
-/// Which messages are live: what a store asks before it lets go of any.
+/// Reports which messages are live. A store asks this before it discards any.
 pub trait Live {
-    /// How many of these sequences.
+    /// The number of live messages in `seqs`.
     fn live_count(&self, seqs: RangeInclusive<StreamSeq>) -> u64;
-    /// Which of them.
+    /// The live messages in `seqs`.
     fn live_seqs(&self, seqs: RangeInclusive<StreamSeq>) -> SeqSet;
     /// Whether this message is live.
     fn includes(&self, seq: StreamSeq) -> bool {
@@ -142,7 +153,7 @@ pub trait Live {
     }
 }
 
-/// A message without its body: enough to remove it.
+/// The metadata of a message, which is enough to remove it without reading its body.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Outline {
     /// Its subject.
@@ -153,7 +164,7 @@ pub struct Outline {
     pub payload_len: usize,
     /// CRC32C of its record.
     pub crc: u32,
-    /// When its TTL is over, if it has one.
+    /// When its TTL expires, if it has one.
     pub deadline: Option<Timestamp>,
 }
 

@@ -1,7 +1,8 @@
-//! The streams that a stream copies from, and how far it has got (ADR 37).
+//! *Origins*, the streams that a mirror or a stream with sources copies from, and *cursors*, which record how far each
+//! origin has been copied (ADR 37).
 //!
-//! A copied frame moves its own cursor: a mirror's is its last sequence, and a source's is in the header of the frame's
-//! last message. No crash can therefore separate the two.
+//! A frame of copies also advances the cursor: a mirror's cursor is its last sequence, and a source's is in a header of
+//! the frame's last message. A crash therefore cannot separate the messages from the cursor.
 
 mod replaced;
 
@@ -18,7 +19,7 @@ use crate::frame::Frame;
 use crate::hash;
 use crate::ids::StreamSeq;
 
-/// A source that is removed and added again resumes, unless more than this many were removed (I-14).
+/// A source that is removed and added again resumes from its cursor, unless more than this many were removed (I-14).
 const REMOVED_CURSORS_MAX: usize = 1024;
 
 /// Identifies an origin within the stream that copies from it.
@@ -43,7 +44,7 @@ pub struct Cursor {
 /// Moves a cursor without storing a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Advance {
-    /// Whose cursor.
+    /// The origin whose cursor moves.
     pub origin: OriginId,
     /// Its new value. A mirror's last sequence moves with it.
     pub cursor: Cursor,
@@ -105,7 +106,8 @@ impl Origin {
         mapped.transpose().map_err(|_| FeatureError::TransformResult)
     }
 
-    /// The headers of a sourced message. The last one names the origin; those that instructed the origin are dropped.
+    /// The headers of a sourced message. The last header names the origin, and headers that were instructions for the
+    /// origin are dropped.
     pub(super) fn sourced_headers(&self, message: &Message) -> Vec<u8> {
         let mut headers = HeaderBuilder::new();
         for (name, value) in HeaderBlock(&message.headers).iter() {
@@ -127,7 +129,7 @@ pub(super) fn published_len(message: &Message) -> usize {
     message.headers.len().saturating_sub(added) + message.payload.len()
 }
 
-/// Reads the end of [`Origin::sourced_headers`], which no publisher controls.
+/// Parses the origin and sequence from the last header of [`Origin::sourced_headers`], which no publisher controls.
 fn position_in(headers: &[u8]) -> Option<(OriginId, StreamSeq)> {
     let mut words = headers.trim_ascii_end().rsplit(|byte| *byte == b' ').map(str::from_utf8);
     let id = u64::from_str_radix(words.next()?.ok()?, 16).ok()?;
@@ -141,8 +143,8 @@ impl StreamState {
         if origin == OriginId::MIRROR { Cursor { seq: self.last_seq(), ..cursor } } else { cursor }
     }
 
-    /// Where a cursor into another stream of the same name continues in this one: at the start, unless this stream was
-    /// restored from that one.
+    /// Where to resume in this stream with a cursor from an earlier stream of the same name: at the start, unless this
+    /// stream was restored from that one.
     pub fn resume_point(&self, cursor: Cursor) -> StreamSeq {
         let ancestor = self.restored_from.filter(|ancestor| ancestor.incarnation == cursor.incarnation);
         ancestor.map_or(StreamSeq::ZERO, |ancestor| ancestor.seq.min(cursor.seq))

@@ -1,4 +1,4 @@
-//! Questions about live messages.
+//! Queries over a stream's live messages.
 
 mod gaps;
 pub(super) mod scan;
@@ -26,7 +26,7 @@ impl Live for StreamState {
         if self.messages == 0 || first > last {
             return 0;
         }
-        // Asked of every block at every checkpoint: the cost is that of the range, not of all that was ever removed.
+        // Every checkpoint calls this for every block, so its cost must depend on the range and not on all removals.
         last.get() + 1 - first.get() - self.deleted.range_cardinality(first.get()..=last.get())
     }
 
@@ -82,8 +82,8 @@ impl StreamState {
         }
     }
 
-    /// An estimate, in [`Budget`] units, of the most that a search or count of the matches from `from` on costs. A query
-    /// that exceeds a slice should use [`select`](Self::select).
+    /// An estimate, in [`Budget`] units, of the most that a search or count of the matches from `from` on costs. A
+    /// query that exceeds a slice should use [`select`](Self::select).
     pub fn query_cost<F: AsRef<[u8]>>(&self, filters: &[F], from: StreamSeq) -> u64 {
         let seqs = from.max(self.first_seq).get()..self.last_seq.get() + 1;
         // The common cases need no plan: one literal subject, or a reader at the end of the stream.
@@ -144,12 +144,12 @@ impl StreamState {
         std::iter::successors(self.next_live(from), |seq| self.next_live(seq.next()))
     }
 
-    /// The lowest live message at or above `from` that any filter covers; no filters cover all.
+    /// The lowest live message at or above `from` that any filter covers. An empty list covers all.
     pub fn next_matching<F: AsRef<[u8]>>(&self, filters: &[F], from: StreamSeq) -> Option<StreamSeq> {
         if self.is_covered_by(filters) { self.next_live(from) } else { self.subjects.next_matching(filters, from) }
     }
 
-    /// The lowest `max` live messages at or above `from` that any filter covers, ascending; no filters cover all.
+    /// The lowest `max` live messages at or above `from` that any filter covers, ascending. An empty list covers all.
     pub fn matching_from<F: AsRef<[u8]>>(&self, filters: &[F], from: StreamSeq, max: usize) -> Vec<StreamSeq> {
         if self.is_covered_by(filters) {
             self.live_from(from).take(max).collect()
@@ -158,7 +158,7 @@ impl StreamState {
         }
     }
 
-    /// How many live messages at or above `from` any filter covers; no filters cover all.
+    /// How many live messages at or above `from` any filter covers. An empty list covers all.
     pub fn count_matching<F: AsRef<[u8]>>(&self, filters: &[F], from: StreamSeq) -> u64 {
         if self.is_covered_by(filters) {
             self.live_count_from(from)
@@ -167,7 +167,7 @@ impl StreamState {
         }
     }
 
-    /// The highest live message at or below `up_to` that any filter covers; no filters cover all.
+    /// The highest live message at or below `up_to` that any filter covers. An empty list covers all.
     pub fn last_matching<F: AsRef<[u8]>>(&self, filters: &[F], up_to: StreamSeq) -> Option<StreamSeq> {
         if self.is_covered_by(filters) {
             self.last_live_up_to(up_to)
@@ -181,18 +181,18 @@ impl StreamState {
         self.subjects.last_by_subject(subject)
     }
 
-    /// When a live message was stored. Of one that cannot be read, when the next one was that can: times never go back,
-    /// so it is not younger.
+    /// The timestamp of a live message. For an unreadable message it is that of the next readable one, which is an
+    /// upper bound because timestamps never decrease.
     pub(super) fn time_of(&self, seq: StreamSeq, records: &dyn Records) -> Timestamp {
-        // What is damaged is a frame; when more than one is, this answer is as good as any.
+        // Corruption usually affects one frame, so search no further. The fallback, `last_ts`, is an upper bound too.
         let near = self.live_from(seq).take(FRAME_COUNT_MAX as usize);
         let found = near.flat_map(|seq| records.stored_record(seq)).next().flatten();
         found.map_or(self.last_ts, |stored| stored.as_record().ts)
     }
 
-    /// The lowest live message stored at or after `ts`; `None` if there is none. Times never go back, so
-    /// this reads a record per halving. If those before a message that is late enough cannot be read, it is the first of
-    /// them: it may be the one, and whoever reads it meets the damage.
+    /// The lowest live message stored at or after `ts`, if any. Timestamps never decrease, so this is a binary search
+    /// that reads one record per step. If unreadable messages directly precede the match, it returns the first of
+    /// those: that may be the right answer, and the caller detects the corruption when it reads the message.
     pub fn first_at_or_after(&self, ts: Timestamp, records: &dyn Records) -> Option<StreamSeq> {
         let late_enough = |seq: StreamSeq| self.time_of(seq, records) >= ts;
         let (mut low, mut high) = (self.first_seq.get(), self.last_seq.get() + 1);
@@ -220,7 +220,7 @@ impl StreamState {
         }
     }
 
-    /// The nearest deadline of a message that has one of its own.
+    /// The earliest deadline of a per-message TTL.
     pub fn next_ttl(&self) -> Option<Timestamp> {
         self.ttls.first().map(|(deadline, _)| *deadline)
     }

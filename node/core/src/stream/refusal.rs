@@ -2,13 +2,13 @@
 
 use crate::ids::StreamSeq;
 
-/// A refusal. None of them takes a sequence.
+/// Why a publish was refused. A refused publish consumes no sequence.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PubRefusal {
     /// The sequencer waits for the state to catch up with the log.
     #[error("JetStream system temporarily unavailable")]
     NotReady,
-    /// The disks have too little room.
+    /// The disks have too little free space.
     #[error("insufficient resources")]
     NoRoom,
     /// The stream's account has reached its limit on bytes.
@@ -44,7 +44,7 @@ pub enum PubRefusal {
     /// A rollup that is not allowed or not known.
     #[error("{0}")]
     Rollup(String),
-    /// `Nats-TTL` with a value that is none.
+    /// `Nats-TTL` has an invalid value.
     #[error("invalid per-message TTL")]
     TtlInvalid,
     /// `Nats-TTL` on a stream that does not allow it.
@@ -59,28 +59,28 @@ pub enum PubRefusal {
     /// A message of an atomic batch without `Nats-Batch-Sequence`.
     #[error("atomic publish sequence is missing")]
     BatchSequence,
-    /// `Nats-Batch-Commit` with a value that is none.
+    /// `Nats-Batch-Commit` has an invalid value.
     #[error("atomic publish batch commit is invalid")]
     BatchCommit,
-    /// Messages of the batch are missing, or it was given up.
+    /// Messages of the batch are missing, or it was abandoned.
     #[error("atomic publish batch is incomplete")]
     BatchIncomplete,
-    /// More messages than this.
+    /// The batch has more messages than this limit.
     #[error("atomic publish batch is too large: {0}")]
     BatchTooLarge(u64),
-    /// More bytes than an entry of the log is to have.
+    /// The batch has more bytes than one Raft entry may hold.
     #[error("atomic publish batch is too large: more than {} MiB", super::admission::BATCH_BYTES_MAX >> 20)]
     BatchTooLong,
     /// A header that has no meaning in a batch.
     #[error("atomic publish unsupported header used: {0}")]
     BatchHeader(&'static str),
-    /// A message whose id the stream, or the batch, has already.
+    /// The batch has a message id that is already in the stream or the batch.
     #[error("atomic publish batch contains duplicate message id")]
     BatchDuplicate,
-    /// The stream has too many open batches, or too much in them.
+    /// The stream has too many open batches, or they hold too many bytes.
     #[error("atomic publish too many inflight")]
     TooManyBatches,
-    /// `Nats-Stream-Source`, which is the server's to write: readers take it for where a message came from.
+    /// The publisher set `Nats-Stream-Source`. Only the server may, because readers trust it as the message's origin.
     #[error("message stream source header is not allowed")]
     SourceHeader,
     /// Discard new: `max_msgs`.
@@ -191,7 +191,7 @@ impl PubRefusal {
         }
     }
 
-    /// Description as JetStream words it.
+    /// JetStream's description of the error.
     pub fn description(&self) -> String {
         self.to_string()
     }

@@ -1,4 +1,4 @@
-//! Removing messages: the one place where a message leaves the state.
+//! Removes messages from the state. Every removal by `apply` goes through this module.
 
 use std::collections::BTreeSet;
 use std::mem::take;
@@ -16,7 +16,8 @@ use crate::subject_index::SubjectIndex;
 
 /// Budget units for removing a message.
 const REMOVE_COST: u64 = 10;
-/// Ranges that a sliced entry lists. After more than these, the leader's consumers recount.
+/// The most removed ranges that a sliced entry lists. Beyond that, the leader's consumers recount their pending
+/// messages.
 const RANGES_MAX: usize = 1 << 14;
 
 /// Indexes that a purge detached. Freeing them takes time in proportion to their size.
@@ -32,8 +33,8 @@ pub(super) struct Removals {
     pub(super) matches: Vec<(ConsumerId, StreamSeq)>,
     /// Whether `ranges` or `matches` is incomplete.
     pub(super) is_unlisted: bool,
-    /// How many ranges the consumers were told of, and where the next one continues.
-    told: (usize, StreamSeq),
+    /// How many ranges the consumers have been notified of, and the sequence at which the next range resumes.
+    notified: (usize, StreamSeq),
 }
 
 impl Removals {
@@ -52,18 +53,18 @@ impl StreamState {
         (!self.garbage.is_empty()).then(|| take(&mut self.garbage))
     }
 
-    /// Tells the consumers what left the stream.
-    pub(super) fn tell_consumers(&mut self, source: &Source<'_>, removals: &mut Removals) -> Result<(), Stop> {
-        while let Some(range) = removals.ranges.get(removals.told.0).filter(|_| !self.consumers.is_empty()) {
+    /// Notifies the consumers of the removed messages.
+    pub(super) fn notify_consumers(&mut self, source: &Source<'_>, removals: &mut Removals) -> Result<(), Stop> {
+        while let Some(range) = removals.ranges.get(removals.notified.0).filter(|_| !self.consumers.is_empty()) {
             source.check()?;
-            let (at, first) = (removals.told.0, range.first.max(removals.told.1));
+            let (at, first) = (removals.notified.0, range.first.max(removals.notified.1));
             let end = source.run(|budget| Some(self.consumers.messages_removed_within(first, range.last, budget)))?;
-            removals.told = if end < range.last { (at, end.next()) } else { (at + 1, StreamSeq::ZERO) };
+            removals.notified = if end < range.last { (at, end.next()) } else { (at + 1, StreamSeq::ZERO) };
         }
         Ok(())
     }
 
-    /// Removes a live message. If it stops, the message is untouched.
+    /// Removes a live message. If this returns a [`Stop`], the message is untouched.
     pub(super) fn remove_one(
         &mut self,
         seq: StreamSeq,
@@ -73,10 +74,10 @@ impl StreamState {
         debug_assert!(self.is_live(seq), "{seq} is not live in {}..={}", self.first_seq, self.last_seq);
         source.check()?;
         if source.is_sliced && removals.ranges.len() >= RANGES_MAX {
-            self.tell_consumers(source, removals)?;
+            self.notify_consumers(source, removals)?;
             let highest = removals.ranges.drain(..).max_by_key(|range| range.last);
             removals.ranges.extend(highest);
-            (removals.told, removals.is_unlisted) = (Default::default(), true);
+            (removals.notified, removals.is_unlisted) = (Default::default(), true);
         }
         let subjects = self.subjects.subject_count();
         let records = source.records;
@@ -85,7 +86,7 @@ impl StreamState {
         if outline.is_none() {
             let read = source.with(seq, |record| {
                 let len = self.len_of(record);
-                self.forget(seq, record.subject(), len, record.crc, headers::deadline(record), removals);
+                self.unindex(seq, record.subject(), len, record.crc, headers::deadline(record), removals);
             });
             match read {
                 // An unreadable message can still be removed, so that an R1 stream continues.
@@ -95,7 +96,7 @@ impl StreamState {
         }
         if let Some(Outline { subject, headers_len, payload_len, crc, deadline }) = outline {
             let len = stored_len(self.settings.storage, subject.len(), headers_len, payload_len);
-            self.forget(seq, &subject, len, crc, deadline, removals);
+            self.unindex(seq, &subject, len, crc, deadline, removals);
         }
         if seq == self.first_seq {
             self.advance_first();
@@ -113,7 +114,7 @@ impl StreamState {
         Ok(())
     }
 
-    fn forget(
+    fn unindex(
         &mut self,
         seq: StreamSeq,
         subject: &[u8],
@@ -169,7 +170,7 @@ impl StreamState {
         self.first_seq = self.last_seq.next();
     }
 
-    /// Removes from the front while `more` says so and messages up to `bound` remain.
+    /// Removes the oldest messages up to `bound` while `more` returns true.
     pub(super) fn remove_front(
         &mut self,
         bound: StreamSeq,

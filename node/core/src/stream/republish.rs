@@ -29,7 +29,7 @@ pub struct Republished {
     pub seq: StreamSeq,
     /// Destination.
     pub subject: Vec<u8>,
-    /// The original's headers, followed by its place in the stream.
+    /// The original's headers, followed by headers that give its position in the stream.
     pub headers: Vec<u8>,
     /// Payload.
     pub payload: Vec<u8>,

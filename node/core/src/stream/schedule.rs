@@ -76,7 +76,7 @@ impl Schedules {
         Ok(schedules)
     }
 
-    /// Forgets schedules that were lost with a corrupt block.
+    /// Drops the due times of schedules that were lost with a corrupt block.
     pub(super) fn finish_rebuild(&mut self) {
         self.moved.retain(|seq, _| self.due.contains_key(seq));
     }
@@ -91,7 +91,7 @@ pub(super) fn first_due(record: &Record<'_>) -> Option<Timestamp> {
 }
 
 impl StreamState {
-    /// Applies what a message that is about to be stored does to an earlier schedule.
+    /// Advances, stops or removes the earlier schedule that a message affects. Call this before the message is stored.
     pub(super) fn update_schedules(
         &mut self,
         record: &Record<'_>,

@@ -1,4 +1,4 @@
-//! What one slice of an entry works with, and why it stops.
+//! The inputs of one slice of an entry, and the reasons why a slice stops early.
 
 use std::cell::Cell;
 

@@ -40,7 +40,7 @@ pub struct StreamState {
     pub(super) messages: u64,
     pub(super) bytes: u64,
     pub(super) last_ts: Timestamp,
-    /// The latest time the log has stated: of a message or of an `Expire`.
+    /// The log's time: the latest timestamp of a message or an `Expire` entry.
     pub(super) log_time: Timestamp,
     /// The last sequence when the time was last set back. Removed records up to it may carry later times.
     pub(super) rewound_at: StreamSeq,
@@ -51,7 +51,7 @@ pub struct StreamState {
 
     /// Derived, rebuilt from block frames.
     pub(super) subjects: SubjectIndex,
-    /// Derived (but for ids of removed messages), rebuilt from block frames.
+    /// Derived and rebuilt from block frames, except for the ids of removed messages.
     pub(super) dedup: DedupWindow,
     /// Derived: when messages with a TTL are due.
     pub(super) ttls: BTreeSet<(Timestamp, StreamSeq)>,
@@ -61,14 +61,14 @@ pub struct StreamState {
 
     pub(super) consumers: ConsumerSet,
     pub(super) cursors: BTreeMap<OriginId, Cursor>,
-    /// The stream whose backup this one began as, and the last sequence that they share.
+    /// The stream from whose backup this one was restored, and the last sequence that they share.
     pub(super) restored_from: Option<Cursor>,
 
     pub(super) term: Term,
     pub(super) ordinal: Ordinal,
     pub(super) applied: LogPosition,
     pub(super) removed: bool,
-    /// A live message that could not be read when it had to be: nothing is applied any more.
+    /// A live message that `apply` needed and could not read. Once it is set, no entry is applied.
     pub(super) damaged: Option<StreamSeq>,
     /// Set between `from_image` and `finish_rebuild`.
     pub(super) rebuild: Option<Box<RebuildCounts>>,
@@ -76,7 +76,7 @@ pub struct StreamState {
     pub(super) garbage: Vec<Garbage>,
 }
 
-/// The figures of a stream after a whole entry.
+/// A stream's counters between two entries.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Summary {
     pub(super) first_seq: StreamSeq,
@@ -168,7 +168,7 @@ impl StreamState {
         self.id
     }
 
-    /// The settings that decide about messages.
+    /// The settings that admission and `apply` act on.
     pub fn settings(&self) -> &Settings {
         &self.settings
     }
@@ -208,7 +208,7 @@ impl StreamState {
         self.summary().messages
     }
 
-    /// Their bytes, as [`super::stored_len`] counts.
+    /// The bytes of the live messages, as [`super::stored_len`] counts them.
     pub fn bytes(&self) -> u64 {
         self.summary().bytes
     }
@@ -218,7 +218,7 @@ impl StreamState {
         self.summary().last_ts
     }
 
-    /// The latest time the log has stated.
+    /// The log's time: the latest timestamp of a message or an `Expire` entry.
     pub fn log_time(&self) -> Timestamp {
         self.log_time
     }
@@ -263,12 +263,12 @@ impl StreamState {
         self.applied
     }
 
-    /// Whether a removal record was applied: nothing is stored any more.
+    /// Whether the stream's removal has been applied, after which every entry is void.
     pub fn is_removed(&self) -> bool {
         self.removed
     }
 
-    /// The live message that could not be read when it had to be, if that happened.
+    /// The live message that `apply` needed and could not read, if any.
     pub fn damaged(&self) -> Option<StreamSeq> {
         self.damaged
     }

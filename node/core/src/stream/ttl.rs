@@ -11,9 +11,9 @@ const TTL_NS_MIN: u64 = 1_000_000_000;
 /// Value of `Nats-TTL`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ttl {
-    /// Kept whatever the stream's age limit says.
+    /// The message is exempt from the stream's age limit.
     Never,
-    /// Removed this many ns after its time.
+    /// The message expires this many ns after its timestamp.
     After(u64),
 }
 
@@ -38,7 +38,7 @@ impl Ttl {
         matches!(self, Self::After(ns) if ns < shortest).then(|| (shortest / TTL_NS_MIN).to_string())
     }
 
-    /// When a message of this time is due, if ever.
+    /// When a message with this timestamp expires, if ever.
     pub fn deadline(self, ts: Timestamp) -> Option<Timestamp> {
         match self {
             Self::Never => None,

@@ -39,7 +39,8 @@ impl Admission {
                 return Err(PubRefusal::WrongStream);
             }
             let window_ns = settings.duplicate_window_ns;
-            // A known id is no excuse for a wrong sequence: whoever names one wants to hear where the stream is.
+            // Expected sequences are checked before duplicates: a publisher that expects the wrong sequence must learn
+            // the right one, even if its message id is known.
             self.check_subject_sequence(state, records, publish, found)?;
             self.check_last_sequence(found)?;
             let mut flags = RecordFlags::NONE;
@@ -80,7 +81,8 @@ impl Admission {
         Ok(Decision::Store(Plan { net, ..plan }))
     }
 
-    /// The limits of the stream, its account and the node. Returns what the message will change about the totals.
+    /// Checks the limits of the stream, its account and the node. Returns the message's net effect on the stream's
+    /// totals.
     pub(super) fn check_capacity(
         &mut self,
         state: &StreamState,
@@ -89,7 +91,7 @@ impl Admission {
         flags: RecordFlags,
     ) -> Result<Net, PubRefusal> {
         if self.bypasses_limits(state, publish.subject) {
-            // Its id outlives it.
+            // The message will be dropped, but its id stays in the duplicate window.
             if flags.has(RecordFlags::HAS_MSG_ID) {
                 self.check_growth(state, publish, flags)?;
             }
@@ -101,7 +103,7 @@ impl Admission {
         Ok(net)
     }
 
-    /// Whether the stream takes any message.
+    /// Checks that the stream accepts messages at all.
     pub(super) fn check_open(&self, state: &StreamState) -> Result<(), PubRefusal> {
         if self.halted {
             return Err(PubRefusal::NotReady);
@@ -128,7 +130,7 @@ impl Admission {
     }
 
     fn check_last_sequence(&self, found: &PublishHeaders<'_>) -> Result<(), PubRefusal> {
-        // A number that cannot be read is nobody's last sequence.
+        // A malformed number counts as a mismatch.
         let bad = found.bad == Some(BadHeader::LastSequence);
         if bad || found.expected_last_seq.is_some_and(|seq| seq != self.last_seq.get()) {
             return Err(PubRefusal::WrongLastSequence(self.last_seq));
@@ -172,7 +174,7 @@ impl Admission {
         if Some(last.get()) == expected { Ok(()) } else { Err(PubRefusal::WrongLastSequence(last)) }
     }
 
-    /// Remembers how much room a message makes if a later one on its subject replaces it before it is applied.
+    /// Records a message's size, which is freed if a later message on its subject replaces it before it is applied.
     pub(super) fn note_len(&mut self, state: &StreamState, stored: &Publish<'_>, seq: StreamSeq) {
         let Settings { discard, limits, .. } = self.settings(state);
         if *discard == Discard::New
@@ -184,7 +186,7 @@ impl Admission {
         }
     }
 
-    /// Limits that refuse, and what the message will change about the totals.
+    /// Checks the stream's limits, and returns the message's net effect on the stream's totals.
     fn check_limits(
         &mut self,
         state: &StreamState,
@@ -195,7 +197,7 @@ impl Admission {
         let settings = self.settings(state);
         let limits = settings.limits;
         let len = len_in(state, publish);
-        // Even discarding all that is older would not make room.
+        // The message would not fit even in an empty stream.
         if limits.max_bytes.is_some_and(|max| len > max) {
             return Err(PubRefusal::MaxBytes);
         }
@@ -217,7 +219,7 @@ impl Admission {
                 if per_subject {
                     return Err(PubRefusal::MaxMessagesPerSubject);
                 }
-                // The subject's oldest will go: the one after those that messages in flight push out.
+                // This message evicts the subject's oldest message that no message in flight evicts already.
                 net.messages = 0;
                 if limits.max_bytes.is_some() {
                     let freed = match stored.and_then(|set| set.nth(total - max)) {
@@ -270,7 +272,7 @@ pub(super) fn rollup_flags(settings: &Settings, found: &PublishHeaders<'_>) -> R
     if !settings.allow_rollup || settings.deny_purge {
         return Err(PubRefusal::Rollup("rollup not permitted".to_owned()));
     }
-    // nats-server takes any case, and tells what it refuses in lower case.
+    // nats-server ignores case, and reports an invalid value in lower case.
     match &value.to_ascii_lowercase()[..] {
         b"sub" => Ok(RecordFlags::ROLLUP_SUBJECT),
         b"all" => Ok(RecordFlags::ROLLUP_ALL),

@@ -1,4 +1,5 @@
-//! Admits messages that are copied from an origin. One that cannot be stored stops the copy, and is never skipped.
+//! Admits messages that a mirror or a stream with sources copies from an *origin*, the stream that it reads. A message
+//! that cannot be stored stops the copy, and is never skipped.
 
 use std::collections::BTreeMap;
 
@@ -15,12 +16,12 @@ use crate::stream::headers::{FeatureHeaders, PublishHeaders};
 use crate::stream::origin::{MIRROR_SPAN_MAX, published_len};
 use crate::stream::{Advance, Command, Cursor, Origin, OriginId, PubRefusal, Records, StreamState};
 
-/// Entries in flight from which a stream with origins waits. A sparse mirror needs one for each message (I-14).
+/// Copying pauses at this many entries in flight. A sparse mirror needs one entry for each message (I-14).
 const ENTRIES_MAX: usize = 512;
 /// A source logs its cursor after this many sequences without a match, so that a new leader need not search them.
 const UNLOGGED_MAX: u64 = 1 << 20;
 
-/// What is copied and possibly not applied yet.
+/// The progress of copying, including the entries in flight.
 #[derive(Debug)]
 pub(super) struct Copies {
     cursors: BTreeMap<OriginId, Cursor>,
@@ -45,40 +46,40 @@ impl Copies {
 /// How much of a batch was admitted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Copied {
-    /// All of it. It is stored once this entry is; `None` if it needs no entry.
+    /// The whole batch. It is stored once this entry is; `None` if it needs no entry.
     All(Option<Ordinal>),
-    /// A part. Pass the batch again once there is [room](Admission::has_room), and other tasks and any
-    /// [read](Records::is_ready) have run.
+    /// Part of the batch. Pass the batch again after yielding to other tasks, once the sequencer has
+    /// [capacity](Admission::has_room) and any pending [read](Records::is_ready) has finished.
     Part,
 }
 
 /// Why a batch, or the rest of it, is not admitted.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CopyError {
-    /// The stream takes no copies now.
+    /// The stream does not accept copies at the moment.
     #[error("{0}")]
     Stream(PubRefusal),
-    /// This message does not fit.
+    /// The stream refused this message.
     #[error("message {0} of the origin: {1}")]
     Message(u64, PubRefusal),
-    /// No stream holds such a message.
+    /// The message is malformed.
     #[error("message {0} of the origin has an invalid {1}")]
     Invalid(u64, &'static str),
     /// Messages before the batch are missing.
     #[error("the batch follows sequence {after}, but the stream has copied only up to {cursor}")]
     Gap {
-        /// What the batch follows.
+        /// The sequence that the batch follows.
         after: u64,
-        /// What it must follow.
+        /// The last sequence that the stream has copied.
         cursor: StreamSeq,
     },
     /// The gaps would take too much memory.
     #[error("sequence {0} is more than {MIRROR_SPAN_MAX} beyond the mirror's first message")]
     TooSparse(u64),
-    /// The mirror holds another stream's sequences.
+    /// The origin was recreated, so its sequences conflict with those that the mirror holds.
     #[error("the origin was deleted and created again: promote this mirror, or delete it and create it again")]
     Recreated,
-    /// The message must wait for this node's clock.
+    /// The message's timestamp is ahead of this node's clock, so it must wait.
     #[error(
         "message {seq} of the origin is {seconds} s ahead of the clock of this stream's leader, and is not copied \
          before its time: check the clocks on both sides"
@@ -86,7 +87,7 @@ pub enum CopyError {
     TooEarly {
         /// Its sequence.
         seq: u64,
-        /// How far it is ahead.
+        /// How far its timestamp is ahead.
         seconds: u64,
     },
 }
@@ -126,7 +127,7 @@ fn validate(batch: &Batch) -> Result<(), CopyError> {
 }
 
 impl Admission {
-    pub(super) fn has_room_for_copies(&self) -> bool {
+    pub(super) fn has_capacity_for_copies(&self) -> bool {
         self.copies.cursors.is_empty() || self.in_flight.pending.len() < ENTRIES_MAX
     }
 
@@ -155,7 +156,8 @@ impl Admission {
         let first_ordinal = self.next_ordinal;
         let mut cursor = self.cursor_for(state, origin, batch, now)?;
         let new = &batch.messages[batch.messages.partition_point(|message| message.seq <= cursor.seq.get())..];
-        // Whether the newest entry covers every message so far. One that repeats an earlier batch must wait for it.
+        // Whether the newest entry moves the cursor past every message so far. If not, the cursor is logged below, so
+        // that even a repeated batch has an entry to wait for.
         let mut is_covered = batch.messages.is_empty();
         let mut stop = (new.len() > FRAME_COUNT_MAX as usize).then_some(Ok(Copied::Part));
         self.seal_open();
@@ -180,13 +182,14 @@ impl Admission {
             return stop;
         }
         cursor.seq = cursor.seq.max(StreamSeq::new(batch.through));
-        // After its promotion, a whole mirror must not reuse the sequences of messages that it never saw.
+        // An unfiltered mirror that is promoted must not reuse the sequences of messages that it never saw.
         let ends_in_gap = origin.is_mirror() && origin.source.filters().is_empty() && self.last_seq < cursor.seq;
         if ends_in_gap {
             self.skip_through(state, cursor.seq)?;
         }
         let unlogged = state.cursor(origin.id).seq.get()..cursor.seq.get();
-        // An update may drop the start position, which must not bring back what precedes it.
+        // Log the cursor when it reaches the start position, so that an update that removes that position does not copy
+        // the earlier messages.
         let reaches_start = origin.source.opt_start_seq.checked_sub(2).is_some_and(|seq| unlogged.contains(&seq));
         let is_due = !origin.is_mirror() && (reaches_start || unlogged.end > unlogged.start + UNLOGGED_MAX);
         if ends_in_gap || is_due || !is_covered {
@@ -206,7 +209,8 @@ impl Admission {
     ) -> Result<Cursor, CopyError> {
         let mut cursor = self.copies.cursors.get(&origin.id).copied().unwrap_or_else(|| state.cursor(origin.id));
         let is_new = batch.incarnation != 0 && batch.incarnation != cursor.incarnation;
-        // The reader of a remote continues under another incarnation only if it has found the stream to be the same.
+        // The reader of another cluster continues under a new incarnation only after verifying that the stream is the
+        // same.
         let is_same_stream = origin.source.external.is_some() && !origin.source.is_import() && batch.after > 0;
         if is_new && cursor.incarnation != 0 && !is_same_stream {
             // Only an origin in this cluster knows its `resume_point`.
@@ -253,7 +257,8 @@ impl Admission {
         Ok(())
     }
 
-    /// Returns whether the message was stored, which a duplicate is not. `None` if it must wait for room or a read.
+    /// Returns whether the message was stored, which is false for a duplicate. `None` if it must wait for backpressure
+    /// to ease or for a disk read.
     fn copy(
         &mut self,
         state: &StreamState,

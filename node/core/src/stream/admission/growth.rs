@@ -1,4 +1,4 @@
-//! Which messages a stream still takes near the memory limit or the limit on message ids.
+//! Decides which messages a stream still accepts near the limits on memory, account storage and message ids.
 
 use headwater_protocol::headers::HeaderBlock;
 
@@ -9,13 +9,13 @@ use crate::memory::{GroupBudget, Growth, Limit, Pressure};
 use crate::stream::in_flight::Net;
 use crate::stream::{FeatureError, PubRefusal, StreamState, stored_len};
 
-/// An idle stream keeps fewer expired ids than this, which saves a log entry.
+/// An idle stream with fewer ids than this keeps them after they expire, which saves a log entry.
 const STALE_IDS_MAX: usize = 256;
 /// Ids are freed this long after they expire, so that one entry frees many.
 const ID_GRACE_NS: u64 = 1_000_000_000;
 /// The longest history of a key-value bucket.
 const HISTORY_MAX: u64 = 64;
-/// The most headers and payload of a message that may exceed a limit on bytes because it deletes something.
+/// A delete marker may exceed a limit on bytes only if its headers and payload fit in this size.
 const MARKER_BYTES_MAX: usize = 256;
 
 fn is_key_marker(publish: &Publish<'_>) -> bool {
@@ -28,12 +28,13 @@ impl Admission {
         self.budget = Some(budget);
     }
 
-    /// Sets the bytes that the stream's account leaves for each of its replicas. `None` is no limit.
+    /// Sets the bytes that the account's storage limit leaves for each replica of the stream. `None` means no limit.
     pub fn set_account_room(&mut self, bytes: Option<u64>) {
-        self.account_room = bytes;
+        self.account_capacity = bytes;
     }
 
-    /// Rejects an otherwise valid message that would take its account over the limit. Deleting a key frees space.
+    /// Rejects an otherwise valid message that would take its account over the limit. Delete markers are exempt,
+    /// because they free space.
     pub(super) fn check_account(
         &self,
         state: &StreamState,
@@ -41,11 +42,11 @@ impl Admission {
         flags: RecordFlags,
         net: Net,
     ) -> Result<(), PubRefusal> {
-        let Some(room) = self.account_room else { return Ok(()) };
+        let Some(capacity) = self.account_capacity else { return Ok(()) };
         let after = state.totals_for_admission().1.saturating_add_signed(self.in_flight.net.bytes + net.bytes);
         let is_marker =
             publish.headers.len() + publish.payload.len() <= MARKER_BYTES_MAX && self.deletes(state, publish, flags);
-        let fits = after.min(self.settings(state).limits.max_bytes.unwrap_or(u64::MAX)) <= room;
+        let fits = after.min(self.settings(state).limits.max_bytes.unwrap_or(u64::MAX)) <= capacity;
         if fits || is_marker { Ok(()) } else { Err(PubRefusal::AccountFull) }
     }
 
@@ -76,7 +77,8 @@ impl Admission {
         if pressure.admits(Growth::Message) {
             return Ok(());
         }
-        // A replacement leaves a gap in the indexes until its block is compacted, so it stops at the last level.
+        // A replacement leaves a gap in the indexes until its block is compacted, so it is rejected under critical
+        // pressure.
         let is_neutral =
             self.deletes(state, publish, flags) || (pressure < Pressure::Critical && self.replaces(state, publish));
         if is_neutral && !adds_id && !flags.has(RecordFlags::SCHEDULE) {

@@ -1,6 +1,6 @@
-//! Which message will be a subject's last once everything in flight is applied.
+//! Predicts a subject's last message once every entry in flight is applied.
 //!
-//! Removals by consumer acknowledgements and by `discard: old` count only when they are applied. Nobody has been told of
+//! Removals by consumer acknowledgements and by `discard: old` count only when they are applied. No client can observe
 //! them before that, so a concurrent publish may be ordered first.
 
 use headwater_protocol::subject;

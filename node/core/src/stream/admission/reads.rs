@@ -1,4 +1,4 @@
-//! Which stored messages admission will read, so that its caller can wait for them first.
+//! Finds the stored messages that admission will read, so that its caller can load them first without blocking.
 
 use std::cell::Cell;
 
@@ -9,7 +9,8 @@ use crate::stream::headers::{FeatureHeaders, PublishHeaders};
 use crate::stream::in_flight::Removal;
 use crate::stream::{Damaged, Discard, Outline, Records, StreamState};
 
-/// Reads only what is ready. After a miss it finds nothing, and whatever was computed with it must be discarded.
+/// Reads only the records that are already in memory. After one miss every read returns `None`, and the caller must
+/// discard its result.
 pub(super) struct Probe<'a> {
     pub(super) records: &'a dyn Records,
     has_missed: Cell<bool>,
@@ -60,7 +61,8 @@ impl Admission {
             if found.batch_commit.is_none() {
                 return true;
             }
-            earlier.extend(self.kept_messages(id).map(|[subject, headers, _]| (subject.to_vec(), headers.to_vec())));
+            earlier
+                .extend(self.buffered_messages(id).map(|[subject, headers, _]| (subject.to_vec(), headers.to_vec())));
         }
         let messages = earlier.iter().map(|(subject, headers)| (&subject[..], &headers[..]));
         for (nth, message) in messages.chain([(publish.subject, publish.headers)]).enumerate() {

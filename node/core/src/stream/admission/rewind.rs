@@ -1,4 +1,4 @@
-//! Brings the stream's time back after a wrong clock has moved it ahead (ADR 47).
+//! Sets the stream's time back after a leader with a wrong clock has moved it into the future (ADR 47).
 
 use super::Admission;
 use crate::format_level::FormatLevel;
@@ -8,11 +8,11 @@ use crate::stream::command::BeginBody;
 use crate::stream::in_flight::Removal;
 use crate::stream::{Records, StreamState};
 
-/// How far the stream's time may stay ahead of the leader's clock. A mirror accepts as much.
+/// How far the stream's time may stay ahead of the leader's clock. A mirror tolerates the same skew.
 const AHEAD_NS_MAX: u64 = 5_000_000_000;
 
 impl Admission {
-    /// Must precede whatever takes the stream's time.
+    /// Call this before assigning a timestamp.
     #[inline]
     pub(super) fn rewind_if_ahead(&mut self, state: &StreamState, records: &dyn Records, now: Timestamp) {
         if self.is_ahead(now) {
@@ -20,7 +20,8 @@ impl Admission {
         }
     }
 
-    /// Whether a rewind waits for the newest message to be loaded. A publish that went first would be ahead too.
+    /// Whether a rewind must wait for the newest message to be loaded. Publishes wait too, or they would get timestamps
+    /// in the future.
     #[inline]
     pub(super) fn rewind_needs_read(&self, state: &StreamState, records: &dyn Records, now: Timestamp) -> bool {
         self.is_ahead(now)
@@ -32,7 +33,8 @@ impl Admission {
         self.last_ts.since_ns(now) > AHEAD_NS_MAX && self.format_level >= FormatLevel::FOUR
     }
 
-    /// Live messages keep their times and their order, so the time goes back only if none of them is ahead.
+    /// Live messages keep their timestamps, which must stay ordered, so this rewinds only if none of them is in the
+    /// future.
     #[cold]
     fn rewind(&mut self, state: &StreamState, records: &dyn Records, now: Timestamp) {
         if self.halted || state.is_removed() || self.in_flight.stream_removal.is_some() {

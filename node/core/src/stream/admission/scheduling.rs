@@ -1,4 +1,4 @@
-//! Schedules at the leader: validating them, and producing their messages.
+//! The leader's part of message schedules: validating them, and producing their messages.
 
 use std::borrow::Cow;
 
@@ -81,7 +81,8 @@ impl Admission {
         state.schedules.contains(seq) || self.in_flight.schedules.newest(subject) == Some(&(seq, ()))
     }
 
-    /// Where the messages of a subject named in a header are: under that name if it has any, else under its transform.
+    /// Resolves a subject that a header names: to itself if it has messages, and otherwise through the stream's
+    /// transform.
     pub(super) fn stored_subject<'a>(
         &mut self,
         state: &StreamState,
@@ -106,7 +107,8 @@ impl Admission {
         }
     }
 
-    /// `None` if the schedule stays due: it cannot be read, or an entry in flight may replace or remove it.
+    /// Admits the message of one due schedule. `None` if the schedule stays due, because it cannot be read or an entry
+    /// in flight may replace or remove it.
     fn fire(
         &mut self,
         state: &StreamState,
@@ -151,7 +153,7 @@ impl Admission {
         let subject = mapped.as_deref().unwrap_or(target);
         let publish = Publish { subject, headers: &headers.finish(), payload: content.payload(), now };
         if self.settings(state).republish.is_some() {
-            // Storing looks this up, and cannot be undone.
+            // Storing needs this lookup for republishing and cannot be undone, so probe for a cache miss first.
             self.last_of(state, records, subject, self.last_seq);
         }
         if records.has_missed() {

@@ -1,7 +1,7 @@
-//! What the leader does as time passes: expiry, delete markers and schedules.
+//! The leader's timers: expiry, delete markers and schedules. A *round* is one call of [`Admission::run_timers`].
 //!
-//! One round is in flight at a time, so a round never repeats the work of the previous one. A round that is lost with
-//! its leader is derived again from applied state.
+//! Only one round is in flight at a time, so a round never repeats the work of the previous one. If a round's entries
+//! are lost in a leader change, the next leader recomputes them from applied state.
 
 use headwater_protocol::duration;
 use headwater_protocol::headers::HeaderBuilder;
@@ -20,13 +20,14 @@ const MARKED_COUNT_MAX: usize = 1024;
 /// Most payload bytes that a round reads for the age limit, and most that it reads for the markers of TTLs.
 const EXPIRE_BYTES_MAX: usize = 32 << 20;
 
-/// Ends `seqs` where a round has read enough. Only large messages count: the count bounds the others.
+/// Truncates `seqs` to one round's limits. Only large messages count toward the limit on bytes, because the limit on
+/// the count bounds the others.
 fn one_round(seqs: impl Iterator<Item = StreamSeq>, records: &dyn Records) -> impl Iterator<Item = StreamSeq> {
     let mut bytes = 0;
     seqs.take(EXPIRE_COUNT_MAX as usize).take_while(move |seq| {
-        let has_room = bytes < EXPIRE_BYTES_MAX;
+        let is_below_limit = bytes < EXPIRE_BYTES_MAX;
         bytes += records.resident_outline(*seq).map_or(0, |outline| outline.payload_len);
-        has_room
+        is_below_limit
     })
 }
 
@@ -34,7 +35,7 @@ fn round_len(state: &StreamState) -> usize {
     if state.settings().marker_ttl_ns.is_some() { MARKED_COUNT_MAX } else { EXPIRE_COUNT_MAX as usize }
 }
 
-/// The circumstances of a round.
+/// The inputs of a round.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct TimerRound {
     /// The leader's clock.
@@ -53,8 +54,8 @@ pub(super) struct Timers {
     oldest: Timestamp,
     /// As [`ExpireListed::age_from`], but possibly ahead of the log.
     age_from: StreamSeq,
-    /// Messages that never expire, passed since `age_from` was last logged.
-    passed: u32,
+    /// The number of never-expiring messages skipped since `age_from` was last logged.
+    skipped: u32,
 }
 
 impl Timers {
@@ -64,7 +65,7 @@ impl Timers {
 }
 
 impl Admission {
-    /// Sequences what is due, and returns whether there was anything. Reads no message while nothing can be due.
+    /// Sequences the work that is due, and returns whether there was any. It reads no message while nothing can be due.
     /// Work on messages that are not [ready](Records::is_ready) is left for a later round.
     pub fn run_timers(&mut self, state: &StreamState, records: &dyn Records, round: TimerRound) -> bool {
         self.sync(state);
@@ -142,10 +143,10 @@ impl Admission {
         let mut seqs: Vec<StreamSeq> = one_round(by_ttl, records).take_while(is_ready).collect();
         self.list_too_old(state, records, round, &mut seqs);
         // A long run of exempt messages is logged too, so that the next leader does not read it again.
-        if seqs.is_empty() && self.timers.passed < EXPIRE_COUNT_MAX {
+        if seqs.is_empty() && self.timers.skipped < EXPIRE_COUNT_MAX {
             return None;
         }
-        self.timers.passed = 0;
+        self.timers.skipped = 0;
         seqs.sort_unstable();
         seqs.dedup();
         if let Some(ttl_ns) = state.settings().marker_ttl_ns
@@ -177,7 +178,7 @@ impl Admission {
                 break;
             }
             if is_exempt {
-                self.timers.passed += 1;
+                self.timers.skipped += 1;
             } else {
                 seqs.push(seq);
             }
@@ -211,8 +212,8 @@ impl Admission {
             if last != Some(seq) {
                 continue;
             }
-            while let Some(gone) = last.filter(|last| expired.binary_search(last).is_ok()) {
-                last = self.last_of(state, records, &subject, StreamSeq::new(gone.get() - 1)).seq;
+            while let Some(expiring) = last.filter(|last| expired.binary_search(last).is_ok()) {
+                last = self.last_of(state, records, &subject, StreamSeq::new(expiring.get() - 1)).seq;
             }
             if last.is_none() {
                 let marker = Publish { subject: &subject, headers: &headers, payload: &[], now: round.now };
@@ -222,7 +223,7 @@ impl Admission {
         Some(())
     }
 
-    /// Admits a message of the server's own. No limit rejects it, because nobody could retry it.
+    /// Admits a message that the server generated. No limit rejects it, because it has no publisher that could retry.
     pub(super) fn store_generated(
         &mut self,
         state: &StreamState,

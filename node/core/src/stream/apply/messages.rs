@@ -30,7 +30,7 @@ impl StreamState {
                 Some(slot) => slot,
                 None => {
                     source.check()?;
-                    // Before the limits, so that a message takes the place of the schedule that it ends.
+                    // This precedes the limits, so that a message that ends a schedule can use the space that it frees.
                     if self.settings.allow_msg_schedules {
                         self.update_schedules(&record, source, removals)?;
                     }
@@ -78,7 +78,7 @@ impl StreamState {
         self.index_derived(record)
     }
 
-    /// Adds a live message to what is derived from live messages alone.
+    /// Adds a live message to the derived indexes: TTLs, schedules and subjects.
     pub(in crate::stream) fn index_derived(&mut self, record: &Record<'_>) -> SubjectSlot {
         if let Some(deadline) = headers::deadline(record) {
             self.ttls.insert((deadline, record.seq));

@@ -18,7 +18,8 @@ use crate::subject_index::{Selection, SubjectSlot};
 pub(in crate::stream) type Steps = SmallVec<[Step; 3]>;
 
 pub(in crate::stream) enum Step {
-    /// Stores the frame's messages from `next` on. With a `slot`, that one is stored and its limits are not yet enforced.
+    /// Stores the frame's messages from `next` on. If `slot` is set, message `next` is already stored, but its limits
+    /// are not enforced yet.
     Store { next: u32, slot: Option<SubjectSlot> },
     /// Removes the frame's messages from `next` on that no consumer wants, in an entry from before format level 4.
     DropUnwanted { next: u32 },
@@ -34,13 +35,13 @@ pub(in crate::stream) enum Step {
     EnforceTotals,
     /// Finds the messages to remove, except the newest `keep`, and becomes [`Step::Remove`].
     Select { selection: Box<Selection>, which: Which, keep: u64 },
-    /// Removes those that are live. They ascend, so the store is read sequentially.
+    /// Removes the listed messages that are live. They ascend, so the store is read sequentially.
     Remove { seqs: Box<Peekable<IntoIter>>, which: Which },
     /// Applies consumer operations, and adds the steps that retention needs.
     Consumers(Box<Operations>),
-    /// Finds the messages behind a work queue's consumer that its new filters add.
+    /// Finds the messages that a work queue's consumer has passed and that its new filters match.
     Backfill(Box<Backfill>),
-    /// Shows a new configuration, once its limits hold.
+    /// Makes a new configuration visible, after the earlier steps have enforced its limits.
     Configure { config_json: String, generation: Generation },
 }
 
@@ -96,7 +97,7 @@ impl StreamState {
             }
             steps.remove(0);
         }
-        self.tell_consumers(source, &mut done.removals)
+        self.notify_consumers(source, &mut done.removals)
     }
 
     fn select_removals(
@@ -164,7 +165,7 @@ impl StreamState {
         {
             source.check()?;
             let (ts, is_exempt) = match source.with(seq, |record| (record.ts, headers::never_expires(record))) {
-                // An unreadable message expires with the ones after it.
+                // An unreadable message takes the timestamp of the next readable one, which is loaded first.
                 Err(Stop::Damaged(_)) if source.records.outline(seq).is_some() => {
                     for near in self.live_from(seq).take(FRAME_COUNT_MAX as usize) {
                         match source.with(near, |_| ()) {

@@ -14,19 +14,19 @@ pub struct FrameMessages<'a> {
 #[derive(Clone, Copy, Debug)]
 enum Origin<'a> {
     Frame(&'a Frame),
-    /// With the number of the frame's first record in the index.
+    /// An index, and the number of the frame's first record in it.
     Index(&'a BlockIndex, usize),
 }
 
 impl<'a> FrameMessages<'a> {
-    /// Of a verified frame at `offset` in its block; `None` if it has no messages.
+    /// The messages of a verified frame at `offset` in its block. `None` if it has none.
     pub fn of(offset: u32, frame: &'a Frame) -> Option<Self> {
         let header = frame.header();
         let entry = FrameEntry { offset, len: header.len, base_seq: header.base_seq, count: header.count };
         (header.kind == FrameKind::Messages && header.count > 0).then_some(Self { entry, origin: Origin::Frame(frame) })
     }
 
-    /// Where the frame lies and which messages it has.
+    /// The frame's position and its range of sequences.
     pub fn entry(&self) -> FrameEntry {
         self.entry
     }
@@ -47,7 +47,7 @@ impl<'a> FrameMessages<'a> {
         }
     }
 
-    /// What it takes to remove a message.
+    /// The metadata that is needed to remove a message.
     pub fn outline(&self, nth: u32) -> Outline {
         match self.origin {
             Origin::Frame(frame) => {

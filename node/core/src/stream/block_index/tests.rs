@@ -24,7 +24,7 @@ fn sample() -> BlockIndex {
 }
 
 #[test]
-fn golden() {
+fn the_encoding_matches_the_documented_example() {
     let page = include_str!("../../../../../docs/formats/block-index.md");
     let bytes = sample().encode();
     let shown = crate::stream::image::tests::example(page, "Example");
@@ -33,7 +33,7 @@ fn golden() {
 }
 
 #[test]
-fn what_is_cut_or_flipped_is_refused() {
+fn a_truncated_or_corrupt_index_is_refused() {
     let bytes = sample().encode();
     for end in 0..bytes.len() {
         BlockIndex::decode(&bytes[..end]).unwrap_err();
@@ -45,9 +45,9 @@ fn what_is_cut_or_flipped_is_refused() {
     }
 }
 
-/// A right checksum over nonsense: refused or read, never a panic, and never more memory than the bytes.
+/// Garbage with a valid checksum may or may not decode, but must not panic or yield more entries than it has bytes.
 #[test]
-fn nonsense_under_a_right_crc_does_no_harm() {
+fn garbage_with_a_valid_crc_decodes_safely() {
     let bytes = sample().encode();
     let body = bytes.len() - 4;
     for at in 0..body {
@@ -64,7 +64,7 @@ fn nonsense_under_a_right_crc_does_no_harm() {
 }
 
 #[test]
-fn sequences_that_go_back_have_no_index() {
+fn a_block_whose_sequences_do_not_ascend_has_no_index() {
     let mut index = BlockIndexBuilder::new(StreamId::new(7), 3);
     let (first, second) = (frame(5, &[("a", b"", RecordFlags::NONE)]), frame(5, &[("a", b"", RecordFlags::NONE)]));
     index.add(4096, &first);

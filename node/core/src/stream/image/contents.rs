@@ -1,4 +1,4 @@
-//! The messages that an image lists, to select and check those of a backup.
+//! Compares messages with those that an image lists, to select and verify the contents of a backup.
 
 use serde::{Deserialize, Serialize};
 
@@ -44,9 +44,10 @@ impl Span {
     }
 }
 
-/// For a state that was [read from an image](Self::from_image), whether or not it is rebuilt.
+/// These methods work on a state that was [read from an image](Self::from_image), whether or not it is rebuilt.
 impl StreamState {
-    /// Whether the span's range still has as many live messages as the span. Sequences are not reused, so it is unchanged.
+    /// Whether all of the span's messages are still live. Sequences are never reused, so comparing the ends and the
+    /// count is enough.
     pub fn holds(&self, span: &Span) -> bool {
         span.first <= span.last
             && self.is_live(span.first)

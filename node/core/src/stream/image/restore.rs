@@ -7,7 +7,7 @@ use crate::durability::{Durability, DurabilityState};
 use crate::frame::{Frame, Record};
 use crate::ids::{Generation, LogIndex, LogPosition, Ordinal, StreamId, StreamSeq, Term, Timestamp};
 
-/// A long run of deleted sequences takes about one byte of memory for so many of them.
+/// In a long run, this many deleted sequences take about one byte of memory.
 const DELETED_PER_BYTE: u64 = 1024;
 /// The API shows times as signed numbers.
 const TIME_MAX: Timestamp = Timestamp::new(i64::MAX as u64);
@@ -74,7 +74,7 @@ impl Restoration {
         self.state.rebuild.as_ref().map_or(0, |counts| counts.bytes)
     }
 
-    /// Takes the next frame, and returns the part of it to store.
+    /// Verifies the next frame, and returns the part of it to store.
     pub fn add(&mut self, frame: Frame) -> Result<Option<Frame>, ArchiveError> {
         let span = Span::of(&frame)?;
         match self.state.next_live(self.received.last.next()) {
@@ -140,7 +140,7 @@ impl Restoration {
     }
 }
 
-/// Deliveries copy these bytes to a client's connection as they are.
+/// Whether a record is safe to deliver. Deliveries copy its bytes to a client's connection unchanged.
 fn is_deliverable(record: &Record<'_>) -> bool {
     !record.subject().is_empty()
         && !record.subject().iter().any(|byte| b" \t\r\n".contains(byte))
@@ -149,7 +149,7 @@ fn is_deliverable(record: &Record<'_>) -> bool {
 }
 
 impl StreamState {
-    /// Ends a stream that has been rebuilt up to `last` there.
+    /// Truncates the stream after `last`. The rebuild must have stopped at that sequence.
     fn truncate(&mut self, last: StreamSeq, last_ts: Timestamp) {
         if let Some(counts) = &self.rebuild {
             (self.messages, self.bytes, self.digest) = (counts.messages, counts.bytes, counts.digest);

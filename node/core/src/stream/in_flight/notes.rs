@@ -1,4 +1,4 @@
-//! Facts about subjects that hold while the message that caused them is in flight.
+//! Per-subject values, each of which is kept while the message that set it is in flight.
 
 use std::collections::{HashMap, VecDeque};
 

@@ -11,7 +11,7 @@ use crate::consumer::Filters;
 use crate::ids::StreamSeq;
 use crate::stream::{Settings, StreamState};
 
-/// The oldest are forgotten when all together take more than about this (I-14).
+/// The oldest entries are dropped when the list takes more than about this many bytes (I-14).
 const REPLACED_BYTES_MAX: usize = 512 << 10;
 
 /// What a former source copied: the messages under its filters, from its start up to its cursor.
@@ -38,7 +38,7 @@ impl ReplacedSource {
         Self { id: *id, name: source.name.clone(), api: api_of(source).to_owned(), filters, start_seq, start_ns }
     }
 
-    /// Whether it copied the message, if its cursor had come that far.
+    /// Whether this source would have copied the message, provided that its cursor got that far.
     pub(in crate::stream) fn covers(&self, message: &Message) -> bool {
         message.seq >= self.start_seq && message.time_ns >= self.start_ns && self.filters.matches(&message.subject)
     }

@@ -37,7 +37,7 @@ fn a_refused_message_takes_no_sequence() {
 }
 
 #[test]
-fn admission_and_enforcement_count_alike_to_the_byte() {
+fn admission_and_apply_count_the_same_bytes() {
     let len = stored_len(Default::default(), 1, 0, 10);
     for slack in 0..len {
         let max_bytes = Some(2 * len + slack);
@@ -53,7 +53,7 @@ fn admission_and_enforcement_count_alike_to_the_byte() {
 }
 
 #[test]
-fn discard_new_never_deletes_what_it_confirmed() {
+fn discard_new_never_deletes_acknowledged_messages() {
     let mut world = World::new(limited(Limits { max_msgs: Some(10), ..Limits::default() }));
     for _ in 0..10 {
         world.seq("a", &[]);
@@ -66,7 +66,7 @@ fn discard_new_never_deletes_what_it_confirmed() {
 }
 
 #[test]
-fn a_full_subject_makes_room_for_its_own_unless_told_to_refuse() {
+fn a_full_subject_evicts_its_oldest_unless_discard_new_is_per_subject() {
     let limits = Limits { max_msgs: Some(2), max_msgs_per_subject: Some(1), ..Limits::default() };
     let mut world = World::new(limited(limits));
     world.seq("a", &[]);
@@ -150,7 +150,7 @@ fn a_subject_expectation_does_not_guess_past_a_purge_in_flight() {
 }
 
 #[test]
-fn a_duplicate_is_confirmed_with_its_original() {
+fn a_duplicate_is_acknowledged_with_its_original() {
     let mut world = World::new(Settings { duplicate_window_ns: 500, ..Settings::default() });
     let id = [("Nats-Msg-Id", "x")];
     let original = world.publish("a", &id, b"").unwrap();
@@ -169,7 +169,7 @@ fn a_duplicate_is_confirmed_with_its_original() {
 }
 
 #[test]
-fn a_wrong_sequence_is_told_even_with_a_known_id() {
+fn a_wrong_sequence_is_reported_even_for_a_duplicate() {
     let mut world = World::new(Settings { name: "S".into(), ..Settings::default() });
     let id = ("Nats-Msg-Id", "x");
     let (last_seq, subject_seq) = ("Nats-Expected-Last-Sequence", "Nats-Expected-Last-Subject-Sequence");
@@ -177,7 +177,7 @@ fn a_wrong_sequence_is_told_even_with_a_known_id() {
     assert_eq!(world.seq("a", &[id]), 1);
     assert_eq!(world.seq("b", &[("Nats-Msg-Id", "y")]), 2);
     let wrong = |seq| Err(PubRefusal::WrongLastSequence(StreamSeq::new(seq)));
-    // In flight and applied alike.
+    // The first pass has the messages in flight, and the second has them applied.
     for _ in 0..2 {
         assert_eq!(world.publish("a", &[id, (last_seq, "9")], b""), wrong(2));
         assert_eq!(world.publish("a", &[id, (last_seq, "x")], b""), wrong(2));
@@ -185,7 +185,7 @@ fn a_wrong_sequence_is_told_even_with_a_known_id() {
         assert_eq!(world.publish("a", &[id, (last_seq, "9"), (subject_seq, "9")], b""), wrong(1));
         assert_eq!(world.publish("a", &[id, subject], b""), Err(PubRefusal::LastSubjectWithoutSequence));
         assert_eq!(world.publish("a", &[id, ("Nats-Expected-Stream", "T")], b""), Err(PubRefusal::WrongStream));
-        // What is only about the message itself comes after the id: it is not stored again.
+        // These headers pass or are checked after the id, so the message is a duplicate.
         for rest in [(last_seq, "2"), (subject_seq, "1"), ("Nats-Expected-Last-Msg-Id", "z"), ("Nats-Rollup", "sub")] {
             let duplicate = world.publish("a", &[id, rest], b"").unwrap();
             assert_eq!(duplicate.duplicate_of, Some(StreamSeq::new(1)), "{rest:?}");
@@ -207,7 +207,7 @@ fn an_id_whose_message_was_lost_with_its_leader_is_not_a_duplicate() {
 }
 
 #[test]
-fn a_removed_messages_id_is_remembered_over_a_restart() {
+fn the_id_of_a_removed_message_survives_a_restart() {
     let mut world = World::new(Settings::default());
     let id = [("Nats-Msg-Id", "x")];
     world.seq("a", &id);
@@ -263,7 +263,7 @@ fn sealing_and_removing_act_on_what_is_admitted_after_them() {
 }
 
 #[test]
-fn size_limits() {
+fn oversized_messages_and_headers_are_refused() {
     let limits = Limits { max_msg_size: Some(10), max_bytes: Some(90), ..Limits::default() };
     let mut world = World::new(Settings { limits, ..Settings::default() });
     world.publish("a", &[], &[0; 10]).unwrap();
@@ -293,7 +293,7 @@ fn frames_are_cut_at_their_target_and_times_never_go_back() {
 }
 
 #[test]
-fn after_a_refused_proposal_everything_behind_it_is_void() {
+fn entries_after_a_refused_proposal_are_void() {
     let mut world = World::new(Settings::default());
     let mut frames = Vec::new();
     for subject in ["a", "b", "c"] {
@@ -309,7 +309,7 @@ fn after_a_refused_proposal_everything_behind_it_is_void() {
     assert_eq!(world.append(&frames[2].1).outcome, Outcome::Void(Void::Ordinal));
     assert_eq!(world.seq("d", &[]), 2);
     world.drain();
-    // And once more, after the new Begin.
+    // A stale frame that arrives after the new `Begin` is void too.
     let late = world.append(&frames[1].1);
     assert_eq!(late.outcome, Outcome::Void(Void::Ordinal));
     assert_eq!(world.live(), [1, 2]);
@@ -318,14 +318,14 @@ fn after_a_refused_proposal_everything_behind_it_is_void() {
 }
 
 #[test]
-fn a_begin_that_built_on_another_state_is_void_and_so_is_what_follows_it() {
+fn a_begin_from_a_stale_state_is_void_and_so_are_later_entries() {
     let mut world = World::new(Settings::default());
     world.seq("a", &[]);
     let in_flight = world.admission.seal().unwrap();
     world.admission.refused(in_flight.0);
     world.admission.reset(&world.leader.state, world.admission.term());
     world.seq("b", &[]);
-    // The proposal that was said to be refused is in the log after all, before the Begin.
+    // The proposal that was reported as refused reaches the log after all, before the `Begin`.
     assert_eq!(world.append(&in_flight.1).outcome, Outcome::Done);
     let mut outcomes = Vec::new();
     while let Some((_, bytes)) = world.admission.seal() {

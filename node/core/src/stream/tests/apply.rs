@@ -31,7 +31,8 @@ fn purge(seq: Option<u64>, keep: Option<u64>, filter: Option<&str>) -> Command {
     })
 }
 
-/// Ten messages, a and b in turn, with 4 deleted: the boundaries of `seq` and `keep`.
+/// Tests the boundaries of `seq` and `keep` on ten messages that alternate between two subjects, with message 4
+/// deleted.
 #[test]
 fn purge_boundaries() {
     let subjects = ["a", "b", "a", "b", "a", "b", "a", "b", "a", "b"];
@@ -73,7 +74,7 @@ fn purge_boundaries() {
 }
 
 #[test]
-fn a_purge_never_touches_what_came_after_it() {
+fn a_purge_never_removes_later_messages() {
     let mut world = filled(Settings::default(), &["a", "a"]);
     world.admission.propose(&world.leader.state, purge(None, None, None), Timestamp::new(9)).unwrap();
     world.seq("a", &[]);
@@ -104,7 +105,7 @@ fn entries_of_other_terms_ordinals_and_streams_are_void() {
     let state = &mut world.leader.state;
     let outcome = state.apply(at(2, index), &frame, store).unwrap().outcome;
     assert_eq!(outcome, Outcome::Void(Void::Term));
-    assert_eq!(state.applied(), at(2, index), "a void entry is applied all the same");
+    assert_eq!(state.applied(), at(2, index), "a void entry still advances the applied position");
     let outcome = state.apply(at(1, index), &frame, store).unwrap().outcome;
     assert_eq!(outcome, Outcome::Void(Void::AlreadyApplied));
     assert_eq!(state.apply(at(1, index.next()), &frame, store).unwrap().outcome, Outcome::Done);
@@ -118,7 +119,7 @@ fn entries_of_other_terms_ordinals_and_streams_are_void() {
 
 /// The store of these tests decompresses nothing.
 #[test]
-fn a_compressed_message_comes_and_goes_with_the_size_that_was_published() {
+fn a_compressed_message_counts_with_its_uncompressed_size() {
     let payload = b"the same again and again, ".repeat(100);
     let one = stored_len(StorageKind::File, 1, 0, payload.len());
     let limits = Limits { max_bytes: Some(2 * one), max_age_ns: Some(1_000), ..Limits::default() };
@@ -187,7 +188,7 @@ fn deletes_advance_the_first_and_keep_the_last_sequence() {
 }
 
 #[test]
-fn a_gap_of_many_is_jumped() {
+fn queries_skip_a_long_gap() {
     let mut world = filled(Settings::default(), &["keep"]);
     for _ in 0..5_000 {
         world.seq("drop", &[]);
@@ -237,7 +238,7 @@ fn age_and_ttl_follow_the_logs_time() {
 }
 
 #[test]
-fn damage_stops_the_state_and_stays() {
+fn a_missing_live_message_fails_every_later_apply() {
     let limits = Limits { max_msgs: Some(2), ..Limits::default() };
     let mut world = filled(Settings { limits, ..Settings::default() }, &["a", "b"]);
     world.leader.store.lose(1);
@@ -251,9 +252,9 @@ fn damage_stops_the_state_and_stays() {
     assert_eq!(state.apply(at(51), &frame, store), damaged);
 }
 
-/// The only copy goes on around a message that cannot be read, to the same state as one that can read it.
+/// An R1 stream continues despite an unreadable message, and reaches the same state as a replica that can read it.
 #[test]
-fn what_cannot_be_read_is_removed_by_its_outline() {
+fn an_unreadable_message_is_removed_by_its_outline() {
     let limits = Limits { max_msgs: Some(4), max_bytes: Some(4_000), ..Limits::default() };
     let settings = Settings { limits, allow_msg_ttl: true, ..Settings::default() };
     let mut world = filled(settings.clone(), &["a", "b", "a"]);
@@ -274,7 +275,7 @@ fn what_cannot_be_read_is_removed_by_its_outline() {
 }
 
 #[test]
-fn what_cannot_be_read_expires_with_what_comes_behind_it() {
+fn an_unreadable_message_expires_with_the_next_readable_one() {
     let limits = Limits { max_age_ns: Some(100), ..Limits::default() };
     let settings = Settings { limits, ..Settings::default() };
     let mut world = filled(settings, &["a", "b", "c", "d"]);
@@ -284,7 +285,7 @@ fn what_cannot_be_read_expires_with_what_comes_behind_it() {
     for damaged in [1, 2] {
         store.damage(damaged);
     }
-    // Whether one of the first two is meant nobody can tell: whoever reads the answer is told so.
+    // Either unreadable message could be the answer, so the search returns the first, and reading it reports the error.
     assert_eq!([1_000, 1_011, 1_020, 1_021].map(|at| from(store, at)), [1, 1, 1, 4].map(Some));
     assert_eq!(from(store, 1_031), None);
     assert_eq!(state.next_expiry(store), Some(Timestamp::new(1_120)));
@@ -299,9 +300,9 @@ fn what_cannot_be_read_expires_with_what_comes_behind_it() {
     assert_eq!(expire(&mut world, 1_130), 1);
 }
 
-/// Of each message, and of each two, gone from a block without an index.
+/// Loses various combinations of messages from a block without an index.
 #[test]
-fn a_rebuild_with_holes_goes_on_without_what_is_gone() {
+fn a_rebuild_with_holes_drops_the_lost_messages() {
     let mut world = World::new(Settings::default());
     for subject in ["a", "b", "a", "b", "a"] {
         world.seq(subject, &[]);
@@ -309,23 +310,23 @@ fn a_rebuild_with_holes_goes_on_without_what_is_gone() {
     }
     world.propose(Command::DeleteMessage(DeleteMessage { seq: StreamSeq::new(3), erase: false }));
     let image = world.leader.state.image();
-    for gone in [&[1][..], &[2], &[4], &[5], &[1, 2], &[2, 4], &[4, 5], &[1, 5], &[1, 2, 4, 5]] {
-        let mut back = StreamState::from_image(&image).unwrap();
+    for missing in [&[1][..], &[2], &[4], &[5], &[1, 2], &[2, 4], &[4, 5], &[1, 5], &[1, 2, 4, 5]] {
+        let mut rebuilt = StreamState::from_image(&image).unwrap();
         for frame in world.leader.frames() {
-            match gone.contains(&frame.header().base_seq.get()) {
-                true => back.hole(),
-                false => back.rebuild(frame),
+            match missing.contains(&frame.header().base_seq.get()) {
+                true => rebuilt.hole(),
+                false => rebuilt.rebuild(frame),
             }
         }
-        let lost = back.finish_rebuild().unwrap().unwrap();
-        assert_eq!(lost.messages, gone.len() as u64, "{gone:?}");
-        assert_eq!((lost.first.get(), lost.last.get()), (gone[0], gone[gone.len() - 1]), "{gone:?}");
-        let live: Vec<u64> = back.live_from(StreamSeq::FIRST).map(StreamSeq::get).collect();
-        let left: Vec<u64> = [1, 2, 4, 5].into_iter().filter(|seq| !gone.contains(seq)).collect();
+        let lost = rebuilt.finish_rebuild().unwrap().unwrap();
+        assert_eq!(lost.messages, missing.len() as u64, "{missing:?}");
+        assert_eq!((lost.first.get(), lost.last.get()), (missing[0], missing[missing.len() - 1]), "{missing:?}");
+        let live: Vec<u64> = rebuilt.live_from(StreamSeq::FIRST).map(StreamSeq::get).collect();
+        let left: Vec<u64> = [1, 2, 4, 5].into_iter().filter(|seq| !missing.contains(seq)).collect();
         assert_eq!(live, left);
-        assert_eq!(back.last_seq(), StreamSeq::new(5), "it never goes back");
-        super::invariants::assert_consistent(&back);
-        StreamState::from_image(&back.image()).expect("the next checkpoint says so");
+        assert_eq!(rebuilt.last_seq(), StreamSeq::new(5), "the last sequence never decreases");
+        super::invariants::assert_consistent(&rebuilt);
+        StreamState::from_image(&rebuilt.image()).expect("the next checkpoint is valid");
     }
 }
 
@@ -333,8 +334,8 @@ fn a_rebuild_with_holes_goes_on_without_what_is_gone() {
 fn a_rebuild_that_finds_other_messages_is_a_mismatch() {
     let mut world = filled(Settings::default(), &["a", "b"]);
     let image = world.leader.state.image();
-    let mut back = StreamState::from_image(&image).unwrap();
-    assert_eq!(back.finish_rebuild().unwrap_err().what, "messages");
+    let mut rebuilt = StreamState::from_image(&image).unwrap();
+    assert_eq!(rebuilt.finish_rebuild().unwrap_err().what, "messages");
     for cut in 0..image.len() {
         assert!(StreamState::from_image(&image[..cut]).is_err());
     }
@@ -359,7 +360,7 @@ fn create(name: &str) -> ConsumerOp {
     ConsumerOp::Create { ts: Timestamp::new(5), create }
 }
 
-/// The first `len` messages go out.
+/// Delivers the first `len` messages.
 fn delivered(id: ConsumerId, len: u64) -> ConsumerOp {
     let run = DeliveredRun { seq: StreamSeq::new(1), cseq: ConsumerSeq::new(1), len };
     ConsumerOp::Delivered { id, ts: Timestamp::new(6), runs: vec![run] }
@@ -383,7 +384,7 @@ fn a_work_queue_removes_what_is_acknowledged() {
 }
 
 #[test]
-fn an_interest_stream_keeps_only_what_someone_wants() {
+fn an_interest_stream_keeps_only_messages_that_a_consumer_needs() {
     let settings = Settings { retention: Retention::Interest, ..Settings::default() };
     let mut world = filled(settings.clone(), &["a"]);
     assert_eq!(world.live(), [0u64; 0]);
@@ -399,7 +400,7 @@ fn an_interest_stream_keeps_only_what_someone_wants() {
 }
 
 #[test]
-fn a_settled_message_goes_even_if_it_cannot_be_read() {
+fn a_settled_message_is_removed_even_if_it_is_unreadable() {
     for retention in [Retention::WorkQueue, Retention::Interest] {
         let mut world = World::new(Settings { retention, ..Settings::default() });
         world.propose(consumers(&[create("c")]));
@@ -416,7 +417,7 @@ fn a_settled_message_goes_even_if_it_cannot_be_read() {
 }
 
 #[test]
-fn a_view_ends_before_what_can_still_be_lost() {
+fn a_view_hides_messages_that_are_not_durable_yet() {
     let world = filled(Settings::default(), &["a"; 5]);
     let replica = &world.leader;
     let view = |unsettled: Option<u64>| StreamView {

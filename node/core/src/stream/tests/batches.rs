@@ -24,7 +24,7 @@ fn send(
     world.publish(subject, &headers, b"x")
 }
 
-fn kept(admitted: Result<Admitted, PubRefusal>) -> bool {
+fn is_buffered(admitted: Result<Admitted, PubRefusal>) -> bool {
     admitted.is_ok_and(|admitted| admitted.batch == Some(BatchPart::Kept))
 }
 
@@ -34,12 +34,12 @@ fn subjects(world: &World) -> Vec<String> {
 }
 
 #[test]
-fn a_batch_is_one_frame_and_its_last_message_answers() {
+fn a_batch_is_one_frame_and_its_commit_gets_the_last_sequence() {
     let mut world = World::new(atomic());
-    assert!(kept(send(&mut world, "b", 1, None, "a.1", &[])));
-    // Others are not held up, and do not end up in between.
+    assert!(is_buffered(send(&mut world, "b", 1, None, "a.1", &[])));
+    // An open batch does not delay other publishes, and they are not interleaved with it.
     assert_eq!(world.seq("a.0", &[]), 1);
-    assert!(kept(send(&mut world, "b", 2, None, "a.2", &[])));
+    assert!(is_buffered(send(&mut world, "b", 2, None, "a.2", &[])));
     assert!(world.leader.state.messages() == 0 && world.admission.last_seq() == StreamSeq::new(1));
     let committed = send(&mut world, "b", 3, Some("1"), "a.3", &[]).unwrap();
     assert_eq!((committed.seq.get(), committed.batch), (4, Some(BatchPart::Committed { count: 3 })));
@@ -50,10 +50,10 @@ fn a_batch_is_one_frame_and_its_last_message_answers() {
 }
 
 #[test]
-fn the_end_may_come_without_a_message() {
+fn an_end_marker_commits_without_storing_a_message() {
     let mut world = World::new(atomic());
-    assert!(kept(send(&mut world, "b", 1, None, "a", &[])));
-    assert!(kept(send(&mut world, "b", 2, None, "b", &[])));
+    assert!(is_buffered(send(&mut world, "b", 1, None, "a", &[])));
+    assert!(is_buffered(send(&mut world, "b", 2, None, "b", &[])));
     let committed = send(&mut world, "b", 3, Some("eob"), "c", &[]).unwrap();
     assert_eq!((committed.seq.get(), committed.batch), (2, Some(BatchPart::Committed { count: 2 })));
     world.drain();
@@ -64,7 +64,7 @@ fn the_end_may_come_without_a_message() {
 }
 
 #[test]
-fn what_one_message_may_not_none_of_them_does() {
+fn one_refused_message_refuses_the_whole_batch() {
     let taken = [("Nats-Msg-Id", "taken")];
     // Headers and subject of the second message, and why it is refused.
     type Case<'a> = (&'a [(&'a str, &'a str)], &'a str, PubRefusal);
@@ -82,9 +82,9 @@ fn what_one_message_may_not_none_of_them_does() {
         let mut world = World::new(atomic());
         world.seq("z", &taken);
         let first = [("Nats-Msg-Id", "first"), ("Nats-Expected-Last-Sequence", "1")];
-        assert!(kept(send(&mut world, "b", 1, None, "a", &first)));
+        assert!(is_buffered(send(&mut world, "b", 1, None, "a", &first)));
         assert_eq!(send(&mut world, "b", 2, Some("1"), subject, headers), Err(why), "{headers:?}");
-        // As if it had never been: the next message takes its sequence, and its id is free.
+        // The batch leaves no trace: the next message takes its sequence, and its id is free.
         assert_eq!(world.seq("a", &first), 2);
         world.drain();
         assert_eq!(world.live(), [1, 2]);
@@ -93,12 +93,12 @@ fn what_one_message_may_not_none_of_them_does() {
 }
 
 #[test]
-fn a_wildcard_expects_what_was_there_before_the_batch() {
+fn a_wildcard_expectation_sees_the_stream_before_the_batch() {
     let mut world = World::new(atomic());
     world.seq("orders.1.new", &[]);
     let expects =
         [("Nats-Expected-Last-Subject-Sequence", "1"), ("Nats-Expected-Last-Subject-Sequence-Subject", "orders.1.>")];
-    assert!(kept(send(&mut world, "b", 1, None, "orders.1.created", &expects)));
+    assert!(is_buffered(send(&mut world, "b", 1, None, "orders.1.created", &expects)));
     assert_eq!(send(&mut world, "b", 2, Some("1"), "orders.1.paid", &expects).unwrap().seq.get(), 3);
 }
 
@@ -109,7 +109,7 @@ fn limits_count_the_whole_batch() {
     let mut world = World::new(settings.clone());
     world.seq("z", &[]);
     world.seq("z", &[]);
-    assert!(kept(send(&mut world, "b", 1, None, "a", &[])));
+    assert!(is_buffered(send(&mut world, "b", 1, None, "a", &[])));
     assert_eq!(send(&mut world, "b", 2, Some("1"), "a", &[]), Err(PubRefusal::MaxMessages));
     assert_eq!(world.seq("z", &[]), 3);
     world.drain();
@@ -117,7 +117,7 @@ fn limits_count_the_whole_batch() {
 }
 
 #[test]
-fn broken_batches_are_given_up_and_said() {
+fn invalid_and_idle_batches_are_abandoned_and_reported() {
     let mut world = World::new(atomic());
     assert_eq!(send(&mut world, &"b".repeat(65), 1, None, "a", &[]), Err(PubRefusal::BatchId));
     assert_eq!(world.publish("a", &[("Nats-Batch-Id", "b")], b""), Err(PubRefusal::BatchSequence));
@@ -126,16 +126,16 @@ fn broken_batches_are_given_up_and_said() {
     assert_eq!(send(&mut world, "b", 1, Some("yes"), "a", &[]), Err(PubRefusal::BatchCommit));
     assert_eq!(send(&mut world, "b", 1, Some(""), "a", &[]), Err(PubRefusal::BatchCommit));
 
-    assert!(kept(send(&mut world, "gap", 1, None, "a", &[])));
+    assert!(is_buffered(send(&mut world, "gap", 1, None, "a", &[])));
     assert_eq!(send(&mut world, "gap", 3, None, "a", &[]), Err(PubRefusal::BatchIncomplete));
     assert_eq!(send(&mut world, "gap", 4, Some("1"), "a", &[]), Err(PubRefusal::BatchIncomplete));
 
     for number in 1..=1_000 {
-        assert!(kept(send(&mut world, "long", number, None, "a", &[])));
+        assert!(is_buffered(send(&mut world, "long", number, None, "a", &[])));
     }
     assert_eq!(send(&mut world, "long", 1_001, Some("1"), "a", &[]), Err(PubRefusal::BatchTooLarge(1_000)));
 
-    assert!(kept(send(&mut world, "idle", 1, None, "a", &[])));
+    assert!(is_buffered(send(&mut world, "idle", 1, None, "a", &[])));
     let after = |ns: u64| Timestamp::new(1_000 + ns);
     let gap = (b"gap".as_slice().into(), AbandonReason::Incomplete);
     let long = (b"long".as_slice().into(), AbandonReason::Large);
@@ -150,24 +150,24 @@ fn broken_batches_are_given_up_and_said() {
 fn a_stream_has_a_bounded_number_of_open_batches() {
     let mut world = World::new(atomic());
     for i in 0..50 {
-        assert!(kept(send(&mut world, &format!("b{i}"), 1, None, "a", &[])));
+        assert!(is_buffered(send(&mut world, &format!("b{i}"), 1, None, "a", &[])));
     }
     assert_eq!(send(&mut world, "b50", 1, None, "a", &[]), Err(PubRefusal::TooManyBatches));
     assert!(send(&mut world, "b0", 2, Some("1"), "a", &[]).is_ok());
-    assert!(kept(send(&mut world, "b50", 1, None, "a", &[])));
+    assert!(is_buffered(send(&mut world, "b50", 1, None, "a", &[])));
 }
 
 #[test]
-fn whoever_leads_next_knows_of_no_open_batch() {
+fn an_election_drops_open_batches() {
     let mut world = World::new(atomic());
-    assert!(kept(send(&mut world, "b", 1, None, "a", &[])));
+    assert!(is_buffered(send(&mut world, "b", 1, None, "a", &[])));
     world.new_term();
     world.drain();
     assert_eq!(send(&mut world, "b", 2, Some("1"), "a", &[]), Err(PubRefusal::BatchIncomplete));
 }
 
 #[test]
-fn a_stream_must_allow_them() {
+fn a_batch_is_refused_unless_the_stream_allows_it() {
     let mut world = World::new(Settings::default());
     assert_eq!(send(&mut world, "b", 1, None, "a", &[]), Err(PubRefusal::AtomicDisabled));
 }

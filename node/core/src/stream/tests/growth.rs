@@ -46,7 +46,7 @@ fn only_messages_that_add_nothing_pass_under_pressure() {
             world.seq("half", &[("Nats-Msg-Id", "known")]);
             world.seq("full", &[]);
             world.seq("full", &[]);
-            // What was admitted applies whatever the pressure is by then.
+            // Admitted messages are applied even if the pressure has risen since.
             budget.set_peer_pressure(pressure);
             world.drain();
             world.admission.reset(&world.leader.state, Term::new(1));

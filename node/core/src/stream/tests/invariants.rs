@@ -1,16 +1,16 @@
-//! What holds for a stream's state after whatever was applied.
+//! Invariants of a stream's state, checked after every entry.
 
 use crate::ids::StreamSeq;
 use crate::stream::StreamState;
 
-/// I-11: what is derived agrees with what it is derived from. Cost is linear in subjects.
+/// Checks that the counters and the subject index agree with the live messages (I-11). The cost is linear in subjects.
 pub(super) fn assert_consistent(state: &StreamState) {
     let (first, last, messages) = (state.first_seq(), state.last_seq(), state.messages());
     let span = last.get() + 1 - first.get().min(last.get() + 1);
     let deleted = state.deleted().len();
     assert_eq!(span.checked_sub(deleted), Some(messages), "messages in {first}..={last} without {deleted}");
     if messages == 0 {
-        assert_eq!(first, last.next(), "an empty stream starts behind its end");
+        assert_eq!(first, last.next(), "an empty stream's first sequence follows its last");
     } else {
         assert!(state.is_live(first), "the first message {first} is not live");
     }
@@ -28,7 +28,7 @@ pub(super) fn assert_consistent(state: &StreamState) {
     assert_eq!(stray, None, "an indexed message is not live");
 }
 
-/// Neither end of a stream goes back: a sequence never means two messages.
+/// Checks that the first and last sequence never decrease, so that no sequence is reused.
 pub(super) fn assert_advanced(before: (StreamSeq, StreamSeq), after: (StreamSeq, StreamSeq)) {
     assert!(before.0 <= after.0, "the first sequence went back from {} to {}", before.0, after.0);
     assert!(before.1 <= after.1, "the last sequence went back from {} to {}", before.1, after.1);

@@ -18,7 +18,7 @@ struct Message {
     ts: u64,
 }
 
-/// The stream as a list: every rule in its plainest form.
+/// A naive model of a stream as a list of messages.
 #[derive(Clone, Debug, Default)]
 struct Model {
     live: BTreeMap<u64, Message>,
@@ -69,11 +69,11 @@ impl Model {
             self.live.retain(|_, m| m.subject != subject);
         }
         self.live.insert(self.last, Message { subject, len, ts });
-        self.settle_subjects();
-        self.settle_totals();
+        self.enforce_subject_limit();
+        self.enforce_totals();
     }
 
-    fn settle_subjects(&mut self) {
+    fn enforce_subject_limit(&mut self) {
         let Some(max) = self.settings.limits.max_msgs_per_subject else {
             return;
         };
@@ -85,7 +85,7 @@ impl Model {
         }
     }
 
-    fn settle_totals(&mut self) {
+    fn enforce_totals(&mut self) {
         if self.settings.discard == Discard::New {
             return;
         }
@@ -149,8 +149,7 @@ fn ops() -> impl Strategy<Value = Vec<Op>> {
         1 => (maybe(1..12), maybe(60..500), maybe(1..4), any::<bool>()).prop_map(
             |(max_msgs, max_bytes, per_subject, new)| Op::Limits {
                 max_msgs,
-                // Discard new with both is covered apart: what a message in flight pushes out of its subject
-                // counts for nothing there until it is applied.
+                // `admission.rs` tests discard-new with both a limit on bytes and a limit per subject.
                 max_bytes: if new && per_subject.is_some() { None } else { max_bytes },
                 per_subject,
                 new,
@@ -231,8 +230,8 @@ impl Run {
                 };
                 self.model.settings = settings.clone();
                 self.world.configure(settings);
-                self.model.settle_subjects();
-                self.model.settle_totals();
+                self.model.enforce_subject_limit();
+                self.model.enforce_totals();
                 self.drain();
             }
             Op::Expire => {
@@ -271,7 +270,7 @@ impl Run {
 
     fn publish(&mut self, subject: &'static str, id: Option<u8>, len: usize, expect: Option<bool>, rollup: bool) {
         if rollup || expect.is_some() {
-            // What messages in flight evict is not known to an expectation before they are applied.
+            // An expectation does not see evictions by messages in flight until those are applied.
             self.drain();
         }
         let right = self.model.of(subject).last().copied().unwrap_or(0);
@@ -292,7 +291,7 @@ impl Run {
         let counted = stored_len(StorageKind::File, subject.len(), hdr_len, len);
         let found = self.world.publish(subject, &headers, &payload);
         if expect.is_some_and(|seq| seq != right) {
-            // Told before anything else, a known id included.
+            // A wrong sequence is reported before any other result, even a duplicate.
             assert_eq!(found, Err(PubRefusal::WrongLastSequence(StreamSeq::new(right))));
             return;
         }

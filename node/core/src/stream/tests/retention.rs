@@ -1,4 +1,4 @@
-//! Where retention by consumers meets limits, filter updates and format levels.
+//! How interest and work queue retention interact with limits, filter updates and format levels.
 
 use super::slices::{self, create, deliver, operate};
 use super::world::World;
@@ -40,7 +40,7 @@ fn backfill(world: &World, id: ConsumerId) -> Vec<u64> {
 }
 
 #[test]
-fn no_limit_sees_a_message_that_nobody_wants() {
+fn a_message_without_interest_does_not_count_toward_limits() {
     for limits in [at_most(2), Limits { max_bytes: Some(70), ..Limits::default() }] {
         for discard in [Discard::Old, Discard::New] {
             let settings = interest(limits, discard);
@@ -55,7 +55,7 @@ fn no_limit_sees_a_message_that_nobody_wants() {
             assert_eq!(world.publish("s.a", &[], b"x").is_ok(), discard == Discard::Old);
             world.seq("s.b", &[("Nats-Rollup", "all")]);
             world.drain();
-            assert_eq!(world.live(), [0; 0], "a rollup is no limit");
+            assert_eq!(world.live(), [0; 0], "a rollup applies even without interest");
             world.leader.restart();
             world.check_replicas(&settings);
         }

@@ -90,10 +90,10 @@ impl Model {
                 Command::Purge(purge) => self.purge(&purge.filter.unwrap()),
                 Command::ExpireListed(expire) => {
                     for seq in expire.seqs {
-                        let Some(gone) = self.live.remove(&seq.get()) else { continue };
-                        assert!(gone.expires <= expire.now.get(), "expired early");
-                        let remains = self.live.values().any(|message| message.subject == gone.subject);
-                        assert!(gone.is_marker || remains, "a subject was emptied without a marker");
+                        let Some(expired) = self.live.remove(&seq.get()) else { continue };
+                        assert!(expired.expires <= expire.now.get(), "expired early");
+                        let remains = self.live.values().any(|message| message.subject == expired.subject);
+                        assert!(expired.is_marker || remains, "a subject was emptied without a marker");
                     }
                 }
                 other => panic!("{other:?}"),

@@ -14,13 +14,13 @@ use crate::stream::{
     Publish, Rebuild, Records, Settings, StreamState,
 };
 
-/// Bodies by sequence, for ever.
+/// Every record ever stored, by sequence, and the sequences that are unreadable.
 #[derive(Default, Clone)]
 pub(super) struct Store(BTreeMap<u64, StoredRecord>, BTreeSet<u64>);
 
 impl Records for Store {
     fn record(&self, seq: StreamSeq) -> Result<Option<OwnedRecord>, Damaged> {
-        panic!("nothing that the state decides needs the payload of message {seq}");
+        panic!("the state must not need the payload of message {seq}");
     }
 
     fn stored_record(&self, seq: StreamSeq) -> Result<Option<StoredRecord>, Damaged> {
@@ -45,7 +45,7 @@ impl Store {
         self.0.remove(&seq);
     }
 
-    /// The message cannot be read any more; the index of its block knows what it was.
+    /// Makes a message unreadable. Its outline stays available, as it would from a block index.
     pub(super) fn damage(&mut self, seq: u64) {
         self.1.insert(seq);
     }
@@ -57,7 +57,7 @@ pub(super) struct Replica {
     frames: Vec<Frame>,
     /// The leader applies in slices and the others do not, so every comparison of replicas compares the two.
     is_sliced: bool,
-    /// Blocks whose index was enough.
+    /// The number of blocks that were rebuilt from their index alone.
     pub(super) restarted_by_index: u64,
 }
 
@@ -105,15 +105,15 @@ impl Replica {
         applied
     }
 
-    /// Writes the image, reads it back and rebuilds from every frame ever stored, once frame by frame and once from
-    /// blocks of a few frames by their indexes.
+    /// Encodes and decodes the image, then rebuilds the state twice: once frame by frame, and once from the indexes of
+    /// blocks of a few frames each.
     pub(super) fn restart(&mut self) {
-        let mut back = self.rebuilt(|back, frames| frames.iter().for_each(|frame| back.rebuild(frame)));
-        self.assert_same(&back);
+        let mut restored = self.rebuilt(|restored, frames| frames.iter().for_each(|frame| restored.rebuild(frame)));
+        self.assert_same(&restored);
         let mut by_index = 0;
-        back = self.rebuilt(|back, frames| {
+        restored = self.rebuilt(|restored, frames| {
             for frames in frames.chunks(3) {
-                let mut index = BlockIndexBuilder::new(back.id(), 1);
+                let mut index = BlockIndexBuilder::new(restored.id(), 1);
                 let mut offset = 4096;
                 for frame in frames {
                     index.add(offset, frame);
@@ -121,42 +121,42 @@ impl Replica {
                 }
                 let index = index.finish(u64::from(offset)).unwrap();
                 assert_eq!(BlockIndex::decode(&index.encode()).unwrap(), index);
-                if back.block(&index, true) {
+                if restored.block(&index, true) {
                     by_index += 1;
                 } else {
-                    frames.iter().for_each(|frame| back.rebuild(frame));
+                    frames.iter().for_each(|frame| restored.rebuild(frame));
                 }
             }
         });
-        self.assert_same(&back);
+        self.assert_same(&restored);
         self.restarted_by_index += by_index;
-        self.state = back;
+        self.state = restored;
     }
 
     pub(super) fn record(&self, seq: u64) -> OwnedRecord {
         self.store.0[&seq].clone().published().unwrap()
     }
 
-    /// Those with messages, as blocks keep them.
+    /// The message frames, as blocks store them.
     pub(super) fn frames(&self) -> &[Frame] {
         &self.frames
     }
 
     fn rebuilt(&self, read: impl FnOnce(&mut StreamState, &[Frame])) -> StreamState {
-        let mut back = StreamState::from_image(&self.state.image()).unwrap();
-        read(&mut back, &self.frames);
-        back.finish_rebuild().unwrap();
-        back
+        let mut restored = StreamState::from_image(&self.state.image()).unwrap();
+        read(&mut restored, &self.frames);
+        restored.finish_rebuild().unwrap();
+        restored
     }
 
-    fn assert_same(&self, back: &StreamState) {
-        assert_eq!(back.digest(), self.state.digest());
-        assert_eq!(back.counts(), self.state.counts());
-        assert_eq!(back.subjects().subjects_matching(b">"), self.state.subjects().subjects_matching(b">"));
-        assert_eq!(back.dedup().len(), self.state.dedup().len());
-        assert_eq!(back.schedules, self.state.schedules);
-        assert_eq!(back.ttls, self.state.ttls);
-        assert_eq!(back.image(), self.state.image());
+    fn assert_same(&self, restored: &StreamState) {
+        assert_eq!(restored.digest(), self.state.digest());
+        assert_eq!(restored.counts(), self.state.counts());
+        assert_eq!(restored.subjects().subjects_matching(b">"), self.state.subjects().subjects_matching(b">"));
+        assert_eq!(restored.dedup().len(), self.state.dedup().len());
+        assert_eq!(restored.schedules, self.state.schedules);
+        assert_eq!(restored.ttls, self.state.ttls);
+        assert_eq!(restored.image(), self.state.image());
     }
 }
 
@@ -195,7 +195,7 @@ impl World {
         all
     }
 
-    /// Another leader of a new term; what was not drained is lost.
+    /// Starts a new term with a new leader. Entries that were not drained are lost.
     pub(super) fn new_term(&mut self) {
         self.term += 1;
         self.admission = Admission::new(&self.leader.state, Term::new(self.term));
@@ -234,7 +234,7 @@ impl World {
         self.leader.state.live_from(StreamSeq::FIRST).map(StreamSeq::get).collect()
     }
 
-    /// A second replica that applies the same log is the same, to the byte.
+    /// Checks that a second replica that applies the same log reaches an identical state.
     pub(super) fn check_replicas(&self, settings: &Settings) {
         let mut other = Replica::new(settings);
         for (at, bytes) in &self.log {
