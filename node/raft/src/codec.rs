@@ -1,7 +1,8 @@
-//! Bytes of votes, log entries and Raft messages: ours, since openraft promises no stable encoding.
+//! Encodes votes, log entries and Raft messages. The format is Headwater's own, because openraft promises no stable
+//! encoding.
 //!
-//! All numbers are little endian. An entry on the wire is `index u64 | term u64 | kind u8 | len u32 | payload`;
-//! in the WAL the record carries index and term, and the payload is the same.
+//! All numbers are little endian. An entry on the wire is `index u64 | term u64 | kind u8 | len u32 | payload`. In the
+//! WAL, the record carries the index and the term, and the payload is the same.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use headwater_core::codec::{DecodeError, SharedReader};
@@ -16,10 +17,10 @@ pub(super) const ENTRY_BLANK: u8 = 0;
 pub(super) const ENTRY_COMMAND: u8 = 1;
 pub(super) const ENTRY_MEMBERS: u8 = 2;
 
-/// Payloads from this length on stay slices of the buffer they were read into.
+/// Payloads of at least this length are not copied out of the read buffer.
 const SHARED_BYTES_MIN: usize = 32 << 10;
 
-/// A message that does not parse; the peer speaks another version or the bytes are damaged.
+/// A message that does not parse: the peer runs another version, or the bytes are corrupt.
 #[derive(Debug, thiserror::Error)]
 #[error("bad raft message: {0}")]
 pub(crate) struct BadMessage(&'static str);
@@ -49,10 +50,10 @@ pub(super) fn read_vote(r: &mut SharedReader) -> Result<Vote, BadMessage> {
     Ok(if committed == 1 { Vote::new_committed(term, node) } else { Vote::new(term, node) })
 }
 
-/// A position that counting may have led to: openraft counts on from what it is given.
+/// Rejects a term or index that is too large to be real. openraft increments both, which must not overflow.
 fn countable(term: u64, index: u64) -> Result<LogPos, BadMessage> {
     let position = log_pos(term, index);
-    if position.is_countable() { Ok(position) } else { Err(BadMessage("a term or index that no log reaches")) }
+    if position.is_countable() { Ok(position) } else { Err(BadMessage("term or index out of range")) }
 }
 
 pub(super) fn put_log_id(out: &mut BytesMut, id: Option<&LogId>) {
@@ -142,7 +143,8 @@ pub(super) fn read_append_request(r: &mut SharedReader) -> Result<AppendEntriesR
     for _ in 0..count {
         let (index, term, kind, len) = (r.u64()?, r.u64()?, r.u8()?, r.u32()? as usize);
         let payload = r.raw(len)?;
-        // Entries live long, in the log's cache and the store: a small one must not keep the whole read buffer alive.
+        // Entries stay in the log's cache and the store for a long time, so a small one must not keep the whole read
+        // buffer alive.
         let payload = if len < SHARED_BYTES_MIN { Bytes::copy_from_slice(&payload) } else { payload };
         entries.push(entry_from(term, index, kind, payload)?);
     }
@@ -187,8 +189,9 @@ pub(super) fn put_vote_request(out: &mut BytesMut, request: &VoteRequest<TypeCon
     out.put_u8(u8::from(request.leadership_transfer_from.is_some()));
 }
 
-/// The wire says that a leader ordered the election, but not which. Its candidate stands in the next term, and a term has
-/// one leader, so the order is from the leader that the reader's `own` vote follows only if that term comes just before.
+/// The wire format says that a leadership transfer started the election, but not which leader sent the transfer. The
+/// candidate campaigns in the term after that leader's, and a term has only one leader. So the transfer is attributed
+/// to the leader in the reader's `own` vote only if that leader's term directly precedes the candidate's.
 pub(super) fn read_vote_request(r: &mut SharedReader, own: &Vote) -> Result<VoteRequest<TypeConfig>, BadMessage> {
     let mut request = VoteRequest::<TypeConfig>::new(read_vote(r)?, read_log_id(r)?);
     let follows_sender = own.is_committed() && own.leader_id().term + 1 == request.vote.leader_id().term;
@@ -277,9 +280,9 @@ mod tests {
         }
     }
 
-    /// Found by fuzzing: the next term or index was past the largest number.
+    /// Incrementing such a term or index would eventually overflow.
     #[test]
-    fn what_no_counting_leads_to_is_refused() {
+    fn terms_and_indexes_out_of_range_are_rejected() {
         let most = u64::MAX / 2;
         for (term, index, is_read) in [(most, most, true), (most + 1, 1, false), (1, most + 1, false)] {
             let mut out = BytesMut::new();

@@ -1,7 +1,7 @@
-//! A panic in one of a group's tasks ends that group, which its supervisor reopens (ADR 4).
+//! Contains panics: a panic in one of a group's tasks ends only that group, which its supervisor reopens (ADR 4).
 //!
-//! The tasks that openraft starts inherit the containment of the task that starts them. Calls that change state which
-//! outlives the group leave it, so a panic there still ends the process.
+//! The tasks that openraft starts inherit the containment of the task that starts them. A call that changes state which
+//! outlives the group, such as the WAL, runs outside the containment, so a panic there still ends the process.
 
 use std::any::Any;
 use std::panic::{AssertUnwindSafe, resume_unwind};

@@ -1,4 +1,4 @@
-//! Any bytes as what a peer's Raft sends: see `headwater::decoders`.
+//! Feeds arbitrary bytes to the decoders of Raft messages, for fuzzing. See `headwater::decoders`.
 
 use bytes::{Bytes, BytesMut};
 
@@ -9,11 +9,11 @@ use super::sleep::wire::Keepalive;
 use super::types::{Members, Vote};
 use super::{heartbeats, transfer};
 
-/// The first byte says what the rest is read as: an append request or its result, a vote request or its answer, the
-/// heartbeats of a frame or a keepalive, their answers, the header of a snapshot, an entry of the log.
+/// The first byte selects the decoder for the rest: an append request or its result, a vote request or its response, a
+/// frame of heartbeats or a keepalive, the answers to heartbeats, a snapshot header, or a log entry.
 ///
 /// # Panics
-/// If a decoder contradicts itself.
+/// If a decoded value does not survive being encoded and decoded again.
 pub fn decode_any(bytes: &[u8]) {
     let Some((kind, bytes)) = bytes.split_first() else { return };
     let body = Bytes::copy_from_slice(bytes);

@@ -1,6 +1,17 @@
-//! A member whose WAL was cut at a corrupt record, which it may have acknowledged (ADR 46).
+//! Limits the votes of a member that may have lost acknowledged entries (ADR 46, I-8).
 //!
-//! It skips the terms in which it may have voted, and helps elect no leader whose log may lack what was cut.
+//! When a node starts and finds a corrupt record at the end of its WAL, it truncates the WAL there. The removed records
+//! may have been fsynced and acknowledged, and may have held entries or votes. The WAL records the affected groups as
+//! *in doubt*. A member in doubt that voted as usual could vote twice in one term, or help elect a leader that lacks
+//! committed entries. So it follows these rules:
+//!
+//! - Before it starts, it skips ahead by 1000 terms, past any term in which it may have voted.
+//! - It grants and requests votes only for a log that reaches its *floor*: the last entry that it may have lost, or any
+//!   entry from the new term or a later one.
+//! - It polls the other voters for the ends of their logs. If all of them answer, the floor drops to the most
+//!   up-to-date log, because no voter has more.
+//!
+//! The doubt ends when the member's own log has reached the floor and is fsynced.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -25,20 +36,24 @@ use super::receiver::Member;
 use super::timing::Timing;
 use super::types::*;
 
-/// More elections than a member misses before it votes in one, unless a peer has just skipped terms too (ADR 46).
+/// How many terms a member in doubt skips. A forgotten vote is never this far ahead of the last known term, unless a
+/// peer has just skipped terms too (ADR 46).
 const SKIPPED_TERMS: u64 = 1000;
 const POLL: Duration = Duration::from_millis(200);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The least that a candidate's log must reach for this member to support it, or to be that candidate.
+/// The position that a candidate's log must reach for this member to vote for it, or to be that candidate.
 #[derive(Default)]
 pub(super) struct Floor {
+    /// `None` unless the member is in doubt.
     least: Mutex<Option<LogPos>>,
-    /// Skipping terms makes openraft forget the last leader, whose lease may last until then.
+    /// The member takes part in no election until then. Skipping terms makes openraft forget the last leader, whose
+    /// lease may still be running.
     leased_until: OnceLock<Instant>,
 }
 
 impl Floor {
+    /// Whether this member may grant or send `request`.
     pub(super) fn admits(&self, request: &VoteRequest<TypeConfig>) -> bool {
         let last = request.last_log_id.as_ref().map(from_log_id).unwrap_or_default();
         self.leased_until.get().is_none_or(|until| Instant::now() >= *until)
@@ -74,7 +89,8 @@ impl Floor {
     }
 }
 
-/// A request that changes nothing. Its answer tells where the voter's log ends.
+/// A vote request for term 0, which is always rejected and changes nothing. The response says where the voter's log
+/// ends.
 fn inquiry() -> VoteRequest<TypeConfig> {
     VoteRequest::new(Vote::new(0, 0), None)
 }
@@ -83,6 +99,7 @@ fn last_of(wal: &Wal, group: GroupId) -> LogPos {
     wal.group(group).and_then(|log| log.last).unwrap_or_default()
 }
 
+/// Starts a WAL operation and waits for its callback.
 async fn synced(start: impl FnOnce(Done)) -> io::Result<()> {
     let (done, result) = oneshot::channel();
     start(Box::new(move |synced| {
@@ -91,11 +108,11 @@ async fn synced(start: impl FnOnce(Done)) -> io::Result<()> {
     result.await.map_err(|_| io::Error::other("the WAL stopped"))?.map_err(io::Error::other)
 }
 
-/// Runs until the member's own log has reached its floor, or the member stops.
+/// Ends the doubt once the member's own log has reached its floor. Returns early if the member stops.
 ///
-/// Whenever all voters answer, the floor drops to the most up-to-date of their logs, because nobody has more.
-pub(super) async fn settle(member: Member, wal: Wal, group: GroupId) {
-    let floor = &member.told.floor.least;
+/// Whenever all voters answer, the floor drops to the most up-to-date of their logs.
+pub(super) async fn resolve(member: Member, wal: Wal, group: GroupId) {
+    let floor = &member.shared.floor.least;
     let Some(raised) = *floor.lock() else { return };
     let (mut needed, mut logged) = (raised, BTreeSet::new());
     while last_of(&wal, group) < needed {
@@ -104,7 +121,7 @@ pub(super) async fn settle(member: Member, wal: Wal, group: GroupId) {
             member.raft.metrics().borrow_watched().membership_config.membership().voter_ids().collect();
         let others = voters.iter().copied().filter(|id| *id != member.id.get()).map(RaftNodeId::new);
         let ends = join_all(others.map(|id| ask(&member, group, id))).await;
-        if member.told.is_removed() {
+        if member.shared.is_removed() {
             return;
         }
         let silent: BTreeSet<RaftNodeId> = ends.iter().filter_map(|end| end.err()).collect();
@@ -112,11 +129,11 @@ pub(super) async fn settle(member: Member, wal: Wal, group: GroupId) {
             needed = raised.min(ends.into_iter().flatten().max().unwrap_or_default());
             *floor.lock() = Some(needed);
         } else if silent != logged {
-            tracing::warn!(%group, ?silent, "waiting for a leader that has what was cut off, or for all voters");
+            tracing::warn!(%group, ?silent, "waiting for a leader that has the truncated entries, or for all voters");
             logged = silent;
         }
     }
-    if synced(|done| wal.sync_all(done)).await.is_err() || member.told.is_removed() {
+    if synced(|done| wal.sync_all(done)).await.is_err() || member.shared.is_removed() {
         return;
     }
     *floor.lock() = None;

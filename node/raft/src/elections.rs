@@ -1,8 +1,8 @@
-//! When a member's election timer runs, and how elections slow down with the disk.
+//! Decides when a member's election timer runs, and slows elections down on a slow disk.
 //!
 //! An election takes three fsyncs in a row: the candidate's vote, a voter's, and the winner's. If they outlast the
-//! election timeout, each election is overtaken by the next. A member whose vote was slow to sync therefore gives that
-//! election time to end: it neither starts another nor grants a pre-vote.
+//! election timeout, each election is overtaken by the next and none ever finishes. A member whose vote was slow to
+//! sync therefore gives that election time to end: for a while it neither starts another nor grants a pre-vote.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,13 +11,13 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::group::GroupKind;
-use super::pace::ALONE_AFTER;
-use super::receiver::Told;
+use super::pace::ELECTION_TIMER_AFTER;
+use super::receiver::MemberState;
 use super::types::Raft;
 
-/// Three faster fsyncs fit into the shortest election timeout.
+/// An fsync counts as slow from this duration on. Three faster ones fit into the shortest election timeout.
 const SLOW_SYNC: Duration = Duration::from_millis(200);
-/// A longer fsync counts as this long, because a disk that has hung once is not slow.
+/// Caps the measured duration, so that a disk that has hung once does not delay elections for long.
 const SLOW_SYNC_MAX: Duration = Duration::from_secs(5);
 
 /// How long a member's last vote took to sync.
@@ -61,22 +61,22 @@ impl Drop for Syncing {
     }
 }
 
-/// One member's part in elections.
+/// One member's election settings.
 #[derive(Default)]
 pub(super) struct Elections {
-    /// Held while the timer is set.
+    /// Whether the member must not campaign. The lock is held while the timer is switched on or off.
     is_disabled: Mutex<bool>,
     pub(super) syncs: VoteSyncs,
 }
 
-impl Told {
+impl MemberState {
     /// Whether the election in which this member last voted may still be waiting for a disk.
     pub(super) fn awaits_slow_election(&self) -> bool {
         let sync = *self.elections.syncs.0.lock();
         match sync {
             VoteSync::Fast => false,
             VoteSync::Running { since } => since.elapsed() >= SLOW_SYNC,
-            VoteSync::Slow { ended, pause } => ended.elapsed() < pause && !self.is_recent(ended.elapsed()),
+            VoteSync::Slow { ended, pause } => ended.elapsed() < pause && !self.heard_leader_within(ended.elapsed()),
         }
     }
 
@@ -85,11 +85,14 @@ impl Told {
         self.set_election_timer(raft, kind);
     }
 
-    /// A stream's timer is off while a leader is heard, because each append would move it. It must be off during sleep,
-    /// when openraft's lease runs out.
+    /// Switches openraft's election timer on or off.
+    ///
+    /// A stream's timer is off while its leader is heard, to save resetting it on each append. It must be off while the
+    /// group sleeps, because openraft then sees no heartbeats and its lease runs out.
     pub(super) fn set_election_timer(&self, raft: &Raft, kind: GroupKind) {
         let is_disabled = self.elections.is_disabled.lock();
-        let is_needed = kind == GroupKind::Meta || (self.sleep.is_awake() && !self.is_recent(ALONE_AFTER));
+        let is_needed =
+            kind == GroupKind::Meta || (self.sleep.is_awake() && !self.heard_leader_within(ELECTION_TIMER_AFTER));
         let is_on = is_needed && !*is_disabled && !self.awaits_slow_election();
         // Setting it wakes the group's task.
         if raft.runtime_config().is_elect_enabled() != is_on {

@@ -1,4 +1,5 @@
-//! One member of one Raft group: start, propose, change members, observe, stop.
+//! [`RaftGroup`], this node's member of one Raft group: starts it, proposes entries, changes the membership, reports
+//! its state and stops it.
 
 use std::collections::BTreeSet;
 use std::error::Error;
@@ -22,35 +23,40 @@ use super::elections::VoteSyncs;
 use super::log_store::{EffectiveSync, LogStore};
 use super::machine::{Machine, Replica, SnapshotBody};
 use super::network::{Factory, RaftNet};
-use super::receiver::{Incoming, Member, Receiver, Told};
+use super::receiver::{Incoming, Member, MemberState, Receiver};
 use super::sleep::Contact;
 use super::timing::Timing;
 use super::types::*;
 
-/// Timing differs: the catalogue must fail over before the streams that wait for it.
+/// Whether a group replicates the catalog (`Meta`) or a stream. The catalog has shorter timeouts, because it must fail
+/// over before the streams that wait for it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum GroupKind {
     Meta,
     Stream,
 }
 
-/// Log entries kept behind `persisted`, so that a follower that was briefly away catches up from the log: at most 64 MiB
-/// of them, as a frame is at most 256 KiB, unless single messages are larger. Who was away for longer gets the blocks
-/// that it does not have. Given up where they keep the log's segments of all others.
+/// Log entries kept before `persisted`, so that a follower that was briefly away catches up from the log. A follower
+/// that was away for longer gets a snapshot with the blocks that it lacks.
+///
+/// A frame is at most 256 KiB unless a single message is larger, so this is normally at most 64 MiB. The entries are
+/// purged early if they pin segments of the shared WAL.
 pub(super) const LOG_ENTRIES_TO_KEEP: u64 = 256;
 
-/// After a start of all nodes nobody has a leader. The members ask for votes one after the other, so long apart, rather
-/// than each after an election timeout.
-const EARLY_TURN: Duration = Duration::from_millis(120);
-/// Counted from when the lease that a restarted follower keeps has run out. By then election timeouts have begun to pass.
-const EARLY_ROUNDS: u32 = 3;
+/// After all nodes have restarted, no group has a leader. Instead of waiting for an election timeout, the members of a
+/// group campaign one after the other, this far apart.
+const CAMPAIGN_STAGGER: Duration = Duration::from_millis(120);
+/// How many more rounds the members campaign once the old leader's lease, which a restarted follower still honors, has
+/// expired. After that, the ordinary election timeouts take over.
+const CAMPAIGN_ROUNDS: u32 = 3;
 
 /// The pause before the proposal that follows a rejected one. A leader that has no quorum or is transferring leadership
 /// rejects at once, and the proposer's retries would otherwise occupy the data thread.
 const REJECTION_BACKOFF: Duration = Duration::from_millis(10);
 
-/// Requests that may wait for a group's task: never so many. Each sender has a bound of its own, and one that found no room
-/// would be overtaken by the next, which openraft takes for a log that was cut.
+/// The capacity of a group's request channel, so large that it never fills. Each sender has its own limit. A request
+/// that had to wait for capacity could be overtaken by the next one, and openraft would mistake that for a truncated
+/// log.
 const API_CHANNEL: u64 = 1 << 20;
 
 fn config(kind: GroupKind, group: GroupId, log_entries_to_keep: u64) -> openraft::Config {
@@ -66,7 +72,7 @@ fn config(kind: GroupKind, group: GroupId, log_entries_to_keep: u64) -> openraft
         enable_leader_restore: Some(false),
         allow_log_reversion: Some(false),
         quorum_loss_probe_interval: None,
-        // Checkpoints trigger snapshots: a snapshot is never taken by log volume alone.
+        // Only checkpoints trigger snapshots. The size of the log never does.
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: log_entries_to_keep,
         purge_batch_size: (log_entries_to_keep / 4).max(1),
@@ -92,8 +98,9 @@ pub struct GroupParams {
     pub replica: Arc<dyn Replica>,
     pub net: RaftNet,
     pub receiver: Receiver,
+    /// The directory in which incoming snapshots are assembled.
     pub staging: PathBuf,
-    /// Where the replica's own files are, if a snapshot may take over blocks of them.
+    /// The replica's directory, if an incoming snapshot may reuse its blocks.
     pub own_files: Option<PathBuf>,
 }
 
@@ -101,19 +108,19 @@ pub struct GroupParams {
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     #[error(
-        "the Raft log of group {group} was purged up to {purged}, past the store's {persisted}: entries between are gone with \
-         the checkpoint that covered them"
+        "the Raft log of group {group} was purged up to {purged}, past the store's {persisted}: \
+         the checkpoint that covered the entries in between is missing"
     )]
     PurgedPastPersisted { group: GroupId, purged: u64, persisted: u64 },
     #[error("group {group} did not start: {why}")]
     Raft { group: GroupId, why: String },
 }
 
-/// The fate of one proposal.
+/// The outcome of one proposal.
 #[derive(Debug)]
 pub enum Proposed {
     Applied,
-    /// Refused before it was appended: it has no effect, now or later.
+    /// Rejected before it was appended, so it never takes effect.
     Refused,
     /// It may or may not take effect.
     Unknown,
@@ -148,7 +155,7 @@ impl<E: Error + Send + Sync + 'static> From<RaftError<TypeConfig, E>> for GroupE
     }
 }
 
-/// What openraft stands on at one member.
+/// The log and the state machine that one member's openraft instance runs on.
 pub(super) struct Storage {
     pub(super) kind: GroupKind,
     pub(super) group: GroupId,
@@ -171,7 +178,8 @@ where
     let Storage { kind, group, raft_id, wal, sync, replica, closed, log_entries_to_keep, vote_syncs } = storage;
     let fail = |why: String| StartError::Raft { group, why };
 
-    // openraft turns one violation of this into an error and another into a panic at the first apply.
+    // The log must not be purged past the store (I-4). Left to openraft, that is an error in one case, and a panic at
+    // the first apply in another.
     let persisted = replica.recovered().0.map_or(0, |p| p.index.get());
     let found = wal.group(group);
     let purged = found.as_ref().and_then(|f| f.purged).map_or(0, |p| p.index.get());
@@ -182,7 +190,7 @@ where
     let files = Arc::clone(&replica);
     let persisted = Arc::new(move || files.snapshot().map_or(LogIndex::new(0), |head| head.at.index));
     let found = match replica.recovered().0 {
-        Some(at) if uncontained(|| drop_contradicted(&wal, group, at)).map_err(|e| fail(e.to_string()))? => {
+        Some(at) if uncontained(|| drop_conflicting_log(&wal, group, at)).map_err(|e| fail(e.to_string()))? => {
             wal.group(group)
         }
         _ => found,
@@ -194,9 +202,11 @@ where
     Raft::new(raft_id.get(), Arc::new(config), net, log, machine).await.map_err(|e| fail(e.to_string()))
 }
 
-/// Removes a log that has another entry where the files stand. They came as a snapshot from a leader, so what this member
-/// has from there on was never committed; openraft would have cut it next, had the process not ended.
-fn drop_contradicted(wal: &Wal, group: GroupId, at: LogPos) -> std::io::Result<bool> {
+/// Drops the log if its entry at the checkpoint's position `at` is from another term. Returns whether it did.
+///
+/// Such a checkpoint came from a leader as a snapshot, so this member's entries from `at` on were never committed.
+/// openraft would have truncated them after the install, but the process ended first.
+fn drop_conflicting_log(wal: &Wal, group: GroupId, at: LogPos) -> std::io::Result<bool> {
     let Some(log) = wal.group(group) else { return Ok(false) };
     if log.purged.is_some_and(|purged| purged.index >= at.index) || log.last.is_none_or(|last| last.index < at.index) {
         return Ok(false);
@@ -211,6 +221,7 @@ fn drop_contradicted(wal: &Wal, group: GroupId, at: LogPos) -> std::io::Result<b
     Ok(true)
 }
 
+/// This node's member of one Raft group. Clones refer to the same member.
 #[derive(Clone)]
 pub struct RaftGroup {
     raft: Raft,
@@ -218,7 +229,7 @@ pub struct RaftGroup {
     kind: GroupKind,
     group: GroupId,
     raft_id: RaftNodeId,
-    told: Arc<Told>,
+    shared: Arc<MemberState>,
     closed: Arc<AtomicBool>,
     was_rejected: Arc<AtomicBool>,
     containment: Containment,
@@ -228,11 +239,11 @@ impl RaftGroup {
     /// Opens the member. Replays `(persisted, committed]` before it returns, if the committed index was saved.
     pub async fn start(params: GroupParams) -> Result<Self, StartError> {
         let GroupParams { kind, group, raft_id, wal, sync, replica, net, receiver, staging, own_files } = params;
-        let told = Arc::<Told>::default();
-        let raised = told.floor.raise(&wal, kind, group, raft_id).await;
+        let shared = Arc::<MemberState>::default();
+        let raised = shared.floor.raise(&wal, kind, group, raft_id).await;
         raised.map_err(|error| StartError::Raft { group, why: error.to_string() })?;
-        let doubted = wal.doubt(group).map(|_| wal.clone());
-        let factory = Factory { net: net.clone(), group, kind, told: Arc::clone(&told) };
+        let wal_in_doubt = wal.doubt(group).map(|_| wal.clone());
+        let factory = Factory { net: net.clone(), group, kind, shared: Arc::clone(&shared) };
         let closed = Arc::<AtomicBool>::default();
         let member = Arc::clone(&replica);
         let storage = Storage {
@@ -244,12 +255,13 @@ impl RaftGroup {
             replica,
             closed: Arc::clone(&closed),
             log_entries_to_keep: net.log_entries_to_keep,
-            vote_syncs: told.elections.syncs.clone(),
+            vote_syncs: shared.elections.syncs.clone(),
         };
         let containment = Containment::default();
         let opened = containment.clone().run(open_raft(storage, factory)).await;
         let raft = opened.map_err(|_| StartError::Raft { group, why: containment.panic().unwrap_or_default() })??;
-        // They include when the leader was last heard, so each append would wake the tasks that watch them.
+        // The metrics include when the leader was last heard. Without this filter, each append would wake every
+        // watcher.
         raft.server_metrics().wake_only_for(|m| {
             let members = (*m.membership_config.log_id(), *m.committed_membership_config.log_id());
             (m.vote, m.state, m.current_leader, members)
@@ -262,16 +274,16 @@ impl RaftGroup {
                 kind,
                 raft: raft.clone(),
                 replica: member,
-                told: Arc::clone(&told),
+                shared: Arc::clone(&shared),
                 incoming,
                 net: Arc::new(net),
             },
         );
-        if let Some((member, wal)) = receiver.member(group, raft_id).zip(doubted) {
-            spawn(super::doubt::settle(member, wal, group));
+        if let Some((member, wal)) = receiver.member(group, raft_id).zip(wal_in_doubt) {
+            spawn(super::doubt::resolve(member, wal, group));
         }
         let was_rejected = Arc::default();
-        Ok(Self { raft, receiver, kind, group, raft_id, told, closed, was_rejected, containment })
+        Ok(Self { raft, receiver, kind, group, raft_id, shared, closed, was_rejected, containment })
     }
 
     pub fn group(&self) -> GroupId {
@@ -282,7 +294,7 @@ impl RaftGroup {
         self.raft_id
     }
 
-    /// Founds the group with these voters. Only the first call on an empty group has an effect.
+    /// Bootstraps the group with these voters. Only the first call on an empty group has an effect.
     pub async fn initialize(&self, voters: BTreeSet<RaftNodeId>) -> Result<(), GroupError> {
         let members: std::collections::BTreeMap<u64, openraft::EmptyNode> =
             voters.into_iter().map(|v| (v.get(), openraft::EmptyNode::new())).collect();
@@ -294,42 +306,43 @@ impl RaftGroup {
 
     /// How long ago a leader was last heard in this boot.
     pub fn leader_heard(&self) -> Option<Duration> {
-        self.told.heard_for()
+        self.shared.since_leader_heard()
     }
 
-    /// Whether this member has sent a leadership transfer in `term` or later. It then has no lease in that term, even if
-    /// the transfer fails: the message may still arrive.
+    /// Whether this member has sent a leadership transfer in `term` or later. It then has no lease in that term, even
+    /// if the transfer fails, because the message may still arrive.
     #[doc(hidden)]
     pub fn has_given_up_lease(&self, term: Term) -> bool {
-        self.told.transferred_term.load(Ordering::Acquire) >= term.get()
+        self.shared.transferred_term.load(Ordering::Acquire) >= term.get()
     }
 
     /// Makes this leader tell its followers of commits at once, for as long as they may serve reads.
     pub fn expect_follower_reads(&self, time: Duration) {
-        *self.told.followers_read_until.lock() = Some(tokio::time::Instant::now() + time);
+        *self.shared.followers_read_until.lock() = Some(tokio::time::Instant::now() + time);
     }
 
     /// Whether keepalives stand in for the group's heartbeats, because it is idle.
     pub fn is_asleep(&self) -> bool {
-        self.told.sleep.is_asleep()
+        self.shared.sleep.is_asleep()
     }
 
-    /// Must precede whatever a leader asks of openraft.
-    async fn rouse(&self) {
+    /// Wakes the group if it sleeps. Must precede every request that a leader makes of openraft.
+    async fn wake_leader(&self) {
         if let Some(member) = self.receiver.member(self.group, self.raft_id) {
-            Box::pin(self.receiver.sleepers.rouse(self.group, &member)).await;
+            Box::pin(self.receiver.sleepers.wake_leader(self.group, &member)).await;
         }
     }
 
-    /// Whether this member may ask for votes. It grants them, and follows, in any case.
+    /// Sets whether this member may campaign. It grants votes and follows a leader either way.
     pub fn stand_for_election(&self, may: bool) {
-        self.told.allow_elections(&self.raft, self.kind, may);
+        self.shared.allow_elections(&self.raft, self.kind, may);
     }
 
-    /// Asks for votes in this member's turn for as long as no leader was heard since the start and it `may`; who has the
-    /// first turn differs from group to group. A pre-vote: where there is a leader, or a member knows more, nothing
-    /// comes of it.
-    pub async fn stand_early(self, may: impl Fn() -> bool + Send) {
+    /// Shortens the first election after a start. The voters campaign in turn, in an order that differs from group to
+    /// group. This member stops once it leads or hears a leader, when `may` returns false, or after a few rounds.
+    ///
+    /// Each attempt is a pre-vote, so it has no effect if there is a leader or this member's log is too short to win.
+    pub async fn campaign_at_start(self, may: impl Fn() -> bool + Send) {
         let voters: Vec<u64> =
             self.raft.metrics().borrow_watched().membership_config.membership().voter_ids().collect();
         let (Some(place), Ok(count)) =
@@ -338,16 +351,23 @@ impl RaftGroup {
             return;
         };
         let turn = (place as u64 + self.group.get()) % u64::from(count.max(1));
-        let mut wait = EARLY_TURN * (1 + u32::try_from(turn).unwrap_or(0));
-        let rounds_in_lease = u128::from(Timing::of(self.kind).election_max) / (EARLY_TURN * count).as_millis();
-        for _ in 0..rounds_in_lease + u128::from(EARLY_ROUNDS) {
+        let mut wait = CAMPAIGN_STAGGER * (1 + u32::try_from(turn).unwrap_or(0));
+        let rounds_in_lease = u128::from(Timing::of(self.kind).election_max) / (CAMPAIGN_STAGGER * count).as_millis();
+        for _ in 0..rounds_in_lease + u128::from(CAMPAIGN_ROUNDS) {
             tokio::time::sleep(wait).await;
-            let led = self.state().role == Role::Leader || self.told.is_recent(EARLY_TURN * EARLY_ROUNDS * count);
-            if led || !may() || self.told.awaits_slow_election() || self.raft.trigger().elect(true).await.is_err() {
+            let led = self.state().role == Role::Leader
+                || self.shared.heard_leader_within(CAMPAIGN_STAGGER * CAMPAIGN_ROUNDS * count);
+            if led || !may() || self.shared.awaits_slow_election() || self.raft.trigger().elect(true).await.is_err() {
                 return;
             }
-            wait = EARLY_TURN * count;
+            wait = CAMPAIGN_STAGGER * count;
         }
+    }
+
+    /// The released name of [`campaign_at_start`](Self::campaign_at_start).
+    #[doc(hidden)]
+    pub async fn stand_early(self, may: impl Fn() -> bool + Send) {
+        self.campaign_at_start(may).await;
     }
 
     pub async fn is_initialized(&self) -> bool {
@@ -356,9 +376,9 @@ impl RaftGroup {
 
     /// Proposes a frame for exactly this term; `done` is called once, on the data thread.
     pub async fn propose(&self, term: Term, frame: Bytes, done: impl FnOnce(Proposed) + Send + 'static) {
-        // If the group falls asleep right now, the entry wakes its followers, and they the leader.
-        if !self.told.sleep.is_awake() {
-            self.rouse().await;
+        // If the group falls asleep just after this check, the entry wakes its followers, and they wake the leader.
+        if !self.shared.sleep.is_awake() {
+            self.wake_leader().await;
         }
         if self.was_rejected.load(Ordering::Relaxed) {
             tokio::time::sleep(REJECTION_BACKOFF).await;
@@ -380,7 +400,7 @@ impl RaftGroup {
 
     /// Writes one command and waits until it is applied here.
     pub async fn write(&self, command: Bytes) -> Result<Bytes, WriteError> {
-        self.rouse().await;
+        self.wake_leader().await;
         let (tx, rx) = oneshot::channel();
         let responder = CallbackResponder::new(move |result| {
             // The waiter may have timed out.
@@ -395,19 +415,25 @@ impl RaftGroup {
         }
     }
 
-    /// What this member is to the group now; costs nothing, unlike [`RaftGroup::state`].
-    pub fn standing(&self) -> Standing {
-        self.standing_in(&self.raft.metrics().borrow_watched())
+    /// This member's role, leader and term. Much cheaper than [`RaftGroup::state`].
+    pub fn role_state(&self) -> RoleState {
+        self.role_state_in(&self.raft.metrics().borrow_watched())
     }
 
-    /// What keepalives have shown in the term in which this member leads.
+    /// The released name of [`role_state`](Self::role_state).
+    #[doc(hidden)]
+    pub fn standing(&self) -> RoleState {
+        self.role_state()
+    }
+
+    /// The keepalives that followers have answered in the current term. Empty unless this member leads.
     fn keepalives(&self, m: &openraft::RaftMetrics<TypeConfig>) -> Contact {
-        let contact = (m.state == ServerState::Leader).then(|| self.told.sleep.contact());
+        let contact = (m.state == ServerState::Leader).then(|| self.shared.sleep.contact());
         contact.filter(|contact| contact.term.get() == m.current_term).unwrap_or_default()
     }
 
-    fn standing_in(&self, m: &openraft::RaftMetrics<TypeConfig>) -> Standing {
-        Standing {
+    fn role_state_in(&self, m: &openraft::RaftMetrics<TypeConfig>) -> RoleState {
+        RoleState {
             role: match m.state {
                 ServerState::Leader => Role::Leader,
                 ServerState::Follower => Role::Follower,
@@ -415,10 +441,13 @@ impl RaftGroup {
                 ServerState::Learner => Role::Learner,
                 ServerState::Shutdown => Role::Stopped,
             },
-            // openraft remembers the last leader for as long as nobody stands for election.
+            // openraft reports the last leader until an election starts, however long that leader has been silent.
             leader: m
                 .current_leader
-                .filter(|id| *id == self.raft_id.get() || self.told.is_recent(Duration::from_millis(QUORUM_SILENT_MS)))
+                .filter(|id| {
+                    *id == self.raft_id.get()
+                        || self.shared.heard_leader_within(Duration::from_millis(QUORUM_SILENT_MS))
+                })
                 .map(RaftNodeId::new),
             term: Term::new(m.current_term),
             quorum_ack_ms: age_ms(m.last_quorum_acked.as_deref(), self.keepalives(m).quorum_acked),
@@ -427,10 +456,10 @@ impl RaftGroup {
 
     pub fn state(&self) -> GroupState {
         let m = self.raft.metrics().borrow_watched().clone();
-        let Standing { role, leader, term, quorum_ack_ms } = self.standing_in(&m);
+        let RoleState { role, leader, term, quorum_ack_ms } = self.role_state_in(&m);
         let index = |id: &Option<LogId>| id.as_ref().map_or(0, openraft::LogId::index);
-        let (told, keepalives) = (self.told.commit(), self.keepalives(&m));
-        let committed = index(&m.local_committed).max(index(&m.cluster_committed)).max(told);
+        let (leader_commit, keepalives) = (self.shared.leader_commit(), self.keepalives(&m));
+        let committed = index(&m.local_committed).max(index(&m.cluster_committed)).max(leader_commit);
         let of_term = m.cluster_committed.as_ref().is_some_and(|id| id.committed_leader_id().term == term.get());
         GroupState {
             role,
@@ -440,7 +469,7 @@ impl RaftGroup {
             committed: LogIndex::new(committed),
             commit_known: match role {
                 Role::Leader => of_term,
-                _ => m.current_leader.is_some() && told > 0,
+                _ => m.current_leader.is_some() && leader_commit > 0,
             },
             applied: LogIndex::new(index(&m.last_applied)),
             members: from_stored(&m.membership_config),
@@ -471,45 +500,46 @@ impl RaftGroup {
         }
     }
 
-    /// Resolves when role, leader, term or membership may have changed; `false` once the group is gone.
+    /// Watches for changes of role, leader, term or membership.
     pub fn watch(&self) -> GroupWatch {
         GroupWatch(self.raft.server_metrics())
     }
 
-    /// The group's Raft task stopped with an error, or one of its tasks panicked.
+    /// The reason, if the group's Raft task stopped with an error or one of its tasks panicked.
     pub fn fatal(&self) -> Option<String> {
         let error = || self.raft.metrics().borrow_watched().running_state.as_ref().err().map(ToString::to_string);
         self.containment.panic().or_else(error)
     }
 
-    /// A checkpoint was published: purges the log up to it, except for the entries kept for lagging followers.
+    /// Call after a checkpoint is published. Purges the log up to it, except for the entries kept for lagging
+    /// followers.
     pub async fn persisted_moved(&self) {
         // Fails only when the group has stopped, which its supervisor sees.
         let _stopped = self.raft.trigger().snapshot().await;
     }
 
-    /// Purges the log up to `upto`, as far as it is persisted: also what is otherwise kept for followers that are behind,
-    /// who get a snapshot then.
+    /// Purges the log up to `upto`, but not past `persisted`. This includes the entries kept for lagging followers,
+    /// which then need a snapshot.
     pub async fn purge_log(&self, upto: LogIndex) {
-        // Fails only when the group stopped; its supervisor sees that.
+        // Fails only when the group has stopped, which its supervisor sees.
         let _stopped = self.raft.trigger().purge_log(upto.get()).await;
     }
 
     pub async fn add_learner(&self, id: RaftNodeId) -> Result<(), GroupError> {
-        self.rouse().await;
+        self.wake_leader().await;
         self.raft.add_learner(id.get(), openraft::EmptyNode::new(), false).await.map(|_| ()).map_err(GroupError::from)
     }
 
-    /// Makes exactly `voters` the voters; members that are not among them leave.
+    /// Makes exactly `voters` the voters. Former voters that are not among them leave the group.
     ///
-    /// It always passes through a joint membership, which openraft would skip for a single voter. Whoever sees the new
-    /// voters alone then knows that the change is committed: see [`Members::counts`].
+    /// The change always passes through a joint membership, which openraft would skip when a single voter changes. A
+    /// member that sees only the new voters then knows that the joint membership is committed: see [`Members::counts`].
     pub async fn set_voters(&self, voters: BTreeSet<RaftNodeId>) -> Result<(), GroupError> {
-        self.rouse().await;
+        self.wake_leader().await;
         let unchanged_since = |last_membership_log_id| [Precondition::LastMembershipLogId { last_membership_log_id }];
         let mut members = from_stored(&self.raft.metrics().borrow_watched().membership_config);
         let mut at = members.at.map(to_log_id);
-        // openraft rejects voters that are none, or no members.
+        // An empty set, or one with ids that are not members, goes straight to openraft, which rejects it.
         if members.configs.len() == 1
             && members.configs[0] != voters
             && !voters.is_empty()
@@ -526,7 +556,7 @@ impl RaftGroup {
 
     /// Removes learners that no longer belong.
     pub async fn remove_learners(&self, ids: BTreeSet<RaftNodeId>) -> Result<(), GroupError> {
-        self.rouse().await;
+        self.wake_leader().await;
         self.raft
             .change_membership(ChangeMembers::RemoveNodes(to_raw(&ids)), false)
             .await
@@ -537,7 +567,7 @@ impl RaftGroup {
     /// Asks `to` to take over; returns whether this member has stopped leading within `wait`.
     pub async fn transfer_leader(&self, to: RaftNodeId, wait: Duration) -> Result<bool, GroupError> {
         let deadline = tokio::time::Instant::now() + wait;
-        if tokio::time::timeout(wait, self.rouse()).await.is_err() {
+        if tokio::time::timeout(wait, self.wake_leader()).await.is_err() {
             return Ok(false);
         }
         self.raft.trigger().transfer_leader(to.get()).await.map_err(|e| GroupError::Stopped(e.into()))?;
@@ -550,12 +580,13 @@ impl RaftGroup {
         Ok(moved.is_ok())
     }
 
-    /// The member needs no snapshot now: what one that never came whole has left is removed, in the background.
+    /// Removes the remains of an incomplete snapshot transfer, in the background. Call once the member needs no
+    /// snapshot.
     pub fn clear_staging(&self, disk: Arc<dyn Disk>) {
         let (receiver, group) = (self.receiver.clone(), self.group);
         tokio::spawn(async move {
             if let Err(error) = receiver.clear_staging(group, disk).await {
-                tracing::warn!(%group, %error, "what is left of a snapshot cannot be removed; the next start tries again");
+                tracing::warn!(%group, %error, "cannot remove an incomplete snapshot; the next start tries again");
             }
         });
     }
@@ -569,7 +600,7 @@ impl RaftGroup {
     }
 }
 
-/// The age of whichever was acknowledged last.
+/// Milliseconds since the later of the last acknowledged heartbeat and the last acknowledged keepalive.
 fn age_ms(heartbeat: Option<&impl openraft::Instant>, keepalive: Option<tokio::time::Instant>) -> Option<u64> {
     let age = heartbeat.map(openraft::Instant::elapsed).into_iter().chain(keepalive.map(|at| at.elapsed())).min()?;
     Some(u64::try_from(age.as_millis()).unwrap_or(u64::MAX))
@@ -579,6 +610,7 @@ fn age_ms(heartbeat: Option<&impl openraft::Instant>, keepalive: Option<tokio::t
 pub struct GroupWatch(openraft::alias::WatchReceiverOf<TypeConfig, openraft::metrics::RaftServerMetrics<TypeConfig>>);
 
 impl GroupWatch {
+    /// Resolves when something may have changed. False once the group has stopped.
     pub async fn changed(&mut self) -> bool {
         self.0.changed().await.is_ok()
     }
@@ -593,7 +625,7 @@ mod tests {
 
     use super::*;
 
-    /// Found by the simulation: a power cut between a snapshot's installation and the cut of the log that it contradicts.
+    /// Power can fail after a snapshot is installed, but before the log that conflicts with it is truncated.
     #[test]
     fn a_log_that_contradicts_a_snapshot_is_cut() {
         let at = |term, index| LogPos { term: Term::new(term), index: LogIndex::new(index) };
@@ -610,7 +642,7 @@ mod tests {
             let entries = (0..=41).map(entry).collect();
             wal.append(AppendBatch { group, entries, need: Need::Memory, done: Box::new(|_| {}) });
             wal.purge(group, at(4, 20)).unwrap();
-            assert_eq!(drop_contradicted(&wal, group, snapshot).unwrap(), is_cut, "{snapshot:?}");
+            assert_eq!(drop_conflicting_log(&wal, group, snapshot).unwrap(), is_cut, "{snapshot:?}");
             let log = wal.group(group).unwrap();
             let expected = if is_cut { (Some(snapshot), Some(snapshot)) } else { (Some(at(4, 20)), Some(at(4, 41))) };
             assert_eq!((log.purged, log.last), expected, "{snapshot:?}");

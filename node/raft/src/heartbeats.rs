@@ -1,5 +1,6 @@
-//! Heartbeats of all groups to one peer, gathered: those that fall due within a moment travel in one frame, and so do
-//! their answers. A node with a thousand quiet groups sends its peers a few dozen frames a second, not thousands.
+//! Batches the heartbeats of all groups to one peer. Heartbeats that fall due within 30 ms travel in one transport
+//! frame, and so do their answers. A node with a thousand quiet groups then sends its peers a few dozen frames a second
+//! instead of thousands.
 //!
 //! ```text
 //! request:  count u32 | count × ( len u32 | group u64 | target u64 | append request )
@@ -19,14 +20,14 @@ use super::codec::BadMessage;
 use headwater_core::codec::SharedReader;
 use headwater_transport::{NodeId, Rejection};
 
-/// How long a heartbeat waits for others to the same peer: far below any election timeout, and below the heartbeat's own
-/// timeout.
+/// How long a heartbeat waits for others to the same peer. It is far below any election timeout, and below the
+/// heartbeat's own timeout.
 const GATHER: Duration = Duration::from_millis(30);
 
 const ANSWERED: u8 = 0;
 const NOT_ANSWERED: u8 = 1;
 
-/// What became of one heartbeat: an append result's bytes, or why there are none.
+/// The answer to one heartbeat: an encoded append result, or why there is none.
 pub(super) type Answer = Result<Bytes, Rejection>;
 
 struct Beat {
@@ -39,9 +40,9 @@ struct Beat {
 pub(super) struct Heartbeats(Arc<Mutex<HashMap<NodeId, Vec<Beat>>>>);
 
 impl Heartbeats {
-    /// Sends one heartbeat to `node` and returns its answer. `carry` takes a frame there, if this heartbeat is the
-    /// first of it.
-    pub(super) async fn beat<C, F>(&self, node: NodeId, request: Bytes, carry: C) -> Answer
+    /// Sends one heartbeat to `node` and returns its answer. If it is the first heartbeat of a frame, `send_frame` is
+    /// used to send that frame.
+    pub(super) async fn beat<C, F>(&self, node: NodeId, request: Bytes, send_frame: C) -> Answer
     where
         C: FnOnce(Bytes) -> F + Send + 'static,
         F: Future<Output = Answer> + Send + 'static,
@@ -58,11 +59,13 @@ impl Heartbeats {
             tokio::spawn(async move {
                 tokio::time::sleep(GATHER).await;
                 let beats = this.0.lock().remove(&node).unwrap_or_default();
-                let answers = carry(encode_requests(beats.iter().map(|beat| &beat.request))).await;
+                let answers = send_frame(encode_requests(beats.iter().map(|beat| &beat.request))).await;
                 let mut answers = answers.and_then(|body| read_answers(body).map_err(Rejection::failed));
                 for beat in beats.into_iter().rev() {
                     let answer = match &mut answers {
-                        Ok(answers) => answers.pop().unwrap_or_else(|| Err(Rejection::failed("the peer left it out"))),
+                        Ok(answers) => answers
+                            .pop()
+                            .unwrap_or_else(|| Err(Rejection::failed("the peer's answer omits this heartbeat"))),
                         Err(why) => Err(why.clone()),
                     };
                     // The group may have stopped meanwhile.
@@ -146,7 +149,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn those_of_one_moment_share_a_frame_per_peer() {
+    async fn simultaneous_heartbeats_share_a_frame_per_peer() {
         let (heartbeats, frames) = (Heartbeats::default(), Arc::new(AtomicUsize::new(0)));
         let beat = |node: u64, request: String| {
             let frames = Arc::clone(&frames);
@@ -166,7 +169,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_lost_frame_and_a_short_answer_are_errors_of_each() {
+    async fn a_lost_frame_or_a_short_answer_fails_each_heartbeat() {
         let heartbeats = Heartbeats::default();
         let lost = |_| async { Err(Rejection::failed("the link is down")) };
         let (one, two) = tokio::join!(

@@ -1,7 +1,11 @@
-//! openraft's log storage on the node's shared WAL.
+//! openraft's log storage, on the WAL that all groups of the node share.
 //!
-//! `append` enqueues and returns; the WAL calls back once the records are in memory, written or synced, as the
-//! replica's *effective* sync mode asks. Votes are synced in every mode, after every earlier record of the group (I-2, I-3).
+//! `append` queues its entries and returns. The WAL calls back once they are in memory, written or fsynced, whichever
+//! the replica's *effective* sync mode requires, and only then does openraft count them towards a quorum. The effective
+//! mode is the one in force at this replica, which can differ from the desired one during a durability change.
+//!
+//! Votes and membership changes are fsynced in every mode. A vote reaches the disk after all earlier records of its
+//! group (I-2, I-3). The log is never purged past the replica's checkpoint (I-4).
 
 use std::fmt::Debug;
 use std::io;
@@ -24,10 +28,12 @@ use super::containment::uncontained;
 use super::elections::VoteSyncs;
 use super::types::*;
 
-/// One read answers at most this many payload bytes (at least one entry): bounds what is in flight to a follower.
+/// One read returns at most this many payload bytes, but at least one entry. This bounds the data in flight to a
+/// follower.
 const READ_BYTES_MAX: usize = 1 << 20;
 
-/// How soon an append counts, switchable while running: a replica's effective mode is a function of its log.
+/// The sync mode that decides when an append is acknowledged. It can change while the group runs, because a replica
+/// derives its mode from the entries that it applies.
 #[derive(Debug)]
 pub struct EffectiveSync(AtomicU8);
 
@@ -56,13 +62,14 @@ impl EffectiveSync {
     }
 }
 
+/// The state that a log shares with its readers.
 #[derive(Debug)]
 struct Shared {
     vote: Option<Vote>,
     committed: Option<LogId>,
     purged: Option<LogId>,
     last: Option<LogId>,
-    /// The newest change of members, until it is synced.
+    /// The index of the newest membership change, until that is fsynced.
     members: Option<LogIndex>,
 }
 
@@ -77,11 +84,11 @@ pub(super) struct LogStore {
     pub(super) vote_syncs: VoteSyncs,
 }
 
-/// How far the replica behind a log is in its synced files.
+/// Returns the replica's `persisted` index.
 pub(super) type Persisted = Arc<dyn Fn() -> LogIndex + Send + Sync>;
 
 impl LogStore {
-    /// Takes over what the WAL scan found for `group`; `None` for a group that never wrote.
+    /// Opens the log from what the WAL scan `found` for `group`, which is `None` if the group has never written.
     pub(super) fn open(
         wal: Wal,
         group: GroupId,
@@ -100,8 +107,8 @@ impl LogStore {
         Ok(Self { wal, group, sync, shared, persisted, vote_syncs: VoteSyncs::default() })
     }
 
-    /// Reads the range that `wanted` returns. The log can change while the disk is awaited, so `wanted` is asked again
-    /// afterwards, and the result is always the log as of one instant.
+    /// Reads the range that `wanted` returns. The log can change during a wait for the disk, so `wanted` is called
+    /// again after each wait, and the result is always the log as of one instant.
     async fn read(&self, bytes_max: usize, mut wanted: impl FnMut() -> (u64, u64)) -> io::Result<Vec<Entry>> {
         let mut prefetched = Prefetched::default();
         let found = loop {
@@ -124,6 +131,7 @@ impl LogStore {
             .collect()
     }
 
+    /// Clamps `range` to the entries that the log holds. The end is exclusive.
     fn bounds(&self, range: &impl RangeBounds<u64>) -> (u64, u64) {
         let shared = self.shared.lock();
         let first = shared.purged.as_ref().map_or(0, |p| p.index() + 1);
@@ -141,8 +149,11 @@ impl LogStore {
         (start.max(first), end.min(past_last))
     }
 
-    /// How soon these entries count. Who is a member is synced in every mode, and nothing behind it counts before: after a
-    /// loss it decides who is asked for what is left, and one whose vote was forgotten could not be elected.
+    /// How durable these entries must be before they are acknowledged.
+    ///
+    /// A membership change is fsynced in every mode, and so is each append that follows while that fsync is pending.
+    /// After a crash, the membership determines which replicas are asked for their logs, and a member that had
+    /// forgotten its promotion to voter could not be elected.
     fn need(&self, entries: &[WalEntry]) -> Need {
         let mut shared = self.shared.lock();
         if let Some(change) = entries.iter().rfind(|entry| entry.kind == codec::ENTRY_MEMBERS) {
@@ -162,7 +173,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
         let this = &*self;
         let wanted = move || {
             let (start, end) = this.bounds(&range);
-            // A log need not start at 0: what was never in it is not there to be read, which is not an error here.
+            // A log need not start at index 0. Indexes before its first entry are skipped, which is not an error here.
             let first = this.wal.group(this.group).and_then(|g| g.first).map_or(start, LogIndex::get);
             (start.max(first), end)
         };
@@ -171,7 +182,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
         let (this, vote) = (&*self, self.shared.lock().vote);
-        // A leader that was deposed during the read must not read its successor's entries, or a range that was truncated.
+        // A leader that was deposed during the read must not read its successor's entries, or a truncated range.
         this.read(READ_BYTES_MAX, || (start, if this.shared.lock().vote == vote { end } else { start })).await
     }
 
@@ -201,7 +212,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
         futures::stream::iter(items)
     }
 
-    /// Applies read in bounded chunks, so that a long tail is never in memory at once.
+    /// Reads entries for the state machine in bounded chunks, so that a long tail is never in memory at once.
     async fn entries_stream<RB>(&mut self, range: RB) -> impl futures::Stream<Item = io::Result<Entry>> + Send
     where
         RB: RangeBounds<u64> + Clone + Debug + Send,
@@ -304,7 +315,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
         {
             let mut shared = self.shared.lock();
-            // Cutting beyond the end keeps the end, and what is purged stays purged.
+            // Truncation never extends the log, and never moves its end below the purged entries.
             let (end, purged) = (shared.last, shared.purged);
             shared.last = last.min(end).max(purged);
             shared.members = shared.members.filter(|at| last.is_some_and(|last| at.get() <= last.index()));
@@ -314,7 +325,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn purge(&mut self, upto: LogId) -> io::Result<()> {
-        // I-4. An asynchronous snapshot needs the log after `persisted` too, so this keeps that as well.
+        // I-4. This also protects an async snapshot, which needs the entries after `persisted`.
         let persisted = (self.persisted)();
         if upto.index() > persisted.get() {
             let (group, index) = (self.group, upto.index());

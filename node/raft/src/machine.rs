@@ -1,4 +1,8 @@
-//! openraft's state machine as a thin shell over [`Replica`].
+//! openraft's state machine, as a thin adapter over a [`Replica`].
+//!
+//! A replica applies entries in memory and writes its files later, so its checkpoint (`persisted`) lags behind what is
+//! applied. openraft only ever sees the checkpoint as a snapshot: it replays the log from there after a restart, purges
+//! the log no further, and sends those files to a follower that is too far behind.
 
 use std::io;
 use std::sync::Arc;
@@ -16,10 +20,10 @@ use super::types::*;
 
 /// Bytes of entries applied before other tasks run. A follower that catches up may have gigabytes.
 const TURN_BYTES: usize = 256 << 10;
-/// What an entry counts on top of its payload.
+/// The fixed cost that each entry counts in addition to its payload.
 const ENTRY_BYTES: usize = 1 << 10;
 
-/// What an entry asks of the replica.
+/// A committed entry, as the replica sees it.
 #[derive(Debug)]
 pub enum Committed<'a> {
     /// A new leader's first entry.
@@ -38,70 +42,72 @@ impl Committed<'_> {
     }
 }
 
-/// The state *at `persisted`*: the only position a snapshot that leaves this replica ever has.
+/// The position and membership of a snapshot. A snapshot that is sent to a peer is always the state at `persisted`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SnapshotHead {
     pub at: LogPos,
     pub members: Members,
 }
 
-/// What travels as a snapshot.
+/// The data of a snapshot.
 pub(crate) enum SnapshotBody {
-    /// Of a snapshot that openraft only has to know the position of. It asks for the current one before a transfer.
+    /// No data, for a snapshot whose position is all that openraft needs. It asks for the current snapshot before a
+    /// transfer.
     Unpinned,
     /// At the sender: pinned files and the checkpoint that covers them.
     Pinned(Box<dyn crate::transfer::Outgoing>),
-    /// At the receiver: a complete, synced staging folder.
+    /// At the receiver: a complete, fsynced staging directory.
     Staged(crate::transfer::Staged),
 }
 
-/// One group's replica on this node: the meta catalogue or a stream.
+/// One group's replica on this node: the catalog or a stream.
 ///
-/// Implementers MUST apply entries in order, keep `recovered` at the state they would go on from, and never
-/// report a snapshot beyond `persisted`.
+/// An implementation must apply entries in order, report in `recovered` the state after which it would resume applying,
+/// and never report a snapshot beyond `persisted`.
 pub trait Replica: Send + Sync + 'static {
-    /// The position and membership that the files on disk stand at (`persisted`), as found at open.
+    /// The position and membership of the files on disk (`persisted`), as found when they were opened.
     fn recovered(&self) -> (Option<LogPos>, Members);
-    /// Applies one entry; the answer goes to the proposer, if it is here.
+    /// Applies one entry. The result goes to the proposer, if that is on this node.
     fn apply(&self, at: LogPos, what: Committed<'_>) -> Bytes;
-    /// What [`apply`](Self::apply) has left to do. The entry counts as applied once this resolves.
+    /// The work that [`apply`](Self::apply) has left unfinished. The entry counts as applied once this resolves.
     fn finish_apply(&self) -> Option<BoxFuture<'_, ()>> {
         None
     }
-    /// One run of entries has been applied.
+    /// Called after each batch of entries has been applied.
     fn applied_run(&self);
-    /// The state at `persisted` now.
+    /// The current checkpoint, if there is one.
     fn snapshot(&self) -> Option<SnapshotHead>;
     /// Pins the files of the state at `persisted` for a transfer.
     fn pin(&self) -> crate::transfer::Pinning<'_>;
-    /// Replaces the state and its files by staged ones, which are completely on disk.
+    /// Replaces the state and its files with a staged snapshot, which is complete and fsynced.
     fn install(&self, head: SnapshotHead, staged: crate::transfer::Staged) -> BoxFuture<'_, io::Result<()>>;
-    /// A snapshot transfer brought this many bytes over the network.
+    /// A snapshot transfer received this many bytes over the network.
     fn fetched(&self, _bytes: u64) {}
-    /// A snapshot on its way here cannot be written, for a reason that may pass.
+    /// An incoming snapshot cannot be written because of a transient error, such as a full disk.
     fn cannot_stage(&self, error: &io::Error);
-    /// The leader has other entries where this replica has committed ones: the voters lost those while it was a learner.
-    /// That can only happen in a weak sync mode.
+    /// The leader's log conflicts with entries that this replica has committed: the voters lost those entries while
+    /// this replica was a learner. That can only happen in a weak sync mode (`interval` or `noWait`).
     fn diverged(&self) {}
     /// Called about ten times a second while the group does not sleep.
     fn note_awake(&self) {}
-    /// Resolves when there is room for what the next entries bring; `None` if there is.
+    /// Applies backpressure: resolves when the replica can take more entries. `None` if it can already.
     fn room(&self) -> Option<BoxFuture<'_, ()>>;
 }
 
 #[derive(Clone)]
 pub(crate) struct Machine {
     replica: Arc<dyn Replica>,
-    /// Position of the newest snapshot openraft was given.
-    given: Option<LogPos>,
-    /// The group was shut down. openraft's worker may still have work queued, and the replica is somebody else's by then.
+    /// The position of the newest snapshot that openraft knows of.
+    last_snapshot: Option<LogPos>,
+    /// The group was shut down. openraft's worker may still have work queued, but must not touch the replica, which may
+    /// already belong to a new Raft task.
     closed: Arc<AtomicBool>,
 }
 
 impl Machine {
     pub(super) fn new(replica: Arc<dyn Replica>, closed: Arc<AtomicBool>) -> Self {
-        let given = replica.snapshot().map(|s| s.at);
-        Self { replica, given, closed }
+        let last_snapshot = replica.snapshot().map(|s| s.at);
+        Self { replica, last_snapshot, closed }
     }
 
     /// Tells the replica that a run of entries is applied, and waits until it can take more.
@@ -127,7 +133,7 @@ impl RaftSnapshotBuilder<TypeConfig> for Machine {
     type SnapshotData = SnapshotBody;
 
     async fn build_snapshot(&mut self) -> io::Result<Snap> {
-        // After every checkpoint: with thousands of blocks, pinning them each time would hold up the stream.
+        // This runs after every checkpoint. Pinning thousands of blocks each time would stall the stream.
         let head = self.replica.snapshot().ok_or_else(|| io::Error::other("nothing is persisted yet"))?;
         Ok(Snapshot { meta: meta(&head), snapshot: SnapshotBody::Unpinned })
     }
@@ -178,10 +184,10 @@ impl RaftStateMachine<TypeConfig> for Machine {
 
     async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<Self> {
         let now = self.replica.snapshot()?.at;
-        if !force && self.given.is_some_and(|given| given >= now) {
+        if !force && self.last_snapshot.is_some_and(|last| last >= now) {
             return None;
         }
-        self.given = Some(now);
+        self.last_snapshot = Some(now);
         Some(self.clone())
     }
 
@@ -191,16 +197,21 @@ impl RaftStateMachine<TypeConfig> for Machine {
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, body: SnapshotBody) -> io::Result<()> {
         self.check_open()?;
-        let at = meta.last_log_id.as_ref().map(from_log_id).ok_or_else(|| io::Error::other("a snapshot of nothing"))?;
+        let at = meta
+            .last_log_id
+            .as_ref()
+            .map(from_log_id)
+            .ok_or_else(|| io::Error::other("the snapshot has no log position"))?;
         let head = SnapshotHead { at, members: from_stored(&meta.last_membership) };
         match body {
             SnapshotBody::Staged(staged) => uncontained_future(self.replica.install(head, staged)).await?,
-            // openraft installs a stored snapshot that is ahead of the applied state at start; ours never is.
+            // At start, openraft installs a stored snapshot that is ahead of the applied state. A replica never has
+            // one.
             SnapshotBody::Pinned(_) | SnapshotBody::Unpinned => {
                 return Err(io::Error::other("the stored snapshot is ahead of the store"));
             }
         }
-        self.given = Some(at);
+        self.last_snapshot = Some(at);
         Ok(())
     }
 

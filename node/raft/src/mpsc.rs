@@ -1,8 +1,8 @@
 //! The bounded channel that openraft uses.
 //!
-//! Each group has several, which seldom hold more than one message. tokio's allocates blocks of 32 slots and cycles
-//! through them, so with many groups every message misses the CPU's cache. This one starts at its first slot again
-//! whenever it is empty.
+//! Each group has several channels, which seldom hold more than one message. tokio's channel allocates blocks of 32
+//! slots and cycles through them, so with many groups every message misses the CPU's cache. This channel returns to its
+//! first slot whenever it is empty.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -27,13 +27,13 @@ struct State<T> {
     senders: usize,
     has_receiver: bool,
     receiving: Option<Waker>,
-    /// Senders that found it full. They go on in no particular order.
+    /// Senders that found the channel full. They resume in no particular order.
     sending: Vec<Waker>,
 }
 
 struct Shared<T> {
     state: Mutex<State<T>>,
-    /// Of `receiving`.
+    /// Counts how often `receiving` was woken.
     wakes: WakeCount,
 }
 
@@ -85,7 +85,7 @@ fn wake_senders<T>(mut state: MutexGuard<'_, State<T>>) {
 }
 
 impl<T> Sender<T> {
-    pub(super) fn has_room(&self) -> bool {
+    pub(super) fn has_capacity(&self) -> bool {
         let state = self.0.state.lock();
         state.has_receiver && state.queue.len() < state.limit
     }
@@ -127,7 +127,7 @@ impl<T: OptionalSend> mpsc::MpscWeakSender<Mpsc, T> for WeakSender<T> {
 }
 
 impl<T> Receiver<T> {
-    /// If it is empty, the next message wakes `waker`.
+    /// Takes the oldest message. If there is none, the next message wakes `waker`.
     fn take(&mut self, waker: Option<&Waker>) -> Result<T, TryRecvError> {
         let mut state = self.shared.state.lock();
         let Some(message) = state.queue.pop_front() else {
@@ -219,7 +219,7 @@ mod tests {
 
     use super::*;
 
-    const PATIENCE: Duration = Duration::from_secs(10);
+    const TIMEOUT: Duration = Duration::from_secs(10);
 
     #[tokio::test]
     async fn senders_of_a_full_channel_all_get_through_in_their_own_order() {
@@ -234,7 +234,7 @@ mod tests {
         }
         drop(sender);
         let mut next = [0; 3];
-        while let Some((task, n)) = timeout(PATIENCE, receiver.recv()).await.unwrap() {
+        while let Some((task, n)) = timeout(TIMEOUT, receiver.recv()).await.unwrap() {
             assert_eq!(n, next[task]);
             next[task] += 1;
         }
@@ -250,7 +250,7 @@ mod tests {
         let waiting = spawn(async move { sender.send(Message(sender.clone())).await.is_err() });
         yield_now().await;
         drop(receiver);
-        assert!(timeout(PATIENCE, waiting).await.unwrap().unwrap());
+        assert!(timeout(TIMEOUT, waiting).await.unwrap().unwrap());
         assert!(state.upgrade().is_none());
     }
 

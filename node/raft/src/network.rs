@@ -1,4 +1,8 @@
-//! openraft's network over the node's one link per peer: pipelined appends, unary heartbeats and votes, bulk snapshots.
+//! The sending side of Raft messages: openraft's network, over the one link that a node has to each peer.
+//!
+//! A leader sends entries to each follower over a *replication stream*, a numbered sequence of pipelined appends that
+//! are answered in order. In this module "stream" means that, and not a JetStream stream. Heartbeats are batched with
+//! those of other groups, votes are single requests, and each snapshot gets a bulk connection of its own.
 
 use std::collections::{HashMap, VecDeque};
 use std::future::Future;
@@ -31,7 +35,7 @@ use super::group::GroupKind;
 use super::heartbeats::Heartbeats;
 use super::machine::SnapshotBody;
 use super::notices::Notices;
-use super::receiver::Told;
+use super::receiver::MemberState;
 use super::transfer;
 use super::types::*;
 use super::window::{InFlight, Windows};
@@ -41,19 +45,19 @@ use headwater_transport::{Asked, Kind, NodeId, Rejection, RequestError, Transpor
 const STREAM_IDLE: Duration = Duration::from_secs(10);
 /// A vote is answered after an fsync, and counts for as long as its election lasts.
 const VOTE_TIMEOUT: Duration = Duration::from_secs(60);
-/// The pauses between them double from 2 ms, and add up to a quarter of a second.
+/// Retries of a vote request in term 1. The pauses between them double from 2 ms, and add up to a quarter of a second.
 const FIRST_VOTE_RETRIES: u32 = 7;
 /// Appends in flight on one stream.
 const STREAM_WINDOW: usize = 128;
 /// Bytes that a stream reads from the log and sends before other tasks run.
 const TURN_BYTES: usize = 1 << 20;
 
-/// Where a group's Raft ids live now; from the catalogue.
+/// Finds the node that hosts a group member, according to the catalog.
 pub trait Directory: Send + Sync + 'static {
     fn node_of(&self, group: GroupId, raft_id: RaftNodeId) -> Option<NodeId>;
 }
 
-/// Shared by all groups of the node.
+/// The network state that all groups of the node share.
 #[derive(Clone)]
 pub struct RaftNet {
     pub(super) transport: Transport,
@@ -64,13 +68,14 @@ pub struct RaftNet {
     /// Permits for snapshot transfers, by receiving node.
     transfers: Arc<Mutex<HashMap<NodeId, Arc<Semaphore>>>>,
     next_stream: Arc<AtomicU64>,
-    /// By group: entries up to here are not kept any longer for members that are slow to take them.
+    /// For each group, the index up to which the log is no longer kept for slow members.
     releases: Arc<Mutex<HashMap<GroupId, LogIndex>>>,
 }
 
 impl RaftNet {
     pub fn new(transport: Transport, directory: Arc<dyn Directory>) -> Self {
-        // Stream ids start anywhere: what is still on its way for a stream of an earlier boot must match none of this one.
+        // Stream ids start at a random number, so that a delayed message from an earlier boot matches no stream of this
+        // one.
         let next_stream = Arc::new(AtomicU64::new(tokio::random()));
         Self {
             transport,
@@ -84,20 +89,22 @@ impl RaftNet {
         }
     }
 
-    /// Sets how many log entries a group keeps behind `persisted` for lagging followers.
+    /// Sets how many log entries a group keeps before `persisted` for lagging followers.
     #[must_use]
     pub fn keeping(self, log_entries_to_keep: u64) -> Self {
         Self { log_entries_to_keep, ..self }
     }
 
-    /// The log is too long: in these groups it is not kept up to these entries for members that are slow to take them;
-    /// they get a snapshot instead. openraft does not purge what a replication stream is to send, and ends a stream only
-    /// at an error. A stream to a member that is away has an error at each try.
+    /// Lets these groups purge their logs up to the given indexes when the WAL has grown too long. Slow members that
+    /// still need those entries get a snapshot instead.
+    ///
+    /// openraft does not purge entries that a replication stream has yet to send, and ends a stream only on an error.
+    /// So the stream to such a member is made to fail. A stream to an unreachable member fails on every attempt anyway.
     pub fn release_log(&self, groups: impl Iterator<Item = (GroupId, LogIndex)>) {
         *self.releases.lock() = groups.collect();
     }
 
-    /// Whether the group's log is kept for a member that has it up to `matched`.
+    /// Whether the group still keeps the entries after `matched` for a member that needs them.
     fn keeps_log_for(&self, group: GroupId, matched: Option<LogIndex>) -> bool {
         self.releases.lock().get(&group).is_none_or(|upto| matched >= Some(*upto))
     }
@@ -111,7 +118,7 @@ pub(super) struct Factory {
     pub(super) net: RaftNet,
     pub(super) group: GroupId,
     pub(super) kind: GroupKind,
-    pub(super) told: Arc<Told>,
+    pub(super) shared: Arc<MemberState>,
 }
 
 impl Factory {
@@ -120,7 +127,7 @@ impl Factory {
             net: self.net.clone(),
             group: self.group,
             kind: self.kind,
-            told: Arc::clone(&self.told),
+            shared: Arc::clone(&self.shared),
             target: RaftNodeId::new(target),
             heartbeat,
         }
@@ -145,7 +152,7 @@ pub(super) struct Client {
     group: GroupId,
     target: RaftNodeId,
     kind: GroupKind,
-    told: Arc<Told>,
+    shared: Arc<MemberState>,
     heartbeat: bool,
 }
 
@@ -166,7 +173,7 @@ impl Client {
     }
 
     fn vote_request(&self, rpc: &VoteRequest<TypeConfig>) -> Result<BytesMut, Unreachable<TypeConfig>> {
-        if !self.told.floor.admits(rpc) {
+        if !self.shared.floor.admits(rpc) {
             return Err(unreachable("this member may lack entries that it has acknowledged"));
         }
         let mut out = self.head();
@@ -174,22 +181,23 @@ impl Client {
         Ok(out)
     }
 
-    /// Sends an entry-less append with those of other groups to the same peer, unless somebody waits for it.
+    /// Sends a heartbeat, which is an append without entries. It is batched with those of other groups to the same
+    /// peer, unless a waking leader is waiting for it.
     async fn beat(
         &self,
         rpc: &AppendEntriesRequest<TypeConfig>,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<codec::AppendResult, RPCError<TypeConfig>> {
         let (node, transport) = (self.node()?, self.net.transport.clone());
         let request: BytesMut = codec::append_request(self.head(), rpc).iter().flatten().copied().collect();
-        if self.told.sleep.is_urgent() {
-            let answer = transport.request(node, Kind::AppendUnary, &[request.freeze()], patience).await;
+        if self.shared.sleep.is_urgent() {
+            let answer = transport.request(node, Kind::AppendUnary, &[request.freeze()], timeout).await;
             return codec::read_append_result(&mut SharedReader::new(answer.map_err(unreachable)?)).map_err(bad);
         }
-        let carry = move |body: Bytes| async move {
-            transport.request(node, Kind::Heartbeats, &[body], patience).await.map_err(Rejection::failed)
+        let send_frame = move |body: Bytes| async move {
+            transport.request(node, Kind::Heartbeats, &[body], timeout).await.map_err(Rejection::failed)
         };
-        let answer = self.net.heartbeats.beat(node, request.freeze(), carry).await.map_err(unreachable)?;
+        let answer = self.net.heartbeats.beat(node, request.freeze(), send_frame).await.map_err(unreachable)?;
         codec::read_append_result(&mut SharedReader::new(answer)).map_err(bad)
     }
 
@@ -236,7 +244,8 @@ impl RaftNetworkV2<TypeConfig> for Client {
     {
         Box::pin(async move {
             if self.heartbeat {
-                // A heartbeat is one entry-less request: a whole stream (task, channel) on both sides would be waste.
+                // A heartbeat is a single request. A stream, with a task and a channel on each side, would be wasted on
+                // it.
                 let Some(rpc) = input.next().await else {
                     return Ok(Box::pin(futures::stream::empty()) as BoxStream<'s, _>);
                 };
@@ -283,8 +292,8 @@ impl RaftNetworkV2<TypeConfig> for Client {
         req: TransferLeaderRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<TypeConfig>, RPCError<TypeConfig>> {
-        // Whoever receives this may vote at once, so the lease ends first.
-        self.told.transferred_term.fetch_max(req.from_leader().leader_id().term, Ordering::AcqRel);
+        // A member that receives this may vote at once, so the leader gives up its lease first.
+        self.shared.transferred_term.fetch_max(req.from_leader().leader_id().term, Ordering::AcqRel);
         let mut out = self.head();
         codec::put_vote(&mut out, req.from_leader());
         out.put_u64_le(*req.to_node_id());
@@ -304,8 +313,12 @@ impl RaftNetworkV2<TypeConfig> for Client {
         let SnapshotBody::Pinned(body) = snapshot.snapshot else {
             return Err(unreachable("only a pinned snapshot can be sent").into());
         };
-        let at =
-            snapshot.meta.last_log_id.as_ref().map(from_log_id).ok_or_else(|| unreachable("a snapshot of nothing"))?;
+        let at = snapshot
+            .meta
+            .last_log_id
+            .as_ref()
+            .map(from_log_id)
+            .ok_or_else(|| unreachable("the snapshot has no log position"))?;
         let header = transfer::encode_header(&transfer::Header {
             group: self.group,
             target: self.target,
@@ -322,7 +335,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
             let mut socket = transport.open_bulk(node, header).await?;
             transfer::send(&mut socket, Arc::new(body)).await?;
             let mut answer = [0; 17];
-            transfer::in_time(transfer::INSTALL_PATIENCE, socket.read_exact(&mut answer)).await?;
+            transfer::with_timeout(transfer::INSTALL_TIMEOUT, socket.read_exact(&mut answer)).await?;
             codec::read_vote(&mut SharedReader::new(Bytes::copy_from_slice(&answer))).map_err(io::Error::other)
         };
         tokio::select! {
@@ -335,15 +348,16 @@ impl RaftNetworkV2<TypeConfig> for Client {
     }
 }
 
-/// Sends requests as they come and yields their answers in order.
+/// The sender of one replication stream. It sends requests as openraft produces them, and yields their answers in
+/// order.
 ///
-/// Both happen wherever openraft polls it: a task of its own for the requests would have to be woken for each of them.
+/// Both happen when openraft polls it, because a separate sending task would have to be woken for each request.
 struct Pipeline<S> {
     net: RaftNet,
     node: NodeId,
     group: GroupId,
     target: RaftNodeId,
-    /// This stream's number at the peer.
+    /// The id by which the peer knows this stream.
     stream: u64,
     input: Fuse<S>,
     is_first: bool,
@@ -353,13 +367,13 @@ struct Pipeline<S> {
     in_flight: InFlight,
     /// Sending continues after other tasks have run.
     yielding: Option<BoxFuture<'static, ()>>,
-    /// Why the last request could not be sent: told after the answers to those before it.
+    /// Why the last request could not be sent. It is reported after the answers to the earlier requests.
     not_sent: Option<RequestError>,
-    /// Checked when it passes, so that it need not be set for each request.
+    /// The idle timer. It is moved only when it fires, which saves resetting it for each request.
     idle: Pin<Box<Sleep>>,
-    /// When the last answer came, or, with none to wait for before it, when the oldest request left.
+    /// The start of the idle timeout: when the last answer arrived, or when the stream began to wait for one.
     answered: Instant,
-    /// The last answer showed that the member needs entries which the log is to release.
+    /// The last answer showed that the member still needs entries that are to be purged. See [`RaftNet::release_log`].
     is_too_slow: bool,
     has_ended: bool,
 }
@@ -380,7 +394,7 @@ where
             stream,
             input: input.fuse(),
             is_first: true,
-            notices: Notices::new(client.kind, Arc::clone(&client.told)),
+            notices: Notices::new(client.kind, Arc::clone(&client.shared)),
             asked: VecDeque::new(),
             yielding: None,
             not_sent: None,
@@ -421,7 +435,7 @@ where
         may_send
     }
 
-    /// Sends what there is to send.
+    /// Sends as many requests as flow control allows, and then the commit notice if one is due.
     fn send_all(&mut self, cx: &mut Context<'_>) {
         let mut sent_bytes = 0;
         while self.not_sent.is_none() && self.asked.len() < STREAM_WINDOW && self.may_send(cx) {
@@ -445,7 +459,7 @@ where
         }
     }
 
-    /// The oldest request's answer, or that none came for too long; `None` once all are answered and no more will come.
+    /// The answer to the oldest request, or a timeout. `None` once all requests are answered and no more will be sent.
     fn poll_answer(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Bytes, RequestError>>> {
         let Some((oldest, bytes)) = self.asked.front_mut() else {
             return match self.not_sent.take() {
@@ -492,10 +506,13 @@ where
         }
         if this.is_too_slow {
             this.has_ended = true;
-            return Poll::Ready(Some(Err(unreachable("it is too slow for the Raft log to be kept for it").into())));
+            return Poll::Ready(Some(Err(
+                unreachable("the member lags too far behind for the Raft log to be kept").into()
+            )));
         }
         this.send_all(cx);
-        // An error, and no end: after an end openraft would send the rest at once, without backoff.
+        // A lost request must yield an error. If the stream just ended, openraft would resend the rest at once, without
+        // backoff.
         let result = match ready!(this.poll_answer(cx)) {
             Some(Ok(body)) => codec::read_append_result(&mut SharedReader::new(body)).map_err(bad),
             Some(Err(lost)) => Err(unreachable(lost).into()),
@@ -504,7 +521,8 @@ where
                 return Poll::Ready(None);
             }
         };
-        // The answer still counts. The entries to release may be uncommitted, and then only its progress can free them.
+        // This answer is still passed on, and the stream fails at the next poll. The entries to be purged may be
+        // uncommitted, and then only this member's progress can free them.
         if let Ok(Ok(matched)) = &result {
             this.is_too_slow = !this.net.keeps_log_for(this.group, matched.map(|id| LogIndex::new(id.index())));
         }

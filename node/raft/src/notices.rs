@@ -1,7 +1,8 @@
-//! When a follower learns of commits.
+//! Decides when a leader tells a follower of commits.
 //!
-//! Unless a stream's followers serve reads, no client can tell when they apply an entry. They therefore hear of commits
-//! late and apply several small entries at once, and a commit costs a request of its own only when the stream falls silent.
+//! A *notice* is an append without entries that only carries the commit index. Unless a stream's followers serve reads,
+//! no client can tell when they apply an entry. The leader therefore reports commits late, so that followers apply
+//! several small entries at once, and sends a notice only when the stream falls silent.
 
 use std::future::Future as _;
 use std::pin::Pin;
@@ -14,7 +15,7 @@ use openraft::raft::AppendEntriesRequest;
 use tokio::time::{Instant, Sleep, sleep};
 
 use super::group::GroupKind;
-use super::receiver::Told;
+use super::receiver::MemberState;
 use super::types::{Entry, LogId, TypeConfig};
 
 type Request = AppendEntriesRequest<TypeConfig>;
@@ -29,51 +30,53 @@ const WITHHELD_BYTES_MAX: usize = 64 << 10;
 /// The commit notices of one replication stream.
 pub(super) struct Notices {
     kind: GroupKind,
-    member: Arc<Told>,
+    member: Arc<MemberState>,
     sent_commit: Option<LogId>,
     held: Option<Held>,
     /// Moved only when it fires, because most notices never wait that long.
     timer: Pin<Box<Sleep>>,
 }
 
+/// A notice that has not been sent yet.
 struct Held {
     notice: Request,
     since: Instant,
-    /// Sent since then.
+    /// Payload bytes sent since then.
     bytes: usize,
     due: Instant,
 }
 
 impl Notices {
-    pub(super) fn new(kind: GroupKind, member: Arc<Told>) -> Self {
+    pub(super) fn new(kind: GroupKind, member: Arc<MemberState>) -> Self {
         Self { kind, member, sent_commit: None, held: None, timer: Box::pin(sleep(Duration::ZERO)) }
     }
 
-    fn is_read(&self, now: Instant) -> bool {
+    fn followers_serve_reads(&self, now: Instant) -> bool {
         self.kind == GroupKind::Meta || self.member.followers_read_until.lock().is_some_and(|until| now < until)
     }
 
-    /// Keeps a request without entries, in place of an earlier one.
+    /// Holds back a notice, in place of any earlier one.
     pub(super) fn hold(&mut self, notice: Request) {
         if let Some(held) = &mut self.held {
             held.notice = notice;
             return;
         }
         let since = Instant::now();
-        let due = since + if self.is_read(since) { READ_DELAY } else { DELAY };
+        let due = since + if self.followers_serve_reads(since) { READ_DELAY } else { DELAY };
         if due < self.timer.deadline() {
             self.timer.as_mut().reset(due);
         }
         self.held = Some(Held { notice, since, bytes: 0, due });
     }
 
-    /// Decides which commit an append carries. It replaces the held notice, because its answer answers both.
+    /// Decides which commit index an append carries. The append replaces the held notice, because one answer serves
+    /// both.
     pub(super) fn prepare(&mut self, append: &mut Request) {
         let now = Instant::now();
         let (since, bytes) = self.held.take().map_or((now, 0), |held| (held.since, held.bytes));
         let bytes = bytes + append.entries.iter().map(size).sum::<usize>();
         // Recovery waits for the first commit of a term.
-        let may_wait = !self.is_read(now)
+        let may_wait = !self.followers_serve_reads(now)
             && self.sent_commit.is_some_and(|sent| sent.committed_leader_id().term == append.vote.leader_id().term)
             && append.leader_commit > self.sent_commit
             && now < since + DELAY
@@ -141,17 +144,17 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_steady_stream_tells_one_commit_for_several_entries() {
-        let (mut notices, mut told) = (Notices::new(GroupKind::Stream, Arc::default()), Vec::new());
+    async fn a_steady_stream_reports_one_commit_for_several_entries() {
+        let (mut notices, mut commits) = (Notices::new(GroupKind::Stream, Arc::default()), Vec::new());
         for index in 2..10 {
-            told.push(send(&mut notices, index, 100, id(2, index - 1)).index());
+            commits.push(send(&mut notices, index, 100, id(2, index - 1)).index());
             tokio::time::advance(DELAY * 2 / 5).await;
         }
-        assert_eq!(told, [1, 1, 1, 1, 5, 5, 5, 5]);
+        assert_eq!(commits, [1, 1, 1, 1, 5, 5, 5, 5]);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_withheld_commit_leaves_alone_when_no_append_follows() {
+    async fn a_withheld_commit_is_sent_as_a_notice_when_no_append_follows() {
         let (mut notices, began) = (Notices::new(GroupKind::Stream, Arc::default()), Instant::now());
         send(&mut notices, 2, 100, id(2, 1));
         send(&mut notices, 3, 100, id(2, 3));
@@ -162,13 +165,13 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn large_entries_new_terms_and_the_catalog_do_not_wait() {
-        for (kind, bytes, told) in [
+        for (kind, bytes, first_commit) in [
             (GroupKind::Stream, WITHHELD_BYTES_MAX, id(2, 1)),
             (GroupKind::Stream, 100, id(1, 1)),
             (GroupKind::Meta, 100, id(2, 1)),
         ] {
             let mut notices = Notices::new(kind, Arc::default());
-            send(&mut notices, 2, 100, told);
+            send(&mut notices, 2, 100, first_commit);
             assert_eq!(send(&mut notices, 3, bytes, id(2, 2)), id(2, 2));
         }
     }

@@ -1,6 +1,9 @@
-//! One clock for all stream groups of the node. openraft has timers in each member, and with a thousand quiet groups their
-//! wakeups would be most of what the node does. Here the members that lead are told when a heartbeat is due, so that
-//! heartbeats share frames, and only those that hear no leader have their election timer on.
+//! One timer that drives all Raft groups of the node.
+//!
+//! openraft has timers in each member, and with a thousand quiet groups their wakeups would be most of the node's work.
+//! This module switches them off for streams and visits each waking member every 100 ms, which is one *turn*. It
+//! triggers a leader's heartbeat when that is due, so that heartbeats share frames. It also puts idle groups to sleep,
+//! and enables a stream member's election timer only while that member hears no leader.
 
 use std::time::Duration;
 
@@ -15,14 +18,14 @@ use super::receiver::{Member, Receiver};
 use super::sleep::Sleepers;
 use super::timing::Timing;
 
-/// Groups take turns, so that a thousand of them do not all want the data thread at once.
+/// Heartbeats are spread over this many turns, so that a thousand groups do not all need the data thread at once.
 const TURNS: u64 = 4;
 const TURN_MS: u64 = 100;
-/// Without a leader for this long a member looks after itself: one missed heartbeat and a bit, so that its clock is on well
-/// before an election may begin.
-pub(super) const ALONE_AFTER: Duration = Duration::from_millis(TURNS * TURN_MS * 3 / 2);
+/// A stream's member enables its election timer when it has heard no leader for this long. That is one and a half
+/// heartbeat intervals, so the timer is running well before an election may begin.
+pub(super) const ELECTION_TIMER_AFTER: Duration = Duration::from_millis(TURNS * TURN_MS * 3 / 2);
 
-/// Runs until `stopping`.
+/// Drives the groups of `receiver` until `stopping` is cancelled.
 pub async fn keep(receiver: Receiver, stopping: CancellationToken) {
     let mut turns = tokio::time::interval(Duration::from_millis(TURN_MS));
     turns.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -39,31 +42,34 @@ pub async fn keep(receiver: Receiver, stopping: CancellationToken) {
     }
 }
 
-/// A group falls asleep one turn after a heartbeat, so that its lease lasts until the first keepalive is answered.
+/// Takes one member's turn. A group falls asleep one turn after a heartbeat, so that its lease lasts until the first
+/// keepalive is answered.
 fn pace(sleepers: &Sleepers, group: GroupId, member: &Member, turns_since_due: u64) {
     member.replica.note_awake();
-    let sleep = &member.told.sleep;
+    let sleep = &member.shared.sleep;
     if !sleep.is_awake() {
-        Sleepers::settle(member);
+        Sleepers::finish_leader_wakeup(member);
     }
     let leads = member.raft.server_metrics().borrow_watched().state == ServerState::Leader;
     let is_stream = member.kind == GroupKind::Stream;
     if is_stream && member.raft.runtime_config().is_tick_enabled() {
         member.raft.runtime_config().tick(false);
     }
-    member.told.set_election_timer(&member.raft, member.kind);
+    member.shared.set_election_timer(&member.raft, member.kind);
     if leads && turns_since_due == 1 && is_stream && sleep.is_awake() {
         sleepers.try_sleep(group, member);
     }
     if leads && turns_since_due == 0 {
         // Never waits: a group whose queue is full has other messages on their way to its followers.
-        let _stopped = at_once(member.raft.trigger().heartbeat());
+        let _stopped = poll_once(member.raft.trigger().heartbeat());
     }
 }
 
-/// What `future` comes to if it need not wait. tokio lets a task do some hundred things at a time, and has all others wait:
-/// for somebody who does not, they would not happen.
-pub(super) fn at_once<F: Future>(future: F) -> Option<F::Output> {
+/// Polls `future` once, and returns its output if it is ready.
+///
+/// This bypasses tokio's cooperative budget, which makes every operation wait once a task has performed about a hundred
+/// without yielding. A caller that never awaits would lose those operations.
+pub(super) fn poll_once<F: Future>(future: F) -> Option<F::Output> {
     tokio::task::unconstrained(future).now_or_never()
 }
 
@@ -72,12 +78,12 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_thousand_groups_hear_of_it_in_one_turn() {
-        let (tell, mut told) = tokio::sync::mpsc::channel(1000);
+    async fn a_thousand_sends_succeed_without_yielding() {
+        let (sender, mut receiver) = tokio::sync::mpsc::channel(1000);
         for group in 0..1000 {
-            assert!(matches!(at_once(tell.send(group)), Some(Ok(()))), "group {group}");
+            assert!(matches!(poll_once(sender.send(group)), Some(Ok(()))), "group {group}");
         }
-        assert!(at_once(tell.send(1000)).is_none(), "it is full");
-        assert_eq!(told.recv().await, Some(0));
+        assert!(poll_once(sender.send(1000)).is_none(), "it is full");
+        assert_eq!(receiver.recv().await, Some(0));
     }
 }

@@ -1,4 +1,10 @@
-//! The receiving side of Raft messages: finds the group, feeds openraft, answers in request order.
+//! The receiving side of Raft messages. It finds the member that a message is for, wakes that member if its group
+//! sleeps, and passes the message to openraft.
+//!
+//! The appends of one replication stream are answered in the order in which they arrived. A snapshot is staged
+//! completely before openraft sees it. Some requests are rejected here, because openraft lacks the facts or would
+//! panic: a vote request during a lease that keepalives have renewed, one for a log that may lack acknowledged entries,
+//! and an append that conflicts with committed entries.
 
 use std::collections::HashMap;
 use std::io;
@@ -37,10 +43,10 @@ use super::transfer;
 use super::types::*;
 use headwater_transport::{Kind, NodeId, Rejection, Respond, Socket};
 
-/// Requests of one replication stream that wait for openraft; its sender has half as many in flight.
+/// Requests of one replication stream that may wait for openraft. The sender keeps at most half as many in flight.
 const STREAM_WINDOW: usize = 256;
 
-/// How long one group may take over a heartbeat that came in a frame with others.
+/// How long one group may take to answer a heartbeat that shares its frame with others.
 pub(super) const HEARTBEAT_ANSWER_MAX: Duration = Duration::from_millis(100);
 
 /// Why a Raft request was not served.
@@ -54,13 +60,13 @@ pub(super) enum NotServed {
     NoMember { group: GroupId, target: RaftNodeId },
     #[error("the member has committed other entries")]
     Diverged,
-    #[error("the stream has ended here")]
+    #[error("the replication stream has ended on this node")]
     StreamEnded,
-    #[error("the stream has ended here, or too much of it waits")]
+    #[error("the replication stream has ended on this node, or its queue is full")]
     StreamFull,
     #[error("the group is slow to answer")]
     Slow,
-    #[error("the keepalive's session has ended here")]
+    #[error("the keepalive session has ended on this node")]
     SessionEnded,
     #[error("this member leads, and holds its lease")]
     Leased,
@@ -70,14 +76,14 @@ pub(super) enum NotServed {
     NotARequest(Kind),
 }
 
-/// A group that is open here.
+/// This node's member of one open group.
 #[derive(Clone)]
 pub(super) struct Member {
     pub(super) id: RaftNodeId,
     pub(super) kind: GroupKind,
     pub(super) raft: Raft,
     pub(super) replica: Arc<dyn Replica>,
-    pub(super) told: Arc<Told>,
+    pub(super) shared: Arc<MemberState>,
     pub(super) incoming: Arc<Incoming>,
     pub(super) net: Arc<RaftNet>,
 }
@@ -85,20 +91,20 @@ pub(super) struct Member {
 impl Member {
     fn read_vote_request(&self, r: &mut SharedReader) -> Result<VoteRequest<TypeConfig>, codec::BadMessage> {
         let own = self.raft.metrics().borrow_watched().vote;
-        Ok(self.told.floor.screen(codec::read_vote_request(r, &own)?))
+        Ok(self.shared.floor.screen(codec::read_vote_request(r, &own)?))
     }
 
     /// Rejects a candidate while keepalives give this leader a lease that openraft knows nothing of.
     fn check_lease(&self, request: &VoteRequest<TypeConfig>) -> Result<(), NotServed> {
         let (contact, promised) =
-            (self.told.sleep.contact(), Duration::from_millis(Timing::of(self.kind).election_max));
+            (self.shared.sleep.contact(), Duration::from_millis(Timing::of(self.kind).election_max));
         let is_leased = contact.quorum_acked.is_some_and(|at| at.elapsed() < promised)
             && self.raft.metrics().borrow_watched().current_term == contact.term.get();
         if is_leased && request.leadership_transfer_from.is_none() { Err(NotServed::Leased) } else { Ok(()) }
     }
 
-    /// Fails, and tells the replica, if a current leader has one of `ids` where this member has committed another entry.
-    /// openraft would panic on it.
+    /// Fails, and notifies the replica, if one of the `ids` from a current leader conflicts with the entries that this
+    /// member has committed. openraft would panic on such a request.
     fn check_history(&self, vote: &Vote, ids: impl IntoIterator<Item = LogId>) -> Result<(), NotServed> {
         let (term, committed) = {
             let watch = self.raft.metrics();
@@ -114,11 +120,14 @@ impl Member {
     }
 }
 
-/// What leaders told a member in this boot.
+/// The state that a member keeps outside openraft, shared by its handle, its senders and the receiver. It is not
+/// persisted.
 #[derive(Default)]
-pub(super) struct Told {
-    commit: AtomicU64,
-    heard: Mutex<Option<Instant>>,
+pub(super) struct MemberState {
+    /// The highest commit index that a leader has proven. See [`proven_commit`].
+    leader_commit: AtomicU64,
+    /// When an append from a leader was last accepted.
+    leader_heard: Mutex<Option<Instant>>,
     pub(super) sleep: Sleep,
     pub(super) elections: Elections,
     pub(super) floor: super::doubt::Floor,
@@ -129,21 +138,21 @@ pub(super) struct Told {
     is_removed: AtomicBool,
 }
 
-impl Told {
-    /// An append of a leader was taken; `commit` as [`told_commit`] has it.
-    fn hear(&self, commit: u64) {
-        self.commit.fetch_max(commit, Ordering::Release);
-        *self.heard.lock() = Some(Instant::now());
+impl MemberState {
+    /// Records that an append from a leader was accepted. `commit` is its [`proven_commit`].
+    fn record_leader_contact(&self, commit: u64) {
+        self.leader_commit.fetch_max(commit, Ordering::Release);
+        *self.leader_heard.lock() = Some(Instant::now());
     }
 
-    /// The highest commit index; 0 before the first.
-    pub(super) fn commit(&self) -> u64 {
-        self.commit.load(Ordering::Acquire)
+    /// The highest commit index that a leader has proven, or 0 if none has.
+    pub(super) fn leader_commit(&self) -> u64 {
+        self.leader_commit.load(Ordering::Acquire)
     }
 
-    /// How long ago a leader was last heard.
-    pub(super) fn heard_for(&self) -> Option<Duration> {
-        let heard = *self.heard.lock();
+    /// How long ago a leader was last heard, by an append or a keepalive.
+    pub(super) fn since_leader_heard(&self) -> Option<Duration> {
+        let heard = *self.leader_heard.lock();
         heard.max(self.sleep.contact().leader_heard).map(|at| at.elapsed())
     }
 
@@ -152,18 +161,21 @@ impl Told {
     }
 
     /// Whether a leader was heard within this time.
-    pub(super) fn is_recent(&self, time: Duration) -> bool {
-        self.heard_for().is_some_and(|ago| ago < time)
+    pub(super) fn heard_leader_within(&self, time: Duration) -> bool {
+        self.since_leader_heard().is_some_and(|ago| ago < time)
     }
 }
 
-/// Snapshots on their way in: one at a time, as they share a folder; a newer one ends the one before.
+/// A member's incoming snapshots. They share one staging directory, so only one is received at a time, and a newer
+/// transfer cancels the one before it.
 pub(super) struct Incoming {
-    /// Folder that they are staged in.
+    /// The directory in which they are assembled.
     staging: std::path::PathBuf,
-    /// Folder of the replica that they replace, if its blocks may be used again.
+    /// The directory of the replica that they replace, if its blocks may be reused.
     own_files: Option<std::path::PathBuf>,
+    /// Cancels the newest transfer.
     newest: Mutex<CancellationToken>,
+    /// Held by the transfer that is using the staging directory.
     turn: tokio::sync::Mutex<transfer::Reuse>,
 }
 
@@ -172,7 +184,7 @@ impl Incoming {
         Arc::new(Self { staging, own_files, newest: Mutex::default(), turn: tokio::sync::Mutex::default() })
     }
 
-    /// Removes what a transfer that never ended has left.
+    /// Removes the files of an incomplete transfer.
     async fn clear(&self, disk: Arc<dyn Disk>, removals: &Semaphore) -> io::Result<()> {
         let _turn = self.turn.lock().await;
         let _permit = removals.acquire().await.map_err(io::Error::other)?;
@@ -183,26 +195,28 @@ impl Incoming {
 
 /// The commit index that an append proves. A leader knows what its predecessors committed only after it has committed
 /// an entry of its own term.
-fn told_commit(request: &AppendEntriesRequest<TypeConfig>) -> u64 {
+fn proven_commit(request: &AppendEntriesRequest<TypeConfig>) -> u64 {
     match &request.leader_commit {
         Some(id) if id.committed_leader_id().term == request.vote.leader_id().term => id.index(),
         _ => 0,
     }
 }
 
-/// Whether the member's log goes on from where a snapshot of this leader ends; it then knows that so much is committed.
-/// A leader that lost answers does not know how far a follower is, and installing what it is beyond would set openraft's
-/// marks of it back.
-async fn has_up_to(member: &Member, vote: Vote, at: LogPos) -> io::Result<bool> {
+/// Whether the member's log already contains the entry `at` which the leader's snapshot ends. If so, the member also
+/// learns that this entry is committed.
+///
+/// A leader that has lost answers does not know how far a follower is. Installing a snapshot that the follower has
+/// already passed would move openraft's record of its progress backwards.
+async fn log_contains(member: &Member, vote: Vote, at: LogPos) -> io::Result<bool> {
     let at = Some(to_log_id(at));
     member.check_history(&vote, at).map_err(io::Error::other)?;
     let request = AppendEntriesRequest { vote, prev_log_id: at, entries: Vec::new(), leader_commit: at };
     Ok(matches!(member.raft.append_entries(request).await, Ok(Ok(_))))
 }
 
-/// An append that openraft was given.
+/// An append that has been submitted to openraft.
 pub(super) struct Append {
-    /// As [`told_commit`] has it.
+    /// See [`proven_commit`].
     commit: u64,
     response: BoxFuture<'static, Result<AppendResult, RaftError<TypeConfig>>>,
 }
@@ -217,9 +231,10 @@ impl Append {
 
     /// As [`new`](Self::new), for a request that was checked before.
     pub(super) fn submit(member: &Member, request: AppendEntriesRequest<TypeConfig>) -> Self {
-        let commit = told_commit(&request);
+        let commit = proven_commit(&request);
         let raft = member.raft.clone();
-        // Tokio's budget could have the first poll do nothing, and a later request be first.
+        // Without `unconstrained`, tokio's budget could make the first poll do nothing, and a later request overtake
+        // this one.
         let mut response = Box::pin(unconstrained(async move { raft.append_entries(request).await }));
         let response = match response.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
             Poll::Ready(response) => std::future::ready(response).boxed(),
@@ -228,27 +243,28 @@ impl Append {
         Self { commit, response }
     }
 
-    /// `told` learns of it if it was accepted.
-    pub(super) async fn result(self, told: Option<&Told>) -> Result<AppendResult, NotServed> {
+    /// Waits for openraft's result. If the append was accepted, records the leader contact in `shared`.
+    pub(super) async fn result(self, shared: Option<&MemberState>) -> Result<AppendResult, NotServed> {
         let result = self.response.await.map_err(GroupError::from)?;
-        if let Some(told) = told.filter(|_| result.is_ok()) {
-            told.hear(self.commit);
+        if let Some(shared) = shared.filter(|_| result.is_ok()) {
+            shared.record_leader_contact(self.commit);
         }
         Ok(result)
     }
 }
 
-/// An append and the way back for its answer; dropped, it is answered with an error, which ends the stream at its sender.
+/// An append and its responder. Dropping it answers with an error, which ends the stream at the sender.
 type Request = (Append, Respond);
 
-/// A replication stream: the member it is for, its sender's number for it, and who answers its requests.
+/// The receiving end of a replication stream: its member, the sender's id for it, and the queue of the task that
+/// answers its requests.
 struct Feed {
     member: Member,
     stream: u64,
     queue: mpsc::Sender<Request>,
 }
 
-/// By sender and group: a leader has one stream to a member, so a newer one takes the place of the older.
+/// Replication streams by sender and group. A leader has one stream to a member, so a newer stream replaces the older.
 type Streams = HashMap<(NodeId, GroupId), Feed>;
 
 /// Routes Raft messages to this node's groups.
@@ -291,7 +307,7 @@ impl Receiver {
         let removed = self.members.lock().remove(&group);
         if let Some(member) = removed {
             member.incoming.newest.lock().cancel();
-            member.told.is_removed.store(true, Ordering::Release);
+            member.shared.is_removed.store(true, Ordering::Release);
             self.sleepers.remove(group, &member);
         }
     }
@@ -301,12 +317,12 @@ impl Receiver {
         let members = self.members.lock();
         members
             .iter()
-            .filter(|(_, member)| !member.told.sleep.is_asleep())
+            .filter(|(_, member)| !member.shared.sleep.is_asleep())
             .map(|(group, member)| (*group, member.clone()))
             .collect()
     }
 
-    /// Removes what snapshots on their way to the group's member here have left, once none is on its way.
+    /// Removes the files of incomplete snapshots for the group's member, after any running transfer has ended.
     pub(super) async fn clear_staging(&self, group: GroupId, disk: Arc<dyn Disk>) -> io::Result<()> {
         let incoming = self.members.lock().get(&group).map(|member| Arc::clone(&member.incoming));
         match incoming {
@@ -315,12 +331,13 @@ impl Receiver {
         }
     }
 
-    /// The member a message is for. A message for another incarnation of this node finds nobody: ids are never reused.
+    /// The member that a message is for. Ids are never reused, so a message for a former member on this node finds
+    /// none.
     pub(super) fn member(&self, group: GroupId, target: RaftNodeId) -> Option<Member> {
         self.members.lock().get(&group).filter(|m| m.id == target).cloned()
     }
 
-    /// While a data thread hangs, no keepalive vouches for this node's sleeping leaders, so they fail over.
+    /// While a data thread hangs, this node sends no keepalives, so the sleeping groups that it leads fail over.
     pub fn set_stalled(&self, is_stalled: bool) {
         self.sleepers.set_stalled(is_stalled);
     }
@@ -330,7 +347,7 @@ impl Receiver {
         self.sleepers.on_down(node);
     }
 
-    /// An APPEND_CLOSE frame: the sender has ended a stream.
+    /// Handles an `AppendClose` message: the sender has ended a replication stream.
     pub fn on_close(&self, from: NodeId, body: Bytes) {
         let mut r = SharedReader::new(body);
         let (Ok(group), Ok(stream)) = (r.u64().map(GroupId::new), r.u64()) else {
@@ -347,7 +364,8 @@ impl Receiver {
         }
     }
 
-    /// An append of a replication stream. Must not block: it runs on the data thread between socket reads.
+    /// Handles an append of a replication stream. It runs on the data thread between socket reads, so it must not
+    /// block.
     fn append(&self, from: NodeId, body: Bytes, respond: Respond) -> Result<(), (Respond, NotServed)> {
         let mut r = SharedReader::new(body);
         let parsed = (|| Ok::<_, codec::BadMessage>((codec::read_address(&mut r)?, r.u64()?, r.u8()? != 0)))();
@@ -365,16 +383,16 @@ impl Receiver {
             streams.insert((from, group), Feed { member: member.clone(), stream, queue });
             let this = self.clone();
             spawn(async move {
-                serve_stream(&member.told, requests).await;
+                serve_stream(&member.shared, requests).await;
                 this.end(from, group, stream);
             });
         }
         let feed = streams.get(&(from, group)).filter(|feed| (feed.member.id, feed.stream) == (target, stream));
         let Some(feed) = feed else { return Err((respond, NotServed::StreamEnded)) };
         self.sleepers.wake(group, &feed.member);
-        // The lock of `streams` keeps other senders out.
+        // The lock on `streams` is held, so no other sender can fill the queue between the check and the push.
         let append =
-            if feed.queue.has_room() { Append::new(&feed.member, request) } else { Err(NotServed::StreamFull) };
+            if feed.queue.has_capacity() { Append::new(&feed.member, request) } else { Err(NotServed::StreamFull) };
         let (respond, why) = match append {
             Ok(append) => match feed.queue.push((append, respond)) {
                 Ok(()) => return Ok(()),
@@ -382,12 +400,12 @@ impl Receiver {
             },
             Err(why) => (respond, why),
         };
-        // What follows must not be taken without this one.
+        // Later appends must not be accepted without this one, so the stream ends.
         streams.remove(&(from, group));
         Err((respond, why))
     }
 
-    /// A Raft request.
+    /// Handles any Raft request from a peer.
     pub fn on_request(&self, from: NodeId, kind: Kind, body: Bytes, respond: Respond) {
         if kind == Kind::Append {
             if let Err((respond, why)) = self.append(from, body, respond) {
@@ -407,7 +425,7 @@ impl Receiver {
         });
     }
 
-    /// Answers each heartbeat of a frame; a group that is slow to answer holds the others up for no longer than this.
+    /// Answers each heartbeat of a frame. A slow group delays the others by at most [`HEARTBEAT_ANSWER_MAX`].
     async fn answer_heartbeats(&self, body: Bytes) -> Result<Bytes, NotServed> {
         let requests = heartbeats::read_requests(body)?;
         let answers = join_all(requests.into_iter().map(|request| async {
@@ -425,10 +443,10 @@ impl Receiver {
         Ok(member)
     }
 
-    /// Apart from [`answer`](Self::answer), whose future is too large to keep one for each heartbeat of a frame.
+    /// Separate from [`answer`](Self::answer), whose future is too large to keep one for each heartbeat of a frame.
     async fn answer_append(&self, mut r: SharedReader) -> Result<Bytes, NotServed> {
         let member = self.wake_recipient(&mut r)?;
-        let result = Append::new(&member, codec::read_append_request(&mut r)?)?.result(Some(&member.told)).await?;
+        let result = Append::new(&member, codec::read_append_request(&mut r)?)?.result(Some(&member.shared)).await?;
         let mut out = BytesMut::with_capacity(64);
         codec::put_append_result(&mut out, &result);
         Ok(out.freeze())
@@ -443,7 +461,7 @@ impl Receiver {
                 member.check_lease(&request)?;
                 codec::put_vote_response(&mut out, &raft.vote(request).await.map_err(GroupError::from)?);
             }
-            Kind::PreVote if member.told.awaits_slow_election() => return Err(NotServed::SlowElection),
+            Kind::PreVote if member.shared.awaits_slow_election() => return Err(NotServed::SlowElection),
             Kind::PreVote => {
                 let request = member.read_vote_request(&mut r)?;
                 member.check_lease(&request)?;
@@ -461,7 +479,7 @@ impl Receiver {
         Ok(out.freeze())
     }
 
-    /// A bulk connection that brings a snapshot.
+    /// Receives a snapshot over a bulk connection and installs it, unless the member's log already covers it.
     pub async fn on_bulk(&self, header: Bytes, mut socket: Socket) -> io::Result<()> {
         let header = transfer::read_header(&header)?;
         let member = self.member(header.group, header.target).ok_or_else(|| {
@@ -480,7 +498,7 @@ impl Receiver {
         };
         let Incoming { staging, own_files, turn, .. } = &*member.incoming;
         let mut reuse = turn.lock().await;
-        if has_up_to(&member, vote, head.at).await? {
+        if log_contains(&member, vote, head.at).await? {
             transfer::want_nothing(&mut socket).await?;
             return socket.write_last(&answer(&vote)).await;
         }
@@ -489,7 +507,7 @@ impl Receiver {
             transfer::receive(&mut socket, &header.files, staging.clone(), own_files.clone(), &mut reuse, &newest);
         let (staged, moved) = match received.await {
             Err(error) if passes(&error) => {
-                // It may be what fills the disk. There is nothing to give up if not even a file had come.
+                // The staged files may be what fills the disk. Abandoning them fails harmlessly if none has arrived.
                 let _nothing = staging.run(transfer::Staging::abandon).await;
                 member.replica.cannot_stage(&error);
                 return Err(error);
@@ -498,9 +516,9 @@ impl Receiver {
         };
         let transfer::Moved { received, reused } = moved;
         member.replica.fetched(received);
-        tracing::info!(group = %header.group, received, reused, "snapshot came, in bytes");
-        // Appends that were on their way longer may have come meanwhile.
-        if has_up_to(&member, vote, head.at).await? {
+        tracing::info!(group = %header.group, received, reused, "snapshot received");
+        // Delayed appends may have arrived during the transfer.
+        if log_contains(&member, vote, head.at).await? {
             return socket.write_last(&answer(&vote)).await;
         }
         let snapshot = openraft::storage::Snapshot {
@@ -515,10 +533,10 @@ impl Receiver {
     }
 }
 
-/// Answers the requests of one replication stream in order, up to the first that openraft does not take.
-async fn serve_stream(told: &Told, mut requests: mpsc::Receiver<Request>) {
+/// Answers the requests of one replication stream in order. Ends after the first one that openraft rejects.
+async fn serve_stream(shared: &MemberState, mut requests: mpsc::Receiver<Request>) {
     while let Some((append, respond)) = requests.recv().await {
-        let result = match append.result(Some(told)).await {
+        let result = match append.result(Some(shared)).await {
             Ok(result) => result,
             Err(why) => return respond.send(Err(Rejection::failed(why))),
         };
@@ -537,16 +555,16 @@ mod tests {
 
     #[test]
     fn a_leader_proves_only_commits_of_its_own_term() {
-        let told = |leader_commit: Option<LogPos>| {
-            told_commit(&AppendEntriesRequest {
+        let proven = |leader_commit: Option<LogPos>| {
+            proven_commit(&AppendEntriesRequest {
                 vote: Vote::new_committed(7, 2),
                 prev_log_id: None,
                 entries: Vec::new(),
                 leader_commit: leader_commit.map(to_log_id),
             })
         };
-        assert_eq!(told(None), 0);
-        assert_eq!(told(Some(log_pos(6, 40))), 0, "its predecessors may have committed more");
-        assert_eq!(told(Some(log_pos(7, 41))), 41);
+        assert_eq!(proven(None), 0);
+        assert_eq!(proven(Some(log_pos(6, 40))), 0, "its predecessors may have committed more");
+        assert_eq!(proven(Some(log_pos(7, 41))), 41);
     }
 }

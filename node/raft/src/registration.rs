@@ -1,6 +1,7 @@
-//! Lets a channel's receiver see, without a lock, that its task is still registered for the next wake-up.
+//! Lets a channel's receiver see, without a lock, that its task is still registered for the next wakeup.
 //!
-//! Each of openraft's tasks waits on several channels and polls them all whenever one is ready.
+//! Each of openraft's tasks waits on several channels and polls them all whenever one is ready, so most polls find
+//! nothing new.
 
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
@@ -10,8 +11,8 @@ use std::task::Waker;
 #[derive(Default)]
 pub(super) struct WakeCount(AtomicU64);
 
-/// A waker's identity and the count at which it was registered. The channel holds a clone until the count changes, so no
-/// other task can have that identity meanwhile.
+/// A waker's identity and the count at which it was registered. The channel holds a clone until the count changes, so
+/// no other task can have that identity meanwhile.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) struct Registration {
     count: u64,
@@ -25,7 +26,8 @@ impl WakeCount {
         self.0.store(self.0.load(Relaxed) + 1, Release);
     }
 
-    /// Equals an earlier result, taken under the lock, only while that registration of `waker` stands.
+    /// The registration that `waker` would have now. It equals one taken earlier under the lock only while `waker` is
+    /// still registered.
     pub(super) fn registration(&self, waker: &Waker) -> Registration {
         let (data, vtable) = (waker.data().addr(), std::ptr::from_ref(waker.vtable()).addr());
         Registration { count: self.0.load(Acquire), data, vtable }

@@ -1,8 +1,13 @@
-//! Idle groups sleep (ADR 32). One keepalive between two nodes then stands for the heartbeats of all of them.
+//! Lets idle groups sleep, because the heartbeats of thousands of idle streams could fill a core (ADR 32).
 //!
-//! A keepalive renews a sleeping follower's promise not to vote or stand for election. The follower keeps that promise
-//! by replaying its last heartbeat to openraft whenever it wakes, which starts the lease anew. The leader counts only
-//! keepalives whose answer did not report such a wakeup.
+//! A sleeping group sends no heartbeats. Instead, the leader's node sends the follower's node one *keepalive* every 100
+//! ms for all the groups that sleep between them. The keepalives from one node to another form a *session*. A group
+//! wakes on any Raft message or proposal and when a link is lost. A follower also wakes when the keepalives stop.
+//!
+//! The leader's lease must stay safe although openraft knows nothing of keepalives. Like a heartbeat, a keepalive
+//! renews a follower's promise neither to vote nor to campaign. A follower that wakes keeps that promise by first
+//! replaying its last heartbeat to openraft, which restarts openraft's own lease. Its node reports the wakeup in the
+//! next answer, and the leader stops counting keepalives for that group.
 
 mod follower;
 mod leader;
@@ -21,18 +26,18 @@ use super::receiver::Member;
 
 const AWAKE: u8 = 0;
 const ASLEEP: u8 = 1;
-/// It has woken, and openraft's own lease has not been renewed yet.
+/// The member has woken, but openraft's own lease has not been renewed yet.
 const WAKING: u8 = 2;
 
-/// The number and time of the last keepalive: when it arrived at a follower, or when the leader sent it if it was
-/// answered.
+/// The number and time of a session's last keepalive. At a follower, that is when it arrived. At a leader, it is when
+/// the last answered keepalive was sent.
 type Pulse = Arc<Mutex<Option<(u64, Instant)>>>;
 
-/// One member's part in the sleep of its group. Reading it takes no lock that other groups share.
+/// One member's sleep state. Reading it takes no lock that other groups share.
 #[derive(Default)]
 pub(super) struct Sleep {
     phase: AtomicU8,
-    /// Somebody waits for the next heartbeat.
+    /// A caller is waiting for the next heartbeat, so that one is not batched.
     is_urgent: AtomicBool,
     state: Mutex<State>,
 }
@@ -40,9 +45,9 @@ pub(super) struct Sleep {
 #[derive(Default)]
 struct State {
     role: Option<Sleeper>,
-    /// What keepalives had shown when it last woke.
+    /// The contact by keepalives as of the last wakeup.
     contact: Contact,
-    /// The end of the log, and from when the group may sleep if that stays the same.
+    /// The last log index, and the time from which the group may sleep if its log has not grown.
     idle: Option<(Option<u64>, Instant)>,
 }
 
@@ -51,12 +56,12 @@ enum Sleeper {
     Follower(follower::Asleep),
 }
 
-/// What keepalives have shown, in place of heartbeats.
+/// When a member last had contact with its peers through keepalives, which replace heartbeats during sleep.
 #[derive(Clone, Default)]
 pub(super) struct Contact {
-    /// At a follower.
+    /// At a follower: when the last keepalive arrived.
     pub(super) leader_heard: Option<Instant>,
-    /// At a leader, the term in which the rest holds.
+    /// At a leader: the term to which the following fields apply.
     pub(super) term: Term,
     pub(super) quorum_acked: Option<Instant>,
     pub(super) followers_acked: Vec<(RaftNodeId, Instant)>,
@@ -90,7 +95,7 @@ impl Sleep {
         self.phase.store(ASLEEP, Ordering::Release);
     }
 
-    /// Later keepalives no longer count. The lock of [`Sleepers`] must be held.
+    /// Starts to wake the member. Later keepalives no longer count for it. The lock of [`Sleepers`] must be held.
     fn end(&self) -> Option<Sleeper> {
         let contact = self.contact();
         let mut state = self.state.lock();
@@ -120,10 +125,11 @@ struct Sessions {
 }
 
 impl Sleepers {
-    /// Must precede every message that the member is given.
+    /// Wakes a member. Must be called before any message is passed to it.
     pub(super) fn wake(&self, group: GroupId, member: &Member) {
-        // Also while it is waking, because another thread may be about to replay its heartbeat.
-        if !member.told.sleep.is_awake() {
+        // A member that is still waking takes the lock too, because another thread may be about to replay its
+        // heartbeat.
+        if !member.shared.sleep.is_awake() {
             self.0.lock().wake(group, member);
         }
     }
@@ -148,7 +154,7 @@ impl Sleepers {
 
 impl Sessions {
     fn wake(&mut self, group: GroupId, member: &Member) {
-        match member.told.sleep.end() {
+        match member.shared.sleep.end() {
             Some(Sleeper::Leader(asleep)) => self.leader_woke(group, member, &asleep),
             Some(Sleeper::Follower(asleep)) => self.follower_woke(group, member, asleep),
             None => {}

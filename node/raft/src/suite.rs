@@ -1,8 +1,8 @@
-//! openraft's own storage suite, and what a member does when its store lags behind its log.
+//! Runs openraft's storage test suite, and tests members whose store lags behind their log.
 //!
-//! The suite wants a store whose applied state is its state on disk, so it runs on a replica that persists inside
-//! `apply`; the log store and the shell around the replica are the real ones. A lagging replica is what Headwater
-//! has, and the positions it may be found in at start are the cases below.
+//! The suite expects the applied state to be on disk, so it runs on a test replica that persists inside `apply`. The
+//! log store and the state machine adapter are the real ones. Real replicas persist later, so the other tests start a
+//! member on each combination of log and store that a crash can leave.
 
 use std::io;
 use std::net::SocketAddr;
@@ -36,7 +36,7 @@ use headwater_transport::{
 };
 
 const GROUP: GroupId = GroupId::new(7);
-/// The member that no entry reaches.
+/// The id of a member whose node drops every append of a replication stream.
 const TAKES_NO_ENTRIES: u64 = 9;
 
 fn checkpoint(head: &SnapshotHead) -> MetaCheckpoint {
@@ -54,9 +54,9 @@ fn load(dir: &Path) -> Option<SnapshotHead> {
 }
 
 /// A replica whose whole state is a position and a membership, on disk before `apply` returns.
-struct InApply(PathBuf);
+struct PersistsInApply(PathBuf);
 
-impl Replica for InApply {
+impl Replica for PersistsInApply {
     fn recovered(&self) -> (Option<LogPos>, Members) {
         load(&self.0).map_or((None, Members::default()), |head| (Some(head.at), head.members))
     }
@@ -109,7 +109,7 @@ impl Outgoing for Pinned {
     }
 }
 
-/// The real machine, with a wire in front of it: a snapshot arrives staged.
+/// The real state machine, behind a stand-in for the network that stages each snapshot.
 struct Wired {
     machine: Machine,
     staging: PathBuf,
@@ -117,11 +117,11 @@ struct Wired {
 
 type Snap = openraft::alias::SnapshotOf<TypeConfig, SnapshotBody>;
 
-/// The suite also opens a purged log whose store holds nothing, and wants a snapshot of nothing then. A real member is
-/// refused before openraft sees that (cases C and D below), so the machine itself has no such snapshot.
-struct EvenOfNothing(Machine);
+/// The suite also opens a purged log whose store is empty, and then expects an empty snapshot. A real member fails to
+/// start in that state (see `log_purged_past_the_store_is_refused`), so the real state machine never builds one.
+struct AllowsEmptySnapshot(Machine);
 
-impl RaftSnapshotBuilder<TypeConfig> for EvenOfNothing {
+impl RaftSnapshotBuilder<TypeConfig> for AllowsEmptySnapshot {
     type SnapshotData = SnapshotBody;
 
     async fn build_snapshot(&mut self) -> io::Result<Snap> {
@@ -138,7 +138,7 @@ impl RaftSnapshotBuilder<TypeConfig> for EvenOfNothing {
 
 impl RaftStateMachine<TypeConfig> for Wired {
     type SnapshotData = SnapshotBody;
-    type SnapshotBuilder = EvenOfNothing;
+    type SnapshotBuilder = AllowsEmptySnapshot;
 
     async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
         self.machine.applied_state().await
@@ -151,15 +151,15 @@ impl RaftStateMachine<TypeConfig> for Wired {
         self.machine.apply(entries).await
     }
 
-    async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<EvenOfNothing> {
+    async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<AllowsEmptySnapshot> {
         match self.machine.try_create_snapshot_builder(force).await {
-            Some(builder) => Some(EvenOfNothing(builder)),
-            None => force.then(|| EvenOfNothing(self.machine.clone())),
+            Some(builder) => Some(AllowsEmptySnapshot(builder)),
+            None => force.then(|| AllowsEmptySnapshot(self.machine.clone())),
         }
     }
 
-    async fn get_snapshot_builder(&mut self) -> EvenOfNothing {
-        EvenOfNothing(self.machine.get_snapshot_builder().await)
+    async fn get_snapshot_builder(&mut self) -> AllowsEmptySnapshot {
+        AllowsEmptySnapshot(self.machine.get_snapshot_builder().await)
     }
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, body: SnapshotBody) -> io::Result<()> {
@@ -183,7 +183,7 @@ impl RaftStateMachine<TypeConfig> for Wired {
     }
 }
 
-/// Closes the WAL before its folder goes.
+/// Closes the WAL before its directory is removed.
 struct Store {
     wal: Wal,
     _dir: TempDir,
@@ -205,7 +205,7 @@ impl StoreBuilder<TypeConfig, LogStore, Wired, Store> for Builder {
         let everything = Arc::new(|| LogIndex::new(u64::MAX));
         let sync = EffectiveSync::new(SyncMode::Always);
         let log = LogStore::open(wal.clone(), GROUP, None, sync, everything).unwrap();
-        let machine = Machine::new(Arc::new(InApply(dir.path().to_owned())), Arc::default());
+        let machine = Machine::new(Arc::new(PersistsInApply(dir.path().to_owned())), Arc::default());
         let staging = dir.path().join("staging");
         Ok((Store { wal, _dir: dir }, log, Wired { machine, staging }))
     }
@@ -241,10 +241,10 @@ fn openraft_storage_suite() {
     run(Suite::test_all(Builder)).unwrap();
 }
 
-/// A replica found at a position behind its log; it counts what it is told to apply and persists nothing.
+/// A replica whose store lags behind its log. It records the indexes that it applies, and persists nothing.
 struct Lagging {
     found: Option<SnapshotHead>,
-    /// What it hands out as its snapshot: `found` in every replica that keeps the rules.
+    /// The snapshot that it reports. In a correct replica this equals `found`.
     stored: Option<SnapshotHead>,
     applied: Mutex<Vec<u64>>,
 }
@@ -330,7 +330,7 @@ struct Found {
     stored_snapshot: u64,
 }
 
-/// Starts a member of the group on a node of its own, which dials `targets`; also returns where that node listens, and its network.
+/// Starts a member on a node of its own, which dials `targets`. Also returns that node's address and network.
 async fn member(
     id: u64,
     wal: &Wal,
@@ -363,8 +363,7 @@ async fn alone(wal: &Wal, replica: &Arc<Lagging>) -> Result<RaftGroup, StartErro
     Ok(member(1, wal, replica, Vec::new()).await?.0)
 }
 
-/// Runs `test` on the members 1 and 2, of which the first reaches the second, and not the other way round; in the end both
-/// must have applied the same.
+/// Runs `test` on members 1 and 2. Only the first dials the other. Afterwards both must have applied the same entries.
 fn on_two_members(test: impl AsyncFnOnce(&RaftGroup, &RaftGroup, &RaftNet)) {
     let wals = [(); 2].map(|()| Wal::open(Arc::new(SimDisk::new()), Path::new("/wal"), options()).unwrap().0);
     let replicas = [(); 2].map(|()| Arc::new(Lagging { found: None, stored: None, applied: Mutex::default() }));
@@ -387,12 +386,12 @@ fn on_two_members(test: impl AsyncFnOnce(&RaftGroup, &RaftGroup, &RaftNet)) {
     });
 }
 
-/// A node that is back has its own links up before its peers have dialed it again. A leader there must not wait for
-/// answers that have no way to it, while its heartbeats keep the others from standing for election.
+/// A restarted node dials its peers before they dial it. A leader on that node must get its answers over those links.
+/// Otherwise it could commit nothing, while its heartbeats kept the others from campaigning.
 #[test]
 fn a_member_leads_over_the_links_that_its_node_dialed() {
     on_two_members(async |leader, follower, _| {
-        // It cannot ask for votes, as it reaches nobody.
+        // The follower has dialed no peer, so it cannot request votes.
         follower.stand_for_election(false);
         leader.initialize([1, 2].map(RaftNodeId::new).into()).await.unwrap();
         crate::test_support::until("it commits", || leader.state().commit_known).await;
@@ -405,7 +404,7 @@ fn a_member_leads_over_the_links_that_its_node_dialed() {
 
 /// A full WAL asks to release entries whether or not they are committed.
 #[test]
-fn a_group_commits_while_its_wal_is_to_be_released_beyond_its_followers() {
+fn a_group_commits_while_entries_that_a_follower_lacks_are_released() {
     on_two_members(async |leader, follower, net| {
         follower.stand_for_election(false);
         net.release_log([(GROUP, LogIndex::new(100))].into_iter());
@@ -415,10 +414,10 @@ fn a_group_commits_while_its_wal_is_to_be_released_beyond_its_followers() {
     });
 }
 
-/// More than may wait for one peer is sent in pieces, and what was answered counts: sent again and again, it would come too
-/// late for ever.
+/// A backlog larger than a peer's send queue is sent in pieces, and each answered piece counts. If the leader resent
+/// all of it each time, the follower would never catch up.
 #[test]
-fn a_new_member_gets_more_of_the_log_than_may_wait_for_it() {
+fn a_new_member_receives_a_backlog_larger_than_the_send_queue() {
     on_two_members(async |leader, _, _| {
         leader.initialize([1].map(RaftNodeId::new).into()).await.unwrap();
         crate::test_support::until("it commits", || leader.state().commit_known).await;
@@ -430,7 +429,8 @@ fn a_new_member_gets_more_of_the_log_than_may_wait_for_it() {
     });
 }
 
-/// Its predecessor may have appended the other side of the joint membership, whose quorums do not meet this one's.
+/// The previous leader may have appended the other half of the joint membership, whose quorums do not overlap this
+/// one's.
 #[test]
 fn a_leader_changes_no_members_before_it_has_committed_in_its_term() {
     let (alone, both) = ([1].map(RaftNodeId::new), [1, TAKES_NO_ENTRIES].map(RaftNodeId::new));
@@ -476,7 +476,7 @@ fn a_single_voter_is_added_through_a_joint_membership() {
     });
 }
 
-/// Starts a member on what was found, and runs it until it has applied `until`.
+/// Starts a member on the log and store in `found`, and runs it until it has applied `until`.
 fn start(found: &Found, until: u64) -> Result<(Vec<u64>, GroupState, LogIndex), StartError> {
     let members = Members {
         at: Some(log_pos(1, 0)),
@@ -511,7 +511,7 @@ fn start(found: &Found, until: u64) -> Result<(Vec<u64>, GroupState, LogIndex), 
     });
     run(async {
         let group = alone(&wal, &replica).await?;
-        // The first entry of the member's own term proves what is committed: nothing before that counts as known.
+        // The commit index is unknown until the member has committed an entry of its own term.
         let before = group.state();
         assert!(!before.commit_known, "{before:?}");
         crate::test_support::until("the member leads and has applied", || {
@@ -527,7 +527,7 @@ fn start(found: &Found, until: u64) -> Result<(Vec<u64>, GroupState, LogIndex), 
     })
 }
 
-/// Case A: the committed index was saved, so the tail is replayed before the member serves.
+/// The committed index was saved, so the tail is replayed before the member serves.
 #[test]
 fn saved_commit_replays_the_tail() {
     let found = Found { log_last: 101, purged: Some(42), committed: Some(101), persisted: 42, stored_snapshot: 42 };
@@ -537,7 +537,7 @@ fn saved_commit_replays_the_tail() {
     assert_eq!(purged.get(), 42, "replaying persists nothing, so nothing more is purged");
 }
 
-/// Case B: it was not saved; the tail waits until a leader of today commits it.
+/// The committed index was not saved, so the tail waits until a new leader commits it.
 #[test]
 fn unsaved_commit_waits_for_a_leader() {
     let found = Found { log_last: 101, purged: Some(42), committed: None, persisted: 42, stored_snapshot: 42 };
@@ -546,8 +546,9 @@ fn unsaved_commit_waits_for_a_leader() {
     assert_eq!((state.committed.get(), purged.get()), (102, 42));
 }
 
-/// Cases C and D: the log is purged past the store. openraft answers one with an error and the other with a panic at
-/// the first apply; here both are refused before it is asked, naming the positions.
+/// With a log that is purged past the store, openraft either returns an error or panics at the first apply, depending
+/// on whether the committed index was saved. Both cases are rejected before openraft starts, with the positions in the
+/// error.
 #[test]
 fn log_purged_past_the_store_is_refused() {
     for committed in [Some(101), None] {
@@ -560,8 +561,8 @@ fn log_purged_past_the_store_is_refused() {
     }
 }
 
-/// Case E: openraft would take the store forward from a snapshot of its own. None is ever ahead of the store, so one
-/// that claims to be is refused instead of believed.
+/// openraft would advance the store from a stored snapshot that is ahead of it. A correct replica never has one, so the
+/// member fails to start instead.
 #[test]
 fn stored_snapshot_ahead_of_the_store_is_refused() {
     let found = Found { log_last: 101, purged: None, committed: Some(101), persisted: 10, stored_snapshot: 82 };
@@ -569,19 +570,19 @@ fn stored_snapshot_ahead_of_the_store_is_refused() {
     assert!(refused.to_string().contains("the stored snapshot is ahead of the store"), "{refused}");
 }
 
-/// Case F: the log lost entries that the store has; it goes on behind the store.
+/// The log has lost entries that the store has, so it continues after the store's position.
 #[test]
-fn log_shorter_than_the_store_goes_on_behind_it() {
+fn log_shorter_than_the_store_continues_after_it() {
     let found = Found { log_last: 51, purged: None, committed: None, persisted: 101, stored_snapshot: 101 };
     let (applied, state, purged) = start(&found, 102).unwrap();
     assert_eq!(applied, [102], "nothing is applied twice");
     assert_eq!((state.accepted.get(), purged.get()), (102, 101));
 }
 
-/// What a group keeps in the log for followers that are behind may be a lot. An idle one gives it up when it would keep the
-/// segments of all others.
+/// The entries kept for lagging followers can be large. An idle group purges them when they pin segments of the shared
+/// WAL.
 #[test]
-fn an_idle_group_gives_up_what_it_keeps_for_followers() {
+fn an_idle_group_purges_entries_that_pin_the_wal() {
     const LAST: u64 = 60;
     let members = Members {
         at: Some(log_pos(1, 0)),
@@ -627,7 +628,7 @@ fn an_idle_group_gives_up_what_it_keeps_for_followers() {
             for upto in ours.filter_map(|pinned| pinned.release_index) {
                 group.purge_log(upto).await;
             }
-            // Segments go when the next one begins; no faster than this machine writes them.
+            // Segments are freed when a new one begins, so keep writing, but no faster than the WAL drains.
             if wal.queued_bytes() == 0 {
                 write();
             }

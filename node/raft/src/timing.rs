@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::GroupKind;
 
-/// What `--max-round-trip` may be. The default is the lowest.
+/// The allowed values of `--max-round-trip`. The default is the lowest.
 pub const ROUND_TRIP_MS: RangeInclusive<u64> = 200..=500;
 
 /// By how much this process's setting exceeds the default.
@@ -16,10 +16,10 @@ pub fn set_max_round_trip(ms: u64) {
     EXTRA_MS.store(ms.saturating_sub(*ROUND_TRIP_MS.start()), Ordering::Relaxed);
 }
 
-/// All in milliseconds.
+/// The timeouts of one kind of group, all in milliseconds.
 pub struct Timing {
-    /// How often a heartbeat is due. One is in flight at a time, and a lease counts from when it was due, so a slow link
-    /// needs a shorter interval.
+    /// How often a heartbeat is due. Only one is in flight at a time, and a lease counts from when it was due, so a
+    /// slow link needs a shorter interval.
     pub(super) heartbeat_every: u64,
     /// No heartbeat goes to a follower that answered this recently.
     pub(super) heartbeat_min_interval: u64,
@@ -29,7 +29,8 @@ pub struct Timing {
     pub(super) election_max: u64,
     /// Sleeping followers wake when they have heard no keepalive for this long.
     pub(super) keepalive_silence_max: u64,
-    /// No other leader is elected within this time of a request that a quorum answered, whatever the others' setting.
+    /// The leader's lease. No other leader is elected within this time of a request that a quorum answered, whatever
+    /// `--max-round-trip` the other nodes use.
     pub lease: u64,
 }
 
@@ -67,7 +68,7 @@ mod tests {
                 let t = Timing::with(kind, round_trip - ROUND_TRIP_MS.start());
                 assert!(t.lease < Timing::with(kind, 0).election_max);
                 assert!(t.lease > 2 * round_trip + t.heartbeat_every);
-                // openraft's rule.
+                // openraft's configuration check requires this.
                 assert!(t.heartbeat_timeout * 77 / 64 + t.heartbeat_min_interval < t.election_min);
             }
         }

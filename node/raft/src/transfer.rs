@@ -1,4 +1,8 @@
-//! Snapshot transfer over a bulk connection: files at `persisted`, staged completely before openraft hears of them.
+//! Transfers a snapshot to a follower that needs entries which the leader has purged.
+//!
+//! A snapshot is the set of a replica's files at `persisted`. It travels over a bulk connection of its own. The
+//! receiver *stages* it, which means that it writes and fsyncs every file in a separate directory, before openraft
+//! learns of it.
 //!
 //! ```text
 //! sender    header len u32 | header JSON
@@ -7,8 +11,9 @@
 //! receiver  one raft vote (17 bytes), once installed
 //! ```
 //!
-//! What an earlier transfer has brought, before a start of the receiver, too, or the replica that the snapshot replaces has
-//! anyway, is not wanted again, if it can be told to be the same and is intact.
+//! The receiver does not ask for a block that it already has, either in the replica's own directory or from an
+//! interrupted transfer, even one from before a restart. Such a block is reused only if its identity matches and it is
+//! intact.
 
 mod reuse;
 mod staging;
@@ -31,20 +36,20 @@ pub(super) use self::reuse::Reuse;
 pub(super) use self::staging::Staging;
 use super::machine::SnapshotHead;
 
-/// Transfers to one node at a time. On both sides, each takes two descriptors and a chunk of memory.
+/// Concurrent transfers to one node. On both sides, each takes two file descriptors and a chunk of memory.
 pub(super) const PER_PEER_MAX: usize = 4;
-/// Copied and read at a time.
+/// Bytes that are read or written at a time.
 const CHUNK_BYTES: usize = 1 << 20;
-/// One snapshot file is at most this long (a block file with slack): a bad length never fills the disk.
+/// The largest snapshot file, well above the size of a block. It keeps a bad length from filling the disk.
 const FILE_BYTES_MAX: u64 = 1 << 32;
 
-/// A peer that neither takes nor sends a chunk for this long has gone without a word.
-const CHUNK_PATIENCE: Duration = Duration::from_secs(20);
-/// Longest wait for the receiver to install what it was sent: it may have to read all of it.
-pub(super) const INSTALL_PATIENCE: Duration = Duration::from_secs(600);
+/// A peer that neither accepts nor sends a chunk for this long is considered dead.
+const CHUNK_TIMEOUT: Duration = Duration::from_secs(20);
+/// How long the sender waits for the receiver to install the snapshot. The receiver may have to read all of it.
+pub(super) const INSTALL_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// `work`, or an error when it takes too long.
-pub(super) async fn in_time<T>(limit: Duration, work: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+/// Runs `work`, and fails if it takes longer than `limit`.
+pub(super) async fn with_timeout<T>(limit: Duration, work: impl Future<Output = io::Result<T>>) -> io::Result<T> {
     tokio::time::timeout(limit, work).await.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?
 }
 
@@ -58,14 +63,14 @@ pub trait Outgoing: Send + Sync {
     fn files(&self) -> Vec<FileEntry>;
     /// Reads exactly `buf.len()` bytes of file `file` at `offset`. Blocking.
     fn read(&self, file: usize, offset: u64, buf: &mut [u8]) -> io::Result<()>;
-    /// Whether file `file` is as it was written: what is damaged here must not become what others have. Blocking.
+    /// Verifies file `file` before it is sent, so that corruption does not spread to other replicas. Blocking.
     fn check(&self, file: usize) -> io::Result<()> {
         let _ = file;
         Ok(())
     }
 }
 
-/// A received snapshot: every file written and synced in a folder beside the replica's own.
+/// A received snapshot. Every file is written and fsynced, in a directory beside the replica's own.
 #[derive(Debug)]
 pub struct Staged {
     pub dir: PathBuf,
@@ -80,24 +85,26 @@ pub(super) struct Header {
     pub(super) files: Vec<FileEntry>,
 }
 
-/// Which files the receiver does not have, by their place in the header.
+/// The files that the receiver lacks, as indexes into the header's list.
 #[derive(Debug, Default, Serialize, Deserialize)]
 struct Wanted {
     files: Vec<usize>,
 }
 
+/// Reads which files the receiver wants, then verifies and sends each of them.
 pub(super) async fn send(socket: &mut impl Duplex, body: Arc<Box<dyn Outgoing>>) -> io::Result<()> {
     let files = body.files();
-    let len = in_time(CHUNK_PATIENCE, socket.read_u32_le()).await? as usize;
-    // Each is a number and a comma.
+    let len = with_timeout(CHUNK_TIMEOUT, socket.read_u32_le()).await? as usize;
+    // Each wanted file takes a number and a comma.
     if len > 64 + files.len() * 24 {
-        return Err(io::Error::other(format!("an answer of {len} bytes to {} files", files.len())));
+        return Err(io::Error::other(format!("an answer of {len} bytes is too long for {} files", files.len())));
     }
     let mut wanted = vec![0; len];
-    in_time(CHUNK_PATIENCE, socket.read_exact(&mut wanted)).await?;
+    with_timeout(CHUNK_TIMEOUT, socket.read_exact(&mut wanted)).await?;
     let wanted: Wanted = serde_json::from_slice(&wanted)?;
     for index in wanted.files {
-        let file = files.get(index).ok_or_else(|| io::Error::other(format!("file {index} is wanted")))?;
+        let file =
+            files.get(index).ok_or_else(|| io::Error::other(format!("the receiver wants unknown file {index}")))?;
         let source = Arc::clone(&body);
         tokio::task::spawn_blocking(move || source.check(index)).await.map_err(io::Error::other)??;
         let mut offset = 0;
@@ -110,7 +117,7 @@ pub(super) async fn send(socket: &mut impl Duplex, body: Arc<Box<dyn Outgoing>>)
             })
             .await
             .map_err(io::Error::other)??;
-            in_time(CHUNK_PATIENCE, socket.write_all(&chunk)).await?;
+            with_timeout(CHUNK_TIMEOUT, socket.write_all(&chunk)).await?;
             offset += n as u64;
         }
     }
@@ -127,17 +134,17 @@ pub(super) fn encode_header(header: &Header) -> Bytes {
 /// Reads what [`encode_header`] wrote.
 pub(super) fn read_header(bytes: &[u8]) -> io::Result<Header> {
     let header: Header = serde_json::from_slice(bytes).map_err(io::Error::other)?;
-    // openraft counts on from both.
+    // openraft increments terms and indexes, which must not overflow.
     if !header.head.0.is_countable() || !Term::new(header.vote.0).is_countable() {
-        return Err(io::Error::other("a snapshot at a term or index that no log reaches"));
+        return Err(io::Error::other("the snapshot's term or index is out of range"));
     }
     Ok(header)
 }
 
-/// Any bytes as a header: see `headwater::decoders`.
+/// Decodes arbitrary bytes as a header, for fuzzing. See `headwater::decoders`.
 ///
 /// # Panics
-/// If a file's name would lead out of the staging folder, or the decoder contradicts itself.
+/// If an accepted file name leads out of the staging directory, or the header does not survive being encoded again.
 pub(super) fn decode_any(bytes: &[u8]) {
     let Ok(header) = read_header(bytes) else { return };
     let (again, head) = (read_header(&encode_header(&header)), head_of(&header));
@@ -146,27 +153,30 @@ pub(super) fn decode_any(bytes: &[u8]) {
     );
     for file in &header.files {
         if let Ok(path) = checked(&file.name) {
-            let folder = Path::new("staging");
-            let below = folder.join(path);
-            assert!(below.starts_with(folder) && below != folder, "{}", file.name);
+            let dir = Path::new("staging");
+            let below = dir.join(path);
+            assert!(below.starts_with(dir) && below != dir, "{}", file.name);
             assert!(!path.components().any(|c| c == std::path::Component::ParentDir), "{}", file.name);
         }
     }
 }
 
-/// A name that stays inside the staging folder.
+/// Rejects a file name that would lead out of the staging directory.
 fn checked(name: &str) -> io::Result<&Path> {
     let path = Path::new(name);
     let plain = path.components().all(|c| matches!(c, std::path::Component::Normal(_)));
     if plain && !name.is_empty() { Ok(path) } else { Err(io::Error::other(format!("snapshot file name {name:?}"))) }
 }
 
-/// `work` on the socket, until a newer snapshot comes. Work on files is never left in the middle: the newer one is staged in
-/// the same folder.
-async fn unless<T>(superseded: &CancellationToken, work: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+/// Runs `work` on the socket, unless a newer transfer cancels this one. Work on files must not be cancelled this way,
+/// because it would still be running when the newer transfer uses the same directory.
+async fn unless_superseded<T>(
+    superseded: &CancellationToken,
+    work: impl Future<Output = io::Result<T>>,
+) -> io::Result<T> {
     tokio::select! {
         biased;
-        () = superseded.cancelled() => Err(io::Error::other("a newer snapshot is on its way")),
+        () = superseded.cancelled() => Err(io::Error::other("superseded by a newer snapshot transfer")),
         done = work => done,
     }
 }
@@ -178,11 +188,11 @@ pub(super) async fn want_nothing(socket: &mut impl Duplex) -> io::Result<()> {
 
 async fn want(socket: &mut impl Duplex, wanted: &Wanted) -> io::Result<()> {
     let answer = serde_json::to_vec(wanted)?;
-    in_time(CHUNK_PATIENCE, socket.write_u32_le(u32::try_from(answer.len()).map_err(io::Error::other)?)).await?;
-    in_time(CHUNK_PATIENCE, socket.write_all(&answer)).await
+    with_timeout(CHUNK_TIMEOUT, socket.write_u32_le(u32::try_from(answer.len()).map_err(io::Error::other)?)).await?;
+    with_timeout(CHUNK_TIMEOUT, socket.write_all(&answer)).await
 }
 
-/// What a transfer moved.
+/// The byte counts of one transfer.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Moved {
     /// Bytes that came over the network.
@@ -191,8 +201,8 @@ pub(super) struct Moved {
     pub(super) reused: u64,
 }
 
-/// Receives what is missing of `files` into `staging`, which then holds them and nothing else, all synced. `own` is the folder
-/// of the replica that they will replace. Ends early once it is superseded.
+/// Receives those of `files` that are missing into `staging`, which then holds exactly `files`, all fsynced. `own` is
+/// the directory of the replica that they will replace. Fails early if the transfer is superseded.
 pub(super) async fn receive(
     socket: &mut impl Duplex,
     files: &[FileEntry],
@@ -214,7 +224,7 @@ pub(super) async fn receive(
     let missing = |(_, file): &(usize, &FileEntry)| !present.contains(*file);
     let wanted = Wanted { files: files.iter().enumerate().filter(missing).map(|(index, _)| index).collect() };
     let mut moved = Moved { received: 0, reused: kept.iter().map(|file| file.bytes).sum() };
-    unless(superseded, want(socket, &wanted)).await?;
+    unless_superseded(superseded, want(socket, &wanted)).await?;
     for index in wanted.files {
         let file = &files[index];
         let name = file.name.clone();
@@ -222,7 +232,7 @@ pub(super) async fn receive(
         for offset in (0..file.bytes).step_by(CHUNK_BYTES) {
             let n = usize::try_from((file.bytes - offset).min(CHUNK_BYTES as u64)).expect("at most a chunk");
             let mut buf = vec![0; n];
-            unless(superseded, in_time(CHUNK_PATIENCE, socket.read_exact(&mut buf))).await?;
+            unless_superseded(superseded, with_timeout(CHUNK_TIMEOUT, socket.read_exact(&mut buf))).await?;
             reuse.expire();
             let writer = Arc::clone(&writer);
             staging
@@ -268,14 +278,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_cannot_leave_the_staging_folder() {
+    fn names_cannot_leave_the_staging_directory() {
         for bad in ["", "/etc/passwd", "../x", "a/../../x", "."] {
             assert!(checked(bad).is_err(), "{bad:?}");
         }
         assert!(checked("blocks/0000000001.blk").is_ok());
     }
 
-    /// Files of one byte value each; reading number `breaks` fails.
+    /// Each file is filled with its own index. Reading the file with the index `breaks` fails.
     struct Files {
         entries: Vec<FileEntry>,
         breaks: Option<usize>,
@@ -338,8 +348,8 @@ mod tests {
     /// Every file with its length and first byte.
     fn content(dir: &Path) -> Vec<(String, usize, u8)> {
         let mut found = Vec::new();
-        for folder in [dir.to_owned(), dir.join("blocks")] {
-            for entry in fs::read_dir(folder).unwrap().map(Result::unwrap).filter(|entry| entry.path().is_file()) {
+        for parent in [dir.to_owned(), dir.join("blocks")] {
+            for entry in fs::read_dir(parent).unwrap().map(Result::unwrap).filter(|entry| entry.path().is_file()) {
                 let bytes = fs::read(entry.path()).unwrap();
                 found.push((entry.file_name().into_string().unwrap(), bytes.len(), bytes[0]));
             }
@@ -354,22 +364,22 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_transfer_that_broke_goes_on_where_it_was() {
+    async fn an_interrupted_transfer_resumes() {
         let temp = tempfile::tempdir().unwrap();
         let dir = temp.path().join("7.incoming");
         transfer(entries(), Some(2), &dir, None).await.unwrap_err();
-        // Of another snapshot.
+        // A leftover from another snapshot.
         write(&dir.join("blocks/0000000009.blk"), b"x");
         let moved = transfer(entries(), None, &dir, None).await.unwrap();
         assert_eq!(moved, Moved { received: 3050, reused: 3000 });
         assert_eq!(content(&dir), whole());
-        // It was handed over: the next one brings everything.
+        // The last transfer completed, so the next one receives everything again.
         let moved = transfer(entries(), None, &dir, None).await.unwrap();
         assert_eq!((moved, content(&dir)), (Moved { received: 6050, reused: 0 }, whole()));
     }
 
     #[tokio::test]
-    async fn a_block_that_became_another_is_sent_again() {
+    async fn a_block_with_another_identity_is_sent_again() {
         let temp = tempfile::tempdir().unwrap();
         let dir = temp.path().join("7.incoming");
         transfer(entries(), Some(2), &dir, None).await.unwrap_err();
@@ -393,7 +403,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_the_replica_has_itself_is_not_sent() {
+    async fn blocks_that_the_replica_has_are_not_sent() {
         let temp = tempfile::tempdir().unwrap();
         let (dir, own) = (temp.path().join("7.incoming"), temp.path().join("7"));
         fs::create_dir_all(own.join("blocks")).unwrap();
@@ -405,7 +415,7 @@ mod tests {
         put(2, 1999, &index(2));
         put(3, 3000, &index(4));
         let moved = transfer(entries(), None, &dir, Some(&own)).await.unwrap();
-        assert_eq!(moved, Moved { received: 5050, reused: 1000 }, "one is short, one is another");
+        assert_eq!(moved, Moved { received: 5050, reused: 1000 }, "one is short, one has another identity");
         let mut found = content(&dir);
         found.retain(|(name, ..)| !name.ends_with(".idx"));
         assert_eq!(found, whole());

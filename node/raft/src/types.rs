@@ -1,4 +1,5 @@
-//! openraft's type configuration, and the project's own words for what crosses this module's edge.
+//! openraft's type configuration, the types that this crate exposes in place of openraft's, and conversions between the
+//! two.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -10,7 +11,7 @@ use openraft::impls::leader_id_std;
 use openraft::raft::responder::Responder;
 use serde::{Deserialize, Serialize};
 
-/// The application part of a log entry: one frame (stream groups) or one catalogue command (meta group), as bytes.
+/// The application's part of a log entry: one encoded frame of a stream, or one encoded catalog command.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Command(pub Bytes);
 
@@ -20,7 +21,7 @@ impl fmt::Display for Command {
     }
 }
 
-/// What applying an entry answered; empty for stream groups.
+/// The result of applying an entry. Empty for streams.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Reply(pub Bytes);
 
@@ -57,7 +58,8 @@ impl<T: Send + 'static> Responder<TypeConfig, T> for CallbackResponder<T> {
     }
 }
 
-/// Standard Raft terms (one leader a term), nodes known by id only: addresses live in the catalogue.
+/// Standard Raft, with at most one leader in each term. Members are known by id only, and the catalog has their
+/// addresses.
 #[derive(Debug, Clone, Copy, Default, Eq, PartialEq, Ord, PartialOrd)]
 pub struct TypeConfig;
 
@@ -85,7 +87,7 @@ impl openraft::RaftTypeConfig for TypeConfig {
     type ErrorSource = openraft::impls::BoxedErrorSource;
 }
 
-/// Starts a task that speaks to openraft.
+/// Starts a task that calls openraft, on openraft's runtime.
 pub(super) fn spawn(task: impl Future<Output = ()> + Send + 'static) {
     drop(<<TypeConfig as openraft::RaftTypeConfig>::AsyncRuntime as openraft::rt::AsyncRuntime>::spawn(task));
 }
@@ -116,7 +118,8 @@ impl Members {
         self.configs.iter().flatten().copied().collect()
     }
 
-    /// Whether a member votes, whoever of the others fails next. While the voters are changing that hangs on those before, too.
+    /// Whether `id` is a voter and the membership is not joint. While it is joint, a promotion still depends on a
+    /// quorum of the former voters.
     pub fn counts(&self, id: RaftNodeId) -> bool {
         !self.is_joint() && self.voters().contains(&id)
     }
@@ -126,7 +129,7 @@ impl Members {
     }
 }
 
-/// A replica's part in its group.
+/// A member's role in its group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Role {
     Leader,
@@ -136,9 +139,9 @@ pub enum Role {
     Stopped,
 }
 
-/// The part of [`GroupState`] that every proposal looks at.
+/// The part of [`GroupState`] that is cheap enough to read for every proposal.
 #[derive(Clone, Copy, Debug)]
-pub struct Standing {
+pub struct RoleState {
     pub role: Role,
     pub leader: Option<RaftNodeId>,
     pub term: Term,
@@ -155,7 +158,7 @@ pub struct GroupState {
     /// The last log entry (`accepted`), committed and applied indexes; 0 when there is none.
     pub accepted: LogIndex,
     pub committed: LogIndex,
-    /// Whether `committed` is what a leader told in this boot, not just what this member had saved.
+    /// Whether `committed` comes from a leader in this boot, and not just from this member's disk.
     pub commit_known: bool,
     pub applied: LogIndex,
     pub members: Members,
@@ -163,7 +166,7 @@ pub struct GroupState {
     pub matched: Vec<(RaftNodeId, LogIndex)>,
     /// At the leader: the members that hold an entry of its term, and therefore nothing that contradicts its log.
     pub in_term: BTreeSet<RaftNodeId>,
-    /// At the leader: milliseconds since each other member last answered; none for one that never did.
+    /// At the leader: milliseconds since each other member last answered. A member that never did is absent.
     pub heard_ms: Vec<(RaftNodeId, u64)>,
     /// Milliseconds since a quorum last answered the leader.
     pub quorum_ack_ms: Option<u64>,
@@ -176,7 +179,7 @@ impl GroupState {
         self.role == Role::Leader && (self.members.voters().len() == 1 || is_heard)
     }
 
-    /// Whether the group can take something in, as far as this member knows.
+    /// Whether the group has a leader that can commit entries, as far as this member knows.
     pub fn has_leader(&self) -> bool {
         match self.role {
             Role::Leader => self.leads_a_majority(),

@@ -1,8 +1,8 @@
 //! The watch channel that openraft uses.
 //!
-//! openraft sends on several of them for each entry. tokio's spreads its waiters over eight lists and locks each list
-//! on every send, which helps only with many threads. This one has a single list, in which a receiver stays while its
-//! task polls other things.
+//! openraft sends on several such channels for each entry. tokio's channel spreads its waiters over eight lists and
+//! locks each list on every send, which helps only with many threads. This channel has a single list, in which a
+//! receiver stays while its task polls other things.
 
 use std::future::poll_fn;
 use std::sync::atomic::Ordering::SeqCst;
@@ -27,7 +27,7 @@ struct Shared<T> {
     senders: AtomicUsize,
     receivers: AtomicUsize,
     next_receiver: AtomicU64,
-    /// By receiver.
+    /// The waker of each waiting receiver, by its id.
     waiting: Mutex<SmallVec<[(u64, Waker); 2]>>,
     wakes: WakeCount,
     /// Whether a new value counts as a change. Without it, all do.

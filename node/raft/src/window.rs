@@ -1,4 +1,7 @@
 //! Flow control for the appends of all groups to one peer.
+//!
+//! All replication streams to a peer share one *window*, a limit on their unanswered bytes. Without it, many lagging
+//! groups together would overflow the peer's send queue.
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -67,7 +70,8 @@ impl InFlight {
                 Some(Poll::Pending) => return false,
                 _ => self.waiting = Some(Box::pin(Arc::clone(&self.window.freed).notified_owned())),
             }
-            // With the one in `answered`: either this stream sees the space, or the other sees that it waits.
+            // Pairs with the fence in `answered`: either this stream sees the freed space, or that call sees this
+            // stream waiting.
             fence(SeqCst);
         }
     }
@@ -82,7 +86,7 @@ impl InFlight {
         self.window.bytes.fetch_add(bytes, Relaxed);
     }
 
-    /// Returns whether other streams wait for the space.
+    /// Frees the space of an answered append. Returns whether other streams are waiting for it.
     pub(crate) fn answered(&mut self, bytes: usize) -> bool {
         self.bytes -= bytes;
         self.window.bytes.fetch_sub(bytes, Relaxed);

@@ -1,4 +1,5 @@
-//! A follower falls asleep with a heartbeat, and replays it when it wakes.
+//! The follower's side of sleep. A follower falls asleep when a keepalive brings its group's last heartbeat, and
+//! replays that heartbeat to openraft when it wakes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -37,7 +38,7 @@ pub(super) struct Session {
     id: u64,
     pulse: Pulse,
     members: BTreeMap<GroupId, Member>,
-    /// For the next answer.
+    /// Groups that have woken, to be reported in the next answer.
     woken: Vec<GroupId>,
 }
 
@@ -47,11 +48,11 @@ impl Sessions {
             session.members.remove(&group);
             session.woken.push(group);
         }
-        // To openraft it is a delayed duplicate. The election timer stays off until it has been handled.
-        let (replay, told) = (Append::submit(member, asleep.heartbeat), Arc::clone(&member.told));
+        // openraft sees the replay as a delayed duplicate. The election timer stays off until openraft has handled it.
+        let (replay, shared) = (Append::submit(member, asleep.heartbeat), Arc::clone(&member.shared));
         spawn(async move {
             let _may_be_outdated = replay.result(None).await;
-            told.sleep.finish_waking();
+            shared.sleep.finish_waking();
         });
     }
 
@@ -69,7 +70,7 @@ impl Sessions {
         silent.into_iter().for_each(|leader| self.stop_following(leader));
     }
 
-    /// Renews the session and wakes what the leader has woken.
+    /// Renews the session, and wakes the groups that the leader's node reports as woken.
     fn hear(&mut self, from: NodeId, keepalive: &Keepalive) -> Result<Pulse, NotServed> {
         if keepalive.number == 0 {
             self.stop_following(from);
@@ -94,7 +95,7 @@ impl Sleepers {
     pub(crate) async fn answer(&self, receiver: &Receiver, from: NodeId, body: Bytes) -> Result<Bytes, NotServed> {
         let keepalive = Keepalive::decode(body)?;
         let pulse = self.0.lock().hear(from, &keepalive)?;
-        let (mut awake, mut confirming) = (Vec::new(), Vec::new());
+        let (mut awake, mut submitted) = (Vec::new(), Vec::new());
         for heartbeat in keepalive.heartbeats {
             let mut r = SharedReader::new(heartbeat);
             let (group, target) = codec::read_address(&mut r)?;
@@ -102,7 +103,7 @@ impl Sleepers {
             let sessions = &mut *self.0.lock();
             let session = sessions.session(from, keepalive.session)?;
             // Under the lock, so that a member that is being removed is either not found or woken.
-            let Some(member) = receiver.member(group, target).filter(|member| member.told.sleep.is_awake()) else {
+            let Some(member) = receiver.member(group, target).filter(|member| member.shared.sleep.is_awake()) else {
                 awake.push(group);
                 continue;
             };
@@ -110,20 +111,21 @@ impl Sleepers {
                 awake.push(group);
                 continue;
             };
-            // It sleeps before openraft has answered, so a vote request either spoils that answer or wakes it.
+            // The member sleeps before openraft has answered the heartbeat. A concurrent vote request then either makes
+            // openraft reject the heartbeat, or finds the member asleep and wakes it.
             let asleep = Asleep { leader: from, pulse: Arc::clone(&pulse), heartbeat };
-            member.told.sleep.begin(Sleeper::Follower(asleep));
-            member.told.set_election_timer(&member.raft, member.kind);
+            member.shared.sleep.begin(Sleeper::Follower(asleep));
+            member.shared.set_election_timer(&member.raft, member.kind);
             session.members.insert(group, member.clone());
-            confirming.push((group, member, append));
+            submitted.push((group, member, append));
         }
-        let confirm = |(group, member, append): (GroupId, Member, Append)| async move {
-            let accepted = append.result(Some(&member.told));
+        let wake_unless_accepted = |(group, member, append): (GroupId, Member, Append)| async move {
+            let accepted = append.result(Some(&member.shared));
             if !matches!(timeout(HEARTBEAT_ANSWER_MAX, accepted).await, Ok(Ok(Ok(_)))) {
                 self.wake(group, &member);
             }
         };
-        join_all(confirming.into_iter().map(confirm)).await;
+        join_all(submitted.into_iter().map(wake_unless_accepted)).await;
         awake.append(&mut self.0.lock().session(from, keepalive.session)?.woken);
         Ok(wire::encode_groups(&awake))
     }

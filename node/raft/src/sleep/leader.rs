@@ -1,4 +1,5 @@
-//! A leader puts its group to sleep, and keeps its lease by keepalives.
+//! The leader's side of sleep. A leader puts its idle group to sleep, keeps its lease through keepalives, and has
+//! openraft regain the lease when it wakes.
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -20,16 +21,16 @@ use super::wire::{self, Keepalive};
 use super::{Contact, Pulse, Sessions, Sleeper, Sleepers};
 use crate::codec;
 use crate::group::GroupKind;
-use crate::pace::at_once;
+use crate::pace::poll_once;
 use crate::receiver::Member;
 use crate::timing::Timing;
 use crate::types::{TypeConfig, spawn};
 
 /// A group sleeps when its log has not grown for this long.
 const IDLE: Duration = Duration::from_secs(3);
-/// A group that has woken stays awake this long, and a peer whose session has failed is left alone as long.
+/// A group that has woken stays awake this long. After a session has failed, its peer gets no new one for as long.
 const AWAKE_MIN: Duration = Duration::from_secs(1);
-/// Groups that one keepalive puts to sleep. The peer's answer waits for all of them.
+/// The most groups that one keepalive puts to sleep. The peer's answer waits for all of them.
 const FALLING_ASLEEP_MAX: usize = 512;
 
 pub(super) struct Asleep {
@@ -41,7 +42,7 @@ struct Follower {
     id: RaftNodeId,
     node: NodeId,
     pulse: Pulse,
-    /// The keepalive that puts it to sleep.
+    /// The number of the keepalive that puts this follower to sleep. Earlier ones do not count for it.
     first_number: u64,
 }
 
@@ -53,7 +54,7 @@ impl Asleep {
         };
         let mut followers_acked: Vec<_> = self.followers.iter().filter_map(acked).collect();
         followers_acked.sort_by_key(|(_, at)| std::cmp::Reverse(*at));
-        // All of them vote, and the leader completes the majority.
+        // All followers are voters, and the leader itself completes the majority.
         let quorum_acked = followers_acked.get(self.followers.len().div_ceil(2) - 1).map(|(_, at)| *at);
         Contact { leader_heard: None, term: self.term, quorum_acked, followers_acked }
     }
@@ -67,8 +68,9 @@ pub(super) struct Session {
     is_waiting: bool,
     pulse: Pulse,
     members: BTreeMap<GroupId, Member>,
-    /// For the next keepalive.
+    /// The last heartbeat of each group that the next keepalive puts to sleep.
     falling_asleep: BTreeMap<GroupId, Bytes>,
+    /// Groups that have woken, to be reported in the next keepalive.
     woken: Vec<GroupId>,
 }
 
@@ -96,11 +98,11 @@ impl Sessions {
                 session.woken.push(group);
             }
         }
-        if let Some((_, from)) = &mut member.told.sleep.state.lock().idle {
+        if let Some((_, from)) = &mut member.shared.sleep.state.lock().idle {
             *from = Instant::now() + AWAKE_MIN;
         }
-        // The lease would run out before the next one is due.
-        let _stopped = at_once(member.raft.trigger().heartbeat());
+        // The lease would run out before the next regular heartbeat.
+        let _stopped = poll_once(member.raft.trigger().heartbeat());
     }
 
     pub(super) fn stop_leading(&mut self, follower: NodeId) {
@@ -109,7 +111,8 @@ impl Sessions {
         session.members.iter().for_each(|(group, member)| self.wake(*group, member));
     }
 
-    /// `woken` is `None` if the peer has ended the session, is gone, or is of a release without keepalives.
+    /// Handles the answer to a keepalive. `woken` is `None` if the peer has ended the session, is unreachable, or runs
+    /// a release without keepalives.
     fn answered(&mut self, node: NodeId, keepalive: &Keepalive, sent_at: Instant, woken: Option<Vec<GroupId>>) {
         let Some(session) = self.leading.get_mut(&node).filter(|session| session.id == keepalive.session) else {
             return;
@@ -118,7 +121,7 @@ impl Sessions {
         session.is_waiting = false;
         let pulse = Arc::clone(&session.pulse);
         let woken: Vec<_> = woken.iter().filter_map(|group| session.members.remove_entry(group)).collect();
-        // First, because this answer promises nothing for them.
+        // These groups wake before the keepalive is recorded, because this answer renews no promise for them.
         woken.iter().for_each(|(group, member)| self.wake(*group, member));
         *pulse.lock() = Some((keepalive.number, sent_at));
     }
@@ -139,7 +142,7 @@ impl Sleepers {
         let Some(followers) = followers.into_iter().map(node_of).collect::<Option<Vec<_>>>() else { return };
         // Two members on one node, as during a rejoin, would share an entry of its session.
         let is_alone = |node| followers.iter().filter(|(_, other)| *other == node).count() == 1;
-        if member.told.is_removed()
+        if member.shared.is_removed()
             || !followers.iter().all(|(_, node)| sessions.accepts_sleeper(*node) && is_alone(*node))
         {
             return;
@@ -154,7 +157,7 @@ impl Sleepers {
         };
         let followers = followers.into_iter().map(enlist).collect();
         member
-            .told
+            .shared
             .sleep
             .begin(Sleeper::Leader(Asleep { term: Term::new(heartbeat.vote.leader_id().term), followers }));
     }
@@ -176,7 +179,8 @@ impl Sleepers {
             (session.next_number, session.is_waiting) = (session.next_number + 1, true);
             let (this, asked) = (self.clone(), session.transport.ask(node, Kind::Keepalive, &[keepalive.encode()]));
             spawn(async move {
-                // Without a timeout: the lease runs out meanwhile, and a silent peer loses its link.
+                // No timeout is needed: the lease runs out by itself, and the transport drops the link to a silent
+                // peer.
                 let answer = match asked {
                     Ok(mut asked) => poll_fn(|cx| asked.poll_answer(cx)).await.ok(),
                     Err(_) => None,
@@ -187,10 +191,10 @@ impl Sleepers {
         }
     }
 
-    /// Wakes a leader and waits until openraft has its lease again, without which it rejects every change. The
-    /// group counts as busy from now on, so it cannot fall asleep on what it was before that change.
-    pub(crate) async fn rouse(&self, group: GroupId, member: &Member) {
-        let sleep = &member.told.sleep;
+    /// Wakes a leader and waits until openraft holds the lease again, without which it rejects every change. This also
+    /// restarts the idle period, so the group cannot fall asleep again before the caller's change is in the log.
+    pub(crate) async fn wake_leader(&self, group: GroupId, member: &Member) {
+        let sleep = &member.shared.sleep;
         {
             let mut sessions = self.0.lock();
             sessions.wake(group, member);
@@ -221,9 +225,10 @@ impl Sleepers {
         sleep.is_urgent.store(false, Ordering::Relaxed);
     }
 
-    /// Ends the waking of a former leader that nobody has roused. A follower's ends with its replay.
-    pub(crate) fn settle(member: &Member) {
-        let sleep = &member.told.sleep;
+    /// Completes the wakeup of a member that slept as the leader, if no call to [`wake_leader`](Self::wake_leader)
+    /// does. A follower's wakeup completes with the replay of its heartbeat.
+    pub(crate) fn finish_leader_wakeup(member: &Member) {
+        let sleep = &member.shared.sleep;
         if sleep.contact().leader_heard.is_none() && has_woken(&member.raft.metrics().borrow_watched()) {
             sleep.finish_waking();
         }
@@ -240,7 +245,7 @@ fn has_woken(metrics: &RaftMetrics<TypeConfig>) -> bool {
 fn last_heartbeat(member: &Member) -> Option<(AppendEntriesRequest<TypeConfig>, Vec<RaftNodeId>)> {
     let (watch, now) = (member.raft.metrics(), Instant::now());
     let metrics = watch.borrow_watched().clone();
-    let idle = &mut member.told.sleep.state.lock().idle;
+    let idle = &mut member.shared.sleep.state.lock().idle;
     idle.take_if(|(end, _)| *end != metrics.last_log_index);
     if now < idle.get_or_insert((metrics.last_log_index, now + IDLE)).1 || metrics.state != ServerState::Leader {
         return None;

@@ -1,4 +1,4 @@
-//! The keepalive and its answer.
+//! Encodes a keepalive and its answer.
 //!
 //! ```text
 //! request:  session u64 | number u64 | groups that woke | the last heartbeat of each group that falls asleep

@@ -1,4 +1,7 @@
-//! Verifies the blocks that a transfer would not fetch, because they are staged already or the replica has them.
+//! Verifies the blocks that a transfer would not fetch, because they are already staged or the replica has them.
+//!
+//! A replica often needs a snapshot because its own files are corrupt, so a block is read and checked before it is
+//! reused.
 
 use std::collections::HashSet;
 use std::io;
@@ -11,17 +14,17 @@ use headwater_storage::disk::Disk;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use super::{Staging, unless};
+use super::{Staging, unless_superseded};
 
-/// A transfer that follows another this closely continues one catch-up. If each of them read the whole stream, a busy
-/// leader's log would have moved on every time.
+/// A transfer that follows another this closely belongs to the same catch-up, and trusts its verification. If each of
+/// them read the whole stream, a busy leader would have purged its log past the snapshot every time.
 const FOLLOW_UP: Duration = Duration::from_secs(10);
 
 pub(crate) struct Reuse {
     check: fn(&dyn Disk, &Path) -> io::Result<()>,
     /// Verifying can take longer than the sender waits. Its next attempt then continues from here.
     verified: HashSet<FileEntry>,
-    /// When files were last added to those.
+    /// When `verified` last grew.
     verified_at: Option<Instant>,
 }
 
@@ -36,7 +39,7 @@ impl Reuse {
         Self { check, verified: HashSet::new(), verified_at: None }
     }
 
-    /// Returns the intact ones of the staged files `kept`, and removes the others.
+    /// Returns those of the staged files `kept` that are intact, and removes the others.
     pub(super) async fn verify(
         &mut self,
         staging: &Staging,
@@ -68,15 +71,16 @@ impl Reuse {
         let (kept, intact) = checking.await?;
         self.verified.extend(intact);
         self.verified_at = Some(Instant::now());
-        unless(superseded, async { Ok(kept) }).await
+        unless_superseded(superseded, async { Ok(kept) }).await
     }
 
-    /// These files were reused or received, and so verified, and are now the replica's own.
+    /// Records that `files` were installed as the replica's own. Each was either verified or just received.
     pub(crate) fn installed(&mut self, files: &[FileEntry]) {
         (self.verified, self.verified_at) = (files.iter().cloned().collect(), Some(Instant::now()));
     }
 
-    /// The sender has waited, so a transfer that breaks from here on is followed by a new verification.
+    /// Forgets what was verified. The receiver calls this when data arrives, which shows that the sender has outwaited
+    /// the verification. If the transfer breaks after that, the next one verifies again.
     pub(super) fn expire(&mut self) {
         self.verified = HashSet::new();
     }

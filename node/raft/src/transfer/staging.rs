@@ -1,4 +1,7 @@
 //! The directory in which a receiver assembles a snapshot.
+//!
+//! An *arrivals* file in it lists the blocks that are complete and fsynced, so that an interrupted transfer can resume,
+//! even after a restart.
 
 use std::collections::HashSet;
 use std::io;
@@ -38,7 +41,7 @@ impl Staging {
         let paths = kept.iter().map(|file| self.dir.join(&file.name));
         let paths = paths.flat_map(|path| [path.with_extension(INDEX_EXTENSION), path]);
         self.clear(&self.dir, &paths.chain([self.dir.join(ARRIVALS_FILE)]).collect())?;
-        // This must precede the arrival of a different file under a recorded name.
+        // The list must be updated before a different file arrives under a name that it had.
         self.record(&kept)?;
         for file in wanted {
             let Some(own) = own.filter(|_| file.identity.is_some() && missing.contains(file)) else { continue };
@@ -55,7 +58,7 @@ impl Staging {
         arrivals::save(&*self.disk, &self.dir, arrived)
     }
 
-    /// Removes a block and its index, which leaves the `rest`.
+    /// Removes a block and its index. `rest` lists the files that remain.
     pub(super) fn discard(&self, file: &FileEntry, rest: &[FileEntry]) -> io::Result<()> {
         self.record(rest)?;
         let block = self.dir.join(&file.name);
@@ -77,7 +80,7 @@ impl Staging {
         }
     }
 
-    /// Has the replica's next start remove the directory, to free its space.
+    /// Removes the arrivals file. The directory is then deleted when the replica is next opened, which frees its space.
     pub(crate) fn abandon(&self) -> io::Result<()> {
         self.disk.remove(&self.dir.join(ARRIVALS_FILE))
     }

@@ -1,8 +1,14 @@
-//! A group that goes on from one member's log alone, as a person has ordered, or that is founded on an only replica's
-//! files: the log as it is, and an entry behind it that makes that member the only voter. Opened on that log it elects
-//! itself, and commits all of it.
+//! Restarts a Raft group from the log of one member, without the consent of a quorum.
 //!
-//! All of this is blocking.
+//! A group that has permanently lost most of its voters can commit nothing, not even a membership change. When an
+//! administrator forces a recovery, [`force_single_voter`] writes a membership entry straight to one member's WAL,
+//! which makes that member the only voter. The member is then opened on that log, elects itself and commits all of it.
+//! Entries that only the other voters had are lost, even if they were acknowledged.
+//!
+//! The catalog is recovered in its own group. A stream continues in a new group, to which [`copy_log`] first copies the
+//! member's log. An R1 stream that gains replicas bootstraps its first group the same way.
+//!
+//! All of these functions block. The member must not be running while its log is written.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -16,10 +22,11 @@ use headwater_storage::wal::{AppendBatch, Done, Need, Wal, WalEntry};
 use super::codec::{self, ENTRY_MEMBERS};
 use super::types::*;
 
-/// Bytes of a log that are copied at a time, and synced.
+/// Bytes of a log that are read at a time. A copy fsyncs after each such chunk.
 const COPY_BYTES: usize = 4 << 20;
 
-/// Makes group `to`'s log what group `from`'s is behind `base`, where the files stand. What `to` has goes.
+/// Replaces the log of group `to` with the entries of group `from` that follow `base`, the position of the replica's
+/// checkpoint. Without a checkpoint, the whole log is copied.
 pub fn copy_log(wal: &Wal, from: GroupId, to: GroupId, base: Option<LogPos>) -> io::Result<()> {
     wal.drop_group(to).map_err(io::Error::other)?;
     if let Some(base) = base {
@@ -28,7 +35,7 @@ pub fn copy_log(wal: &Wal, from: GroupId, to: GroupId, base: Option<LogPos>) -> 
     let Some(log) = wal.group(from) else { return Ok(()) };
     let purged = log.purged.map(|at| at.index);
     if purged > base.map(|at| at.index) {
-        return Err(io::Error::other(format!("the Raft log of group {from} begins behind what the files hold")));
+        return Err(io::Error::other(format!("the Raft log of group {from} was purged past the checkpoint")));
     }
     let Some(last) = log.last.filter(|last| Some(*last) > base) else { return Ok(()) };
     let mut next = base.map_or(log.first.unwrap_or(last.index), |base| base.index.next());
@@ -43,34 +50,35 @@ pub fn copy_log(wal: &Wal, from: GroupId, to: GroupId, base: Option<LogPos>) -> 
     Ok(())
 }
 
-/// Makes `founder` the only voter of a group from the end of its log on, and `learners` members without a vote. The term
-/// is higher than any that this log, or `seen`, a vote of the member's, knows of. Durable on return.
-pub fn go_on_alone(
+/// Appends a membership entry that makes `voter` the group's only voter, and `learners` its other members. Returns the
+/// entry's position once it is fsynced.
+///
+/// The entry starts a new term, higher than those of the log and of `last_vote`, the member's last vote as the WAL
+/// stores it.
+pub fn force_single_voter(
     wal: &Wal,
     group: GroupId,
-    founder: RaftNodeId,
+    voter: RaftNodeId,
     learners: &BTreeSet<RaftNodeId>,
-    seen: Option<Bytes>,
+    last_vote: Option<Bytes>,
 ) -> io::Result<LogPos> {
     let last = wal.group(group).and_then(|log| log.last);
-    let voted = match seen {
+    let voted = match last_vote {
         Some(bytes) => codec::read_vote(&mut SharedReader::new(bytes)).map_err(io::Error::other)?.leader_id().term,
         None => 0,
     };
     let term = voted.max(last.map_or(0, |last| last.term.get())) + 1;
-    wait(|done| wal.vote(group, codec::vote_bytes(&Vote::new(term, founder.get())), done))?;
-    let members = Members {
-        at: None,
-        configs: vec![[founder].into()],
-        nodes: learners.iter().copied().chain([founder]).collect(),
-    };
+    wait(|done| wal.vote(group, codec::vote_bytes(&Vote::new(term, voter.get())), done))?;
+    let members =
+        Members { at: None, configs: vec![[voter].into()], nodes: learners.iter().copied().chain([voter]).collect() };
     let payload = Bytes::from(serde_json::to_vec(&members).expect("plain data"));
     let index = last.map_or(LogIndex::new(0), |last| last.index.next());
     append(wal, group, vec![WalEntry { index, term: Term::new(term), kind: ENTRY_MEMBERS, payload }])?;
     Ok(log_pos(term, index.get()))
 }
 
-/// The newest membership in a group's log behind `after`.
+/// The newest membership among the entries that follow `after` in a group's log. `None` if there is none, or the log
+/// cannot be read.
 pub fn last_members(wal: &Wal, group: GroupId, after: LogIndex) -> Option<Members> {
     let log = wal.group(group)?;
     let (mut next, last) = (after.next().max(log.first?), log.last?.index);
@@ -88,10 +96,11 @@ fn append(wal: &Wal, group: GroupId, entries: Vec<WalEntry>) -> io::Result<()> {
     wait(|done| wal.append(AppendBatch { group, entries, need: Need::Synced, done }))
 }
 
+/// Starts a WAL operation and blocks until its callback.
 fn wait(start: impl FnOnce(Done)) -> io::Result<()> {
     let (done, ended) = sync_channel(1);
     start(Box::new(move |result| {
-        // The receiver waits for it.
+        // Cannot fail, because the receiver waits below.
         let _gone = done.send(result);
     }));
     ended.recv().map_err(io::Error::other)?.map_err(io::Error::other)
