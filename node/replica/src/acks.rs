@@ -1,4 +1,4 @@
-//! Publish acks: who waits for one, and how it gets there.
+//! Encodes publish acks and routes them to their publishers.
 //!
 //! Reply subjects stay on the node that received the publish. Acks of forwarded publishes return to it in batches.
 
@@ -23,7 +23,7 @@ pub enum AckTo {
     Peer { node: NodeId, batch: u64, message: u32 },
 }
 
-/// Who waits for the outcome of a publish.
+/// The recipient of a publish's outcome.
 pub(crate) enum Recipient {
     Publisher(AckTo),
     /// The publisher of a fast-ingest batch, who gets one ack for many messages.
@@ -60,7 +60,7 @@ impl AckWriter {
         }
     }
 
-    /// Writes the body of an answer; false if there is to be none.
+    /// Writes the body of an ack to `out`. False if no ack must be sent.
     fn json(&self, outcome: &PublishOutcome, out: &mut Vec<u8>) -> bool {
         out.clear();
         match outcome {
@@ -123,13 +123,13 @@ impl AckWriter {
             }
         }
         for ((node, _), acks) in batches {
-            // If the link is down, the other node has already given up the batch.
+            // If the link is down, the other node has already abandoned the batch.
             self.peers.send(node, PeerMessage::PublishAcks, acks.finish());
         }
     }
 
     pub(crate) fn send_batch_progress(&self, message: &BatchMessage, progress: &[Told]) {
-        message.tell(&*self.clients, progress, &self.prefix);
+        message.send_progress(&*self.clients, progress, &self.prefix);
     }
 
     /// Sends an ack that came back from the leader's node.

@@ -1,14 +1,14 @@
-//! Any bytes as what nodes send each other about streams, and as a snapshot mark: see `headwater::decoders`.
+//! Feeds arbitrary bytes to this crate's decoders, for fuzzing. See `headwater::decoders`.
 
 use bytes::Bytes;
 
 use super::forward::{AckBuilder, BatchBuilder, read_acks, read_batch};
 use crate::files::snapshot;
 
-/// The first byte says what the rest is: a batch of publishes, its acks, or a snapshot mark.
+/// The first byte selects the decoder for the rest: a batch of publishes, its acks, or a snapshot mark.
 ///
 /// # Panics
-/// If a decoder contradicts itself.
+/// If a decoded value does not survive being encoded and decoded again.
 pub fn decode_any(bytes: &[u8]) {
     let Some((kind, rest)) = bytes.split_first() else { return };
     let body = Bytes::copy_from_slice(rest);

@@ -45,11 +45,11 @@ use crate::set::Verification;
 use crate::ticks::Ticks;
 use crate::{AckWriter, ReplicaSpec};
 
-/// What is kept when a replica is reopened.
+/// The recovery state that outlives a reopening of the replica.
 #[derive(Default)]
 pub(crate) struct Recovery {
     pub(crate) recorder: Mutex<Recorder>,
-    /// The member that is quarantined, and what it tells its peers.
+    /// The id of the quarantined member, and the state that it reports to its peers.
     pub(crate) quarantine: Mutex<Option<(RaftNodeId, Standing)>>,
 }
 
@@ -70,7 +70,7 @@ pub(crate) struct Driver {
     log_task_soon: Notify,
     waiters: Notify,
     ticks: Arc<Ticks>,
-    /// It has not requested the next tick, because its group sleeps and nothing is due.
+    /// The replica has not requested the next tick, because its group sleeps and nothing is due.
     is_idle: AtomicBool,
     /// Held by the publisher that is next when the replica stops being full.
     pub(crate) next_publisher: tokio::sync::Mutex<()>,
@@ -126,7 +126,7 @@ impl Driver {
         read(&self.machine.lock().0)
     }
 
-    /// Waits for a condition whose changes come with [`WakeWaiters`](crate::machine::Effect::WakeWaiters).
+    /// Waits until `is_met` holds. It is checked again after each [`WakeWaiters`](crate::machine::Effect::WakeWaiters).
     pub(crate) async fn until(&self, is_met: impl Fn(&Machine) -> bool) {
         loop {
             let woken = self.waiters.notified();

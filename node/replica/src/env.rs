@@ -72,7 +72,8 @@ impl Env {
         self.stopping.run_until_cancelled(tokio::time::sleep(time)).await;
     }
 
-    /// Asks every other replica of a stream for its standing.
+    /// Asks every other replica of a stream for its [`Standing`]: whether it is healthy, and where its log ends. A
+    /// replica that does not answer maps to `None`.
     pub(crate) async fn ask_standings(
         &self,
         entry: &StreamEntry,

@@ -16,10 +16,10 @@ use crate::ports::Clients;
 /// Open batches of a stream, as in nats-server.
 const OPEN_MAX: usize = 1_000;
 
-/// One batch.
+/// A batch that has not ended yet.
 pub(crate) struct OpenBatch {
     name: Box<[u8]>,
-    /// Where its publisher listens; see [`FastReply::stem`].
+    /// The common prefix of its reply subjects. See [`FastReply::stem`].
     stem: Box<[u8]>,
     /// Whether the stream answers publishers.
     answers: bool,
@@ -35,47 +35,48 @@ pub(crate) struct BatchMessage {
 }
 
 impl BatchMessage {
-    /// Counts the message. Returns whether to store it, and what to tell its publisher now.
+    /// Counts the message. Returns whether to store it, and the replies that its publisher gets now.
     pub(crate) fn receive(&self, now: Timestamp) -> (bool, Vec<Told>) {
-        let mut told = Vec::new();
-        (self.batch.state.lock().receive(self.number, self.operation, now, &mut told), told)
+        let mut replies = Vec::new();
+        (self.batch.state.lock().receive(self.number, self.operation, now, &mut replies), replies)
     }
 
-    /// It was refused: where nothing may be missing, nothing behind it is taken.
+    /// Records that the message was rejected. Unless the batch allows gaps, no later message is accepted.
     pub(crate) fn refused(&self) {
         self.batch.state.lock().refused(self.number);
     }
 
-    /// Reports the outcome to the publisher. `ack` is the beginning of the stream's acknowledgements, up to the sequence.
+    /// Reports the outcome to the publisher. `ack` is the prefix of the stream's acks, up to the sequence number.
     pub(crate) fn settle(&self, clients: &dyn Clients, outcome: &PublishOutcome, ack: &[u8], refusal_tail: &[u8]) {
-        let mut told = Vec::new();
+        let mut replies = Vec::new();
         let mut state = self.batch.state.lock();
         match outcome {
             PublishOutcome::Stored { seq }
             | PublishOutcome::Duplicate { seq }
             | PublishOutcome::Counted { seq, .. } => {
-                state.settled(self.number, Settled::Stored(StreamSeq::new(*seq)), &mut told);
+                state.settled(self.number, Settled::Stored(StreamSeq::new(*seq)), &mut replies);
             }
             PublishOutcome::Refused(error) => {
-                // Of a batch that begins with it, it is the answer that a plain publish gets.
+                // If the first message of a batch without gaps is rejected, it gets the same answer as a plain publish.
                 if self.number == 1 && !state.is_gap_ok() {
-                    self.say(clients, &[&b"{\"error\":"[..], error, refusal_tail].concat());
+                    self.send_reply(clients, &[&b"{\"error\":"[..], error, refusal_tail].concat());
                 } else {
                     let error = String::from_utf8_lossy(error);
-                    self.say(clients, fast_ingest::refused(self.number, &error).as_bytes());
+                    self.send_reply(clients, fast_ingest::refused(self.number, &error).as_bytes());
                 }
-                state.settled(self.number, Settled::Refused, &mut told);
+                state.settled(self.number, Settled::Refused, &mut replies);
             }
-            // The publisher asks, and hears that the batch is unknown. No message is of an atomic batch as well.
+            // After `Unknown`, the publisher pings and learns that the batch is unknown. The other two outcomes belong
+            // to atomic batches, and cannot occur here.
             PublishOutcome::Unknown | PublishOutcome::Kept | PublishOutcome::Batch { .. } => {}
         }
         drop(state);
-        self.tell(clients, &told, ack);
+        self.send_progress(clients, &replies, ack);
     }
 
-    pub(crate) fn tell(&self, clients: &dyn Clients, told: &[Told], ack: &[u8]) {
-        for told in told {
-            let body = match *told {
+    pub(crate) fn send_progress(&self, clients: &dyn Clients, replies: &[Told], ack: &[u8]) {
+        for reply in replies {
+            let body = match *reply {
                 Told::Ack { number, every } => fast_ingest::ack(number, every).into_bytes(),
                 Told::Gap { expected, number } => fast_ingest::gap(expected, number).into_bytes(),
                 Told::Done { seq, count } => {
@@ -83,11 +84,11 @@ impl BatchMessage {
                     [ack, seq.get().to_string().as_bytes(), tail.as_bytes()].concat()
                 }
             };
-            self.say(clients, &body);
+            self.send_reply(clients, &body);
         }
     }
 
-    fn say(&self, clients: &dyn Clients, payload: &[u8]) {
+    fn send_reply(&self, clients: &dyn Clients, payload: &[u8]) {
         if !self.batch.answers {
             return;
         }
@@ -111,12 +112,12 @@ impl FastBatches {
         Ok(BatchMessage { batch: self.find(settings, reply, now)?, number: reply.number, operation: reply.operation })
     }
 
-    /// The batch that a message belongs to; a new one for the first.
+    /// The batch that a message belongs to. A first message opens a new one.
     fn find(&mut self, settings: &Settings, found: &FastReply<'_>, now: Timestamp) -> Result<Arc<OpenBatch>, ApiError> {
         if found.batch.len() > ID_LEN_MAX {
             return Err(error::BATCH_PUBLISH_INVALID_ID);
         }
-        debug_assert!(settings.allow_batched, "looked at before");
+        debug_assert!(settings.allow_batched, "the caller has checked this");
         if let Some(batch) = self.0.get(found.batch) {
             if !batch.state.lock().is_over() {
                 return Ok(Arc::clone(batch));

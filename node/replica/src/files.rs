@@ -38,19 +38,19 @@ pub(crate) enum OpenError {
     #[error("the membership in the checkpoint of {0} does not parse")]
     Members(String),
     #[error(
-        "{path} is gone, and with it the R1 stream {stream}: restore the directory, or delete the stream", path = .folder.display()
+        "{path} is gone, and with it the R1 stream {stream}: restore the directory, or delete the stream", path = .dir.display()
     )]
-    Gone { stream: String, folder: PathBuf },
+    Gone { stream: String, dir: PathBuf },
     #[error("{} cannot be used: {}", .0.display(), .1)]
-    Folder(PathBuf, io::Error),
+    Directory(PathBuf, io::Error),
     #[error("the Raft log of {0} could not be cleared: {1}")]
     Log(String, io::Error),
-    #[error("the Raft log and the checkpoint of {0} could not be brought into its new group: {1}")]
+    #[error("the Raft log and the checkpoint of {0} could not be moved to its new group: {1}")]
     Regroup(String, io::Error),
     #[error("{0} was to be recovered from this node's replica, which is missing: restore the data directory")]
     NotTheSource(String),
-    #[error("what an interrupted snapshot left of {0} could not be cleared away: {1}")]
-    Settle(String, io::Error),
+    #[error("an interrupted snapshot install of {0} could not be cleaned up: {1}")]
+    InterruptedInstall(String, io::Error),
 }
 
 impl OpenError {
@@ -63,11 +63,11 @@ impl OpenError {
             | OpenError::FormatLevel(_)
             | OpenError::Panic(_)
             | OpenError::Gone { .. }
-            | OpenError::Folder(..)
+            | OpenError::Directory(..)
             | OpenError::Log(..)
             | OpenError::Regroup(..)
             | OpenError::NotTheSource(_)
-            | OpenError::Settle(..) => false,
+            | OpenError::InterruptedInstall(..) => false,
         }
     }
 }

@@ -1,9 +1,15 @@
-//! Publishes that travel to the leader's node: one batch per (source, owner) and turn, acks return batched.
+//! Encodes publishes that are forwarded to the leader's node, and the acks that return. Both travel in batches.
 //!
-//! Batch: `stream u64 | batch u64 | count u32`, then per message `flags u8 | subject u16 | headers u32 | payload u32 |
-//! bytes`, of a fast-ingest batch also `reply u16 | bytes`. Acks: `batch u64 | count u32`, then per ack `message u32 | kind u8 |
-//! seq u64`, a refusal followed by `len u16 | JSON`, an atomic batch by `count u64 | len u16 | name`, a counter (format
-//! level 3) by `len u32 | value`.
+//! ```text
+//! batch:    stream u64 | batch u64 | count u32 | count × message
+//! message:  flags u8 | subject len u16 | headers len u32 | payload len u32 | subject | headers | payload
+//!           a fast-ingest message adds:        reply len u16 | reply
+//! acks:     batch u64 | count u32 | count × ack
+//! ack:      message u32 | kind u8 | seq u64
+//!           a rejection adds:                  len u16 | JSON
+//!           an atomic batch adds:              count u64 | len u16 | name
+//!           a counter (format level 3) adds:   len u32 | value
+//! ```
 
 use bytes::{BufMut, Bytes, BytesMut};
 use headwater_core::codec::{DecodeError, SharedReader};
@@ -25,7 +31,7 @@ pub struct Forwarded {
     pub subject: Bytes,
     pub headers: Bytes,
     pub payload: Bytes,
-    /// Of a message of a fast-ingest batch.
+    /// The reply subject, if the message belongs to a fast-ingest batch.
     pub fast_reply: Option<Bytes>,
 }
 
@@ -46,7 +52,7 @@ impl BatchBuilder {
         Self { out, count: 0 }
     }
 
-    /// Makes room for `bytes` more, which spares the copies of growing step by step.
+    /// Reserves `bytes` more, which saves the copies of growing step by step.
     pub fn reserve(&mut self, bytes: usize) {
         self.out.reserve(bytes);
     }
@@ -58,8 +64,8 @@ impl BatchBuilder {
         is_short(subject) && reply.is_none_or(|reply| is_short(reply) || !fast_ingest::is_fast(reply))
     }
 
-    /// Adds a message that `fits`. Its publisher waits for an ack if there is a reply subject, which stays here but for that of a
-    /// fast-ingest batch.
+    /// Adds a message that `fits`. Its publisher waits for an ack if there is a reply subject. That subject stays on
+    /// this node, unless the message belongs to a fast-ingest batch.
     pub fn push(&mut self, reply: Option<&[u8]>, subject: &[u8], headers: &[u8], payload: &[u8]) {
         let fast = reply.filter(|reply| fast_ingest::is_fast(reply));
         self.out.reserve(13 + subject.len() + headers.len() + payload.len() + fast.map_or(0, <[u8]>::len));
@@ -113,7 +119,7 @@ fn short(b: &mut SharedReader) -> Result<Bytes, DecodeError> {
     b.raw(len.into())
 }
 
-/// Stream, batch number and messages.
+/// Decodes a batch into its stream, its number and its messages.
 pub fn read_batch(body: Bytes) -> Result<(StreamId, u64, Vec<Forwarded>), BadBatch> {
     let mut b = SharedReader::new(body);
     let (stream, batch, count) = (b.u64()?, b.u64()?, b.u32()?);
@@ -135,7 +141,7 @@ pub fn read_batch(body: Bytes) -> Result<(StreamId, u64, Vec<Forwarded>), BadBat
     Ok((StreamId::new(stream), batch, messages))
 }
 
-/// What became of a publish.
+/// The outcome of a publish.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PublishOutcome {
     Stored {
@@ -146,7 +152,7 @@ pub enum PublishOutcome {
     },
     /// The error part of a publish ack, as JSON.
     Refused(Bytes),
-    /// Nobody knows; the publisher gets no answer and retries.
+    /// The message may or may not be stored. The publisher gets no answer and retries.
     Unknown,
     /// Kept until its atomic batch is committed.
     Kept,
@@ -158,7 +164,7 @@ pub enum PublishOutcome {
     },
     /// An atomic batch was stored.
     Batch {
-        /// The last message's.
+        /// The sequence of its last message.
         seq: u64,
         count: u64,
         batch: Bytes,

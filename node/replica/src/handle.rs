@@ -53,7 +53,8 @@ impl Replica {
         self.0.status.leads()
     }
 
-    /// Whether no other replica can have been elected. A leader that was paused or cut off must hear from a quorum first.
+    /// Whether no other replica can have been elected. A leader that was paused or cut off must first hear from a
+    /// quorum.
     pub fn has_leader_lease(&self) -> bool {
         self.0.has_leader_lease()
     }
@@ -153,7 +154,8 @@ impl Replica {
         self.0.persist_all().await;
     }
 
-    /// Stops the replica, because the cluster remembers more than this disk holds.
+    /// Stops the replica and reports it as quarantined, because the cluster has rejected this node's store, for example
+    /// as outdated.
     pub fn quarantine(&self, why: &str) {
         self.0.turn(|machine, fx| {
             machine.show_quarantined(why);

@@ -8,6 +8,19 @@
 //! | `set` | [`Replicas`]: opens, supervises, rejoins, resizes and removes replicas as the catalog says. |
 //! | `files` | Blocking work on a replica's directory. |
 //! | [`ports`] | What the server, or the simulator, provides. |
+//!
+//! `docs/ARCHITECTURE.md` defines frames, watermarks such as `persisted`, and the invariants (I-n). The comments also
+//! use these terms:
+//!
+//! - An *R1 stream* has one replica, and neither a Raft group nor a log. Only its store makes it durable.
+//! - A *weak* sync mode (`interval` or `noWait`) acknowledges before fsync.
+//! - The *member file* records which Raft id a replica's files belong to, and the weakest mode that they rely on.
+//! - The leader's *sequencer* (`Admission`) checks publishes, assigns their sequences and *seals* them into frames.
+//! - A frame's *ordinal* is its number within its term. A frame that is out of order in the log is *void*: applying it
+//!   has no effect (ADR 3).
+//! - The *gate* holds the answers for an applied entry until that entry is as durable as the stream promises.
+//! - A *pump* is the leader's delivery state for one consumer.
+//! - A *slice* is a bounded part of a large entry or read, after which other tasks run (ADR 26).
 
 // The simulator must be able to replay a seed.
 #![warn(clippy::iter_over_hash_type)]

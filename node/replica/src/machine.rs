@@ -75,7 +75,7 @@ pub(crate) struct Machine {
     pub(crate) reads: FollowerReads,
 }
 
-/// A follower's right to answer reads.
+/// The lease under which a follower answers reads.
 #[derive(Default)]
 pub(crate) struct FollowerReads {
     pub(crate) lease: ReadLease,
@@ -104,7 +104,7 @@ impl<'a> View<'a> {
         self.machine.log.view(self.state, self.store)
     }
 
-    /// The memory of the stream's nodes. Only a leader tracks that of its peers.
+    /// The memory budget of the stream's nodes. Only a leader tracks that of its peers.
     pub fn budget(&self) -> &'a GroupBudget {
         &self.machine.budget
     }

@@ -1,4 +1,9 @@
-//! Moves a Raft group towards the members that it should have, one change at a time.
+//! Moves a Raft group towards the members that it should have, one change at a time. Streams and the catalog both use
+//! it.
+//!
+//! A new member joins as a learner and is promoted only when it has caught up, so a quorum never depends on a member
+//! that lacks entries. A leader that must leave first transfers leadership. Each step is derived from the group's
+//! current state, so a new leader continues an interrupted change.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -12,7 +17,7 @@ pub enum Change {
     AddLearner(RaftNodeId),
     SetVoters(BTreeSet<RaftNodeId>),
     RemoveLearners(BTreeSet<RaftNodeId>),
-    /// This leader is to go: one of those that stay takes over first.
+    /// This leader must leave, so it first transfers leadership to a voter that stays.
     HandOver,
 }
 
@@ -21,8 +26,8 @@ const CAUGHT_UP_ENTRIES: u64 = 16;
 /// A node changes its groups one after the other, so one without a quorum must not hold up the rest.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The next change of a group that this member leads, towards exactly `wanted` voters, and `learners` beside them. `None`:
-/// nothing to do, or a change is under way, or somebody has still to catch up.
+/// The next change that takes a group led by this member towards exactly the `wanted` voters and the given `learners`.
+/// `None` if there is nothing to do, a change is in progress, or a member has yet to catch up.
 pub fn next_change(
     state: &GroupState,
     wanted: &BTreeSet<RaftNodeId>,
@@ -44,7 +49,7 @@ pub fn next_change(
         return Some(Change::AddLearner(*new));
     }
     if voters != *wanted {
-        // Where there are to be fewer, those that stay must have everything: they are all there is then.
+        // When the group shrinks, every voter that stays must have caught up, because no other copies will remain.
         let are_fewer = wanted.len() < voters.len();
         let caught_up = |id: &RaftNodeId| {
             let is_close = |(member, at): &(RaftNodeId, LogIndex)| {
@@ -53,7 +58,7 @@ pub fn next_change(
             let is_heard = |(member, ms): &(RaftNodeId, u64)| member == id && *ms < QUORUM_SILENT_MS;
             (voters.contains(id) && !are_fewer)
                 || state.leader == Some(*id)
-                // One that matches only earlier terms may hold entries that the voters have lost.
+                // A member that matches only earlier terms may hold entries that the voters have lost.
                 || (state.in_term.contains(id) && state.matched.iter().any(is_close) && state.heard_ms.iter().any(is_heard))
         };
         if !wanted.iter().all(caught_up) {
@@ -61,7 +66,7 @@ pub fn next_change(
         }
         return Some(match state.leader.filter(|own| !wanted.contains(own)) {
             None => Change::SetVoters(wanted.clone()),
-            // Nobody can take over without a vote.
+            // Only a voter can take over, so the new members are promoted while this leader stays.
             Some(own) if voters.is_disjoint(wanted) => Change::SetVoters(wanted.iter().copied().chain([own]).collect()),
             Some(_) => Change::HandOver,
         });
@@ -71,7 +76,7 @@ pub fn next_change(
     (!stale.is_empty()).then_some(Change::RemoveLearners(stale))
 }
 
-/// Those of `ids` that are no members, and never again: the membership without them is committed.
+/// Those of `ids` that have permanently left the group: the membership without them is committed.
 pub fn have_left(state: &GroupState, ids: &BTreeSet<RaftNodeId>) -> BTreeSet<RaftNodeId> {
     if state.members.is_joint() || !is_committed(state) {
         return BTreeSet::new();
@@ -89,12 +94,13 @@ pub(crate) fn has_replaced_voter(
     state.members.voters().iter().any(|id| !wanted.contains(id) && !leaving.contains(id))
 }
 
-/// Whether the membership that this member goes by is the group's for good.
+/// Whether this member's newest membership is committed.
 fn is_committed(state: &GroupState) -> bool {
     state.members.at.is_none_or(|at| at.index.get() <= state.committed.get())
 }
 
-/// Makes one membership change of a group that is led here.
+/// Makes one membership change in a group that this member leads. `of` names the group in the log. The caller must
+/// perform [`Change::HandOver`] itself.
 pub async fn carry_out(raft: &RaftGroup, change: Change, of: &str) {
     tracing::info!(group = of, ?change, "membership");
     let committed = async {
@@ -145,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_incarnation_learns_before_it_votes_and_the_old_one_leaves_with_that() {
+    fn a_replacement_catches_up_as_a_learner_before_it_takes_the_old_members_vote() {
         let wanted = ids(&[1, 2, 9]);
         assert_eq!(next(&state(&[1, 2, 3], &[1, 2, 3], &[]), &wanted), Some(Change::AddLearner(RaftNodeId::new(9))));
         assert_eq!(next(&state(&[1, 2, 3], &[1, 2, 3, 9], &[(9, 10)]), &wanted), None, "it is behind");
@@ -168,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn members_go_once_those_that_stay_have_everything() {
+    fn voters_are_removed_once_the_remaining_ones_have_caught_up() {
         let wanted = ids(&[1, 2]);
         assert_eq!(next(&state(&[1, 2, 3], &[1, 2, 3], &[(2, 10), (3, 1000)]), &wanted), None, "2 is behind");
         let fewer = next(&state(&[1, 2, 3], &[1, 2, 3], &[(2, 990), (3, 10)]), &wanted);
@@ -186,10 +192,10 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_that_is_to_go_hands_over_to_one_that_stays() {
+    fn a_leaving_leader_transfers_leadership_to_a_voter_that_stays() {
         let stays = next(&state(&[1, 2, 3], &[1, 2, 3], &[(2, 1000)]), &ids(&[2]));
         assert_eq!(stays, Some(Change::HandOver));
-        // The one that was to stay has lost its disk, and comes back as 9.
+        // The member that was to stay has lost its disk, and rejoins as 9.
         let wanted = ids(&[9]);
         assert_eq!(next(&state(&[1, 2, 3], &[1, 2, 3], &[]), &wanted), Some(Change::AddLearner(RaftNodeId::new(9))));
         assert_eq!(next(&state(&[1, 2, 3], &[1, 2, 3, 9], &[(9, 10)]), &wanted), None);
@@ -199,12 +205,12 @@ mod tests {
     }
 
     #[test]
-    fn who_has_left_is_known_once_that_is_committed() {
+    fn a_member_has_left_only_once_its_removal_is_committed() {
         let asked = ids(&[2, 3]);
         let mut now = state(&[1, 2], &[1, 2], &[]);
         assert_eq!(have_left(&now, &asked), ids(&[3]));
         now.members.at = Some(LogPos { term: Term::new(3), index: LogIndex::new(1001) });
-        assert_eq!(have_left(&now, &asked), ids(&[]), "a leader that dies now leaves 3 its vote");
+        assert_eq!(have_left(&now, &asked), ids(&[]), "3 keeps its vote if the leader dies now");
         now.committed = LogIndex::new(1001);
         assert_eq!(have_left(&now, &asked), ids(&[3]));
         now.members.configs.push(ids(&[1]));

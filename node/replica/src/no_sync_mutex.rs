@@ -1,11 +1,12 @@
-//! Locks that the thread which serves everybody waits for.
+//! A mutex for state that a data thread locks. Holding it across a blocking disk call would stall every stream on that
+//! thread.
 
 use std::ops::{Deref, DerefMut};
 
 use headwater_storage::disk::NonBlocking;
 use parking_lot::{Mutex, MutexGuard};
 
-/// A mutex that nobody may hold during a blocking disk call: in a debug build that panics.
+/// A mutex that must not be held during a blocking disk call. A debug build panics if it is.
 #[derive(Default)]
 pub struct NoSyncMutex<T>(Mutex<T>);
 

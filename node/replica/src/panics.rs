@@ -1,4 +1,4 @@
-//! What a panic ends: the process, or only the work that it came in.
+//! Decides whether a panic ends the process, or only the work in which it happened.
 
 use std::cell::Cell;
 use std::panic::{AssertUnwindSafe, catch_unwind, set_hook, take_hook};
@@ -14,8 +14,8 @@ thread_local! {
     static CONTAINED: Cell<bool> = const { Cell::new(false) };
 }
 
-/// A panic may leave what many share half changed, and nobody may go on from that: the process ends from now on, and starts
-/// again from its disk. The exceptions are [`contain`] and the tasks of a Raft group, which is reopened.
+/// Installs a hook that aborts the process on a panic, because shared state may be left half updated. The restarted
+/// process recovers from its disk. The exceptions are [`contain`] and the tasks of a Raft group, which is reopened.
 pub fn end_on_panic() {
     let report = take_hook();
     set_hook(Box::new(move |panic| {
@@ -26,10 +26,10 @@ pub fn end_on_panic() {
     }));
 }
 
-/// Runs work whose panic ends nothing else. The caller gives up all that the work may have changed.
+/// Runs `work`, and turns a panic into an error. The caller must then discard everything that `work` may have changed.
 ///
 /// # Errors
-/// What the panic said.
+/// The panic's message.
 pub fn contain<T>(work: impl FnOnce() -> T) -> Result<T, Panic> {
     let outer = CONTAINED.replace(true);
     let result = catch_unwind(AssertUnwindSafe(work));

@@ -71,7 +71,7 @@ pub struct Node {
     pub last_run_was_weak: bool,
 }
 
-/// The process and its machine.
+/// The process and its host.
 pub trait Host: Send + Sync {
     /// The wall clock.
     fn now(&self) -> Timestamp;
@@ -95,7 +95,7 @@ pub trait Host: Send + Sync {
     }
     /// Free bytes on the store's volume, once measured.
     fn free_bytes(&self) -> Option<u64>;
-    /// The earlier boots that may have lost unsynced writes.
+    /// The unclean boots: those that followed a stop which may have lost unsynced writes.
     fn doubts(&self) -> Doubts;
     /// Records durably that this boot acknowledges before fsync. Called from blocking work only.
     fn record_weak_promise(&self);
@@ -123,7 +123,7 @@ pub struct Message<'a> {
     pub payload: &'a [u8],
 }
 
-/// Whom a delivery reached.
+/// Whether a delivery reached a subscriber, and how far behind that subscriber is.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Reach {
     pub any: bool,
@@ -175,7 +175,8 @@ pub enum PeerMessage {
 /// Requests between replicas, answered by [`Replicas::serve`](crate::Replicas::serve).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PeerRequest {
-    /// `stream u64`, answered with the replica's standing as JSON.
+    /// `stream u64`, answered with the replica's [`Standing`](headwater_core::rejoin::Standing) as JSON: whether it is
+    /// healthy, and where its log ends.
     Standing,
     /// `stream u64 | raft id u64`, answered once that learner has left the group.
     RemoveLearner,
@@ -236,7 +237,7 @@ pub trait Routing: Send + Sync {
     fn remote_leader(&self, stream: StreamId) -> Option<NodeId>;
     /// Transfers leadership to a voter on one of these nodes.
     fn transfer_leadership(&self, replica: Replica, to: Vec<NodeId>) -> BoxFuture<'_, Result<(), PortError>>;
-    /// [Closes the intake](Replica::close_intake) of a replica that is about to reopen. Publishes in flight are answered
-    /// first, and later ones wait for its successor.
+    /// [Closes the intake](Replica::close_intake) of a replica that is about to reopen. Publishes in flight are
+    /// answered first, and later ones wait for its successor.
     fn close_for_reopening(&self, replica: Replica) -> BoxFuture<'_, ()>;
 }

@@ -89,7 +89,7 @@ impl Recorder {
         }
     }
 
-    /// The files were opened. If they were discarded on the way, the record describes the last opening.
+    /// The files were opened. If they are discarded and opened again, the record describes the last opening.
     pub fn opened(&mut self, found: Found) {
         let Some(Running { record, log_end, .. }) = &mut self.running else { return };
         let ahead = found.mark.filter(|mark| *mark > found.persisted);

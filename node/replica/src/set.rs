@@ -133,7 +133,7 @@ async fn remove_files(env: &Arc<Env>, id: StreamId, groups: BTreeSet<GroupId>) -
     env.blocking(move |env| claim::remove(env, id, groups)).await?;
     let (catalog, node) = (Arc::clone(&env.catalog), env.node.name.clone());
     env.spawn(id, async move {
-        // The next start or catalog change repeats it.
+        // If the proposal fails, the next start or catalog change repeats it.
         let _retried = catalog.propose(CatalogCommand::ConfirmRemoval { id, node }).await;
     });
     Ok(())

@@ -1,11 +1,11 @@
-//! Which replicas are busy, so that periodic work can pass over the idle ones.
+//! Tracks which replicas are busy, so that periodic work can skip the idle ones.
 
 use std::collections::BTreeSet;
 
 use headwater_core::ids::StreamId;
 use parking_lot::Mutex;
 
-/// A replica that requests no tick still gets one of this many, which is enough for upkeep that is due every 2 s.
+/// A replica that requests no tick still gets one in this many, which is enough for upkeep that is due every 2 s.
 const IDLE_TICKS: u64 = 21;
 
 #[derive(Default)]
@@ -24,7 +24,7 @@ impl Ticks {
         self.0.lock().for_next_tick.insert(stream);
     }
 
-    /// Begins a tick, and returns the test for the idle streams that it includes.
+    /// Begins a tick, and returns a predicate for the idle streams that it includes.
     pub(crate) fn begin(&self) -> impl Fn(StreamId) -> bool + use<> {
         let mut requests = self.0.lock();
         requests.tick += 1;

@@ -1,4 +1,8 @@
-//! Writes the two small files beside a replica's directory: its member file and its losses.
+//! Writes the two small files beside a replica's directory: its member file and its record of lost messages.
+//!
+//! After a crash, the member file tells whether the replica may have lost acknowledged entries. It must therefore show
+//! a weak sync mode before the first acknowledgement in that mode, and keep showing it until all those entries are
+//! persisted (I-15). The writes block, so they run in the background and report back in a later turn.
 
 use std::sync::Arc;
 
@@ -40,7 +44,7 @@ impl Driver {
         *self.side_files.member.lock()
     }
 
-    /// Logs a failure and returns false. Blocking.
+    /// Changes and saves the member file. On an error, logs it and returns false. Blocking.
     pub(crate) fn update_member_file(&self, change: impl FnOnce(&mut ReplicaFile)) -> bool {
         let _writing = self.side_files.writing_member.lock();
         let mut file = self.member_file();
@@ -53,7 +57,8 @@ impl Driver {
         saved.is_ok()
     }
 
-    /// A replicated stream first syncs the entry that allows the mode, so that its log explains every weak mode in the file.
+    /// Records a weak mode in the member file. A replicated stream first fsyncs the entry that allows the mode, so that
+    /// its log explains every weak mode in the file.
     pub(super) fn record_weak_mode(self: &Arc<Self>, mode: SyncMode, machine: &Machine) {
         let (this, in_use) = (Arc::clone(self), machine.flush().use_files());
         let grant = machine.log().has_peers().then(|| machine.applied());
@@ -100,14 +105,15 @@ impl Driver {
         });
     }
 
-    /// The mode changes on the shard's thread, between two appends.
+    /// Tells the machine that `mode` is recorded. That turn runs on the shard's thread, so the mode changes between two
+    /// appends.
     fn report_recorded(self: &Arc<Self>, mode: SyncMode) {
         let (this, in_file) = (Arc::clone(self), self.member_file().weakest);
         self.spawn(async move { this.turn(|machine, fx| machine.mode_recorded(mode, in_file, fx)) });
     }
 
-    /// Saves the possible loss first, and then that the quarantine is over. After a failure the next start quarantines
-    /// the replica again, which costs time but no data.
+    /// Records the end of a quarantine, after saving the possible loss. If either write fails, the next start
+    /// quarantines the replica again, which costs time but no data.
     pub(super) fn record_readmission(self: &Arc<Self>) {
         self.in_background(self.use_files(), |this| {
             if this.save_losses().is_ok() && this.member_file().may_have_lost {
@@ -119,7 +125,7 @@ impl Driver {
         });
     }
 
-    /// Blocking. After an error the next tick retries.
+    /// Saves the record of lost messages if it has changed. After an error the next tick retries. Blocking.
     pub(crate) fn save_losses(self: &Arc<Self>) -> Result<(), FileError> {
         let _writing = self.side_files.writing_losses.lock();
         let Some(losses) = self.turn(|machine, _| machine.take_unsaved_losses()) else { return Ok(()) };

@@ -1,4 +1,4 @@
-//! Turns that admit publishes, when they arrive or after the read pool has loaded what they need.
+//! Turns that admit publishes, either on arrival or after the read pool has loaded a stored message that they need.
 
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ impl Driver {
             is_low_on_space: self.is_low_on_space(),
             may_compress: level >= FormatLevel::COMPRESSED_PAYLOADS,
             has_lease: &|| self.has_leader_lease(),
-            account_room: &|storage| self.env.host.account_room(&self.spec, storage),
+            account_space: &|storage| self.env.host.account_room(&self.spec, storage),
         };
         self.turn(|machine, fx| {
             machine.set_format_level(level);

@@ -16,7 +16,8 @@ use crate::env::encode_numbers;
 use crate::ports::PeerMessage;
 use crate::{CommandError, config};
 
-/// How long a command waits for its quorum. It waits for large entries, its own included, as long as they take.
+/// How long a command waits for its quorum. The timeout starts again while large entries are being applied, including
+/// the command's own.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
 const ADOPT_RETRY: Duration = Duration::from_millis(100);
 
@@ -45,7 +46,8 @@ impl Driver {
         }
     }
 
-    /// Brings the catalog's configuration into the log, where it takes effect.
+    /// At the leader, proposes the catalog's configuration if it is newer than the applied one. A configuration takes
+    /// effect only through the log.
     pub(crate) fn adopt(self: &Arc<Self>, entry: &StreamEntry) {
         if !self.status.leads() || self.read(|machine| machine.state().generation()) >= entry.generation {
             return;
@@ -60,7 +62,7 @@ impl Driver {
                 tracing::debug!(stream = this.spec.name, %error, "configuration not adopted yet");
                 tokio::time::sleep(ADOPT_RETRY).await;
             }
-            // Retries, or adopts a generation that came meanwhile.
+            // This retries after an error, or adopts a generation that arrived meanwhile.
             this.env.catalog.reconcile_again(this.spec.stream);
         });
     }
@@ -87,6 +89,7 @@ impl Driver {
         Ok(())
     }
 
+    /// Tells the leader that this replica has drained: its earlier entries are as durable as the new mode requires.
     /// Repeated on each tick until the change is complete.
     pub(super) fn report_drained(self: &Arc<Self>, generation: Generation) {
         if self.status.leads() {

@@ -11,7 +11,7 @@ use tokio::sync::{Notify, Semaphore};
 use super::Driver;
 use crate::machine::Machine;
 
-/// Until a leader checks again whether it has its lease.
+/// How long a leader without its lease waits before it checks again.
 const LEASE_PAUSE_NS: u64 = 20_000_000;
 /// Deadlines are on the wall clock, which can jump.
 const SLEEP_MAX: Duration = Duration::from_secs(30);
@@ -20,7 +20,7 @@ pub(super) const DEAD_LETTERS_MAX: usize = 256;
 /// Advisories about removed messages that one stream queues (I-14).
 const ABANDONED_MAX: usize = 1 << 16;
 
-/// Reaches the task without a turn.
+/// The state of the consumer task that can be used outside a turn.
 pub(crate) struct ConsumerTask {
     notify: Notify,
     /// Push consumers whose deliver subject gained or lost a subscriber.
@@ -28,7 +28,7 @@ pub(crate) struct ConsumerTask {
     pub(super) dead_letters: Semaphore,
     /// One permit for each advisory about a removed message that waits to be sent.
     pub(super) abandoned: Arc<Semaphore>,
-    /// Held from deciding until applying a change that must not interleave with another.
+    /// Held from the decision until the apply of a consumer change that must not interleave with another.
     pub(crate) changing: tokio::sync::Mutex<()>,
 }
 
@@ -66,7 +66,7 @@ impl Driver {
         }
     }
 
-    /// Returns when the next poll is due.
+    /// Polls the consumers, and returns the time at which the next poll is due.
     pub(crate) fn poll_consumers(self: &Arc<Self>) -> Option<Timestamp> {
         let now = self.status.leads().then(|| self.now())?;
         if !self.has_leader_lease() {

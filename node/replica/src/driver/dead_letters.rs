@@ -1,4 +1,7 @@
-//! Stores the advisory about a message before a consumer gives that message up, or after the stream has removed it.
+//! Stores *dead letters*: advisories about messages that a consumer will never deliver again.
+//!
+//! If a stream captures the advisory, it is stored there before the consumer gives the message up. For a message that
+//! its stream removed while it was unacknowledged, the advisory is stored afterwards.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,7 +21,7 @@ use crate::Replica;
 use crate::machine::Machine;
 use crate::ports::Message;
 
-/// Between attempts to store an advisory in a stream that is unavailable.
+/// The pause between attempts to store an advisory in a stream that is unavailable.
 const STORE_RETRY: Duration = Duration::from_millis(250);
 
 pub(super) struct DeadLetter {
@@ -101,7 +104,8 @@ impl Driver {
         });
     }
 
-    /// Retries while this replica runs, whether it leads or not: no other one knows of the message.
+    /// Retries for as long as this replica runs, whether it leads or not, because no other replica knows of the
+    /// message.
     async fn send_abandoned(&self, name: &str, consumer: ConsumerId, entry: &Pending) {
         let event = ConsumerEvent::abandoned(entry);
         let (subject, body) = (self.event_subject(name, &event), self.event_body(name, &event));
@@ -133,7 +137,7 @@ impl Driver {
         headers.finish()
     }
 
-    /// False if another attempt may succeed where this one did not.
+    /// Stores an advisory in the stream that captures it, if any. False if the attempt failed and a retry may succeed.
     async fn try_store(&self, msg: Message<'_>) -> bool {
         let Some(stream) = self.clients.stream_for(msg.subject) else { return true };
         let Some(ack) = self.clients.store(stream, msg).await else {

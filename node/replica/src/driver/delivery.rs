@@ -1,4 +1,4 @@
-//! Sends what pumps decide: messages, statuses and notices.
+//! Performs the actions of consumer pumps: sends messages, statuses and notices, and proposes their progress.
 
 use std::sync::Arc;
 
@@ -54,7 +54,7 @@ impl Driver {
         }
     }
 
-    /// `None` if the message or the consumer was removed after the pump decided.
+    /// Sends one message. `None` if the message or the consumer was removed after the pump chose it.
     fn deliver(
         &self,
         machine: &Machine,

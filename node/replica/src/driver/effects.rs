@@ -1,4 +1,4 @@
-//! Performs effects.
+//! Performs the effects that the machine's handlers append.
 
 use std::sync::Arc;
 

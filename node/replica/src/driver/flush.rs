@@ -56,7 +56,8 @@ impl Driver {
         }
     }
 
-    /// After a checkpoint of the replica's own, the log reaches its state again. Blocking.
+    /// Removes the marker of an installed snapshot, once the replica has written a checkpoint of its own, which the log
+    /// is known to reach. Returns whether it did. Blocking.
     fn clear_install_marker(&self) -> bool {
         if self.read(|machine| machine.flush().installed_at().is_none()) {
             return false;
@@ -72,7 +73,7 @@ impl Driver {
         let Some((mark, in_use)) = self.wal_synced().and_then(|synced| machine.take_mark(synced)) else { return };
         self.in_background(in_use, move |this| {
             if let Err(error) = mark.write(&*this.env.disk, &this.dir) {
-                tracing::warn!(stream = this.spec.name, %error, "snapshot mark not written; a restart replays without proof");
+                tracing::warn!(stream = this.spec.name, %error, "snapshot mark not written; a restart cannot verify its replay");
             }
         });
     }

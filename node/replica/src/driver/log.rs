@@ -101,7 +101,8 @@ impl Driver {
         self.env.wal.set_interval(self.spec.group, interval);
     }
 
-    /// An R1 stream asks too, because it may have been replicated when the message was published.
+    /// Has the WAL erase the entries of an erased message. An R1 stream does this too, because it may have been
+    /// replicated when the message was published.
     pub(super) fn erase_log(&self, machine: &Machine) {
         if let Some(index) = machine.store().erased_at() {
             self.env.wal.erase(self.spec.group, index);
@@ -135,7 +136,7 @@ impl Driver {
         }
     }
 
-    /// Starts or stops leading. `leads_in` is the term in which the log has this replica as its leader.
+    /// Starts or stops leading. `leads_in` is the term in which this replica is the leader, if it is.
     pub(super) fn follow_role(self: &Arc<Self>, leads_in: Option<Term>) {
         let started = self.turn(|machine, fx| {
             let term = machine.observe_role(leads_in, fx).then_some(leads_in)??;

@@ -1,5 +1,11 @@
-//! The log task of a replicated stream. It proposes sealed frames, follows leadership, reports checkpoints, and
-//! restarts the Raft member if that dies.
+//! The log task of a replicated stream.
+//!
+//! It starts the stream's Raft member, proposes sealed frames, follows changes of leadership, and tells Raft of
+//! checkpoints so that the log can be purged. If the Raft task dies, the log task restarts it on the same log with a
+//! growing delay, and finally fails the replica.
+//!
+//! It also ends the quarantine of a replica that has resumed after a possible loss (see `set::rejoin`). Until the group
+//! has a leader again, only the replica with the longest log may campaign.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -8,7 +14,7 @@ use std::time::Duration;
 use headwater_core::catalog::StreamEntry;
 use headwater_core::consumer::EndReason;
 use headwater_core::replica::lifecycle::{Candidacy, Failure};
-use headwater_raft::{GroupKind, GroupParams, RaftGroup, Role, Standing, StartError};
+use headwater_raft::{GroupKind, GroupParams, RaftGroup, Role, RoleState, StartError};
 use tokio::time::{Instant, sleep};
 
 use super::Driver;
@@ -22,22 +28,22 @@ const RESTART_DELAY: Duration = Duration::from_millis(200);
 const RESTART_DELAY_MAX: Duration = Duration::from_secs(10);
 /// A Raft task that ran this long resets the delay.
 const STABLE: Duration = Duration::from_secs(60);
-/// How long an entry that nobody waits for may wait to share a Raft round with the next.
+/// How long an entry that no caller waits for may be delayed, to share a Raft round with the next.
 const LINGER: Duration = Duration::from_millis(2);
 const QUORUM_POLL: Duration = Duration::from_millis(10);
 const READMISSION_POLL: Duration = Duration::from_millis(100);
-/// How long the other replicas leave bootstrapping to the placement's first.
+/// How long the other replicas wait for the first one in the placement to bootstrap the group.
 const BOOTSTRAP_DELAY: Duration = Duration::from_secs(3);
 
 impl Driver {
-    /// The member has been shut down when this returns.
+    /// Runs the Raft member, and restarts it as needed. The member has been shut down when this returns.
     pub(super) async fn run_raft(self: &Arc<Self>, member: &Member, entry: &StreamEntry) {
         let mut delay = RESTART_DELAY;
         while !self.status.has_ended() {
             let group = match self.start_member(member, entry).await {
                 Ok(group) => group,
                 Err(error) => {
-                    // A lack of file descriptors passes. A fault in the files would be found again.
+                    // A lack of file descriptors is transient. A fault in the files would only be found again.
                     let is_transient = matches!(error, StartError::Raft { .. });
                     return self.fail(Failure { why: error.to_string(), is_transient });
                 }
@@ -48,7 +54,7 @@ impl Driver {
             self.turn(|machine, fx| machine.stop_leading(EndReason::LeadershipChange, fx));
             group.shutdown().await;
             self.status.set_leader(None);
-            // Neither a last checkpoint nor the next Raft task can start within an entry.
+            // A partly applied entry must be finished before a last checkpoint or the next Raft task can start.
             self.finish_entry().await;
             if self.status.has_ended() || self.env.stopping.is_cancelled() {
                 return;
@@ -64,7 +70,7 @@ impl Driver {
                 );
             } else if delay >= RESTART_DELAY_MAX {
                 // Its log may contradict the group's, and then it must not serve what it holds.
-                return self.fail(Failure::permanent(format!("the group's task died again and again: {why}")));
+                return self.fail(Failure::permanent(format!("the group's task died repeatedly: {why}")));
             } else {
                 tracing::error!(stream = self.spec.name, why, "the group's task died; reopening it on its storage");
                 sleep(delay).await;
@@ -94,7 +100,7 @@ impl Driver {
         *member.group.lock() = Some(group.clone());
         let this = Arc::clone(self);
         self.spawn(
-            group.clone().stand_early(move || !this.candidacy().elections_disabled() && !this.status.has_ended()),
+            group.clone().campaign_at_start(move || !this.candidacy().elections_disabled() && !this.status.has_ended()),
         );
         if !entry.replaced {
             self.bootstrap(group.clone(), entry);
@@ -111,7 +117,7 @@ impl Driver {
             if !is_first {
                 sleep(BOOTSTRAP_DELAY).await;
             }
-            let term = group.standing().term;
+            let term = group.role_state().term;
             if group.is_initialized().await || term.get() > 0 || !voters.contains(&spec.raft_id) {
                 return;
             }
@@ -145,14 +151,14 @@ impl Driver {
             if group.fatal().is_some() || self.status.has_ended() || matches!(candidacy, Candidacy::Restarting { .. }) {
                 return;
             }
-            let standing = group.standing();
+            let role_state = group.role_state();
             awaits_readmission = candidacy.elections_disabled() || self.recovery.quarantine.lock().is_some();
             if awaits_readmission {
-                self.readmit_if_led(group, &standing);
+                self.readmit_if_led(group, &role_state);
             }
-            self.status.set_leader(standing.leader.map(|leader| self.env.peers.node_of(leader)));
-            self.follow_role((standing.role == Role::Leader).then_some(standing.term));
-            if standing.role == Role::Leader && !self.propose_sealed(group).await {
+            self.status.set_leader(role_state.leader.map(|leader| self.env.peers.node_of(leader)));
+            self.follow_role((role_state.role == Role::Leader).then_some(role_state.term));
+            if role_state.role == Role::Leader && !self.propose_sealed(group).await {
                 delayed_since.get_or_insert_with(Instant::now);
             } else if let Some(since) = delayed_since.take() {
                 let ms = since.elapsed().as_millis();
@@ -165,10 +171,10 @@ impl Driver {
         }
     }
 
-    /// Once an entry of the leader's term is applied, a majority holds the leader's whole log. If this member stood for
-    /// election any earlier, the longest log could still be lost.
-    fn readmit_if_led(self: &Arc<Self>, group: &RaftGroup, standing: &Standing) {
-        if standing.leader.is_none() || self.read(|machine| machine.state().applied().term) != standing.term {
+    /// Enables elections and ends the quarantine, once an entry of the leader's term is applied. A majority then holds
+    /// the leader's whole log. If this member campaigned any earlier, the longest log could still be lost.
+    fn readmit_if_led(self: &Arc<Self>, group: &RaftGroup, role_state: &RoleState) {
+        if role_state.leader.is_none() || self.read(|machine| machine.state().applied().term) != role_state.term {
             return;
         }
         self.turn(|machine, _| machine.enable_elections());
@@ -178,7 +184,7 @@ impl Driver {
         }
     }
 
-    /// False if proposals must wait for the quorum to answer again.
+    /// Proposes all sealed frames. False if the rest must wait for the quorum to answer again.
     async fn propose_sealed(self: &Arc<Self>, group: &RaftGroup) -> bool {
         while !self.delays_proposals() {
             let Some((term, ordinal, frame)) = self.turn(|machine, fx| machine.seal_for_raft(fx)) else { return true };

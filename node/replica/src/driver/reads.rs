@@ -1,4 +1,4 @@
-//! Renews a follower's read lease.
+//! Renews a follower's read lease, under which it answers reads itself instead of forwarding them to the leader.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,12 +31,12 @@ impl Driver {
 
     async fn renew_read_lease(self: Arc<Self>) {
         let asks = self.env.catalog.format_level() >= FormatLevel::STREAM_FEATURES;
-        let confirmed = if asks { self.ask_read_index().await } else { self.last_heartbeat() };
-        if let Some((at, index)) = confirmed {
+        let renewal = if asks { self.ask_read_index().await } else { self.last_heartbeat() };
+        if let Some((at, index)) = renewal {
             self.turn(|machine, _| machine.reads.lease.renew(at, index));
             self.env.routing.progressed(self.spec.stream);
         }
-        if confirmed.is_none() || !asks {
+        if renewal.is_none() || !asks {
             tokio::time::sleep(RETRY).await;
         }
         self.turn(|machine, _| machine.reads.is_renewing = false);
@@ -50,7 +50,7 @@ impl Driver {
         Some((asked_at, ReadIndex { index: LogIndex::new(index), seq: StreamSeq::new(seq) }))
     }
 
-    /// Stands in for a read index while the leader may be a build that gives none.
+    /// Estimates a read index from the last heartbeat, at format levels where the leader may be too old to give one.
     fn last_heartbeat(&self) -> Option<(Duration, ReadIndex)> {
         let group = self.log.group()?;
         let sent_at = self.env.node.started.elapsed().saturating_sub(group.leader_heard()? + HEARTBEAT_AGE);

@@ -1,4 +1,7 @@
 //! Takes a corrupt replica out of its group, so that it can rejoin as a new member.
+//!
+//! A replica with a corrupt block can still vote and serve its other messages. It therefore keeps running until the
+//! group can spare it. Then it fails, and its supervisor quarantines it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,8 +15,8 @@ use crate::Replica;
 const POLL: Duration = Duration::from_millis(500);
 
 impl Driver {
-    /// Waits until most other replicas are healthy, and then fails. Corrupt replicas leave one at a time, so the stream
-    /// keeps its quorum as long as nobody needs the corrupt messages.
+    /// Waits until enough other replicas are healthy to form a quorum, and then fails this one. Corrupt replicas leave
+    /// one at a time, lowest id first, so the stream keeps its quorum unless a corrupt message is needed meanwhile.
     pub(super) async fn stop_when_spare(self: Arc<Self>) {
         let (env, own) = (&self.env, self.spec.raft_id);
         while !self.status.has_ended() && !env.stopping.is_cancelled() {
@@ -24,7 +27,7 @@ impl Driver {
             let intact =
                 entry.members().find(|other| is_intact(other.raft_id)).map(|other| entry.incarnation_of(other));
             if let Some(node) = intact.filter(|_| self.status.leads()) {
-                // A rejoining member copies everything from the leader.
+                // A rejoining member copies everything from the leader, so an intact replica must lead.
                 let _retried = env.routing.transfer_leadership(Replica(Arc::clone(&self)), vec![node]).await;
             }
             let is_next =

@@ -1,4 +1,4 @@
-//! Runs large entries and reads a slice at a time (ADR 0026).
+//! Runs large entries and reads a slice at a time, so that they do not stall the other streams on the thread (ADR 26).
 
 use std::sync::Arc;
 
@@ -10,11 +10,11 @@ use headwater_storage::blocks::PendingRead;
 use super::Driver;
 use crate::machine::{Effects, Machine};
 
-/// How many times smaller a slice is after the first. Most work fits in the first. While other work continues, a publish
-/// to another stream waits for about two slices at each of its hops.
+/// How many times smaller each slice after the first is. Most work fits in the first. While sliced work continues, a
+/// publish to another stream waits for about two slices at each of its hops.
 const LATER_SLICE_DIVISOR: u64 = 16;
 
-/// What comes between two slices: a read from disk if one is needed, and the other tasks of the thread.
+/// The pause between two slices. It waits for a read from disk if one is needed, and lets the thread's other tasks run.
 #[must_use]
 pub(super) struct Pause(Option<PendingRead>);
 
@@ -97,7 +97,7 @@ impl Driver {
             let attempt = self.turn(|machine, fx| {
                 let is_whole = !machine.state().is_applying();
                 is_whole.then(|| {
-                    // A search must be faster than the stream grows, so its slices shrink only while the stream is idle.
+                    // A search must outpace the stream's growth, so its slices shrink only while the stream is idle.
                     let is_idle = applied.replace(machine.applied()) == Some(machine.applied());
                     slice(machine, fx, &mut self.slice_budget(is_idle)).ok_or_else(|| Pause::after_slice(machine))
                 })

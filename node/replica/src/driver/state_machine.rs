@@ -1,4 +1,4 @@
-//! The replica as its Raft group sees it.
+//! Implements [`headwater_raft::Replica`] for a stream: applies committed entries, and pins and installs snapshots.
 
 use std::io;
 use std::sync::Arc;

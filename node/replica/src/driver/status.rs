@@ -32,7 +32,7 @@ impl Status {
             | flag(ENDED, machine.lifecycle().has_ended())
             | flag(CONFIGURED, machine.state().generation().get() > 0)
             | flag(FULL, machine.is_full());
-        // Other shards read the flags for every batch, and a store would take the cache line from them.
+        // Other shards read the flags for every batch, and a needless write would invalidate their cache line.
         if self.flags.load(Ordering::Relaxed) != flags {
             self.flags.store(flags, Ordering::Release);
         }

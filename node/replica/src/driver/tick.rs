@@ -55,7 +55,7 @@ impl Driver {
             let facts = FlushFacts { now: Instant::now(), is_stopping: &|| env.stopping.is_cancelled() };
             machine.tick_erasure(|| env.wal.watermarks(self.spec.group).accepted, env.host.free_bytes(), fx);
             machine.tick_flush(facts, env.host.free_bytes(), fx);
-            // The members of an idle replica are rarely checked.
+            // An idle replica's membership is checked only rarely, so one with a change in progress stays busy.
             let is_awaited = drained.is_some() || self.verification.lock().is_valid();
             if is_asleep && !is_awaited && machine.is_idle_until(now.plus_ns(IDLE_NS)) {
                 self.is_idle.store(true, Relaxed);

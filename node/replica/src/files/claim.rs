@@ -1,4 +1,9 @@
-//! Decides whose files are on disk, and removes those of former members.
+//! Decides which member a stream's files on this disk belong to, and removes those of former members.
+//!
+//! A replica gets a new Raft id when it rejoins or its stream changes groups, and the new member must not vote with an
+//! old member's log (I-9). The member file names the owner of the files. If the catalog names another id, the files are
+//! either converted for the new member (see `regroup`) or deleted. The member file is written last, so a crash repeats
+//! the work.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -29,49 +34,51 @@ pub(crate) enum RemoveError {
 /// Makes the stream's files on this disk belong to the member in `spec`.
 pub(crate) fn claim(env: &Env, spec: &ReplicaSpec, entry: &StreamEntry) -> Result<ReplicaFile, OpenError> {
     let (disk, store, dir) = (&*env.disk, &env.node.store_dir, &env.dir_of(spec.stream));
-    let unusable = |error| OpenError::Folder(dir.clone(), error);
-    let exists = folders::is_there(disk, dir).map_err(unusable)?;
+    let unusable = |error| OpenError::Directory(dir.clone(), error);
+    let exists = folders::exists(disk, dir).map_err(unusable)?;
     let found = ReplicaFile::load(disk, store, spec.stream)?;
     if let Some(file) = found.filter(|file| file.raft_id == spec.raft_id) {
         if !exists && !spec.is_replicated {
-            return Err(OpenError::Gone { stream: spec.name.clone(), folder: dir.clone() });
+            return Err(OpenError::Gone { stream: spec.name.clone(), dir: dir.clone() });
         }
         // The last process may have ended between renaming the file and syncing its name.
         let files = store.join(REPLICAS_DIR);
-        disk.sync_dir(&files).map_err(|error| OpenError::Folder(files, error))?;
+        disk.sync_dir(&files).map_err(|error| OpenError::Directory(files, error))?;
         return Ok(file);
     }
     if let Some(regrouped) = entry.regrouped.filter(|regrouped| regrouped.founder == spec.raft_id) {
         return if spec.is_replicated {
-            regroup::take_over(&env.disk, &env.wal, store, dir, spec, &regrouped)
+            regroup::bootstrap_group(&env.disk, &env.wal, store, dir, spec, &regrouped)
         } else {
-            regroup::without_group(disk, store, dir, spec, &regrouped)
+            regroup::convert_to_r1(disk, store, dir, spec, &regrouped)
         };
     }
     let is_first_member = spec.raft_id == env.node.id;
     if found.is_some() || !is_first_member {
-        // The files go first, then the log, and the new id is written last. A crash in between repeats all of it.
+        // The files are removed first, then the log, and the new id is written last. A crash in between repeats all of
+        // it.
         folders::remove(disk, dir)?;
         clear_log(&env.wal, spec.group).map_err(|error| OpenError::Log(spec.name.clone(), error))?;
     }
     let restored = folders::restoring(dir);
-    if folders::is_there(disk, &restored).map_err(unusable)? {
+    if folders::exists(disk, &restored).map_err(unusable)? {
         disk.rename(&restored, dir).map_err(unusable)?;
     }
     disk.create_dir_all(dir).map_err(unusable)?;
     if let Some(parent) = dir.parent() {
         disk.sync_dir(parent).map_err(unusable)?;
     }
-    // A new replica has lost nothing. For data that predates its member file, every earlier boot may matter.
-    let inherits_doubt = exists && is_first_member && env.node.last_run_was_weak;
+    // A new replica has lost nothing. Data that predates its member file may have suffered from any earlier unclean
+    // boot.
+    let predates_member_file = exists && is_first_member && env.node.last_run_was_weak;
     let (weakest, judged) =
-        if inherits_doubt { (SyncMode::NoWait, 0) } else { (SyncMode::Always, env.node.boot_epoch) };
+        if predates_member_file { (SyncMode::NoWait, 0) } else { (SyncMode::Always, env.node.boot_epoch) };
     let file = ReplicaFile { weakest, judged, ..ReplicaFile::new(spec.raft_id) };
     file.save(disk, store, spec.stream)?;
     Ok(file)
 }
 
-/// Removes everything that a stream has on this disk. It can be repeated.
+/// Removes everything that a stream has on this disk. It is idempotent.
 pub(crate) fn remove(env: &Env, stream: StreamId, groups: BTreeSet<GroupId>) -> Result<(), RemoveError> {
     let (disk, store) = (&*env.disk, &env.node.store_dir);
     // A checkpoint without its log would keep the node from starting. The member file goes last, because it shows that
@@ -115,6 +122,6 @@ fn clear_log(wal: &Wal, group: GroupId) -> io::Result<()> {
         let _received = done.send(result);
     }));
     synced.recv().map_err(io::Error::other)?.map_err(io::Error::other)?;
-    // The group's next member must not inherit it.
+    // If the WAL's tail was corrupt, the group is marked as in doubt. Its next member must not inherit that mark.
     wal.settle_doubt(group)
 }

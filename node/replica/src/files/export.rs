@@ -34,7 +34,7 @@ pub struct Export {
     buffer: Bytes,
     /// Frames before the position hold only messages below this.
     passed: StreamSeq,
-    /// What the last read left of its range, from the first live message.
+    /// The part of its range that the last read did not return, starting at a live message.
     rest: Option<(StreamSeq, StreamSeq)>,
     /// A range that was read ahead, and the result.
     prefetched: Option<((StreamSeq, StreamSeq), io::Result<Bytes>)>,

@@ -1,4 +1,9 @@
-//! A replica's folder, and those beside it while a snapshot takes its place.
+//! A replica's directory, and the sibling directories that let a snapshot replace it safely.
+//!
+//! A snapshot is staged in `ID.incoming`. To install it, the replica's directory `ID` is renamed to `ID.replaced`, and
+//! the staged one to `ID`. The old directory is deleted once the new one has loaded, and restored if it does not load.
+//! A crash at any point leaves either the old files or the new ones. A restore from a backup is staged in
+//! `ID.restoring`.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -8,7 +13,7 @@ use headwater_storage::blocks::remove_stream;
 use headwater_storage::disk::Disk;
 use headwater_storage::{arrivals, layout};
 
-/// Where a replica's folder is kept while a snapshot takes its place.
+/// Where a replica's old directory is kept while a snapshot is installed.
 fn replaced(dir: &Path) -> PathBuf {
     dir.with_extension("replaced")
 }
@@ -33,7 +38,7 @@ pub fn list_restoring(disk: &dyn Disk, store: &Path) -> io::Result<Vec<StreamId>
     Ok(entries.iter().filter_map(|entry| id(&entry.name)).collect())
 }
 
-pub(crate) fn is_there(disk: &dyn Disk, path: &Path) -> io::Result<bool> {
+pub(crate) fn exists(disk: &dyn Disk, path: &Path) -> io::Result<bool> {
     match disk.list(path) {
         Ok(_) => Ok(true),
         Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(false),
@@ -41,52 +46,55 @@ pub(crate) fn is_there(disk: &dyn Disk, path: &Path) -> io::Result<bool> {
     }
 }
 
-/// Removes all that a stream has on this disk. It stays removed: the names are synced. Blocking.
+/// Durably removes a stream's directory and its siblings. Blocking.
 pub(crate) fn remove(disk: &dyn Disk, dir: &Path) -> Result<(), headwater_storage::FileError> {
-    for folder in [restoring(dir), incoming(dir), replaced(dir), dir.to_owned()] {
-        remove_stream(disk, &folder)?;
+    for path in [restoring(dir), incoming(dir), replaced(dir), dir.to_owned()] {
+        remove_stream(disk, &path)?;
     }
     Ok(())
 }
 
-/// Puts a complete staged folder in the place of a replica's own, which is kept beside it. Blocking.
+/// Replaces a replica's directory with a complete staged one, and keeps the old one beside it. Blocking.
 pub(crate) fn exchange(disk: &dyn Disk, dir: &Path, staged: &Path) -> io::Result<()> {
     let old = replaced(dir);
     disk.remove_dir_all(&old)?;
     disk.rename(dir, &old)?;
-    // A crash here leaves no folder: `settle` puts the old one back.
+    // A crash here leaves no directory, and `recover_install` restores the old one.
     disk.rename(staged, dir)?;
     sync_names(disk, dir)
 }
 
-/// The folder that a snapshot replaced is not needed any more. Blocking.
+/// Deletes the directory that a snapshot replaced. Blocking.
 pub(crate) fn drop_replaced(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     disk.remove_dir_all(&replaced(dir))
 }
 
-/// Puts the folder that a snapshot replaced back in its place. Blocking.
-pub(crate) fn put_back(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
+/// Restores the directory that a snapshot replaced. Blocking.
+pub(crate) fn roll_back(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     disk.remove_dir_all(dir)?;
     disk.rename(&replaced(dir), dir)?;
     sync_names(disk, dir)
 }
 
-/// Ends what a crash interrupted: a snapshot that was half put in place. Of one that was on its way, files that have
-/// arrived whole wait for the next transfer. True if what a snapshot replaced is still there, beside it. Blocking.
-pub(crate) fn settle(disk: &dyn Disk, dir: &Path) -> io::Result<bool> {
+/// Cleans up after a crash during a snapshot transfer or install. Blocking.
+///
+/// A half-finished exchange is rolled back. Staged files that arrived completely are kept for the next transfer.
+/// Returns true if the exchange was complete and the replaced directory still exists, so that the caller can roll back
+/// to it.
+pub(crate) fn recover_install(disk: &dyn Disk, dir: &Path) -> io::Result<bool> {
     if arrivals::load(disk, &incoming(dir)).is_empty() {
         disk.remove_dir_all(&incoming(dir))?;
     }
-    let before = is_there(disk, &replaced(dir))?;
-    if before && !is_there(disk, dir)? {
-        put_back(disk, dir)?;
+    let has_previous = exists(disk, &replaced(dir))?;
+    if has_previous && !exists(disk, dir)? {
+        roll_back(disk, dir)?;
         return Ok(false);
     }
-    if before {
-        // The exchange must be durable before the replaced folder is removed.
+    if has_previous {
+        // The exchange must be durable before the replaced directory is removed.
         sync_names(disk, dir)?;
     }
-    Ok(before)
+    Ok(has_previous)
 }
 
 fn sync_names(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
@@ -110,34 +118,34 @@ mod tests {
         Ok(())
     }
 
-    /// What is in the folder, if both of its files say the same.
+    /// The content of the directory's two files, if they agree.
     fn content(disk: &dyn Disk, dir: &Path) -> Option<String> {
         let read = |name| read_file(disk, &dir.join(name)).ok().map(|b| String::from_utf8_lossy(&b).into_owned());
         let both = (read("checkpoint")?, read("block")?);
         (both.0 == both.1).then_some(both.0)
     }
 
-    /// A snapshot comes, is put in place, and turns out to be readable, or not.
+    /// Stages and installs a snapshot, and rolls back unless it is `readable`.
     fn install(disk: &SimDisk, readable: bool) -> io::Result<()> {
         let dir = Path::new(DIR);
         write(disk, &incoming(dir), "new")?;
         exchange(disk, dir, &incoming(dir))?;
-        if readable { drop_replaced(disk, dir) } else { put_back(disk, dir) }
+        if readable { drop_replaced(disk, dir) } else { roll_back(disk, dir) }
     }
 
-    /// As a start does it, if `readable` says whether the snapshot can be opened.
+    /// Recovers as a node's start does. `readable` says whether the snapshot can be opened.
     fn start(disk: &SimDisk, readable: bool) -> io::Result<()> {
         let dir = Path::new(DIR);
-        let before = settle(disk, dir)?;
+        let has_previous = recover_install(disk, dir)?;
         let opens = content(disk, dir).is_some_and(|what| what == "old" || readable);
-        if before && !opens {
-            put_back(disk, dir)?;
+        if has_previous && !opens {
+            roll_back(disk, dir)?;
         }
         drop_replaced(disk, dir)
     }
 
     #[test]
-    fn a_crash_at_any_operation_leaves_the_old_folder_or_the_new_one() {
+    fn a_crash_at_any_operation_leaves_the_old_directory_or_the_new_one() {
         for readable in [true, false] {
             let fresh = || {
                 let disk = SimDisk::new();
@@ -161,7 +169,7 @@ mod tests {
                     } else {
                         crashed.crash(seed)
                     }
-                    // The start may crash as well, anywhere, and starts again.
+                    // The recovery may crash too, at any operation, and then runs again.
                     let mut after = crashed.ops();
                     loop {
                         let again = crashed.fork();

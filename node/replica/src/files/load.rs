@@ -1,4 +1,7 @@
-//! Rebuilds a stream's state from its checkpoint and blocks.
+//! Rebuilds a stream's state from its checkpoint and blocks, when a replica opens or installs a snapshot.
+//!
+//! A replicated stream is loaded as of its checkpoint, and Raft then replays the log from there. An R1 stream has no
+//! log, so it replays the frames that its blocks hold beyond the checkpoint.
 
 use std::io;
 use std::path::Path;
@@ -45,22 +48,22 @@ pub(crate) fn recover(
     unsynced_lost: bool,
 ) -> Result<Loaded, OpenError> {
     let (disk, dir) = (&*env.disk, &env.dir_of(spec.stream));
-    let unsettled = |error| OpenError::Settle(spec.name.clone(), error);
+    let cleanup_failed = |error| OpenError::InterruptedInstall(spec.name.clone(), error);
     if !spec.is_replicated {
-        // No peer will send the rest.
-        disk.remove_dir_all(&folders::incoming(dir)).map_err(unsettled)?;
+        // An R1 stream has no peer that could finish an interrupted transfer.
+        disk.remove_dir_all(&folders::incoming(dir)).map_err(cleanup_failed)?;
     }
-    let has_previous = folders::settle(disk, dir).map_err(unsettled)?;
+    let has_previous = folders::recover_install(disk, dir).map_err(cleanup_failed)?;
     let load = || load(&env.disk, options(env, spec, unsynced_lost), spec, dir, created);
     let mut loaded = match load() {
         Err(error) if has_previous => {
             tracing::error!(stream = spec.name, %error, "an interrupted snapshot cannot be opened; using the state before it");
-            folders::put_back(disk, dir).map_err(unsettled)?;
+            folders::roll_back(disk, dir).map_err(cleanup_failed)?;
             load()?
         }
         loaded => loaded?,
     };
-    folders::drop_replaced(disk, dir).map_err(unsettled)?;
+    folders::drop_replaced(disk, dir).map_err(cleanup_failed)?;
     loaded.store.attach(&env.wal.resources());
     Ok(loaded)
 }
@@ -73,7 +76,7 @@ pub(crate) fn install(env: &Env, spec: &ReplicaSpec, staged: &Path) -> io::Resul
     let loaded = load(&env.disk, options(env, spec, !env.node.last_stop.kept_written()), spec, dir, Timestamp::ZERO);
     match loaded {
         Ok(_) => folders::drop_replaced(disk, dir)?,
-        Err(_) => folders::put_back(disk, dir)?,
+        Err(_) => folders::roll_back(disk, dir)?,
     }
     let mut loaded = loaded.map_err(io::Error::other)?;
     loaded.store.attach(&env.wal.resources());
@@ -122,7 +125,7 @@ pub(crate) fn load(
         );
     }
     if let Some(torn) = &scan.torn {
-        tracing::warn!(stream = spec.name, path = %torn.path.display(), offset = torn.offset, bytes = torn.bytes, "a torn end was cut");
+        tracing::warn!(stream = spec.name, path = %torn.path.display(), offset = torn.offset, bytes = torn.bytes, "truncated a torn write at the end of a block");
     }
     for replay in &scan.replay {
         let at = LogPosition { term: replay.frame.header().term, index: replay.index };

@@ -1,8 +1,11 @@
-//! Whether the log still holds what was once synced in it.
+//! Detects a Raft log that has lost entries after they were fsynced, for example because WAL files were deleted.
 //!
-//! A checkpoint and a snapshot mark are only ever written for entries that the log has synced. A log that ends before
-//! them has lost entries that were confirmed, and votes with them: what is left of it must not take part in any
-//! election, or the cluster would go on without messages that it has confirmed.
+//! Checkpoints and snapshot marks are written only for entries that the log has fsynced. A log that ends before either
+//! of them has therefore lost acknowledged entries, and votes with them. Its member must not take part in an election,
+//! or the group could elect a leader that lacks acknowledged messages (I-9).
+//!
+//! The exception is a snapshot from a peer, which can be ahead of the local log. A marker file in the replica's
+//! directory exempts it until the replica writes a checkpoint of its own.
 
 use std::io;
 use std::path::Path;
@@ -17,10 +20,10 @@ use headwater_storage::replica_file::ReplicaFile;
 use super::snapshot::SnapshotMark;
 use headwater_raft::Members;
 
-/// A file in a replica's folder: its state came as a snapshot, and the log may not have been told yet.
+/// The marker file. It says that the replica's state came from a peer's snapshot, which the log may not reach yet.
 const INSTALLED: &str = "installed";
 
-/// Why the log is not what it was.
+/// A log that ends before an entry that it had fsynced.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 #[error(
     "{what} is at entry {reached}, and the Raft log of its group ends at {last}: entries that were synced are gone"
@@ -35,23 +38,24 @@ pub struct Lost {
 pub trait LogEnds: Fn(GroupId) -> LogIndex {}
 impl<F: Fn(GroupId) -> LogIndex> LogEnds for F {}
 
-/// Looks at the catalog and the replicated streams below `store`: with `streams` at all of them, and otherwise at those
-/// whose replica file shows `always`. Files that cannot be read are left to those who open them.
+/// Checks the logs of the catalog and of the replicated streams below `store`. If `streams` is false, a stream is
+/// checked only if its member file shows `always` and no possible loss. Unreadable files are skipped, and reported when
+/// their replica opens.
 ///
-/// Pass false on a node that may have acknowledged anything in a weaker mode: after a power cut such a stream may have
-/// been cut back by the next leader, below what this node had synced.
+/// Pass false on a node that may have acknowledged anything in a weak mode. After a power cut, the next leader of such
+/// a stream may have truncated its log below what this node had fsynced.
 pub fn check(disk: &dyn Disk, store: &Path, streams: bool, last: impl LogEnds) -> Result<(), Lost> {
     let dir = store.join("meta");
     if let Ok(Some(found)) = MetaCheckpoint::load(disk, &dir) {
-        held(disk, "the catalog", &dir, last(GroupId::new(META_GROUP)), found.applied.index)?;
+        check_reaches(disk, "the catalog", &dir, last(GroupId::new(META_GROUP)), found.applied.index)?;
     }
     let is_strict = |stream| {
         let file = ReplicaFile::load(disk, store, StreamId::new(stream));
         matches!(file, Ok(Some(file)) if file.weakest == SyncMode::Always && !file.may_have_lost)
     };
-    let folders = disk.list(&store.join("streams")).unwrap_or_default();
-    for folder in folders.iter().filter(|folder| folder.name.parse().is_ok_and(|id| streams || is_strict(id))) {
-        check_stream(disk, &store.join("streams").join(&folder.name), &last)?;
+    let dirs = disk.list(&store.join("streams")).unwrap_or_default();
+    for entry in dirs.iter().filter(|entry| entry.name.parse().is_ok_and(|id| streams || is_strict(id))) {
+        check_stream(disk, &store.join("streams").join(&entry.name), &last)?;
     }
     Ok(())
 }
@@ -67,20 +71,20 @@ pub fn check_stream(disk: &dyn Disk, dir: &Path, last: impl LogEnds) -> Result<(
     let marked = SnapshotMark::read(disk, dir).map_or(LogIndex::new(0), |mark| mark.at.index);
     let group = found.state.group;
     let what = format!("stream {} (group {group})", found.stream);
-    held(disk, &what, dir, last(group), found.state.applied.index.max(marked))
+    check_reaches(disk, &what, dir, last(group), found.state.applied.index.max(marked))
 }
 
-fn held(disk: &dyn Disk, what: &str, dir: &Path, last: LogIndex, reached: LogIndex) -> Result<(), Lost> {
-    let is_held = last >= reached || is_installed(disk, dir);
-    if is_held { Ok(()) } else { Err(Lost { what: what.to_owned(), reached, last }) }
+fn check_reaches(disk: &dyn Disk, what: &str, dir: &Path, last: LogIndex, reached: LogIndex) -> Result<(), Lost> {
+    let is_complete = last >= reached || is_installed(disk, dir);
+    if is_complete { Ok(()) } else { Err(Lost { what: what.to_owned(), reached, last }) }
 }
 
-/// Whether the state in `dir` came as a snapshot that the log may not have been told of.
+/// Whether the state in `dir` came from a peer's snapshot, which the log may not reach yet.
 pub fn is_installed(disk: &dyn Disk, dir: &Path) -> bool {
     disk.open_read(&dir.join(INSTALLED)).is_ok()
 }
 
-/// Says in a staged folder that the log does not reach its state yet. Durable when this returns.
+/// Durably creates the marker file in a staged directory.
 pub fn mark_installed(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     match disk.create(&dir.join(INSTALLED)) {
         Err(e) if e.kind() != io::ErrorKind::AlreadyExists => Err(e),
@@ -88,7 +92,7 @@ pub fn mark_installed(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     }
 }
 
-/// A checkpoint of the replica's own has been published since: the log reaches it.
+/// Durably removes the marker file. Call once the replica has published a checkpoint of its own, which the log reaches.
 pub fn clear_installed(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     match disk.remove(&dir.join(INSTALLED)) {
         Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(()),
@@ -131,25 +135,25 @@ mod tests {
     }
 
     #[test]
-    fn a_log_that_ends_before_what_it_once_held_is_noticed() {
+    fn a_log_that_ends_before_its_checkpoint_or_mark_is_detected() {
         let disk = SimDisk::new();
         let dir = stream(&disk, 9, 40, true);
-        let look = |last: u64| check(&disk, Path::new("/d"), true, |_| LogIndex::new(last));
-        assert_eq!(look(40), Ok(()));
+        let check_at = |last: u64| check(&disk, Path::new("/d"), true, |_| LogIndex::new(last));
+        assert_eq!(check_at(40), Ok(()));
         assert_eq!(check(&disk, Path::new("/d"), false, |_| LogIndex::new(0)), Ok(()));
-        let lost = look(39).unwrap_err();
+        let lost = check_at(39).unwrap_err();
         assert_eq!((lost.reached, lost.last), (LogIndex::new(40), LogIndex::new(39)));
         assert!(lost.to_string().contains("stream 9"), "{lost}");
 
         SnapshotMark { at: at(70), persisted: LogIndex::new(40), digest: 1 }.write(&disk, &dir).unwrap();
-        assert_eq!(look(70), Ok(()));
-        assert!(look(69).is_err(), "the mark says that 70 was synced");
+        assert_eq!(check_at(70), Ok(()));
+        assert!(check_at(69).is_err(), "the mark says that 70 was synced");
 
         mark_installed(&disk, &dir).unwrap();
-        assert_eq!(look(0), Ok(()), "the state came from a peer");
+        assert_eq!(check_at(0), Ok(()), "the state came from a peer");
         clear_installed(&disk, &dir).unwrap();
         clear_installed(&disk, &dir).unwrap();
-        assert!(look(0).is_err());
+        assert!(check_at(0).is_err());
     }
 
     #[test]
@@ -164,16 +168,16 @@ mod tests {
     }
 
     #[test]
-    fn a_stream_without_a_log_and_the_catalogue() {
+    fn an_r1_stream_is_skipped_and_the_catalog_is_checked() {
         let disk = SimDisk::new();
         stream(&disk, 9, 40, false);
-        let look = |last: u64| check(&disk, Path::new("/d"), true, |_| LogIndex::new(last));
-        assert_eq!(look(0), Ok(()));
+        let check_at = |last: u64| check(&disk, Path::new("/d"), true, |_| LogIndex::new(last));
+        assert_eq!(check_at(0), Ok(()));
         let meta = Path::new("/d/meta");
         disk.create_dir_all(meta).unwrap();
         let checkpoint =
             MetaCheckpoint { applied: at(5), membership: Bytes::new(), snapshot: Bytes::new(), image: Bytes::new() };
         checkpoint.publish(&disk, meta).unwrap();
-        assert_eq!((look(5), look(4).is_err()), (Ok(()), true));
+        assert_eq!((check_at(5), check_at(4).is_err()), (Ok(()), true));
     }
 }

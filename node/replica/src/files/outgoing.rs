@@ -1,4 +1,5 @@
-//! The files of a replica at `persisted`, pinned for a transfer: open handles keep removed blocks readable.
+//! Pins a replica's files at `persisted` for a snapshot transfer or a backup. Open handles keep the blocks readable
+//! even if the stream removes them meanwhile.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -14,17 +15,18 @@ use headwater_storage::resources::{FilePermit, Resources};
 use headwater_raft::SnapshotHead;
 use headwater_raft::transfer::{FileEntry, Outgoing};
 
-/// How often the files of a replica are looked for anew.
+/// Attempts to pin the files, each from the newest checkpoint.
 const PIN_TRIES_MAX: usize = 10;
 
 enum Source {
     Memory(Vec<u8>),
-    /// Without a descriptor to spare, the file is opened for each read. If it is deleted first, the transfer starts again.
+    /// If no file descriptor can be spared, the file is opened for each read. If it is deleted before then, the
+    /// transfer starts again.
     Block(Option<(Arc<dyn DiskFile>, FilePermit)>, BlockExtent),
 }
 
-/// Told of what is found damaged.
-pub(crate) type OnDamage = Box<dyn Fn(&FileError) + Send + Sync>;
+/// Called when a pinned block turns out to be corrupt.
+pub(crate) type OnCorruption = Box<dyn Fn(&FileError) + Send + Sync>;
 
 /// A checkpoint and the block files it covers, at the lengths it covers.
 pub(crate) struct PinnedFiles {
@@ -32,16 +34,16 @@ pub(crate) struct PinnedFiles {
     dir: PathBuf,
     stream: StreamId,
     files: Vec<(FileEntry, Source)>,
-    on_damage: OnDamage,
+    on_corruption: OnCorruption,
 }
 
 impl PinnedFiles {
-    /// Pins the files, and tells the state they are at.
+    /// Pins the files, and returns the position of their checkpoint.
     pub(crate) fn pin(
         disk: &Arc<dyn Disk>,
         resources: &Resources,
         dir: &Path,
-        on_damage: OnDamage,
+        on_corruption: OnCorruption,
     ) -> io::Result<(SnapshotHead, Self)> {
         // A block may be removed after the checkpoint that lists it was read; the next checkpoint does not list it.
         let mut tries = 1;
@@ -51,7 +53,7 @@ impl PinnedFiles {
                 done => break done?,
             }
         };
-        Ok((head, Self { disk: Arc::clone(disk), dir: dir.to_owned(), stream, files, on_damage }))
+        Ok((head, Self { disk: Arc::clone(disk), dir: dir.to_owned(), stream, files, on_corruption }))
     }
 
     fn open(&self, file: usize) -> io::Result<Arc<dyn DiskFile>> {
@@ -102,7 +104,7 @@ impl Outgoing for PinnedFiles {
     fn check(&self, file: usize) -> io::Result<()> {
         let Some((entry, Source::Block(_, extent))) = self.files.get(file) else { return Ok(()) };
         check_block(&*self.open(file)?, &self.dir.join(&entry.name), self.stream, *extent).map_err(|error| {
-            (self.on_damage)(&error);
+            (self.on_corruption)(&error);
             io::Error::other(error)
         })
     }

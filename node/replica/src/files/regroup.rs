@@ -1,7 +1,11 @@
 //! Converts a replica's files when its stream moves to a new Raft group, or leaves its group.
 //!
-//! The new group's log is written first, then the checkpoint, then the new member id. A crash in between repeats the
-//! remaining steps, and the old member stays intact until the last.
+//! A stream moves to a new group when an administrator forces its recovery from one replica, or when an R1 stream gains
+//! replicas. It leaves its group when it shrinks to one replica. In each case the catalog's [`Regrouped`] record names
+//! the replica's old Raft id (`source`) and its new one (`founder`).
+//!
+//! The new group's log is written first, then the checkpoint, then the new id in the member file. After a crash the
+//! next open repeats the remaining steps, and the old member's log stays intact until the last one.
 
 use std::io;
 use std::path::Path;
@@ -17,10 +21,11 @@ use headwater_storage::wal::Wal;
 use super::OpenError;
 use super::folders;
 use crate::ReplicaSpec;
-use headwater_raft::{Members, refound};
+use headwater_raft::{Members, force_recovery};
 
-/// Makes what is on this disk the founder's, if it is not yet. Blocking.
-pub(super) fn take_over(
+/// Bootstraps the new group from the old member's files and log, with this replica as its only voter. Does nothing if
+/// that is done already. Blocking.
+pub(super) fn bootstrap_group(
     disk: &Arc<dyn Disk>,
     wal: &Wal,
     store: &Path,
@@ -36,29 +41,29 @@ pub(super) fn take_over(
             None => Err(OpenError::NotTheSource(spec.name.clone())),
         };
     }
-    folders::settle(&**disk, dir).map_err(|e| OpenError::Settle(spec.name.clone(), e))?;
+    folders::recover_install(&**disk, dir).map_err(|e| OpenError::InterruptedInstall(spec.name.clone(), e))?;
     let checkpoint = Checkpoint::load(&**disk, dir)?;
-    // Under the new group the log is there: it was written before.
+    // A checkpoint that already names the new group proves that the log was copied.
     if checkpoint.as_ref().is_none_or(|c| c.state.group != spec.group) {
         let base = checkpoint.as_ref().map(|c| c.state.applied);
-        let seen = wal.group(regrouped.from).and_then(|log| log.vote);
-        refound::copy_log(wal, regrouped.from, spec.group, base).map_err(failed)?;
-        let founder = regrouped.founder.get();
-        let at = refound::go_on_alone(wal, spec.group, RaftNodeId::new(founder), &[].into(), seen).map_err(failed)?;
+        let last_vote = wal.group(regrouped.from).and_then(|log| log.vote);
+        force_recovery::copy_log(wal, regrouped.from, spec.group, base).map_err(failed)?;
+        let voter = RaftNodeId::new(regrouped.founder.get());
+        let at = force_recovery::force_single_voter(wal, spec.group, voter, &[].into(), last_vote).map_err(failed)?;
         tracing::info!(stream = spec.name, group = %spec.group, from = %regrouped.from, entry = %at.index, "bootstrapping its Raft group");
         if let Some(mut checkpoint) = checkpoint {
             checkpoint.state.group = spec.group;
             checkpoint.publish(&**disk, dir).map_err(failed)?;
         }
     }
-    // What is here is all there is from now on, whatever was promised before.
+    // These files now define the stream, so the new member file records no weak mode and no possible loss.
     let file = ReplicaFile::new(regrouped.founder);
     file.save(&**disk, store, spec.stream)?;
     Ok(file)
 }
 
 /// Turns the files of a group's last member into those of an R1 stream. Its checkpoint holds everything.
-pub(super) fn without_group(
+pub(super) fn convert_to_r1(
     disk: &dyn Disk,
     store: &Path,
     dir: &Path,
@@ -129,7 +134,7 @@ mod tests {
         Bytes::from(vec![index as u8; 500])
     }
 
-    /// A member of group 4 whose files stand at `persisted`, with the log behind them.
+    /// A member of group 4 with a checkpoint at `persisted`, and a log that continues after it.
     fn member(persisted: Option<u64>) -> Arc<SimDisk> {
         let disk = Arc::new(SimDisk::new());
         disk.create_dir_all(&dir()).unwrap();
@@ -161,19 +166,19 @@ mod tests {
         disk
     }
 
-    fn take(disk: &Arc<SimDisk>, wal: &Wal) -> Result<ReplicaFile, OpenError> {
+    fn bootstrap(disk: &Arc<SimDisk>, wal: &Wal) -> Result<ReplicaFile, OpenError> {
         let disk = Arc::clone(disk) as Arc<dyn Disk>;
-        take_over(&disk, wal, Path::new(STORE), &dir(), &spec(), &REGROUPED)
+        bootstrap_group(&disk, wal, Path::new(STORE), &dir(), &spec(), &REGROUPED)
     }
 
-    /// The node starts on this disk, and the founder has all that the old member had.
-    fn is_taken_over(disk: &Arc<SimDisk>, persisted: Option<u64>) {
+    /// Checks that the node starts on this disk, and that the new member has everything that the old one had.
+    fn assert_bootstraps(disk: &Arc<SimDisk>, persisted: Option<u64>) {
         let wal = open(disk);
         let last = |group| wal.group(group).and_then(|log| log.last).map_or(LogIndex::new(0), |at| at.index);
         log_check::check(&**disk, Path::new(STORE), true, last).unwrap();
-        let file = take(disk, &wal).unwrap();
+        let file = bootstrap(disk, &wal).unwrap();
         assert_eq!((file.raft_id, file.may_have_lost, file.weakest), (REGROUPED.founder, false, SyncMode::Always));
-        assert_eq!(take(disk, &wal).unwrap(), file, "done once");
+        assert_eq!(bootstrap(disk, &wal).unwrap(), file, "done once");
         let log = wal.group(spec().group).unwrap();
         let end = LogPosition { term: Term::new(VOTED + 1), index: LAST.index.next() };
         assert_eq!(log.last, Some(end));
@@ -189,7 +194,7 @@ mod tests {
         let checkpoint = Checkpoint::load(&**disk, &dir()).unwrap();
         assert_eq!(checkpoint.as_ref().map(|c| c.state.applied.index.get()), persisted);
         assert!(checkpoint.is_none_or(|c| c.state.group == spec().group && c.state.image == "image"));
-        // What is in the new log alone is enough from here on.
+        // From here on, the new group's log is enough.
         wal.drop_group(REGROUPED.from).unwrap();
         wal.shutdown().unwrap();
         let wal = open(disk);
@@ -199,16 +204,16 @@ mod tests {
     }
 
     #[test]
-    fn a_crash_at_any_operation_leaves_the_old_member_or_the_founder() {
+    fn a_crash_at_any_operation_leaves_the_old_member_or_the_new_one() {
         for persisted in [None, Some(12), Some(LAST.index.get())] {
             let whole = member(persisted);
-            is_taken_over(&whole, persisted);
+            assert_bootstraps(&whole, persisted);
             let mut stop = 0;
             loop {
                 let disk = member(persisted);
                 let wal = open(&disk);
                 disk.stop_after(stop);
-                let done = take(&disk, &wal).is_ok();
+                let done = bootstrap(&disk, &wal).is_ok();
                 drop(wal);
                 for seed in 0..4 {
                     let crashed = Arc::new(disk.fork());
@@ -217,7 +222,7 @@ mod tests {
                     } else {
                         crashed.crash(seed)
                     }
-                    is_taken_over(&crashed, persisted);
+                    assert_bootstraps(&crashed, persisted);
                 }
                 if done {
                     break;
@@ -234,7 +239,7 @@ mod tests {
         let file = ReplicaFile::new(RaftNodeId::new(71));
         file.save(&*disk, Path::new(STORE), StreamId::new(9)).unwrap();
         let wal = open(&disk);
-        assert!(matches!(take(&disk, &wal), Err(OpenError::NotTheSource(_))));
+        assert!(matches!(bootstrap(&disk, &wal), Err(OpenError::NotTheSource(_))));
         assert_eq!(Checkpoint::load(&*disk, &dir()).unwrap().unwrap().state.group, REGROUPED.from);
         wal.shutdown().unwrap();
     }

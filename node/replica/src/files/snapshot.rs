@@ -1,9 +1,12 @@
-//! A replica's own snapshot mark: the state at S, by its digest, and how far the files were at that moment.
+//! The *snapshot mark*: a small file with a log index S, the digest of the state at S, and the value of `persisted`
+//! when the mark was taken.
 //!
-//! The mark is *async* when `persisted < S`: it is ahead of the data on disk, and a restart reaches S by replaying
-//! `persisted+1 ..= S` from the log, which is never purged past `persisted`. The digest proves the result.
-//! The mark is derived and advisory, so it is written without a sync: one that is torn or lost proves nothing, and
-//! costs nothing. Format: `docs/formats/snapshot.md`.
+//! The mark is *async* when `persisted < S`. It is then ahead of the data on disk, and a restart reaches S by replaying
+//! `persisted+1 ..= S` from the log, which is never purged past `persisted`. The digest verifies the result of that
+//! replay.
+//!
+//! Recovery does not depend on the mark, so it is written without fsync. A torn or lost mark only means that the replay
+//! is not verified. The format is in `docs/formats/snapshot.md`.
 
 use std::io;
 use std::path::Path;
@@ -13,16 +16,16 @@ use headwater_core::crc::crc32c;
 use headwater_core::ids::{LogIndex, LogPosition, Term};
 use headwater_storage::disk::{Disk, read_file};
 
-/// File name below the stream's folder.
+/// The file's name in the stream's directory.
 pub(crate) const FILE: &str = "snapshot";
 const MAGIC: &[u8; 4] = b"HWSM";
 const VERSION: u32 = 1;
 const LEN: usize = 44;
 
-/// See the module's description.
+/// The content of the mark file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct SnapshotMark {
-    /// S: at most what was applied and synced in the log.
+    /// S: an entry that was applied, and fsynced in the log.
     pub(crate) at: LogPosition,
     /// `persisted` when the mark was taken.
     pub(crate) persisted: LogIndex,
@@ -31,7 +34,7 @@ pub(crate) struct SnapshotMark {
 }
 
 impl SnapshotMark {
-    /// Ahead of the data on disk, as `persisted` stands now.
+    /// Whether the mark is ahead of the data on disk, given the current `persisted`.
     pub(crate) fn is_async(&self, persisted: LogIndex) -> bool {
         persisted < self.at.index
     }
@@ -70,7 +73,7 @@ impl SnapshotMark {
         (mark.at.is_countable() && mark.persisted.is_countable()).then_some(mark)
     }
 
-    /// Any bytes as a mark, with and without the checksum they would have: see `headwater::decoders`.
+    /// Decodes arbitrary bytes as a mark, both as they are and with a valid checksum.
     fn decode_any(bytes: &[u8]) {
         let mut sealed = [0; LEN];
         let kept = bytes.len().min(40);
@@ -90,9 +93,10 @@ impl SnapshotMark {
         Self::decode(&read_file(disk, &dir.join(FILE)).ok()?)
     }
 
-    /// Writes over the mark in `dir`. Not synced: see the module's description. Blocking.
+    /// Overwrites the mark in `dir`, without fsync. Blocking.
     ///
-    /// In place: under load that is many times a second, and a new file each time would cost the file system far more.
+    /// It writes in place, because under load this runs many times a second, and a new file each time would cost the
+    /// file system far more.
     pub(crate) fn write(&self, disk: &dyn Disk, dir: &Path) -> io::Result<()> {
         let path = dir.join(FILE);
         let file = match disk.open(&path) {
@@ -103,10 +107,10 @@ impl SnapshotMark {
     }
 }
 
-/// Any bytes as a mark: see `headwater::decoders`.
+/// Decodes arbitrary bytes as a mark, for fuzzing. See `headwater::decoders`.
 ///
 /// # Panics
-/// If the decoder contradicts itself.
+/// If a decoded mark encodes to other bytes.
 pub(crate) fn decode_any(bytes: &[u8]) {
     SnapshotMark::decode_any(bytes);
 }
@@ -116,7 +120,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_mark_survives_and_a_damaged_one_proves_nothing() {
+    fn a_mark_round_trips_and_a_corrupt_one_is_ignored() {
         let mark = SnapshotMark {
             at: LogPosition { term: Term::new(3), index: LogIndex::new(90) },
             persisted: LogIndex::new(70),

@@ -1,6 +1,8 @@
-//! Corrects the weakest mode in a replica file that was written below format level 4.
+//! Corrects the weakest sync mode in a member file that was written below format level 4.
 //!
-//! Those builds kept a weak mode in the file until a clean stop, long after a change to a stricter one was complete.
+//! Builds of those levels kept a weak mode in the file until a clean stop, long after a change to a stricter mode was
+//! complete. After a crash, such a file would quarantine a replica that has lost nothing. The checkpoint and the log
+//! show which mode was really in force.
 
 use std::ops::RangeInclusive;
 
@@ -17,7 +19,8 @@ use crate::ports::Env;
 
 const READ_BYTES: usize = 1 << 20;
 
-/// Saves the stricter mode that the replica had finished changing to, if the one in its file suggests a loss. Blocking.
+/// If the mode in the member file suggests a loss, replaces it with the stricter mode that the replica had finished
+/// changing to, if any. Blocking.
 pub(crate) fn correct(
     env: &Env,
     spec: &ReplicaSpec,
@@ -30,13 +33,13 @@ pub(crate) fn correct(
     }
     let Some(mode) = logged_mode(env, spec, state).filter(|mode| *mode < file.weakest) else { return Ok(()) };
     tracing::info!(stream = spec.name, %mode, "the replica had finished changing to a stricter mode than its file shows");
-    // A quarantine that the stale mode has caused is judged again.
+    // If the stale mode has already caused a quarantine, that decision is made again.
     (file.weakest, file.may_have_lost) = (mode, false);
     file.save(&*env.disk, &env.node.store_dir, spec.stream)
 }
 
-/// The weakest of the mode that the replica had finished changing to and those that it may have been changing to.
-/// `None` if its log cannot be read.
+/// The weakest mode in which the replica can have acknowledged entries: the one that it had finished changing to, or
+/// one that it may have been changing to. `None` if its log cannot be read.
 fn logged_mode(env: &Env, spec: &ReplicaSpec, state: &StreamState) -> Option<SyncMode> {
     let (mut modes, mut uncommitted) = (state.durability().clone(), SyncMode::Always);
     if let Some(log) = env.wal.group(spec.group).filter(|_| spec.is_replicated) {

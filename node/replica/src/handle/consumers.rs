@@ -1,4 +1,4 @@
-//! Consumers, by name. `None` or false means that no such consumer is led here.
+//! Operations on consumers, by name. `None` or false means that this replica leads no such consumer.
 
 use std::time::Duration;
 
@@ -85,7 +85,8 @@ impl Replica {
         self.with_pump(name, |pump, _, _| pump.unpin(group))
     }
 
-    /// Waits until no entry is partly applied and the messages that [`begin_reset`](Self::begin_reset) reads are loaded.
+    /// Waits until no entry is partly applied, and the messages that [`begin_reset`](Self::begin_reset) reads are
+    /// loaded.
     pub async fn prepare_reset(&self, name: &str) {
         let ready = self.read_in_slices(|view, _| {
             match view.state.consumers().by_name(name).map(|(_, consumer)| consumer.config().deliver_policy) {
@@ -148,7 +149,7 @@ impl Replica {
             }
             pump.check_subscribers(&*self.0, now);
             let found = pump.info(consumer, view, now);
-            // What left the stream undelivered is behind the consumer.
+            // Messages that were removed before delivery count as passed.
             let gone = view.state.first_seq().get().saturating_sub(1);
             let pair = |pair: SequencePair, at: Option<Timestamp>| SequenceInfo {
                 consumer_seq: pair.consumer.get(),

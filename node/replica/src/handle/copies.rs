@@ -1,4 +1,4 @@
-//! Both ends of a mirror or source.
+//! Both ends of a mirror or source: the stream that stores the copies, and the origin that they are read from.
 
 use headwater_core::consumer::{ConsumerId, ConsumerOp, DeliveredRun, SeqRun, encode_ops};
 use headwater_core::ids::{ConsumerSeq, StreamSeq};
@@ -23,9 +23,11 @@ impl Replica {
         }
     }
 
-    /// Waits for what an earlier reader of the origin left in flight, and forgets how far it had searched.
+    /// Waits for the copies that an earlier reader of the origin left in flight, and forgets how far that reader had
+    /// searched.
     ///
-    /// The next reader may select other messages. Admission would drop those as repeats, and the origin remove them.
+    /// The next reader may select other messages. The sequencer would otherwise drop those as duplicates, and the
+    /// origin would then remove them.
     #[doc(hidden)]
     pub async fn restart_copy(&self, origin: OriginId) {
         let newest = self.0.read(|machine| {
@@ -42,7 +44,7 @@ impl Replica {
         self.settled().await.then_some(cursor)
     }
 
-    /// Waits until the stream is longer than `seq`, or this replica stops leading.
+    /// Waits until the stream's last sequence is above `seq`, or this replica stops leading.
     pub async fn until_beyond(&self, seq: StreamSeq) {
         self.0.until(|machine| machine.leader().is_none() || machine.state().last_seq() > seq).await;
     }

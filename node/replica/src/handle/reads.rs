@@ -85,12 +85,12 @@ impl Replica {
         self.0.read(Machine::allows_direct)
     }
 
-    /// Who answers a read that reached this follower. Renews the read lease when that is due.
+    /// Whether this follower or its leader answers a read. Renews the read lease when that is due.
     pub fn read_from(&self) -> ReadFrom {
         self.0.read_from()
     }
 
-    /// A client of this node may learn of a change to the stream. Its next read must reflect that.
+    /// Records that a client of this node may have seen a change to the stream, which its next read must reflect.
     pub fn note_change(&self) {
         self.0.turn(|machine, _| machine.reads.lease.changed(self.0.env.node.started.elapsed()));
     }

@@ -18,7 +18,7 @@ impl Replica {
         self.0.read(|machine| self.watermarks_of(machine, group.as_ref()))
     }
 
-    /// Reads the lowest first, so that none overtakes the next while they are read. A wrong order is not corrected.
+    /// Reads the lowest watermark first, so that none appears to overtake the next. A wrong order is reported as it is.
     fn watermarks_of(&self, machine: &Machine, group: Option<&GroupState>) -> Watermarks {
         let (persisted, store, applied) = (machine.flush().persisted(), machine.store_progress(), machine.applied());
         let stored = store.stored;

@@ -67,7 +67,8 @@ impl Replica {
         true
     }
 
-    /// The open batches, as bodies of [`OpenBatches`](crate::ports::PeerRequest::OpenBatches) requests to the next leader.
+    /// The open batches, as bodies of [`OpenBatches`](crate::ports::PeerRequest::OpenBatches) requests to the next
+    /// leader.
     pub fn export_batches(&self) -> Vec<Bytes> {
         let mut requests: Vec<(u64, BatchBuilder)> = Vec::new();
         let mut add = |kind: u64, parts: [&[u8]; 3]| {

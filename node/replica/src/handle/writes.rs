@@ -9,7 +9,8 @@ use crate::machine::Publisher;
 use crate::{AckTo, CommandError, Replica};
 
 impl Replica {
-    /// Admits or rejects one message, and answers `to` when the outcome is durable. False if this replica does not lead.
+    /// Admits or rejects one message, and answers `to` when the outcome is durable. False if this replica does not
+    /// lead.
     pub fn publish(&self, subject: &[u8], headers: &[u8], payload: &[u8], to: Option<AckTo>) -> bool {
         let message = Publish { subject, headers, payload, now: self.0.now() };
         self.0.admit(|machine, facts, fx| {

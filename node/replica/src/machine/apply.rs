@@ -1,4 +1,7 @@
-//! Applies entries and snapshots, and answers those who waited.
+//! Applies entries and snapshots, and answers the publishers and callers that waited for them.
+//!
+//! An answer is not sent when its entry is applied. It waits at the gate until the entry is as durable as the stream's
+//! mode requires (I-5). An entry that cannot be applied fails only this replica.
 
 use bytes::Bytes;
 use headwater_core::budget::Budget;
@@ -38,11 +41,7 @@ impl Machine {
                     && log.lossy_term.take_if(|term| at.term > *term).is_some()
                 {
                     // This is the first entry after the loss, so the stream still ends where the loss begins.
-                    self.health.record_unsynced(
-                        &self.state,
-                        "most replicas had stopped before they had it on disk",
-                        now,
-                    );
+                    self.health.record_unsynced(&self.state, "most replicas stopped before fsync", now);
                 }
                 self.state.skip(at);
                 self.store.advance(at.index);
@@ -64,7 +63,7 @@ impl Machine {
         if let Log::Raft(log) = &mut self.log {
             match log.marks.verify(self.state.applied().index) {
                 Ok(None) => {}
-                Ok(Some(index)) => tracing::info!(stream = self.spec.name, %index, "replay proved the snapshot"),
+                Ok(Some(index)) => tracing::info!(stream = self.spec.name, %index, "replay verified the snapshot"),
                 Err(mismatch) => self.fail(Failure::permanent(mismatch.to_string()), fx),
             }
         }

@@ -1,4 +1,5 @@
-//! Work of the leader that waits for the read pool: publishes, timers and deliveries.
+//! Work of the leader that waits for a *cold read*: a stored message that the read pool must first load from disk.
+//! Publishes, timers and deliveries can all need one, and the data thread must not block on it.
 
 use std::collections::VecDeque;
 
@@ -17,7 +18,7 @@ const DEFERRED_BYTES_MAX: usize = 16 << 20;
 /// Deferred publishes that one turn admits.
 const TURN_MAX: usize = 1024;
 
-/// Who hears the outcome of a publish.
+/// The recipient of a deferred publish's outcome.
 pub(crate) enum Publisher {
     Plain(Option<AckTo>),
     /// The reply subject of a fast-ingest message.
@@ -42,7 +43,8 @@ fn message([subject, headers, payload]: &[Box<[u8]>; 3], now: Timestamp) -> Publ
 
 #[derive(Default)]
 pub(super) struct ColdReads {
-    /// The first needs a stored message for its admission. The others keep their order behind it.
+    /// The first of these publishes needs a stored message for its admission. The others wait behind it to keep their
+    /// order.
     deferred: VecDeque<Deferred>,
     pub(super) deferred_bytes: usize,
     /// Whether a task will call [`Machine::resume_after_read`].
@@ -77,7 +79,7 @@ impl Machine {
         self.await_missed_read(fx);
     }
 
-    /// Call after anything that may have found a message not ready.
+    /// Call after anything that may have needed a message that is not loaded yet.
     pub(super) fn await_missed_read(&mut self, fx: &mut Effects) {
         if let Some(read) = self.store.take_pending_read() {
             self.resume_after(Some(read), fx);
@@ -130,7 +132,8 @@ impl Machine {
         }
     }
 
-    /// A fast-ingest publisher learns of the gap from its next message.
+    /// Rejects a deferred publish. A fast-ingest publisher is not answered, and learns of the gap from its next
+    /// message.
     fn reject_deferred(&self, publisher: Publisher, fx: &mut Effects) {
         if let Publisher::Plain(Some(to)) = publisher
             && !self.state.settings().no_ack

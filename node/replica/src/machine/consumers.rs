@@ -16,9 +16,9 @@ use crate::ports::Reach;
 
 /// Bytes that one consumer delivers in one turn, estimated from the stream's mean message size.
 const TURN_BYTES: u64 = 1 << 20;
-/// The pause, by how many times [`Reach::CROWDED_BYTES`] wait.
+/// How long a consumer pauses for each [`Reach::CROWDED_BYTES`] that are queued for its receiver.
 const CROWDED_PAUSE_NS: u64 = 5_000_000;
-/// Until a message is read again after a temporary failure, such as too many open files.
+/// The delay before a message is read again after a transient failure, such as too many open files.
 const READ_AGAIN_NS: u64 = 1_000_000_000;
 /// The operations of all consumers in a turn share one entry, up to about this size.
 const ENTRY_BYTES: usize = 64 << 10;
@@ -28,7 +28,7 @@ const ENTRY_BYTES: usize = 64 << 10;
 pub(crate) struct OpsBatch {
     body: Vec<u8>,
     tokens: Vec<(ConsumerId, Token)>,
-    /// How many of those nobody waits for.
+    /// How many of those proposals may be delayed, because no client waits for them.
     lingering: usize,
 }
 
@@ -104,8 +104,8 @@ impl Machine {
         }
     }
 
-    /// Returns the actions that may be performed now, in order. Without the lease they wait, because a paused leader may
-    /// apply a delivery long after its successor has repeated it and confirmed its ack.
+    /// Returns the actions that may be performed now, in order. Without the lease they wait, because a paused leader
+    /// may apply a delivery long after its successor has redelivered the message and answered its ack.
     pub(crate) fn release_actions(
         &mut self,
         mut actions: Vec<(ConsumerId, PumpAction)>,
@@ -212,7 +212,8 @@ impl Machine {
         }
     }
 
-    /// Logs the positions that are kept in memory, ahead of the entry that lets positions decide what is removed.
+    /// Logs the consumer positions that are kept only in memory. This must precede a change to a retention policy under
+    /// which those positions decide which messages are removed.
     pub(super) fn log_local_positions(&mut self, now: Timestamp, fx: &mut Effects) {
         let Some(leader) = &mut self.leader else { return };
         leader.pumps.leaves_limits = true;

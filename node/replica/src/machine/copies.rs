@@ -1,4 +1,4 @@
-//! Admits copied messages at the leader.
+//! Admits the messages that a mirror or source has copied, at the leader.
 
 use headwater_core::ids::Timestamp;
 use headwater_core::stream::{Copied, CopyError, Origin, OriginId, PubRefusal};
@@ -8,7 +8,7 @@ use tokio::sync::oneshot;
 use super::leader::CommandResult;
 use super::{Effect, Effects, Machine, PublishFacts};
 
-/// Tells when an admitted batch is stored.
+/// Lets the caller wait until an admitted batch is stored.
 #[must_use]
 pub struct Receipt(Option<oneshot::Receiver<CommandResult>>);
 
@@ -27,7 +27,7 @@ impl Machine {
         }
     }
 
-    /// `None` if the batch must be passed again.
+    /// Admits a batch from `origin`. `None` if the batch must be passed again.
     pub(crate) fn copy(
         &mut self,
         origin: &Origin,
@@ -36,14 +36,14 @@ impl Machine {
         facts: PublishFacts<'_>,
         fx: &mut Effects,
     ) -> Result<Option<Receipt>, CopyError> {
-        let room = self.account_room(facts);
+        let space = self.account_space(facts);
         let Self { state, store, leader, .. } = self;
         let leader = leader.as_mut().ok_or(CopyError::Stream(PubRefusal::NotReady))?;
         if let Some(why) = leader.load(store, facts.is_low_on_space).rejection() {
             return Err(CopyError::Stream(why));
         }
         leader.admission.set_compressing(facts.may_compress);
-        leader.admission.set_account_room(room);
+        leader.admission.set_account_room(space);
         let copied = leader.admission.admit_copies(state, store, origin, batch, now);
         leader.queue_republished();
         fx.push(Effect::WakeLog);

@@ -1,4 +1,9 @@
-//! The durability mode that a replica acknowledges by, and its part in changing that mode.
+//! The durability mode in which a replica acknowledges entries, and the replica's part in changing that mode.
+//!
+//! A change is rolled out one replica at a time, through the log. The leader logs the desired mode, whose entry is the
+//! *barrier*, and later a *grant* for each replica. A replica that is granted a stricter mode uses it at once, and then
+//! *drains*: it persists everything up to the barrier and records the mode in its member file. Only then is its change
+//! complete. A weak mode is used only after the member file shows it (I-15).
 
 use headwater_core::durability::{Durability, FlushMode, SYNC_INTERVAL_MS_MAX, SyncMode};
 use headwater_core::frame::FrameKind;
@@ -11,30 +16,31 @@ use headwater_core::replica::weakest_mode::{Tightening, WeakestMode};
 use super::{Effect, Effects, Log, Machine};
 
 impl Machine {
-    /// What `mode` comes to for this kind of stream.
+    /// The effect that `mode` has on this kind of stream.
     pub(crate) fn effective(&self, mode: Durability) -> Durability {
         mode.effective(self.log.has_peers(), self.state.settings().storage).durability
     }
 
-    /// A replica uses a stricter mode from its grant on, so that nothing is acknowledged weakly while it drains.
+    /// The mode that the log assigns to this replica. A stricter mode applies from its grant on, so that nothing is
+    /// acknowledged weakly while the replica drains.
     fn configured_mode(&self) -> Durability {
         let (change, own) = (self.state.durability(), self.spec.raft_id);
         let is_granted = change.replicas().get(&own).is_some_and(|own| own.granted.is_some());
         self.effective(if is_granted { change.desired() } else { change.effective(own) })
     }
 
-    /// The mode that holds for everything this replica has acknowledged, and that a restart would go by.
+    /// The mode that holds for everything this replica has acknowledged, and that a restart would assume.
     pub(crate) fn promised_mode(&self) -> Durability {
         let mode = self.state.durability().effective(self.spec.raft_id);
         self.effective(match self.weakest_mode.lagging().filter(|in_file| *in_file > mode.sync) {
             None => mode,
-            // The file does not tell the interval.
+            // The member file does not record the interval, so assume the longest.
             Some(sync @ SyncMode::Interval) => Durability { sync, interval_ms: SYNC_INTERVAL_MS_MAX, ..mode },
             Some(sync) => Durability { sync, interval_ms: 0, ..mode },
         })
     }
 
-    /// The configured mode, or `always` until that is recorded.
+    /// The mode in use: the configured one, or `always` until the member file allows that.
     pub(super) fn acting_mode(&self) -> Durability {
         let mode = self.configured_mode();
         if self.weakest_mode.allows(mode.sync) {
@@ -78,7 +84,7 @@ impl Machine {
     /// The checkpoint that this waits for also covers the entry that made the mode stricter, so a replay does not
     /// return to the weaker one.
     pub(crate) fn tick_weakest_mode(&mut self, wal_end: impl FnOnce() -> Option<LogIndex>, fx: &mut Effects) {
-        // Until a possible loss is settled, the next start must be able to find it again.
+        // Until a possible loss is resolved and saved, the next start must be able to detect it again.
         let has_unsettled_loss =
             self.health.has_unsaved_losses || matches!(self.health.phase.phase(), Phase::Quarantined { .. });
         if self.weakest_mode.lagging().is_none() || has_unsettled_loss || self.lifecycle.has_ended() {
@@ -104,7 +110,8 @@ impl Machine {
         if own.granted != Some(generation) {
             let has_moved = from == to && own.generation == generation;
             if has_moved && to.flush == FlushMode::Sync && self.log.has_peers() {
-                // A relaxation completes with its grant, but the planner still waits to see this replica pass the barrier.
+                // A change to a weaker mode completes with its grant, but the planner still waits to see this replica
+                // pass the barrier.
                 self.flush.require_persisted(barrier);
             }
             return None;

@@ -17,7 +17,7 @@ use crate::fast_batches::BatchMessage;
 pub(crate) enum Effect {
     /// Wake the log task, which proposes sealed frames, follows leadership and reports checkpoints.
     WakeLog,
-    /// As `WakeLog`, for an entry that nobody waits for. It leaves with the next one, if that comes soon.
+    /// As `WakeLog`, for an entry that no caller waits for. It is proposed with the next one, if that comes soon.
     WakeLogSoon,
     /// Wake the task that polls consumers.
     WakeConsumers,
@@ -49,13 +49,13 @@ pub(crate) enum Effect {
     WriteMark,
     /// Have the WAL erase the entries up to the last one that erased a message.
     EraseLog,
-    /// Make the WAL acknowledge by this mode.
+    /// Make the WAL acknowledge appends in this mode.
     SetLogMode(Durability),
     /// Record on disk that this mode is about to be used.
     RecordWeakMode(SyncMode),
     /// Record on disk that everything acknowledged is as durable as this mode requires.
     RecordStricterMode(SyncMode),
-    /// Resume the work that found a message not ready: after this read, or else in the next turn.
+    /// Resume the work that needed a message that was not loaded: after this read, or else in the next turn.
     ResumeAfter(Option<PendingRead>),
     SaveLosses,
     /// Drop something large on another thread.

@@ -1,4 +1,8 @@
 //! Decides when the store is written, synced and checkpointed, and tracks the jobs that do it.
+//!
+//! Applying an entry changes only memory. A *write* job advances `stored`, a *sync* job also fsyncs the blocks, and a
+//! *checkpoint* job advances `persisted`, which lets the Raft log be purged. [`flush_policy`] picks the job, and a
+//! flusher thread runs it.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -22,7 +26,8 @@ use tokio::time::Instant;
 use super::{Effect, Effects, Log, Machine};
 use crate::files::snapshot::SnapshotMark;
 
-/// Jobs of one replica at a time (I-14): one writing, one checkpointing and one ending. This bounds the flusher's queues.
+/// Concurrent jobs of one replica (I-14): one writing, one checkpointing and one ending. This bounds the flusher's
+/// queues.
 const JOBS_MAX: usize = 3;
 /// Compaction writes a block and a checkpoint before it frees anything. With less free space than this, that could stop
 /// a stream that can still serve reads.
@@ -30,7 +35,7 @@ const COMPACTION_FREE_BYTES: u64 = 16 << 20;
 /// An erasure may copy a full block while the WAL takes two new segments.
 const ERASURE_FREE_BYTES: u64 = 256 << 20;
 
-/// Held by background work on a replica's files. That work goes by path, so the files are not replaced, reopened or
+/// Held by background work on a replica's files. That work opens files by path, so they are not replaced, reopened or
 /// removed until every clone is dropped.
 #[derive(Clone, Default)]
 pub(crate) struct FileUse(Arc<()>);
@@ -74,9 +79,9 @@ pub(crate) struct FlushState {
     backlog: Backlog,
     /// The last checkpoint.
     head: Option<SnapshotHead>,
-    /// The index of an installed snapshot, which the log may not reach, until the replica's next checkpoint.
+    /// The index of a snapshot from a peer, which the log may not reach. Cleared by the replica's next checkpoint.
     installed_at: Option<LogIndex>,
-    /// An entry that somebody wants persisted.
+    /// An entry that the next checkpoint must cover, because a caller is waiting for it.
     barrier: Option<LogIndex>,
     has_wal_pressure: bool,
     last_sync: Instant,
@@ -208,7 +213,7 @@ impl Machine {
             self.survey_if_idle(facts.now);
         }
         self.poll_flush(facts, fx);
-        // No WAL holds what an R1 stream acknowledged with `noWait`, so it goes to the kernel however little it is.
+        // No WAL holds what an R1 stream acknowledged with `noWait`, so even a few bytes are written on each tick.
         if matches!(self.log, Log::Local(_)) && self.can_start_job() && self.flush.backlog.unwritten_bytes > 0 {
             self.start_job(FlushWant::Write, facts.now, fx);
         }
@@ -237,7 +242,7 @@ impl Machine {
         }
     }
 
-    /// Lets the store of an idle stream look for disk space to free.
+    /// Lets the store of an idle stream search for disk space to free.
     fn survey_if_idle(&mut self, now: Instant) {
         let Self { flush, state, store, health, .. } = self;
         // The log may end before an installed snapshot, and a checkpoint would remove the marker that excuses it.
@@ -403,8 +408,8 @@ impl Machine {
         self.flush.require_persisted(index)
     }
 
-    /// Whether the other voters may be removed: nothing is corrupt, and what was applied at the first call is persisted.
-    /// That finds a failing disk while other copies exist. Requests the checkpoint.
+    /// Whether the other voters may be removed: nothing is corrupt, and everything that was applied at the first call
+    /// is persisted. Requests that checkpoint, which exposes a failing disk while other replicas still exist.
     pub(crate) fn may_be_sole_voter(&mut self) -> bool {
         let (Some(leader), None) = (&mut self.leader, self.health.integrity.corruption()) else { return false };
         leader.sole_voter_barrier.get_or_insert(self.state.applied().index);

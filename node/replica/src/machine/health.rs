@@ -21,7 +21,7 @@ pub(crate) fn failure_of(error: &FileError) -> Failure {
 pub(crate) struct Health {
     pub(crate) phase: PhaseLatch,
     pub(crate) integrity: Integrity,
-    /// Kept until the stream has moved past them or an administrator accepts them.
+    /// Lost messages. They are reported until the stream has moved past them or an administrator accepts them.
     pub(crate) losses: Losses,
     pub(super) has_unsaved_losses: bool,
 }
@@ -36,7 +36,7 @@ impl Health {
         self.losses.since(state.first_seq()).find(|loss| loss.kind == LossKind::Damaged).map(|loss| &*loss.why)
     }
 
-    /// Acknowledged messages may have followed the last one.
+    /// Records that acknowledged messages after the stream's last one may have been lost.
     pub(crate) fn record_unsynced(&mut self, state: &StreamState, why: &str, now: Timestamp) {
         let next = state.last_seq().next();
         self.record(state, LossKind::Unsynced, (next, next), 0, why, now);
@@ -68,7 +68,8 @@ impl Machine {
         Some(failure)
     }
 
-    /// An R1 stream continues without the corrupt messages. Other replicas continue until their group can spare them.
+    /// Records corruption. An R1 stream continues without the corrupt messages. Any other replica continues until its
+    /// group can spare it, and is then repaired.
     pub(crate) fn report_corruption(&mut self, error: &FileError, now: Timestamp) {
         let Self { state, store, health, log, spec, .. } = self;
         let why = failure_of(error).why;
@@ -105,7 +106,8 @@ impl Machine {
                     known.kind == LossKind::Damaged && known.first == lost.first && lost.last <= known.last
                 };
                 if !health.losses.iter().any(|known| known.accepted && is_same(known)) {
-                    // A report ends once the first sequence is past it, and losing the oldest messages moves that sequence.
+                    // A loss is reported until the stream's first sequence passes it. Losing the oldest messages
+                    // advances that sequence, so the range is extended to reach it.
                     let last = lost.last.max(state.first_seq());
                     health.record(state, LossKind::Damaged, (lost.first, last), lost.messages, &why, now);
                 }

@@ -1,4 +1,4 @@
-//! The state that exists only while a replica leads: its sequencer, and who waits for each frame in flight.
+//! The state that exists only while a replica leads: its sequencer, and the waiters of each frame in flight.
 
 use std::collections::VecDeque;
 
@@ -14,7 +14,7 @@ use crate::PublishOutcome;
 use crate::acks::{PendingAck, Recipient};
 use crate::fast_batches::FastBatches;
 
-/// Why a command's proposer cannot count on its effect.
+/// Why a command is not known to have taken effect.
 #[derive(Debug, thiserror::Error)]
 pub enum CommandError {
     #[error("this replica does not lead")]
@@ -28,7 +28,7 @@ pub enum CommandError {
 pub(crate) type CommandResult = Result<Box<Applied>, CommandError>;
 pub(crate) type CommandWaiter = oneshot::Sender<CommandResult>;
 
-/// Everyone who waits for one frame to be applied.
+/// The publishers, command and consumer proposals that wait for one frame to be applied.
 #[derive(Default)]
 pub(super) struct Waiters {
     pub(super) acks: Vec<PendingAck>,
@@ -80,7 +80,7 @@ pub(crate) struct Leader {
     pub(crate) term: Term,
     pub(crate) admission: Admission,
     pub(crate) pumps: Pumps,
-    /// What the pumps decided, while it waits for the leader lease.
+    /// Pump actions that wait for the leader lease.
     pub(super) held_actions: Vec<(ConsumerId, PumpAction)>,
     pub(crate) fast_batches: FastBatches,
     /// Sorted by ordinal.

@@ -12,8 +12,8 @@ use super::{Capacity, Effect, Effects, Leader, Log, Machine};
 use crate::PublishOutcome;
 
 impl Machine {
-    /// Follows the log's verdict: `leads_in` is the term in which this member leads. True if
-    /// [`start_leading`](Self::start_leading) is due.
+    /// Stops leading if the term or the role has changed. `leads_in` is the term in which this member is the leader, if
+    /// it is. True if [`start_leading`](Self::start_leading) is due.
     pub(crate) fn observe_role(&mut self, leads_in: Option<Term>, fx: &mut Effects) -> bool {
         if self.leader.as_ref().is_some_and(|leader| Some(leader.term) != leads_in) {
             self.stop_leading(EndReason::LeadershipChange, fx);
@@ -58,7 +58,7 @@ impl Machine {
         }
     }
 
-    /// Takes no more messages or commands, whoever leads.
+    /// Permanently stops accepting messages and commands, even if Raft elects this replica again.
     pub(crate) fn drain(&mut self, why: EndReason, fx: &mut Effects) {
         self.lifecycle.drain();
         self.stop_leading(why, fx);
@@ -119,7 +119,8 @@ impl Machine {
         self.health.phase.quarantined(why);
     }
 
-    /// Leaves quarantine with the log as it is, because a majority may have lost entries up to `lossy_term`.
+    /// Resumes from quarantine with the log as it is, because a majority may have lost entries up to `lossy_term`. Only
+    /// an `eligible` replica may campaign.
     pub(crate) fn resume_after_loss(&mut self, lossy_term: Term, eligible: bool, log_end: LogIndex) {
         let Log::Raft(log) = &mut self.log else { return };
         log.lossy_term = Some(lossy_term);

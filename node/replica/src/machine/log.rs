@@ -1,4 +1,4 @@
-//! What orders a stream's entries, and the state that only one of the two kinds has.
+//! The two ways in which a stream orders its entries, by Raft or locally, and the state that each of them needs.
 
 use std::collections::VecDeque;
 

@@ -1,4 +1,7 @@
-//! Takes snapshot marks, and verifies replay against the one found at start.
+//! Takes snapshot marks, and verifies replay against the mark found at start.
+//!
+//! A mark holds the state's digest at an entry that the WAL has fsynced (see `files::snapshot`). In a weak sync mode
+//! the WAL lags behind what is applied, so the digests of recent entries are kept until it catches up.
 
 use std::collections::VecDeque;
 

@@ -1,4 +1,7 @@
-//! From the leader's sequencer to the log.
+//! Passes frames from the leader's sequencer to the log, and handles their rejection.
+//!
+//! Sequences are assigned before a frame is proposed. If Raft rejects one frame, all later ones are therefore void, and
+//! the sequencer restarts from the applied state once Raft has decided each of them (ADR 3).
 
 use bytes::Bytes;
 use headwater_core::consumer::ConsumerId;
@@ -15,7 +18,8 @@ use crate::PublishOutcome;
 const QUEUED_MAX: usize = 1024;
 
 impl Machine {
-    /// Queues a command. The pump of the consumer that it `resets` or updates waits for the outcome, however long that takes.
+    /// Queues a command. The pump of the consumer that it `resets` or updates waits for the outcome, however long that
+    /// takes.
     pub(crate) fn propose(
         &mut self,
         command: Command,

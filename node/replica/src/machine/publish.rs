@@ -32,7 +32,7 @@ pub(crate) struct PublishFacts<'a> {
     /// Costs a clock read, so it is asked only for answers that bypass the log.
     pub(crate) has_lease: &'a dyn Fn() -> bool,
     /// See [`Host::account_room`](crate::ports::Host::account_room).
-    pub(crate) account_room: &'a dyn Fn(StorageKind) -> Option<u64>,
+    pub(crate) account_space: &'a dyn Fn(StorageKind) -> Option<u64>,
 }
 
 impl Leader {
@@ -46,7 +46,7 @@ impl Leader {
     }
 }
 
-/// A fast-ingest batch learns of a rejection at once, even if its publisher is told later.
+/// Builds the ack of a rejection. A fast-ingest batch records the rejection at once, even if the ack is sent later.
 fn rejection(to: Recipient, outcome: PublishOutcome) -> PendingAck {
     if let Recipient::Batch(message) = &to {
         message.refused();
@@ -56,8 +56,8 @@ fn rejection(to: Recipient, outcome: PublishOutcome) -> PendingAck {
 
 impl Machine {
     /// The bytes that the account leaves for each replica.
-    pub(super) fn account_room(&self, facts: PublishFacts<'_>) -> Option<u64> {
-        (facts.account_room)(self.state.settings().storage).map(|all| all / self.members.voters().len().max(1) as u64)
+    pub(super) fn account_space(&self, facts: PublishFacts<'_>) -> Option<u64> {
+        (facts.account_space)(self.state.settings().storage).map(|all| all / self.members.voters().len().max(1) as u64)
     }
 
     /// Admits or rejects one message. False if this replica does not lead.
@@ -68,7 +68,7 @@ impl Machine {
         facts: PublishFacts<'_>,
         fx: &mut Effects,
     ) -> bool {
-        let room = self.account_room(facts);
+        let space = self.account_space(facts);
         let Self { state, store, leader: Some(leader), .. } = self else { return false };
         // A batch counts its messages even if nobody is answered.
         let to = to.filter(|to| !state.settings().no_ack || matches!(to, Recipient::Batch(_)));
@@ -79,7 +79,7 @@ impl Machine {
             return true;
         }
         leader.admission.set_compressing(facts.may_compress);
-        leader.admission.set_account_room(room);
+        leader.admission.set_account_room(space);
         let headers = message.headers;
         let admitted = match leader.admission.admit(state, store, message) {
             Ok(admitted) => admitted,

@@ -32,7 +32,7 @@ impl Machine {
         (!self.store_progress().meets(index, need)).then_some((index, need))
     }
 
-    /// Has the store flushed up to an [unsettled change](Self::unsettled_change).
+    /// Makes the store flush up to an [unsettled change](Self::unsettled_change).
     pub(crate) fn settle(&mut self, (index, need): (LogIndex, Need), fx: &mut Effects) {
         if self.gate.last_covering(index, need).is_none() {
             self.gate.push(self.applied(), need, Answers::default());

@@ -1,4 +1,4 @@
-//! The entry that is being applied in slices, and what is too large to drop in a turn (ADR 0026).
+//! Tracks the entry that is being applied in slices, and hands off state that is too large to drop in a turn (ADR 26).
 
 use bytes::Bytes;
 use headwater_core::budget::Budget;
@@ -8,7 +8,7 @@ use headwater_core::stream::{Settings, StreamState};
 
 use super::Machine;
 
-/// Messages, ids and consumers of a state that is still dropped in place.
+/// A state with at most this many messages, ids and consumers is dropped in place.
 const SMALL_STATE: u64 = 1_000;
 
 #[derive(Default)]

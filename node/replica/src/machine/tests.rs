@@ -62,7 +62,7 @@ impl Rig {
     fn publish(&mut self) -> bool {
         let to = Recipient::Publisher(AckTo::Reply { conn: None, reply: "inbox".into() });
         let facts =
-            PublishFacts { is_low_on_space: false, may_compress: false, has_lease: &|| true, account_room: &|_| None };
+            PublishFacts { is_low_on_space: false, may_compress: false, has_lease: &|| true, account_space: &|_| None };
         self.machine.publish(
             Publish { subject: b"a", headers: b"", payload: b"x", now: NOW },
             Some(to),

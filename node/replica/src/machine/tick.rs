@@ -65,7 +65,7 @@ impl Machine {
         self.wake_consumers_with_work(fx);
     }
 
-    /// Whether nothing that a tick does is due before `until`, or needs to be on time.
+    /// Whether ticks can be skipped until `until`: nothing is due before then, and nothing needs a prompt tick.
     pub(crate) fn is_idle_until(&self, until: Timestamp) -> bool {
         self.health.phase.is_recovered()
             && self.health.integrity.corruption().is_none()

@@ -1,4 +1,10 @@
-//! Opens a replica, and judges whether it can be trusted after the way its node stopped.
+//! Opens a replica, and decides whether its files can be trusted after the way its node stopped.
+//!
+//! The member file records the weakest sync mode that the replica relied on, and the last boot in which this decision
+//! was made (`judged`). If an unclean boot since then can have lost writes in that mode, the replica may have lost
+//! acknowledged entries. A replicated stream's replica is then quarantined (I-9), and an R1 stream records the possible
+//! loss and continues. A replica whose files or log are incomplete is opened in the failed state, for its supervisor to
+//! repair.
 
 use std::sync::Arc;
 
@@ -44,10 +50,10 @@ pub(super) fn open(
     for group in entry.past_groups.iter().filter(|group| env.wal.group(**group).is_some()) {
         env.wal.drop_group(*group).map_err(|error| OpenError::Log(spec.name.clone(), std::io::Error::other(error)))?;
     }
-    let (doubts, judged) = (env.host.doubts(), file.judged);
-    let mut loaded = load::recover(env, &spec, entry.created, doubts.since(judged, file.weakest).unsynced_lost)?;
+    let (unclean_boots, judged) = (env.host.doubts(), file.judged);
+    let mut loaded = load::recover(env, &spec, entry.created, unclean_boots.since(judged, file.weakest).unsynced_lost)?;
     stale_mode::correct(env, &spec, &loaded.state, &mut file)?;
-    let last_run = doubts.since(judged, file.weakest);
+    let last_run = unclean_boots.since(judged, file.weakest);
     let (mark, lost) = (SnapshotMark::read(disk, &dir), loaded.lost.take());
     let checkpoint = loaded.head.as_ref().map(|head| head.at.index);
     let log_end = env.wal.group(spec.group).and_then(|log| log.last);
@@ -65,7 +71,7 @@ pub(super) fn open(
 
     let mut phase = PhaseLatch::new(&verdict.plan, log_last);
     if let Some(why) = verdict.quarantine {
-        phase.quarantined(format!("it may have lost acknowledged entries ({why:?}); asks the other replicas"));
+        phase.quarantined(format!("it may have lost acknowledged entries ({why:?}); asking the other replicas"));
     }
     let fault = match (log_check::check_stream(disk, &dir, |_| log_last), verdict.plan) {
         (Err(short_log), _) => Some(short_log.to_string()),
@@ -82,7 +88,7 @@ pub(super) fn open(
     machine.record_load(lost, verdict.may_be_short, env.host.now());
     let driver = Driver::new(Arc::clone(env), spec, machine, file, recovery, ticks);
     // Losses are saved before a checkpoint can hide them. After a failure the next start judges the files again.
-    if driver.save_losses().is_ok() && verdict.settles_doubt {
+    if driver.save_losses().is_ok() && verdict.is_final {
         driver.update_member_file(|file| file.judged = env.node.boot_epoch);
     }
     let needs_quarantine = verdict.quarantine.is_some() && fault.is_none();
@@ -97,8 +103,9 @@ struct Verdict {
     quarantine: Option<RejoinReason>,
     /// An R1 stream may lack its newest acknowledged messages.
     may_be_short: bool,
-    /// An R1 stream has nobody to ask, so loading it has dealt with the earlier stops.
-    settles_doubt: bool,
+    /// This boot can be recorded as `judged`. An R1 stream has no peer to ask, so loading it has dealt with all earlier
+    /// unclean boots.
+    is_final: bool,
 }
 
 /// Decides how the replica recovers, and updates its member file to match.
@@ -135,17 +142,17 @@ fn judge(
         plan => (plan, None),
     };
     if quarantine.is_some() && !file.may_have_lost {
-        // The next boot could not tell otherwise.
+        // Without this flag, a later boot could not tell that the replica must stay quarantined.
         file.may_have_lost = true;
         save(file)?;
     }
     if spec.is_replicated {
         let quarantine = quarantine.or(file.may_have_lost.then_some(RejoinReason::UnsyncedConfirmed));
-        return Ok(Verdict { plan, quarantine, may_be_short: false, settles_doubt: false });
+        return Ok(Verdict { plan, quarantine, may_be_short: false, is_final: false });
     }
     if let Some(why) = may_have_lost {
         tracing::warn!(stream = spec.name, mode = ?file.weakest, ?why, "the stop was not clean: the newest acknowledged messages may be missing");
     }
     let may_be_short = may_have_lost.is_some();
-    Ok(Verdict { plan, quarantine, may_be_short, settles_doubt: may_be_short || last_run.unsynced_lost })
+    Ok(Verdict { plan, quarantine, may_be_short, is_final: may_be_short || last_run.unsynced_lost })
 }

@@ -1,4 +1,7 @@
-//! Answers the replicas on other nodes.
+//! Answers requests from the replicas on other nodes.
+//!
+//! The most delicate answer is a replica's [`Standing`]: whether it is healthy, and where its log ends. A quarantined
+//! peer discards its files or resumes on the strength of these answers, so a replica must never claim more than it has.
 
 use bytes::Bytes;
 use headwater_core::ids::{Generation, RaftNodeId, StreamId};
@@ -18,7 +21,7 @@ pub enum ServeError {
     Malformed(PeerRequest),
     #[error("not led here")]
     NotLeader,
-    #[error("it votes, or is about to")]
+    #[error("the member is a voter, or the voters are changing")]
     NotALearner,
     #[error(transparent)]
     Group(#[from] GroupError),
@@ -32,7 +35,8 @@ impl Replicas {
         let leader = || self.get(stream).filter(Replica::leads).ok_or(ServeError::NotLeader);
         match request {
             PeerRequest::Standing => {
-                // A peer whose catalog is ahead must not take this member's log for its successor's. 0.1.0 (level 2) names no member.
+                // A peer whose catalog is ahead must not mistake this member's log for its successor's, so the request
+                // names a member. Release 0.1.0 (level 2) names none.
                 let asked = decode_numbers(&body).map(|[_, member]| RaftNodeId::new(member));
                 let standing = self.member_standing(stream).and_then(|(member, standing)| {
                     (standing == Standing::Rejoining || asked.is_none_or(|asked| asked == member)).then_some(standing)
@@ -60,8 +64,8 @@ impl Replicas {
         }
     }
 
-    /// `stream u64 | eligible u8`: quarantined replicas resume with the logs they have. A member without a quorum
-    /// restarts, to forget what it knew about those logs.
+    /// `stream u64 | eligible u8`: the quarantined replicas are resuming with the logs that they have. Unless this
+    /// member leads a quorum, it restarts its Raft task to forget how far those logs had reached.
     pub fn on_start_over(&self, body: Bytes) {
         let Some(replica) = decode_numbers(&body).and_then(|[stream]| self.get(StreamId::new(stream))) else { return };
         if !replica.raft_state().is_some_and(|group| group.leads_a_majority()) {
@@ -78,7 +82,7 @@ impl Replicas {
         let replica = self.get(stream).filter(|replica| !replica.is_stopped());
         let group = replica.as_ref().and_then(Replica::raft_state);
         let leads = group.as_ref().is_some_and(GroupState::leads_a_majority);
-        // Once it leads, no peer may resume beside it with a shorter log.
+        // Once the replica leads, it must not report a quarantine, or a peer could resume beside it with a shorter log.
         if let Some((member, standing)) = self.quarantine_of(stream).filter(|_| !leads) {
             return Some(match replica {
                 // It was reopened as a new member, which has none of that log.
@@ -92,17 +96,20 @@ impl Replicas {
         let is_rejoining = self.env.read_catalog(|catalog| {
             Some(catalog.stream(stream)?.rejoined.get(&own).is_some_and(|member| !member.votes))
         })?;
-        // The catalog learns of a promotion after the group does. One that is unfinished still needs the former voters.
+        // The catalog learns of a promotion after the group does. An unfinished promotion still depends on the former
+        // voters.
         if is_rejoining && !group.members.configs.first().is_some_and(|voters| voters.contains(&own)) {
-            // Once its own log makes it a voter, it rejects candidates whose logs are shorter. So that log counts.
+            // Once its own log makes this member a voter, it rejects candidates with shorter logs, so peers must take
+            // its log into account.
             let has_vote = group.members.voters().contains(&own);
             let standing =
                 if has_vote { Standing::MayHaveLost { last: replica.0.log_end() } } else { Standing::Rejoining };
-            // While it leads, its peers must neither resume nor count on it, so they wait.
+            // While it leads, its peers must neither resume nor count on it. No answer makes them wait.
             return (!leads).then_some((own, standing));
         }
         if self.env.wal.doubt(replica.spec().group).is_some() && !leads {
-            // No peer may give up its own log because it counts on this one.
+            // This member's WAL tail was corrupt, so it may have lost acknowledged entries. No peer may discard its own
+            // log because it counts on this one.
             return Some((own, Standing::MayHaveLost { last: replica.0.log_end() }));
         }
         let repairing = replica.corruption().is_some();

@@ -1,12 +1,21 @@
-//! Quarantine. A replica that is corrupt, or may have lost acknowledged entries, must not vote under its old Raft id.
-//! It polls its peers, and [`headwater_core::rejoin`] decides whether it rejoins as a new member or all resume together.
+//! Quarantine: what a replica does when it is corrupt, or may have lost acknowledged entries.
+//!
+//! Raft assumes that a member never forgets what it has acknowledged. Such a replica must therefore not vote under its
+//! old Raft id (I-9, ADR 5). It stays out of its group and polls its peers for their [`Standing`], which says whether
+//! each is healthy and where its log ends. [`headwater_core::rejoin`] then picks one of these:
+//!
+//! - *Rejoin*, if the healthy peers form a quorum. The replica gets a new id from the catalog, discards its files, and
+//!   catches up as a learner.
+//! - *Resume*, if they do not, every peer has answered, and no replica is corrupt. All replicas restart with the logs
+//!   that they have, and only the one with the longest log may campaign. At most a suffix of the stream is lost.
+//! - Otherwise the replica waits, and its status says why.
 
 use std::time::Duration;
 
 use headwater_core::catalog::{CatalogCommand, CatalogResponse, StreamEntry};
 use headwater_core::ids::{LogPosition, RaftNodeId};
 use headwater_core::rejoin::{Next, Standing, decide, decide_by_leader};
-use headwater_raft::refound::last_members;
+use headwater_raft::force_recovery::last_members;
 use headwater_storage::replica_file::ReplicaFile;
 use tokio::time::Instant;
 
@@ -21,7 +30,7 @@ const POLL: Duration = Duration::from_secs(1);
 pub(super) enum Release {
     /// The catalog has a new id for the replica.
     NewMember,
-    /// It continues with its log as it is. Only the member with the `longest` log is eligible.
+    /// The replica continues with its log as it is. Only the member with the `longest` log is `eligible` to campaign.
     Resume { eligible: bool, longest: LogPosition },
     /// The stream was closed, or the node stops.
     Cancelled,
@@ -80,10 +89,12 @@ impl Quarantine<'_> {
                 },
                 Next::Resume { leader, last } => {
                     latest.restart_others(leader);
-                    // A link keeps order, so once they answer, no former leader expects entries that were lost here.
+                    // A link delivers in order. Once the peers answer this, they have handled the restart request, so
+                    // no former leader expects entries that were lost here.
                     env.ask_standings(latest.entry, own).await;
                     tracing::warn!(stream, longest = %leader, "most replicas may have lost acknowledged entries: resuming from the longest log");
-                    // Peers still see it as quarantined, because its log proves nothing until there is a leader.
+                    // Peers still see this replica as quarantined, because its log proves nothing until there is a
+                    // leader.
                     return Release::Resume { eligible: leader == own, longest: last };
                 }
                 Next::Wait { .. } | Next::Stuck => {}
@@ -93,7 +104,7 @@ impl Quarantine<'_> {
         Release::Cancelled
     }
 
-    /// Whether the replica's log or checkpoint makes it a voter. The catalog learns of that later.
+    /// Whether the replica's log or checkpoint makes it a voter. The catalog learns of a promotion only later.
     async fn votes_by_log(&self) -> bool {
         let Some(replica) = self.set.get(self.entry.id) else { return false };
         let group = replica.spec().group;
@@ -107,9 +118,11 @@ impl Quarantine<'_> {
         let (from, to) = (self.own, env.random_id());
         let command = CatalogCommand::RejoinReplica { id: self.entry.id, node: env.node.name.clone(), from, to };
         match env.catalog.propose(command).await {
-            Ok(CatalogResponse::Refused(why)) => tracing::info!(stream, %why, "no new id yet"),
+            Ok(CatalogResponse::Refused(why)) => {
+                tracing::info!(stream, %why, "the catalog has not assigned a new Raft id yet")
+            }
             Ok(_) => tracing::warn!(stream, %from, %to, "rejoining as a new member"),
-            Err(error) => tracing::debug!(stream, %error, "no new id yet"),
+            Err(error) => tracing::debug!(stream, %error, "the catalog has not assigned a new Raft id yet"),
         }
     }
 
@@ -121,7 +134,8 @@ impl Quarantine<'_> {
         self.set.env.peers.request(node, PeerRequest::RemoveLearner, body, PEER_TIMEOUT).await.map(drop)
     }
 
-    /// Explains the wait in the replica's status. That of a corrupt replica already names the corruption.
+    /// Explains the wait in the replica's status. A corrupt replica keeps its status, which already names the
+    /// corruption.
     fn show(&self, why: Standing, next: &Next, is_catalog_current: bool) {
         let entry = self.entry;
         let Some(replica) = self.set.get(entry.id).filter(|_| why != Standing::Damaged) else { return };
@@ -132,7 +146,7 @@ impl Quarantine<'_> {
                 let names: Vec<&str> = silent.iter().filter_map(of).map(|replica| replica.node.as_str()).collect();
                 format!("waits to hear from {}", names.join(" and "))
             }
-            Next::Stuck => "most replicas are unsound, and one that may reach further is damaged".to_owned(),
+            Next::Stuck => "most replicas are unhealthy, and a corrupt one may have the longest log".to_owned(),
             _ if !is_catalog_current => "waits for the catalog to catch up".to_owned(),
             Next::Rejoin | Next::RejoinWithout(_) => "rejoins as a new member".to_owned(),
             Next::Resume { .. } => "resuming with all other replicas".to_owned(),
@@ -142,7 +156,8 @@ impl Quarantine<'_> {
             .turn(|machine, _| machine.show_quarantined(&format!("it may have lost acknowledged entries; {waits}")));
     }
 
-    /// The remaining files then belong to nobody, and are removed when the new member opens.
+    /// Removes the member file. The remaining files then belong to no member, and are deleted when the new member
+    /// opens.
     async fn remove_member_file(&self) {
         let stream = self.entry.id;
         let removed = self.set.env.blocking(move |env| ReplicaFile::remove(&*env.disk, &env.node.store_dir, stream));
@@ -151,9 +166,11 @@ impl Quarantine<'_> {
         }
     }
 
+    /// Tells all peers to restart their Raft tasks, with only `leader` eligible to campaign.
     fn restart_others(&self, leader: RaftNodeId) {
         for member in self.entry.members() {
-            // A quarantined peer may have resumed already, and a half-promoted one may lead. One that is down restarts anyway.
+            // Every peer is included: a quarantined one may have resumed already, and a half-promoted one may lead. A
+            // peer that is down misses the message, but restarts anyway.
             if member.raft_id != self.own {
                 let body = [&self.entry.id.get().to_le_bytes()[..], &[u8::from(member.raft_id == leader)]].concat();
                 self.set.env.peers.send(self.entry.incarnation_of(member), PeerMessage::StartOver, body.into());

@@ -81,7 +81,7 @@ impl Replicas {
     }
 }
 
-/// False if the placement stays as it is for now.
+/// Proposes the stream's next placement to the catalog. False if the placement stays as it is for now.
 async fn propose_placement(env: &Env, replica: &Replica, entry: &StreamEntry) -> bool {
     let stream = &entry.key.name;
     let is_corrupt_r1 = replica.0.read(|machine| {
@@ -109,11 +109,12 @@ async fn propose_placement(env: &Env, replica: &Replica, entry: &StreamEntry) ->
     let on = replicas.iter().map(|replica| replica.node.as_str()).collect::<Vec<_>>().join(", ");
     match env.catalog.propose(CatalogCommand::ResizeStream { id: entry.id, from: entry.group, replicas }).await {
         Ok(CatalogResponse::Refused(why)) => {
-            // It may not know yet that this leader votes, which only the remaining steps tell it.
+            // The catalog may not know yet that this leader votes. It learns that only from the caller's remaining
+            // steps.
             tracing::info!(stream, %why, "the catalog rejected the new placement");
             return false;
         }
-        Ok(_) => tracing::info!(stream, wanted = entry.wanted_replicas(), on, "its replicas change"),
+        Ok(_) => tracing::info!(stream, wanted = entry.wanted_replicas(), on, "changing the stream's replicas"),
         Err(error) => tracing::debug!(stream, %error, "the new placement is not recorded yet"),
     }
     true
@@ -141,7 +142,7 @@ async fn report_promotions(env: &Env, id: StreamId, state: &GroupState) {
     }
 }
 
-/// A group's last member persists everything, records that it leaves, and stops. [`ask_to_leave`] follows.
+/// Makes a group's last member persist everything, record that it leaves the group, and stop. [`ask_to_leave`] follows.
 async fn leave_group(replica: Replica, group: RaftGroup) {
     while replica.0.read(Machine::applied) < group.state().accepted && !replica.is_stopped() {
         tokio::time::sleep(APPLY_POLL).await;

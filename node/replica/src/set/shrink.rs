@@ -1,7 +1,7 @@
-//! Keeps a stream from giving up intact replicas for a corrupt one.
+//! Keeps a stream from removing intact replicas while one that stays is corrupt.
 //!
-//! Corruption in an old block shows only when the block is read. So the leader, once it is a replica that stays, reads
-//! all of its own before its group shrinks.
+//! Corruption in an old block shows only when the block is read. So before a group shrinks, its leader, which by then
+//! is one of the replicas that stay, reads all of its own blocks.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -57,7 +57,7 @@ impl Replicas {
         drop(verification);
         let (permits, verified) = (Arc::clone(&self.verifying), replica.clone());
         replica.0.spawn(async move {
-            // The checkpoint lists the blocks. Later ones are new.
+            // The blocks to verify come from a checkpoint, so wait for a current one. Later blocks are freshly written.
             let applied = verified.0.read(Machine::applied);
             while !verified.is_stopped() && !verified.0.turn_and_flush(|machine| machine.persist_through(applied)) {
                 tokio::time::sleep(PERSIST_POLL).await;
@@ -76,7 +76,7 @@ impl Replicas {
     }
 }
 
-/// False if the replica stops first.
+/// Reads and checks every block. False if the replica stops first.
 async fn verify(replica: &Replica) -> Result<bool, FileError> {
     let (env, stream, dir) = (&replica.0.env, replica.spec().stream, replica.dir().to_owned());
     let checkpoint = env.blocking(move |env| Checkpoint::load(&*env.disk, &dir)).await?;
@@ -108,8 +108,8 @@ pub(super) async fn corruption(
     others.map(|standing| standing.map(is_corrupt)).chain(own).collect()
 }
 
-/// Takes back the leaving voters if a replica that stays is corrupt, which cannot be repaired while members change.
-/// True if the group must not shrink.
+/// Keeps the leaving voters after all if a replica that stays is corrupt, because it cannot be repaired while the
+/// membership changes. True if the group must not shrink.
 pub(super) async fn revert_if_corrupt(env: &Env, leader: &Replica, state: &GroupState) -> bool {
     let Some(entry) = env.entry(leader.spec().stream) else { return true };
     let voters = state.members.voters();

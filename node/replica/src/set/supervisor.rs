@@ -1,6 +1,9 @@
 //! The task that keeps one stream's replica open for as long as the catalog places it on this node.
 //!
-//! After a transient failure it reopens the files. A replica that is corrupt, or may have lost entries, is quarantined.
+//! Each attempt compares the catalog with the member file on disk, opens the replica and runs it until it stops. After
+//! a transient failure, the supervisor reopens the files. A replica that is corrupt, or may have lost acknowledged
+//! entries, is quarantined first (see `rejoin`). When the stream has moved to other nodes, the supervisor deletes its
+//! files and ends.
 
 use std::ops::ControlFlow::{self, Break, Continue};
 use std::sync::Arc;
@@ -96,7 +99,7 @@ impl Supervisor {
         }
     }
 
-    /// The stream has no replica here: removes what is left of one.
+    /// Removes the remaining files of a stream that has no replica on this node.
     async fn withdraw(&self, entry: &StreamEntry, has_files: bool) -> Next {
         let env = &self.set.env;
         if (has_files || entry.left.contains(&env.node.name))
@@ -129,7 +132,8 @@ impl Supervisor {
         Continue(CATALOG_POLL)
     }
 
-    /// Opens a former R1 stream as such once more, to checkpoint all of it. Its new group starts from that checkpoint.
+    /// Opens a former R1 stream once more without a group, to checkpoint all of it. Its new group starts from that
+    /// checkpoint.
     async fn checkpoint_r1(&self, entry: &StreamEntry, regrouped: &Regrouped) -> Result<(), Failure> {
         let spec = ReplicaSpec { group: regrouped.from, is_replicated: false, ..spec_of(entry, regrouped.source) };
         let driver = self.open(entry, spec).await.map_err(|error| Failure::transient(error.to_string()))?.replica.0;
