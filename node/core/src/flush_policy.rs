@@ -1,5 +1,8 @@
-//! When the flusher writes and when it checkpoints: by dirty bytes, log pressure or a barrier, never by a
-//! short timer, so that a thousand slow streams do not mean a thousand syncs a second.
+//! Decides when the flusher writes a store's applied entries to its files, and when it checkpoints.
+//!
+//! A checkpoint advances the persisted index, which lets the Raft log be purged and shortens replay, but it costs
+//! fsyncs. So it is triggered by dirty bytes, WAL pressure or a barrier (a caller that waits for an index to be
+//! persisted), and never by a short timer: a thousand slow streams must not cause a thousand fsyncs a second.
 
 use crate::ids::LogIndex;
 
@@ -7,28 +10,29 @@ use crate::ids::LogIndex;
 pub const WRITE_BYTES: u64 = 256 << 10;
 /// A store checkpoints once this many bytes were written or dirtied since the last checkpoint.
 pub const CHECKPOINT_BYTES: u64 = 8 << 20;
-/// A store checkpoints once about this many bytes were removed since the last one: only a checkpoint gives room back.
+/// A store checkpoints once about this many bytes were removed since the last one: only a checkpoint frees their disk
+/// space.
 pub const REMOVED_BYTES: u64 = 64 << 20;
-/// A store with anything unpersisted checkpoints after this long, so that an idle stream does not pin the
-/// log or replay at every start for ever. Five minutes.
+/// A store with unpersisted entries checkpoints after this long, so that an idle stream does not pin WAL segments
+/// indefinitely or replay them at every start. Five minutes.
 pub const CHECKPOINT_AGE_NS: u64 = 300_000_000_000;
-/// The same with flush mode `Sync`, whose files are to follow the log closely. Ten seconds.
+/// The same for flush mode `Sync`, in which the store must stay close to the Raft log. Ten seconds.
 pub const CHECKPOINT_AGE_SYNC_NS: u64 = 10_000_000_000;
 
-/// A store with a large state image checkpoints only after this many times the image's size, so that writing images stays
-/// a small share of the work. Overwritten keys make an image grow by about two bytes a key.
+/// A store with a large state image checkpoints only after this many times the image's size, so that writing images
+/// stays a small share of the work. Overwritten keys make an image grow by about two bytes a key.
 const BYTES_PER_IMAGE_BYTE: u64 = 64;
-/// The limit of that, which bounds the replay after a crash.
+/// The upper limit of that spacing, which bounds the replay after a crash.
 const CHECKPOINT_BYTES_MAX: u64 = 64 << 20;
 
-/// How often [`IdleWatch::poll`] is to be called. Two seconds.
+/// How often to call [`IdleWatch::poll`]. Two seconds.
 pub const IDLE_POLL_NS: u64 = 2_000_000_000;
 /// A store is idle if fewer bytes than this were applied between two polls.
 const IDLE_BYTES: u64 = 32 << 10;
 /// An unchanged store is surveyed again after this many polls, in case a full disk prevented compaction.
 const RESURVEY_POLLS: u32 = 30;
 
-/// Decides when to look for disk space to free in a store that has too little traffic to cause checkpoints.
+/// Decides when to survey a store for disk space to free, if it has too little traffic to cause checkpoints.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct IdleWatch {
     applied_bytes: u64,
@@ -60,7 +64,7 @@ pub struct FlushFacts {
     pub unwritten_bytes: u64,
     /// Bytes applied since the last checkpoint (written or not).
     pub since_checkpoint_bytes: u64,
-    /// Bytes of messages removed since the last checkpoint, about.
+    /// The approximate bytes of the messages removed since the last checkpoint.
     pub removed_bytes: u64,
     /// Bytes of the last checkpoint's state image; 0 if checkpoints must not be spaced out for it.
     pub image_bytes: u64,
@@ -70,19 +74,20 @@ pub struct FlushFacts {
     pub stored: LogIndex,
     /// Persisted index.
     pub persisted: LogIndex,
-    /// Someone waits until `persisted` reaches this (a durability change, a snapshot, a shutdown).
+    /// A durability change, a snapshot or a shutdown waits until `persisted` reaches this index.
     pub barrier: Option<LogIndex>,
-    /// Someone waits until `stored` reaches this (a confirmation with flush mode `Sync`).
+    /// An acknowledgement waits until `stored` reaches this index (flush mode `Sync`).
     pub wait_stored: Option<LogIndex>,
-    /// Someone waits until bytes up to here are stored *and* synced (`Sync` flush with sync `Always`).
+    /// An acknowledgement waits until the store is fsynced up to this index (flush mode `Sync` with sync mode
+    /// `Always`).
     pub wait_stored_synced: Option<LogIndex>,
-    /// The flush mode is `Sync`: what is applied is written at once, at a follower too.
+    /// The flush mode is `Sync`, so applied entries are written at once, also on a follower.
     pub flush_sync: bool,
-    /// The log wants to recycle segments that this group pins.
+    /// The WAL needs to recycle segments that this group pins.
     pub log_pressure: bool,
     /// Time since the oldest unpersisted entry was applied.
     pub oldest_unpersisted_ns: u64,
-    /// Another checkpoint would give room of removed messages back.
+    /// Another checkpoint would free the disk space of removed messages.
     pub sparse: bool,
     /// A job of this store is running.
     pub busy: bool,
@@ -101,7 +106,7 @@ pub enum FlushWant {
     Checkpoint,
 }
 
-/// Decides. Only one job of a store runs at a time.
+/// Chooses a store's next flush job. Only one job runs for a store at a time.
 pub fn decide(facts: &FlushFacts) -> FlushWant {
     if facts.busy {
         return FlushWant::Nothing;
@@ -151,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn table() {
+    fn decision_table() {
         let at = LogIndex::new;
         let idle = FlushFacts { applied: at(9), stored: at(5), persisted: at(3), ..FlushFacts::default() };
         let cases = [
@@ -161,13 +166,13 @@ mod tests {
                 FlushFacts { persisted: at(9), log_pressure: true, ..idle },
                 FlushWant::Nothing,
             ),
-            ("room is to be had", FlushFacts { persisted: at(9), sparse: true, ..idle }, FlushWant::Checkpoint),
+            ("disk space can be freed", FlushFacts { persisted: at(9), sparse: true, ..idle }, FlushWant::Checkpoint),
             ("an extent is full", FlushFacts { unwritten_bytes: WRITE_BYTES, ..idle }, FlushWant::Write),
-            ("a confirmation waits", FlushFacts { wait_stored: Some(at(6)), ..idle }, FlushWant::Write),
+            ("an acknowledgement waits", FlushFacts { wait_stored: Some(at(6)), ..idle }, FlushWant::Write),
             ("its bytes are there", FlushFacts { wait_stored: Some(at(5)), ..idle }, FlushWant::Nothing),
             ("it waits for more than is applied", FlushFacts { wait_stored: Some(at(10)), ..idle }, FlushWant::Nothing),
             (
-                "a confirmation waits for a sync",
+                "an acknowledgement waits for a sync",
                 FlushFacts { wait_stored_synced: Some(at(4)), ..idle },
                 FlushWant::Sync,
             ),
@@ -187,7 +192,7 @@ mod tests {
                 FlushWant::Checkpoint,
             ),
             ("much was removed", FlushFacts { removed_bytes: REMOVED_BYTES, ..idle }, FlushWant::Checkpoint),
-            ("the log wants space", FlushFacts { log_pressure: true, ..idle }, FlushWant::Checkpoint),
+            ("the WAL needs space", FlushFacts { log_pressure: true, ..idle }, FlushWant::Checkpoint),
             ("a barrier is ahead", FlushFacts { barrier: Some(at(4)), ..idle }, FlushWant::Checkpoint),
             ("a barrier is behind", FlushFacts { barrier: Some(at(3)), ..idle }, FlushWant::Nothing),
             ("old enough", FlushFacts { oldest_unpersisted_ns: CHECKPOINT_AGE_NS, ..idle }, FlushWant::Checkpoint),

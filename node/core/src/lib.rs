@@ -1,7 +1,8 @@
-//! What a stream, a consumer, a subject index and a catalogue *are*, and what their durability means.
+//! The state machines and decisions of Headwater: streams, consumers, the subject index, the catalog, durability and
+//! recovery.
 //!
-//! Pure: no runtime, no file system, no clock, no randomness (invariant I-1). Time and bytes come in as
-//! arguments, decisions go out as data.
+//! The crate is pure: it has no runtime, file system, clock or randomness (invariant I-1). Callers pass in time and
+//! bytes, and get decisions back as data.
 
 // A panic here takes a node down, and the order of a hash map differs between replicas.
 #![warn(clippy::unwrap_used, clippy::iter_over_hash_type)]

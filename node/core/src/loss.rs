@@ -1,21 +1,23 @@
-//! What a stream has lost of what it had confirmed, as one of its replicas knows it.
+//! The acknowledged messages that a stream has lost, as one of its replicas knows them.
 //!
-//! A loss stays known until the stream has moved on past it, by a purge or its limits, or until a person has accepted it.
+//! A loss is reported until an administrator accepts it, or until a purge or the stream's limits move the first
+//! sequence past it.
 
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{StreamSeq, Timestamp};
 
-/// Losses that are kept apart; further ones are counted with the last (I-14).
+/// The most losses that are recorded separately. A further one is merged into the last of its kind (I-14).
 pub const LOSSES_MAX: usize = 32;
 
-/// How something was lost.
+/// How messages were lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum LossKind {
-    /// Messages of the only copy cannot be read, or are gone with what could not be.
+    /// Messages of an R1 stream are unreadable, or were dropped together with unreadable data.
     Damaged,
-    /// The newest messages may be missing: no majority had them on disk when it stopped, as the sync mode allows.
+    /// The newest messages may be missing: the sync mode acknowledged them before fsync, and no majority had them on
+    /// disk at an unclean stop.
     Unsynced,
 }
 
@@ -23,19 +25,20 @@ pub enum LossKind {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Loss {
-    /// How.
+    /// How the messages were lost.
     pub kind: LossKind,
-    /// The first sequence that it is about.
+    /// The first affected sequence.
     pub first: StreamSeq,
-    /// The last one. Of what was not synced nobody knows how much there was: then it is the first.
+    /// The last affected sequence. The extent of an [`Unsynced`](LossKind::Unsynced) loss is unknown, so there it
+    /// equals `first`.
     pub last: StreamSeq,
-    /// Messages among these; 0 is not known.
+    /// The number of lost messages in that range, or 0 if it is unknown.
     pub messages: u64,
     /// When it was noticed.
     pub since: Timestamp,
-    /// Why, for a person: with file and offset, if it is damage.
+    /// The explanation for an administrator. For damage, it names the file and offset.
     pub why: String,
-    /// A person has accepted it: it is not told any more, and no news when it is met again.
+    /// An administrator has accepted the loss. It is no longer reported, even if a reader finds it again.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub accepted: bool,
 }
@@ -46,7 +49,7 @@ pub struct Loss {
 pub struct Losses(Vec<Loss>);
 
 impl Losses {
-    /// Takes in a loss; whether that is news.
+    /// Records a loss. Returns false if it was already known, or the list is full and has none of its kind.
     pub fn add(&mut self, loss: Loss) -> bool {
         let overlaps =
             |known: &&mut Loss| known.kind == loss.kind && known.first <= loss.last && loss.first <= known.last;
@@ -74,22 +77,22 @@ impl Losses {
         true
     }
 
-    /// Those that a stream which begins with `first_seq` has not moved on past, and nobody has accepted.
+    /// The losses to report: those that reach `first_seq`, the stream's first sequence, and are not accepted.
     pub fn since(&self, first_seq: StreamSeq) -> impl Iterator<Item = &Loss> {
         self.0.iter().filter(move |loss| loss.last >= first_seq && !loss.accepted)
     }
 
-    /// All that are kept, accepted ones too.
+    /// All recorded losses, including accepted ones.
     pub fn iter(&self) -> impl Iterator<Item = &Loss> {
         self.0.iter()
     }
 
-    /// A person has accepted all of them.
+    /// Marks all losses as accepted by an administrator.
     pub fn accept(&mut self) {
         self.0.iter_mut().for_each(|loss| loss.accepted = true);
     }
 
-    /// Forgets those that the stream has moved on past.
+    /// Forgets the losses that end before `first_seq`, the stream's first sequence.
     pub fn forget_before(&mut self, first_seq: StreamSeq) {
         self.0.retain(|loss| loss.last >= first_seq);
     }
@@ -114,13 +117,13 @@ mod tests {
     fn a_loss_is_counted_once_and_stays_until_the_stream_has_moved_on() {
         let mut losses = Losses::default();
         assert!(losses.add(loss(LossKind::Damaged, 7, 9)));
-        assert!(!losses.add(loss(LossKind::Damaged, 8, 8)), "met again by a reader");
+        assert!(!losses.add(loss(LossKind::Damaged, 8, 8)), "found again by a reader");
         assert!(losses.add(loss(LossKind::Damaged, 20, 20)));
         assert!(losses.add(loss(LossKind::Unsynced, 8, 8)), "another kind");
         let known = |first: u64| losses.since(StreamSeq::new(first)).count();
         assert_eq!([1, 9, 10, 20, 21].map(known), [3, 2, 1, 1, 0]);
         losses.accept();
-        assert!(!losses.add(loss(LossKind::Damaged, 8, 8)), "accepted, and met again by a reader");
+        assert!(!losses.add(loss(LossKind::Damaged, 8, 8)), "accepted, and found again by a reader");
         assert_eq!(losses.since(StreamSeq::FIRST).count(), 0);
         assert!(losses.add(loss(LossKind::Damaged, 9, 10)), "there is more of it");
         assert_eq!(losses.since(StreamSeq::FIRST).count(), 1);

@@ -1,7 +1,7 @@
 //! When a follower may answer a direct get from its own replica.
 //!
-//! It may if the leader confirmed a read index less than [`LEASE`] ago, and the replica has applied that index and every
-//! write that this node acknowledged to a client. Times are durations since any fixed instant.
+//! It may if it obtained a read index from the leader less than [`LEASE`] ago, and the replica has applied that index
+//! and every write that this node acknowledged to a client. Times are durations since any fixed instant.
 
 use std::time::Duration;
 
@@ -19,14 +19,14 @@ pub struct ReadIndex {
     pub seq: StreamSeq,
 }
 
-/// Who answers a read.
+/// Which replica answers a read.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum ReadFrom {
     /// The local replica.
     Replica,
     /// The leader, because the replica may be behind.
     Leader,
-    /// Nobody, until the lease is renewed.
+    /// Neither: the read must wait until the lease is renewed.
     Nobody,
 }
 
@@ -36,11 +36,11 @@ pub struct ReadLease {
     acknowledged: Option<StreamSeq>,
     changed_at: Option<Duration>,
     /// When the leader was last asked, and its answer.
-    confirmed: Option<(Duration, ReadIndex)>,
+    renewed: Option<(Duration, ReadIndex)>,
 }
 
 impl ReadLease {
-    /// This node passed on the acknowledgement of a message.
+    /// Records that this node relayed the acknowledgement of a message to a client.
     pub fn acknowledged(&mut self, seq: StreamSeq) {
         self.acknowledged = self.acknowledged.max(Some(seq));
     }
@@ -50,20 +50,20 @@ impl ReadLease {
         self.changed_at = Some(now);
     }
 
-    /// Takes the leader's answer to a request that was sent at `asked_at`.
+    /// Records the leader's answer to a request that was sent at `asked_at`.
     pub fn renew(&mut self, asked_at: Duration, index: ReadIndex) {
-        self.confirmed = Some((asked_at, index));
+        self.renewed = Some((asked_at, index));
     }
 
     /// Whether to ask the leader now. Renewal starts early, so that steady readers never wait for it.
     pub fn needs_renewal(&self, now: Duration) -> bool {
-        self.confirmed.is_none_or(|(at, _)| now >= at + LEASE / 4 || self.changed_at >= Some(at))
+        self.renewed.is_none_or(|(at, _)| now >= at + LEASE / 4 || self.changed_at >= Some(at))
     }
 
-    /// Who answers a read while the replica is at `applied`.
+    /// Which replica answers a read while the local one is at `applied`.
     pub fn read_from(&self, now: Duration, applied: ReadIndex) -> ReadFrom {
-        let Some((at, confirmed)) = self.confirmed.filter(|(at, _)| now < *at + LEASE) else { return ReadFrom::Nobody };
-        let is_behind = applied.index < confirmed.index || applied.seq < confirmed.seq;
+        let Some((at, leader)) = self.renewed.filter(|(at, _)| now < *at + LEASE) else { return ReadFrom::Nobody };
+        let is_behind = applied.index < leader.index || applied.seq < leader.seq;
         if is_behind || Some(applied.seq) < self.acknowledged || self.changed_at >= Some(at) {
             ReadFrom::Leader
         } else {

@@ -1,4 +1,12 @@
-//! What to do with what was found on disk: one pure decision, and the phases that follow from it.
+//! Recovery of one replica after a restart.
+//!
+//! Raft assumes that a member never forgets an entry that it acknowledged. The sync modes `interval` and `noWait`
+//! acknowledge before fsync, so a crash can break that assumption, and so can a wiped or corrupt disk. [`decide`] turns
+//! what was found on disk into a [`RecoveryPlan`]: replay the Raft log, repair the store from peers, rejoin as a new
+//! member, or refuse to start. [`PhaseLatch`] then tracks the [`Phase`] that status reports.
+//!
+//! A *checkpoint* is the fsynced record of a store's state and block files at one log index, the *persisted* index.
+//! Replay starts after it.
 
 use serde::{Deserialize, Serialize};
 
@@ -9,19 +17,19 @@ mod doubts;
 
 pub use doubts::{Doubts, Stop};
 
-/// What may be gone since a replica was last known to be whole, and what it had promised.
+/// The writes that may have been lost since a replica was last checked, and the weakest sync mode that it used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LastRun {
-    /// A stop was not orderly: what was in memory only is gone.
+    /// The process crashed or was killed, so entries that were only in its memory are lost.
     pub unwritten_lost: bool,
-    /// Power was lost, or a sync of the log failed: what was written and not synced may be gone.
+    /// Power was lost or a WAL fsync failed, so entries that were written but not fsynced may be lost.
     pub unsynced_lost: bool,
-    /// The weakest mode that the replica confirmed anything by.
+    /// The weakest sync mode in which the replica acknowledged an entry.
     pub weakest: SyncMode,
 }
 
 impl LastRun {
-    /// Whether something that was confirmed may be gone, and why. What `always` confirmed is synced, so that never is.
+    /// Why acknowledged entries may be lost, if they may. Never in mode `always`, which acknowledges after fsync.
     pub fn may_have_lost(self) -> Option<RejoinReason> {
         match self.weakest {
             SyncMode::NoWait if self.unwritten_lost => Some(RejoinReason::UnwrittenConfirmed),
@@ -31,7 +39,7 @@ impl LastRun {
     }
 }
 
-/// How the log of the group ends.
+/// How the group's Raft log ends on disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LogEnd {
     /// At a record boundary.
@@ -40,41 +48,41 @@ pub enum LogEnd {
     TornTail {
         /// Last complete entry before the tear.
         last_complete: LogIndex,
-        /// Whether the tear lies at or below something known to have been synced: then it is no tear.
+        /// The tear is in a part that is known to have been fsynced, so it is corruption and not an interrupted write.
         within_synced: bool,
     },
-    /// A bad record where none may be.
+    /// At a corrupt record that an interrupted write cannot explain.
     Corrupt {
         /// Last good entry before it.
         last_good: LogIndex,
     },
 }
 
-/// The checkpoint of the replica.
+/// The condition of the replica's checkpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CheckpointFound {
-    /// There is none, and the hard state knows of none.
+    /// There is no checkpoint, and the hard state records none.
     None,
-    /// There is none, although there was one.
+    /// A checkpoint was written and is missing.
     Lost,
-    /// It does not check out.
+    /// The checkpoint fails validation.
     Corrupt,
-    /// It is sound, and the blocks it lists are there with their lengths and digest.
+    /// The checkpoint is valid, and the blocks that it lists exist with the recorded lengths and digest.
     Sound {
-        /// Index it covers.
+        /// The last log index that the checkpoint covers.
         persisted: LogIndex,
     },
-    /// It is sound, but the blocks are not what it says.
+    /// The checkpoint is valid, but the blocks do not match it.
     BlocksDiffer {
-        /// Index it covers.
+        /// The last log index that the checkpoint covers.
         persisted: LogIndex,
     },
 }
 
-/// Everything that opening a replica found out.
+/// What was found on disk when a replica was opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OpenFacts {
-    /// What the hard state says; `None` if the directory has none although the catalogue lists this replica.
+    /// How the last run ended. `None` if the hard state is missing although the catalog lists this replica.
     pub last_run: Option<LastRun>,
     /// The checkpoint.
     pub checkpoint: CheckpointFound,
@@ -84,52 +92,50 @@ pub struct OpenFacts {
     pub log_purged: LogIndex,
     /// Last entry in the log, or `log_purged` if there is none.
     pub log_last: LogIndex,
-    /// Peers or the catalogue remember a later boot epoch or log index of this replica than is on disk.
+    /// Peers or the catalog know a later boot epoch or log index of this replica than its disk does.
     pub rolled_back: bool,
-    /// Whether the replica is in a group, with a log behind its files.
+    /// Whether the replica belongs to a Raft group. An R1 stream has neither a group nor a Raft log.
     pub is_replicated: bool,
     /// Whether the stream lives in memory only.
     pub in_memory: bool,
 }
 
-/// Why a replica may not count as a voter.
+/// Why a replica must give up its Raft id and rejoin as a learner.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RejoinReason {
     /// The directory was wiped.
     Wiped,
     /// Memory streams start empty.
     InMemory,
-    /// Confirmed entries may be lost: the page cache did not survive, or a sync of it failed.
+    /// Acknowledged entries may be lost: the page cache did not survive, or an fsync failed.
     UnsyncedConfirmed,
-    /// Confirmed entries may be lost: they were in memory only.
+    /// Acknowledged entries may be lost: they were only in the memory of the process.
     UnwrittenConfirmed,
 }
 
 /// Why a replica needs its peers' data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RepairReason {
-    /// The log has a bad record where none may be.
+    /// The Raft log has a corrupt record.
     LogCorrupt,
-    /// The checkpoint is lost or does not check out.
+    /// The checkpoint is missing or corrupt.
     CheckpointCorrupt,
-    /// The blocks are not what the checkpoint says.
+    /// The blocks do not match the checkpoint.
     BlocksDiffer,
-    /// The log starts after what the checkpoint covers.
+    /// Entries are missing between the checkpoint and the start of the Raft log.
     LogGap,
-    /// The log ends before what the checkpoint covers.
+    /// The Raft log ends before the checkpoint's index.
     LogShort,
 }
 
 impl std::fmt::Display for RepairReason {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {
-            Self::LogCorrupt => "its Raft log has a bad record",
+            Self::LogCorrupt => "its Raft log has a corrupt record",
             Self::CheckpointCorrupt => "its checkpoint is lost or damaged",
-            Self::BlocksDiffer => "its blocks are not what its checkpoint says",
-            Self::LogGap => {
-                "its checkpoint, or its whole directory, is older than what is left of its Raft log, or gone"
-            }
-            Self::LogShort => "its Raft log ends before what its checkpoint covers",
+            Self::BlocksDiffer => "its blocks do not match its checkpoint",
+            Self::LogGap => "its checkpoint or its whole directory is missing, or older than the start of its Raft log",
+            Self::LogShort => "its Raft log ends before its checkpoint",
         })
     }
 }
@@ -137,61 +143,61 @@ impl std::fmt::Display for RepairReason {
 /// Why a replica must not start at all.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RefuseReason {
-    /// Peers or the catalogue remember more than the disk does.
+    /// The disk is older than what peers or the catalog know of it, as after a restore from a volume snapshot.
     RolledBack,
-    /// The only copy is damaged: there is no peer to repair from, and nothing may be skipped.
+    /// An R1 stream is damaged: there is no peer to repair it from, and no entry may be skipped.
     OnlyCopyDamaged(RepairReason),
 }
 
-/// What to do.
+/// How to recover a replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RecoveryPlan {
-    /// Cut the store to the checkpoint and replay the log after `from`.
+    /// Truncate the store to its checkpoint, and replay the Raft log after `from`.
     Replay {
         /// The checkpoint's index.
         from: LogIndex,
     },
-    /// Cut the log after `keep`, then as [`RecoveryPlan::Replay`].
+    /// Truncate the Raft log after `keep`, then continue as for [`RecoveryPlan::Replay`].
     TruncateTail {
         /// Last complete entry.
         keep: LogIndex,
         /// The checkpoint's index.
         from: LogIndex,
     },
-    /// Join under a new incarnation, without a vote until caught up (I-9).
+    /// Rejoin under a new Raft id, as a learner until it has caught up (I-9).
     RejoinAsLearner {
-        /// Why.
+        /// The reason.
         why: RejoinReason,
     },
     /// Fetch the state from peers; do not lead meanwhile.
     Repair {
-        /// Why.
+        /// The reason.
         why: RepairReason,
     },
     /// Do not start.
     Refuse {
-        /// Why.
+        /// The reason.
         why: RefuseReason,
     },
 }
 
-/// The decision table. The first row that fits decides.
+/// Chooses the plan. The first row of this table that matches decides.
 ///
 /// | found | plan |
 /// |---|---|
-/// | peers remember more than the disk | refuse (quarantine) |
+/// | the disk is older than what peers know | refuse (quarantine) |
 /// | in memory, more than one replica | rejoin |
 /// | no hard state, or nothing at all | rejoin if there are peers |
-/// | `noWait`, and a stop that was not orderly | rejoin |
-/// | `noWait` or `interval`, and power lost or a sync of the log failed | rejoin |
-/// | bad record in the log | repair (only copy: refuse) |
-/// | checkpoint lost, corrupt, or blocks differ | repair (only copy: refuse) |
-/// | log starts after the checkpoint, or ends before it | repair (only copy: refuse) |
+/// | `noWait`, and an unclean stop | rejoin |
+/// | `noWait` or `interval`, and power lost or a WAL fsync failed | rejoin |
+/// | corrupt record in the log | repair (R1: refuse) |
+/// | checkpoint lost, corrupt, or blocks differ | repair (R1: refuse) |
+/// | log starts after the checkpoint, or ends before it | repair (R1: refuse) |
 /// | torn tail | truncate, replay |
 /// | otherwise | replay |
 ///
-/// With one replica there is nobody to rejoin: what is on disk is the stream, and a possible loss is a
-/// suffix that status reports.
+/// An R1 stream has no group to rejoin, so it continues with what is on disk. Only its newest messages can be missing,
+/// and status reports that.
 pub fn decide(facts: &OpenFacts) -> RecoveryPlan {
     if facts.rolled_back {
         return RecoveryPlan::Refuse { why: RefuseReason::RolledBack };
@@ -201,14 +207,14 @@ pub fn decide(facts: &OpenFacts) -> RecoveryPlan {
     {
         return RecoveryPlan::RejoinAsLearner { why };
     }
-    match sound_start(facts) {
+    match plan_replay(facts) {
         Ok(plan) => plan,
         Err(why) if facts.is_replicated => RecoveryPlan::Repair { why },
         Err(why) => RecoveryPlan::Refuse { why: RefuseReason::OnlyCopyDamaged(why) },
     }
 }
 
-/// Whether this replica may have lost what it confirmed.
+/// Why this replica may have lost acknowledged entries, if it may.
 fn must_rejoin(facts: &OpenFacts) -> Option<RejoinReason> {
     if facts.in_memory {
         return Some(RejoinReason::InMemory);
@@ -219,7 +225,8 @@ fn must_rejoin(facts: &OpenFacts) -> Option<RejoinReason> {
     last_run.may_have_lost()
 }
 
-fn sound_start(facts: &OpenFacts) -> Result<RecoveryPlan, RepairReason> {
+/// The plan to start from the replica's own files, or why they cannot be used.
+fn plan_replay(facts: &OpenFacts) -> Result<RecoveryPlan, RepairReason> {
     let keep = match facts.log_end {
         LogEnd::Clean => None,
         LogEnd::TornTail { within_synced: true, .. } | LogEnd::Corrupt { .. } => {
@@ -239,7 +246,7 @@ fn sound_start(facts: &OpenFacts) -> Result<RecoveryPlan, RepairReason> {
         return Err(RepairReason::LogGap);
     }
     let log_last = keep.unwrap_or(facts.log_last).max(facts.log_purged);
-    // R1 has no log behind its store: its files are its log.
+    // An R1 stream has no Raft log that could be too short.
     if facts.is_replicated && log_last < from {
         return Err(RepairReason::LogShort);
     }
@@ -249,30 +256,30 @@ fn sound_start(facts: &OpenFacts) -> Result<RecoveryPlan, RepairReason> {
     })
 }
 
-/// Where a replica is on its way back, the same word everywhere.
+/// How far a replica's recovery has come. Status, logs and the operator all use these names.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "phase")]
 pub enum Phase {
     /// Reading the checkpoint.
     LoadingSnapshot,
-    /// Applying its own log.
+    /// Applying the entries in its own Raft log.
     ReplayingLog,
-    /// Receiving what it missed.
+    /// Receiving missed entries from the leader.
     CatchingUp,
-    /// Writing down what it caught up with.
+    /// Checkpointing the entries that it caught up on.
     Persisting,
-    /// Caught up to the commit index seen at start, and persisted past the barrier taken then.
+    /// It has applied and persisted everything up to the first commit index that it learned in this boot.
     Recovered,
     /// Fetching state from peers.
     Repairing,
-    /// Kept out: others remember more than the disk holds.
+    /// Excluded from its group, because it may have lost entries that its peers count on.
     Quarantined {
-        /// What they remember, for a person.
+        /// The explanation, for an administrator.
         why: String,
     },
-    /// Given up.
+    /// Recovery has failed.
     Failed {
-        /// Why, for a person.
+        /// The explanation, for an administrator.
         why: String,
     },
 }
@@ -304,7 +311,7 @@ impl Phase {
     }
 }
 
-/// What a phase is derived from, observed at one moment.
+/// The watermarks that a phase is derived from, all read at the same moment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Progress {
     /// Applied index.
@@ -313,34 +320,34 @@ pub struct Progress {
     pub persisted: LogIndex,
     /// Commit index, as far as known.
     pub committed: LogIndex,
-    /// Whether a leader of the current term has told the commit index.
+    /// Whether the commit index came from a leader of the current term.
     pub leader_known: bool,
-    /// Whether the replica counts in its group. One that is still a learner on its way to a vote does not, so nobody
-    /// may take another replica away yet.
+    /// False for a learner that awaits promotion. It is not reported as recovered, because its group cannot spare
+    /// another replica yet.
     pub counts: bool,
 }
 
-/// A replica's phase, latched per boot: a replica that was once recovered does not fall back because new
-/// writes come in, and one that failed stays failed.
+/// A replica's phase, latched for one boot: new writes do not move a recovered replica back to catching up, and a
+/// failed replica stays failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PhaseLatch {
     phase: Phase,
     log_last: LogIndex,
     /// Commit index first heard from a leader after this boot.
     target: Option<LogIndex>,
-    /// Index that must be persisted: taken when the target was reached.
+    /// The index that must be persisted. It is set when `target` has been applied.
     barrier: Option<LogIndex>,
 }
 
 impl PhaseLatch {
-    /// Starts with the plan. `log_last` is the end of the replica's own log.
+    /// Starts in the first phase of `plan`. `log_last` is the last index in the replica's own Raft log.
     pub fn new(plan: &RecoveryPlan, log_last: LogIndex) -> Self {
         let phase = match plan {
             RecoveryPlan::Replay { .. } | RecoveryPlan::TruncateTail { .. } => Phase::LoadingSnapshot,
             RecoveryPlan::RejoinAsLearner { .. } => Phase::CatchingUp,
             RecoveryPlan::Repair { .. } => Phase::Repairing,
             RecoveryPlan::Refuse { why: RefuseReason::RolledBack } => {
-                Phase::Quarantined { why: "its disk is older than what others remember".to_owned() }
+                Phase::Quarantined { why: "its disk is older than what its peers know of it".to_owned() }
             }
             RecoveryPlan::Refuse { why: RefuseReason::OnlyCopyDamaged(why) } => {
                 Phase::Failed { why: format!("the R1 stream is damaged: {why:?}") }
@@ -359,7 +366,7 @@ impl PhaseLatch {
         self.phase == Phase::Recovered
     }
 
-    /// What persisted index is awaited, once known: the flusher's barrier.
+    /// The index that the flusher must persist before the replica is recovered, once that is known.
     pub fn barrier(&self) -> Option<LogIndex> {
         self.barrier
     }
@@ -369,7 +376,7 @@ impl PhaseLatch {
         self.advance(Phase::ReplayingLog);
     }
 
-    /// The state was fetched anew from peers: the replica catches up from there.
+    /// The state was replaced by a peer's, and the replica catches up from there.
     pub fn repaired(&mut self) {
         if self.phase == Phase::Repairing {
             self.phase = Phase::CatchingUp;
@@ -385,12 +392,12 @@ impl PhaseLatch {
         }
     }
 
-    /// Kept out, for good in this boot: others remember more than this disk holds.
+    /// Quarantines the replica. The latch never leaves this phase.
     pub fn quarantined(&mut self, why: impl Into<String>) {
         self.phase = Phase::Quarantined { why: why.into() };
     }
 
-    /// Given up, for good in this boot.
+    /// Marks recovery as failed, unless the replica is already quarantined or has failed.
     pub fn failed(&mut self, why: impl Into<String>) {
         if !matches!(self.phase, Phase::Quarantined { .. } | Phase::Failed { .. }) {
             self.phase = Phase::Failed { why: why.into() };
@@ -403,7 +410,7 @@ impl PhaseLatch {
         }
     }
 
-    /// Takes in the watermarks of this moment; whether the phase changed.
+    /// Advances the phase according to the current watermarks. Returns whether it changed.
     pub fn observe(&mut self, now: Progress) -> bool {
         let before = self.phase.clone();
         if matches!(self.phase, Phase::LoadingSnapshot) || self.phase.rank() == u8::MAX {

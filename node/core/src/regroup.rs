@@ -1,8 +1,9 @@
-//! Going on without replicas that never come back, as a person has ordered: from which of the replicas that are left, or
-//! why not. One pure decision.
+//! Forced recovery of a Raft group that has permanently lost its majority ("regrouping").
 //!
-//! What is lost is what only the others had: a suffix of what was confirmed. Of those that are left, the one whose log
-//! reaches furthest has all that any of them ever knew to be committed, so it is the one that the group goes on from.
+//! Raft cannot change its membership without a quorum, so an administrator names the surviving replicas, and the group
+//! restarts from one of them. [`decide`] chooses that replica, or refuses the request. It chooses the most up-to-date
+//! log, which contains every entry that any of the named survivors knew to be committed. Entries that only the lost
+//! replicas had are gone: they are a suffix of what was acknowledged.
 
 use thiserror::Error;
 
@@ -10,56 +11,56 @@ use crate::catalog::NodeName;
 use crate::ids::{LogIndex, LogPosition, RaftNodeId};
 use crate::rejoin::Standing;
 
-/// One member of the group that is to go on.
+/// One member of the group to recover.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
     /// Its node.
     pub node: NodeName,
     /// Its Raft id.
     pub raft_id: RaftNodeId,
-    /// Whether its node is linked.
+    /// Whether its node is connected.
     pub is_up: bool,
-    /// What it says of itself; `None` has not answered, or has no replica it could speak of.
+    /// Its reported condition. `None` if its node has not answered, or has no replica to report on.
     pub standing: Option<Standing>,
 }
 
-/// What a person has ordered.
+/// An administrator's recovery request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Order {
-    /// The nodes to go on from.
+    /// The surviving nodes to recover from.
     pub named: Vec<NodeName>,
-    /// A named one will do although another member that answers is ahead of it.
+    /// Recover from a named node even if another member answers and has a more up-to-date log.
     pub less_will_do: bool,
-    /// Whoever is not named is shut out for good, and must be down.
+    /// Members that are not named are removed permanently, and must be down.
     pub shuts_out: bool,
 }
 
-/// Why the group does not go on without the others.
+/// Why a forced recovery is refused.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum RegroupRefusal {
-    /// Nothing to do.
+    /// A majority is healthy, so the group needs no forced recovery.
     #[error("a majority of the group answers: {0}")]
     MajorityAnswers(Names),
-    /// The order names nobody.
+    /// The request names no node.
     #[error("no voter to recover from is named; list the surviving nodes in --voters")]
     NobodyNamed,
-    /// A name that is no member.
+    /// A named node is not a member of the group.
     #[error("{0} has no replica in this group")]
     NotAMember(NodeName),
-    /// A named one did not answer.
-    #[error("{0} does not answer, or its copy has stopped")]
+    /// A named node did not answer.
+    #[error("{0} does not answer, or its replica has stopped")]
     Silent(NodeName),
-    /// One that would be shut out for good runs.
+    /// A node that would be removed permanently is running.
     #[error("{0} is up: name it too, or stop it")]
     StillUp(NodeName),
-    /// A named one has nothing that the group could go on from.
+    /// A named node has only a learner, which had not caught up.
     #[error("{0} has no replica to recover from: it is a new member that had not caught up")]
     Empty(NodeName),
-    /// A named one cannot use what it has.
-    #[error("the copy on {0} is damaged")]
+    /// A named node's replica is damaged.
+    #[error("the replica on {0} is damaged")]
     Damaged(NodeName),
-    /// One that is not named has more.
-    #[error("{node} answers too, and its Raft log reaches further: entry {} of term {}", last.index, last.term)]
+    /// A node that is not named has a more up-to-date log.
+    #[error("{node} also answers and has a newer Raft log, which ends at entry {} of term {}", last.index, last.term)]
     OtherHasMore {
         /// Its node.
         node: NodeName,
@@ -68,7 +69,7 @@ pub enum RegroupRefusal {
     },
 }
 
-/// Names of nodes, for people.
+/// Node names, formatted for messages.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Names(pub Vec<NodeName>);
 
@@ -84,14 +85,15 @@ impl std::fmt::Display for Names {
     }
 }
 
-/// The member to go on from, and the end of its log: of those that are named, the one that reaches furthest.
+/// Returns the member to recover from and the end of its log: the named member with the most up-to-date log.
 ///
 /// # Errors
-/// [`RegroupRefusal`]; then nothing may be changed.
+/// [`RegroupRefusal`], after which the caller must change nothing.
 pub fn decide(members: &[Member], order: &Order) -> Result<(RaftNodeId, LogPosition), RegroupRefusal> {
-    // Those that wait to hear from the lost ones do not count: they have not a majority that can go on by itself.
-    let sound = |member: &&Member| matches!(member.standing, Some(Standing::Sound { .. }));
-    let answering: Vec<NodeName> = members.iter().filter(sound).map(|member| member.node.clone()).collect();
+    // Quarantined replicas do not count toward the majority: they wait for the lost ones, and cannot resume on their
+    // own.
+    let is_healthy = |member: &&Member| matches!(member.standing, Some(Standing::Sound { .. }));
+    let answering: Vec<NodeName> = members.iter().filter(is_healthy).map(|member| member.node.clone()).collect();
     if answering.len() > members.len() / 2 {
         return Err(RegroupRefusal::MajorityAnswers(Names(answering)));
     }
@@ -123,15 +125,15 @@ pub fn decide(members: &[Member], order: &Order) -> Result<(RaftNodeId, LogPosit
     Ok((source, best))
 }
 
-/// What the chosen member can tell of what it may lack.
+/// What the chosen member knows about the entries that it may lack.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Known {
     /// The end of its log.
     pub last: LogPosition,
     /// The highest entry that it knows to be committed.
     pub committed: LogIndex,
-    /// Milliseconds since it last heard from the group: from a leader, or, leading, from a majority. `None`: not since it
-    /// started.
+    /// Milliseconds since it last heard from a leader or, if it is the leader, from a majority. `None` if it has not
+    /// since it started.
     pub heard_ms: Option<u64>,
 }
 
@@ -141,7 +143,7 @@ impl Known {
         self.committed.get().saturating_sub(self.last.index.get())
     }
 
-    /// What may be lost, for people.
+    /// Describes the possible loss for an administrator.
     pub fn may_be_lost(&self) -> String {
         let newest = match self.heard_ms {
             Some(ms) => format!(
@@ -167,7 +169,7 @@ mod tests {
         LogPosition { term: Term::new(term), index: LogIndex::new(index) }
     }
 
-    fn sound(term: u64, index: u64) -> Option<Standing> {
+    fn healthy(term: u64, index: u64) -> Option<Standing> {
         Some(Standing::Sound { last: at(term, index), repairing: false, leads: false })
     }
 
@@ -194,32 +196,32 @@ mod tests {
 
     #[test]
     fn with_a_majority_there_is_nothing_to_do() {
-        let two = [sound(1, 5), sound(1, 9), None];
+        let two = [healthy(1, 5), healthy(1, 9), None];
         assert_eq!(ask(&two, &[1], true), Err(RegroupRefusal::MajorityAnswers(Names(vec![name(1), name(2)]))));
         let text = ask(&two, &[1], true).unwrap_err().to_string();
         assert_eq!(text, "a majority of the group answers: n1 and n2");
-        // Of two there is none without both; of four, two are none.
-        assert_eq!(ask(&[sound(1, 5), None], &[1], false), Ok(1));
-        assert_eq!(ask(&[sound(1, 5), sound(1, 5), None, None], &[1, 2], false), Ok(2));
-        // Two that wait for the third cannot go on by themselves.
+        // A majority of two needs both members, and a majority of four needs three.
+        assert_eq!(ask(&[healthy(1, 5), None], &[1], false), Ok(1));
+        assert_eq!(ask(&[healthy(1, 5), healthy(1, 5), None, None], &[1, 2], false), Ok(2));
+        // Two quarantined replicas that wait for the third cannot resume on their own.
         assert_eq!(ask(&[lost(1, 5), lost(1, 9), None], &[1, 2], false), Ok(2));
-        assert_eq!(ask(&[lost(1, 5), sound(1, 3), None], &[1, 2], false), Ok(1));
+        assert_eq!(ask(&[lost(1, 5), healthy(1, 3), None], &[1, 2], false), Ok(1));
     }
 
     #[test]
-    fn the_one_that_reaches_furthest_of_those_named() {
-        assert_eq!(ask(&[sound(3, 90), None, None], &[1], false), Ok(1));
-        let five = [sound(3, 90), sound(4, 2), None, None, None];
+    fn the_named_member_with_the_newest_log_is_chosen() {
+        assert_eq!(ask(&[healthy(3, 90), None, None], &[1], false), Ok(1));
+        let five = [healthy(3, 90), healthy(4, 2), None, None, None];
         assert_eq!(ask(&five, &[1, 2], false), Ok(2), "a later term beats a longer log");
         let more = RegroupRefusal::OtherHasMore { node: name(2), last: at(4, 2) };
         assert_eq!(ask(&five, &[1], false), Err(more));
-        assert_eq!(ask(&five, &[1], true), Ok(1), "a person may want it so");
+        assert_eq!(ask(&five, &[1], true), Ok(1), "an administrator may force it");
         assert_eq!(ask(&five, &[2], false), Ok(2), "the other has less");
     }
 
     #[test]
-    fn who_is_named_must_be_able_to() {
-        let two = [sound(3, 90), None, None];
+    fn every_named_node_must_have_a_usable_replica() {
+        let two = [healthy(3, 90), None, None];
         assert_eq!(ask(&two, &[], false), Err(RegroupRefusal::NobodyNamed));
         assert_eq!(ask(&two, &[4], true), Err(RegroupRefusal::NotAMember(name(4))));
         assert_eq!(ask(&two, &[1, 2], true), Err(RegroupRefusal::Silent(name(2))));
@@ -228,21 +230,21 @@ mod tests {
     }
 
     #[test]
-    fn who_is_shut_out_for_good_must_be_down() {
+    fn a_node_that_is_removed_permanently_must_be_down() {
         let member = |n: usize, standing: Option<Standing>| Member {
             node: name(n),
             raft_id: RaftNodeId::new(n as u64),
             is_up: n < 3,
             standing,
         };
-        let members = [member(1, sound(3, 90)), member(2, None), member(3, None)];
+        let members = [member(1, healthy(3, 90)), member(2, None), member(3, None)];
         let order = |shuts_out| Order { named: vec![name(1)], less_will_do: false, shuts_out };
         assert_eq!(decide(&members, &order(true)), Err(RegroupRefusal::StillUp(name(2))));
         assert_eq!(decide(&members, &order(false)), Ok((RaftNodeId::new(1), at(3, 90))));
     }
 
     #[test]
-    fn the_loss_is_said_as_far_as_it_is_known() {
+    fn the_loss_is_described_as_far_as_it_is_known() {
         let known = |last: u64, heard_ms: Option<u64>| {
             Known { last: at(3, last), committed: LogIndex::new(90), heard_ms }.may_be_lost()
         };

@@ -1,13 +1,15 @@
-//! A replica that may have lost what it confirmed, or whose files are damaged: what it may do, given what the other
-//! replicas of its group say. One pure decision.
+//! Decides how a quarantined replica returns to its Raft group, from what the other replicas report.
 //!
-//! While most replicas are sound, it takes part again only as somebody new: under another Raft id, without a vote until
-//! it has caught up. Where most are not, for instance after `kill -9` of all nodes in `noWait`, there is nobody to
-//! catch up from. Then every replica must be heard, and the log that reaches furthest is the one that goes on: what is
-//! lost is a suffix, the same on every replica.
+//! A replica is quarantined if it may have lost acknowledged entries or its files are damaged. It must not vote under
+//! its old Raft id, because it could help elect a leader that lacks committed entries (I-9). There are three cases:
 //!
-//! A member without a vote has confirmed nothing. Where somebody leads without it, it comes back as somebody new too,
-//! however few the others are; but first the leader takes it out of the group, so that it does not get a vote meanwhile.
+//! - The healthy replicas are a majority of the group. The replica discards its data and *rejoins* under a new Raft id,
+//!   as a learner until it has caught up.
+//! - They are not, for example after `kill -9` of all nodes in `noWait`, so there is no quorum to catch up from. Once
+//!   every replica has answered, they all *resume* with the logs that they have, and the one with the most up-to-date
+//!   log becomes the leader. Any loss is then a suffix of the log, and the same on every replica.
+//! - The replica is a learner, so no commit depended on it. If the group has a leader, the replica rejoins however few
+//!   its peers are. The leader first removes it from the group, so that it cannot be promoted meanwhile.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,42 +18,43 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::{LogPosition, RaftNodeId};
 
-/// A leader that no majority has answered for this long can change nothing, in milliseconds. Longer than an election
-/// takes.
+/// A leader that has not heard from a majority for this many milliseconds counts as having lost its quorum. This is
+/// longer than an election takes.
 pub const QUORUM_SILENT_MS: u64 = 3_000;
 /// After this long, a leader that still has a quorum has it without the quarantined replica.
-const MISSED: Duration = Duration::from_millis(QUORUM_SILENT_MS + 1_000);
-/// After this long without a leader, the others are not just holding an election.
-const LEADERLESS: Duration = MISSED.saturating_mul(2);
+const QUORUM_PROVEN_AFTER: Duration = Duration::from_millis(QUORUM_SILENT_MS + 1_000);
+/// After this long without a leader, an election in progress no longer explains it.
+const LEADERLESS_AFTER: Duration = QUORUM_PROVEN_AFTER.saturating_mul(2);
 
-/// What one replica says of itself.
+/// The condition that a replica reports to its peers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "standing", rename_all = "snake_case")]
 pub enum Standing {
-    /// It runs and has everything that it confirmed.
+    /// Healthy: it is running and has every entry that it acknowledged.
     Sound {
         /// The end of its log.
         last: LogPosition,
-        /// Something of its files cannot be read, and it would step aside for that if the others were sound.
+        /// Part of its store is unreadable. It will leave the group for repair once the other replicas are healthy.
         #[serde(default)]
         repairing: bool,
-        /// It leads, and has heard from a majority within a second.
+        /// It is the leader, and has heard from a majority within [`QUORUM_SILENT_MS`].
         #[serde(default)]
         leads: bool,
     },
-    /// Its log counts, but not its vote: it may have lost what it acknowledged, or its promotion is unfinished.
+    /// It may have lost acknowledged entries, or its promotion is unfinished. Its log is compared with the others, but
+    /// it does not count toward a healthy majority.
     MayHaveLost {
         /// The end of its log.
         last: LogPosition,
     },
-    /// It is kept out of its group: its files, or its log, cannot be used.
+    /// It is quarantined because its store or its Raft log is unusable.
     Damaged,
-    /// It has a new Raft id, and no vote yet.
+    /// It is a learner: a new member that has not been promoted yet.
     Rejoining,
 }
 
 impl Standing {
-    /// As it is once the log has come to `last`, if it has gone on.
+    /// Advances the log position of [`Self::MayHaveLost`] to `last`. Such a log grows once its replica has resumed.
     #[must_use]
     pub fn with_log(self, last: Option<LogPosition>) -> Self {
         match (self, last) {
@@ -61,32 +64,33 @@ impl Standing {
     }
 }
 
-/// What a replica that is kept out does next.
+/// The next step of a quarantined replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Next {
-    /// Ask for a new Raft id, and give up what is on disk once it is granted.
+    /// Ask the catalog for a new Raft id, and discard the local data once it is granted.
     Rejoin,
-    /// Have this leader take it out of the group, and do as for `Rejoin` then.
+    /// Ask this leader to remove the replica from the group, then continue as for `Rejoin`.
     RejoinWithout(RaftNodeId),
-    /// Take part with the log as it is, like all others.
+    /// Resume with the existing log and Raft id, as all other replicas do.
     Resume {
-        /// The replica whose log reaches furthest: only that one may stand for election, until there is a leader.
+        /// The replica with the most up-to-date log. Until there is a leader, only this one may start an election.
         leader: RaftNodeId,
         /// Where that log ends.
         last: LogPosition,
     },
-    /// Ask again.
+    /// Poll the other replicas again.
     Wait {
-        /// For whom: these have not answered, or still lead with what their followers had. Empty while it is too early
-        /// to tell whether a leader keeps its quorum without this replica.
+        /// The replicas that have not answered, or that still act as leader. Empty while it is too early to tell
+        /// whether a leader keeps its quorum without this replica.
         silent: Vec<RaftNodeId>,
     },
-    /// Only a person can help: most replicas are unsound, and one that may reach further than all others is damaged.
+    /// An administrator must act: there is no healthy majority, and a replica that may hold the newest entries is
+    /// damaged.
     Stuck,
 }
 
-/// Decides for replica `own`, kept out for what `standing` says, and whether it `votes` in its group. `others` are all
-/// other replicas of the group; `None` has not answered.
+/// Decides for the quarantined replica `own`. `standing` is its condition, and `votes` is whether it is a voter.
+/// `others` has the report of every other replica in the group, or `None` for one that has not answered.
 pub fn decide(
     own: RaftNodeId,
     standing: Standing,
@@ -94,15 +98,16 @@ pub fn decide(
     others: &BTreeMap<RaftNodeId, Option<Standing>>,
 ) -> Next {
     let majority = others.len().div_ceil(2) + 1;
-    let sound = others.values().filter(|o| matches!(o, Some(Standing::Sound { .. }))).count();
-    if sound >= majority {
+    let healthy = others.values().filter(|o| matches!(o, Some(Standing::Sound { .. }))).count();
+    if healthy >= majority {
         return Next::Rejoin;
     }
     let leads = |other: &Option<Standing>| matches!(other, Some(Standing::Sound { leads: true, .. }));
     if let Some((leader, _)) = others.iter().find(|(_, other)| !votes && leads(other)) {
         return Next::RejoinWithout(*leader);
     }
-    // A leader that has not missed its majority yet would go on from where these were, which they have forgotten.
+    // Wait until a leader notices that it has lost its quorum. It still assumes that its followers have the entries
+    // that they acknowledged, and would replicate from there.
     let is_awaited = |other: &Option<Standing>| other.is_none() || leads(other);
     let silent: Vec<RaftNodeId> = others.iter().filter(|(_, o)| is_awaited(o)).map(|(id, _)| *id).collect();
     if !silent.is_empty() {
@@ -122,24 +127,28 @@ pub fn decide(
     furthest.map_or(Next::Stuck, |(last, leader)| Next::Resume { leader, last })
 }
 
-/// Replaces [`Next::Rejoin`] for a voter while the members of its group change. It had been out of its group for
-/// `absent` when it asked the `others`.
+/// Replaces [`Next::Rejoin`] for a voter during a membership change. `absent` is how long the replica had been
+/// quarantined when it polled the `others`.
 ///
-/// The catalog then does not tell whose votes a quorum needs. A replica that counted its peers and gave up its Raft id
-/// could leave the group without a quorum for good, so it waits for a leader to prove that it can be spared.
+/// During a membership change, the catalog does not show whose votes a quorum needs. A replica that only counted its
+/// healthy peers and gave up its Raft id could leave the group permanently without a quorum. So it waits until a leader
+/// has kept a quorum without it.
 pub fn decide_by_leader(
     own: RaftNodeId,
     standing: Standing,
     others: &BTreeMap<RaftNodeId, Option<Standing>>,
     absent: Duration,
 ) -> Next {
-    if absent >= MISSED && others.values().any(|other| matches!(other, Some(Standing::Sound { leads: true, .. }))) {
+    if absent >= QUORUM_PROVEN_AFTER
+        && others.values().any(|other| matches!(other, Some(Standing::Sound { leads: true, .. })))
+    {
         return Next::Rejoin;
     }
-    if absent < LEADERLESS {
+    if absent < LEADERLESS_AFTER {
         return Next::Wait { silent: Vec::new() };
     }
-    // Their logs still count, but not their votes.
+    // No leader has emerged, so the healthy replicas are not a quorum. Compare their logs, but do not count them as a
+    // majority.
     let without_votes = others.iter().map(|(id, other)| match *other {
         Some(Standing::Sound { last, .. }) => (*id, Some(Standing::MayHaveLost { last })),
         other => (*id, other),
@@ -160,26 +169,26 @@ mod tests {
         RaftNodeId::new(n)
     }
 
-    fn others(said: &[(u64, Option<Standing>)]) -> BTreeMap<RaftNodeId, Option<Standing>> {
-        said.iter().map(|(n, standing)| (id(*n), *standing)).collect()
+    fn others(reports: &[(u64, Option<Standing>)]) -> BTreeMap<RaftNodeId, Option<Standing>> {
+        reports.iter().map(|(n, standing)| (id(*n), *standing)).collect()
     }
 
     const fn lost(last: LogPosition) -> Option<Standing> {
         Some(Standing::MayHaveLost { last })
     }
 
-    const fn sound(last: LogPosition) -> Option<Standing> {
+    const fn healthy(last: LogPosition) -> Option<Standing> {
         Some(Standing::Sound { last, repairing: false, leads: false })
     }
 
     #[test]
-    fn with_a_sound_majority_one_rejoins() {
+    fn a_replica_rejoins_if_a_majority_is_healthy() {
         let own = Standing::MayHaveLost { last: at(3, 90) };
-        let two = others(&[(2, sound(at(3, 95))), (3, sound(at(3, 95)))]);
+        let two = others(&[(2, healthy(at(3, 95))), (3, healthy(at(3, 95)))]);
         assert_eq!(decide(id(1), own, true, &two), Next::Rejoin);
         assert_eq!(decide(id(1), Standing::Damaged, true, &two), Next::Rejoin);
-        // Of five, three others must be sound; the fifth need not be heard.
-        let three = [(2, sound(at(1, 1))), (3, sound(at(1, 1))), (4, sound(at(1, 1))), (5, None)];
+        // In a group of five, three others must be healthy. The fifth need not answer.
+        let three = [(2, healthy(at(1, 1))), (3, healthy(at(1, 1))), (4, healthy(at(1, 1))), (5, None)];
         assert_eq!(decide(id(1), own, true, &others(&three)), Next::Rejoin);
         assert!(matches!(
             decide(id(1), own, true, &others(&[three[0], three[1], (4, None), (5, None)])),
@@ -188,22 +197,22 @@ mod tests {
     }
 
     #[test]
-    fn without_one_everybody_is_heard_and_the_longest_log_goes_on() {
+    fn without_a_healthy_majority_all_must_answer_and_the_newest_log_wins() {
         let own = Standing::MayHaveLost { last: at(3, 90) };
         let missing = others(&[(2, lost(at(3, 80))), (3, None)]);
         assert_eq!(decide(id(1), own, true, &missing), Next::Wait { silent: vec![id(3)] });
-        let resume = |said: &[(u64, Option<Standing>)]| match decide(id(1), own, true, &others(said)) {
+        let resume = |reports: &[(u64, Option<Standing>)]| match decide(id(1), own, true, &others(reports)) {
             Next::Resume { leader, .. } => leader.get(),
             other => panic!("{other:?}"),
         };
         assert_eq!(resume(&[(2, lost(at(3, 80))), (3, lost(at(2, 900)))]), 1, "a later term beats a longer log");
         assert_eq!(resume(&[(2, lost(at(3, 80))), (3, lost(at(3, 91)))]), 3);
-        assert_eq!(resume(&[(2, sound(at(3, 95))), (3, lost(at(3, 91)))]), 2);
+        assert_eq!(resume(&[(2, healthy(at(3, 95))), (3, lost(at(3, 91)))]), 2);
         let leads = Some(Standing::Sound { last: at(3, 95), repairing: false, leads: true });
         let waits = decide(id(1), own, true, &others(&[(2, leads), (3, lost(at(3, 91)))]));
-        assert_eq!(waits, Next::Wait { silent: vec![id(2)] }, "until it misses its majority");
-        assert_eq!(resume(&[(2, lost(at(3, 80))), (3, Some(Standing::Rejoining))]), 1, "that one has nothing to lose");
-        // Equal logs: all come to the same answer.
+        assert_eq!(waits, Next::Wait { silent: vec![id(2)] }, "until it loses its quorum");
+        assert_eq!(resume(&[(2, lost(at(3, 80))), (3, Some(Standing::Rejoining))]), 1, "a learner is ignored");
+        // With equal logs, every replica chooses the same leader.
         assert_eq!(resume(&[(2, lost(at(3, 90))), (3, lost(at(3, 90)))]), 3);
         let damaged = others(&[(2, lost(at(3, 80))), (3, Some(Standing::Damaged))]);
         assert_eq!(decide(id(1), own, true, &damaged), Next::Stuck);
@@ -213,27 +222,31 @@ mod tests {
     fn while_members_change_only_a_lasting_leader_permits_a_rejoin() {
         let own = Standing::MayHaveLost { last: at(3, 90) };
         let leads = Some(Standing::Sound { last: at(3, 95), repairing: false, leads: true });
-        let led = others(&[(2, leads), (3, sound(at(3, 95)))]);
+        let led = others(&[(2, leads), (3, healthy(at(3, 95)))]);
         let too_early = Duration::from_millis(QUORUM_SILENT_MS);
         assert_eq!(decide_by_leader(id(1), own, &led, too_early), Next::Wait { silent: vec![] });
-        assert_eq!(decide_by_leader(id(1), own, &led, MISSED), Next::Rejoin);
-        let leaderless = others(&[(2, sound(at(3, 95))), (3, sound(at(3, 80)))]);
+        assert_eq!(decide_by_leader(id(1), own, &led, QUORUM_PROVEN_AFTER), Next::Rejoin);
+        let leaderless = others(&[(2, healthy(at(3, 95))), (3, healthy(at(3, 80)))]);
         let resume = Next::Resume { leader: id(2), last: at(3, 95) };
-        assert_eq!(decide_by_leader(id(1), own, &leaderless, MISSED), Next::Wait { silent: vec![] }, "an election");
-        assert_eq!(decide_by_leader(id(1), own, &leaderless, LEADERLESS), resume);
-        assert_eq!(decide_by_leader(id(1), Standing::Damaged, &leaderless, LEADERLESS), Next::Stuck);
+        assert_eq!(
+            decide_by_leader(id(1), own, &leaderless, QUORUM_PROVEN_AFTER),
+            Next::Wait { silent: vec![] },
+            "an election"
+        );
+        assert_eq!(decide_by_leader(id(1), own, &leaderless, LEADERLESS_AFTER), resume);
+        assert_eq!(decide_by_leader(id(1), Standing::Damaged, &leaderless, LEADERLESS_AFTER), Next::Stuck);
     }
 
     #[test]
-    fn without_a_vote_one_comes_back_beside_any_leader() {
+    fn a_learner_rejoins_if_the_group_has_a_leader() {
         let leads = Some(Standing::Sound { last: at(3, 95), repairing: false, leads: true });
-        // A stream that had one replica until now: both new ones were stopped before they could vote.
+        // An R1 stream was scaled up, and both new replicas stopped before they were promoted.
         let alone = others(&[(2, leads), (3, Some(Standing::Rejoining))]);
         for standing in [Standing::Rejoining, Standing::Damaged] {
             assert_eq!(decide(id(1), standing, false, &alone), Next::RejoinWithout(id(2)));
         }
         assert_eq!(decide(id(1), Standing::Damaged, true, &alone), Next::Wait { silent: vec![id(2)] });
-        let follows = others(&[(2, sound(at(3, 95))), (3, Some(Standing::Rejoining))]);
+        let follows = others(&[(2, healthy(at(3, 95))), (3, Some(Standing::Rejoining))]);
         assert!(matches!(decide(id(1), Standing::Rejoining, false, &follows), Next::Resume { .. }), "nobody leads");
     }
 }

@@ -1,28 +1,29 @@
-//! When the file system of a node's store has too little room for more messages. Pure.
+//! Decides when the volume of a node's store has too little free space for more messages.
 //!
-//! Below the floor nothing new is taken in, so that the log has room for what keeps the node working: votes, deletes and
-//! purges, checkpoints. It ends by itself a little above, so that it does not come and go with every file.
+//! Below a floor of free bytes, the node rejects publishes. That leaves space for the writes that keep it working:
+//! votes, deletes, purges and checkpoints. Publishes resume a little above the floor, so that the state does not flap
+//! with every file.
 
-/// Free bytes below which nothing new is taken in, unless that is set: two segments of the log, and as much again as
-/// half of one for what was taken in before and is still on its way into the stores.
+/// The default floor: two WAL segments, and half a segment for messages that were admitted and have not reached their
+/// stores yet.
 pub const FLOOR_BYTES: u64 = 160 << 20;
 
-/// The largest part of a file system that the floor takes unless it is set: a fourth.
-const FLOOR_PART: u64 = 4;
+/// The default floor is at most a quarter of the file system.
+const FLOOR_DIVISOR: u64 = 4;
 
-/// How much above the floor it ends: an eighth of it.
-const MARGIN_PART: u64 = 8;
+/// Publishes resume when free space exceeds the floor by an eighth.
+const MARGIN_DIVISOR: u64 = 8;
 
-/// What a file system says of itself, in bytes.
+/// The free and total space of a file system, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Room {
-    /// Free for the node.
+    /// Bytes available to the node.
     pub free: u64,
-    /// All of it.
+    /// The size of the file system.
     pub total: u64,
 }
 
-/// Whether there is room, with a memory.
+/// Tracks whether free space is low, with hysteresis.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SpaceGuard {
     floor: Option<u64>,
@@ -30,34 +31,34 @@ pub struct SpaceGuard {
 }
 
 impl SpaceGuard {
-    /// A guard with this floor in bytes (0: none); `None` is [`FLOOR_BYTES`], or a fourth of the file system if that is
-    /// less.
+    /// A guard with this floor in bytes. Zero disables it. `None` means [`FLOOR_BYTES`], or a quarter of the file
+    /// system if that is less.
     pub const fn new(floor: Option<u64>) -> Self {
         Self { floor, is_low: false }
     }
 
     /// The floor on a file system of `total` bytes.
     pub fn floor(&self, total: u64) -> u64 {
-        self.floor.unwrap_or_else(|| FLOOR_BYTES.min(total / FLOOR_PART))
+        self.floor.unwrap_or_else(|| FLOOR_BYTES.min(total / FLOOR_DIVISOR))
     }
 
-    /// Takes in what the file system says now; true if there is too little room from here on.
-    pub fn observe(&mut self, room: Room) -> bool {
-        let floor = self.floor(room.total);
-        let enough = if self.is_low { floor + floor / MARGIN_PART } else { floor };
-        self.is_low = room.free < enough;
+    /// Records a measurement, and returns whether free space is low.
+    pub fn observe(&mut self, space: Room) -> bool {
+        let floor = self.floor(space.total);
+        let enough = if self.is_low { floor + floor / MARGIN_DIVISOR } else { floor };
+        self.is_low = space.free < enough;
         self.is_low
     }
 }
 
-/// Whether a store of `stored` bytes is at its `cap`. One that `was_full` must shrink by 1 % first, so that the state does
-/// not flap with every expired message.
+/// Whether a store of `stored` bytes is at its `cap`. One that `was_full` must shrink by 1 % first, so that the state
+/// does not flap with every expired message.
 pub fn is_at_cap(stored: u64, cap: u64, was_full: bool) -> bool {
     stored >= if was_full { cap - cap / 100 } else { cap }
 }
 
-/// Whether a stream takes messages: its leader and a majority of its voters must have room. `low` of `voters` have too
-/// little, the leader among them if `leader_is_low`.
+/// Whether a stream accepts publishes: its leader and a majority of its voters must have free space. `low` of the
+/// `voters` are low on space, including the leader if `leader_is_low`.
 pub fn takes_messages(voters: usize, low: usize, leader_is_low: bool) -> bool {
     !leader_is_low && voters.saturating_sub(low) > voters / 2
 }
@@ -76,12 +77,12 @@ mod tests {
     }
 
     #[test]
-    fn it_ends_a_little_above_where_it_began() {
+    fn low_space_ends_a_little_above_the_floor() {
         let mut guard = SpaceGuard::new(Some(800));
         let mut at = |free| guard.observe(Room { free, total: 10_000 });
         assert!(!at(800) && at(799));
         assert!(at(800) && at(899), "not yet");
-        assert!(!at(900) && !at(800), "and the floor is the floor again");
+        assert!(!at(900) && !at(800), "the margin applies only while space is low");
     }
 
     #[test]
@@ -94,9 +95,9 @@ mod tests {
     }
 
     #[test]
-    fn a_stream_needs_a_leader_and_a_majority_with_room() {
+    fn a_stream_needs_a_leader_and_a_majority_with_free_space() {
         assert!(takes_messages(3, 0, false) && takes_messages(3, 1, false));
-        assert!(!takes_messages(3, 1, true), "it moves to one that has room");
+        assert!(!takes_messages(3, 1, true), "the leader itself needs free space");
         assert!(!takes_messages(3, 2, false));
         assert!(takes_messages(1, 0, false) && !takes_messages(1, 1, true));
         assert!(!takes_messages(2, 1, false) && takes_messages(5, 2, false) && !takes_messages(5, 3, false));

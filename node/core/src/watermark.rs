@@ -1,4 +1,5 @@
-//! The watermarks of one replica of one group, always by these names.
+//! The watermarks of one replica: how far its entries have come through the Raft log and the store. The code and the
+//! status use these names throughout.
 //!
 //! ```text
 //! purged ≤ persisted ≤ stored ≤ applied ≤ committed ≤ accepted     synced ≤ written ≤ accepted
@@ -9,24 +10,25 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::LogIndex;
 
-/// Raft log indexes (an R1 stream counts its operations under the same names).
+/// Each watermark is the Raft log index of the last entry that has reached that stage. An R1 stream has no Raft log,
+/// and numbers its operations instead.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Watermarks {
-    /// No longer in the log.
+    /// Removed from the Raft log.
     pub purged: LogIndex,
-    /// Effects are in the store's files, synced, under a checkpoint.
+    /// Fsynced in the store's files, and covered by a checkpoint.
     pub persisted: LogIndex,
-    /// Store bytes are handed to the kernel.
+    /// Written to the store's files, but not necessarily fsynced.
     pub stored: LogIndex,
-    /// Effects are in the store's memory.
+    /// Applied to the store's state in memory.
     pub applied: LogIndex,
-    /// A quorum has it, as far as this replica knows.
+    /// Acknowledged by a quorum, as far as this replica knows.
     pub committed: LogIndex,
-    /// Taken into the log's queue.
+    /// Queued for the WAL.
     pub accepted: LogIndex,
-    /// Log bytes are synced.
+    /// Fsynced in the WAL.
     pub synced: LogIndex,
-    /// Log bytes are handed to the kernel.
+    /// Written to the WAL, but not necessarily fsynced.
     pub written: LogIndex,
 }
 
@@ -34,7 +36,7 @@ pub struct Watermarks {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{lower_name} {lower} is above {upper_name} {upper}")]
 pub struct Violation {
-    /// Name of the one that must not be above.
+    /// The name of the watermark that must not exceed the other.
     pub lower_name: &'static str,
     /// Its value.
     pub lower: LogIndex,
@@ -71,7 +73,7 @@ fn ordered(
 mod tests {
     use super::*;
 
-    fn sound() -> Watermarks {
+    fn valid() -> Watermarks {
         let at = LogIndex::new;
         Watermarks {
             purged: at(1),
@@ -86,8 +88,8 @@ mod tests {
     }
 
     #[test]
-    fn a_sound_order_passes() {
-        assert_eq!(sound().check(), Ok(()));
+    fn a_valid_order_passes() {
+        assert_eq!(valid().check(), Ok(()));
         assert_eq!(Watermarks::default().check(), Ok(()));
     }
 
@@ -105,7 +107,7 @@ mod tests {
             (|w| w.synced = LogIndex::new(1), "persisted 2 is above synced 1"),
         ];
         for (break_it, text) in cases {
-            let mut marks = sound();
+            let mut marks = valid();
             break_it(&mut marks);
             assert_eq!(marks.check().unwrap_err().to_string(), text);
         }

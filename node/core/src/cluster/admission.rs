@@ -7,7 +7,7 @@ use crate::catalog::{Catalog, CatalogRefusal, NodeName};
 use crate::format_level::FormatLevel;
 use crate::ids::RaftNodeId;
 
-/// What a peer says of itself in the handshake.
+/// What a peer reports about itself in the handshake.
 #[derive(Clone, Copy, Debug)]
 pub struct Applicant<'a> {
     pub name: &'a str,
@@ -29,7 +29,7 @@ pub struct LocalView<'a> {
     pub catalog: &'a Catalog,
     /// An administrator has declared the applicant lost.
     pub is_declared_lost: bool,
-    /// The applicant's last report.
+    /// How far the applicant last reported its WAL to be fsynced.
     pub wal_synced: Option<WalSynced>,
 }
 
@@ -50,15 +50,15 @@ pub enum Rejection {
     SameName(String),
     #[error(transparent)]
     LevelTooLow(#[from] LevelTooLow),
-    #[error("cluster {theirs} is not ours, {ours}")]
+    #[error("the two nodes belong to different clusters, {theirs} and {ours}")]
     OtherCluster { ours: String, theirs: String },
 }
 
 /// A node cannot read the formats that the cluster uses.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[error(
-    "the cluster uses format level {level}, and node {node} none above {supported}: start that node with a newer \
-     headwater, and without a lower --format-level"
+    "the cluster uses format level {level}, but node {node} supports at most level {supported}: start that node with a \
+     newer headwater, and without a lower --format-level"
 )]
 pub struct LevelTooLow {
     pub node: String,
@@ -79,7 +79,7 @@ pub fn admit(local: &LocalView<'_>, peer: &Applicant<'_>) -> Result<(), Rejectio
     if peer.format_level < level {
         return Err(LevelTooLow { node: peer.name.to_owned(), supported: peer.format_level, level }.into());
     }
-    // An empty node votes nowhere yet. It is checked when it asks to join.
+    // A node with an empty store has no vote yet. It is checked when it asks to join.
     let Some(theirs) = peer.cluster_id else { return Ok(()) };
     if let Some(ours) = local.cluster_id.filter(|ours| *ours != theirs) {
         return Err(Rejection::OtherCluster { ours: ours.to_owned(), theirs: theirs.to_owned() });
@@ -90,7 +90,7 @@ pub fn admit(local: &LocalView<'_>, peer: &Applicant<'_>) -> Result<(), Rejectio
     ban.map_or(Ok(()), |ban| Err(Rejection::Banned(ban)))
 }
 
-/// Bans a later boot whose WAL ends before what was synced.
+/// Bans a peer that has restarted with a WAL that ends before the position that it had reported as fsynced.
 fn lost_records(seen: WalSynced, peer: &Applicant<'_>) -> Option<Ban> {
     let (end, synced) = (peer.wal_end.unwrap_or((0, 0)), (seen.segment, seen.offset));
     let at = |(segment, offset): (u64, u64)| match offset {

@@ -1,4 +1,5 @@
-//! The first step of a node with an empty store.
+//! Decides whether a node with an empty store bootstraps a cluster or joins one. The *seeds* are the nodes that may
+//! bootstrap it: those listed in `--peers`.
 //!
 //! A cluster is bootstrapped only if every seed reports an empty store, because a seed that is unreachable may hold the
 //! data. So a wiped node never starts a second cluster. A node that is not a seed only ever asks to join.
@@ -8,14 +9,14 @@ use std::collections::BTreeMap;
 use super::membership::META_VOTERS_MAX;
 use crate::ids::RaftNodeId;
 
-/// What one configured peer said.
+/// What one configured peer reported in its handshake.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Heard {
     Empty { node_id: RaftNodeId },
     Member { cluster_id: String },
 }
 
-/// The next move.
+/// The node's next step.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Move {
     /// Bootstrap the cluster with these voters. The seed whose name sorts first does so.
@@ -32,7 +33,7 @@ pub enum Move {
     Refuse { clusters: Vec<String> },
 }
 
-/// Decides from what each peer, by name, said in its handshake.
+/// Decides from the peers' handshakes, which `heard` has by node name.
 pub fn decide(own_name: &str, own_id: RaftNodeId, seeds: &[String], heard: &BTreeMap<String, Heard>) -> Move {
     let mut clusters: Vec<String> = heard
         .values()
@@ -94,15 +95,15 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_is_founded_once_and_only_when_all_are_empty() {
+    fn a_cluster_is_bootstrapped_once_and_only_when_all_seeds_are_empty() {
         let all = seeds(&["n1", "n2", "n3"]);
         let ask = decide("n1", RaftNodeId::new(1), &all, &BTreeMap::from([("n2".into(), empty(2))]));
         assert_eq!(ask, Move::Ask { missing: seeds(&["n3"]) });
         let heard =
             |ids: &[(&str, u64)]| ids.iter().map(|(n, i)| ((*n).to_owned(), empty(*i))).collect::<BTreeMap<_, _>>();
-        let found = decide("n1", RaftNodeId::new(1), &all, &heard(&[("n2", 2), ("n3", 3)]));
+        let step = decide("n1", RaftNodeId::new(1), &all, &heard(&[("n2", 2), ("n3", 3)]));
         assert_eq!(
-            found,
+            step,
             Move::Found {
                 voters: vec![
                     ("n1".into(), RaftNodeId::new(1)),
@@ -127,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wiped_node_alone_waits_for_ever() {
+    fn a_wiped_node_without_peers_keeps_waiting() {
         let all = seeds(&["n1", "n2", "n3"]);
         assert_eq!(
             decide("n1", RaftNodeId::new(1), &all, &BTreeMap::new()),
@@ -145,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_of_one_founds_itself() {
+    fn a_single_node_bootstraps_its_own_cluster() {
         assert_eq!(
             decide("n1", RaftNodeId::new(1), &[], &BTreeMap::new()),
             Move::Found { voters: vec![("n1".into(), RaftNodeId::new(1))] }
@@ -153,14 +154,14 @@ mod tests {
     }
 
     #[test]
-    fn who_is_not_listed_never_founds() {
+    fn a_node_that_is_not_a_seed_never_bootstraps() {
         let all = seeds(&["n1", "n2"]);
         let heard = BTreeMap::from([("n1".to_owned(), empty(1)), ("n2".to_owned(), empty(2))]);
         assert_eq!(decide("n0", RaftNodeId::new(9), &all, &heard), Move::AwaitCluster);
         assert_eq!(decide("n0", RaftNodeId::new(9), &all, &BTreeMap::new()), Move::AwaitCluster);
         let heard = BTreeMap::from([("n2".to_owned(), member("c"))]);
         assert_eq!(decide("n0", RaftNodeId::new(9), &all, &heard), Move::Join { cluster_id: "c".into() });
-        // Those who found do not wait for others, and do not give them a vote unasked.
+        // The seeds do not wait for other nodes, and do not make them voters.
         let heard = BTreeMap::from([("n0".to_owned(), empty(9)), ("n2".to_owned(), empty(2))]);
         assert_eq!(
             decide("n1", RaftNodeId::new(1), &all, &heard),
@@ -169,10 +170,10 @@ mod tests {
     }
 
     proptest! {
-        /// Whatever each of some empty nodes has heard of the others, at most one founds, with the listed ones only; once a
-        /// member was heard, nobody who heard it does.
+        /// Whichever handshakes the empty nodes have seen, at most one bootstraps, and only with seeds as voters. A
+        /// node that has seen a member of a cluster never bootstraps.
         #[test]
-        fn at_most_one_founds(
+        fn at_most_one_node_bootstraps(
             nodes in 1_usize..7,
             listed in 1_usize..7,
             knows in proptest::collection::vec(any::<bool>(), 49),
@@ -180,7 +181,7 @@ mod tests {
         ) {
             let name = |n: usize| format!("n{n}");
             let all: Vec<String> = (0..listed).map(name).collect();
-            let mut founders = Vec::new();
+            let mut bootstrappers = Vec::new();
             for own in (0..nodes).filter(|n| !members[*n]) {
                 let heard: BTreeMap<String, Heard> = (0..nodes)
                     .filter(|other| *other != own && knows[own * 7 + other])
@@ -191,10 +192,10 @@ mod tests {
                     prop_assert!(own < listed);
                     prop_assert_eq!(voters.len(), listed.min(META_VOTERS_MAX));
                     prop_assert!(voters.iter().all(|(name, _)| all.contains(name)));
-                    founders.push(own);
+                    bootstrappers.push(own);
                 }
             }
-            prop_assert!(founders.len() <= 1, "{:?} found", founders);
+            prop_assert!(bootstrappers.len() <= 1, "{:?} bootstrap", bootstrappers);
         }
     }
 }

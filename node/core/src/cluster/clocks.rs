@@ -1,6 +1,6 @@
 //! Which time a node uses, given its system clock and those of its peers (ADR 47).
 //!
-//! All values are in nanoseconds. A clock is given by its offset from this node's uptime, which nobody can set.
+//! All values are in nanoseconds. A clock is represented by its offset from this node's uptime, which is monotonic.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,8 @@ use crate::ids::RaftNodeId;
 const SECOND: i64 = 1_000_000_000;
 /// Clocks that differ by no more than this agree. It exceeds the error of a peer's reading.
 const TOLERANCE: u64 = 2 * SECOND.unsigned_abs();
-/// How long a step of the system clock must last before the node follows it. Expired messages and ids do not come back.
+/// How long a step of the system clock must last before the node follows it. Following a wrong step would expire
+/// messages and message ids, which cannot be undone.
 const STEP_DELAY: i64 = 30 * SECOND;
 /// How long a peer's reading counts.
 const READING_AGE_MAX: i64 = 60 * SECOND;
@@ -21,7 +22,7 @@ fn agree(one: i64, other: i64) -> bool {
 /// The clocks that one node knows.
 #[derive(Debug)]
 pub struct Clocks {
-    /// The system clock, without a step that has not lasted yet.
+    /// The system clock, ignoring a step that is younger than `STEP_DELAY`.
     own: i64,
     /// That step, and the uptime when it was first seen.
     step: Option<(i64, i64)>,

@@ -1,21 +1,24 @@
-//! The members of the meta group, and the replicas of a node whose store was replaced.
+//! Plans the membership of the catalog's Raft group, and the replicas of a node whose store was replaced.
+//!
+//! An *incarnation* is the random Raft id of one store. A node keeps its name with a new store, but gets a new
+//! incarnation.
 
 use std::collections::BTreeSet;
 
 use crate::catalog::{Catalog, NodeEntry, NodeName, NodeState, Replica, StreamEntry};
 use crate::ids::{LogIndex, RaftNodeId};
 
-/// Further nodes join the meta group as learners.
+/// The most voters in the catalog's Raft group. Further nodes join it as learners.
 pub const META_VOTERS_MAX: usize = 5;
 
-/// The membership that the meta group should have.
+/// The membership that the catalog's Raft group should have.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MetaMembers {
     pub voters: BTreeSet<RaftNodeId>,
     pub learners: BTreeSet<RaftNodeId>,
 }
 
-/// The next step of the meta group's leader.
+/// The next step of the catalog's leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MetaStep {
     /// Record in the catalog that an administrator declared these incarnations lost, so that every node knows.
@@ -51,15 +54,16 @@ pub fn next_meta_step(
     MetaStep::Converge(meta_members(voters, &past, &nodes))
 }
 
-/// Whether a learner will not be promoted: the meta group has enough voters, or its node is leaving.
+/// Whether a learner will not be promoted: the catalog's Raft group has enough voters, or the learner's node is
+/// leaving.
 pub fn stays_learner(catalog: &Catalog, voters: &BTreeSet<RaftNodeId>, own: RaftNodeId) -> bool {
     let stays = |id| catalog.node_by_incarnation(id).is_some_and(|node| node.state == NodeState::Active);
     let others = voters.iter().filter(|id| **id != own && stays(**id)).count();
     others >= META_VOTERS_MAX || (catalog.node_by_incarnation(own).is_some() && !stays(own))
 }
 
-/// The stream's replicas under their nodes' current incarnations, if a node came back with a new store. An R1 stream
-/// has no replica to copy from and stays as it is.
+/// The stream's replicas under their nodes' current incarnations, if a node promoted back with a new store. An R1
+/// stream has no replica to copy from and stays as it is.
 pub fn replicas_on_new_stores(catalog: &Catalog, stream: &StreamEntry) -> Option<Vec<Replica>> {
     let replacement = |replica: &Replica| {
         let node = catalog.node(&replica.node).filter(|node| node.state != NodeState::Removed)?;
@@ -73,13 +77,13 @@ pub fn replicas_on_new_stores(catalog: &Catalog, stream: &StreamEntry) -> Option
     })
 }
 
-/// Whether the node was told to leave and holds no replica, so that its store may be wiped.
+/// Whether the node is draining or removed and holds no replica, so that its store may be wiped.
 pub fn has_left(catalog: &Catalog, name: &NodeName) -> bool {
     catalog.node(name).is_some_and(|node| node.state != NodeState::Active)
         && catalog.streams().all(|stream| stream.replica_on(name.as_str()).is_none())
 }
 
-/// The voter to transfer leadership to: of those that fit, the one with most of the log.
+/// The voter to transfer leadership to: the one with the highest matched index among those that `fits` accepts.
 pub fn successor(
     voters: &BTreeSet<RaftNodeId>,
     matched: &[(RaftNodeId, LogIndex)],
@@ -92,7 +96,7 @@ pub fn successor(
 #[derive(Clone, Copy, Debug)]
 struct MetaNode {
     id: RaftNodeId,
-    /// It has not been told to leave.
+    /// The node is active, and not being decommissioned.
     stays: bool,
     is_up: bool,
 }
@@ -128,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn the_vote_of_a_leaving_node_goes_to_one_that_learns() {
+    fn a_learner_replaces_a_voter_that_is_leaving() {
         let voters = ids([1, 2, 3, 4, 5]);
         let mut nodes: Vec<MetaNode> = (1..=7).map(|id| node(id, true, true)).collect();
         let members = |nodes: &[MetaNode]| meta_members(&voters, &BTreeSet::new(), nodes);
@@ -140,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_leaves_while_the_rest_has_no_majority() {
+    fn no_voter_is_removed_while_the_rest_has_no_majority() {
         let voters = ids([1, 2, 3]);
         let members = |two_is_up| {
             let nodes = [node(1, true, true), node(2, true, two_is_up), node(3, false, true)];
@@ -148,16 +152,16 @@ mod tests {
         };
         assert_eq!(members(false), ids([1, 2, 3]));
         assert_eq!(members(true), ids([1, 2]));
-        // A replaced disk never counts, and founders vote before they have registered.
+        // A replaced store loses its vote, and seeds vote before they have registered.
         let nodes = [node(1, true, true), node(9, true, true)];
         assert_eq!(meta_members(&voters, &ids([3]), &nodes).voters, ids([1, 2, 9]));
     }
 
     proptest! {
-        /// Whoever comes, goes or dies: there are voters, at most five unless some cannot leave yet, no past ones, and every
-        /// node is a member. Done once, it is done.
+        /// Whichever nodes join, leave or fail, the group has voters, at most five unless some cannot leave yet. No
+        /// past incarnation votes, and every node is a member.
         #[test]
-        fn the_catalogue_has_its_voters(
+        fn the_catalog_always_has_valid_voters(
             voters in proptest::collection::btree_set(1_u64..9, 1..6),
             nodes in proptest::collection::btree_map(1_u64..9, (any::<bool>(), any::<bool>()), 1..9),
             past in proptest::collection::btree_set(20_u64..22, 0..2),
@@ -169,10 +173,10 @@ mod tests {
             prop_assert!(!members.voters.is_empty() && members.voters.is_disjoint(&past));
             prop_assert!(members.voters.is_disjoint(&members.learners));
             prop_assert!(nodes.iter().all(|n| members.voters.contains(&n.id) || members.learners.contains(&n.id)));
-            let came: Vec<_> = members.voters.difference(&voters).collect();
-            prop_assert!(came.iter().all(|id| nodes.iter().any(|n| n.id == **id && n.stays && n.is_up)));
+            let promoted: Vec<_> = members.voters.difference(&voters).collect();
+            prop_assert!(promoted.iter().all(|id| nodes.iter().any(|n| n.id == **id && n.stays && n.is_up)));
             if members.voters.is_superset(&voters) {
-                prop_assert!(members.voters.len() <= META_VOTERS_MAX.max(voters.len() + came.len()));
+                prop_assert!(members.voters.len() <= META_VOTERS_MAX.max(voters.len() + promoted.len()));
             } else {
                 let up = nodes.iter().filter(|n| n.is_up && members.voters.contains(&n.id)).count();
                 prop_assert!(up > members.voters.len() / 2 && members.voters.len() <= META_VOTERS_MAX);

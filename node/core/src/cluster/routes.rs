@@ -1,5 +1,5 @@
-//! Who bootstraps a cluster whose nodes have routes, which are addresses that differ between nodes, instead of one list
-//! of names.
+//! Finds the seeds of a cluster that is configured with routes instead of one list of names. Routes are addresses, and
+//! each node may have different ones.
 //!
 //! The seeds are the nodes that every node reaches by following routes. A seed's routes lead to all seeds and to no
 //! other node, so all seeds compute the same set, and it takes the place of `--peers`.
@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A seed without a route to another node cannot tell a new cluster from the loss of its own store. It needs this many
-/// empty nodes, which is a majority of the largest meta group.
+/// empty nodes, which is a majority of the catalog's Raft group at its largest.
 const LONE_SEED_NODES_MIN: usize = super::membership::META_VOTERS_MAX / 2 + 1;
 
 /// Every known node, and the nodes that its routes lead to. `None` until all of them have answered.

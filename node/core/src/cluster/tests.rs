@@ -154,7 +154,7 @@ fn placement_falls_back_to_unreachable_nodes_but_not_to_full_ones() {
 }
 
 #[test]
-fn the_closest_voter_that_fits_takes_over() {
+fn leadership_goes_to_the_eligible_voter_with_the_longest_log() {
     let matched = [(2, 80), (3, 90), (4, 95)].map(|(id, at)| (RaftNodeId::new(id), LogIndex::new(at)));
     let among =
         |fit: &[u64]| membership::successor(&ids(1..=3), &matched, |id| fit.contains(&id.get())).map(RaftNodeId::get);

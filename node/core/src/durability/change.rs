@@ -1,5 +1,9 @@
-//! Changing durability at run time: a change, its grants and its completions are log entries, so each
-//! replica's effective settings are a function of the log.
+//! Changes a running stream's durability settings, one replica at a time.
+//!
+//! Each step is a Raft log entry, so all replicas agree on the settings that each of them uses. A *change* sets the
+//! desired settings and *pins* every voter to its current ones. A *grant* lets one replica switch. Weaker settings
+//! apply at once. Stricter ones count only after a *completion*, which says that the replica has persisted the entries
+//! that it acknowledged under the old settings. The *generation* numbers the changes.
 
 use std::collections::BTreeMap;
 
@@ -8,23 +12,23 @@ use serde::{Deserialize, Serialize};
 use super::Durability;
 use crate::ids::{Generation, LogIndex, RaftNodeId};
 
-/// Where one replica stands.
+/// One replica's progress through a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicaDurability {
-    /// Settings in force there.
+    /// The settings that the replica currently guarantees.
     pub effective: Durability,
-    /// Generation those settings were completed at.
+    /// The generation of the last change that the replica completed.
     pub generation: Generation,
-    /// Generation it was last told to move to, if that move is not complete.
+    /// The generation that the replica was granted and has not completed yet.
     pub granted: Option<Generation>,
 }
 
-/// Desired settings and where every replica stands on the way there.
+/// The desired settings, and each replica's progress toward them.
 ///
 /// ```text
-/// Change(g)   desired moves; every voter is pinned to what it had
-/// Grant(g,r)  r may move: from now on only the weaker of old and new is promised for r
-/// Complete(g,r)  r has drained past the barrier: the new settings are promised for r
+/// Change(g)      sets the desired settings; every voter is pinned to its current ones
+/// Grant(g,r)     r may switch; it guarantees only the weaker of the old and the new settings
+/// Complete(g,r)  r has persisted up to the barrier; it guarantees the new settings
 /// ```
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DurabilityState {
@@ -40,38 +44,38 @@ pub struct DurabilityState {
 pub enum DurabilityCommand {
     /// New desired settings. `voters` are the leader's voters at that moment.
     Change {
-        /// Settings wished for.
+        /// The desired settings.
         desired: Durability,
         /// Their generation; one that is not newer is refused.
         generation: Generation,
         /// Voters to pin to what they have now.
         voters: Vec<RaftNodeId>,
     },
-    /// One replica may start to move.
+    /// One replica may start to switch to the desired settings.
     Grant {
         /// Generation of the change.
         generation: Generation,
         /// The replica.
         replica: RaftNodeId,
     },
-    /// One replica has moved.
+    /// One replica has finished switching.
     Complete {
         /// Generation of the change.
         generation: Generation,
         /// The replica.
         replica: RaftNodeId,
     },
-    /// A replica left the group for good.
+    /// A replica has left the group permanently.
     Forget {
         /// The replica.
         replica: RaftNodeId,
     },
 }
 
-/// What a durability command came to.
+/// The result of a durability command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DurabilityOutcome {
-    /// It took effect, or had before.
+    /// The command took effect, or had already done so.
     #[error("done")]
     Done,
     /// It belongs to an older generation.
@@ -82,21 +86,21 @@ pub enum DurabilityOutcome {
         /// Generation of the state.
         current: Generation,
     },
-    /// Another replica is on its way; one moves at a time.
-    #[error("replica {0} is still moving")]
+    /// Another replica is switching, and only one may at a time.
+    #[error("replica {0} is still changing its durability settings")]
     Busy(RaftNodeId),
     /// A completion without a grant.
-    #[error("the replica was not told to move")]
+    #[error("the replica has not started this durability change")]
     NotGranted,
 }
 
 impl DurabilityState {
-    /// A fresh stream's: everyone has what is desired.
+    /// The state of a new stream, whose replicas all use the desired settings.
     pub fn new(desired: Durability, generation: Generation) -> Self {
         Self { desired, generation, barrier: LogIndex::default(), replicas: BTreeMap::new() }
     }
 
-    /// Settings wished for.
+    /// The desired settings.
     pub fn desired(&self) -> Durability {
         self.desired
     }
@@ -106,18 +110,18 @@ impl DurabilityState {
         self.generation
     }
 
-    /// Log index of the latest change: a replica that tightens must have persisted up to here.
+    /// The log index of the latest change. A replica must persist up to here before it guarantees stricter settings.
     pub fn barrier(&self) -> LogIndex {
         self.barrier
     }
 
-    /// Every replica that was ever pinned, and where it stands.
+    /// The pinned replicas and their progress.
     pub fn replicas(&self) -> &BTreeMap<RaftNodeId, ReplicaDurability> {
         &self.replicas
     }
 
-    /// Settings in force at a replica. One that was never pinned joined after the latest change and has
-    /// what is desired.
+    /// The settings that a replica guarantees. A replica that was never pinned joined after the latest change, and uses
+    /// the desired settings.
     pub fn effective(&self, replica: RaftNodeId) -> Durability {
         self.replicas.get(&replica).map_or(self.desired, |replica| replica.effective)
     }
@@ -127,12 +131,12 @@ impl DurabilityState {
         voters.into_iter().map(|voter| self.effective(voter)).reduce(Durability::weakest).unwrap_or(self.desired)
     }
 
-    /// Whether every voter has what is desired.
+    /// Whether every voter uses the desired settings.
     pub fn in_sync(&self, voters: impl IntoIterator<Item = RaftNodeId>) -> bool {
         voters.into_iter().all(|voter| self.effective(voter) == self.desired)
     }
 
-    /// The replica that was told to move and has not reported completion.
+    /// The replica that has a grant and has not completed it.
     pub fn moving(&self) -> Option<RaftNodeId> {
         self.replicas.iter().find(|(_, replica)| replica.granted == Some(self.generation)).map(|(&id, _)| id)
     }
@@ -152,7 +156,7 @@ impl DurabilityState {
         }
     }
 
-    /// The group's membership has changed: who is not part of it any more holds up nobody.
+    /// Drops the replicas that have left the group, so that their grants do not block the change.
     pub fn keep_members(&mut self, is_member: impl Fn(RaftNodeId) -> bool) {
         self.replicas.retain(|replica, _| is_member(*replica));
     }
@@ -182,8 +186,8 @@ impl DurabilityState {
             });
         }
         for replica in self.replicas.values_mut() {
-            // A move that was under way ends here: what is promised for that replica stays the weaker of
-            // both, and the new change moves it on.
+            // Cancel an unfinished grant. That replica keeps guaranteeing the weaker settings until the new change
+            // reaches it.
             replica.granted = None;
         }
         self.desired = desired;
@@ -210,7 +214,7 @@ impl DurabilityState {
         let pinned = self.pin(replica);
         pinned.effective = pinned.effective.weakest(desired);
         if pinned.effective == desired {
-            // Only relaxations: they are immediate.
+            // Nothing becomes stricter, so no completion is needed.
             pinned.generation = generation;
         } else {
             pinned.granted = Some(generation);
@@ -292,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mixed_change_holds_only_what_both_sides_hold_in_between() {
+    fn a_mixed_change_guarantees_the_weaker_of_each_setting_until_it_completes() {
         let from = Durability { flush: FlushMode::Sync, ..LOOSE };
         let to = Durability { flush: FlushMode::Async, ..STRICT };
         let mut state = DurabilityState::new(from, Generation::new(1));
@@ -318,9 +322,9 @@ mod tests {
         assert_eq!(state.barrier(), LogIndex::new(12));
     }
 
-    /// Found by a store that failed in the middle of a change: its replica came back under another id.
+    /// A store can fail in the middle of a change, and its replica then returns under another Raft id.
     #[test]
-    fn a_member_that_is_gone_holds_up_nobody() {
+    fn a_removed_member_does_not_block_the_change() {
         let mut state = DurabilityState::new(LOOSE, Generation::new(1));
         state.apply(LogIndex::new(9), &change(2, STRICT));
         assert_eq!(step(&mut state, true, 2, 3), DurabilityOutcome::Done);
@@ -335,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn a_replica_that_joins_later_has_what_is_desired() {
+    fn a_replica_that_joins_later_uses_the_desired_settings() {
         let mut state = DurabilityState::new(LOOSE, Generation::new(1));
         state.apply(LogIndex::new(9), &change(2, STRICT));
         assert_eq!(state.effective(RaftNodeId::new(8)), STRICT);

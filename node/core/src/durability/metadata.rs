@@ -11,15 +11,15 @@ pub const SYNC_MODE_KEY: &str = "headwater.sync_mode";
 /// Metadata key of [`Durability::interval_ms`]: a Go duration.
 pub const SYNC_INTERVAL_KEY: &str = "headwater.sync_interval";
 
-/// Settings that cannot be.
+/// Invalid durability settings.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MetadataError {
-    /// A value that is not one of those the key takes.
+    /// A value that the key does not accept.
     #[error("{key} must be {expected}, not {found:?}")]
     Value {
         /// The key.
         key: &'static str,
-        /// What it takes.
+        /// The values that it accepts.
         expected: &'static str,
         /// What was given.
         found: String,
@@ -39,35 +39,35 @@ impl Durability {
     /// Applies the keys that are present to these settings; an absent key changes nothing. Leaving
     /// `interval` drops the interval with it.
     pub fn with_metadata<'a>(self, get: impl Fn(&str) -> Option<&'a str>) -> Result<Self, MetadataError> {
-        let mut wish = self;
+        let mut desired = self;
         if let Some(text) = get(ALLOW_ASYNC_FLUSH_KEY) {
-            wish.flush = match text {
+            desired.flush = match text {
                 "true" => FlushMode::Async,
                 "false" => FlushMode::Sync,
                 _ => return Err(value(ALLOW_ASYNC_FLUSH_KEY, "true or false", text)),
             };
         }
         if let Some(text) = get(SYNC_MODE_KEY) {
-            wish.sync = match text {
+            desired.sync = match text {
                 "always" => SyncMode::Always,
                 "interval" => SyncMode::Interval,
                 "noWait" => SyncMode::NoWait,
                 _ => return Err(value(SYNC_MODE_KEY, "always, interval or noWait", text)),
             };
-            if wish.sync != SyncMode::Interval {
-                wish.interval_ms = 0;
+            if desired.sync != SyncMode::Interval {
+                desired.interval_ms = 0;
             }
         }
         if let Some(text) = get(SYNC_INTERVAL_KEY) {
             let ns = duration::parse_unsigned(text)
                 .ok_or_else(|| value(SYNC_INTERVAL_KEY, "a duration such as 250ms", text))?;
-            wish.interval_ms = u32::try_from(ns / 1_000_000).unwrap_or(u32::MAX);
-            if wish.interval_ms == 0 {
+            desired.interval_ms = u32::try_from(ns / 1_000_000).unwrap_or(u32::MAX);
+            if desired.interval_ms == 0 {
                 return Err(MetadataError::IntervalRange(0));
             }
         }
-        wish.validate()?;
-        Ok(wish)
+        desired.validate()?;
+        Ok(desired)
     }
 
     /// The settings as metadata entries.
@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn nonsense_is_refused() {
+    fn invalid_values_are_refused() {
         let start = Durability::default();
         let set = |key: &'static str, text: &'static str| start.with_metadata(move |k| (k == key).then_some(text));
         assert!(set(ALLOW_ASYNC_FLUSH_KEY, "yes").is_err());

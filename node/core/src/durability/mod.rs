@@ -1,4 +1,4 @@
-//! What a stream promises about confirmed messages, and how the promise changes while it runs.
+//! A stream's durability settings: when messages are acknowledged, and how the settings change at run time.
 
 mod change;
 mod metadata;
@@ -10,21 +10,21 @@ use serde::{Deserialize, Serialize};
 
 use crate::stream::StorageKind;
 
-/// When a publish may be confirmed. Ordered from strongest to weakest.
+/// When a publish may be acknowledged. Ordered from strongest to weakest.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum SyncMode {
-    /// When a quorum has synced its log record.
+    /// When a quorum has fsynced the entry in its WAL.
     #[default]
     Always,
-    /// When a quorum has written it; synced on a timer.
+    /// When a quorum has written the entry to the kernel. A timer fsyncs it later.
     Interval,
-    /// When a quorum has it in memory.
+    /// When a quorum has the entry in memory.
     NoWait,
 }
 
 impl SyncMode {
-    /// As it stands in manifests, metadata and status.
+    /// The name in manifests, metadata and status.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Always => "always",
@@ -44,9 +44,9 @@ impl std::fmt::Display for SyncMode {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum FlushMode {
-    /// A confirmation also waits for the leader's store.
+    /// An acknowledgement also waits for the leader's store.
     Sync,
-    /// A flusher writes behind the log.
+    /// The flusher writes to the store in the background, after the entry is in the Raft log.
     Async,
 }
 
@@ -58,7 +58,7 @@ pub const SYNC_INTERVAL_MS_MAX: u32 = 300_000;
 /// A stream's durability settings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Durability {
-    /// When a publish may be confirmed.
+    /// When a publish may be acknowledged.
     pub sync: SyncMode,
     /// Time between syncs in ms with [`SyncMode::Interval`]; zero otherwise.
     pub interval_ms: u32,
@@ -72,14 +72,14 @@ impl Default for Durability {
     }
 }
 
-/// Why a wished flush mode has no effect.
+/// Why the configured flush mode has no effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NoEffect {
-    /// One replica has no log behind its store.
+    /// An R1 stream has no Raft log.
     SingleReplica,
     /// A memory stream has no files.
     MemoryStorage,
-    /// `noWait` confirms before anything is written, so waiting for the store means nothing.
+    /// `noWait` acknowledges before anything is written, so it cannot wait for the store.
     NoWaitImpliesAsync,
 }
 
@@ -104,21 +104,21 @@ impl std::fmt::Display for NoEffect {
     }
 }
 
-/// What settings come to on a given stream.
+/// The settings that take effect on a given stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Effective {
-    /// Settings as they act.
+    /// The effective settings.
     pub durability: Durability,
-    /// Why the wished flush mode does not act, if it does not.
+    /// Why the configured flush mode has no effect, if it has none.
     pub flush_without_effect: Option<NoEffect>,
 }
 
 impl Durability {
-    /// What these settings come to on such storage, with a log behind it (`is_replicated`) or without.
+    /// The effective settings for a stream with this storage, and with a Raft log (`is_replicated`) or without one.
     pub fn effective(self, is_replicated: bool, storage: StorageKind) -> Effective {
         let acts_as = |flush, why| Effective { durability: Self { flush, ..self }, flush_without_effect: Some(why) };
         if storage == StorageKind::Memory {
-            // Nothing is ever stored behind the log; the state in memory is the stream.
+            // A memory stream has no files, so its store never lags behind the Raft log.
             return acts_as(FlushMode::Sync, NoEffect::MemoryStorage);
         }
         if !is_replicated {
@@ -130,7 +130,7 @@ impl Durability {
         Effective { durability: self, flush_without_effect: None }
     }
 
-    /// The weaker of both, field by field: what holds while a replica moves from one to the other.
+    /// The weaker of both, field by field. A replica guarantees this while it switches from one to the other.
     #[must_use]
     pub fn weakest(self, other: Self) -> Self {
         Self {
@@ -165,13 +165,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_flush_wish_without_effect_says_why() {
-        let wish = Durability::default();
-        assert_eq!(wish.effective(true, StorageKind::File).flush_without_effect, None);
-        let single = wish.effective(false, StorageKind::File);
+    fn a_flush_mode_without_effect_says_why() {
+        let desired = Durability::default();
+        assert_eq!(desired.effective(true, StorageKind::File).flush_without_effect, None);
+        let single = desired.effective(false, StorageKind::File);
         assert_eq!(single.flush_without_effect, Some(NoEffect::SingleReplica));
         assert_eq!(single.durability.flush, FlushMode::Sync);
-        let memory = wish.effective(true, StorageKind::Memory);
+        let memory = desired.effective(true, StorageKind::Memory);
         assert_eq!(memory.flush_without_effect, Some(NoEffect::MemoryStorage));
         let no_wait = Durability { sync: SyncMode::NoWait, interval_ms: 0, flush: FlushMode::Sync };
         let no_wait = no_wait.effective(true, StorageKind::File);

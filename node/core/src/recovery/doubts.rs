@@ -1,8 +1,10 @@
-//! Which of a node's starts something may have been lost before.
+//! Remembers a node's unclean boots: those that followed a crash, a power loss or a WAL failure.
 //!
-//! A start may end before every replica here has been looked at, and the next one finds a machine that has been up all the
-//! time, or even an orderly stop. So what a stop may have cost is kept as the number of the start behind it, and every
-//! replica remembers the start that it was looked at in last.
+//! After an unclean boot, each replica must be checked for acknowledged entries that it may have lost. The process can
+//! stop again before it has checked them all, and the next boot would then see only that later stop, which may be
+//! clean. So the node stores the boot epoch (the number of the boot) of its latest unclean boots, and each replica
+//! stores the epoch in which it was last checked. Comparing the two gives the right answer however many boots lie
+//! between.
 
 use serde::{Deserialize, Serialize};
 
@@ -12,34 +14,34 @@ use crate::durability::SyncMode;
 /// How a process ended, as far as the next one can tell.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stop {
-    /// It was orderly, with everything synced.
+    /// The shutdown was graceful, and everything was fsynced.
     pub clean: bool,
-    /// The operating system has not booted since, and the mount is the same.
+    /// The operating system has not rebooted since, and the volume was not remounted.
     pub same_boot_and_mount: bool,
-    /// A write or sync of the log failed, and that could be noted. After a failed sync the kernel may have dropped what it
-    /// counts as written.
+    /// A WAL write or fsync failed, and the process was able to record that. After a failed fsync the kernel may drop
+    /// dirty pages that it had accepted.
     pub log_failed: bool,
 }
 
 impl Stop {
-    /// Whether the page cache has all that was written.
+    /// Whether everything that the process wrote is still in the page cache or on disk.
     pub fn kept_written(self) -> bool {
         self.same_boot_and_mount && !self.log_failed
     }
 }
 
-/// Boot epochs; 0 is never.
+/// The boot epochs of a node's latest unclean boots. Zero means that there was none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Doubts {
-    /// The last start after a stop that was not orderly: what was in memory only is gone.
+    /// The last boot that followed an unclean stop, which loses entries that were only in memory.
     pub unwritten: u64,
-    /// The last start before which what was written and not synced may have gone.
+    /// The last boot that followed a possible loss of the page cache, and so of writes that were not fsynced.
     pub unsynced: u64,
 }
 
 impl Doubts {
-    /// Takes in how the last process ended, at the start with this boot epoch.
+    /// Records how the previous process ended. `epoch` is that of the current boot.
     #[must_use]
     pub fn started(self, stop: Stop, epoch: u64) -> Self {
         if stop.clean && !stop.log_failed {
@@ -48,7 +50,7 @@ impl Doubts {
         Self { unwritten: epoch, unsynced: if stop.kept_written() { self.unsynced } else { epoch } }
     }
 
-    /// What this means for a replica that was last looked at in the start `judged`.
+    /// What a replica may have lost since it was last checked, in the boot with the epoch `judged`.
     pub fn since(self, judged: u64, weakest: SyncMode) -> LastRun {
         LastRun { unwritten_lost: self.unwritten > judged, unsynced_lost: self.unsynced > judged, weakest }
     }
@@ -64,7 +66,7 @@ mod tests {
     const POWER_LOST: Stop = Stop { same_boot_and_mount: false, ..KILLED };
     const SYNC_FAILED: Stop = Stop { log_failed: true, ..KILLED };
 
-    /// What a replica of each mode may have lost that was judged in start 1, when `stops` came before starts 2, 3, ...
+    /// What a replica in each sync mode may have lost if it was checked in boot 1, and `stops` preceded boots 2, 3, ...
     fn lost(stops: &[Stop]) -> [Option<RejoinReason>; 3] {
         let starts = (2..).zip(stops);
         let doubts = starts.fold(Doubts::default(), |doubts, (epoch, stop)| doubts.started(*stop, epoch));
@@ -72,17 +74,17 @@ mod tests {
     }
 
     #[test]
-    fn what_a_stop_may_have_cost() {
+    fn possible_loss_depends_on_the_stop_and_the_sync_mode() {
         let (unwritten, unsynced) = (Some(RejoinReason::UnwrittenConfirmed), Some(RejoinReason::UnsyncedConfirmed));
         assert_eq!(lost(&[CLEAN]), [None; 3]);
-        assert_eq!(lost(&[Stop { same_boot_and_mount: false, ..CLEAN }]), [None; 3], "the machine was booted anew");
+        assert_eq!(lost(&[Stop { same_boot_and_mount: false, ..CLEAN }]), [None; 3], "a reboot after a clean stop");
         assert_eq!(lost(&[KILLED]), [None, None, unwritten]);
         assert_eq!(lost(&[POWER_LOST]), [None, unsynced, unwritten]);
         assert_eq!(lost(&[SYNC_FAILED]), [None, unsynced, unwritten]);
     }
 
     #[test]
-    fn a_doubt_outlives_starts_that_did_not_get_to_the_replica() {
+    fn an_unclean_boot_is_remembered_until_the_replica_is_checked() {
         for stop in [POWER_LOST, SYNC_FAILED] {
             let once = lost(&[stop]);
             assert_eq!(lost(&[stop, KILLED]), once);
@@ -90,6 +92,6 @@ mod tests {
         }
         assert_eq!(lost(&[KILLED, CLEAN]), lost(&[KILLED]));
         let doubts = Doubts::default().started(SYNC_FAILED, 7);
-        assert_eq!(doubts.since(7, SyncMode::NoWait).may_have_lost(), None, "judged in that start");
+        assert_eq!(doubts.since(7, SyncMode::NoWait).may_have_lost(), None, "checked in that boot");
     }
 }

@@ -6,7 +6,7 @@ fn at(index: u64) -> LogIndex {
 
 const CLEAN: LastRun = LastRun { unwritten_lost: false, unsynced_lost: false, weakest: SyncMode::NoWait };
 
-fn sound() -> OpenFacts {
+fn healthy() -> OpenFacts {
     OpenFacts {
         last_run: Some(CLEAN),
         checkpoint: CheckpointFound::Sound { persisted: at(10) },
@@ -33,12 +33,12 @@ fn decision_table() {
     let power_cut = |weakest| stopped(true, true, weakest);
     let kill_nine = |weakest| stopped(true, false, weakest);
     let (always, interval, no_wait) = (SyncMode::Always, SyncMode::Interval, SyncMode::NoWait);
-    let s = sound();
+    let s = healthy();
     let cases = [
         ("clean stop", s, replay),
-        ("power cut or failed sync, all confirmed synced", OpenFacts { last_run: power_cut(always), ..s }, replay),
+        ("power cut or failed sync, in always", OpenFacts { last_run: power_cut(always), ..s }, replay),
         (
-            "power cut, torn tail, all confirmed synced",
+            "power cut, torn tail, in always",
             OpenFacts { last_run: power_cut(always), log_end: torn, ..s },
             RecoveryPlan::TruncateTail { keep: at(18), from: at(10) },
         ),
@@ -93,12 +93,12 @@ fn decision_table() {
             RecoveryPlan::Replay { from: at(0) },
         ),
         (
-            "the only copy, corrupt",
+            "an R1 stream, corrupt",
             OpenFacts { is_replicated: false, checkpoint: CheckpointFound::Corrupt, ..s },
             refuse(RefuseReason::OnlyCopyDamaged(RepairReason::CheckpointCorrupt)),
         ),
         (
-            "the only copy after a power cut",
+            "an R1 stream after a power cut",
             OpenFacts { is_replicated: false, last_run: power_cut(no_wait), log_last: at(0), ..s },
             replay,
         ),
@@ -134,7 +134,7 @@ fn recovered_means_caught_up_and_persisted_and_stays() {
 }
 
 #[test]
-fn a_learner_on_its_way_to_a_vote_is_not_recovered() {
+fn a_learner_that_awaits_promotion_is_not_recovered() {
     let mut latch = PhaseLatch::new(&RecoveryPlan::Replay { from: at(0) }, at(0));
     latch.loaded();
     latch.observe(Progress { counts: false, ..progress(40, 40, 40, true) });

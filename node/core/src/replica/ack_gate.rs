@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_overtakes_what_needs_more() {
+    fn no_answer_overtakes_one_that_needs_more_durability() {
         let mut gate = AckGate::default();
         for (index, need) in [(1, Need::Stored), (2, Need::StoreSynced), (3, Need::Applied)] {
             gate.push(LogIndex::new(index), need, index);

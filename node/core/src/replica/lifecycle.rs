@@ -93,7 +93,7 @@ impl Lifecycle {
 /// Whether a Raft member asks for votes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Candidacy {
-    /// It may stand for election.
+    /// It may start an election.
     #[default]
     Eligible,
     /// It only votes and follows, so that the member with the longest log wins.

@@ -48,7 +48,8 @@ pub fn is_wal_stalled(queued_bytes: usize, queue_bytes_max: usize) -> bool {
     queued_bytes >= queue_bytes_max.saturating_mul(4).min(WAL_STALLED_BYTES)
 }
 
-/// Whether publishers must wait. A halted sequencer rejects at once, so its full window holds nobody.
+/// Whether publishers must wait. A halted sequencer rejects publishes at once, so its full window causes no
+/// backpressure.
 pub fn needs_backpressure(is_window_full: bool, is_halted: bool, dirty_bytes: u64) -> bool {
     (is_window_full && !is_halted) || dirty_bytes >= DIRTY_BYTES_MAX
 }

@@ -1,4 +1,4 @@
-//! Keeps the weakest sync mode in a replica's file in step with the mode that the replica is told to use.
+//! Keeps the weakest sync mode in a replica's file in step with the mode that the replica must use.
 //!
 //! A restart reads that field to tell whether acknowledged entries may be lost. It must therefore become weaker before
 //! the first weak acknowledgement, and stricter only once everything acknowledged before is durable (I-15).
