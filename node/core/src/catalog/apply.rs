@@ -1,4 +1,4 @@
-//! Applying entries: a function of the catalogue and the entry, nothing else.
+//! Applies entries to the catalog. The result depends only on the catalog and the entry, so all nodes agree.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -52,7 +52,7 @@ impl CatalogCommand {
 }
 
 impl Catalog {
-    /// Applies the entry at `index`. A refusal changes nothing but the applied index and the log's time.
+    /// Applies the entry at `index`. A refusal changes nothing but the applied index and the log time.
     pub fn apply(&mut self, index: LogIndex, entry: &CatalogEntry) -> CatalogResponse {
         self.applied = index;
         self.clock = self.clock.max(entry.ts);
@@ -159,7 +159,8 @@ impl Catalog {
                 if let Some(known) = known {
                     reported.past = known.past.clone();
                     reported.past.insert(known.incarnation);
-                    // A removed node that comes back with a new disk joins anew; a draining one keeps draining.
+                    // A removed node that returns with a new disk joins as an active node. A draining one keeps
+                    // draining.
                     if known.state == NodeState::Draining {
                         reported.state = NodeState::Draining;
                     }
@@ -173,13 +174,13 @@ impl Catalog {
         Ok(CatalogResponse::Done)
     }
 
-    /// Whether a node may take part with the disk it has: `boot_epoch` is this boot's, `last_boot_epoch` the one before
-    /// as that disk remembers it.
+    /// Whether a node may be a member with its current store. `boot_epoch` numbers this boot, and `last_boot_epoch` is
+    /// the previous boot according to that store.
     ///
     /// # Errors
-    /// [`CatalogRefusal::RolledBack`] for an older copy of a disk, [`CatalogRefusal::IncarnationReused`] for a disk that
-    /// another has replaced, or that has changed its name, [`CatalogRefusal::NodeLost`] for one that was declared lost,
-    /// [`CatalogRefusal::NodeForgotten`] for one that has left.
+    /// [`CatalogRefusal::RolledBack`] for an older copy of a store, [`CatalogRefusal::IncarnationReused`] for a store
+    /// that was replaced or whose node was renamed, [`CatalogRefusal::NodeLost`] for one that was declared lost, and
+    /// [`CatalogRefusal::NodeForgotten`] for one that has left the cluster.
     pub fn admits(
         &self,
         name: &NodeName,
@@ -193,7 +194,8 @@ impl Catalog {
                 Err(CatalogRefusal::NodeForgotten)
             }
             Some(known) if known.incarnation == incarnation => {
-                // A boot that the disk does not remember, and that is not this one, happened on a newer copy of it.
+                // If the catalog knows another boot that the store does not remember, that boot ran on a newer copy of
+                // the store.
                 let remembers = last_boot_epoch.is_none_or(|last| known.boot_epoch <= last);
                 if boot_epoch < known.boot_epoch || (boot_epoch > known.boot_epoch && !remembers) {
                     let given = last_boot_epoch.unwrap_or(boot_epoch);
@@ -206,10 +208,10 @@ impl Catalog {
         }
     }
 
-    /// A node that was taken in after the others were asked must be asked, too.
+    /// Refuses unless `ready` lists every member, because a node may have joined after the others were polled.
     fn raise_format_level(&mut self, to: FormatLevel, ready: &BTreeSet<RaftNodeId>) -> Outcome {
-        let takes_part = |node: &&NodeEntry| node.state != NodeState::Removed && !node.is_lost();
-        let mut members = self.nodes.values().filter(takes_part);
+        let is_member = |node: &&NodeEntry| node.state != NodeState::Removed && !node.is_lost();
+        let mut members = self.nodes.values().filter(is_member);
         if let Some(other) = members.find(|node| !ready.contains(&node.incarnation)) {
             return Err(CatalogRefusal::NotReadyForLevel { node: other.name.clone(), level: to });
         }
@@ -236,7 +238,7 @@ impl Catalog {
         self.nodes.get_mut(name).ok_or_else(not_found)?.state = state;
         if state == NodeState::Removed {
             self.topologies.remove(name);
-            // Nobody waits for a node that is gone for good.
+            // A removed node will never report that it has deleted its files, so stop waiting for it.
             let waiting: Vec<StreamId> = self.removals.keys().chain(self.streams.keys()).copied().collect();
             for id in waiting {
                 self.confirm_removal(id, name);
@@ -322,15 +324,15 @@ impl Catalog {
         self.check_replicas(&replicas, &stream.replicas)?;
         let nodes = |replicas: &[Replica]| replicas.iter().map(|replica| replica.node.clone()).collect::<BTreeSet<_>>();
         if nodes(&replicas) != nodes(&stream.replicas) {
-            // It got others since this was thought out.
+            // The stream was resized or moved after this command was proposed.
             return Err(CatalogRefusal::StillReplicated);
         }
         if let Some(stream) = self.streams.get_mut(&id) {
             let is_new = |new: &&Replica| stream.replicas.iter().all(|old| old.raft_id != new.raft_id);
             let without_vote = |new: &Replica| (new.raft_id, Rejoined { incarnation: new.raft_id, votes: false });
-            let came: Vec<_> = replicas.iter().filter(is_new).map(without_vote).collect();
-            stream.replaced |= !came.is_empty();
-            stream.rejoined.extend(came);
+            let added: Vec<_> = replicas.iter().filter(is_new).map(without_vote).collect();
+            stream.replaced |= !added.is_empty();
+            stream.rejoined.extend(added);
             stream.replicas = replicas;
             stream.forget_past_members();
         }
@@ -345,8 +347,8 @@ impl Catalog {
         }
         let stream = self.streams.get_mut(&id).ok_or(CatalogRefusal::StreamNotFound)?;
         let had_vote = stream.votes(from);
-        // The others must be a majority that votes, or the group could not take this one in again. It never waits for one
-        // that had no vote.
+        // The other voters must remain a majority, or the group could not commit the membership change that adds this
+        // replica again. A learner may always rejoin, because no quorum depends on it.
         let without_vote = stream.rejoined.iter().filter(|(id, rejoined)| **id != from && !rejoined.votes).count();
         if had_vote && without_vote >= stream.members().count().saturating_sub(1) / 2 {
             return Err(CatalogRefusal::TooManyRejoining { rejoining: without_vote as u64 });
@@ -374,7 +376,7 @@ impl Catalog {
         }
         let mut founder = None;
         let mut members = BTreeMap::new();
-        // Those that were to go, too: they may be all that is left.
+        // Include the leaving replicas, which may be the only survivors.
         for old in stream.members() {
             let mut on_node = replicas.iter().filter(|new| new.node == old.node);
             let (Some(new), None) = (on_node.next(), on_node.next()) else {
@@ -406,7 +408,7 @@ impl Catalog {
 
     fn remove_stream(&mut self, index: LogIndex, id: StreamId, expected_owner: Option<&Owner>) -> Outcome {
         let Some(stream) = self.streams.get(&id) else {
-            // Asked again, for instance after a lost reply.
+            // The command is a retry, for example after a lost reply.
             return match self.removals.contains_key(&id) {
                 true => Ok(CatalogResponse::Done),
                 false => Err(CatalogRefusal::StreamNotFound),
@@ -453,14 +455,15 @@ impl Catalog {
         }
     }
 
-    /// The first other stream of the account that has a subject which overlaps with one of `ours`. One look-up for each
-    /// subject of the account: this runs on every node, and again when the log is read.
+    /// The first other stream of the account with a subject that overlaps one of `ours`. It costs one lookup for each
+    /// subject of the account, which matters because it runs on every node and again at every replay.
     fn overlapping(&self, key: &StreamKey, ours: &mut FilterSet<'_>) -> Option<&StreamEntry> {
         let mut others = self.streams_of(&key.account).filter(|other| other.key != *key);
         others.find(|other| other.subjects.iter().any(|theirs| ours.overlapping(theirs.as_bytes()).is_some()))
     }
 
-    /// New replicas must be on known nodes under their incarnation; those in `kept` may stay as they are.
+    /// Checks that each new replica is on a known node and uses that node's incarnation as its Raft id. Replicas in
+    /// `kept` are exempt.
     pub(super) fn check_replicas(&self, replicas: &[Replica], kept: &[Replica]) -> Result<(), CatalogRefusal> {
         if replicas.is_empty() {
             return Err(CatalogRefusal::NoReplicas);

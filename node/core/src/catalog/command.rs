@@ -1,4 +1,4 @@
-//! Entries of the meta group's log, and what applying them answers. JSON with a version.
+//! The entries of the catalog's Raft log, and the responses to applying them. An entry is versioned JSON.
 
 use std::collections::BTreeSet;
 
@@ -16,24 +16,24 @@ use crate::ids::{Generation, GroupId, RaftNodeId, StreamId, Timestamp};
 
 const VERSION: u32 = 1;
 
-/// A command as it stands in the log.
+/// A command as it is stored in the Raft log.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct CatalogEntry {
     /// Format version; a node refuses to apply one that it does not know.
     version: u32,
-    /// The leader's time; the catalogue never goes back behind an earlier one.
+    /// The leader's wall clock. It advances the catalog's log time, which never goes back.
     pub ts: Timestamp,
-    /// If given, the command acts only under this fence. Plain NATS clients send none.
+    /// If given, the command is refused unless this fence is current. Plain NATS clients send none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fence: Option<FenceNumber>,
     /// What to do.
     pub command: CatalogCommand,
 }
 
-/// Bytes that are not a catalogue entry of a known version.
+/// Bytes that are not a catalog entry of a known version.
 #[derive(Debug, Error)]
 pub enum MalformedCommand {
-    /// Not the JSON it should be.
+    /// The JSON is invalid, or has the wrong structure.
     #[error("malformed catalog entry")]
     Json(#[from] serde_json::Error),
     /// A command, or something in it, that this program does not know.
@@ -69,7 +69,7 @@ impl CatalogEntry {
             return Err(MalformedCommand::Version { found: version });
         }
         serde_json::from_slice(bytes).map_err(|error: serde_json::Error| {
-            // "unknown variant `x`, expected one of" and all that there are.
+            // serde's message is "unknown variant `x`, expected one of ...". Drop the list of variants.
             let text = error.to_string();
             match text.split_once(',') {
                 Some((unknown, _)) if unknown.starts_with("unknown variant") => MalformedCommand::Newer(unknown.into()),
@@ -83,22 +83,22 @@ impl CatalogEntry {
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum CatalogCommand {
-    /// Mints the cluster id; the first one counts.
+    /// Sets the cluster id, unless it is already set.
     InitCluster {
         /// A random id.
         cluster_id: String,
     },
-    /// A node reports itself: first time, after a restart, with a new disk, with other addresses.
+    /// A node registers: when it first joins, after a restart, with a new disk, or with new addresses.
     RegisterNode {
         /// Its name.
         name: NodeName,
-        /// Its incarnation; a new one pushes the former into the past.
+        /// Its incarnation. A new one retires the previous one permanently.
         incarnation: RaftNodeId,
         /// Where it listens.
         addresses: Addresses,
-        /// Number of this boot of the incarnation; rises.
+        /// The number of this boot, which increases with each boot of the incarnation.
         boot_epoch: u64,
-        /// Number of the boot before it, by the node's disk.
+        /// The number of the previous boot, according to the node's store.
         #[serde(default)]
         last_boot_epoch: Option<u64>,
         /// Labels.
@@ -112,8 +112,8 @@ pub enum CatalogCommand {
     SetNodeState {
         /// The node.
         name: NodeName,
-        /// The new state; `draining` needs that the other nodes are enough for the streams, `removed` that the node is
-        /// draining, and that no stream is placed there any more.
+        /// The new state. `draining` requires enough other nodes for the streams. `removed` requires a draining node
+        /// without replicas.
         state: NodeState,
     },
     /// Replaces the failure domains and tags assigned to a node. Needs format level 3.
@@ -131,9 +131,9 @@ pub enum CatalogCommand {
         subjects: Vec<String>,
         /// The full configuration, defaults filled in.
         config: serde_json::Value,
-        /// Where it will live; see [`super::placement::place`].
+        /// Its placement; see [`super::placement::place`].
         replicas: Vec<Replica>,
-        /// Who manages it.
+        /// The Kubernetes object that manages it.
         #[serde(default)]
         owner: Option<Owner>,
     },
@@ -154,24 +154,24 @@ pub enum CatalogCommand {
         #[serde(default)]
         owner: Option<Owner>,
     },
-    /// The stream gets other replicas. Its leader asks for that when the configuration wants more or fewer.
+    /// Changes a stream's set of replicas. Its leader proposes this to scale the stream or to move a replica.
     ResizeStream {
         /// The stream.
         id: StreamId,
-        /// The group it must be in now.
+        /// The stream's current group. The command is refused if that has changed.
         from: GroupId,
-        /// Where it lives from now on: those of its replicas that stay, as they are, and new ones, each under a new, random
-        /// Raft id. All of them are new if it was not replicated: it gets a group, founded by the one it had.
+        /// The new placement: the replicas that stay, unchanged, and new ones with new random Raft ids. For an R1
+        /// stream all ids are new, and the existing replica bootstraps a Raft group.
         replicas: Vec<Replica>,
     },
-    /// Replicas that were to go are no members of the stream's group any more.
+    /// Leaving replicas have been removed from the stream's Raft group.
     MembersLeft {
         /// The stream.
         id: StreamId,
         /// Their Raft ids.
         raft_ids: BTreeSet<RaftNodeId>,
     },
-    /// The only replica that is left has everything in its files, and goes on without a group.
+    /// The last replica has persisted everything, and continues as an R1 stream without a Raft group.
     LeaveGroup {
         /// The stream.
         id: StreamId,
@@ -180,57 +180,57 @@ pub enum CatalogCommand {
         /// The replica's new, random Raft id.
         to: RaftNodeId,
     },
-    /// New disks take the place of those that replicas were on.
+    /// Moves replicas to the new stores of nodes whose disks were replaced.
     PlaceStream {
         /// The stream.
         id: StreamId,
         /// All replicas from now on, on the same nodes.
         replicas: Vec<Replica>,
     },
-    /// A replica that may have lost what it confirmed takes part again as somebody new.
+    /// A replica that may have lost acknowledged entries rejoins as a learner with a new Raft id.
     RejoinReplica {
         /// The stream.
         id: StreamId,
         /// The replica's node.
         node: NodeName,
-        /// The replica's Raft id so far.
+        /// The replica's current Raft id.
         from: RaftNodeId,
-        /// The new one: random, never used before.
+        /// Its new Raft id, which is random and was never used before.
         to: RaftNodeId,
     },
-    /// A replica that rejoined votes again.
+    /// A new or rejoined replica has been promoted to voter.
     MemberVotes {
         /// The stream.
         id: StreamId,
         /// Its Raft id.
         raft_id: RaftNodeId,
     },
-    /// The stream goes on from one of its replicas, as most are gone for good: in a new group, where every member has
-    /// a new Raft id. Only a person orders this.
+    /// Forced recovery: the stream has permanently lost its majority, and continues from one replica in a new Raft
+    /// group, in which every member has a new id. Only an administrator requests this.
     RegroupStream {
         /// The stream.
         id: StreamId,
-        /// The group it must be in now.
+        /// The stream's current group. The command is refused if that has changed.
         from: GroupId,
-        /// The member of that group that it goes on from.
+        /// The member of that group to recover from.
         source: RaftNodeId,
         /// The replicas, on the same nodes, each under a new, random Raft id.
         replicas: Vec<Replica>,
     },
-    /// Nodes are gone for good, as a person has declared: their incarnations are never valid again.
+    /// An administrator has declared nodes permanently lost. Their incarnations are never valid again.
     LoseNodes {
         /// The incarnations.
         incarnations: BTreeSet<RaftNodeId>,
     },
-    /// Newer formats may be written from now on. Nodes from before there were levels do not know this command, so it is
-    /// written when none is left.
+    /// Allows newer formats to be written. Builds without format levels do not know this command, so it is proposed
+    /// only when no node runs one.
     RaiseFormatLevel {
         /// The level; a lower one than the cluster's changes nothing.
         to: FormatLevel,
-        /// The incarnations whose disks say that they may hold it.
+        /// The incarnations that have recorded on disk that their store may hold this level.
         ready: BTreeSet<RaftNodeId>,
     },
-    /// Removes a stream: the record without which no data is deleted.
+    /// Removes a stream, and creates the removal record that allows nodes to delete its data.
     RemoveStream {
         /// The stream.
         id: StreamId,
@@ -238,7 +238,7 @@ pub enum CatalogCommand {
         #[serde(default)]
         expected_owner: Option<Owner>,
     },
-    /// A node has removed the data of a stream that was removed, or has no replica there any more.
+    /// A node has deleted its files of a stream that was removed or has moved away.
     ConfirmRemoval {
         /// The stream.
         id: StreamId,
@@ -247,19 +247,19 @@ pub enum CatalogCommand {
     },
     /// Issues the next fence.
     AcquireFence {
-        /// Who wants it.
+        /// The name of the requester.
         holder: String,
         /// For how long, in nanoseconds.
         ttl_ns: u64,
     },
-    /// Prolongs a fence.
+    /// Extends a fence.
     RenewFence {
         /// The number.
         number: FenceNumber,
         /// For how long from now on, in nanoseconds.
         ttl_ns: u64,
     },
-    /// Gives a fence back.
+    /// Releases a fence.
     ReleaseFence {
         /// The number.
         number: FenceNumber,
@@ -272,7 +272,7 @@ pub enum CatalogCommand {
 pub enum CatalogResponse {
     /// Done, or nothing was left to do.
     Done,
-    /// The cluster has this id (whether this entry minted it or an earlier one).
+    /// The cluster has this id, whether this entry or an earlier one set it.
     Cluster {
         /// The id.
         cluster_id: String,
@@ -299,7 +299,7 @@ pub enum CatalogResponse {
         /// The group.
         group: GroupId,
     },
-    /// A fence was issued or prolonged.
+    /// A fence was issued or extended.
     Fenced {
         /// Its number.
         number: FenceNumber,
@@ -314,7 +314,7 @@ pub enum CatalogResponse {
 #[derive(Clone, Debug, Eq, PartialEq, Error, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum CatalogRefusal {
-    /// The fence does not hold.
+    /// The fence is not current.
     #[error(transparent)]
     Fence(#[from] FenceRefusal),
     /// JetStream 10058.
@@ -329,7 +329,7 @@ pub enum CatalogRefusal {
         /// The other stream's name.
         with: String,
     },
-    /// A subject filter is not one, or two of the stream's own overlap.
+    /// A subject filter is invalid, or two of the stream's own filters overlap.
     #[error("invalid subject {subject:?}")]
     InvalidSubject {
         /// The filter.
@@ -338,21 +338,22 @@ pub enum CatalogRefusal {
     /// The change was made against another generation.
     #[error("stream has generation {current}, the change was made against {expected}")]
     WrongGeneration {
-        /// What the change expected.
+        /// The generation that the change expected.
         expected: Generation,
-        /// What is.
+        /// The stream's generation.
         current: Generation,
     },
-    /// The stream is managed by somebody else.
+    /// The stream has another owner.
     #[error("stream has another owner")]
     WrongOwner,
-    /// A replica is on an unknown or removed node, or not under that node's incarnation, or one node has two.
+    /// A replica is on an unknown or removed node, does not match that node's incarnation, or shares its node with
+    /// another replica.
     #[error("node {node} can not hold this replica")]
     BadReplica {
         /// The node.
         node: NodeName,
     },
-    /// As many replicas as the stream can spare are without a vote already.
+    /// The stream already has as many learners as it can tolerate.
     #[error("{rejoining} of its replicas are rejoining already")]
     TooManyRejoining {
         /// How many.
@@ -361,7 +362,7 @@ pub enum CatalogRefusal {
     /// A stream needs at least one replica.
     #[error("no replicas given")]
     NoReplicas,
-    /// The stream has more replicas again, or some that are still to go.
+    /// The stream's replicas have changed since the proposal, or some are still leaving.
     #[error("the stream has other replicas")]
     StillReplicated,
     /// The stream has moved to another group meanwhile.
@@ -385,24 +386,24 @@ pub enum CatalogRefusal {
     /// The node reported a higher boot epoch before: its disk was rolled back.
     #[error("its store was restored from an older copy: the copy remembers boot {given}, and boot {known} was seen")]
     RolledBack {
-        /// What it reports.
+        /// The boot that the store remembers.
         given: u64,
-        /// What it reported before.
+        /// The later boot that the catalog knows.
         known: u64,
     },
-    /// A person has declared the incarnation lost, and the cluster has gone on without it.
+    /// An administrator has declared the incarnation lost, and the cluster has continued without it.
     #[error("it was declared lost, and the cluster continued without it")]
     NodeLost,
-    /// The incarnation left, and was forgotten.
+    /// The incarnation has left the cluster and was removed from it.
     #[error("it has left the cluster and was forgotten")]
     NodeForgotten,
-    /// A node that is to stay cannot be forgotten.
-    #[error("node {node} has not been told to leave")]
+    /// An active node cannot be removed: it must be drained first.
+    #[error("node {node} has not been asked to leave the cluster")]
     NodeStays {
         /// The node.
         node: NodeName,
     },
-    /// Streams want more replicas than there would be nodes.
+    /// Streams need more replicas than there would be nodes.
     #[error("{}", too_few(*.remain, .streams, *.more))]
     TooFewNodes {
         /// Nodes that would be left.
@@ -412,13 +413,13 @@ pub enum CatalogRefusal {
         /// How many more there are.
         more: u64,
     },
-    /// The replica that a group was to go on from is not one, or its disk is gone.
+    /// The replica to recover from is not a member, or its store is gone.
     #[error("there is no replica {raft_id} to recover from")]
     NotAMember {
         /// Its Raft id.
         raft_id: RaftNodeId,
     },
-    /// A node's disk does not say yet that it may hold newer formats.
+    /// A node has not yet recorded on disk that its store may hold newer formats.
     #[error("node {node} is not ready for format level {level}")]
     NotReadyForLevel {
         /// The node.
@@ -447,7 +448,7 @@ fn too_few(remain: u64, streams: &[String], more: u64) -> String {
 }
 
 impl CatalogRefusal {
-    /// Whether a node that is refused so can only come back with another disk.
+    /// Whether this refusal is permanent for the node's store, so that the node can return only with a new one.
     pub fn is_final_for_the_disk(&self) -> bool {
         matches!(self, Self::RolledBack { .. } | Self::IncarnationReused { .. } | Self::NodeLost | Self::NodeForgotten)
     }

@@ -2,13 +2,13 @@
 
 use serde_json::{Map, Value};
 
-/// Metadata keys under this prefix are the server's own notes.
+/// Metadata keys under this prefix are set by the server.
 const SERVER_PREFIX: &str = "_nats.";
 /// Metadata keys under this prefix mean "unchanged" when absent.
 const STICKY_PREFIX: &str = "headwater.";
 
-/// Whether a create with `wanted` asks for what exists: equal but for absent or null fields on either side, the
-/// server's metadata, and durability metadata that `wanted` leaves out.
+/// Whether a create request with `wanted` matches the existing stream. An absent field equals a null one. The server's
+/// metadata is ignored, and so is durability metadata that `wanted` leaves out.
 pub fn same_config(existing: &Value, wanted: &Value) -> bool {
     let (Value::Object(existing), Value::Object(wanted)) = (existing, wanted) else {
         return existing == wanted;

@@ -1,11 +1,13 @@
-//! The fence: at most one holder at a time changes the cluster's plan, and a slow former one is refused.
+//! The fence: a lease with a fencing token, held by one orchestrator (such as the operator) at a time.
+//!
+//! A command that carries an older token is refused, so a slow former holder cannot undo the work of its successor.
 
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use crate::ids::Timestamp;
 
-/// A fencing token. Rises with every issue, for ever.
+/// A fencing token. Each one is higher than all that were issued before it.
 #[derive(Clone, Copy, Debug, Default, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct FenceNumber(u64);
@@ -27,9 +29,9 @@ impl FenceNumber {
 pub struct Fence {
     /// Its number; 0 before the first.
     pub number: FenceNumber,
-    /// Who got it; `None` before the first and after a release.
+    /// Its holder. `None` before the first fence and after a release.
     pub holder: Option<String>,
-    /// Until when it holds, by log time.
+    /// When it expires, by log time.
     pub expires: Timestamp,
 }
 
@@ -37,12 +39,12 @@ pub struct Fence {
 #[derive(Clone, Debug, Eq, PartialEq, Error, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum FenceRefusal {
-    /// Another holder's fence is alive.
+    /// Another holder's fence has not expired.
     #[error("fence {number} is held by {holder} until {expires}", number = number.get())]
     Held {
         /// The live number.
         number: FenceNumber,
-        /// Who has it.
+        /// Its holder.
         holder: String,
         /// Until when.
         expires: Timestamp,
@@ -50,32 +52,32 @@ pub enum FenceRefusal {
     /// A newer number was issued.
     #[error("fence {given} is older than {current}", given = given.get(), current = current.get())]
     Stale {
-        /// What came.
+        /// The number in the command.
         given: FenceNumber,
         /// The newest.
         current: FenceNumber,
     },
-    /// The number is the newest one, but its time is over or it was given back.
+    /// The number is the newest one, but it has expired or was released.
     #[error("fence {given} has expired", given = given.get())]
     Expired {
-        /// What came.
+        /// The number in the command.
         given: FenceNumber,
     },
     /// The number was never issued.
     #[error("fence {given} was never issued", given = given.get())]
     Unknown {
-        /// What came.
+        /// The number in the command.
         given: FenceNumber,
     },
 }
 
 impl Fence {
-    /// Whether somebody holds it.
+    /// Whether the fence is held and has not expired.
     pub fn is_live(&self, now: Timestamp) -> bool {
         self.holder.is_some() && now < self.expires
     }
 
-    /// Issues the next number. The live holder itself gets a new number too: its former process is fenced off.
+    /// Issues the next number. The current holder gets a new number too, which fences off its previous process.
     pub(super) fn acquire(&mut self, holder: &str, ttl_ns: u64, now: Timestamp) -> Result<FenceNumber, FenceRefusal> {
         if let Some(other) = self.holder.as_deref().filter(|other| *other != holder && self.is_live(now)) {
             return Err(FenceRefusal::Held { number: self.number, holder: other.to_owned(), expires: self.expires });
@@ -86,7 +88,7 @@ impl Fence {
         Ok(self.number)
     }
 
-    /// Prolongs the newest number, also shortly after it expired, as long as nobody else got one.
+    /// Extends the newest number, even after it has expired, unless it was released.
     pub(super) fn renew(&mut self, number: FenceNumber, ttl_ns: u64, now: Timestamp) -> Result<(), FenceRefusal> {
         self.check_number(number)?;
         if self.holder.is_none() {
@@ -96,7 +98,7 @@ impl Fence {
         Ok(())
     }
 
-    /// Gives the newest number back.
+    /// Releases the newest number.
     pub(super) fn release(&mut self, number: FenceNumber) -> Result<(), FenceRefusal> {
         self.check_number(number)?;
         self.holder = None;

@@ -1,4 +1,4 @@
-//! The catalogue's checkpoint image: JSON under a version.
+//! The catalog's checkpoint image, which is versioned JSON.
 
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
@@ -7,10 +7,10 @@ use super::Catalog;
 
 const VERSION: u32 = 1;
 
-/// Bytes that are not a catalogue image. The node must not lead, and must not take it for an empty catalogue.
+/// Bytes that are not a catalog image. The node must not lead, and must not treat them as an empty catalog.
 #[derive(Debug, Error)]
 pub enum MalformedImage {
-    /// Not the JSON it should be.
+    /// The JSON is invalid, or has the wrong structure.
     #[error("malformed catalog image")]
     Json(#[from] serde_json::Error),
     /// From a newer version of this program.
@@ -19,7 +19,7 @@ pub enum MalformedImage {
         /// The image's version.
         found: u32,
     },
-    /// Two streams have the same name, a stream's key in the map is not its id, or no counting leads to a number.
+    /// Two streams have the same name, a map key does not match its entry, or a counter is implausibly large.
     #[error("catalog image contradicts itself")]
     Contradiction,
 }
@@ -37,7 +37,7 @@ struct Incoming {
 }
 
 impl Catalog {
-    /// Everything, in a form that [`Self::from_image`] reads. Equal catalogues have equal images.
+    /// Encodes the whole catalog for [`Self::from_image`]. Equal catalogs have equal images.
     pub fn image(&self) -> Vec<u8> {
         let outgoing = Outgoing { version: VERSION, catalog: self };
         serde_json::to_vec(&outgoing).expect("keys are strings and numbers, so this always serializes")
@@ -71,7 +71,7 @@ impl Catalog {
         catalog.rebuild_indexes();
         let ids_agree = catalog.streams.iter().all(|(id, stream)| *id == stream.id);
         let names_agree = catalog.nodes.iter().all(|(name, node)| *name == node.name);
-        // Counting goes on from all of these.
+        // These counters will be incremented, so they must be far from overflowing.
         let generations = catalog.streams.values().all(|stream| stream.generation.is_countable());
         let counts = [catalog.applied.get(), catalog.groups_given, catalog.fence.number.get()];
         if !generations || counts.iter().any(|count| *count > u64::MAX / 2) {
@@ -96,7 +96,7 @@ mod tests {
 
     const PAGE: &str = include_str!("../../../../docs/formats/catalogue.md");
 
-    fn shown(json: Vec<u8>) {
+    fn assert_documented(json: Vec<u8>) {
         let json = String::from_utf8(json).unwrap();
         assert!(PAGE.lines().any(|line| line == json), "{json}");
     }
@@ -175,7 +175,7 @@ mod tests {
             let fence = matches!(command, CatalogCommand::UpdateStream { .. }).then_some(number);
             let entry = CatalogEntry::new(Timestamp::new(1_000), fence, command);
             assert_eq!(CatalogEntry::decode(&entry.encode()).unwrap(), entry);
-            shown(entry.encode());
+            assert_documented(entry.encode());
         }
     }
 
@@ -196,12 +196,12 @@ mod tests {
             assert!(!matches!(response, CatalogResponse::Refused(_)), "{response:?}");
         }
         assert_eq!(Catalog::from_image(&catalog.image()).unwrap(), catalog);
-        shown(catalog.image());
+        assert_documented(catalog.image());
     }
 
-    /// Found by reading, where fuzzing had found others: the next number was past the largest.
+    /// A counter near the maximum would overflow when it is next incremented.
     #[test]
-    fn numbers_that_no_counting_leads_to_are_refused() {
+    fn counters_that_could_overflow_are_refused() {
         let read = |change: &dyn Fn(&mut Catalog)| {
             let mut catalog = Catalog::default();
             change(&mut catalog);

@@ -1,10 +1,13 @@
-//! The catalogue: what the meta group's replicas agree on. Nodes and their incarnations, streams and where they
-//! live, the fence, removals.
+//! The catalog: the cluster's metadata, replicated by its own Raft group. It holds the nodes, the streams and their
+//! placement, the fence, and the records of removed streams.
 //!
-//! It changes only by [`Catalog::apply`], from the log: same entries, same catalogue. It names *desired*
-//! configuration; a stream's own log is where that takes effect. Data on disk may be removed only when
-//! [`Catalog::verdict`] says [`Verdict::Removed`], which needs a removal record: a stream that the catalogue does not
-//! know is unknown, not removed.
+//! Only [`Catalog::apply`] changes it, so the same Raft log gives the same catalog on every node. It holds each
+//! stream's *desired* configuration, which takes effect through the stream's own log. A node may delete a removed
+//! stream's data only when [`Catalog::verdict`] returns [`Verdict::Removed`], which needs a removal record: a stream
+//! that is merely absent from the catalog is unknown, not removed.
+//!
+//! An *incarnation* is the random Raft id of one node's store. A node keeps its name with a new disk, but gets a new
+//! incarnation. *Log time* is the highest timestamp among the applied entries.
 
 mod apply;
 mod command;
@@ -39,10 +42,10 @@ use headwater_protocol::subject;
 use crate::format_level::FormatLevel;
 use crate::ids::{GroupId, LogIndex, RaftNodeId, StreamId, Timestamp};
 
-/// The group that keeps the catalogue itself; streams' groups follow from 1.
+/// The id of the catalog's Raft group. The groups of streams are numbered from 1.
 pub const META_GROUP: u64 = 0;
 
-/// The catalogue's state.
+/// The catalog's state.
 #[derive(Clone, Debug, Default, Eq, PartialEq, serde::Serialize, serde::Deserialize)]
 pub struct Catalog {
     cluster_id: Option<String>,
@@ -54,7 +57,7 @@ pub struct Catalog {
     removals: BTreeMap<StreamId, Removal>,
     groups_given: u64,
     fence: Fence,
-    /// Left out at the first level, as nodes from before there were levels write it.
+    /// Omitted at level 1, to match what builds without format levels write.
     #[serde(default, skip_serializing_if = "FormatLevel::is_one")]
     format_level: FormatLevel,
     /// Assigned through the admin API; empty below format level 3.
@@ -71,7 +74,7 @@ pub struct Catalog {
 }
 
 impl Catalog {
-    /// The cluster's id, minted once.
+    /// The cluster's id, which is set once at bootstrap.
     pub fn cluster_id(&self) -> Option<&str> {
         self.cluster_id.as_deref()
     }
@@ -81,12 +84,12 @@ impl Catalog {
         self.applied
     }
 
-    /// The log's time.
+    /// The log time.
     pub fn clock(&self) -> Timestamp {
         self.clock
     }
 
-    /// The fence as it stands.
+    /// The current fence.
     pub fn fence(&self) -> &Fence {
         &self.fence
     }
@@ -171,12 +174,13 @@ impl Catalog {
         })
     }
 
-    /// Streams whose data some nodes have still to remove.
+    /// Removed streams whose data some nodes have not deleted yet.
     pub fn removals(&self) -> impl Iterator<Item = &Removal> {
         self.removals.values()
     }
 
-    /// Whether the disk that a replica was placed on is still its node's. True for a node that is not known yet.
+    /// Whether a replica's node still has the store that the replica was placed on. True for a node that is not
+    /// registered yet.
     pub fn hosts(&self, stream: &StreamEntry, replica: &Replica) -> bool {
         let hosted = |node: &NodeEntry| node.incarnation == stream.incarnation_of(replica) && !node.is_lost();
         self.node(&replica.node).is_none_or(hosted)

@@ -1,7 +1,8 @@
-//! Streams on nodes that leave or do not match their placement: their next nodes, and which nodes may not leave.
+//! Plans where a stream's replicas move when a node is decommissioned or no longer matches the stream's placement, and
+//! checks whether a node may leave.
 //!
-//! Every step is one change of the stream's replicas (`resize.rs`), begun by its leader: another node's replica
-//! joins, catches up and gets a vote before the one on the leaving node goes. A stream with one replica has two for a while.
+//! Each step is one change of the stream's replicas (`resize.rs`), which its leader starts. The new replica joins,
+//! catches up and is promoted before the old one is removed, so an R1 stream briefly has two replicas.
 
 use std::collections::BTreeSet;
 
@@ -10,22 +11,22 @@ use super::placement::{NoSuitableNodes, PlacementRequest, place, resized};
 use super::stream::{Replica, StreamEntry};
 use super::{Catalog, CatalogRefusal};
 
-/// Streams that a refusal names.
+/// The most streams that a refusal names.
 const NAMED_MAX: usize = 10;
 
-/// What is to be done about a stream's replicas.
+/// The next step for a stream's replicas.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Move {
-    /// They are as many as wanted, on nodes that stay.
+    /// The stream has the configured number of replicas, all on nodes that stay.
     Settled,
-    /// The last change is still under way.
+    /// The previous change is still in progress.
     UnderWay,
-    /// They are to be on these nodes next.
+    /// Place the replicas on these nodes next.
     To(Vec<NodeName>),
 }
 
-/// The next nodes of a stream. `avoid` are those that should get nothing new, because they are down or full; `leader` leads
-/// it now.
+/// Plans the next placement of a stream. The nodes in `avoid` are down or full, and get no new replica. `leader` is the
+/// node of the current leader.
 ///
 /// # Errors
 /// If there is no node that could take the next replica.
@@ -44,7 +45,8 @@ pub fn next_move(
             false => resized(catalog, stream, wanted, avoid, leader).map(Move::To),
         };
     }
-    // Who came in another's place, is down, and is to go itself will never have everything: the other one takes it back.
+    // A learner whose node is both unavailable and leaving will never catch up. Cancel that move, and keep the replica
+    // that it was going to replace.
     let (lost, others): (Vec<&Replica>, Vec<&Replica>) =
         go.iter().partition(|replica| !stream.votes(replica.raft_id) && avoid.contains(&replica.node));
     let back = stream.leaving.iter().filter(|replica| !avoid.contains(&replica.node)).take(lost.len());
@@ -56,12 +58,12 @@ pub fn next_move(
     if !stream.leaving.is_empty() || stay.iter().any(|replica| !stream.votes(replica.raft_id)) {
         return Ok(Move::UnderWay);
     }
-    // Whoever leads, has a vote and is up is kept for longest.
-    let worth = |replica: &&Replica| {
+    // Prefer to keep voters, then replicas on available nodes, then the leader.
+    let priority = |replica: &&Replica| {
         (stream.votes(replica.raft_id), !avoid.contains(&replica.node), Some(&replica.node) == leader)
     };
     let best = |mut from: Vec<&Replica>, count: usize| {
-        from.sort_by_key(|replica| std::cmp::Reverse(worth(replica)));
+        from.sort_by_key(|replica| std::cmp::Reverse(priority(replica)));
         from.truncate(count);
         from.into_iter().map(|replica| replica.node.clone()).collect::<Vec<_>>()
     };
@@ -73,14 +75,14 @@ pub fn next_move(
         let more = wanted - stay.len();
         return Ok(Move::To([names(&stay), best(go, more)].concat()));
     }
-    // One place changes at a time. Somebody who has everything must be among the next ones.
+    // Replace one replica at a time. The next placement must include a replica that has all the data.
     let others = go.len() - 1;
     let mut keep = [names(&stay), best(go.clone(), others)].concat();
     if keep.is_empty() {
         keep = best(go, 1);
     }
     let replicas = wanted.max(keep.len() + 1);
-    // The node that gives its place up is no candidate, as it leaves.
+    // The node whose replica is replaced is not chosen again, because it is leaving or does not match.
     let request =
         PlacementRequest { replicas, keep: keep.clone(), avoid, tags: stream.placement_tags(), preferred: None };
     let chosen = place(catalog, &stream.key, &request)?.into_iter().map(|replica| replica.node);
@@ -89,10 +91,11 @@ pub fn next_move(
 }
 
 impl Catalog {
-    /// Whether a node may leave: as many others must stay as each stream that is on it wants replicas.
+    /// Whether a node may leave: enough matching nodes must remain for each stream that has to move.
     pub(super) fn may_leave(&self, name: &NodeName) -> Result<(), CatalogRefusal> {
         let remain = self.active_nodes().filter(|node| node.name != *name).count();
-        // Also if only another one's replica has to find a place: that one was told that it may leave.
+        // This includes streams on other draining nodes, which were already allowed to leave and may need this node as
+        // their target.
         let stays = |replica: &Replica| {
             replica.node != *name && self.node(&replica.node).is_some_and(|node| node.state == NodeState::Active)
         };
@@ -125,7 +128,7 @@ mod tests {
     use crate::catalog::{Addresses, CatalogCommand, CatalogEntry, CatalogResponse, StreamKey};
     use crate::ids::{LogIndex, RaftNodeId, StreamId, Timestamp};
 
-    /// A catalogue, and a stream whose leader does what it is told.
+    /// A catalog, and a stream whose leader carries out each planned move.
     struct World {
         catalog: Catalog,
         at: u64,
@@ -179,7 +182,7 @@ mod tests {
             self.run(CatalogCommand::SetNodeState { name: named(n), state })
         }
 
-        /// One look of the stream's leader, which carries out what the catalogue says if `catches_up`. False if all is done.
+        /// One poll by the stream's leader. Learners are promoted only if `catches_up`. False if nothing is left to do.
         fn step(&mut self, catches_up: bool) -> bool {
             let entry = self.stream();
             let leader = entry.replicas.iter().find(|r| entry.votes(r.raft_id)).unwrap().node.clone();
@@ -203,7 +206,7 @@ mod tests {
             true
         }
 
-        /// As the group does: who is new gets a vote, and only then others go.
+        /// Acts as the Raft group does: it promotes new replicas first, and only then removes the leaving ones.
         fn carry_out(&mut self, entry: &StreamEntry, catches_up: bool) {
             let id = entry.id;
             let new = entry.replicas.iter().find(|r| !entry.votes(r.raft_id)).map(|r| r.raft_id);
@@ -221,7 +224,7 @@ mod tests {
             }
         }
 
-        /// Those that have all data.
+        /// The number of replicas that have all the data.
         fn voters(&self) -> usize {
             let entry = self.stream();
             entry.members().filter(|replica| entry.votes(replica.raft_id)).count()
@@ -229,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn an_only_replica_has_company_before_it_goes() {
+    fn an_r1_stream_gets_a_second_replica_before_it_moves() {
         let mut world = World::new(3, 1);
         let from = world.stream().replicas[0].node.clone();
         assert_eq!(
@@ -263,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_stays_for_what_another_one_has_to_give_away() {
+    fn a_node_stays_if_a_draining_node_needs_it_as_a_target() {
         let mut world = World::new(3, 2);
         let on: Vec<NodeName> = world.stream().replicas.iter().map(|replica| replica.node.clone()).collect();
         let free = (1..=3).map(named).find(|node| !on.contains(node)).unwrap();
@@ -276,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn a_newcomer_that_dies_on_the_way_is_given_up() {
+    fn a_move_is_cancelled_if_its_target_dies_and_is_drained() {
         let mut world = World::new(5, 3);
         let from = world.stream().replicas[0].node.clone();
         world.run(CatalogCommand::SetNodeState { name: from.clone(), state: NodeState::Draining });
@@ -286,7 +289,7 @@ mod tests {
         let next = |world: &World| next_move(&world.catalog, &world.stream(), [new.clone()].into(), None).unwrap();
         assert_eq!(next(&world), Move::Settled, "it may come back");
         world.run(CatalogCommand::SetNodeState { name: new.clone(), state: NodeState::Draining });
-        let Move::To(nodes) = next(&world) else { panic!("it waits for ever") };
+        let Move::To(nodes) = next(&world) else { panic!("the move is never cancelled") };
         assert!(nodes.len() == 3 && nodes.contains(&from) && !nodes.contains(&new), "{nodes:?}");
         while world.step(true) {}
         let nodes: Vec<NodeName> = world.stream().replicas.iter().map(|replica| replica.node.clone()).collect();
@@ -294,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn a_dead_node_gives_its_place_up_first() {
+    fn the_replica_on_a_dead_node_is_replaced_first() {
         let mut world = World::new(5, 3);
         let on: Vec<NodeName> = world.stream().replicas.iter().map(|replica| replica.node.clone()).collect();
         for name in on[..2].iter().cloned() {
@@ -309,10 +312,10 @@ mod tests {
     }
 
     proptest! {
-        /// Nodes leave and stay at any moment, and replicas catch up or do not. There are never fewer that have everything
-        /// than wanted, or than there were, and in the end all are on nodes that stay.
+        /// Nodes start and stop draining at any moment, and learners may or may not catch up. The stream never has
+        /// fewer voters than configured, and in the end all replicas are on active nodes.
         #[test]
-        fn streams_move_without_getting_thinner(
+        fn streams_keep_their_redundancy_while_they_move(
             nodes in 2_usize..7,
             replicas in 1_usize..4,
             steps in proptest::collection::vec((0_usize..8, 1_usize..7, any::<bool>()), 0..60),

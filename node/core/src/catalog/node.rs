@@ -44,12 +44,12 @@ pub struct Addresses {
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum NodeState {
-    /// Yes.
+    /// The node may get new replicas.
     #[default]
     Active,
-    /// No new ones; those it has are to move away.
+    /// The node gets no new replicas, and its existing ones move away.
     Draining,
-    /// It is gone for good.
+    /// The node has left the cluster permanently.
     Removed,
 }
 
@@ -60,13 +60,13 @@ pub struct NodeEntry {
     pub name: NodeName,
     /// Its current Raft identity.
     pub incarnation: RaftNodeId,
-    /// Raft identities that are never valid again, for this node or another: earlier ones, and the current one if it was
-    /// declared lost.
+    /// Incarnations that are never valid again, for this node or any other: its earlier ones, and the current one if it
+    /// was declared lost.
     #[serde(default)]
     pub past: BTreeSet<RaftNodeId>,
     /// Where it listens.
     pub addresses: Addresses,
-    /// Boots of this incarnation, as last reported; a lower one is a rolled-back disk.
+    /// The number of this incarnation's last registered boot. A store that reports a lower one was rolled back.
     pub boot_epoch: u64,
     /// Labels that placement can ask for.
     #[serde(default)]
@@ -82,7 +82,7 @@ pub struct NodeEntry {
 }
 
 impl NodeEntry {
-    /// A person has declared this incarnation lost for good: it takes part in nothing again.
+    /// Whether an administrator has declared this incarnation permanently lost, so that it is never admitted again.
     pub fn is_lost(&self) -> bool {
         self.past.contains(&self.incarnation)
     }

@@ -1,4 +1,4 @@
-//! Where a new stream's replicas go: a pure choice, the same for the same catalogue.
+//! Chooses the nodes for a stream's replicas. The same catalog always gives the same choice.
 
 use std::collections::BTreeSet;
 
@@ -34,8 +34,9 @@ pub struct NoSuitableNodes {
     pub found: usize,
 }
 
-/// Chooses nodes: kept ones first, then unused hosts, unused zones, fewest replicas, and a hash of stream and node,
-/// so that equal nodes share evenly. The first of the result is asked to lead: the one that leads least.
+/// Chooses nodes in this order of preference: those in `keep`, unused hosts, unused zones, fewest replicas, and a hash
+/// of stream and node, which spreads streams over equal nodes. The first replica in the result is asked to lead. It is
+/// on the preferred node, or else on the node that leads the fewest streams.
 pub fn place(catalog: &Catalog, key: &StreamKey, request: &PlacementRequest) -> Result<Vec<Replica>, NoSuitableNodes> {
     let wanted = request.replicas.max(1);
     let mut candidates: Vec<(&NodeEntry, Topology)> = catalog
@@ -80,8 +81,8 @@ pub fn place(catalog: &Catalog, key: &StreamKey, request: &PlacementRequest) -> 
     Ok(chosen.into_iter().map(|node| Replica { node: node.name.clone(), raft_id: node.incarnation }).collect())
 }
 
-/// Chooses the nodes of a stream that gets another number of replicas. Of more, those that it has stay; of fewer, the
-/// leader stays, then whoever is none of `avoid`, in as many failure domains as possible.
+/// Chooses the nodes of a stream whose replica count changes. Scaling up keeps all existing replicas. Scaling down
+/// keeps the leader, and then prefers nodes outside `avoid`, voters, and distinct failure domains.
 pub fn resized(
     catalog: &Catalog,
     stream: &StreamEntry,
@@ -116,7 +117,7 @@ pub fn resized(
     Ok(keep.iter().cloned().chain(new).collect())
 }
 
-/// FNV-1a over account, stream and node: any fixed hash does, it only breaks ties.
+/// FNV-1a over account, stream and node. It only breaks ties, so any stable hash would do.
 fn spread(key: &StreamKey, node: &NodeName) -> u64 {
     let parts = [key.account.as_str(), "/", key.name.as_str(), "/", node.as_str()];
     parts

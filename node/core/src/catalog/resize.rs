@@ -1,9 +1,9 @@
-//! Changing how many replicas a stream has.
+//! Changes the set of a stream's replicas.
 //!
-//! The configuration says how many there are to be, the stream's leader chooses them, and so begins the change.
-//! More: the new ones join its group without a vote, and get one once they have caught up. Where there was one replica and
-//! no group, the group is founded by it. Fewer: those that are to go are members until the group has changed its membership;
-//! the last one leaves the group once everything is in its files.
+//! The configuration gives the number of replicas, and the stream's leader chooses their nodes and starts the change.
+//! New replicas join the Raft group as learners, and are promoted once they have caught up. An R1 stream has no group,
+//! so its replica bootstraps one. Leaving replicas stay members until the group has committed the membership change.
+//! When only one replica remains, it persists everything and then drops the group.
 
 use std::collections::BTreeSet;
 
@@ -14,7 +14,7 @@ use super::stream::{Regrouped, Rejoined, Replica, StreamEntry};
 use crate::ids::{GroupId, RaftNodeId, StreamId};
 
 impl StreamEntry {
-    /// Whether a replica votes, as far as the catalogue was told.
+    /// Whether a replica is a voter. The catalog learns of a promotion later than the Raft group does.
     pub fn votes(&self, raft_id: RaftNodeId) -> bool {
         self.rejoined.get(&raft_id).is_none_or(|rejoined| rejoined.votes)
     }
@@ -24,7 +24,7 @@ impl StreamEntry {
         !self.leaving.is_empty() || self.members().any(|member| member.raft_id != own && !self.votes(member.raft_id))
     }
 
-    /// Forgets what is known of members that are none any more.
+    /// Drops the `rejoined` records of replicas that are no longer members.
     pub(super) fn forget_past_members(&mut self) {
         let members: BTreeSet<RaftNodeId> = self.members().map(|replica| replica.raft_id).collect();
         self.rejoined.retain(|id, _| members.contains(id));
@@ -32,7 +32,7 @@ impl StreamEntry {
 }
 
 impl Catalog {
-    /// Every Raft id that is, or was, some node's, or is some replica's.
+    /// The Raft ids that are taken: all current and past incarnations, and the ids of all current replicas.
     pub(super) fn raft_ids(&self) -> BTreeSet<RaftNodeId> {
         let members = self.streams.values().flat_map(StreamEntry::members).map(|replica| replica.raft_id);
         members.chain(self.incarnations()).collect()
@@ -51,43 +51,44 @@ impl Catalog {
         if replicas == stream.replicas {
             return Ok(CatalogResponse::Done);
         }
-        let came = self.newcomers(stream, &replicas)?;
-        let founds = match stream.replicas.first().filter(|_| !stream.is_replicated()) {
-            Some(only) => Some((self.founder(stream, only, &replicas)?, self.next_group())),
+        let added = self.added_replicas(stream, &replicas)?;
+        let bootstrap = match stream.replicas.first().filter(|_| !stream.is_replicated()) {
+            Some(only) => Some((self.bootstrap_from(stream, only, &replicas)?, self.next_group())),
             None => None,
         };
         let Some(stream) = self.streams.get_mut(&id) else { return Err(CatalogRefusal::StreamNotFound) };
-        // Who is taken back may have left the group already.
+        // A leaving replica that is kept after all may already be out of the group, so it counts as a learner.
         let without_vote = |back: &Replica| (back.raft_id, stream.incarnation_of(back));
         let back: Vec<_> = stream.leaving.iter().filter(|gone| replicas.contains(gone)).map(without_vote).collect();
         let back = back.into_iter().map(|(id, incarnation)| (id, Rejoined { incarnation, votes: false }));
-        stream.rejoined.extend(came.into_iter().chain(back));
-        if let Some((founds, group)) = founds {
+        stream.rejoined.extend(added.into_iter().chain(back));
+        if let Some((regrouped, group)) = bootstrap {
             stream.past_groups.insert(from);
             stream.group = group;
-            stream.regrouped = Some(founds);
-            stream.rejoined.entry(founds.founder).and_modify(|founder| founder.votes = true);
+            stream.regrouped = Some(regrouped);
+            stream.rejoined.entry(regrouped.founder).and_modify(|first| first.votes = true);
         } else {
             let gone = std::mem::take(&mut stream.replicas).into_iter().chain(std::mem::take(&mut stream.leaving));
             stream.leaving = gone.filter(|replica| !replicas.contains(replica)).collect();
             stream.keeps_group = replicas.len() == 1;
         }
-        // A new replica removes what an earlier one left there.
+        // A new replica deletes the files that an earlier one left on its node.
         stream.left.retain(|node| replicas.iter().all(|replica| replica.node != *node));
         stream.replicas = replicas;
-        // The group exists, or is founded from what is there: never from nothing.
+        // The group already exists, or is bootstrapped from the R1 replica's data. Empty replicas must never bootstrap
+        // it.
         stream.replaced = true;
         stream.forget_past_members();
         Ok(CatalogResponse::Done)
     }
 
-    /// Those of `replicas` that the stream has not got yet. Each must be on another node than the rest, and have a new id.
-    fn newcomers(
+    /// Validates `replicas` and returns the new ones. Each must have a node to itself and an unused Raft id.
+    fn added_replicas(
         &self,
         stream: &StreamEntry,
         replicas: &[Replica],
     ) -> Result<Vec<(RaftNodeId, Rejoined)>, CatalogRefusal> {
-        let (used, mut nodes, mut came) = (self.raft_ids(), BTreeSet::new(), Vec::new());
+        let (used, mut nodes, mut added) = (self.raft_ids(), BTreeSet::new(), Vec::new());
         for replica in replicas {
             let bad = || CatalogRefusal::BadReplica { node: replica.node.clone() };
             if !nodes.insert(&replica.node) {
@@ -96,29 +97,35 @@ impl Catalog {
             if stream.members().any(|member| member == replica) {
                 continue;
             }
-            // A node has files for one replica of a stream, and only an only one gets another name.
+            // A node holds at most one replica of a stream. Only an R1 replica may stay on its node under a new Raft
+            // id.
             let is_taken = stream.is_replicated() && stream.replica_on(replica.node.as_str()).is_some();
             let node = self.nodes.get(&replica.node).filter(|node| node.state != NodeState::Removed && !node.is_lost());
             let node = node.filter(|_| !is_taken).ok_or_else(bad)?;
-            if used.contains(&replica.raft_id) || came.iter().any(|(id, _)| *id == replica.raft_id) {
+            if used.contains(&replica.raft_id) || added.iter().any(|(id, _)| *id == replica.raft_id) {
                 return Err(CatalogRefusal::IncarnationReused { incarnation: replica.raft_id });
             }
-            came.push((replica.raft_id, Rejoined { incarnation: node.incarnation, votes: false }));
+            added.push((replica.raft_id, Rejoined { incarnation: node.incarnation, votes: false }));
         }
         let first = replicas.first().ok_or(CatalogRefusal::NoReplicas)?;
-        // Whoever has the data must be among them.
+        // At least one replica that has the data must stay.
         let has_data = |member: &Replica| match stream.is_replicated() {
             true => stream.votes(member.raft_id) && replicas.contains(member),
             false => nodes.contains(&member.node),
         };
         match stream.members().any(has_data) {
-            true => Ok(came),
+            true => Ok(added),
             false => Err(CatalogRefusal::BadReplica { node: first.node.clone() }),
         }
     }
 
-    /// The only replica of a stream, under its new id among `replicas`, as the founder of their group.
-    fn founder(&self, stream: &StreamEntry, only: &Replica, replicas: &[Replica]) -> Result<Regrouped, CatalogRefusal> {
+    /// Records that an R1 stream's replica bootstraps the new Raft group, under its new id in `replicas`.
+    fn bootstrap_from(
+        &self,
+        stream: &StreamEntry,
+        only: &Replica,
+        replicas: &[Replica],
+    ) -> Result<Regrouped, CatalogRefusal> {
         let founder = replicas.iter().find(|replica| replica.node == only.node && replica.raft_id != only.raft_id);
         let founder = founder.filter(|_| replicas.len() > 1 && self.hosts(stream, only));
         let founder = founder.ok_or(CatalogRefusal::NotAMember { raft_id: only.raft_id })?.raft_id;
@@ -147,7 +154,7 @@ impl Catalog {
     ) -> Result<CatalogResponse, CatalogRefusal> {
         let stream = self.streams.get(&id).ok_or(CatalogRefusal::StreamNotFound)?;
         if !stream.is_replicated() && stream.past_groups.contains(&from) {
-            // Asked again, for instance after a lost reply.
+            // The command is a retry, for example after a lost reply.
             return Ok(CatalogResponse::Done);
         }
         if !stream.is_replicated() || stream.group != from {
@@ -167,7 +174,8 @@ impl Catalog {
             stream.group = group;
             stream.replicas[0].raft_id = to;
             stream.rejoined.insert(to, Rejoined { incarnation, votes: true });
-            // Under another id: an older copy of the catalogue must not open these files as a member's.
+            // The Raft id changes so that a node with an outdated catalog does not open these files as a member of the
+            // old group.
             stream.regrouped = Some(Regrouped { from, source, founder: to, had_no_log: false });
             stream.keeps_group = false;
             stream.forget_past_members();

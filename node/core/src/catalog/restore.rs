@@ -1,4 +1,5 @@
-//! Restores. Block files name their stream, so a restore reserves an id, writes them, and only then creates the stream.
+//! Restoring a stream. Block files contain their stream's id, so a restore reserves an id, writes the files, and only
+//! then creates the stream.
 
 use serde::{Deserialize, Serialize};
 

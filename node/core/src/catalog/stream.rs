@@ -1,4 +1,4 @@
-//! Streams as the catalogue knows them.
+//! Streams as the catalog knows them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -32,27 +32,28 @@ pub struct Replica {
     pub raft_id: RaftNodeId,
 }
 
-/// A replica that came after the stream's creation: a new one, or one in place of an earlier one on the same node, which
-/// had lost, or might have lost, what it had confirmed.
+/// A replica that was added after the stream's creation: a new one, or the replacement on the same node for one that
+/// may have lost acknowledged entries.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct Rejoined {
     /// The incarnation of the node.
     pub incarnation: RaftNodeId,
-    /// It has caught up, and votes.
+    /// It has caught up and was promoted to voter.
     pub votes: bool,
 }
 
-/// What a stream goes on from that was one replica's alone: because a person has ordered that, or because it gets its first
-/// peers, or has lost its last ones.
+/// Records that a stream left its previous group and continued from one replica's data: after a forced recovery, when
+/// an R1 stream was scaled up, or when a stream was scaled down to R1.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct Regrouped {
-    /// The group before.
+    /// The previous group.
     pub from: GroupId,
-    /// The replica, as it was called there.
+    /// That replica's Raft id in the previous group.
     pub source: RaftNodeId,
-    /// The same replica's Raft id now: if there is a group, it founds that alone.
+    /// The same replica's new Raft id. If the stream is replicated, this replica bootstraps the new group as its only
+    /// voter.
     pub founder: RaftNodeId,
-    /// The stream had one replica and no log: its files were all there was.
+    /// The stream was R1, so it had a store and no Raft log.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub had_no_log: bool,
 }
@@ -69,7 +70,7 @@ pub struct Owner {
     pub uid: Option<String>,
 }
 
-/// Where a stream is in its life.
+/// A stream's lifecycle state.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum StreamState {
@@ -93,33 +94,33 @@ pub struct StreamEntry {
     pub subjects: Vec<String>,
     /// Desired configuration as the JetStream API shows it, defaults filled in.
     pub config: serde_json::Value,
-    /// Rises with every change of the configuration.
+    /// Increases with every change of the configuration.
     pub generation: Generation,
-    /// Where it lives; the first one is asked to lead.
+    /// Its placement. The first replica is asked to lead.
     pub replicas: Vec<Replica>,
-    /// Replicas that are to go: members of the group until it has changed its membership.
+    /// Replicas that are being removed. They are members until the group has committed the membership change.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub leaving: Vec<Replica>,
-    /// Nodes whose replicas have left, and whose files of them may still be there.
+    /// Nodes whose replicas have left the group, and that may not have deleted the files yet.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub left: BTreeSet<NodeName>,
-    /// There is one replica left of several, and it is still in the group that they were in.
+    /// The stream was scaled down to one replica, which still runs the Raft group.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub keeps_group: bool,
-    /// Who manages it, if anybody.
+    /// The Kubernetes object that manages it, if any.
     #[serde(default)]
     pub owner: Option<Owner>,
-    /// A replica took another's place since the creation. The group was founded before that, so nobody may found it
-    /// again: new members with empty disks could outvote the one that holds the data.
+    /// The replicas have changed since the stream's creation. Its group must then never be bootstrapped from scratch:
+    /// new members with empty stores could outvote the one that holds the data.
     #[serde(default)]
     pub replaced: bool,
-    /// Those of `replicas` and `leaving` that came after the creation: where they live, and whether they vote by now.
+    /// The members that were added after the stream's creation, with their incarnations and whether they vote yet.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub rejoined: BTreeMap<RaftNodeId, Rejoined>,
-    /// What it goes on from, if that was one replica with all its data.
+    /// Set if the stream continued from one replica's data in a new group.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub regrouped: Option<Regrouped>,
-    /// The groups that it was in before: nothing in their logs counts any more.
+    /// Its earlier groups, whose Raft logs are obsolete.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub past_groups: BTreeSet<GroupId>,
     /// When it was created, by log time.
@@ -130,7 +131,7 @@ pub struct StreamEntry {
 }
 
 impl StreamEntry {
-    /// Whether its replicas are a Raft group, with a log. One replica alone needs neither.
+    /// Whether the stream has a Raft group and a Raft log. An R1 stream has neither.
     pub fn is_replicated(&self) -> bool {
         self.replicas.len() > 1 || self.keeps_group
     }
@@ -141,18 +142,19 @@ impl StreamEntry {
         wanted.and_then(|n| usize::try_from(n).ok()).map_or(self.replicas.len(), |n| n.max(1))
     }
 
-    /// Its replicas, those that are to go included.
+    /// Its replicas, including those that are leaving.
     pub fn members(&self) -> impl Iterator<Item = &Replica> {
         self.replicas.iter().chain(&self.leaving)
     }
 
-    /// Its replica on a node, also if that is to go.
+    /// Its replica on a node, even if that replica is leaving.
     pub fn replica_on(&self, node: &str) -> Option<&Replica> {
         self.members().find(|replica| replica.node.as_str() == node)
     }
 
-    /// What the node `name` in this `incarnation` opens of this stream. `found` is the member whose files it has, if any.
-    /// Unless this copy of the catalogue is as new as any, those may be newer: then nothing of theirs may be touched.
+    /// Which replica of this stream the node `name` must open in this `incarnation`. `found` is the Raft id in the
+    /// files on its disk, if any. Unless this copy of the catalog `is_current`, files with an unexpected id may be
+    /// newer than the copy, and must not be touched.
     pub fn at(&self, name: &str, incarnation: RaftNodeId, found: Option<RaftNodeId>, is_current: bool) -> PlacedHere {
         let placed = self.replica_on(name);
         let member = placed.filter(|replica| self.incarnation_of(replica) == incarnation).map(|r| r.raft_id);
@@ -172,15 +174,15 @@ impl StreamEntry {
 /// See [`StreamEntry::at`].
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum PlacedHere {
-    /// The replica of this Raft id; files of any other are nobody's.
+    /// Open the replica with this Raft id. Files of any other id are obsolete.
     Member(RaftNodeId),
-    /// No replica: whatever there is of it goes.
+    /// The node has no replica of the stream, and deletes any files of it.
     Nothing,
-    /// The catalogue has to be caught up with, or to place a new disk.
+    /// Wait until this copy of the catalog has caught up, or until the replica is placed on the node's new store.
     Unclear,
 }
 
-/// The record that a stream was removed. It stays until every replica's node said that the data is gone.
+/// The record that a stream was removed. It stays until every replica's node has reported that it deleted the data.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct Removal {
     /// The stream as it was, `state` [`StreamState::Removing`].
@@ -189,19 +191,20 @@ pub struct Removal {
     pub index: LogIndex,
     /// When, by log time.
     pub removed: Timestamp,
-    /// Nodes that have not confirmed.
+    /// Nodes that have not yet reported the deletion.
     pub awaiting: BTreeSet<NodeName>,
 }
 
-/// What the catalogue says about a stream's data on one node's disk.
+/// What the catalog says about a stream's data on one node's disk.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Verdict {
     /// A replica belongs here.
     Keep,
-    /// The stream lives, but not here (moved away, or not here yet): keep until the move is complete.
+    /// The stream exists but has no replica here (it has moved away, or has not arrived yet). Keep the data until the
+    /// move is complete.
     NotPlacedHere,
     /// A removal record exists: remove the data.
     Removed,
-    /// The catalogue has never heard of it, or has long forgotten it: keep, never serve, tell an administrator.
+    /// The catalog has no record of the stream. Keep the data, never serve it, and alert an administrator.
     Unknown,
 }

@@ -10,7 +10,7 @@ use crate::ids::{Generation, RaftNodeId};
 
 const SECOND: u64 = 1_000_000_000;
 
-/// A catalogue with its log.
+/// A catalog with its log.
 #[derive(Default)]
 struct Log {
     catalog: Catalog,
@@ -106,9 +106,9 @@ fn absent_durability_metadata_means_unchanged() {
     }
 }
 
-/// Every node applies this, and again whenever it reads its log: not in time with the square of the subjects.
+/// Every node applies this at every replay, so the time must not be quadratic in the number of subjects.
 #[test]
-fn streams_of_very_many_subjects_are_compared_in_time_with_their_number() {
+fn the_overlap_check_is_linear_in_the_number_of_subjects() {
     let mut log = Log::with_nodes(1);
     let many = |kind: fn(usize) -> String| (0..30_000).map(kind).collect::<Vec<_>>();
     let create_many = |log: &mut Log, name: &str, subjects: &[String]| {
@@ -166,7 +166,7 @@ fn an_update_keeps_its_own_subjects_and_checks_the_generation() {
 }
 
 #[test]
-fn data_goes_only_on_a_removal_record() {
+fn only_a_removal_record_allows_deleting_data() {
     let mut log = Log::with_nodes(3);
     let CatalogResponse::Created { id, .. } = log.create("S", &["a"]) else {
         panic!("not created");
@@ -205,7 +205,7 @@ fn incarnations_are_never_reused_and_a_rolled_back_disk_is_seen() {
         other => other,
     };
     assert_eq!(refusal(log.run(copy(9, 3))), CatalogRefusal::RolledBack { given: 3, known: 5 });
-    assert_eq!(log.run(copy(5, 3)), CatalogResponse::Done, "the same boot says it again");
+    assert_eq!(log.run(copy(5, 3)), CatalogResponse::Done, "the same boot registers again");
     assert_eq!(log.run(copy(9, 5)), CatalogResponse::Done);
     assert!(matches!(refusal(log.run(register("n1", 200, 1))), CatalogRefusal::IncarnationReused { .. }));
     assert_eq!(log.run(register("n1", 101, 1)), CatalogResponse::Done);
@@ -218,13 +218,13 @@ fn incarnations_are_never_reused_and_a_rolled_back_disk_is_seen() {
 }
 
 #[test]
-fn a_command_of_a_newer_node_is_named() {
+fn an_unknown_command_from_a_newer_node_is_named_in_the_error() {
     let known = CatalogEntry::new(Timestamp::new(1), None, CatalogCommand::InitCluster { cluster_id: "c".into() });
     let newer = String::from_utf8(known.encode()).unwrap().replace("init_cluster", "merge_clusters");
     let error = CatalogEntry::decode(newer.as_bytes()).unwrap_err();
     assert_eq!(error.to_string(), "a newer headwater wrote the catalog entry: unknown variant `merge_clusters`");
     let more = String::from_utf8(known.encode()).unwrap().replace("{\"cluster_id", "{\"region\":\"eu\",\"cluster_id");
-    assert_eq!(CatalogEntry::decode(more.as_bytes()).unwrap(), known, "a field that is not known is passed over");
+    assert_eq!(CatalogEntry::decode(more.as_bytes()).unwrap(), known, "an unknown field is ignored");
 }
 
 #[test]
@@ -234,14 +234,14 @@ fn the_format_level_rises_when_every_node_is_ready() {
         to: FormatLevel::new(to),
         ready: ready.iter().copied().map(RaftNodeId::new).collect(),
     };
-    // One that was taken in after the others had been asked.
+    // n2 joined after the others had been polled.
     let unready = CatalogRefusal::NotReadyForLevel { node: node("n2"), level: FormatLevel::new(2) };
     assert_eq!(refusal(log.run(raise(2, &[100]))), unready);
     assert_eq!(log.run(raise(3, &[100, 200, 900])), CatalogResponse::Done);
     assert_eq!(log.run(raise(2, &[100, 200])), CatalogResponse::Done);
     assert_eq!(log.catalog.format_level(), FormatLevel::new(3), "never down");
     log.run(CatalogCommand::LoseNodes { incarnations: [RaftNodeId::new(200)].into() });
-    assert_eq!(log.run(raise(4, &[100])), CatalogResponse::Done, "nobody waits for one that is lost");
+    assert_eq!(log.run(raise(4, &[100])), CatalogResponse::Done, "a lost node is not waited for");
 }
 
 #[test]
@@ -257,7 +257,7 @@ fn a_node_in_use_cannot_be_removed() {
     log.run(CatalogCommand::SetNodeState { name: node("n1"), state: NodeState::Active });
     log.run(leave("n2"));
     assert_eq!(log.run(remove("n2")), CatalogResponse::Done);
-    // With its disk it cannot come back, with another it is new.
+    // It cannot return with its old store. With a new store it joins as a new node.
     assert_eq!(refusal(log.run(register("n2", 200, 2))), CatalogRefusal::NodeForgotten);
     assert_eq!(refusal(log.run(leave("n2"))), CatalogRefusal::NodeForgotten);
     assert_eq!(log.run(register("n2", 201, 1)), CatalogResponse::Done);
@@ -355,7 +355,7 @@ fn placement_spreads_zones_then_load() {
 }
 
 #[test]
-fn damaged_images_are_errors_not_empty_catalogues() {
+fn damaged_images_are_errors_not_empty_catalogs() {
     let mut log = Log::with_nodes(2);
     log.create("S", &["a"]);
     let image = log.catalog.image();
@@ -423,7 +423,7 @@ fn command() -> impl Strategy<Value = CatalogCommand> {
 
 proptest! {
     #[test]
-    fn replay_from_any_image_gives_the_same_catalogue(
+    fn replay_from_any_image_gives_the_same_catalog(
         commands in prop::collection::vec((command(), prop::option::of(0u64..6)), 1..60),
         cut in any::<prop::sample::Index>(),
     ) {
@@ -468,7 +468,7 @@ proptest! {
 }
 
 #[test]
-fn a_stream_whose_replica_was_replaced_is_never_founded_again() {
+fn a_stream_whose_replica_was_replaced_is_never_bootstrapped_again() {
     let mut log = Log::with_nodes(3);
     let CatalogResponse::Created { id, .. } = log.create("S", &["a"]) else { panic!("not created") };
     let replicas = log.catalog.stream(id).unwrap().replicas.clone();
@@ -478,7 +478,7 @@ fn a_stream_whose_replica_was_replaced_is_never_founded_again() {
     log.run(register("n1", 101, 1));
     let moved = vec![Replica { node: node("n1"), raft_id: RaftNodeId::new(101) }];
     assert_eq!(place(&mut log, moved), CatalogResponse::Done);
-    assert!(log.catalog.stream(id).unwrap().replaced, "the old replica's group exists, whoever is left of it");
+    assert!(log.catalog.stream(id).unwrap().replaced, "the group exists, whichever of its members remain");
 }
 
 #[test]
@@ -509,13 +509,13 @@ fn a_replica_rejoins_under_a_new_id_while_most_others_vote() {
     assert_eq!(entry.replicas[0].raft_id, RaftNodeId::new(900));
     assert_eq!(entry.incarnation_of(&entry.replicas[0]), RaftNodeId::new(100));
     assert_eq!(entry.incarnation_of(&entry.replicas[1]), RaftNodeId::new(101));
-    // Its two peers are all that vote now.
+    // Its two peers are now the only voters.
     assert_eq!(refusal(rejoin(&mut log, "n2", 101, 901)), CatalogRefusal::TooManyRejoining { rejoining: 1 });
     assert_eq!(rejoin(&mut log, "n1", 900, 902), CatalogResponse::Done, "the same one again");
     log.run(CatalogCommand::MemberVotes { id, raft_id: RaftNodeId::new(902) });
     assert_eq!(rejoin(&mut log, "n2", 101, 901), CatalogResponse::Done);
     log.run(CatalogCommand::MemberVotes { id, raft_id: RaftNodeId::new(901) });
-    // A new disk in the place of the third: its replica has no vote either.
+    // The third node gets a new disk, so its replica is a learner too.
     log.run(register("n3", 103, 1));
     let mut placed = log.catalog.stream(id).unwrap().replicas.clone();
     assert!(!log.catalog.hosts(log.catalog.stream(id).unwrap(), &placed[2]));
@@ -523,7 +523,7 @@ fn a_replica_rejoins_under_a_new_id_while_most_others_vote() {
     assert_eq!(log.run(CatalogCommand::PlaceStream { id, replicas: placed.clone() }), CatalogResponse::Done);
     assert!(log.catalog.hosts(log.catalog.stream(id).unwrap(), &placed[2]));
     assert_eq!(refusal(rejoin(&mut log, "n1", 902, 903)), CatalogRefusal::TooManyRejoining { rejoining: 1 });
-    assert_eq!(rejoin(&mut log, "n3", 103, 104), CatalogResponse::Done, "nobody counts on it");
+    assert_eq!(rejoin(&mut log, "n3", 103, 104), CatalogResponse::Done, "no quorum depends on a learner");
     log.run(CatalogCommand::MemberVotes { id, raft_id: RaftNodeId::new(104) });
     assert_eq!(rejoin(&mut log, "n1", 902, 903), CatalogResponse::Done);
     let image = log.catalog.image();
@@ -531,7 +531,7 @@ fn a_replica_rejoins_under_a_new_id_while_most_others_vote() {
 }
 
 #[test]
-fn a_stream_goes_on_from_one_replica_in_a_new_group() {
+fn a_forced_recovery_continues_from_one_replica_in_a_new_group() {
     let mut log = Log::with_nodes(3);
     let replicas: Vec<Replica> =
         (1..4).map(|n: u64| Replica { node: node(&format!("n{n}")), raft_id: RaftNodeId::new(n * 100) }).collect();
@@ -569,15 +569,15 @@ fn a_stream_goes_on_from_one_replica_in_a_new_group() {
     let (source, founder) = (RaftNodeId::new(200), RaftNodeId::new(902));
     assert_eq!(entry.regrouped, Some(Regrouped { from, source, founder, had_no_log: false }));
     let votes: Vec<bool> = entry.replicas.iter().map(|replica| entry.rejoined[&replica.raft_id].votes).collect();
-    assert_eq!(votes, [false, true, false], "who went on alone votes, the others come as new members");
+    assert_eq!(votes, [false, true, false], "the source votes, and the others join as learners");
     assert_eq!(entry.incarnation_of(&entry.replicas[2]), RaftNodeId::new(300), "the disks are the same");
     assert_eq!(Catalog::from_image(&log.catalog.image()).unwrap(), log.catalog);
-    // Asked twice, it is done once.
+    // A retry is refused, so the recovery happens only once.
     assert!(matches!(refusal(regroup(&mut log, from, 200, &[911, 912, 913])), CatalogRefusal::WrongGroup { .. }));
 }
 
-/// A stream of one replica, on n1, in a cluster of `nodes`; and how to give it others.
-fn only_copy(nodes: u64) -> (Log, StreamId) {
+/// An R1 stream on n1, in a cluster of `nodes`.
+fn r1_stream(nodes: u64) -> (Log, StreamId) {
     let mut log = Log::with_nodes(nodes);
     let CatalogResponse::Created { id, .. } = log.create("S", &["a"]) else { panic!("not created") };
     (log, id)
@@ -590,17 +590,17 @@ fn resize(log: &mut Log, id: StreamId, replicas: &[(u64, u64)]) -> CatalogRespon
 }
 
 #[test]
-fn an_only_replica_founds_the_group_of_several_and_the_last_one_leaves_it() {
-    let (mut log, id) = only_copy(3);
+fn scaling_up_from_r1_bootstraps_a_group_and_scaling_down_to_r1_drops_it() {
+    let (mut log, id) = r1_stream(3);
     let first = log.catalog.stream(id).unwrap().clone();
     assert!(!first.is_replicated());
     for (replicas, why) in [
         (&[(1, 100), (2, 902), (3, 903)][..], "the old id"),
         (&[(2, 902), (3, 903)], "without the data"),
         (&[(1, 901), (1, 902)], "twice on a node"),
-        (&[(1, 901), (9, 902)], "on nobody"),
+        (&[(1, 901), (9, 902)], "on an unknown node"),
         (&[(1, 901), (2, 300)], "an id of another node"),
-        (&[(1, 901)], "the same under another name"),
+        (&[(1, 901)], "only a new id"),
         (&[], "nowhere"),
     ] {
         refusal(resize(&mut log, id, replicas));
@@ -638,7 +638,7 @@ fn an_only_replica_founds_the_group_of_several_and_the_last_one_leaves_it() {
     assert_eq!(alone.regrouped, Some(Regrouped { from: grown.group, source, founder, had_no_log: false }));
     assert_eq!((alone.replicas[0].raft_id, alone.incarnation_of(&alone.replicas[0])), (founder, RaftNodeId::new(100)));
 
-    // Who has left and was down must still remove its files if the stream goes.
+    // A node that was down when its replica left must still delete its files when the stream is removed.
     assert_eq!(alone.left, [node("n2"), node("n3")].into());
     log.run(CatalogCommand::ConfirmRemoval { id, node: node("n2") });
     log.run(CatalogCommand::RemoveStream { id, expected_owner: None });
@@ -647,8 +647,8 @@ fn an_only_replica_founds_the_group_of_several_and_the_last_one_leaves_it() {
 }
 
 #[test]
-fn replicas_that_are_to_go_may_stay_after_all() {
-    let (mut log, id) = only_copy(4);
+fn leaving_replicas_can_be_kept_after_all() {
+    let (mut log, id) = r1_stream(4);
     resize(&mut log, id, &[(1, 901), (2, 902), (3, 903)]);
     resize(&mut log, id, &[(1, 901)]);
     let why = refusal(resize(&mut log, id, &[(1, 901), (2, 922), (4, 904)]));
@@ -661,8 +661,8 @@ fn replicas_that_are_to_go_may_stay_after_all() {
 }
 
 #[test]
-fn the_nodes_of_another_number_of_replicas() {
-    let (mut log, id) = only_copy(5);
+fn resizing_keeps_the_leader_and_avoids_unavailable_nodes() {
+    let (mut log, id) = r1_stream(5);
     let names = |nodes: &[&str]| nodes.iter().map(|n| node(n)).collect::<Vec<_>>();
     let resized = |log: &Log, wanted, avoid: &[&str], leader: &str| {
         let stream = log.catalog.stream(id).unwrap();
@@ -679,12 +679,12 @@ fn the_nodes_of_another_number_of_replicas() {
         log.run(CatalogCommand::MemberVotes { id, raft_id });
     }
     assert_eq!(resized(&log, 1, &[], "n3").unwrap(), names(&["n3"]), "the leader stays");
-    assert_eq!(resized(&log, 2, &["n1"], "n3").unwrap(), names(&["n3", "n2"]), "whoever is down goes");
+    assert_eq!(resized(&log, 2, &["n1"], "n3").unwrap(), names(&["n3", "n2"]), "the node that is down is dropped");
 }
 
 #[test]
-fn files_that_an_older_catalogue_does_not_know_are_left_alone() {
-    let (mut log, id) = only_copy(3);
+fn files_that_an_outdated_catalog_does_not_know_are_left_alone() {
+    let (mut log, id) = r1_stream(3);
     resize(&mut log, id, &[(1, 901), (2, 902)]);
     let entry = log.catalog.stream(id).unwrap();
     let at = |name: &str, incarnation, found: Option<u64>, is_current| {
@@ -692,10 +692,10 @@ fn files_that_an_older_catalogue_does_not_know_are_left_alone() {
     };
     let member = PlacedHere::Member(RaftNodeId::new(902));
     assert_eq!(at("n2", 200, Some(902), false), member);
-    assert_eq!(at("n2", 200, Some(955), false), PlacedHere::Unclear, "a newer member's, for all this copy knows");
+    assert_eq!(at("n2", 200, Some(955), false), PlacedHere::Unclear, "they may be a newer member's");
     assert_eq!(at("n2", 200, None, false), PlacedHere::Unclear);
     assert_eq!([at("n2", 200, Some(955), true), at("n2", 200, None, true)], [member; 2]);
-    assert_eq!(at("n2", 201, None, true), PlacedHere::Unclear, "a new disk, which the catalogue has to place");
+    assert_eq!(at("n2", 201, None, true), PlacedHere::Unclear, "a new disk, which the catalog has to place");
     assert_eq!(at("n3", 300, Some(955), false), PlacedHere::Unclear);
     assert_eq!(at("n3", 300, Some(955), true), PlacedHere::Nothing);
 }

@@ -19,7 +19,7 @@ const TAGS_MAX: usize = 64;
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Topology {
-    /// The machine or Kubernetes node.
+    /// The physical host or Kubernetes node.
     pub host: Option<String>,
     /// The availability zone.
     pub zone: Option<String>,
