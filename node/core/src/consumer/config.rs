@@ -10,12 +10,12 @@ use crate::ids::{StreamSeq, Timestamp};
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum AckPolicy {
-    /// Delivered is done.
+    /// A message counts as acknowledged when it is delivered.
     #[default]
     None,
     /// An ack covers everything delivered up to it.
     All,
-    /// Each message on its own.
+    /// Each message needs its own ack.
     Explicit,
 }
 
@@ -110,7 +110,7 @@ pub struct ConsumerConfig {
     /// `max_bytes` of one pull request at most.
     #[serde(default)]
     pub max_bytes: Option<u64>,
-    /// Bodies are left out (by the shell that sends).
+    /// Payloads are left out of deliveries. The code that sends them does that.
     #[serde(default)]
     pub headers_only: bool,
     /// The consumer is removed after this long without requests or acks.
@@ -119,7 +119,7 @@ pub struct ConsumerConfig {
     /// No deliveries before this time.
     #[serde(default)]
     pub pause_until: Option<Timestamp>,
-    /// As configured; 0 is the stream's.
+    /// The configured replica count. Zero means that of the stream.
     #[serde(default)]
     pub replicas: u8,
     /// State in memory only.
@@ -131,7 +131,7 @@ pub struct ConsumerConfig {
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Error)]
 #[error("{field} can not be updated")]
 pub struct UpdateRefusal {
-    /// The field's JSON-like name with spaces, as nats-server says it.
+    /// The field's name as nats-server words it, with spaces.
     pub field: &'static str,
 }
 

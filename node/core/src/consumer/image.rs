@@ -21,8 +21,8 @@ use crate::runs;
 const VERSION: u8 = 1;
 /// Written only while a consumer has a backfill, which takes format level 4.
 const VERSION_WITH_BACKFILL: u8 = 2;
-/// Exhausted messages of one consumer that an image may name: a bound on what a damaged one can allocate, which is a
-/// few dozen bytes for each 65 536 of a run.
+/// The most exhausted messages of one consumer that an image may list. This bounds the memory that a corrupt image can
+/// allocate, which is a few dozen bytes for every 65 536 messages of a run.
 pub(super) const EXHAUSTED_MAX: u64 = 1 << 32;
 
 impl ConsumerSet {
@@ -37,7 +37,7 @@ impl ConsumerSet {
         self.consumers.values().any(|state| !state.backfill.is_empty())
     }
 
-    /// Everything, in a form that [`Self::from_image`] reads. Equal sets have equal images.
+    /// Encodes the whole set for [`Self::from_image`]. Equal sets have equal images.
     pub fn image(&self) -> Vec<u8> {
         let mut out = Vec::new();
         self.append_image(&mut out);
@@ -73,7 +73,7 @@ impl ConsumerSet {
             return Err(from.fail("image version"));
         }
         let mut set = Self { ids_given: from.u64("ids given")?, ..Self::default() };
-        // Ids are counted on from.
+        // The counter will be incremented, so it must be far from overflowing.
         if set.ids_given > u64::MAX / 2 {
             return Err(from.fail("ids given"));
         }
@@ -187,7 +187,7 @@ fn read_pending(from: &mut Reader<'_>, delivered: SequencePair) -> Result<Window
         let step = from.u64("pending seq")?;
         before = before.checked_add(step).filter(|_| step > 0).ok_or_else(|| from.fail("pending seq"))?;
         let cseq = ConsumerSeq::new(from.u64("pending consumer seq")?);
-        // What is pending was delivered; floors and counts rely on it.
+        // Every pending message must have been delivered, because ack floors and counts rely on that.
         if before > delivered.stream.get() || cseq > delivered.consumer {
             return Err(from.fail("pending beyond what was delivered"));
         }

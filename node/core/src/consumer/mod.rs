@@ -6,8 +6,13 @@
 //!   messages, status ◀┘    └──────────────── applied(token) ◀──────────────────┘
 //! ```
 //!
-//! [`ConsumerSet`] changes only by [`ConsumerOp`]s out of the log, so replicas agree. [`ConsumerPump`] owns what
-//! may be lost with a leader: waiting requests, timers, deliveries whose entry is still on its way.
+//! Only [`ConsumerOp`]s from the log change a [`ConsumerSet`], so replicas agree. A [`ConsumerPump`] drives one
+//! consumer's deliveries, and owns the state that may be lost with a leader: waiting requests, timers, and deliveries
+//! whose entry is not applied yet.
+//!
+//! A message is *pending* from its delivery until it is *settled* by an ack or a term, or *exhausted* by reaching
+//! `max_deliver`. A *backfill* is the set of messages behind a work queue consumer's position that it must still
+//! deliver, because an update added their subject to its filters.
 
 mod codec;
 mod config;

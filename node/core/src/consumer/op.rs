@@ -1,4 +1,4 @@
-//! Consumer operations as they stand in the log.
+//! Consumer operations as they are stored in the log.
 //!
 //! One log entry carries many operations of many consumers: each is a tag byte, the consumer's id and varints;
 //! sequences are delta-coded runs, because most deliveries and acks are consecutive. Create and update carry JSON.
@@ -24,8 +24,8 @@ use super::codec::{Malformed, Reader, put_bytes, put_u64};
 use super::config::ConsumerConfig;
 use crate::ids::{ConsumerSeq, StreamSeq, Timestamp};
 
-/// A consumer of one stream: given at creation and never reused there, so a late operation of a deleted consumer
-/// cannot hit its namesake.
+/// Identifies a consumer within its stream. Ids are never reused, so a late operation of a deleted consumer cannot
+/// affect a new one with the same name.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct ConsumerId(u64);
@@ -42,7 +42,7 @@ impl ConsumerId {
     }
 }
 
-/// Where delivery starts, resolved by the leader as far as it must be.
+/// Where delivery starts. The leader has already resolved the policies that need a search.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum StartAt {
@@ -50,7 +50,7 @@ pub enum StartAt {
     Next(StreamSeq),
     /// After the last message stored when the entry is applied.
     AfterLast,
-    /// The last message per subject among those stored when the entry is applied, then on.
+    /// At the last message of each subject when the entry is applied, followed by all later messages.
     LastPerSubject,
 }
 
@@ -125,11 +125,11 @@ pub enum ConsumerOp {
     Update { id: ConsumerId, update: Box<UpdateConsumer> },
     /// The consumer is gone.
     Delete { id: ConsumerId },
-    /// Messages were handed out at `ts`, first or again.
+    /// Messages were delivered or redelivered at `ts`.
     Delivered { id: ConsumerId, ts: Timestamp, runs: Vec<DeliveredRun> },
-    /// Messages are done.
+    /// Messages were acknowledged.
     Ack { id: ConsumerId, runs: Vec<SeqRun> },
-    /// All messages delivered up to `through` are done.
+    /// All delivered messages up to `through` were acknowledged.
     AckAll { id: ConsumerId, through: StreamSeq },
     /// Messages are due again at `due`.
     Nak { id: ConsumerId, due: Timestamp, runs: Vec<SeqRun> },
@@ -261,7 +261,7 @@ impl ConsumerOp {
     }
 }
 
-/// Messages in one delivered run at most; a leader cuts its turns far below this.
+/// The most messages in one delivered run. A leader's turns stay far below this.
 const DELIVERED_RUN_MAX: u64 = 1 << 20;
 
 /// Encodes operations for the body of one `Consumers` record.

@@ -18,7 +18,7 @@ use crate::ids::{StreamSeq, Timestamp};
 /// Pairs of consumer and removed message that are listed for one entry. Beyond that, recounting is cheaper.
 pub(super) const REMOVED_MAX: usize = 1 << 16;
 
-/// What became of a create entry.
+/// The result of a create operation.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum CreateOutcome {
     /// A new consumer.
@@ -62,7 +62,7 @@ impl ConsumerEffects {
 pub struct ConsumerSet {
     pub(super) consumers: BTreeMap<ConsumerId, ConsumerState>,
     pub(super) names: BTreeMap<String, ConsumerId>,
-    /// Ids given so far.
+    /// The number of ids issued so far.
     pub(super) ids_given: u64,
     pub(super) lookup: Lookup,
 }
@@ -138,7 +138,7 @@ impl ConsumerSet {
         Ok(())
     }
 
-    /// Applies one operation. One about a consumer that is gone does nothing.
+    /// Applies one operation. An operation on a deleted consumer does nothing.
     pub fn apply(&mut self, op: &ConsumerOp, live: &dyn LiveMessages, effects: &mut ConsumerEffects) {
         if let ConsumerOp::Create { ts, create } = op {
             effects.created.push(self.create(*ts, create, live));
@@ -208,7 +208,8 @@ impl ConsumerSet {
         (self.lookup.abandoned, self.lookup.abandoned_unlisted) = (Vec::new(), 0);
     }
 
-    /// Replaces the messages that a consumer goes back for. They are behind it, and neither pending nor exhausted.
+    /// Replaces a consumer's backfill. Its messages are behind the consumer's position, and neither pending nor
+    /// exhausted.
     pub(crate) fn set_backfill(&mut self, id: ConsumerId, seqs: RoaringTreemap) {
         if let Some(state) = self.consumers.get_mut(&id) {
             state.backfill = seqs;
@@ -229,8 +230,8 @@ impl ConsumerSet {
         self.lookup.removed = matches;
     }
 
-    /// Moves consumers back that are ahead of their stream (one that lost its tail under a relaxed mode); returns
-    /// their names, for a warning.
+    /// Moves back the consumers that are ahead of their stream, which happens when it loses its newest messages in a
+    /// weak sync mode. Returns their names, for a warning.
     pub fn clamp(&mut self, next_seq: StreamSeq) -> Vec<String> {
         self.messages_removed(next_seq, StreamSeq::new(u64::MAX));
         self.consumers

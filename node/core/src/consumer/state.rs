@@ -19,7 +19,7 @@ pub struct SequencePair {
     pub stream: StreamSeq,
 }
 
-/// One consumer, alike on every replica at the same log index.
+/// One consumer. It is identical on every replica at the same log index.
 ///
 /// ```text
 ///            ack floor        delivered
@@ -166,8 +166,8 @@ impl ConsumerState {
         self.config_json = config_json.into();
     }
 
-    /// Messages handed out at `ts`. A message that no longer exists moves the sequences but is not pending: nobody
-    /// could ever acknowledge it. With ack policy "none" `settled` gets every new one.
+    /// Records deliveries at `ts`. A message that no longer exists advances the sequences but does not become pending,
+    /// because no client could acknowledge it. With ack policy "none", every first delivery is added to `settled`.
     pub(super) fn apply_delivered(
         &mut self,
         ts: Timestamp,
@@ -226,7 +226,7 @@ impl ConsumerState {
         });
     }
 
-    /// Messages are done, by ack or term; also one that was given up before.
+    /// Settles messages after an ack or a term, including exhausted ones.
     pub(super) fn apply_settled(&mut self, runs: &[SeqRun], settled: &mut Vec<SeqRun>) {
         for (run, last) in bounded(runs) {
             self.pending.remove_range(run.seq, last, |entry| push_seq(settled, entry.seq));
@@ -234,7 +234,7 @@ impl ConsumerState {
         }
     }
 
-    /// Everything pending up to `through` is done.
+    /// Settles every pending message up to `through`.
     pub(super) fn apply_ack_all(&mut self, through: StreamSeq, settled: &mut Vec<SeqRun>) {
         let through = through.min(self.delivered.stream);
         self.pending.remove_range(StreamSeq::ZERO, through, |entry| push_seq(settled, entry.seq));
@@ -282,7 +282,7 @@ impl ConsumerState {
         self.delivered = SequencePair { consumer: ConsumerSeq::default(), stream: before(next) };
     }
 
-    /// Messages `first..=last` left the stream, whoever removed them: they must not hold up the consumer.
+    /// Forgets messages `first..=last`, which were removed from the stream, so that they do not block the consumer.
     pub(super) fn messages_removed(&mut self, first: StreamSeq, last: StreamSeq, abandoned: impl FnMut(&Pending)) {
         self.pending.remove_range(first, last, abandoned);
         self.backfill.remove_range(first.get()..=last.get());
@@ -306,7 +306,7 @@ pub(super) fn before(seq: StreamSeq) -> StreamSeq {
     StreamSeq::new(seq.get().saturating_sub(1))
 }
 
-/// Appends a sequence to a list of runs, prolonging the last run where it fits.
+/// Appends a sequence to a list of runs, extending the last run if possible.
 pub(super) fn push_seq(runs: &mut Vec<SeqRun>, seq: StreamSeq) {
     match runs.last_mut() {
         Some(run) if run.seq.get() + run.len == seq.get() => run.len += 1,

@@ -5,7 +5,8 @@ use crate::ids::StreamSeq;
 use crate::ids::Timestamp;
 use crate::stream::StreamState;
 
-/// Which messages exist. Enough to apply a consumer operation, and alike on every replica at that log index.
+/// Which messages exist. This is enough to apply a consumer operation, and is identical on every replica at the same
+/// log index.
 pub trait LiveMessages {
     /// The sequence that the next stored message will get: last sequence + 1, also when the stream is empty.
     fn next_seq(&self) -> StreamSeq;
@@ -16,15 +17,16 @@ pub trait LiveMessages {
 /// Whether a message can be read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Readable {
-    /// It can, as all up to this one, or whoever tries will find out why not.
+    /// Delivery may proceed for this message and all up to the given sequence. If a read fails after all, the reader
+    /// handles the error.
     UpTo(StreamSeq),
-    /// Not here, but by another replica, which is about to lead.
+    /// This replica cannot read it, and another replica is about to take over as leader.
     Elsewhere,
-    /// By nobody, ever: it is damaged, and there is no other copy.
+    /// It is permanently unreadable: it is damaged, and the stream has no other replica.
     Nowhere,
 }
 
-/// The leader's look at the stream's applied messages. A filter that [`Filters::is_all`] matches everything.
+/// The leader's view of the stream's applied messages. A filter that [`Filters::is_all`] matches everything.
 pub trait MessageView: LiveMessages {
     /// The lowest stored sequence ≥ `from` whose subject matches.
     fn next_matching(&self, filters: &Filters, from: StreamSeq) -> Option<StreamSeq>;

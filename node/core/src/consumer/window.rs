@@ -9,7 +9,7 @@ use self::ring::Ring;
 use super::config::ConsumerConfig;
 use crate::ids::{ConsumerSeq, StreamSeq, Timestamp};
 
-/// A message that was delivered and is neither acknowledged nor given up.
+/// A message that was delivered and is neither settled nor exhausted.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Pending {
     /// The message.
@@ -107,7 +107,7 @@ impl Window {
         self.change_rings(first, last, |ring| ring.update_range(first, last, &mut change));
     }
 
-    /// Removes the entries from `first` through `last`, telling `removed` of each.
+    /// Removes the entries from `first` through `last`, and calls `removed` with each.
     pub(super) fn remove_range(&mut self, first: StreamSeq, last: StreamSeq, mut removed: impl FnMut(&Pending)) {
         self.change_rings(first, last, |ring| ring.remove_range(first, last, &mut removed));
     }

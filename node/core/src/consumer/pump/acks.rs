@@ -1,4 +1,4 @@
-//! What clients say of deliveries, turned into what the log will say.
+//! Turns clients' acks, naks, terms and progress reports into log operations.
 
 use super::super::state::ConsumerState;
 use super::super::view::MessageView;
@@ -7,7 +7,7 @@ use super::{Ack, AckVerb, ConsumerEvent, ConsumerPump, Listeners, Notice, PumpAc
 use crate::ids::{StreamSeq, Timestamp};
 
 impl ConsumerPump {
-    /// Takes everything that came in since the last turn.
+    /// Processes the acks that have arrived since the last turn.
     pub(super) fn take_acks(
         &mut self,
         state: &ConsumerState,
@@ -23,7 +23,7 @@ impl ConsumerPump {
                 self.arrivals.push_back((request, None));
             }
             if let Some(waiting) = self.dead_letters.storing.get_mut(&ack.seq).filter(|waiting| !waiting.is_empty()) {
-                // A term came first and waits for its advisory, so all that is left of this ack is its reply.
+                // An earlier term waits for its advisory and will settle the message, so this ack only needs its reply.
                 waiting.extend(ack.reply.is_some().then(|| without_pull(ack)));
                 continue;
             }
@@ -34,14 +34,15 @@ impl ConsumerPump {
                 continue;
             }
             let takes_effect = self.take_ack(&ack, state, view, now, decided);
-            // A former leader may have sent what the log does not know as delivered: it will be sent again, so an ack of
-            // it must not be confirmed.
+            // A former leader may have sent a message whose delivery never reached the log. It will be delivered again,
+            // so its ack must get no reply.
             let unknown = state.is_ahead(ack.seq) && !self.cursor.is_ahead_of_log(ack.seq, state);
             if let Some(to) = ack.reply.as_ref().filter(|_| takes_effect || !unknown) {
                 if takes_effect {
                     decided.replies.push(to.clone());
                 } else if !decided.acks.is_empty() {
-                    // It may repeat one of this turn, or one that is still on its way: confirmed with that one.
+                    // It may duplicate an ack from this turn or one in flight, so it is answered when that proposal is
+                    // applied.
                     decided.replies.push(to.clone());
                     decided.acks.push(without_pull(ack));
                     continue;
@@ -100,7 +101,7 @@ impl ConsumerPump {
         let sent_ahead = sent_ahead && view.contains(seq);
         let acked = matches!(ack.verb, AckVerb::Ack | AckVerb::Next(_));
         let deliveries = entry.map_or(1, |entry| entry.deliveries);
-        // Where an ack settles everything up to it, a term does so too, as in nats-server.
+        // With ack policy `all`, a term is cumulative too, as in nats-server.
         if (acked || matches!(ack.verb, AckVerb::Term { .. })) && settles_all(state.config()) {
             let through = seq.min(StreamSeq::new(self.cursor.position().get().saturating_sub(1)));
             if through <= self.ack_all_through || through <= state.ack_floor().stream {
@@ -128,7 +129,7 @@ impl ConsumerPump {
         match &ack.verb {
             AckVerb::Ack | AckVerb::Next(_) => {
                 decided.acked.push(seq);
-                self.settle_in(seq, decided);
+                self.mark_settling(seq, decided);
             }
             AckVerb::Term { reason } => {
                 decided.terminated.push(seq);
@@ -138,43 +139,43 @@ impl ConsumerPump {
                     deliveries,
                     reason: reason.clone(),
                 });
-                self.settle_in(seq, decided);
+                self.mark_settling(seq, decided);
             }
             AckVerb::Nak { delay_ns } => {
-                // A message on its way to be sent again needs no further push.
+                // The message is already being redelivered, so the nak adds nothing.
                 if self.redelivering.contains(&seq) && self.has_unsent() {
                     return false;
                 }
                 decided.naks.insert(seq, now.plus_ns(delay_ns.unwrap_or(0)));
                 decided.events.push(ConsumerEvent::Naked { seq, cseq: ack.cseq, deliveries });
             }
-            // Clients send progress from a timer, which can fire once more after they have handed the message back.
-            AckVerb::Progress if self.is_handed_back(seq, state, now, decided) => return false,
+            // Clients send progress from a timer, which can fire once more after they have sent a nak.
+            AckVerb::Progress if self.is_due_after_nak(seq, state, now, decided) => return false,
             AckVerb::Progress => decided.restart_wait(seq),
         }
         true
     }
 
     /// Whether the newest nak, which may not be applied yet, has made the message due.
-    fn is_handed_back(&self, seq: StreamSeq, state: &ConsumerState, now: Timestamp, decided: &Decided) -> bool {
+    fn is_due_after_nak(&self, seq: StreamSeq, state: &ConsumerState, now: Timestamp, decided: &Decided) -> bool {
         let in_flight = || self.in_flight.iter().rev().find_map(|flight| flight.naks.get(&seq));
         let applied = || state.pending(seq).filter(|entry| entry.is_naked(state.config())).map(|entry| entry.due);
         decided.naks.get(&seq).or_else(in_flight).copied().or_else(applied).is_some_and(|due| due <= now)
     }
 
-    /// Whether an ack, a term or a give-up of the message is decided, and possibly not applied yet.
+    /// Whether the message's ack, term or exhaustion is decided, and possibly not applied yet.
     #[doc(hidden)]
     pub fn is_settling(&self, seq: StreamSeq) -> bool {
         seq <= self.ack_all_through || self.settling.contains(&seq)
     }
 
-    pub(super) fn settle_in(&mut self, seq: StreamSeq, decided: &mut Decided) {
+    pub(super) fn mark_settling(&mut self, seq: StreamSeq, decided: &mut Decided) {
         self.settling.insert(seq);
         decided.settling.push(seq);
     }
 }
 
-/// The ack alone: a pull that came with it has arrived already.
+/// The ack without the pull request of a `+NXT`, which is already queued.
 fn without_pull(ack: Ack) -> Ack {
     let verb = match ack.verb {
         AckVerb::Next(_) => AckVerb::Ack,

@@ -1,4 +1,4 @@
-//! Which message comes next for the first time, and how many are left.
+//! Finds the next message to deliver for the first time, and counts how many remain.
 
 use std::collections::VecDeque;
 
@@ -22,7 +22,8 @@ struct Counted {
     through: StreamSeq,
 }
 
-/// Listed messages that are not removed: the last of each subject, then matches that are expensive to search for.
+/// A precomputed list of the next messages: the last of each subject, then matches that are expensive to search for.
+/// Removed messages are dropped from it.
 #[derive(Debug)]
 struct Initial {
     seqs: RoaringTreemap,
@@ -55,12 +56,12 @@ pub(super) struct Cursor {
     counted: Option<Counted>,
     /// The last message reported to [`Self::message_stored`].
     last_stored: Option<StreamSeq>,
-    /// The consumer's backfill comes first. What precedes this is handed out.
+    /// The consumer's backfill is delivered first. Its messages before this sequence are already assigned.
     backfill_next: StreamSeq,
 }
 
 impl Cursor {
-    /// Right behind what the state says was delivered.
+    /// A cursor just after the last delivery in `state`.
     pub(super) fn at(state: &ConsumerState) -> Self {
         let next = state.delivered().stream.next();
         Self {
@@ -77,7 +78,7 @@ impl Cursor {
         }
     }
 
-    /// The first sequence that is not dealt with.
+    /// The first sequence that the cursor has not passed.
     pub(super) fn position(&self) -> StreamSeq {
         self.next
     }

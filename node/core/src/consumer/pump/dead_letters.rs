@@ -1,4 +1,4 @@
-//! Giving up a message whose advisory a stream captures.
+//! Terminating or exhausting a message whose advisory is captured by a stream (a dead-letter stream).
 //!
 //! The advisory is stored first, and the message stays pending until then. A leader that fails in between leaves it
 //! pending for the next one, so a dead-letter stream misses no advisory.
@@ -12,7 +12,7 @@ use crate::ids::{StreamSeq, Timestamp};
 
 #[derive(Debug, Default)]
 pub(super) struct DeadLetters {
-    /// Messages whose advisory is being stored, with the term that waits for it and the acks behind that.
+    /// Messages whose advisory is being stored, each with the term that waits for it and any later acks.
     pub(super) storing: HashMap<StreamSeq, Vec<Ack>>,
     /// Messages whose advisory was stored since the last turn.
     pub(super) stored: HashSet<StreamSeq>,
@@ -26,8 +26,8 @@ impl ConsumerEvent {
         Self::Terminated { seq, cseq, deliveries, reason: Some("Unacknowledged message was deleted".to_owned()) }
     }
 
-    /// Whether a stream that captures this event got it by a [`Notice::DeadLetter`] before it took effect. A message
-    /// that is terminated because it cannot be read has no delivery, and takes no such detour.
+    /// Whether this event reaches a capturing stream through a [`Notice::DeadLetter`] before it takes effect. That
+    /// excludes a message that is terminated because it cannot be read, which has no delivery.
     pub fn is_dead_letter(&self) -> bool {
         match self {
             Self::MaxDeliveries { .. } => true,
@@ -48,7 +48,7 @@ impl ConsumerPump {
         }
     }
 
-    /// If giving up the message must wait for its advisory: the terminations that wait with it.
+    /// If the message must stay pending until its advisory is stored, returns the list of acks that wait for that.
     pub(super) fn await_dead_letter(
         &mut self,
         seq: StreamSeq,

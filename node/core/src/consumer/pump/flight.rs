@@ -1,4 +1,5 @@
-//! Proposals on their way through the log: what they hold back, and what happens when they land or are refused.
+//! Proposals in flight: the deliveries and replies that wait for them, and what happens when they are applied or
+//! refused.
 
 use super::super::op::{ConsumerOp, DeliveredRun};
 use super::super::state::ConsumerState;
@@ -20,10 +21,10 @@ impl ConsumerPump {
         self.in_flight.iter().any(|flight| flight.token == token)
     }
 
-    /// Whether a proposal holds only acks that ask for no reply and hold up no delivery.
+    /// Whether a proposal may be delayed for batching: it holds only acks that need no reply and block no delivery.
     pub fn may_linger(&self, token: Token) -> bool {
         let is_quiet = |flight: &InFlight| {
-            // An ack of all messages so far counts against `max_ack_pending` until it is applied.
+            // A cumulative ack counts against `max_ack_pending` until it is applied.
             !flight.settling.is_empty()
                 && flight.replies.is_empty()
                 && flight.timed.is_empty()
@@ -64,8 +65,9 @@ impl ConsumerPump {
         }
     }
 
-    /// A reset or an update is being proposed. The pump proposes nothing until the returned token is reported as applied or refused,
-    /// since that would be applied afterwards, with the old position or filters.
+    /// A reset or an update is being proposed. The pump proposes nothing until the returned token is reported as
+    /// applied or refused, because its proposal would be applied after that entry but be based on the old position or
+    /// filters.
     pub fn await_reset(&mut self, now: Timestamp) -> Token {
         self.resync = true;
         self.enter_flight(Decided::default(), now, &mut Vec::new())
@@ -79,13 +81,13 @@ impl ConsumerPump {
     /// The proposal's entry was applied to `state`.
     pub fn applied(&mut self, token: Token, state: &ConsumerState, now: Timestamp, out: &mut Vec<PumpAction>) {
         let local = self.local.take();
-        self.land(token, local.as_ref().unwrap_or(state), now, out);
+        self.on_proposal_applied(token, local.as_ref().unwrap_or(state), now, out);
         self.local = local;
         self.position_applied(token);
     }
 
-    /// The proposal's entry is void, and so is every one behind it: their tokens are refused as well, or were
-    /// applied before. The acks are proposed again, the messages handed out again.
+    /// The proposal's entry is void. So are all later ones, and the caller reports their tokens as refused too. The
+    /// acks are proposed again, and the messages are assigned again.
     pub fn refused(&mut self, token: Token) {
         let Some(flight) = self.take_flight(token) else {
             return;
@@ -165,7 +167,14 @@ impl ConsumerPump {
         Some(flight)
     }
 
-    pub(super) fn land(&mut self, token: Token, state: &ConsumerState, now: Timestamp, out: &mut Vec<PumpAction>) {
+    /// Starts the redelivery timers, and sends the events, replies and deliveries that waited for the proposal.
+    pub(super) fn on_proposal_applied(
+        &mut self,
+        token: Token,
+        state: &ConsumerState,
+        now: Timestamp,
+        out: &mut Vec<PumpAction>,
+    ) {
         let Some(flight) = self.take_flight(token) else {
             return;
         };
@@ -185,7 +194,8 @@ impl ConsumerPump {
             if wanted && !overtakes {
                 self.send(assigned, now, out);
             } else {
-                // Unless it was acknowledged or removed while its entry was on its way, it keeps its place in line.
+                // The message keeps its place in the order, unless it was acknowledged or removed while its entry was
+                // in flight.
                 if wanted {
                     self.returned.insert(assigned.seq, *assigned);
                 }
@@ -208,7 +218,7 @@ impl ConsumerPump {
     }
 }
 
-/// The assigned messages as the log names them.
+/// The deliveries as runs for the log, without the returned ones, which are already logged.
 pub(super) fn delivered_runs(deliveries: &[Assigned]) -> Vec<DeliveredRun> {
     let mut runs: Vec<DeliveredRun> = Vec::new();
     for assigned in deliveries.iter().filter(|assigned| !assigned.is_returned) {

@@ -6,7 +6,7 @@ use super::turn::Decided;
 use super::{ConsumerPump, Token, Tracking};
 use crate::ids::{ConsumerSeq, Timestamp};
 
-/// How far a local consumer is in becoming a logged one.
+/// The progress of a local consumer's switch to logged deliveries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Switch {
     NotWanted,

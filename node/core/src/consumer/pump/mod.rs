@@ -1,17 +1,17 @@
-//! The leader's part of a consumer: who waits, what is due, what is on its way through the log.
+//! The leader's part of a consumer: waiting requests, redelivery timers, and proposals in flight.
 //!
-//! The shell calls [`ConsumerPump::pull`] and [`ConsumerPump::on_ack`] as requests come in, then once per loop turn
-//! [`ConsumerPump::poll`]. Each `Propose` action carries a [`Token`]; the shell puts the operations into a
-//! `Consumers` entry and, **directly after** applying that entry to the replicated state, calls
-//! [`ConsumerPump::applied`], or [`ConsumerPump::refused`] if the entry is void. Each token is reported once.
+//! The caller passes requests to [`ConsumerPump::pull`] and [`ConsumerPump::on_ack`] as they arrive, and calls
+//! [`ConsumerPump::poll`] once per loop turn. Each `Propose` action carries a [`Token`]. The caller puts the operations
+//! into a `Consumers` entry and, **directly after** applying that entry to the replicated state, calls
+//! [`ConsumerPump::applied`], or [`ConsumerPump::refused`] if the entry is void (a no-op). Each token is reported once.
 //!
-//! What the log decides and what it does not is the pump's [`Tracking`].
+//! The pump's [`Tracking`] says whether deliveries wait for the log.
 
 mod acks;
+mod assign;
 mod cursor;
 mod dead_letters;
 mod flight;
-mod hand_out;
 mod inactivity;
 mod local;
 mod notice;
@@ -49,7 +49,7 @@ use crate::budget::Budget;
 use crate::ids::{ConsumerSeq, StreamSeq, Timestamp};
 use crate::memory::GroupBudget;
 
-/// A delivery decided on and not yet sent.
+/// A delivery that is assigned to a request and not yet sent.
 #[derive(Clone, Copy, Debug)]
 struct Assigned {
     request: u64,
@@ -69,11 +69,11 @@ impl Assigned {
     }
 }
 
-/// A proposal that is on its way through the log.
+/// A proposal that is neither applied nor refused yet.
 #[derive(Debug)]
 struct InFlight {
     token: Token,
-    /// Empty when they were sent at once.
+    /// Deliveries to send when the entry is applied. Empty if they were sent at once.
     deliveries: Vec<Assigned>,
     unsent_bytes: u64,
     new_count: usize,
@@ -89,7 +89,7 @@ struct InFlight {
     deletes: bool,
 }
 
-/// See the module's description.
+/// Delivers one consumer's messages on the stream's leader, and turns acks into proposals.
 #[derive(Debug)]
 pub struct ConsumerPump {
     id: ConsumerId,
@@ -107,7 +107,7 @@ pub struct ConsumerPump {
     ready: VecDeque<StreamSeq>,
     in_flight: VecDeque<InFlight>,
     new_in_flight: usize,
-    /// Pending messages with an ack, term or give-up in flight.
+    /// Pending messages whose ack, term or exhaustion is in flight.
     settling: HashSet<StreamSeq>,
     redelivering: HashSet<StreamSeq>,
     ack_all_through: StreamSeq,
@@ -116,7 +116,7 @@ pub struct ConsumerPump {
     /// Something was refused since the last poll.
     refused: bool,
     hold_until: Option<Timestamp>,
-    /// Messages handed out in one turn at most.
+    /// The most messages to assign in one turn.
     turn_max: usize,
     backlog: bool,
     /// The cursor needs more slices before it can find or count messages.
@@ -135,7 +135,7 @@ pub struct ConsumerPump {
     dead_letters: dead_letters::DeadLetters,
     /// Deliveries that reached nobody. They go to the next request unchanged, and do not time out meanwhile.
     returned: BTreeMap<StreamSeq, Assigned>,
-    /// The deliver subject changed: what was sent to the old one is due now.
+    /// The deliver subject changed, so messages that were sent to the old one are due now.
     redeliver_all: bool,
     suspended_until: Option<Timestamp>,
     /// Leadership is about to move, so nothing is delivered.
@@ -152,7 +152,7 @@ pub struct ConsumerPump {
 }
 
 impl ConsumerPump {
-    /// Starts pumping for a consumer whose state is `state`, all earlier entries applied.
+    /// Starts a pump for a consumer. `state` must reflect all earlier entries.
     pub fn start(id: ConsumerId, tracking: Tracking, state: &ConsumerState, now: Timestamp) -> Self {
         Self {
             id,
@@ -176,7 +176,7 @@ impl ConsumerPump {
             resync: false,
             refused: false,
             hold_until: None,
-            turn_max: hand_out::TURN_MAX,
+            turn_max: assign::TURN_MAX,
             backlog: false,
             is_counting: false,
             work: 0,
@@ -213,7 +213,7 @@ impl ConsumerPump {
         self.tracking
     }
 
-    /// The state that counts: the leader's own for a local consumer, else the replicated one.
+    /// The authoritative state: the pump's own for a local consumer, and otherwise the replicated one.
     pub fn state<'a>(&'a self, replicated: &'a ConsumerState) -> &'a ConsumerState {
         self.local.as_ref().unwrap_or(replicated)
     }
@@ -229,7 +229,7 @@ impl ConsumerPump {
         self.arrivals.push_back((request, group));
     }
 
-    /// What is to be sent after the actions so far.
+    /// Takes the notices to send after the actions so far.
     pub fn take_notices(&mut self) -> Vec<Notice> {
         std::mem::take(&mut self.notices)
     }
@@ -255,17 +255,17 @@ impl ConsumerPump {
         self.acks.push_back(ack);
     }
 
-    /// Decides nothing more until then: clients have enough to read for now.
+    /// Applies backpressure: no acks are processed and no messages are assigned until `until`.
     pub fn pause(&mut self, until: Timestamp) {
         self.hold_until = self.hold_until.max(Some(until));
     }
 
-    /// Hands out at most this many messages in one turn (at least one, and never more than the pump's own limit).
+    /// Assigns at most this many messages in one turn (at least one, and never more than the pump's own limit).
     pub fn limit_turn(&mut self, messages: usize) {
-        self.turn_max = messages.clamp(1, hand_out::TURN_MAX);
+        self.turn_max = messages.clamp(1, assign::TURN_MAX);
     }
 
-    /// Closes requests whose inbox nobody listens to any more.
+    /// Closes the requests whose inbox no longer has a subscriber.
     pub fn retain_requests(&mut self, now: Timestamp, mut has_interest: impl FnMut(&[u8]) -> bool) {
         if !self.requests.is_empty() {
             self.last_activity = now;
@@ -273,7 +273,8 @@ impl ConsumerPump {
         self.requests.retain(|waiting| has_interest(&waiting.reply));
     }
 
-    /// Messages `first..=last` left the stream; to be called when the replicated state is told.
+    /// Messages `first..=last` were removed from the stream. Call this whenever the replicated state is updated for a
+    /// removal.
     pub fn messages_removed(&mut self, first: StreamSeq, last: StreamSeq) {
         if let Some(local) = &mut self.local {
             local.messages_removed(first, last, |_| {});
@@ -323,7 +324,7 @@ impl ConsumerPump {
 
     /// Ends all requests. The pump is not usable afterwards.
     pub fn end(&mut self, reason: EndReason, out: &mut Vec<PumpAction>) {
-        // The subscriber of a push consumer is told nothing: the next leader finds it by itself.
+        // A push consumer's subscriber gets no status, because the next leader finds it through its subscription.
         self.unbind();
         let arrivals: Vec<PullRequest> = self.arrivals.drain(..).map(|(request, _)| request).collect();
         self.requests.end_all(&arrivals, reason, out);
@@ -364,13 +365,14 @@ impl ConsumerPump {
         self.cursor.prepare(self.local.as_ref().unwrap_or(state), view, budget)
     }
 
-    /// The consumer's figures now.
+    /// The consumer's current counters.
     pub fn info(&mut self, state: &ConsumerState, view: &dyn MessageView, now: Timestamp) -> ConsumerInfo {
         let local = self.local.take();
         let current = local.as_ref().unwrap_or(state);
         // A message is either delivered or pending: clients add the two.
         let num_pending = self.cursor.pending(current, view) + self.new_in_flight as u64;
-        // Nothing before the first message that it may get will ever be delivered: that much is behind it already.
+        // With "last per subject", nothing before the first listed message is ever delivered, so report the position as
+        // just before that message.
         let mut behind = StreamSeq::ZERO;
         if current.delivered().consumer == ConsumerSeq::default()
             && let Some(first) = self.cursor.first_initial()

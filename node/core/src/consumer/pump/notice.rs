@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::ConsumerEvent;
 use crate::ids::{ConsumerSeq, StreamSeq, Timestamp};
 
-/// Who is subscribed, anywhere in the cluster.
+/// The subscriptions on all nodes of the cluster.
 pub trait Listeners {
     /// Changes whenever a subscription begins or ends.
     fn generation(&self) -> u64;

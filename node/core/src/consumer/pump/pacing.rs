@@ -1,4 +1,4 @@
-//! Delivery slower than the subscriber could take it: `rate_limit_bps` and `replay_policy: original`.
+//! Slows delivery down for `rate_limit_bps` and `replay_policy: original`.
 
 use super::super::options::Options;
 use super::super::view::MessageView;

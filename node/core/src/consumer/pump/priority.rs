@@ -63,7 +63,7 @@ impl ConsumerPump {
         }
     }
 
-    /// Whether a request's priority fields fit the consumer; if not, its client is told.
+    /// Whether a request's priority fields are valid for the consumer. If not, its client gets a status.
     pub(super) fn admit_to_group(
         &mut self,
         request: &PullRequest,

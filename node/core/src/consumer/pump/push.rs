@@ -15,7 +15,7 @@ pub(super) struct Binding {
     last_sent: Timestamp,
     window: u64,
     /// Bytes sent and not covered by a flow control response.
-    unconfirmed: u64,
+    unanswered_bytes: u64,
     /// The flow control request without a response, and the bytes that it covers.
     asked: Option<(u64, u64)>,
 }
@@ -36,7 +36,7 @@ impl ConsumerPump {
         if let Some(binding) = &mut self.binding
             && let Some((_, bytes)) = binding.asked.take_if(|(asked, _)| *asked == id)
         {
-            binding.unconfirmed -= bytes;
+            binding.unanswered_bytes -= bytes;
             binding.window = (binding.window * 2).min(WINDOW_MAX);
         }
     }
@@ -51,7 +51,8 @@ impl ConsumerPump {
         } else if self.binding.is_none() {
             self.was_bound = true;
             let request = self.requests.add_endless(push.subject.clone(), now);
-            self.binding = Some(Binding { request, last_sent: now, window: WINDOW_FIRST, unconfirmed: 0, asked: None });
+            self.binding =
+                Some(Binding { request, last_sent: now, window: WINDOW_FIRST, unanswered_bytes: 0, asked: None });
         }
     }
 
@@ -61,12 +62,12 @@ impl ConsumerPump {
         }
     }
 
-    /// Bytes that flow control allows this turn to hand out.
+    /// The bytes that flow control allows this turn to assign.
     pub(super) fn flow_allowance(&self) -> u64 {
         match (&self.options.push, &self.binding) {
             (Some(push), Some(binding)) if push.flow_control => {
                 let unsent: u64 = self.in_flight.iter().map(|flight| flight.unsent_bytes).sum();
-                binding.window.saturating_sub(binding.unconfirmed + unsent)
+                binding.window.saturating_sub(binding.unanswered_bytes + unsent)
             }
             _ => u64::MAX,
         }
@@ -75,7 +76,7 @@ impl ConsumerPump {
     pub(super) fn note_pushed(&mut self, bytes: u64, now: Timestamp) {
         if let Some(binding) = &mut self.binding {
             binding.last_sent = now;
-            binding.unconfirmed += bytes;
+            binding.unanswered_bytes += bytes;
         }
     }
 
@@ -87,9 +88,9 @@ impl ConsumerPump {
     pub(super) fn send_control(&mut self, state: &ConsumerState, now: Timestamp) {
         let is_idle = self.next_heartbeat().is_some_and(|due| due <= now);
         let (Some(push), Some(binding)) = (&self.options.push, &mut self.binding) else { return };
-        if push.flow_control && binding.asked.is_none() && binding.unconfirmed > binding.window / 2 {
+        if push.flow_control && binding.asked.is_none() && binding.unanswered_bytes > binding.window / 2 {
             let id = self.last_sent.get();
-            binding.asked = Some((id, binding.unconfirmed));
+            binding.asked = Some((id, binding.unanswered_bytes));
             self.notices.push(Notice::FlowControl { to: push.subject.clone(), id });
         }
         if is_idle {

@@ -1,4 +1,4 @@
-//! Open pull requests: served in turn, one message each.
+//! Open pull requests. They are served round-robin, one message at a time.
 
 use std::collections::VecDeque;
 
@@ -25,11 +25,11 @@ pub(super) struct Waiting {
     /// Assigned and not sent yet.
     pub(super) unsent: u32,
     pub(super) sent_any: bool,
-    /// The status that ends it once nothing is unsent; nothing more is assigned.
+    /// The status that ends the request once its assigned messages are sent. While it is set, nothing more is assigned.
     ending: Option<Ending>,
     pub(super) group: GroupRequest,
     /// The subscriptions' generation at which the inbox last had a subscriber.
-    heard_at: Option<u64>,
+    subscribed_at: Option<u64>,
     /// It stands for a push consumer's deliver subject.
     is_endless: bool,
 }
@@ -43,10 +43,10 @@ pub(super) enum Ending {
 
 impl Waiting {
     /// Whether the inbox has a subscriber. Asks only if subscriptions have changed.
-    pub(super) fn is_heard(&mut self, listeners: &dyn Listeners) -> bool {
+    pub(super) fn has_subscriber(&mut self, listeners: &dyn Listeners) -> bool {
         let generation = listeners.generation();
         self.is_endless
-            || self.heard_at.replace(generation) == Some(generation)
+            || self.subscribed_at.replace(generation) == Some(generation)
             || listeners.has_subscriber(&self.reply)
     }
 
@@ -66,7 +66,7 @@ impl Waiting {
 #[derive(Debug, Default)]
 pub(super) struct Requests {
     open: HashMap<u64, Waiting>,
-    /// Those that still want messages, next one first.
+    /// The requests that still want messages, in the order in which they are served.
     order: VecDeque<u64>,
     next_id: u64,
     /// Not later than the earliest deadline.
@@ -91,7 +91,7 @@ impl Requests {
         !self.order.is_empty()
     }
 
-    /// Messages wanted by all.
+    /// The total number of messages that the requests still want.
     pub(super) fn demand(&self) -> u64 {
         self.order.iter().filter_map(|id| self.open.get(id)).map(|waiting| u64::from(waiting.remaining)).sum()
     }
@@ -141,7 +141,7 @@ impl Requests {
             sent_any: false,
             ending: None,
             group,
-            heard_at: None,
+            subscribed_at: None,
             is_endless: false,
         };
         self.note_deadline(waiting.deadline());
@@ -152,7 +152,7 @@ impl Requests {
         id
     }
 
-    /// Gives the turn to the first request of the lowest rank; false if none has a rank.
+    /// Moves the first request with the lowest rank to the front. False if no request has a rank.
     pub(super) fn prefer(&mut self, rank: impl Fn(&GroupRequest) -> Option<u8>) -> bool {
         let ranked = self.order.iter().enumerate().filter_map(|(at, id)| Some((rank(&self.open.get(id)?.group)?, at)));
         let Some(id) = ranked.min().and_then(|(_, at)| self.order.remove(at)) else { return false };
@@ -178,7 +178,7 @@ impl Requests {
         Some((id, self.open.get_mut(&id)?))
     }
 
-    /// Gives the front request one message of `bytes` (0 if it has no byte limit), and the turn to the next one.
+    /// Assigns one message of `bytes` (0 without a byte limit) to the front request, and moves on to the next request.
     pub(super) fn assign_front(&mut self, bytes: u64) {
         let Some(id) = self.order.pop_front() else {
             return;
@@ -214,7 +214,7 @@ impl Requests {
         }
     }
 
-    /// An assigned message goes out now; where to, or `None` if the request is gone.
+    /// Records that an assigned message is sent now. Returns the inbox, or `None` if the request is gone.
     pub(super) fn sent(&mut self, id: u64, now: Timestamp) -> Option<Bytes> {
         let waiting = self.open.get_mut(&id)?;
         waiting.unsent -= 1;
@@ -223,7 +223,7 @@ impl Requests {
         Some(waiting.reply.clone())
     }
 
-    /// Ends the request if it is complete; to be called when something of it was sent or given back.
+    /// Ends the request if it is complete. Call this after one of its messages was sent or given back.
     pub(super) fn settle(&mut self, id: u64, out: &mut Vec<PumpAction>) {
         let Some(waiting) = self.open.get(&id).filter(|waiting| waiting.unsent == 0) else {
             return;
@@ -242,7 +242,7 @@ impl Requests {
         }
     }
 
-    /// Assigns no more to the request and ends it as soon as nothing of it is unsent.
+    /// Stops assigning to the request, and ends it once its assigned messages are sent.
     pub(super) fn end_with(&mut self, id: u64, ending: Ending, out: &mut Vec<PumpAction>) {
         self.leave_order(id);
         self.end_among_many(id, ending, out);
@@ -267,7 +267,8 @@ impl Requests {
         }
     }
 
-    /// There is nothing more to get now: ends the requests that do not wait, those that got something with `partly`.
+    /// Ends the `no_wait` requests, because no more messages are available. Those that got a message end with `partly`.
+    /// Those that got none keep waiting if they have an expiry.
     pub(super) fn end_no_wait(&mut self, partly: Ending, out: &mut Vec<PumpAction>) {
         let ids: Vec<u64> =
             self.order.iter().copied().filter(|id| self.open.get(id).is_some_and(|waiting| waiting.no_wait)).collect();
@@ -289,7 +290,7 @@ impl Requests {
         self.drop_ended_from_order();
     }
 
-    /// Ends what expired and sends heartbeats that are due.
+    /// Ends expired requests, and sends the heartbeats that are due.
     pub(super) fn tick(&mut self, now: Timestamp, last: (ConsumerSeq, StreamSeq), out: &mut Vec<PumpAction>) {
         if self.deadline.is_none_or(|deadline| deadline > now) {
             return;

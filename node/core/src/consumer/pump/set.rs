@@ -22,7 +22,7 @@ struct Slot {
     had_pending: bool,
 }
 
-/// See the module's description.
+/// The pumps of all consumers of one stream, and which of them need a poll.
 #[derive(Debug, Default)]
 pub struct PumpSet {
     slots: BTreeMap<ConsumerId, Box<Slot>>,
@@ -170,18 +170,19 @@ impl PumpSet {
         }
     }
 
-    /// A removal can free room under `max_ack_pending` or start the inactivity timer. Other pumps stay asleep.
-    fn note_removal(&mut self, id: ConsumerId, tell: impl FnOnce(&mut ConsumerPump)) {
+    /// A removal can free capacity under `max_ack_pending` or start the inactivity timer. Pumps for which it does
+    /// neither are not woken.
+    fn note_removal(&mut self, id: ConsumerId, update: impl FnOnce(&mut ConsumerPump)) {
         let Some(slot) = self.slots.get_mut(&id) else { return };
-        tell(&mut slot.pump);
+        update(&mut slot.pump);
         let is_behind = slot.pump.cursor.position() <= slot.last_match;
         if slot.had_pending || (is_behind && slot.pump.requests.wants()) {
             self.due.insert(id);
         }
     }
 
-    /// Stops delivery for a planned leadership transfer, and returns the operations that log the positions kept in memory.
-    /// Without them, SDKs would resume a key listing by sequence, count old revisions as keys and end it early.
+    /// Stops delivery for a planned leadership transfer, and returns the operations that log the positions kept in
+    /// memory. Without them, SDKs would resume a key listing by sequence, count old revisions as keys and end it early.
     pub fn park(&mut self, now: Timestamp) -> Vec<ConsumerOp> {
         self.parked = true;
         self.slots.values().filter_map(|slot| slot.pump.position_op(slot.pump.local.as_ref()?, now)).collect()
@@ -208,7 +209,7 @@ impl PumpSet {
         }
     }
 
-    /// Polls the pumps that have something to do. Each hands out at most `turn_max` messages.
+    /// Polls the pumps that have something to do. Each assigns at most `turn_max` messages.
     pub fn poll(
         &mut self,
         consumers: &ConsumerSet,

@@ -1,8 +1,8 @@
-//! When pending messages are due again.
+//! The redelivery timers of pending messages.
 //!
-//! The ack wait is the same for all, so due times mostly come in order and a queue does; what comes out of order
-//! (delays, backoff, progress) goes to a heap. Entries are never searched: one whose message is settled, or has
-//! another due time by now, is dropped when it surfaces.
+//! All messages have the same ack wait, so most due times arrive in order and go to a queue. Those that arrive out of
+//! order (nak delays, backoff, progress) go to a heap. Timers are never searched or cancelled: one whose message is
+//! settled or has a new due time is dropped when it reaches the front.
 
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};
@@ -14,7 +14,7 @@ type Entry = (Timestamp, StreamSeq);
 
 /// Stale entries tolerated beside the live ones before a sweep.
 const STALE_MAX: usize = 1024;
-/// Entries that one turn loads, and entries that it takes or drops.
+/// The most entries that one turn loads, and the most that it takes or drops.
 const TURN_MAX: usize = 8192;
 
 #[derive(Debug, Default)]
@@ -94,7 +94,8 @@ impl Timers {
 
     fn drop_stale(&mut self, state: &ConsumerState) {
         let live = |(due, seq): &Entry| state.pending(*seq).is_some_and(|entry| entry.due == *due);
-        // A message that stays unacknowledged at the front would let settled ones pile up behind it, so it moves aside.
+        // A message that stays unacknowledged at the front would let stale entries pile up behind it, so it moves to
+        // the heap.
         let most = state.pending_count() * 2 + STALE_MAX;
         while self.popped < TURN_MAX {
             let is_crowded = self.in_order.len() > most;

@@ -1,4 +1,5 @@
-//! One loop turn of a pump: what came in, what is due, who gets what; then one proposal for all of it.
+//! One loop turn of a pump: it processes acks and new requests, collects due redeliveries, assigns messages, and makes
+//! one proposal for all of that.
 
 use std::collections::BTreeMap;
 
@@ -13,13 +14,13 @@ use super::{Ack, AckVerb, Assigned, ConsumerEvent, ConsumerPump, Cursor, PullReq
 use crate::budget::Budget;
 use crate::ids::{StreamSeq, Timestamp};
 
-/// Sequences without a match that the cursor may be ahead before the log hears of it: a new leader repeats at most
-/// that much looking.
+/// How many non-matching sequences the cursor may pass before a `Skip` is logged. A new leader repeats at most that
+/// much of the search.
 const SKIP_AFTER: u64 = 65_536;
-/// Proposals of one consumer in flight at most; further work waits and goes with the next one.
+/// The most proposals that one consumer has in flight. Further work waits for the next proposal.
 pub(super) const IN_FLIGHT_MAX: usize = 32;
 
-/// How long to leave the log alone after it refused something: it is full or about to change leaders.
+/// How long to wait after a refused proposal, which means that the log is full or the leader is about to change.
 const REFUSED_PAUSE_NS: u64 = 2_000_000;
 
 /// What a turn decided, before it becomes a proposal.
@@ -47,7 +48,8 @@ impl Decided {
         self.progress.push(seq);
     }
 
-    /// The operations, in the order in which they must be applied: room is made before it is used.
+    /// The operations in the order in which they must be applied: acks free capacity under `max_ack_pending` before
+    /// deliveries use it.
     fn ops(&self, pump: &ConsumerPump, now: Timestamp) -> Vec<ConsumerOp> {
         let id = pump.id;
         let runs = |seqs: &[StreamSeq]| SeqRun::collect(seqs.iter().copied());
@@ -91,7 +93,7 @@ impl ConsumerPump {
         self.poll_with(state, view, &Everyone, now, out);
     }
 
-    /// As [`Self::poll`], and hands messages only to subjects that have a subscriber.
+    /// As [`Self::poll`], but delivers only to subjects that have a subscriber.
     pub fn poll_with(
         &mut self,
         state: &ConsumerState,
@@ -159,9 +161,9 @@ impl ConsumerPump {
                 }
                 let deletes: Vec<ConsumerOp> =
                     ops.into_iter().filter(|op| matches!(op, ConsumerOp::Delete { .. })).collect();
-                self.land(token, local, now, out);
+                self.on_proposal_applied(token, local, now, out);
                 if !deletes.is_empty() {
-                    // That the consumer exists is replicated, whatever its tracking.
+                    // A consumer's existence is replicated whatever its tracking, so the delete goes through the log.
                     let token = self.enter_flight(Decided { delete: true, ..Decided::default() }, now, out);
                     out.push(PumpAction::Propose { token, ops: deletes });
                 }
@@ -194,7 +196,7 @@ impl ConsumerPump {
         self.resync = false;
     }
 
-    /// Moves due messages to the ready queue, or gives them up.
+    /// Moves due messages to the ready queue, or marks them as exhausted if they have reached `max_deliver`.
     fn collect_due(&mut self, state: &ConsumerState, listeners: &dyn Listeners, now: Timestamp, decided: &mut Decided) {
         if std::mem::take(&mut self.redeliver_all) && state.pending_count() > 0 {
             for entry in state.iter_pending() {
@@ -217,11 +219,11 @@ impl ConsumerPump {
             }
             decided.exhausted.push(seq);
             decided.events.push(event);
-            self.settle_in(seq, decided);
+            self.mark_settling(seq, decided);
         }
     }
 
-    /// Nothing about this message is on its way.
+    /// Whether no ack, redelivery or advisory is in progress for this message.
     pub(super) fn is_free(&self, seq: StreamSeq) -> bool {
         seq > self.ack_all_through
             && !self.settling.contains(&seq)
@@ -247,7 +249,7 @@ impl ConsumerPump {
             }
             if request.no_wait || state.config().max_waiting.is_some_and(|most| self.requests.len() >= most as usize) {
                 // Abandoned requests must not be the reason for a rejection.
-                self.requests.retain(|waiting| waiting.is_heard(listeners));
+                self.requests.retain(|waiting| waiting.has_subscriber(listeners));
             }
             let refusal = match self.requests.refusal(&request, state.config()) {
                 Some(refusal) => Some(refusal),
@@ -303,11 +305,11 @@ impl ConsumerPump {
             return;
         }
         if !self.returned.is_empty() && self.has_unsent() {
-            // Those on their way may have to queue behind the returned ones.
+            // Deliveries in flight may have to queue behind the returned ones.
             return;
         }
         if !paused {
-            self.hand_out(state, view, listeners, now, decided, out);
+            self.assign_deliveries(state, view, listeners, now, decided, out);
         }
         if self.requests.wants() && !self.backlog && !self.awaits_read {
             // The status that nats-server's clients see: it depends on how the consumer's deliveries are logged.
@@ -321,14 +323,16 @@ impl ConsumerPump {
     }
 
     fn note_skip(&self, state: &ConsumerState, view: &dyn MessageView, decided: &mut Decided) {
-        let looked_at = self.cursor.position().get().saturating_sub(1);
+        let searched_through = self.cursor.position().get().saturating_sub(1);
         let nothing_new = self.in_flight.is_empty() && !decided.deliveries.iter().any(Assigned::is_new);
         let delivered = state.delivered().stream.get();
         // The messages that "last per subject" passed over are released once the log has the end of that part.
         let releases = view.removes_unneeded()
-            && state.last_per_subject_through().is_some_and(|end| delivered < end.get() && end.get() <= looked_at);
-        if nothing_new && (releases || looked_at.saturating_sub(delivered) >= SKIP_AFTER) {
-            decided.skip = Some(StreamSeq::new(looked_at));
+            && state
+                .last_per_subject_through()
+                .is_some_and(|end| delivered < end.get() && end.get() <= searched_through);
+        if nothing_new && (releases || searched_through.saturating_sub(delivered) >= SKIP_AFTER) {
+            decided.skip = Some(StreamSeq::new(searched_through));
         }
     }
 }

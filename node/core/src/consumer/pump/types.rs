@@ -11,7 +11,7 @@ use crate::ids::{ConsumerSeq, StreamSeq, Timestamp};
 /// How deliveries and acks relate to the log.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Tracking {
-    /// A message is sent only when the entry that says so is applied.
+    /// A message is sent only after the entry that records its delivery is applied.
     LoggedFirst,
     /// Messages are sent at once; the entry follows. After a failover some may be delivered again.
     LoggedAfter,
@@ -19,7 +19,7 @@ pub enum Tracking {
     Local,
 }
 
-/// What matters of the stream for [`Tracking::of`].
+/// The properties of a stream that [`Tracking::of`] depends on.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct StreamTraits {
     /// More than one replica.
@@ -29,12 +29,13 @@ pub struct StreamTraits {
 }
 
 impl Tracking {
-    /// The rule: consumers decide about removal in interest and work-queue streams, so there everything is logged.
-    /// Elsewhere an ephemeral consumer without acks, such as an ordered one, is local if it asked for memory or for
-    /// one replica of a replicated stream. No storage hint makes a consumer forget an acknowledgement.
+    /// Chooses a consumer's tracking. In interest and work queue streams, consumers decide which messages are removed,
+    /// so everything is logged. Elsewhere an ephemeral consumer without acks, such as an ordered one, is local if it
+    /// asked for memory storage or for one replica of a replicated stream. No storage setting makes a consumer forget
+    /// an ack.
     pub fn of(config: &ConsumerConfig, stream: StreamTraits) -> Self {
-        let modest = config.mem_storage || (stream.replicated && config.replicas == 1);
-        if stream.limits_retention && modest && !config.durable && !config.tracks_acks() {
+        let wants_light_state = config.mem_storage || (stream.replicated && config.replicas == 1);
+        if stream.limits_retention && wants_light_state && !config.durable && !config.tracks_acks() {
             return Self::Local;
         }
         if stream.replicated && config.tracks_acks() {
@@ -65,18 +66,18 @@ pub struct PullRequest {
     pub heartbeat_ns: Option<u64>,
 }
 
-/// What a client says of a delivery.
+/// A client's response to a delivery.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum AckVerb {
-    /// Done.
+    /// `+ACK`: the message was processed.
     Ack,
-    /// Again, now or after this many nanoseconds.
+    /// `-NAK`: redeliver the message, now or after this many nanoseconds.
     Nak { delay_ns: Option<u64> },
-    /// Being worked on.
+    /// `+WPI`: the message is still being processed, so its ack wait restarts.
     Progress,
-    /// Never again.
+    /// `+TERM`: never redeliver the message.
     Term { reason: Option<String> },
-    /// Done, and a pull request (its `reply` is the ack's reply subject).
+    /// `+NXT`: an ack and a pull request, whose `reply` is the ack's reply subject.
     Next(PullRequest),
 }
 
@@ -87,9 +88,9 @@ pub struct Ack {
     pub seq: StreamSeq,
     /// The delivery.
     pub cseq: ConsumerSeq,
-    /// What it says.
+    /// The kind of acknowledgement.
     pub verb: AckVerb,
-    /// Where the confirmation goes; not used by [`AckVerb::Next`].
+    /// The subject for the server's reply. Not used by [`AckVerb::Next`].
     pub reply: Option<Bytes>,
 }
 
@@ -102,24 +103,24 @@ pub struct Delivery {
     pub seq: StreamSeq,
     /// Its consumer sequence.
     pub cseq: ConsumerSeq,
-    /// The how manieth delivery of this message, from 1.
+    /// The delivery count of this message, starting at 1.
     pub deliveries: u32,
-    /// Matching messages behind this one that were never delivered.
+    /// Matching messages after this one that were never delivered.
     pub pending: u64,
 }
 
-/// Something others may want to know (advisories).
+/// An event that is published as an advisory.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum ConsumerEvent {
     /// A message reached `max_deliver` unacknowledged.
     MaxDeliveries { seq: StreamSeq, deliveries: u32 },
-    /// A client refused a message for now.
+    /// A client sent a nak.
     Naked { seq: StreamSeq, cseq: ConsumerSeq, deliveries: u32 },
-    /// A client refused a message for good.
+    /// A client terminated a message, or the message was deleted or is unreadable.
     Terminated { seq: StreamSeq, cseq: ConsumerSeq, deliveries: u32, reason: Option<String> },
 }
 
-/// What the shell has to do.
+/// An action that the pump's caller must perform.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum PumpAction {
     /// Put these operations into the log, in order, as one proposal.

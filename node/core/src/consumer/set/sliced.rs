@@ -13,7 +13,7 @@ const CONSUMER_COST: u64 = 8;
 pub(crate) struct Rules {
     /// The unacknowledged messages of a consumer that is deleted or reset count as settled.
     pub(crate) releases: bool,
-    /// When an update changes the waits, a message that was handed back stays due when its nak said.
+    /// When an update changes the ack wait or backoff, a message with a nak keeps the due time that the nak set.
     pub(crate) keeps_naks: bool,
 }
 

@@ -44,7 +44,7 @@ fn max_ack_pending_stalls_and_acks_resume() {
 
 #[test]
 fn removed_messages_do_not_hold_up_the_consumer() {
-    // B57: pending slots of purged, deleted or evicted messages are free again, on every replica.
+    // Purged, deleted or evicted messages stop counting as pending, on every replica.
     let mut config = explicit();
     config.max_ack_pending = Some(10);
     let mut world = World::new(config, Tracking::LoggedFirst);
@@ -54,7 +54,7 @@ fn removed_messages_do_not_hold_up_the_consumer() {
     world.remove(1, 9);
     assert_eq!(delivered(&world.settle()).len(), 9);
     world.remove(10, 10);
-    // Removed while their delivery is on its way: neither delivered nor pending.
+    // A message that is removed while its delivery is in flight is neither delivered nor pending.
     world.poll();
     world.remove(20, 20);
     let actions = world.settle();
@@ -86,7 +86,7 @@ fn unacknowledged_messages_come_again_until_max_deliver() {
     assert_eq!(actions, [PumpAction::Event(gave_up)]);
     let info = world.info();
     assert_eq!((info.num_ack_pending, info.ack_floor.stream.get(), info.ack_floor.consumer.get()), (0, 1, 2));
-    assert!(world.state().needs(StreamSeq::new(1), b"s"), "given up is not acknowledged");
+    assert!(world.state().needs(StreamSeq::new(1), b"s"), "exhausted is not acknowledged");
     world.ack(1, AckVerb::Ack);
     world.settle();
     assert!(!world.state().needs(StreamSeq::new(1), b"s"));
@@ -181,7 +181,7 @@ fn ack_all_settles_everything_up_to_it() {
 }
 
 #[test]
-fn a_cumulative_ack_makes_room_for_the_no_wait_pull_that_comes_with_it() {
+fn a_cumulative_ack_frees_capacity_for_the_no_wait_pull_that_comes_with_it() {
     let config = ConsumerConfig { ack_policy: AckPolicy::All, max_ack_pending: Some(3), ..explicit() };
     for tracking in [Tracking::LoggedFirst, Tracking::LoggedAfter, Tracking::Local] {
         let mut world = World::new(config.clone(), tracking);
@@ -195,7 +195,7 @@ fn a_cumulative_ack_makes_room_for_the_no_wait_pull_that_comes_with_it() {
 }
 
 #[test]
-fn where_an_ack_settles_all_a_term_does_too() {
+fn a_term_is_cumulative_with_ack_policy_all() {
     let config = ConsumerConfig { ack_policy: AckPolicy::All, ..explicit() };
     for tracking in [Tracking::LoggedFirst, Tracking::LoggedAfter, Tracking::Local] {
         let mut world = World::new(config.clone(), tracking);
@@ -220,7 +220,7 @@ fn where_an_ack_settles_all_a_term_does_too() {
 }
 
 #[test]
-fn a_double_ack_is_confirmed_only_when_applied_also_if_repeated() {
+fn a_double_ack_is_answered_only_when_applied_even_if_repeated() {
     let mut world = world();
     world.publish(1);
     world.pull(request("a", 1));
@@ -241,7 +241,7 @@ fn a_double_ack_is_confirmed_only_when_applied_also_if_repeated() {
 }
 
 #[test]
-fn an_ack_of_what_a_former_leader_sent_is_not_confirmed_and_the_message_comes_again() {
+fn an_ack_of_an_unlogged_delivery_gets_no_reply_and_the_message_is_redelivered() {
     let mut world = world();
     world.publish(2);
     world.ack_with_reply(1, AckVerb::Ack, Some("r"));
@@ -263,14 +263,14 @@ fn ack_and_next_does_both() {
 }
 
 #[test]
-fn an_ack_of_a_removed_message_makes_no_room() {
+fn an_ack_of_a_removed_message_frees_no_capacity() {
     let config = ConsumerConfig { max_ack_pending: Some(3), ..explicit() };
     let mut world = World::new(config, Tracking::LoggedAfter);
     world.publish(3);
     world.pull(request("a", 3));
     world.poll();
     assert_eq!(delivered(&world.actions), [(1, 1), (2, 1), (3, 1)]);
-    // Another leader, which has not heard of these deliveries; then one of the messages goes.
+    // A new leader does not know these deliveries. Then one of the messages is removed.
     world.refuse_all();
     world.fail_over();
     world.remove(3, 3);
@@ -293,7 +293,7 @@ fn acks_for_one_message_apply_in_arrival_order() {
         (vec![nak(9), nak(0)], 0),
         (vec![nak(5), AckVerb::Progress], 30),
         (vec![nak(5), AckVerb::Progress, nak(2)], 2),
-        // A message that was handed back stays due.
+        // Progress does not postpone a message that a nak has made due.
         (vec![nak(0), AckVerb::Progress], 0),
     ];
     let between: [fn(&mut World); 3] = [|_| {}, World::poll, |world| drop(world.settle())];

@@ -1,4 +1,4 @@
-//! Who gets which message when: subscribers that leave, push, pacing, priority groups and dead letters.
+//! Delivery order and timing: subscribers that leave, push, pacing, priority groups and dead letters.
 
 use serde_json::json;
 
@@ -178,7 +178,7 @@ fn the_pin_moves_to_a_waiting_client_when_its_holder_stops_pulling() {
 }
 
 #[test]
-fn a_message_is_given_up_only_after_its_advisory_is_stored() {
+fn a_message_stays_pending_until_its_advisory_is_stored() {
     for verb in [AckVerb::Nak { delay_ns: None }, AckVerb::Term { reason: None }] {
         let mut leader = with_messages(1, 1);
         leader.subscribers.captures = true;

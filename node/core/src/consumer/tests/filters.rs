@@ -35,7 +35,7 @@ fn last_per_subject_starts_with_the_current_values() {
     let config = ConsumerConfig { deliver_policy: DeliverPolicy::LastPerSubject, ..explicit() };
     let mut world = World::over(messages, config, Tracking::LoggedFirst);
     assert_eq!(world.info().num_pending, 3);
-    // The first of them is 3: what is before it is behind the consumer.
+    // The first current value is at sequence 3, so the consumer reports 2 as its position.
     assert_eq!(world.info().delivered.stream.get(), 2);
     assert_eq!(world.info().ack_floor.stream.get(), 2);
     world.messages.publish("k1", 0);

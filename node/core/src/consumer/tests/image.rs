@@ -1,11 +1,11 @@
-//! What an image may say.
+//! Validation of consumer images.
 
 use super::world::{Messages, explicit};
 use crate::consumer::image::EXHAUSTED_MAX;
 use crate::consumer::*;
 use crate::ids::{ConsumerSeq, StreamSeq, Timestamp};
 
-/// A consumer that was given messages 1 to 3, changed.
+/// Applies `change` to a consumer that has delivered messages 1 to 3, and decodes its image.
 fn with(change: impl FnOnce(&mut ConsumerState)) -> Result<ConsumerSet, Malformed> {
     let mut messages = Messages::default();
     for _ in 0..3 {
@@ -23,7 +23,7 @@ fn with(change: impl FnOnce(&mut ConsumerState)) -> Result<ConsumerSet, Malforme
     ConsumerSet::from_image(&set.image())
 }
 
-/// Found by fuzzing: such a consumer had an ack floor above its last delivery.
+/// Such a consumer would have an ack floor above its last delivery.
 #[test]
 fn nothing_is_pending_that_was_not_delivered() {
     assert!(with(|_| {}).is_ok());
@@ -32,15 +32,15 @@ fn nothing_is_pending_that_was_not_delivered() {
     assert!(with(|state| state.delivered.stream = StreamSeq::new(u64::MAX)).is_err());
 }
 
-/// Found by fuzzing: the next consumer's id was past the largest number.
+/// The next consumer's id would overflow.
 #[test]
-fn ids_are_as_many_as_counting_gives() {
+fn an_id_counter_that_could_overflow_is_refused() {
     let given = |ids_given| ConsumerSet::from_image(&ConsumerSet { ids_given, ..ConsumerSet::default() }.image());
     assert!(given(u64::MAX / 2).is_ok());
     assert!(given(u64::MAX / 2 + 1).is_err());
 }
 
-/// Found by reading: one run of 2^26 was as many nodes of a tree.
+/// Decoding must not allocate memory for each message of a run.
 #[test]
 fn a_run_of_exhausted_messages_is_cheap_however_long() {
     let far = |len: u64| {

@@ -1,4 +1,4 @@
-//! A leader without a shell: a real stream state, its sequencer and all its pumps.
+//! A leader without I/O: a real stream state, its sequencer and all its pumps.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};

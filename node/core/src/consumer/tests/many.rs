@@ -1,4 +1,4 @@
-//! Many consumers on one stream: only those that match are woken, and none misses anything for it.
+//! Many consumers on one stream: only those that match a message are woken, and none misses a message.
 
 use serde_json::json;
 
@@ -27,7 +27,7 @@ fn storing_and_removing_a_message_wakes_no_consumer_of_other_subjects() {
 }
 
 #[test]
-fn a_removal_wakes_only_the_consumer_that_it_makes_room_for() {
+fn a_removal_wakes_only_the_consumer_that_it_unblocks() {
     let mut leader = Leader::new(Settings::default());
     (0..3).for_each(|_| leader.publish("s", 1));
     let delete = |seq| Command::DeleteMessage(DeleteMessage { seq: StreamSeq::new(seq), erase: false });

@@ -1,4 +1,4 @@
-//! Random histories against a model that is kept the obvious way.
+//! Random histories, compared with a naive model.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -159,7 +159,7 @@ fn run(steps: Vec<Step>, tracking: Tracking, max_ack_pending: u32, ack_wait_s: u
         clients.see(actions, &world)?;
         check(&mut world, &config, max_ack_pending)?;
     }
-    // From here on all goes well: everything still there and not settled must reach a client, then be acked.
+    // There are no more faults: every remaining unsettled message must reach a client and be acknowledged.
     for round in 0..400 {
         inboxes += 1;
         let inbox = format!("i{inboxes}");
@@ -207,7 +207,7 @@ fn check(world: &mut World, config: &ConsumerConfig, max_ack_pending: u32) -> Re
 }
 
 impl World {
-    /// With nothing in flight the pump's count is what a scan says.
+    /// With nothing in flight, the pump's count must equal that of a scan.
     fn poll_free_info(&mut self, expected: u64) -> Result<(), TestCaseError> {
         if self.pump_is_settled() {
             prop_assert_eq!(self.info().num_pending, expected);

@@ -43,7 +43,7 @@ fn a_request_that_does_not_wait_gets_what_there_is() {
     let actions = world.settle();
     assert_eq!(delivered(&actions), [(3, 1)]);
     assert_eq!(statuses(&actions), ["later 408 Request Timeout"]);
-    // What was not logged before it was sent ends with another status.
+    // A consumer that sends before logging ends the request with another status.
     let mut world = World::new(explicit(), Tracking::LoggedAfter);
     world.publish(2);
     world.pull(no_wait("some", 5));
@@ -62,7 +62,7 @@ fn a_request_that_does_not_wait_gets_what_there_is() {
 }
 
 #[test]
-fn a_turn_is_as_long_as_it_may_be_and_a_paused_pump_waits() {
+fn a_turn_respects_its_limit_and_a_paused_pump_waits() {
     let mut world = World::new(explicit(), Tracking::LoggedAfter);
     world.publish(5);
     world.pull(request("a", 5));
@@ -82,7 +82,7 @@ fn a_turn_is_as_long_as_it_may_be_and_a_paused_pump_waits() {
 }
 
 #[test]
-fn expiry_tells_what_is_missing() {
+fn an_expired_request_reports_what_was_not_served() {
     let mut world = world();
     world.publish(1);
     world.pull(PullRequest { expires_ns: Some(5 * SECOND), max_bytes: Some(1000), ..request("a", 3) });
@@ -182,11 +182,12 @@ fn byte_limits_count_every_byte_of_the_reply_subject() {
     };
     let mut world = world();
     world.publish(12);
-    // The second has 10 behind it, the third 9: a digit less. The last one is a second delivery.
+    // The second message has 10 pending after it and the third has 9, which is one digit less. The last delivery is a
+    // redelivery.
     let mut expected = vec![1; 12];
     expected.push(2);
     for deliveries in expected {
-        // Learned from one world, asked for in its like.
+        // Predict the next delivery, and ask for one byte less than its size and then for exactly its size.
         let seq = if deliveries == 2 { 1 } else { world.state().delivered().stream.get() + 1 };
         if deliveries == 2 {
             world.ack(1, AckVerb::Nak { delay_ns: None });
@@ -229,7 +230,7 @@ fn silence_is_filled_with_heartbeats() {
 }
 
 #[test]
-fn ends_are_told_to_every_request() {
+fn every_request_gets_a_status_when_the_pump_ends() {
     for (reason, text) in [
         (EndReason::LeadershipChange, "409 Leadership Change"),
         (EndReason::ConsumerDeleted, "409 Consumer Deleted"),

@@ -20,7 +20,7 @@ fn a_message_is_sent_only_after_its_entry_is_applied() {
     assert_eq!((first.cseq.get(), first.pending, &first.to[..]), (1, 1, &b"a"[..]));
 }
 
-/// What this replica cannot read its peers can: it is not passed over, not even where nobody acknowledges.
+/// Peers can read a message that this replica cannot, so it is not skipped, even with ack policy "none".
 #[test]
 fn what_cannot_be_read_here_waits_for_another_leader() {
     let ack_none = ConsumerConfig { ack_policy: AckPolicy::None, ..explicit() };
@@ -35,7 +35,7 @@ fn what_cannot_be_read_here_waits_for_another_leader() {
         world.messages.unreadable.insert(2);
         world.pull(request("a", 3));
         assert_eq!(delivered(&world.settle()), [(1, 1)]);
-        let again = world.pump.next_deadline(world.state()).expect("it is looked at again");
+        let again = world.pump.next_deadline(world.state()).expect("it is tried again");
         assert!(again > Timestamp::new(world.now) && again <= Timestamp::new(world.now + SECOND));
         world.messages.unreadable.clear();
         world.wait(SECOND);
@@ -51,7 +51,7 @@ fn lost_messages_cost_no_request() {
         world.messages.lost.extend([2, 3]);
         world.pull(request("a", 3));
         assert_eq!(delivered(&world.settle()), [(1, 1), (4, 1), (5, 1)], "{tracking:?}");
-        // One that was delivered before it was damaged is pending, and comes due.
+        // A message that was delivered before it was damaged is pending, and becomes due.
         world.messages.lost.insert(4);
         world.pull(request("b", 3));
         world.wait(31 * SECOND);
@@ -149,7 +149,7 @@ fn an_idle_ephemeral_is_deleted_through_the_log() {
     }
 }
 
-/// Its creator still asks for its description.
+/// The client that created it must have time to ask for its info.
 #[test]
 fn an_ephemeral_with_hardly_any_threshold_lives_for_a_moment() {
     for tracking in [Tracking::LoggedFirst, Tracking::Local] {

@@ -173,14 +173,14 @@ fn settled_messages_are_reported_for_retention() {
     set.apply(&ConsumerOp::Ack { id, runs: vec![run(2, 2), run(9, 1)] }, &messages, &mut effects);
     set.apply(&ConsumerOp::Exhausted { id, runs: vec![run(1, 1)] }, &messages, &mut effects);
     set.apply(&ConsumerOp::Term { id, runs: vec![run(4, 1)] }, &messages, &mut effects);
-    assert_eq!(effects.settled, [run(2, 3)], "delivered ones only; giving up settles nothing");
+    assert_eq!(effects.settled, [run(2, 3)], "delivered ones only; exhaustion settles nothing");
     assert!(set.needs(StreamSeq::new(1), b"s") && set.needs(StreamSeq::new(7), b"s"));
     assert!(!set.needs(StreamSeq::new(3), b"s"));
 }
 
 #[test]
 fn a_consumer_ahead_of_its_stream_moves_back_with_it() {
-    // B55: a stream that lost its tail (relaxed modes only) must not leave a consumer waiting for ever.
+    // A stream that lost its newest messages (weak sync modes only) must not leave a consumer waiting forever.
     let mut messages = stream(10, &[]);
     let mut set = ConsumerSet::default();
     let mut effects = ConsumerEffects::default();

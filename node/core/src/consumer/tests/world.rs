@@ -14,9 +14,9 @@ pub(super) const SECOND: u64 = 1_000_000_000;
 pub(super) struct Messages {
     pub(super) stored: BTreeMap<u64, (String, u64)>,
     pub(super) last: u64,
-    /// By the replica that leads.
+    /// Messages that the leader cannot read.
     pub(super) unreadable: BTreeSet<u64>,
-    /// By any.
+    /// Messages that no replica can read.
     pub(super) lost: BTreeSet<u64>,
 }
 
@@ -230,7 +230,7 @@ impl World {
         self.pump.messages_removed(first, last);
     }
 
-    /// A new leader: what was on its way is lost, the pump starts afresh.
+    /// Simulates a new leader: proposals in flight are lost, and a new pump starts.
     pub(super) fn fail_over(&mut self) {
         self.log.clear();
         self.pump.end(EndReason::LeadershipChange, &mut self.actions);
@@ -238,14 +238,14 @@ impl World {
         self.pump = ConsumerPump::start(self.id, self.pump.tracking(), state, Timestamp::new(self.now));
     }
 
-    /// Polls and applies until nothing is on its way; returns what came out.
+    /// Polls and applies until nothing is in flight, and returns the resulting actions.
     pub(super) fn settle(&mut self) -> Vec<PumpAction> {
         loop {
             self.poll();
             let deadline = self.set.get(self.id).and_then(|state| self.pump.next_deadline(state));
             // After a refusal the pump pauses for a moment.
-            let patience = if self.refused { 2_000_000 } else { 0 };
-            let at_once = deadline.is_some_and(|deadline| deadline.get() <= self.now + patience);
+            let pause_ns = if self.refused { 2_000_000 } else { 0 };
+            let at_once = deadline.is_some_and(|deadline| deadline.get() <= self.now + pause_ns);
             self.now = self.now.max(deadline.filter(|_| at_once).map_or(0, Timestamp::get));
             if !self.apply_one() && !at_once {
                 self.refused = false;

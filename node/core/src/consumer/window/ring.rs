@@ -1,8 +1,8 @@
-//! A part of a window.
+//! One bounded segment of a consumer's pending messages.
 //!
-//! New deliveries come in stream order, so the entries are a sorted ring: appended at the back, mostly removed at
-//! the front. An entry removed in the middle leaves a tombstone that goes when it reaches an end, or when
-//! tombstones outnumber entries. Lookup first guesses that sequences are consecutive, then searches by halves.
+//! New deliveries come in stream order, so the entries are a sorted ring: appended at the back, mostly removed at the
+//! front. An entry removed in the middle leaves a tombstone that goes when it reaches an end, or when tombstones
+//! outnumber entries. Lookup first guesses that sequences are consecutive, then falls back to a binary search.
 
 use std::collections::VecDeque;
 
@@ -13,7 +13,7 @@ const TOMBSTONE: u32 = 0;
 /// Below this many slots tombstones are not worth a compaction.
 const COMPACT_MIN: usize = 64;
 
-/// See the module's description. First and last slot are never tombstones.
+/// Pending messages in sequence order. The first and last slots are never tombstones.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Ring {
     slots: VecDeque<Pending>,
@@ -82,7 +82,7 @@ impl Ring {
         }
     }
 
-    /// Removes the entries from `first` through `last`, telling `removed` of each.
+    /// Removes the entries from `first` through `last`, and calls `removed` with each.
     pub(super) fn remove_range(&mut self, first: StreamSeq, last: StreamSeq, mut removed: impl FnMut(&Pending)) {
         let (Ok(mut at) | Err(mut at)) = self.find(first);
         while let Some(slot) = self.slots.get(at).filter(|slot| slot.seq <= last) {

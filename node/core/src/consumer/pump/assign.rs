@@ -1,4 +1,4 @@
-//! Which message goes to which request.
+//! Assigns messages to waiting requests.
 
 use super::super::state::ConsumerState;
 use super::super::view::{MessageView, Readable};
@@ -7,15 +7,15 @@ use super::turn::Decided;
 use super::{Assigned, ConsumerEvent, ConsumerPump, Listeners, PumpAction};
 use crate::ids::{ConsumerSeq, StreamSeq, Timestamp};
 
-/// Messages handed out in one turn; more is left for the next one, so that other work gets its share.
+/// The most messages assigned in one turn, so that other work on the thread gets its share.
 pub(super) const TURN_MAX: usize = 1024;
-/// Lost messages passed in one turn: each may have been looked for on the disk.
+/// The most lost messages skipped in one turn, because each may have cost a disk read.
 const LOST_MAX: usize = 64;
-/// Bytes that a push consumer hands out in one turn.
+/// The most bytes that a push consumer assigns in one turn.
 const PUSH_TURN_BYTES: u64 = 1 << 20;
-/// What a pushed message counts for besides its content: about its deliver subject and ack subject.
+/// The bytes that a pushed message costs besides its content: roughly its deliver subject and ack subject.
 const PUSH_OVERHEAD: u64 = 80;
-/// Until it is looked again whether a message can be read that could not be. Its replica steps aside meanwhile.
+/// The delay before an unreadable message is tried again. Meanwhile this replica gives up leadership.
 const UNREADABLE_PAUSE_NS: u64 = 100_000_000;
 
 /// Where the next message comes from, in the order of precedence.
@@ -27,8 +27,8 @@ enum Source {
 }
 
 impl ConsumerPump {
-    /// Gives messages to requests, until one or the other runs out.
-    pub(super) fn hand_out(
+    /// Assigns messages to requests, until one or the other runs out.
+    pub(super) fn assign_deliveries(
         &mut self,
         state: &ConsumerState,
         view: &dyn MessageView,
@@ -39,7 +39,7 @@ impl ConsumerPump {
     ) {
         let (mut new_in_turn, mut lost, mut turn_bytes) = (0, 0, 0);
         let (is_push, allowance) = (self.is_bound(), self.flow_allowance());
-        // What was written together is looked at together.
+        // One check covers all messages that were written together.
         let mut readable = StreamSeq::ZERO..=StreamSeq::ZERO;
         let acked = if self.requests.wants() { self.acked_by_all(state) } else { 0 };
         while self.requests.wants() && turn_bytes < allowance {
@@ -56,7 +56,7 @@ impl ConsumerPump {
                 return;
             }
             let Some((request, waiting)) = self.requests.front() else { return };
-            if !waiting.is_heard(listeners) {
+            if !waiting.has_subscriber(listeners) {
                 self.requests.remove(request);
                 continue;
             }
@@ -68,11 +68,11 @@ impl ConsumerPump {
                 }
                 readable = match view.readable(seq) {
                     Readable::UpTo(last) => seq..=last,
-                    // Handing it out would count as a delivery, which nobody gets.
+                    // Assigning it would count as a delivery that no client receives.
                     Readable::Elsewhere => return self.pause(now.plus_ns(UNREADABLE_PAUSE_NS)),
                     Readable::Nowhere => {
                         lost += 1;
-                        self.pass_lost(seq, source, state, decided, out);
+                        self.skip_lost(seq, source, state, decided, out);
                         continue;
                     }
                 };
@@ -112,7 +112,7 @@ impl ConsumerPump {
             } else {
                 let cseq = self.next_cseq;
                 self.next_cseq = cseq.next();
-                let deliveries = if is_new { 1 } else { deliveries_with_this(state, seq) };
+                let deliveries = if is_new { 1 } else { next_delivery_count(state, seq) };
                 Assigned { request, seq, cseq, deliveries, pending, bytes, is_returned: false }
             };
             decided.deliveries.push(assigned);
@@ -172,8 +172,8 @@ impl ConsumerPump {
         (state.pending_count() + self.new_in_flight + new_in_turn).saturating_sub(self.settling.len()) as u64
     }
 
-    /// Goes on behind a message that nobody will ever get, without a request for it.
-    fn pass_lost(
+    /// Skips a message that is permanently unreadable, without using up a request.
+    fn skip_lost(
         &mut self,
         seq: StreamSeq,
         source: Source,
@@ -191,7 +191,7 @@ impl ConsumerPump {
         }
         decided.terminated.push(seq);
         decided.events.push(event);
-        self.settle_in(seq, decided);
+        self.mark_settling(seq, decided);
     }
 
     /// Length of the reply subject, which a request's `max_bytes` counts as part of the message, digit by digit:
@@ -200,8 +200,8 @@ impl ConsumerPump {
         /// A time has 19 digits until the year 2286.
         const FIXED: usize = "$JS.ACK.......".len() + 19;
         let digits = |value: u64| value.checked_ilog10().unwrap_or(0) as usize + 1;
-        let deliveries = if is_new { 1 } else { deliveries_with_this(state, seq) };
-        // A new message is no longer behind itself.
+        let deliveries = if is_new { 1 } else { next_delivery_count(state, seq) };
+        // The pending count excludes the message itself.
         let pending = self.cursor.pending(state, view).saturating_sub(u64::from(is_new));
         let numbers = [u64::from(deliveries), seq.get(), self.next_cseq.get(), pending];
         let names = view.stream_name_len() + state.config().name.len();
@@ -209,7 +209,7 @@ impl ConsumerPump {
     }
 }
 
-/// The how manieth delivery it is if a message is sent again now.
-fn deliveries_with_this(state: &ConsumerState, seq: StreamSeq) -> u32 {
+/// The delivery count that a message has if it is redelivered now.
+fn next_delivery_count(state: &ConsumerState, seq: StreamSeq) -> u32 {
     state.pending(seq).map_or(0, |entry| entry.deliveries).saturating_add(1).max(2)
 }
