@@ -7,7 +7,8 @@ use std::fmt;
 
 use crate::catalog::CatalogRefusal;
 
-/// The code of [`Ban::Forgotten`]. Release 0.1.0 (level 2) sends, stores and compares exactly these bytes: never change them.
+/// The code of [`Ban::Forgotten`]. Release 0.1.0 (level 2) sends, stores and compares exactly these bytes: never change
+/// them.
 const FORGOTTEN: &str = "it has left the cluster and was forgotten";
 
 /// A permanent rejection of a store.

@@ -23,7 +23,7 @@ impl Budget {
         Self::new(Self::SLICE_UNITS)
     }
 
-    /// For work that holds up nobody.
+    /// For work that blocks no other task.
     pub fn unlimited() -> Self {
         Self::new(u64::MAX)
     }

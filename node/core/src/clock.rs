@@ -1,4 +1,4 @@
-//! Time as data: nobody in this crate reads a clock.
+//! Timestamps. This crate never reads a clock: callers pass the time in.
 
 use serde::{Deserialize, Serialize};
 

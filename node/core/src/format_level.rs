@@ -1,18 +1,18 @@
 //! Format levels: which of the formats on disk and between nodes a cluster uses.
 //!
-//! A build reads every level up to its [`FormatLevel::NEWEST`]. What is written goes by the level that the catalogue has
-//! for the cluster ([`crate::catalog::Catalog::format_level`]), which rises once every node can read more, and never
-//! falls: until then each node can go back to the build that it had before.
+//! A build reads every level up to its [`FormatLevel::NEWEST`]. It writes at the cluster's level
+//! ([`crate::catalog::Catalog::format_level`]), which rises once every node supports a higher one, and never falls.
+//! Until it rises, each node can be rolled back to its previous build.
 
 use serde::{Deserialize, Serialize};
 
-/// A number for all formats together; each level reads and writes what those below it do.
+/// One version number for all formats. Each level includes the formats of the levels below it.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct FormatLevel(u16);
 
 impl FormatLevel {
-    /// What was written before there were levels.
+    /// The formats of builds without format levels.
     pub const ONE: Self = Self(1);
     /// Frames may hold messages with a compressed payload.
     pub const COMPRESSED_PAYLOADS: Self = Self(2);
@@ -24,7 +24,7 @@ impl FormatLevel {
     /// The highest that this build reads.
     pub const NEWEST: Self = Self::FOUR;
 
-    /// Wraps a number, as a file, a peer or a person has it.
+    /// Wraps a raw level from a file, a peer or a flag.
     pub const fn new(raw: u16) -> Self {
         Self(raw)
     }
@@ -52,8 +52,8 @@ impl std::fmt::Display for FormatLevel {
     }
 }
 
-/// The level that a cluster may rise to from `current`, given the highest that each of its members uses: `None` for one that
-/// has not said so, as it is down.
+/// The level that a cluster may rise to from `current`, given the highest level that each member supports. A member
+/// that is down has not reported one, and is `None`.
 pub fn next_level(current: FormatLevel, members: impl IntoIterator<Item = Option<FormatLevel>>) -> Option<FormatLevel> {
     // `None` is less than any level.
     members.into_iter().min().flatten().filter(|all| *all > current)
@@ -64,7 +64,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cluster_rises_to_what_its_last_node_uses() {
+    fn a_cluster_rises_to_the_highest_level_that_all_nodes_support() {
         let next = |current, members: &[u16]| {
             // 0 stands for a node that is down.
             let members = members.iter().map(|level| (*level > 0).then_some(FormatLevel::new(*level)));
@@ -72,7 +72,7 @@ mod tests {
         };
         assert_eq!(next(1, &[2, 2, 2]), Some(2));
         assert_eq!(next(1, &[2, 1, 2]), None, "one is old");
-        assert_eq!(next(1, &[2, 0, 2]), None, "one is down: who knows what it comes back as");
+        assert_eq!(next(1, &[2, 0, 2]), None, "one is down, and may return with any build");
         assert_eq!(next(1, &[4, 3, 5]), Some(3));
         assert_eq!(next(3, &[3, 4]), None);
         assert_eq!(next(3, &[2, 2]), None, "never down");

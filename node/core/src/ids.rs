@@ -55,15 +55,15 @@ macro_rules! id {
                 self.0
             }
 
-            /// The one after this. Decoders refuse what no counting leads to ([`Self::is_countable`]), so there always
-            /// is one.
+            /// The next value. It cannot overflow, because decoders refuse values that are not
+            /// [countable](Self::is_countable).
             #[must_use]
             pub const fn next(self) -> Self {
                 Self(self.0 + 1)
             }
 
-            /// Whether counting may have led here, as a decoder must ask of a number that is counted on from: half of all
-            /// numbers last for 292 years at one a nanosecond.
+            /// Whether the value is low enough to have been reached by counting. Decoders must check this for every
+            /// value that is later incremented. Half of the range lasts 292 years at one increment per nanosecond.
             pub const fn is_countable(self) -> bool {
                 self.0 <= u64::MAX / 2
             }
@@ -94,7 +94,8 @@ id!(
     Term
 );
 id!(
-    /// Consecutive number the leader gives to each proposal of a term; see the void rule.
+    /// The consecutive number that a leader gives each proposal of its term. An entry whose ordinal is not the next one
+    /// is void: every replica applies it as a no-op.
     Ordinal
 );
 id!(
@@ -102,11 +103,11 @@ id!(
     GroupId
 );
 id!(
-    /// A stream: the catalogue's log index at its creation, never reused.
+    /// A stream: the catalog's log index at its creation, never reused.
     StreamId
 );
 id!(
-    /// A member of one Raft group: a random incarnation, never a name, never reused.
+    /// A member of one Raft group. The id is random, independent of the node's name, and never reused.
     RaftNodeId
 );
 id!(
@@ -144,7 +145,7 @@ impl StreamSeq {
     pub const ZERO: Self = Self(0);
 }
 
-/// Where an entry stands in its group's log.
+/// The position of an entry in its group's Raft log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct LogPosition {
     /// Term under which the entry was appended to the log.
@@ -154,7 +155,8 @@ pub struct LogPosition {
 }
 
 impl LogPosition {
-    /// Whether counting may have led here, as a decoder must ask of a position that is counted on from.
+    /// Whether term and index are both [countable](LogIndex::is_countable). Decoders must check this for every position
+    /// that is later incremented.
     pub const fn is_countable(self) -> bool {
         self.term.is_countable() && self.index.is_countable()
     }

@@ -83,7 +83,8 @@ impl Access {
 
     /// Whether each message for an accepted subscription must be checked with [`Access::allows`].
     pub fn must_filter(&self, filter: &[u8]) -> bool {
-        // Only a `>` can be taken for less than it matches: by a rule that has `*` there.
+        // Only a filter that ends in `>` can pass the allow list and still match more than it allows: a rule with `*`
+        // in that position accepts it.
         let exceeds = |allow: &Rules| {
             filter.ends_with(b">")
                 && allow.filters.iter().any(|rule| subject::matches(rule, filter) && !subject::is_subset(filter, rule))
@@ -114,7 +115,7 @@ impl Permissions {
         is_response: impl FnOnce() -> bool,
     ) -> Option<WireError> {
         let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
-        // The long form of an ack names its stream two tokens later than the rules expect. No node hands it out.
+        // The long form of an ack names its stream two tokens later than the rules expect. No node issues it.
         let is_long_ack = AckSubject::parse(subject).is_some() && subject::tokens(subject).count() > SHORT_ACK_TOKENS;
         if is_long_ack || !(self.publish.allows(subject, None) || is_response()) {
             return Some(WireError::PublishPermission(text(subject)));
@@ -123,8 +124,9 @@ impl Permissions {
         reply.filter(|reply| reply.starts_with(b"$JS.ACK.")).map(|reply| WireError::ReplyPermission(text(reply)))
     }
 
-    /// What a request with this reply subject lets its receiver do that the lists do not. Never a request to the server,
-    /// because a responder could send itself a request with any reply subject.
+    /// The permission to reply that a request grants its receiver, if the lists do not already allow the reply subject.
+    /// Subjects of the server's API are never granted, because a responder could send itself a request with any reply
+    /// subject.
     pub fn grant_for(&self, reply: &[u8]) -> Option<ResponseLimit> {
         let is_for_server = reply.starts_with(b"$JS.API.") || reply.starts_with(b"$SYS.");
         self.responses.filter(|_| !is_for_server && !self.publish.allows(reply, None))

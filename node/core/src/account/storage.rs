@@ -28,7 +28,7 @@ pub struct Ledger {
 }
 
 impl Ledger {
-    /// False if that size was known.
+    /// Records a stream's size. False if it has not changed.
     pub fn record(&mut self, size: &StreamSize) -> bool {
         if self.streams.get(&size.stream) == Some(size) {
             return false;
@@ -78,11 +78,11 @@ mod tests {
         for size in [size(1, "A", false, 10), size(2, "A", false, 30), size(3, "A", true, 7), size(4, "B", false, 99)] {
             assert!(ledger.record(&size) && !ledger.record(&size));
         }
-        let room = |ledger: &Ledger, id| ledger.room("A", false, StreamId::new(id), 100);
-        assert_eq!([1, 2, 5].map(|id| room(&ledger, id)), [70, 90, 60]);
+        let available = |ledger: &Ledger, id| ledger.room("A", false, StreamId::new(id), 100);
+        assert_eq!([1, 2, 5].map(|id| available(&ledger, id)), [70, 90, 60]);
         ledger.record(&size(2, "A", false, 500));
-        assert_eq!([1, 2].map(|id| room(&ledger, id)), [0, 90]);
+        assert_eq!([1, 2].map(|id| available(&ledger, id)), [0, 90]);
         ledger.forget(StreamId::new(2));
-        assert_eq!((room(&ledger, 1), ledger.room("A", true, StreamId::new(5), 10)), (100, 3));
+        assert_eq!((available(&ledger, 1), ledger.room("A", true, StreamId::new(5), 10)), (100, 3));
     }
 }

@@ -143,7 +143,7 @@ impl World {
                 self.run(CatalogCommand::ConfirmRemoval { id, node: leaving[0].node.clone() });
             }
         }
-        panic!("the balancer does not come to rest");
+        panic!("the balancer does not converge");
     }
 
     fn leader_counts(&self) -> Vec<usize> {

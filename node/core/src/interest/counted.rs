@@ -1,7 +1,8 @@
-//! Interest with counts: many subscriptions of one holder show as one.
+//! A subscription index that counts duplicates, so that one holder's identical subscriptions appear as one.
 //!
-//! Between nodes only the first subscription of a (filter, queue) and the end of the last one are news. The same
-//! structure serves both sides: the local one tells which deltas to send, the remote one counts what a peer has.
+//! A peer needs to know only when the first subscription to a (filter, queue) begins and when the last one ends. The
+//! same structure serves both sides: the sender uses it to find the changes to send, and the receiver to count a peer's
+//! interest.
 
 use hashbrown::HashMap;
 use headwater_protocol::subject::InvalidSubject;
@@ -11,9 +12,9 @@ use super::sublist::{MatchResult, Sublist};
 /// What an insert or a remove did to the holder's interest in that filter.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Transition {
-    /// The first one: the holder is interested from now on.
+    /// The first subscription was added, so the holder is now interested.
     Began,
-    /// The last one: the holder is not interested any more.
+    /// The last subscription was removed, so the holder is no longer interested.
     Ended,
     /// Only the count changed.
     Counted,

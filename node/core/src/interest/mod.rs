@@ -1,4 +1,4 @@
-//! Who wants which subjects: the subscription index.
+//! The subscription index, which finds the subscribers of a subject.
 
 mod counted;
 mod filter_map;

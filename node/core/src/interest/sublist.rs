@@ -1,9 +1,8 @@
 //! The subscription index: subject filter → subscribers, plain and in queue groups.
 //!
-//! A subject that matches one filter only
-//! (the common case: a literal subject, or an inbox under one `_INBOX.x.*`) is answered by that filter's own list,
-//! without copying. When several filters match, the merged list is cached under the *set of filters*, not under the
-//! subject, so a flood of unique inbox subjects neither misses nor grows the cache.
+//! A subject that matches only one filter (the common case: a literal subject, or an inbox under one `_INBOX.x.*`) is
+//! answered by that filter's own list, without copying. When several filters match, the merged list is cached under the
+//! *set of filters*, not under the subject, so a flood of unique inbox subjects neither misses nor grows the cache.
 
 use hashbrown::HashMap;
 use headwater_protocol::subject::InvalidSubject;
@@ -154,7 +153,7 @@ impl<T: Copy + Eq> Sublist<T> {
         Ok(())
     }
 
-    /// Removes one earlier insert of the same three; `false` if there was none.
+    /// Removes one subscription with this filter, queue and subscriber; `false` if there was none.
     pub fn remove(&mut self, filter: &[u8], queue: Option<&[u8]>, subscriber: &T) -> bool {
         let Some((_, all)) = self.filters.get_mut(filter) else { return false };
         if !all.take(queue, subscriber) {

@@ -157,7 +157,7 @@ fn bad_filters_are_refused() {
 }
 
 #[test]
-fn counted_interest_tells_only_first_and_last() {
+fn counted_interest_reports_only_first_and_last() {
     let mut list = CountedSublist::default();
     assert_eq!(list.add(b"a.*", None, 7u64, 2), Ok(Transition::Began));
     assert_eq!(list.add(b"a.*", None, 7, 1), Ok(Transition::Counted));

@@ -34,7 +34,7 @@ impl MemoryBudget {
         count.saturating_add(NEAR_LIMIT) >= self.limits().max(limit)
     }
 
-    /// How many streams may be between the request and their opening.
+    /// How many stream creations may be in progress at once.
     pub fn concurrent_stream_creations(&self) -> usize {
         (self.limit() / LIMIT_BYTES_PER_CREATION).clamp(1, NEAR_LIMIT as u64) as usize
     }

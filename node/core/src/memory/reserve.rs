@@ -1,4 +1,4 @@
-//! Kept for programs that were written when a new Raft group reserved memory.
+//! Kept for API compatibility: a new Raft group reserves no memory.
 
 use std::time::Duration;
 

@@ -81,7 +81,7 @@ fn a_stream_can_be_read_and_reconfigured_at_any_pressure() {
 }
 
 #[test]
-fn many_consumers_leave_room_for_elections_and_checkpoints() {
+fn many_consumers_leave_memory_for_elections_and_checkpoints() {
     let group = GroupBudget::new(MemoryBudget::new(256 << 20, Limits::default()));
     group.node().observe(150 << 20);
     let admits = |is_durable| [1_000, 30_000, 50_000].map(|count| group.admit_consumer(count, is_durable, 500).is_ok());
