@@ -1,23 +1,26 @@
-//! The write-ahead log: one per node, shared by all groups, append only.
+//! The write-ahead log (WAL): one per node, append only. It holds the Raft logs and votes of all of the node's Raft
+//! groups, so that one fsync commits the entries of many streams (group commit).
 //!
 //! ```text
 //!   data threads ──append──▶ queue ──▶ writer ──pwritev──▶ segment ──▶ sync thread ──fdatasync──▶ done
 //!                              Need::Memory ▲     Need::Written ▲                Need::Synced ▲
 //! ```
 //!
-//! * The writer takes everything queued and writes it at once; the sync thread has exactly one `fdatasync`
-//!   outstanding, which covers everything written so far, for all groups. No timers in front of either: the
-//!   batch is what arrived meanwhile. Only what counts from memory, which nobody waits for, is gathered for 5 ms.
-//! * Records of one group reach the disk in the order of the calls. A vote is always synced, and everything
-//!   the group appended before with it.
+//! * The writer thread writes everything that is queued in one call. The sync thread has at most one `fdatasync`
+//!   outstanding, which covers everything written so far. Neither waits on a timer: a batch is whatever arrived during
+//!   the previous one. The exception is entries that are acknowledged from memory, which linger for up to 5 ms because
+//!   no caller waits for them.
+//! * The records of one group reach the disk in the order of the calls. A vote is always synced, together with
+//!   everything that the group appended before it.
 //! * A failed write or sync is final: see [`WalFailure`].
-//! * Segments are recycled oldest first, once no group needs them and what made them obsolete is synced.
+//! * The WAL is a sequence of preallocated files, called segments. A third thread, the *keeper*, prepares the next
+//!   segment and recycles the oldest one, once no group needs its records and the records that made them obsolete are
+//!   synced. A group that still needs an old segment *pins* it.
+//! * While the disk is idle, the caller writes a few small records itself, because waking the writer would cost more. A
+//!   thread that must not block does so through its [`DirectWriter`].
 //!
-//! * A few small records are written by the caller, while the disk has nothing else to do: waking the writer would cost more.
-//!   A thread that must not block does that through its [`DirectWriter`].
-//!
-//! A [`Wal`] is a handle; clones share the log. No method waits for a sync except [`Wal::shutdown`]. Callbacks run on the
-//! log's threads, or within the call.
+//! A [`Wal`] is a handle; clones share the WAL. No method waits for a sync except [`Wal::shutdown`]. Callbacks run on
+//! the WAL's threads, or within the call. An *inline* WAL has no threads, and works only when its caller drives it.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -72,7 +75,7 @@ use self::threads::Threads;
 use crate::disk::Disk;
 use crate::resources::Resources;
 
-/// The log.
+/// A handle to the node's WAL.
 #[derive(Clone)]
 pub struct Wal {
     shared: Arc<Shared>,
@@ -80,13 +83,13 @@ pub struct Wal {
 }
 
 impl Wal {
-    /// Opens or creates the log in `dir` and starts its threads.
+    /// Opens or creates the WAL in `dir` and starts its threads.
     ///
-    /// A torn tail is cut. The caller must hold the store's lock.
+    /// A torn tail, which is what an interrupted write leaves, is truncated. The caller must hold the store's lock.
     ///
     /// # Errors
-    /// [`WalError::Corrupt`] and [`WalError::Hole`] if entries that should be there are not; then nothing on
-    /// disk has been changed, and [`Wal::scan`] tells more.
+    /// [`WalError::Corrupt`] or [`WalError::Hole`] if entries are corrupt or missing. The disk is then unchanged, and
+    /// [`Wal::scan`] gives details.
     pub fn open(disk: Arc<dyn Disk>, dir: &Path, options: WalOptions) -> Result<(Self, WalScan), WalError> {
         let (shared, scan) = open::open(disk, dir, options, false)?;
         let shared = Arc::new(shared);
@@ -107,7 +110,7 @@ impl Wal {
         Ok((Self { shared, threads }, scan))
     }
 
-    /// Reads a log without changing it. Damage is in the result, with everything before it.
+    /// Reads a WAL without changing it. Corruption is reported in the result, along with everything that precedes it.
     ///
     /// # Errors
     /// Only if the disk fails.
@@ -115,8 +118,8 @@ impl Wal {
         Ok(scan::scan(disk, dir, last_stop)?.report())
     }
 
-    /// Appends entries. They can be read as soon as this returns. Never waits; ask
-    /// [`has_room`](Self::has_room) first.
+    /// Appends entries. They can be read as soon as this returns. Never waits, so check [`has_room`](Self::has_room)
+    /// first.
     pub fn append(&self, batch: AppendBatch) {
         let AppendBatch { group, entries, need, done } = batch;
         let mut state = self.shared.state.lock();
@@ -137,8 +140,9 @@ impl Wal {
             drop(state);
             return done(Err(failure));
         }
-        // What is confirmed from memory is not waited for by anybody: the bound is what makes the next one wait (I-14).
-        let need = if need == Need::Memory && !state.has_room() { Need::Written } else { need };
+        // An append that is acknowledged from memory has no backpressure of its own, so it waits for the write once the
+        // queue is full (I-14).
+        let need = if need == Need::Memory && !state.has_capacity() { Need::Written } else { need };
         let (was_idle, was_wanted) = (state.queue.is_empty(), state.write_wanted);
         for entry in entries {
             state.append(group, entry.index, entry.term, entry.kind, entry.payload);
@@ -152,11 +156,11 @@ impl Wal {
             return done(Ok(()));
         }
         let lsn = state.groups.get(&group).map_or(Lsn(0), |log| log.newest);
-        self.hand_over(state, lsn, need, done);
+        self.complete_when(state, lsn, need, done);
     }
 
-    /// Completes `done` when `lsn` has what is needed.
-    fn hand_over(&self, mut state: parking_lot::MutexGuard<'_, state::State>, lsn: Lsn, need: Need, done: Done) {
+    /// Calls `done` once the record at `lsn` is written or synced, as `need` requires.
+    fn complete_when(&self, mut state: parking_lot::MutexGuard<'_, state::State>, lsn: Lsn, need: Need, done: Done) {
         let reached = match need {
             Need::Memory | Need::Written => lsn <= state.written,
             Need::Synced => lsn <= state.synced,
@@ -180,7 +184,8 @@ impl Wal {
         }
     }
 
-    /// Saves the group's vote; `done` when it, and all the group appended before, is synced. In every mode.
+    /// Saves the group's vote. Calls `done` once the vote and all earlier records of the group are synced, whatever the
+    /// sync mode.
     pub fn vote(&self, group: GroupId, vote: Bytes, done: Done) {
         let mut state = self.shared.state.lock();
         if let Some(failure) = state.refusal() {
@@ -188,10 +193,10 @@ impl Wal {
             return done(Err(failure));
         }
         let lsn = state.vote(group, vote);
-        self.hand_over(state, lsn, Need::Synced, done);
+        self.complete_when(state, lsn, Need::Synced, done);
     }
 
-    /// Remembers how far the group is committed. Carried by the next write; never a write of its own.
+    /// Records the group's commit index. It is written with the next batch, and never causes a write of its own.
     pub fn committed(&self, group: GroupId, committed: LogPosition) {
         let mut state = self.shared.state.lock();
         if state.refusal().is_none() {
@@ -202,24 +207,24 @@ impl Wal {
     /// Removes the entries after `index`; `None` removes all.
     ///
     /// # Errors
-    /// If the log takes nothing more.
+    /// If the WAL has failed or is shut down.
     pub fn truncate_after(&self, group: GroupId, index: Option<LogIndex>) -> Result<(), WalFailure> {
         self.change(|state| state.truncate_after(group, index))
     }
 
-    /// Removes the entries up to and including `upto`. The marker is durable before their space is reused.
-    /// `upto` may lie beyond the last entry: then the log continues behind it.
+    /// Removes the entries up to and including `upto`. The purge marker is durable before their space is reused. If
+    /// `upto` is beyond the last entry, the group's Raft log continues after `upto`.
     ///
     /// # Errors
-    /// If the log takes nothing more.
+    /// If the WAL has failed or is shut down.
     pub fn purge(&self, group: GroupId, upto: LogPosition) -> Result<(), WalFailure> {
         self.change(|state| state.purge(group, upto))
     }
 
-    /// Forgets the group and all it has.
+    /// Removes the group with all of its records.
     ///
     /// # Errors
-    /// If the log takes nothing more.
+    /// If the WAL has failed or is shut down.
     pub fn drop_group(&self, group: GroupId) -> Result<(), WalFailure> {
         self.shared.doubts.forget(group);
         self.change(|state| state.drop_group(group))
@@ -235,7 +240,7 @@ impl Wal {
         Ok(())
     }
 
-    /// Syncs what the group has written at latest this long after it was written. `None`: no timer.
+    /// Sets the longest time that the group's written records stay unsynced. `None` turns the timer off.
     pub fn set_interval(&self, group: GroupId, interval: Option<Duration>) {
         let mut state = self.shared.state.lock();
         state.group(group).interval = interval;
@@ -246,8 +251,7 @@ impl Wal {
         }
     }
 
-    /// Completes `done` when everything the group was given, up to `index`, is synced; at once if it is.
-    /// Asks for a sync.
+    /// Requests a sync, and calls `done` once the group's entries up to `index` are synced. That may be at once.
     pub fn sync_barrier(&self, group: GroupId, index: LogIndex, done: Done) {
         let state = self.shared.state.lock();
         if let Some(failure) = state.failure.clone() {
@@ -255,10 +259,10 @@ impl Wal {
             return done(Err(failure));
         }
         let lsn = state.groups.get(&group).map_or(Lsn(0), |log| log.slot(index).map_or(log.newest, |slot| slot.lsn));
-        self.hand_over(state, lsn, Need::Synced, done);
+        self.complete_when(state, lsn, Need::Synced, done);
     }
 
-    /// Completes `done` when everything given so far, by all groups, is synced.
+    /// Calls `done` once all records that are queued so far, of all groups, are synced.
     pub fn sync_all(&self, done: Done) {
         let state = self.shared.state.lock();
         if let Some(failure) = state.failure.clone() {
@@ -266,10 +270,10 @@ impl Wal {
             return done(Err(failure));
         }
         let lsn = state.enqueued;
-        self.hand_over(state, lsn, Need::Synced, done);
+        self.complete_when(state, lsn, Need::Synced, done);
     }
 
-    /// How far the group's entries got.
+    /// The group's last accepted, written and synced indexes.
     #[must_use]
     pub fn watermarks(&self, group: GroupId) -> WalWatermarks {
         let state = self.shared.state.lock();
@@ -283,7 +287,7 @@ impl Wal {
         }
     }
 
-    /// What the log holds of the group; `None` if it never heard of it.
+    /// The group's vote and the bounds of its Raft log; `None` for an unknown group.
     #[must_use]
     pub fn group(&self, group: GroupId) -> Option<GroupState> {
         let state = self.shared.state.lock();
@@ -321,7 +325,7 @@ impl Wal {
         self.shared.state.lock().attach(resources);
     }
 
-    /// What the WAL is attached to. The stores whose entries it holds attach to the same.
+    /// The resources that the WAL is attached to. The block stores of its streams attach to the same ones.
     #[must_use]
     pub fn resources(&self) -> Arc<Resources> {
         Arc::clone(&self.shared.state.lock().resources)
@@ -348,23 +352,23 @@ impl Wal {
         self.shared.state.lock().queued_bytes
     }
 
-    /// Whether the queue is below its bound. Push back on publishers while it is not.
+    /// Whether the queue is below its bound. Apply backpressure to publishers while it is not.
     #[must_use]
     pub fn has_room(&self) -> bool {
-        self.shared.state.lock().has_room()
+        self.shared.state.lock().has_capacity()
     }
 
-    /// Calls `room` once the queue is below its bound; at once if it is, or if the log failed.
-    pub fn when_room(&self, room: Box<dyn FnOnce() + Send>) {
+    /// Calls `callback` once the queue is below its bound: at once if it already is, or if the WAL has failed.
+    pub fn when_room(&self, callback: Box<dyn FnOnce() + Send>) {
         let mut state = self.shared.state.lock();
-        if state.has_room() || state.failure.is_some() {
+        if state.has_capacity() || state.failure.is_some() {
             drop(state);
-            return room();
+            return callback();
         }
-        state.when_room(room);
+        state.when_capacity(callback);
     }
 
-    /// Groups that keep more than the target number of segments alive or delay an [erasure](Self::erase), largest first.
+    /// The groups that pin segments beyond the target count, or that delay an [erasure](Self::erase), largest first.
     #[must_use]
     pub fn pinned_groups(&self) -> Vec<PinnedGroup> {
         let state = self.shared.state.lock();
@@ -390,7 +394,7 @@ impl Wal {
         pinned
     }
 
-    /// The highest segment number in `dir`, by names only; `None` if it holds no segment or is not there.
+    /// The highest segment number among the file names in `dir`; `None` if `dir` is missing or holds no segment.
     ///
     /// # Errors
     /// If the directory cannot be listed.
@@ -402,13 +406,13 @@ impl Wal {
         }
     }
 
-    /// Number of the segment that is written to; only ever rises, over restarts too.
+    /// The number of the active segment. It never decreases, even across restarts.
     #[must_use]
     pub fn newest_segment(&self) -> SegmentSeq {
         self.shared.state.lock().segments.back().map_or(SegmentSeq::new(0), |segment| segment.header.seq)
     }
 
-    /// Up to where everything is synced; `None` until a record of the newest segment is.
+    /// The position up to which the WAL is synced; `None` until a record of the active segment is synced.
     #[must_use]
     pub fn synced_end(&self) -> Option<LogEnd> {
         let state = self.shared.state.lock();
@@ -436,17 +440,17 @@ impl Wal {
         }
     }
 
-    /// Why the log takes nothing more, if it does not.
+    /// The failure that stopped the WAL, if there was one.
     #[must_use]
     pub fn failure(&self) -> Option<WalFailure> {
         self.shared.state.lock().failure.clone()
     }
 
-    /// Takes no more, writes and syncs everything, and ends the threads. After this, any damage found later
-    /// is corruption, not a torn tail.
+    /// Rejects further records, writes and syncs the queue, and stops the threads. After this, an invalid record counts
+    /// as corruption and not as a torn tail.
     ///
     /// # Errors
-    /// The failure, if the log had one.
+    /// The WAL's failure, if it had one.
     pub fn shutdown(&self) -> Result<(), WalFailure> {
         self.threads.stop();
         let shared = &self.shared;
@@ -456,16 +460,16 @@ impl Wal {
         }
         while shared.write_step() {}
         shared.sync_step(true);
-        // What is synced now is stated in one more record, itself synced.
-        let owed = {
+        // Write and sync one more record, whose header says that everything before it is synced.
+        let needs_mark = {
             let mut state = shared.state.lock();
-            let owed = state.active_end > state.active_stated;
-            if owed && state.failure.is_none() {
+            let needs_mark = state.active_end > state.active_stated;
+            if needs_mark && state.failure.is_none() {
                 state.enqueue(Head::plain(RecordType::Mark, GroupId::new(0)), Bytes::new());
             }
-            owed
+            needs_mark
         };
-        if owed {
+        if needs_mark {
             shared.write_step();
             shared.sync_step(true);
         }
@@ -475,17 +479,17 @@ impl Wal {
         }
     }
 
-    /// Inline log: does all work there is, in order, until there is none.
+    /// For an inline WAL: writes, syncs and does housekeeping until no work is left.
     pub fn drive(&self) {
         while self.drive_write() | self.shared.sync_step(false) | self.shared.keep_step() {}
     }
 
-    /// Inline log: writes what is queued. Returns whether there was anything.
+    /// For an inline WAL: writes what is queued. Returns whether there was anything.
     pub fn drive_write(&self) -> bool {
         self.shared.write_step()
     }
 
-    /// Inline log: syncs what is written, whether or not somebody waits: an interval's timer.
+    /// For an inline WAL: syncs what is written even if no caller waits for it, as an interval's timer would.
     pub fn drive_sync(&self) -> bool {
         self.shared.sync_step(true)
     }

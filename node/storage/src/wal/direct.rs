@@ -1,7 +1,7 @@
-//! Lets the data thread write a few small records itself, which costs less than waking the writer and being woken by it.
+//! Lets a data thread write a few small records itself, which costs less than waking the writer and being woken by it.
 //!
-//! Any write can hang, so it never happens inside a task. The WAL asks the thread's [`DirectWriter`], whose owner leaves the
-//! async runtime for the write. Another thread can then take over the runtime.
+//! Any write can hang, so it never happens inside a task. Instead the WAL signals the thread's [`DirectWriter`], and
+//! the thread leaves the async runtime for the write. If the write hangs, a standby thread can take over the runtime.
 
 use std::cell::RefCell;
 use std::marker::PhantomData;
@@ -24,7 +24,8 @@ struct Request {
     wal: Option<Arc<Shared>>,
 }
 
-/// Asks this thread's writer for a write. Returns false if there is none, or another WAL has asked.
+/// Asks this thread's [`DirectWriter`] for a write. Returns false if the thread has none, or if another WAL's request
+/// is pending.
 pub(super) fn request(shared: &Arc<Shared>) -> bool {
     REQUEST.with_borrow_mut(|Request { writer, wal }| {
         let Some(writer) = writer else { return false };

@@ -1,6 +1,9 @@
-//! The groups that may have acknowledged records which a start has cut off, until their members have made up for it.
+//! Records which Raft groups may have lost acknowledged entries or votes when the WAL's tail was truncated.
 //!
-//! The cut erases the evidence, so it is recorded first.
+//! If the last record was written completely and corrupted later, it may have been acknowledged, yet opening the WAL
+//! has to truncate it. The affected groups are then *in doubt*: their members on this node limit their votes until they
+//! have recovered what was lost (I-8, ADR 46). Truncation destroys the evidence, so the doubts are first saved in a
+//! file.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -20,14 +23,14 @@ use crate::signed_json;
 pub(crate) const FILE: &str = "doubts";
 const PREFIX: &str = "headwater-doubts 1 ";
 
-/// What a group may have lost with a corrupt end of the WAL. A greater doubt includes a lesser one.
+/// What a group may have lost with a corrupt WAL tail. The values are ordered: a greater one includes the lesser ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[doc(hidden)]
 pub enum Doubt {
     /// Votes, and entries up to this one.
     Upto(LogPosition),
-    /// A record was corrupt beyond recognition.
+    /// Any votes and entries, because a corrupt record could not be identified.
     Anything,
 }
 
@@ -39,13 +42,15 @@ pub(crate) fn decode(path: &Path, bytes: &[u8]) -> Result<ByGroup, FileError> {
 
 #[derive(Default)]
 pub(crate) struct Doubts {
+    /// The groups that are in doubt.
     open: Mutex<ByGroup>,
     /// The content of [`FILE`]. Held across a write.
     saved: Mutex<ByGroup>,
 }
 
 impl Doubts {
-    /// Adds what the scan has found to the recorded doubts. Durable on return.
+    /// Loads the saved doubts and adds those that the scan found. Durable on return. If the file is corrupt, every
+    /// group is in doubt.
     pub(super) fn open(&self, disk: &dyn Disk, dir: &Path, found: &FoundLog) -> Result<(), WalError> {
         let path = dir.join(FILE);
         let saved = match read_file(disk, &path) {
@@ -78,17 +83,17 @@ impl Doubts {
 }
 
 impl Wal {
-    /// What the group may have acknowledged and no longer has.
+    /// What the group may have acknowledged and then lost; `None` if it is not in doubt.
     #[doc(hidden)]
     #[must_use]
     pub fn doubt(&self, group: GroupId) -> Option<Doubt> {
         self.shared.doubts.open.lock().get(&group).copied()
     }
 
-    /// Ends the group's doubt. Whatever makes up for the loss must be synced. Blocking.
+    /// Clears the group's doubt. The entries that replace the lost ones must be synced first. Blocking.
     ///
     /// # Errors
-    /// If that cannot be recorded. The next start then has the doubt again.
+    /// If the file cannot be written. The group is then in doubt again after a restart.
     #[doc(hidden)]
     pub fn settle_doubt(&self, group: GroupId) -> io::Result<()> {
         let shared = &self.shared;

@@ -1,8 +1,9 @@
 //! Removes every copy of a group's old entries from the WAL's files.
 //!
-//! Purged entries stay readable in their segments, and in recycled files that no index describes. A round of erasure
-//! therefore has the groups purge their entries, and then replaces all files: the writer moves to a new one, live
-//! records are copied there, and the old files are deleted. The keeper runs every step.
+//! A secure delete needs this, because purged entries stay readable in their segments, and in recycled files that no
+//! index describes. A *round* of erasure therefore has the groups purge their entries, and then replaces all files: the
+//! writer moves to a new segment, live records are copied there, and the old files are deleted. The keeper thread runs
+//! every step.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -27,7 +28,8 @@ pub(crate) const FILE: &str = "erased";
 const PREFIX: &str = "headwater-erased 1 ";
 /// Followers have this long to receive the entries before they are purged.
 pub(super) const GRACE_TICKS: u64 = 10;
-/// Two new segments, a compacted block, and room for the streams meanwhile.
+/// The free space that a round needs, in segments: two new segments, a compacted block, and the streams' writes
+/// meanwhile.
 const FREE_SEGMENTS_MIN: u64 = 4;
 /// Stands for dropped groups, which have nothing left to purge or to record.
 const DROPPED: GroupId = GroupId::new(u64::MAX);
@@ -55,11 +57,11 @@ impl Record {
 enum Phase {
     #[default]
     Idle,
-    /// Until this tick.
+    /// Followers may still fetch the entries, until this tick.
     Grace(u64),
     /// The groups purge their entries, until this tick at the latest.
     Purging(u64),
-    /// The queue may hold copies up to here.
+    /// The writer drains the queue, which may hold copies of the entries up to this position.
     Draining(Lsn),
     /// Segments up to this one are deleted.
     Replacing(SegmentSeq),
@@ -113,7 +115,7 @@ impl State {
         self.groups.get(&group).and_then(|log| log.first()).is_some_and(|first| first <= upto)
     }
 
-    /// The groups that the round waits for.
+    /// The groups that have yet to purge their entries in this round.
     pub(super) fn unpurged(&self) -> impl Iterator<Item = PinnedGroup> {
         let segment = self.segments.front().map_or(SegmentSeq::FIRST, |oldest| oldest.header.seq);
         let is_purging = matches!(self.erasure.phase, Phase::Purging(_));
@@ -135,7 +137,7 @@ impl State {
         !self.deletes_active() && self.segments.front().is_some_and(|oldest| self.erasure.deletes(oldest.header.seq))
     }
 
-    /// Once a second. Returns whether the keeper may have work.
+    /// Called once a second. Returns whether the keeper may have work.
     pub(super) fn tick_erasure(&mut self) -> bool {
         if self.deletes_active() && self.seal == Seal::Open {
             // Otherwise only a full segment would cause another attempt.
@@ -235,7 +237,7 @@ impl Shared {
         !is_left
     }
 
-    /// Only between rounds.
+    /// Saves [`FILE`]. Must be called only between rounds.
     fn save_erasures(&self) {
         let mut state = self.state.lock();
         state.erasure.record.pending = !state.erasure.waiting.is_empty();

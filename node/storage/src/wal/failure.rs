@@ -1,4 +1,4 @@
-//! What can go wrong with the log, while it runs and when it is opened.
+//! The WAL's errors: while it runs, when it is opened, and when it is read.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -7,22 +7,22 @@ use headwater_core::ids::{GroupId, LogIndex};
 
 use super::segment::SegmentSeq;
 
-/// Why a record did not reach the promised state.
+/// Why a record was not written or synced.
 ///
-/// An [`Io`](Self::Io) failure is final: the log takes nothing more until the node restarts, and every later
+/// An [`Io`](Self::Io) failure is final (I-6): the WAL accepts no more records until the node restarts, and every later
 /// caller gets the same failure.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum WalFailure {
     /// A write, a sync or the creation of a segment failed.
     #[error("{op} of {} failed: {message}", path.display())]
     Io {
-        /// What was tried.
+        /// The operation.
         op: &'static str,
-        /// On which file.
+        /// The file.
         path: PathBuf,
         /// The kind of error.
         kind: io::ErrorKind,
-        /// The error in words.
+        /// The error's text.
         message: String,
     },
     /// The entry does not follow the last one of its group; only this batch is refused.
@@ -30,18 +30,19 @@ pub enum WalFailure {
     OutOfOrder {
         /// The group.
         group: GroupId,
-        /// Index that belongs there.
+        /// The group's next index.
         expected: LogIndex,
-        /// Index given.
+        /// The entry's index.
         found: LogIndex,
     },
-    /// The log was shut down.
+    /// The WAL was shut down.
     #[error("the WAL is shut down")]
     ShutDown,
 }
 
 impl WalFailure {
-    /// Whether what was written before may be gone. A failed sync may have cost it; a write that found no room has not.
+    /// Whether records that were already written may be lost. After a failed sync the kernel may have dropped them; a
+    /// write that failed for lack of space leaves them intact.
     #[must_use]
     pub fn may_have_cost_written(&self) -> bool {
         use io::ErrorKind::{QuotaExceeded, StorageFull};
@@ -56,7 +57,7 @@ impl WalFailure {
     }
 }
 
-/// A bad place in a segment.
+/// Corruption in a segment.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{} is damaged at offset {offset}: expected {expected}, found {found}", path.display())]
 pub struct Damage {
@@ -72,21 +73,21 @@ pub struct Damage {
     pub found: String,
 }
 
-/// Why a log cannot be opened.
+/// Why a WAL cannot be opened.
 #[derive(Debug, thiserror::Error)]
 pub enum WalError {
     /// The disk failed.
     #[error("{op} of {} failed", path.display())]
     Io {
-        /// What was tried.
+        /// The operation.
         op: &'static str,
-        /// On which file.
+        /// The file.
         path: PathBuf,
         /// The error.
         #[source]
         source: io::Error,
     },
-    /// Damage that is not a torn tail. Nothing was changed on disk.
+    /// Corruption, as opposed to a torn tail. Nothing was changed on disk.
     #[error(transparent)]
     Corrupt(#[from] Damage),
     /// A group's entries are not contiguous. Nothing was changed on disk.

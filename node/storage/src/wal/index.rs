@@ -1,4 +1,7 @@
-//! What the log knows of one group in memory: live entries, vote, purge marker, committed index.
+//! The WAL's in-memory index of one group: live entries, vote, purge marker and commit index.
+//!
+//! A record is *live* while its group needs it: an entry until it is truncated or purged, a vote or purge marker until
+//! a newer one replaces it.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -8,11 +11,12 @@ use headwater_core::ids::{LogIndex, LogPosition, Term};
 
 use super::segment::SegmentSeq;
 
-/// Position in the queue of all records this process ever enqueued. Records found at open stand at zero.
+/// A log sequence number: a record's position among all that this process has enqueued. Records found at open have
+/// zero.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub(crate) struct Lsn(pub(crate) u64);
 
-/// Where a record lies on disk.
+/// A record's location on disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Place {
     pub(crate) segment: SegmentSeq,
@@ -26,15 +30,15 @@ pub(crate) struct Slot {
     pub(crate) kind: u8,
     /// Payload length in bytes.
     pub(crate) len: u32,
-    /// Where it stands in the queue: written and synced follow from it.
+    /// Compared with the WAL's watermarks, this says whether the entry is written or synced.
     pub(crate) lsn: Lsn,
     /// `None` until written.
     pub(crate) place: Option<Place>,
-    /// Always there until written, then while cached.
+    /// Held until the entry is written, and after that while it is cached.
     pub(crate) payload: Option<Bytes>,
 }
 
-/// A record of which only the newest counts: vote, purge marker.
+/// Tracks a vote or a purge marker, of which only the newest record is live.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct StateRecord {
     /// The newest one enqueued.
@@ -43,7 +47,7 @@ pub(crate) struct StateRecord {
     pub(crate) segment: Option<SegmentSeq>,
 }
 
-/// One group.
+/// One group's Raft log and vote.
 #[derive(Debug, Default)]
 pub(crate) struct GroupLog {
     /// Index of `slots[0]`; meaningless while empty.
@@ -54,9 +58,10 @@ pub(crate) struct GroupLog {
     pub(crate) vote: Option<Bytes>,
     pub(crate) vote_record: StateRecord,
     pub(crate) committed: Option<LogPosition>,
-    /// Segment of the newest committed record; it pins nothing and is repeated when its segment goes.
+    /// The segment of the newest `Committed` record. That record does not pin the segment: it is written again when the
+    /// segment is retired.
     pub(crate) committed_segment: Option<SegmentSeq>,
-    /// Waits to be carried by the next write.
+    /// `committed` is to be included in the next write.
     pub(crate) committed_dirty: bool,
     pub(crate) interval: Option<Duration>,
     /// The newest record of the group in the queue.
@@ -143,13 +148,13 @@ impl GroupLog {
         self.slots.range(skip.min(self.slots.len())..).enumerate().map(move |(nth, slot)| (self.nth(skip + nth), slot))
     }
 
-    /// Highest index whose record stands at or before `reached`: everything up to it has reached that state.
+    /// The highest index whose record is at or before the watermark `reached`.
     pub(crate) fn reached(&self, reached: Lsn) -> Option<LogIndex> {
         let count = self.slots.partition_point(|slot| slot.lsn <= reached);
         if count > 0 {
             return Some(self.nth(count - 1));
         }
-        // Whatever is purged was persisted before, and that implies synced.
+        // Entries are purged only after a checkpoint covers them, so they count as synced.
         Some(self.purged?.index)
     }
 }
@@ -168,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn truncate_and_purge_take_exactly_their_side() {
+    fn truncate_removes_a_suffix_and_purge_a_prefix() {
         let mut five = log(3, 7);
         assert_eq!(five.truncate_after(Some(LogIndex::new(9))).len(), 0);
         assert_eq!(five.truncate_after(Some(LogIndex::new(5))).len(), 2);

@@ -1,4 +1,8 @@
-//! The keeper's steps: preparing the next segment, retiring the oldest, and copying its live records forward.
+//! The WAL's housekeeping, which the keeper thread does so that the writer need not wait for it.
+//!
+//! The keeper prepares the next segment and retires the oldest. Segments are retired strictly in order, so a few live
+//! records of an idle group would keep every later segment on disk. The keeper therefore *rewrites* such records: it
+//! copies them forward to the active segment.
 
 use std::io;
 use std::path::Path;
@@ -25,7 +29,7 @@ impl Shared {
         self.prepare_step() || self.retire_step() || self.erasure_step() || self.rewrite_step()
     }
 
-    /// Makes the next segment ready: room, header, name, all synced.
+    /// Prepares the next segment: preallocates it, writes its header and renames it, all durably.
     pub(crate) fn prepare_step(&self) -> bool {
         let (next, prepared, spare, wanted) = {
             let mut state = self.state.lock();
@@ -77,7 +81,7 @@ impl Shared {
                 file.reserve(capacity)?;
             }
             file.write_at(0, &header.encode())?;
-            // The header of the new life is durable before the name that makes it count.
+            // Sync the new header before the rename, because a scan reads every `.wal` file.
             file.sync_data()?;
             self.disk.rename(&from, &path)?;
             self.disk.sync_dir(&self.dir)?;
@@ -86,15 +90,15 @@ impl Shared {
         match result {
             Ok(capacity) => Ok(Prepared { header, file, capacity }),
             Err(error) => {
-                // Give half-filled space back. That this fails too is no news.
+                // Free the partly allocated file. If that fails too, the first error is the one to report.
                 let _ = self.disk.remove(&from);
                 Err(error)
             }
         }
     }
 
-    /// Takes the oldest segment away if nobody needs it. In order, each made durable before the next:
-    /// what a newer segment says about an older one must never go first.
+    /// Recycles or deletes the oldest segment if no group needs it. Each removal is durable before the next one: if a
+    /// newer segment vanished first, a crash could revive the older entries that its records truncated or purged.
     fn retire_step(&self) -> bool {
         let (is_erased, segment, segments, spares) = {
             let mut state = self.state.lock();
@@ -108,7 +112,7 @@ impl Shared {
         };
         let WalOptions { segment_bytes, spares_max, .. } = self.options;
         let files_max = self.options.files_max();
-        // Where room is short, streams need it more.
+        // When disk space is short, the streams need it more than the spare files do.
         let is_tight =
             || self.disk.available_bytes(&self.dir).is_ok_and(|free| free < files_max as u64 * segment_bytes);
         let recycle = !is_erased
@@ -141,7 +145,7 @@ impl Shared {
                 None => match self.read_payload(&pick.source, pick.len) {
                     Ok(payload) => payloads.push(payload),
                     Err(damage) => {
-                        // Leave it where it is: the segment stays pinned, and `stats` says why.
+                        // Leave the unreadable record in place. Its segment stays pinned, and `stats` reports why.
                         self.state.lock().damage = Some(damage);
                         return false;
                     }
@@ -167,7 +171,8 @@ impl Shared {
         let oldest = state.segments.front()?;
         let obsoleted_by = Lsn(oldest.obsoleted_by);
         if oldest.live.is_empty() && obsoleted_by > state.synced {
-            // Nothing holds it but a record that nobody else wants synced.
+            // The segment waits only for the sync of the record that made it obsolete, and no caller has asked for that
+            // sync.
             state.sync_floor = state.sync_floor.max(obsoleted_by);
             self.sync.notify_one();
             return None;
@@ -198,7 +203,7 @@ pub(crate) struct Pick {
     pub(crate) head: Head,
     pub(crate) source: Source,
     pub(crate) len: u32,
-    /// There if no read is needed.
+    /// `None` if the payload has to be read from disk.
     pub(crate) payload: Option<Bytes>,
 }
 

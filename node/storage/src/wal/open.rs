@@ -1,7 +1,8 @@
-//! Opening a log: scan, cut the torn tail by ending its segment, start writing behind it.
+//! Opens a WAL after a stop or crash: scans it, truncates a torn tail, and rebuilds the in-memory index.
 //!
-//! The newest segment is always ended and a fresh one begun: bytes behind a torn tail could otherwise line
-//! up with new records and come back to life.
+//! The newest segment is always *sealed*, which means that an `End` record is written after its last valid record, and
+//! writing continues in a fresh segment. Otherwise, stale records beyond a torn tail could line up with new ones and
+//! become valid again.
 
 use std::hash::{BuildHasher, Hasher};
 use std::path::Path;
@@ -20,7 +21,7 @@ use super::shared::Shared;
 use super::state::{Spare, State, entry_refs};
 use crate::disk::{Disk, read_exact_at};
 
-/// Smallest segment file; below, headers and end records would be most of it.
+/// The smallest segment file. A smaller one would consist mostly of its header and end record.
 const SEGMENT_BYTES_MIN: u64 = 16 << 10;
 
 pub(super) fn open(
@@ -54,7 +55,7 @@ fn random_seed() -> u64 {
 fn start(shared: &Shared, found: FoundLog) -> Result<(), WalError> {
     let FoundLog { end: _, doubts: _, groups, mut segments, newest, spares } = found;
     let dir = &shared.dir;
-    // Names that a killed process left unsynced must not vanish later, when we build on them.
+    // A killed process may have left directory entries unsynced. Make them durable before anything depends on them.
     shared.disk.sync_dir(dir).map_err(|error| WalError::io("sync", dir, error))?;
     let unused = segments.split_off(newest.map_or(0, |newest| newest + 1));
     if let Some(newest) = segments.last() {
@@ -63,7 +64,7 @@ fn start(shared: &Shared, found: FoundLog) -> Result<(), WalError> {
     let mut unused = unused.into_iter();
     let active = unused.next();
     for surplus in unused {
-        // Prepared and never used, nor is any behind it.
+        // This segment was prepared but never used, like all that follow it.
         let path = segment::path(dir, surplus.header.seq);
         shared.disk.remove(&path).map_err(|error| WalError::io("remove", &path, error))?;
         shared.disk.sync_dir(dir).map_err(|error| WalError::io("sync", dir, error))?;
@@ -110,10 +111,10 @@ fn start(shared: &Shared, found: FoundLog) -> Result<(), WalError> {
     Ok(())
 }
 
-/// Ends the newest segment behind its last valid record, and makes all of it durable.
+/// Seals the newest segment after its last valid record, and makes all of it durable.
 ///
-/// An earlier process may have ended because a sync failed. The kernel counts as clean what that sync left out, and no
-/// later sync writes it: so whatever is not known to be synced is written again.
+/// The previous process may have exited because a sync failed. The kernel then treats the unwritten pages as clean, and
+/// no later sync writes them. So everything that is not known to be synced is written again (I-6).
 fn seal(dir: &Path, newest: &FoundSegment) -> Result<(), WalError> {
     let path = segment::path(dir, newest.header.seq);
     let from = newest.synced.clamp(HEADER_PAGE, newest.end);
@@ -125,7 +126,7 @@ fn seal(dir: &Path, newest: &FoundSegment) -> Result<(), WalError> {
 }
 
 impl State {
-    /// Takes over what the scan found of a group.
+    /// Adds a group that the scan found to the index.
     fn adopt(&mut self, group: GroupId, found: FoundGroup) {
         let FoundGroup { vote, committed, purged, entries } = found;
         let mut log = GroupLog::default();

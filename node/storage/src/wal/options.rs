@@ -1,53 +1,54 @@
-//! How a log is set up.
+//! The WAL's options.
 
 use std::sync::Arc;
 
 use super::failure::WalFailure;
 
-/// What is known about the end of the process that wrote the log last.
+/// How the process that last wrote the WAL stopped. This decides whether an invalid record can be a torn tail.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum LastStop {
-    /// The page cache survived: same OS boot and mount. Writes of a killed process arrive as a prefix, so a
-    /// bad record with valid ones behind it is corruption.
+    /// The page cache survived, because the OS boot and the mount are the same. A killed process leaves a prefix of its
+    /// writes, so an invalid record that valid ones follow is corruption.
     PageCacheKept,
-    /// Power may have been lost: unsynced writes may be missing in any combination, so beyond what is known
-    /// to be synced a bad record is a torn tail, whatever follows it.
+    /// Power may have been lost, so any combination of unsynced writes may be missing. Beyond the position that is
+    /// known to be synced, an invalid record is a torn tail, whatever follows it.
     #[default]
     PowerLost,
 }
 
-/// Called once, on the thread that met it, when a write or sync failed. It must not call the log.
+/// Called once when a write or sync fails, on the thread where it failed. It must not call the WAL.
 pub type FailureCallback = Arc<dyn Fn(&WalFailure) + Send + Sync>;
 
-/// Options of a log.
+/// Options of a WAL.
 #[derive(Clone)]
 pub struct WalOptions {
     /// Size of a segment file in bytes. Default 64 MiB, at least 16 KiB. A larger record gets a larger file.
     pub segment_bytes: u64,
-    /// Bytes that may wait for the writer before [`Wal::has_room`](super::Wal::has_room) says no. Default 64 MiB.
+    /// Bytes that may wait for the writer before [`Wal::has_room`](super::Wal::has_room) returns false. Default 64 MiB.
     pub queue_bytes_max: usize,
     /// Payload bytes of written entries kept in memory for reads, all groups together. Default 32 MiB.
     pub cache_bytes_max: usize,
-    /// Up to this many segments idle groups may pin old ones; beyond, their few live records are rewritten
-    /// forward, and [`Wal::pinned_groups`](super::Wal::pinned_groups) names the others. Default 8.
+    /// The target number of segments. Beyond it, the few live records of idle groups are rewritten forward, and
+    /// [`Wal::pinned_groups`](super::Wal::pinned_groups) lists the groups that have too many for that. Default 8.
     pub segments_target: usize,
     /// A group with at most this many live bytes in the oldest segment is rewritten rather than reported.
     /// Default 256 KiB.
     pub rewrite_group_bytes_max: u64,
-    /// Recycled files kept for later use; where there is room enough, also those that make up for what is missing to
-    /// `segments_target`. Default 2.
+    /// Recycled files that are kept for reuse. While the volume has enough free space, the WAL also keeps one for each
+    /// segment that it is short of `segments_target`. Default 2.
     pub spares_max: usize,
-    /// What is known about the last stop.
+    /// How the previous process stopped.
     pub last_stop: LastStop,
-    /// Told once when the log fails; the only way to hear of it for entries confirmed from memory.
+    /// Called once when the WAL fails. Entries that were acknowledged from memory have no other way to report it.
     pub on_failure: Option<FailureCallback>,
 }
 
 impl WalOptions {
-    /// Segments and recycled files together: what is no longer needed beyond them is removed.
+    /// The limit for segments and recycled files together. Beyond it, retired segments are deleted.
     ///
-    /// Records of quiet groups keep the oldest segment until there are too many, and then all behind it go at once. Freeing
-    /// that much, and reserving it anew, can hold up every sync of the file system for a second.
+    /// Idle groups pin the oldest segment until there are too many segments, and then several are retired at once. The
+    /// WAL recycles them, because deleting and preallocating that much can stall every fsync on the file system for a
+    /// second.
     pub(crate) fn files_max(&self) -> usize {
         self.segments_target + self.spares_max
     }

@@ -10,8 +10,8 @@ use super::index::Place;
 use super::shared::{Shared, Source};
 use super::{Damage, Wal, WalEntry, WalReadError};
 
-/// Payloads that were read for [`Wal::try_read`], in log order. One is used only if its entry still lies in the same place,
-/// so the log may be truncated, purged or rewritten meanwhile.
+/// Payloads that were read for [`Wal::try_read`], in log order. A payload is used only if its entry still has the same
+/// location, so the entries may be truncated, purged or rewritten meanwhile.
 #[derive(Default)]
 pub struct Prefetched(Vec<(LogIndex, Place, Result<Bytes, Damage>)>);
 
@@ -88,7 +88,7 @@ impl Shared {
         Prefetched(cold.into_iter().map(read).collect())
     }
 
-    /// The entries, of which the cold ones have empty payloads.
+    /// The entries of `range`, and which of them are only on disk. Those have empty payloads.
     fn locate(
         &self,
         group: GroupId,

@@ -17,9 +17,9 @@
 //! | 40 | 8 | `index` |
 //! | 48 | … | payload |
 //!
-//! Segments are recycled, so bytes of an earlier life lie behind the last record. They never parse: the
-//! salt differs in the header and is part of the CRC. `synced` tells a torn tail from decay: below the
-//! highest `synced` that any valid record states, a bad record is corruption.
+//! Segments are recycled, so stale records from the file's previous use follow the last record. They never parse,
+//! because each use has a random *salt*, which is in every header and is part of the CRC. `synced` distinguishes a torn
+//! tail from corruption: below the highest `synced` in any valid record, an invalid record is corruption.
 
 pub(crate) use headwater_core::codec::{u32_at, u64_at};
 use headwater_core::crc::{crc32c, crc32c_append};
@@ -29,13 +29,13 @@ use headwater_core::ids::{GroupId, LogIndex, Term};
 pub(crate) const HEADER_LEN: usize = 48;
 /// Records start at multiples of this.
 pub(crate) const ALIGN: usize = 8;
-/// Largest record, payload included. A length above it is damage.
+/// The largest record, payload included. A greater length is corruption.
 pub(crate) const RECORD_LEN_MAX: usize = 1 << 30;
 
 const FLAG_REWRITTEN: u8 = 1;
 const FLAG_NO_INDEX: u8 = 2;
 
-/// What a record says. Numbers are never reused.
+/// The type of a record. Numbers are never reused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub(crate) enum RecordType {
@@ -45,13 +45,13 @@ pub(crate) enum RecordType {
     Vote = 2,
     /// Entries up to `index` are committed.
     Committed = 3,
-    /// Entries after `index` are gone.
+    /// Entries after `index` are removed.
     TruncateAfter = 4,
-    /// Entries up to and including `index` are gone for good.
+    /// Entries up to and including `index` are permanently removed.
     PurgeUpto = 5,
-    /// The group is gone with everything it had.
+    /// The group is removed, with all of its records.
     GroupDrop = 6,
-    /// Nothing: carries `synced` when no other record comes to do so.
+    /// Has no effect. It is written to record `synced` when there is no other record to carry it.
     Mark = 7,
     /// The segment ends here; the next one follows.
     End = 8,
@@ -81,7 +81,7 @@ pub(crate) struct Head {
     pub(crate) kind: u8,
     pub(crate) group: GroupId,
     pub(crate) term: Term,
-    /// `None` where "the log before its first entry" is meant.
+    /// `None` means the position before the first entry.
     pub(crate) index: Option<LogIndex>,
 }
 
@@ -133,14 +133,14 @@ pub(crate) struct Found<'a> {
     pub(crate) padded_len: usize,
 }
 
-/// What lies at a place in a segment.
+/// The result of parsing one offset of a segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Parsed<'a> {
     /// A valid record.
     Record(Found<'a>),
-    /// No trace of a record of this life: zeros, or bytes of an earlier one.
+    /// No record with this salt: zeros, or stale bytes from the file's previous use.
     Nothing,
-    /// A record of this life was written here, and these are not all its bytes.
+    /// A record with this salt starts here, but it is incomplete or corrupt.
     Bad {
         /// CRC in the header.
         expected: u32,
@@ -164,7 +164,7 @@ pub(crate) fn parse(bytes: &[u8], salt: u64) -> Parsed<'_> {
     if found != expected {
         return Parsed::Bad { expected, found };
     }
-    // A valid CRC over an unknown type is a format from the future, which must not be skipped either.
+    // An unknown type with a valid CRC comes from a newer format, and must not be skipped either.
     let Some(record) = RecordType::from_u8(bytes[16]) else {
         return Parsed::Bad { expected, found };
     };
@@ -176,7 +176,7 @@ pub(crate) fn parse(bytes: &[u8], salt: u64) -> Parsed<'_> {
         term: Term::new(u64_at(bytes, 32)),
         index: (bytes[17] & FLAG_NO_INDEX == 0).then(|| LogIndex::new(u64_at(bytes, 40))),
     };
-    // No log ever gets there, and its next index is asked for in many places.
+    // No Raft log reaches such an index, and computing the next one could overflow.
     if head.index.is_some_and(|index| !index.is_countable()) {
         return Parsed::Bad { expected, found };
     }
@@ -232,14 +232,14 @@ mod tests {
         let expected = Found { head, synced_bytes: 4096, payload, padded_len: 56 };
         assert_eq!(parse(&bytes, SALT), Parsed::Record(expected));
         assert_eq!(parse(&bytes, SALT + 1), Parsed::Nothing);
-        // Same low half, other life: the CRC still tells.
+        // Another salt with the same low half fails the CRC.
         assert!(matches!(parse(&bytes, SALT ^ (1 << 40)), Parsed::Bad { .. }));
         assert_eq!(parse(&[0; 64], SALT), Parsed::Nothing);
     }
 
     /// Found by fuzzing.
     #[test]
-    fn an_index_that_no_counting_leads_to_is_no_record() {
+    fn a_record_with_an_out_of_range_index_is_invalid() {
         let (head, payload) = append();
         for (index, is_record) in [(u64::MAX / 2, true), (u64::MAX / 2 + 1, false), (u64::MAX, false)] {
             let head = Head { index: Some(LogIndex::new(index)), ..head };

@@ -1,12 +1,16 @@
-//! Reading a log directory: which records count, and how its end looks.
+//! Scans a WAL directory at startup: replays the valid records, and decides whether the WAL ends cleanly, in a torn
+//! tail or in corruption.
+//!
+//! A *torn tail* is what an interrupted write leaves, and is safe to truncate. Corruption can affect acknowledged
+//! entries, so it must not be mistaken for one.
 //!
 //! ```text
-//!   sealed segment      records … End            nothing behind End counts
+//!   sealed segment      records … End            bytes after End are ignored
 //!   newest segment      records … ?              Clean, TornTail or Corrupt
 //!   prepared segment    (no record yet)
 //! ```
 //!
-//! Only the newest segment may end torn; any other bad record is corruption and is never skipped (I-8).
+//! Only the newest segment may have a torn tail; any other invalid record is corruption and is never skipped (I-8).
 //! Nothing here writes.
 
 use std::collections::BTreeMap;
@@ -27,33 +31,33 @@ use super::tail::Tail;
 use super::window::Window;
 use crate::disk::{Disk, DiskFile};
 
-/// How the log ended.
+/// How the WAL ends.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ScanEnd {
-    /// After a whole record.
+    /// After a complete record.
     Clean,
-    /// Inside a record that was not yet known to be synced. It and everything behind it is cut. If that record was
-    /// complete, the WAL remembers which groups may have acknowledged what is cut.
+    /// In a record that was not known to be synced. That record and everything after it is truncated. If the record had
+    /// been written completely, the WAL remembers which groups may have lost acknowledged entries.
     TornTail {
         /// The newest segment.
         segment: SegmentSeq,
-        /// Offset of the first byte that does not count.
+        /// The offset of the first truncated byte.
         offset: u64,
-        /// Whether valid records lie behind it: several unsynced writes, kept in part.
+        /// Whether valid records follow, as when only some of several unsynced writes reached the disk.
         later_records: bool,
     },
-    /// At a record that should be there.
+    /// At a corrupt or missing record.
     Corrupt(Damage),
 }
 
-/// What the log holds of one group.
+/// What the WAL holds for one group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GroupScan {
     /// The group.
     pub group: GroupId,
     /// Last vote saved, as given.
     pub vote: Option<Bytes>,
-    /// Last committed position carried by the log; it may lag behind what was known.
+    /// The last commit position in the WAL. It may lag behind the one that the group knew.
     pub committed: Option<LogPosition>,
     /// Entries up to here are purged.
     pub purged: Option<LogPosition>,
@@ -65,7 +69,7 @@ pub struct GroupScan {
     pub entry_bytes: u64,
 }
 
-/// One segment as found.
+/// One scanned segment.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SegmentScan {
     /// Its number.
@@ -74,16 +78,16 @@ pub struct SegmentScan {
     pub len: u64,
     /// Where its valid records end.
     pub end: u64,
-    /// Whether it was ended by its writer.
+    /// Whether it has an `End` record.
     pub sealed: bool,
     /// Valid records.
     pub records: u64,
 }
 
-/// What a log directory holds.
+/// What a WAL directory holds.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WalScan {
-    /// How it ended.
+    /// How the WAL ends.
     pub end: ScanEnd,
     /// Its groups, by id.
     pub groups: Vec<GroupScan>,
@@ -91,16 +95,16 @@ pub struct WalScan {
     pub segments: Vec<SegmentScan>,
 }
 
-/// A place in the log, over all segments. What is synced only ever grows, over restarts too: segment numbers rise.
+/// A position in the WAL. Segment numbers only increase, so the synced position never decreases, even across restarts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LogEnd {
     /// Number of the segment.
     pub segment: u64,
-    /// Bytes of it; `u64::MAX` if it is complete.
+    /// The offset in that segment; `u64::MAX` if it is sealed.
     pub offset: u64,
 }
 
-/// A live entry as found.
+/// A live entry that the scan found.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct FoundEntry {
     pub(crate) term: Term,
@@ -109,7 +113,7 @@ pub(crate) struct FoundEntry {
     pub(crate) place: Place,
 }
 
-/// A group as found.
+/// A group that the scan found.
 #[derive(Debug, Default)]
 pub(crate) struct FoundGroup {
     pub(crate) vote: Option<(Bytes, SegmentSeq)>,
@@ -118,14 +122,14 @@ pub(crate) struct FoundGroup {
     pub(crate) entries: BTreeMap<LogIndex, FoundEntry>,
 }
 
-/// A segment as found, with its open file.
+/// A scanned segment, with its open file.
 pub(crate) struct FoundSegment {
     pub(crate) header: SegmentHeader,
     pub(crate) file: Arc<dyn DiskFile>,
     pub(crate) len: u64,
     pub(crate) end: u64,
     pub(crate) sealed: bool,
-    /// Its records say that everything before this was synced.
+    /// The highest `synced` offset in its records.
     pub(crate) synced: u64,
     records: u64,
     stop: Option<Stop>,
@@ -135,7 +139,7 @@ pub(crate) struct FoundSegment {
 struct Stop {
     bad: Option<(u32, u32)>,
     later_records: bool,
-    /// A whole record was written there, and is corrupt.
+    /// The invalid record was written completely and corrupted later.
     was_complete: bool,
     synced: u64,
 }
@@ -147,18 +151,18 @@ impl Stop {
 }
 
 impl FoundSegment {
-    /// Whether a record of this life was ever written here.
+    /// Whether any record, valid or not, was written since the file got its current header.
     fn has_trace(&self) -> bool {
         let stopped = self.stop.as_ref().is_some_and(Stop::has_trace);
         self.records > 0 || self.sealed || stopped
     }
 }
 
-/// Everything found.
+/// The result of a scan, with everything needed to open the WAL.
 pub(crate) struct FoundLog {
     pub(crate) end: ScanEnd,
     pub(crate) groups: BTreeMap<GroupId, FoundGroup>,
-    /// What groups may lose with the torn tail.
+    /// The acknowledged records that each group may lose when the tail is truncated.
     pub(crate) doubts: BTreeMap<GroupId, Doubt>,
     pub(crate) segments: Vec<FoundSegment>,
     /// Position in `segments` of the newest with a record.
@@ -167,7 +171,7 @@ pub(crate) struct FoundLog {
 }
 
 impl WalScan {
-    /// Where the newest record ends; `None` for a log without any.
+    /// Where the newest record ends; `None` for a WAL without records.
     #[must_use]
     pub fn end_of_records(&self) -> Option<LogEnd> {
         let newest = self.segments.iter().rev().find(|found| found.sealed || found.records > 0)?;
@@ -235,7 +239,7 @@ impl FoundGroup {
         match self.entries.get(&index) {
             Some(old) if head.rewritten && old.term != entry.term => {}
             Some(_) if !head.rewritten => {
-                // Without a truncation in between this is an overwrite, which implies one.
+                // Appending at an existing index implies a truncation from that index on.
                 self.entries.split_off(&index);
                 self.entries.insert(index, entry);
             }
@@ -329,8 +333,8 @@ fn step(parsed: Parsed<'_>, at: &mut u64, visit: &mut impl FnMut(u64, &Found<'_>
     Some(Walked { end: *at, sealed, bad })
 }
 
-/// Looks for valid records behind the place where the walk ended.
-fn look_behind(window: &mut Window<'_>, salt: u64, walked: &Walked, synced: u64) -> io::Result<Stop> {
+/// Searches for valid records after the offset where the walk ended.
+fn search_past_end(window: &mut Window<'_>, salt: u64, walked: &Walked, synced: u64) -> io::Result<Stop> {
     let mut stop = Stop { bad: walked.bad, later_records: false, was_complete: false, synced };
     let mut from = walked.end + ALIGN as u64;
     while let Some(at) = window.next_candidate(from, salt)? {
@@ -372,7 +376,8 @@ pub(crate) fn scan(disk: &dyn Disk, dir: &Path, last_stop: LastStop) -> Result<F
         spares,
     };
     let mut damage: Option<Damage> = None;
-    // The first segment without an end record; records behind it do not count until we know it is the newest.
+    // The first segment without an end record. It should be the newest one, so records in later segments are not
+    // applied.
     let mut open_ended: Option<usize> = None;
     for (nth, seq) in live.iter().enumerate() {
         let path = segment::path(dir, *seq);
@@ -412,26 +417,26 @@ pub(crate) fn scan(disk: &dyn Disk, dir: &Path, last_stop: LastStop) -> Result<F
             }
         };
         if len < u64::from(header.len) {
-            // Made this long, and synced, before its name: no crash cuts it.
+            // The file was preallocated and synced before it got its name, so a crash cannot have shortened it.
             let (expected, found) = (format!("a file of {} bytes", header.len), format!("{len} bytes"));
             damage = damage.or(Some(damaged(len, &expected, found)));
             break;
         }
         let mut synced = 0;
         let mut records = 0;
-        let counts = open_ended.is_none();
+        let is_applied = open_ended.is_none();
         let groups = &mut log.groups;
         let walked = walk_file(&mut window, header.salt, |offset, found| {
             synced = synced.max(found.synced_bytes);
             records += u64::from(found.head.record != RecordType::End);
-            if counts {
+            if is_applied {
                 apply(groups, found, Place { segment: *seq, offset });
             }
         });
         let walked = walked.map_err(unreadable)?;
-        let stop = (!walked.sealed).then(|| look_behind(&mut window, header.salt, &walked, synced));
+        let stop = (!walked.sealed).then(|| search_past_end(&mut window, header.salt, &walked, synced));
         let mut stop = stop.transpose().map_err(unreadable)?;
-        if let Some(stop) = stop.as_mut().filter(|_| counts) {
+        if let Some(stop) = stop.as_mut().filter(|_| is_applied) {
             open_ended = Some(nth);
             let tail = Tail::new(&mut window, header.salt, &log.groups);
             let doubts = tail.doubts(walked.end, synced, last_stop).map_err(unreadable)?;
@@ -450,9 +455,9 @@ pub(crate) fn scan(disk: &dyn Disk, dir: &Path, last_stop: LastStop) -> Result<F
         });
     }
     log.newest = log.segments.iter().rposition(FoundSegment::has_trace);
-    let judged = log.newest.and_then(|newest| judge(dir, &log.segments, newest, last_stop));
-    log.end = match (judged, damage) {
-        // The earlier one in the log wins.
+    let classified = log.newest.and_then(|newest| classify_end(dir, &log.segments, newest, last_stop));
+    log.end = match (classified, damage) {
+        // Report the corruption that comes first in the WAL.
         (Some(ScanEnd::Corrupt(first)), _) | (_, Some(first)) => ScanEnd::Corrupt(first),
         (Some(end), None) => end,
         (None, None) => ScanEnd::Clean,
@@ -460,8 +465,8 @@ pub(crate) fn scan(disk: &dyn Disk, dir: &Path, last_stop: LastStop) -> Result<F
     Ok(log)
 }
 
-/// Torn tail or corruption? `None` if the log ends clean.
-fn judge(dir: &Path, segments: &[FoundSegment], newest: usize, last_stop: LastStop) -> Option<ScanEnd> {
+/// Decides whether the WAL ends in a torn tail or in corruption. `None` if it ends cleanly.
+fn classify_end(dir: &Path, segments: &[FoundSegment], newest: usize, last_stop: LastStop) -> Option<ScanEnd> {
     let (found, stop) = segments[..=newest].iter().find_map(|found| found.stop.as_ref().map(|stop| (found, stop)))?;
     let seq = found.header.seq;
     let is_newest = seq == segments[newest].header.seq;

@@ -6,14 +6,14 @@
 //! | 8 | 4 | `version` = 1 |
 //! | 12 | 4 | `codec` = 0 (reserved) |
 //! | 16 | 4 | `key_id` = 0 (reserved) |
-//! | 20 | 4 | `len`: bytes the file had when it got this header; it is never shorter. 0 if not said |
+//! | 20 | 4 | `len`: the file's length when this header was written, and so its minimum; 0 if unknown |
 //! | 24 | 8 | `seq`: number of the segment, as in its file name, never reused |
-//! | 32 | 8 | `salt`: drawn anew for every life of the file |
+//! | 32 | 8 | `salt`: random, and different each time the file is recycled |
 //! | 40 | 4 | `crc`: CRC32C of bytes 0..40 |
 //! | 44 | … | zeros up to 4096, where the first record starts |
 //!
-//! Files are `NNNNNNNNNN.wal`, and `NNNNNNNNNN.spare` while they wait for their next life. A file gets its
-//! `.wal` name only after its new header was synced; a `.spare` is never read.
+//! Files are named `NNNNNNNNNN.wal`, or `NNNNNNNNNN.spare` while they wait to be reused. A file gets its `.wal` name
+//! only after its new header is synced; a `.spare` is never read.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -35,14 +35,14 @@ const CRC_AT: usize = 40;
 /// Bytes of the header that carry meaning.
 pub(crate) const HEADER_BYTES: usize = 44;
 
-/// Number of a segment. One more for every segment a WAL ever had.
+/// The number of a segment. Each new segment of a WAL gets the next one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SegmentSeq(u64);
 
 impl SegmentSeq {
     /// The first segment of a fresh WAL.
     pub const FIRST: Self = Self(1);
-    /// The last that is taken for one: no counting leads beyond.
+    /// The highest valid number. No WAL reaches it, and the limit keeps [`next`](Self::next) from overflowing.
     pub const LAST: Self = Self(u64::MAX / 2);
 
     /// Wraps a raw number.
@@ -75,7 +75,7 @@ pub(crate) fn path(dir: &Path, seq: SegmentSeq) -> PathBuf {
     dir.join(format!("{:010}.wal", seq.get()))
 }
 
-/// Name of a segment between two lives.
+/// Name of a retired segment that waits to be reused.
 pub(crate) fn spare_path(dir: &Path, seq: SegmentSeq) -> PathBuf {
     dir.join(format!("{:010}.spare", seq.get()))
 }
@@ -94,7 +94,7 @@ pub(crate) fn parse_name(name: &str) -> Option<FileName> {
         return None;
     }
     let seq = SegmentSeq(stem.parse().ok()?);
-    // One segment has one name, and always a next one.
+    // Reject other spellings of a number, and numbers whose successor could overflow.
     if seq > SegmentSeq::LAST || format!("{:010}", seq.0) != stem {
         return None;
     }
@@ -175,7 +175,7 @@ pub(crate) enum BadHeader {
     Encoding { codec: u32, key_id: u32 },
 }
 
-/// What one group still needs of one segment.
+/// One group's live records in one segment.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct LiveRefs {
     /// Live entries.
@@ -191,10 +191,10 @@ pub(crate) struct Segment {
     pub(crate) header: SegmentHeader,
     pub(crate) file: Arc<dyn DiskFile>,
     pub(crate) capacity: u64,
-    /// Who still needs it. Empty: it can go, once it is the oldest.
+    /// The groups that pin it. Once this is empty and the segment is the oldest, it can be retired.
     pub(crate) live: hashbrown::HashMap<GroupId, LiveRefs>,
-    /// Queue position of the newest record that made something here obsolete: it must be synced before
-    /// this segment goes.
+    /// The LSN of the newest record that made a record of this segment obsolete. That record must be synced before this
+    /// segment is retired.
     pub(crate) obsoleted_by: u64,
 }
 
@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn a_flipped_header_bit_is_named() {
+    fn a_flipped_header_bit_is_reported() {
         let good = SegmentHeader { seq: SegmentSeq(7), salt: 1, len: 65536 };
         let mut page = good.encode();
         assert_eq!(SegmentHeader::decode(&page), Ok(good));

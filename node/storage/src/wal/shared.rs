@@ -1,5 +1,7 @@
-//! The work of the log, step by step: write, sync, keep. Each step runs on its own thread, or, in an inline
-//! log, wherever `drive` is called, so that tests decide the order.
+//! The WAL's write and sync steps, and the state that its threads share. `keeper.rs` has the housekeeping step.
+//!
+//! Each step runs on its own thread. In an inline WAL it runs wherever `drive` is called, so that tests decide the
+//! order.
 
 use std::io::IoSlice;
 use std::path::{Path, PathBuf};
@@ -24,12 +26,13 @@ use crate::disk::{Disk, DiskFile, may_block};
 
 /// Payloads up to this many bytes are copied next to their header: a copy costs less than another slice.
 const COPY_BYTES_MAX: usize = 2048;
-/// At most so many queued bytes are written by whoever queued them, instead of the writer: two wake-ups cost more than
-/// such a write.
+/// Up to this many queued bytes are written by the calling thread instead of the writer, because two wake-ups cost more
+/// than such a write.
 const WRITE_HERE_BYTES_MAX: usize = 32 << 10;
-/// A write that took longer than this waited for the disk or for a CPU. The next ones are the writer's.
+/// A caller's write that took longer than this waited for the disk or a CPU, so the writer thread does the next ones.
 const WRITE_HERE_TIME_MAX: Duration = Duration::from_millis(1);
-/// For so many times its duration, up to a limit. A busy machine preempts some writes, and those are short.
+/// That lasts for this multiple of the slow write's duration, up to a limit. The short delays that preemption causes on
+/// a busy machine thus cost little.
 const WRITE_HERE_BACKOFF: u32 = 10;
 const WRITE_HERE_BACKOFF_MAX: Duration = Duration::from_secs(1);
 /// The capacity that the write buffer keeps after a large batch.
@@ -41,7 +44,7 @@ static PADDING: [u8; PAGE_BYTES as usize] = [0; PAGE_BYTES as usize];
 
 /// Everything the threads share.
 pub(crate) struct Shared {
-    /// Held by whoever writes; room to gather what is written. Taken before `state`.
+    /// The write buffer, whose lock is held during a write. Taken before `state`.
     writer: Mutex<Vec<u8>>,
     pub(crate) state: Mutex<State>,
     /// Something is queued.
@@ -55,13 +58,13 @@ pub(crate) struct Shared {
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) dir: PathBuf,
     pub(crate) options: WalOptions,
-    /// Steps the writer waits for are done by itself.
+    /// No threads are running, so the writer itself performs the steps that it waits for.
     pub(crate) inline: AtomicBool,
     pub(crate) salts: Salts,
     pub(crate) doubts: Doubts,
 }
 
-/// Draws a salt for every life of a segment file.
+/// Generates a new salt for each use of a segment file.
 pub(crate) struct Salts {
     seed: u64,
     drawn: AtomicU64,
@@ -75,7 +78,7 @@ impl Salts {
     pub(crate) fn draw(&self, seq: SegmentSeq) -> u64 {
         let drawn = self.drawn.fetch_add(1, Ordering::Relaxed);
         let salt = mix64(self.seed.wrapping_add(drawn), seq.get());
-        // The low half is compared with what may be zeros.
+        // The low half must not be zero, or unwritten space would look like a record.
         if salt as u32 == 0 { salt | 1 } else { salt }
     }
 }
@@ -166,7 +169,7 @@ impl Shared {
     fn is_quick(&self, state: &State) -> bool {
         let bytes = state.queued_bytes + state.committed_bytes();
         bytes <= WRITE_HERE_BYTES_MAX
-            // The file system's journal may be on its way to the disk, and a write would wait for that.
+            // During a sync the file system may be committing its journal, and a write would wait for that.
             && !self.disk.is_syncing()
             && state.seal == Seal::Open
             && !state.rolls_early()
@@ -184,7 +187,8 @@ impl Shared {
         true
     }
 
-    /// Writes everything queued, if there is anything and it `may`. Returns the callbacks of the last write.
+    /// Writes everything queued, unless `may` returns false. Returns the callbacks of the last write, or `None` if it
+    /// wrote nothing.
     fn write_queued(&self, scratch: &mut Vec<u8>, may: impl FnOnce(&State) -> bool) -> Option<Ready> {
         let (mut batch, mut rolls_early) = {
             let mut state = self.state.lock();
@@ -307,7 +311,7 @@ impl Shared {
         Ok(ready)
     }
 
-    /// Ends the active segment and moves on to the prepared one.
+    /// Seals the active segment and switches to the prepared one.
     fn roll(&self, active: &Active, next_len: u64) -> Result<(), WalFailure> {
         let end = Head::plain(RecordType::End, GroupId::new(0)).encode(active.salt, active.synced, &[]);
         active
@@ -320,13 +324,14 @@ impl Shared {
             state.active_end = active.end + end.len() as u64;
             state.capacity_wanted = self.options.segment_bytes.max(capacity_for(next_len));
         }
-        // All of this segment is synced before the next one takes a record: only the newest can end torn.
+        // Sync all of this segment before the next one gets a record, so that only the newest can have a torn tail
+        // (I-8).
         self.wait(|state| state.seal == Seal::Synced)?;
         let wanted = self.options.segment_bytes.max(capacity_for(next_len));
         let mut retried = false;
         self.wait(|state| {
             if !retried && state.prepare_error.is_some() {
-                // Space may have come back since; ask once more before giving up.
+                // Disk space may have been freed since, so retry once before failing.
                 retried = true;
                 state.prepare_error = None;
             }
@@ -349,7 +354,7 @@ impl Shared {
         Ok(())
     }
 
-    /// Waits until `ready`, doing the other threads' steps if there are none.
+    /// Waits until `ready` returns true. An inline WAL runs the sync and prepare steps itself meanwhile.
     fn wait(&self, mut ready: impl FnMut(&mut State) -> bool) -> Result<(), WalFailure> {
         loop {
             {
@@ -376,7 +381,7 @@ impl Shared {
 
     // ---- sync ----
 
-    /// Syncs what is written, if somebody wants that or `force` says so. Returns whether it did.
+    /// Syncs what is written, if a sync is due or `force` is set. Returns whether it did.
     pub(crate) fn sync_step(&self, force: bool) -> bool {
         let (seq, file, target, end, sealing) = {
             let mut state = self.state.lock();
@@ -411,7 +416,7 @@ impl Shared {
             self.nudge_keeper(&mut state);
         }
         if state.writer_sleeps {
-            // It may have to note what is synced.
+            // The writer may have to record the new synced offset in a `Mark`.
             self.work.notify_one();
         }
         drop(state);

@@ -1,4 +1,4 @@
-//! The log's shared state: the queue, the watermarks, the groups and the segments.
+//! The WAL's shared state: the queue, the watermarks, the groups and the segments.
 //!
 //! ```text
 //!   enqueue          writer             sync             (positions in one queue of all groups)
@@ -7,8 +7,8 @@
 //!   enqueued    ≥    written      ≥    synced
 //! ```
 //!
-//! Plain data under one mutex; nothing here does IO or calls a callback. Methods hand out what the caller
-//! has to do after unlocking.
+//! This is plain data under one mutex. Nothing here does I/O or runs a callback: methods return the callbacks as a
+//! [`Ready`], which the caller runs after unlocking.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::path::PathBuf;
@@ -29,13 +29,13 @@ use super::segment::{LiveRefs, Prepared, Segment, SegmentSeq};
 use crate::disk::DiskFile;
 use crate::resources::{IDLE_TICKS, Resources};
 
-/// Told what became of a record.
+/// Called with the outcome of a write or sync.
 pub type Done = Box<dyn FnOnce(Result<(), WalFailure>) + Send>;
-/// Told that there is room in the queue again.
-pub(crate) type RoomCallback = Box<dyn FnOnce() + Send>;
+/// Called when the queue is below its bound again.
+pub(crate) type CapacityCallback = Box<dyn FnOnce() + Send>;
 
-/// Unsynced bytes that start an fsync although nobody asked. Every stream waits for the last fsync of a segment, so the
-/// threshold falls from the maximum to the minimum as the segment fills.
+/// Unsynced bytes that start an fsync although no caller asked for one. Every stream waits for the last fsync of a
+/// segment, so the threshold falls from the maximum to the minimum as the segment fills.
 const UNSYNCED_BYTES_MAX: u64 = 8 << 20;
 const UNSYNCED_BYTES_MIN: u64 = 128 << 10;
 
@@ -52,7 +52,7 @@ impl Queued {
     }
 }
 
-/// A retired segment file, ready for its next life.
+/// A retired segment file that can be reused.
 pub(crate) struct Spare {
     pub(crate) path: PathBuf,
 }
@@ -66,7 +66,7 @@ struct Cached {
     tick: u64,
 }
 
-/// How far the active segment is on its way out.
+/// The progress of sealing the active segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Seal {
     /// It takes records.
@@ -89,24 +89,25 @@ pub(crate) struct Counters {
 pub(crate) struct State {
     pub(crate) queue: VecDeque<Queued>,
     pub(crate) queued_bytes: usize,
-    /// Something queued should be written now. What counts from memory can wait for more.
+    /// The queue should be written now. False while it holds only entries that were acknowledged from memory, which can
+    /// wait for a larger batch.
     pub(crate) write_wanted: bool,
     pub(crate) enqueued: Lsn,
     pub(crate) written: Lsn,
     pub(crate) synced: Lsn,
-    /// Wait for `written`, in queue order.
+    /// Callbacks that wait for `written`, in queue order.
     on_written: VecDeque<(Lsn, Done)>,
-    /// Wait for `synced`; the number keeps equal positions in call order.
+    /// Callbacks that wait for `synced`. The ticket keeps those with the same LSN in call order.
     on_synced: BTreeMap<(Lsn, u64), Done>,
     synced_ticket: u64,
-    on_room: Vec<RoomCallback>,
+    on_capacity: Vec<CapacityCallback>,
     /// A sync is wanted up to here though no callback waits for it.
     pub(crate) sync_floor: Lsn,
     /// The writer waits until it is woken.
     pub(crate) writer_sleeps: bool,
-    /// Until then only the writer writes.
+    /// After a slow write, callers leave all writes to the writer thread until this time.
     pub(crate) write_here_from: Option<Instant>,
-    /// When interval groups want what is written synced.
+    /// When the next sync is due for groups that sync on an interval.
     pub(crate) interval_deadline: Option<Instant>,
     pub(crate) groups: HashMap<GroupId, GroupLog>,
     dirty_committed: Vec<GroupId>,
@@ -116,7 +117,7 @@ pub(crate) struct State {
     pub(crate) active_end: u64,
     /// Bytes of the last segment known to be synced.
     pub(crate) active_synced: u64,
-    /// The highest `synced` a written record of the last segment states.
+    /// The highest `synced` offset in the header of a written record of the last segment.
     pub(crate) active_stated: u64,
     pub(crate) prepared: Option<Prepared>,
     pub(crate) prepare_error: Option<WalFailure>,
@@ -132,9 +133,9 @@ pub(crate) struct State {
     cache: VecDeque<Cached>,
     cached_bytes: usize,
     cached_count: usize,
-    /// A sealed segment's end record: must be synced before the next segment takes records.
+    /// The active segment's end record must be synced before the next segment gets records.
     pub(crate) seal: Seal,
-    /// No new rewrite before what the last one enqueued is written.
+    /// The keeper starts no rewrite until the records of the last one, which end here, are written.
     pub(crate) rewriting_until: Lsn,
     pub(crate) erasure: Erasure,
     options: WalOptions,
@@ -156,7 +157,7 @@ impl State {
             on_written: VecDeque::new(),
             on_synced: BTreeMap::new(),
             synced_ticket: 0,
-            on_room: Vec::new(),
+            on_capacity: Vec::new(),
             sync_floor: Lsn(0),
             writer_sleeps: false,
             write_here_from: None,
@@ -196,7 +197,8 @@ impl State {
         self.resources = Arc::clone(resources);
     }
 
-    /// Also reports to the budget. The WAL is alone in its pools, so only metrics read these charges.
+    /// Evicts idle payloads and updates the memory budget. The WAL is alone in its pools, so only metrics read these
+    /// charges.
     pub(crate) fn release_idle(&mut self) {
         self.evict(self.resources.now().saturating_sub(IDLE_TICKS));
         self.cache.shrink_to(4 * self.cache.len());
@@ -208,7 +210,7 @@ impl State {
         self.options.queue_bytes_max.min(self.resources.budget.capacity(Pool::WalQueue))
     }
 
-    /// Why nothing more is taken, if so.
+    /// Why new records are rejected, if they are.
     pub(crate) fn refusal(&self) -> Option<WalFailure> {
         if self.closing && self.failure.is_none() {
             return Some(WalFailure::ShutDown);
@@ -234,7 +236,7 @@ impl State {
         lsn
     }
 
-    /// Index check for a batch that starts at `first`.
+    /// Checks that `first` is the group's next index.
     pub(crate) fn check_order(&self, group: GroupId, first: LogIndex) -> Result<(), WalFailure> {
         let expected = self.groups.get(&group).and_then(GroupLog::expected_next);
         match expected {
@@ -308,7 +310,7 @@ impl State {
         self.dirty_committed.len() * padded(HEADER_LEN)
     }
 
-    /// Puts the remembered committed indexes behind what is queued.
+    /// Enqueues a record for each commit index that has changed.
     pub(crate) fn enqueue_committed(&mut self) {
         for group in std::mem::take(&mut self.dirty_committed) {
             let Some(log) = self.groups.get_mut(&group) else {
@@ -372,7 +374,7 @@ impl State {
         }
     }
 
-    /// Registers where a written record lies. `lsn` is zero for records found at open.
+    /// Records the location of a record that was just written, and updates which segments its group pins.
     pub(crate) fn place(&mut self, lsn: Lsn, head: &Head, payload_len: u32, place: Place) {
         let group = head.group;
         let Some(log) = self.groups.get_mut(&group) else {
@@ -422,7 +424,7 @@ impl State {
         }
     }
 
-    /// Counts a payload as cached, and lets the oldest ones go.
+    /// Counts a payload as cached, and evicts the oldest ones if the cache is full.
     fn cache(&mut self, group: GroupId, index: LogIndex, lsn: Lsn, len: usize) {
         let held = self.groups.get(&group).and_then(|log| log.slot(index)).is_some_and(|slot| slot.payload.is_some());
         if !held {
@@ -448,7 +450,7 @@ impl State {
                 self.cached_count -= 1;
             }
         }
-        // An idle group at the front may hide any number of purged entries behind it.
+        // Eviction stops at a valid front entry, so purged entries can pile up after one of an idle group.
         if self.cache.len() > 1024 && self.cache.len() > 2 * self.cached_count {
             let groups = &self.groups;
             self.cache.retain(|cached| is_cached(groups, cached));
@@ -459,7 +461,7 @@ impl State {
         self.cache.front().is_some_and(|cached| cached.tick < idle_before || !is_cached(&self.groups, cached))
     }
 
-    /// The writer finished everything up to `upto`.
+    /// Records that everything up to `upto` is written.
     pub(crate) fn note_written(
         &mut self,
         upto: Lsn,
@@ -477,13 +479,13 @@ impl State {
         while self.on_written.front().is_some_and(|(lsn, _)| *lsn <= upto) {
             ready.ok.extend(self.on_written.pop_front().map(|(_, done)| done));
         }
-        if !self.on_room.is_empty() && self.has_room() {
-            ready.room = std::mem::take(&mut self.on_room);
+        if !self.on_capacity.is_empty() && self.has_capacity() {
+            ready.unblocked = std::mem::take(&mut self.on_capacity);
         }
         ready
     }
 
-    /// The device has everything up to `upto`.
+    /// Records that everything up to `upto` is synced.
     pub(crate) fn note_synced(&mut self, upto: Lsn) -> Ready {
         self.synced = self.synced.max(upto);
         let later = self.on_synced.split_off(&(Lsn(self.synced.0 + 1), 0));
@@ -502,8 +504,8 @@ impl State {
         if self.written <= self.synced {
             return false;
         }
-        let room = self.active().map_or(0, |active| active.capacity.saturating_sub(self.active_end));
-        if self.active_end - self.active_synced >= room.clamp(UNSYNCED_BYTES_MIN, UNSYNCED_BYTES_MAX) {
+        let free = self.active().map_or(0, |active| active.capacity.saturating_sub(self.active_end));
+        if self.active_end - self.active_synced >= free.clamp(UNSYNCED_BYTES_MIN, UNSYNCED_BYTES_MAX) {
             return true;
         }
         let waits = self.on_synced.keys().next().is_some_and(|(lsn, _)| *lsn <= self.written);
@@ -519,15 +521,15 @@ impl State {
         self.on_synced.insert((lsn, self.synced_ticket), done);
     }
 
-    pub(crate) fn when_room(&mut self, room: RoomCallback) {
-        self.on_room.push(room);
+    pub(crate) fn when_capacity(&mut self, callback: CapacityCallback) {
+        self.on_capacity.push(callback);
     }
 
-    pub(crate) fn has_room(&self) -> bool {
+    pub(crate) fn has_capacity(&self) -> bool {
         self.queued_bytes < self.queue_bytes_max()
     }
 
-    /// Ends the log. Everybody who waits hears of it; the first failure stays.
+    /// Stops the WAL and fails every waiting callback. Only the first failure is kept.
     pub(crate) fn fail(&mut self, failure: WalFailure) -> Ready {
         let first = self.failure.is_none();
         let failure = self.failure.get_or_insert(failure).clone();
@@ -535,12 +537,12 @@ impl State {
         self.queued_bytes = 0;
         let mut err: Vec<Done> = self.on_written.drain(..).map(|(_, done)| done).collect();
         err.extend(std::mem::take(&mut self.on_synced).into_values());
-        let room = std::mem::take(&mut self.on_room);
+        let unblocked = std::mem::take(&mut self.on_capacity);
         let report = if first { self.options.on_failure.clone() } else { None };
-        Ready { ok: Vec::new(), err, room, failure: Some(failure), report }
+        Ready { ok: Vec::new(), err, unblocked, failure: Some(failure), report }
     }
 
-    /// Whether the oldest segment is needed by nobody, and what made it so is synced.
+    /// Whether the oldest segment has no live records, and the records that made them obsolete are synced.
     pub(crate) fn oldest_is_dead(&self) -> bool {
         self.segments.len() > 1
             && self
@@ -549,7 +551,7 @@ impl State {
                 .is_some_and(|oldest| oldest.live.is_empty() && Lsn(oldest.obsoleted_by) <= self.synced)
     }
 
-    /// Takes the oldest segment out; its committed records are repeated with the next write.
+    /// Removes the oldest segment if it is dead. The commit indexes that it held are repeated in the next write.
     pub(crate) fn retire_oldest(&mut self) -> Option<Segment> {
         if !self.oldest_is_dead() {
             return None;
@@ -584,7 +586,7 @@ fn is_cached(groups: &HashMap<GroupId, GroupLog>, cached: &Cached) -> bool {
         .is_some_and(|slot| slot.lsn == cached.lsn && slot.payload.is_some())
 }
 
-/// What an entry of this payload length occupies.
+/// The reference that an entry with this payload length holds on its segment.
 pub(crate) fn entry_refs(payload_len: u32) -> LiveRefs {
     LiveRefs { entries: 1, entry_bytes: padded(HEADER_LEN + payload_len as usize) as u64, states: 0 }
 }
@@ -594,14 +596,15 @@ pub(crate) fn entry_refs(payload_len: u32) -> LiveRefs {
 pub(crate) struct Ready {
     pub(crate) ok: Vec<Done>,
     pub(crate) err: Vec<Done>,
-    pub(crate) room: Vec<RoomCallback>,
+    /// Callers that waited for the queue to fall below its bound.
+    pub(crate) unblocked: Vec<CapacityCallback>,
     pub(crate) failure: Option<WalFailure>,
     pub(crate) report: Option<super::options::FailureCallback>,
 }
 
 impl Ready {
     pub(crate) fn run(self) {
-        let Self { ok, err, room, failure, report } = self;
+        let Self { ok, err, unblocked, failure, report } = self;
         for done in ok {
             done(Ok(()));
         }
@@ -613,8 +616,8 @@ impl Ready {
                 done(Err(failure.clone()));
             }
         }
-        for room in room {
-            room();
+        for callback in unblocked {
+            callback();
         }
     }
 }

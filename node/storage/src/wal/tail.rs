@@ -1,7 +1,8 @@
 //! Examines the invalid end of the newest segment: could any of it have been acknowledged, and by which groups?
 //!
-//! An fsync covers everything before it. So if the first invalid record was never written completely, nothing from there
-//! on was acknowledged. Otherwise all of it may have been.
+//! An fsync covers everything before it. So if the first invalid record was never written completely, nothing from
+//! there on was acknowledged, and truncating it loses nothing. Otherwise the record was corrupted later, and it and all
+//! that follow may have been acknowledged. `doubts.rs` records the groups that this affects.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -33,8 +34,8 @@ impl<'a, 'f> Tail<'a, 'f> {
         Self { window, salt, ends: groups.iter().map(|(group, found)| (*group, found.last())).collect() }
     }
 
-    /// What the groups may lose if the segment is cut at `at`. `None` if no complete record was written there.
-    /// The records before it state that the segment was `synced` this far.
+    /// What each group may lose if the segment is truncated at `at`. `None` if no complete record was written there.
+    /// `synced` is the highest synced offset in the preceding records.
     pub(super) fn doubts(
         mut self,
         mut at: u64,
@@ -55,7 +56,7 @@ impl<'a, 'f> Tail<'a, 'f> {
             }
             let end = at + known.map_or(HEADER_LEN as u64, |(_, len)| len);
             let next = self.window.next_candidate(end, self.salt)?;
-            // Anything but zeros behind a record may be another one that has lost its salt.
+            // Anything but zeros after a record may be another record whose salt is corrupt.
             is_all_known &= known.is_some() && next.map_or(self.ends_in_zeros(end)?, |next| next == end);
             let Some(next) = next else { break };
             at = next;
@@ -97,8 +98,8 @@ impl<'a, 'f> Tail<'a, 'f> {
         Ok((is_next && record == Some(RecordType::Append)).then_some(head))
     }
 
-    /// The header and the padded length of an invalid record that a wrong salt or a single changed byte explains.
-    /// Such a record is still cut, because the explanation can be chance.
+    /// The header and the padded length of an invalid record that a wrong salt or a single changed byte explains. Such
+    /// a record is still truncated, because the match can be a coincidence.
     fn repaired(&mut self, at: u64) -> io::Result<Option<(Head, u64)>> {
         let salt = self.salt;
         let has_salt = self.has_salt(at)?;
@@ -118,7 +119,7 @@ impl<'a, 'f> Tail<'a, 'f> {
         Ok(valid(&bytes))
     }
 
-    /// The length that differs from the stated one in one byte, and gives the record its checksum.
+    /// Searches for a length that differs from the stored one in one byte, and with which the checksum matches.
     fn len_by_checksum(&mut self, at: u64) -> io::Result<Option<usize>> {
         let Some(header) = self.read(at, HEADER_LEN)? else { return Ok(None) };
         let (stated, stored) = (u32_at(header, 0), u32_at(header, 4));
@@ -143,12 +144,13 @@ impl<'a, 'f> Tail<'a, 'f> {
     /// Whether an interrupted write can have left what is at `at`.
     fn is_torn(&mut self, at: u64, synced: u64, last_stop: LastStop) -> io::Result<bool> {
         let Some(header) = self.read(at, HEADER_LEN)? else { return Ok(true) };
-        // The record's own claim is the most recent one.
+        // The record's own `synced` field is more recent than those of the preceding records.
         let (lacks_len, claimed) = (is_blank(&header[..CHECKED_FROM]), u64::from(u32_at(header, 12)) * 8);
         if lacks_len || !(self.has_salt(at)? || self.next_entry(at)?.is_some()) {
             return Ok(true);
         }
-        // The length shares its sector with the salt, or with the zeros behind the previous record.
+        // The length shares a sector with the salt, or with the zeros after the previous record, so an impossible
+        // length is not the result of a torn write.
         let Some(len) = self.stated_len(at)? else { return Ok(false) };
         if self.read(at, len)?.is_some_and(|record| has_gap(record, at)) {
             return Ok(true);
@@ -157,21 +159,23 @@ impl<'a, 'f> Tail<'a, 'f> {
         if at / SECTOR_BYTES == (end - 1) / SECTOR_BYTES {
             return Ok(false);
         }
-        // In a recycled file, what is missing reads as stale bytes. A write ends with zeros up to the end of its page.
+        // In a recycled file, unwritten sectors hold stale bytes. A complete write pads its last page with zeros.
         let is_followed = self.has_salt(end)?;
         if !is_followed && !self.ends_in_zeros(end)? {
             return Ok(true);
         }
         let may_hold_stale_bytes = match last_stop {
-            // A killed process leaves its pages in order, so whatever follows in the last one vouches for all.
+            // A killed process leaves a prefix of its pages. So if a record or padding follows in the last page, all
+            // earlier pages were written too.
             LastStop::PageCacheKept => !is_followed && end.is_multiple_of(PAGE_BYTES),
-            // Unless an earlier, synced write has zeroed all of its place.
+            // Any sector may be missing. In a recycled file it reads as zeros only if an earlier, synced write had
+            // already padded that page.
             LastStop::PowerLost => last_page >= synced.max(claimed.min(at)),
         };
         Ok(may_hold_stale_bytes && self.is_recycled(end)?)
     }
 
-    /// Whether stale bytes follow the records of this use of the file, which continue at `at`.
+    /// Whether the file holds stale bytes after its current records, which continue at `at`.
     fn is_recycled(&mut self, mut at: u64) -> io::Result<bool> {
         while self.has_salt(at)?
             && let Some(len) = self.stated_len(at)?

@@ -1,4 +1,4 @@
-//! What the log promises, checked on the simulated disk and with threads on the real one.
+//! Tests of the WAL's guarantees: on the simulated disk, and with threads on the real one.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -40,7 +40,7 @@ fn at(raw: u64, term: u64) -> LogPosition {
     LogPosition { index: index(raw), term: Term::new(term) }
 }
 
-/// A payload that tells its entry, of a length that varies with it.
+/// A payload that identifies its entry, followed by `len` filler bytes.
 fn payload(group: u64, index: u64, term: u64, len: usize) -> Bytes {
     let mut text = format!("{group}/{index}/{term}:").into_bytes();
     let fill = (group ^ index ^ term) as u8;

@@ -1,4 +1,4 @@
-//! The log's threads: one that writes, one that syncs, one that keeps segments in supply.
+//! The WAL's threads: the writer, the sync thread, and the keeper, which prepares and retires segments.
 
 use std::io;
 use std::sync::Arc;
@@ -14,21 +14,21 @@ use super::record::{Head, RecordType};
 use super::shared::Shared;
 use super::state::Done;
 
-/// After this long without a write, the writer notes in the log what is synced. See `wal/record.rs`.
+/// After this long without a write, the writer records the synced offset in a `Mark`. See `wal/record.rs`.
 const MARK_AFTER: Duration = Duration::from_millis(100);
 
-/// What counts from memory waits this long for more to be written with it, or until there is this much of it.
+/// Entries that were acknowledged from memory wait this long for a larger batch, or until `LINGER_BYTES` are queued.
 const LINGER: Duration = Duration::from_millis(5);
 pub(super) const LINGER_BYTES: usize = 256 << 10;
 
-/// The running threads; stops them when the last handle goes.
+/// The running threads. They stop when the last handle to the WAL is dropped.
 pub(super) struct Threads {
     shared: Arc<Shared>,
     handles: Mutex<Vec<JoinHandle<()>>>,
 }
 
 impl Threads {
-    /// An inline log has none.
+    /// For an inline WAL, which has no threads.
     pub(super) fn none(shared: &Arc<Shared>) -> Self {
         Self { shared: Arc::clone(shared), handles: Mutex::new(Vec::new()) }
     }
@@ -55,7 +55,7 @@ impl Threads {
         self.shared.state.lock().closing = true;
         for handle in handles {
             self.shared.wake_all();
-            // The last handle may go inside a callback, on one of these threads: that one ends by itself.
+            // The last handle may be dropped in a callback on one of these threads, which cannot join itself.
             if handle.thread().id() != thread::current().id() {
                 // A panicked thread has been reported by the panic hook; there is nothing to add.
                 let _ = handle.join();
@@ -82,8 +82,8 @@ fn run_writer(shared: &Shared) {
                     shared.wake_all();
                     return;
                 }
-                let owed = state.active_synced > state.active_stated && state.active_end == state.active_synced;
-                if !owed && !wrote {
+                let needs_mark = state.active_synced > state.active_stated && state.active_end == state.active_synced;
+                if !needs_mark && !wrote {
                     state.writer_sleeps = true;
                     shared.work.wait(&mut state);
                     state.writer_sleeps = false;
@@ -92,7 +92,7 @@ fn run_writer(shared: &Shared) {
                 wrote = false;
                 let writes = state.counters.writes;
                 let timed_out = shared.work.wait_for(&mut state, MARK_AFTER).timed_out();
-                if timed_out && owed && state.queue.is_empty() && state.counters.writes == writes {
+                if timed_out && needs_mark && state.queue.is_empty() && state.counters.writes == writes {
                     state.enqueue(Head::plain(RecordType::Mark, GroupId::new(0)), Bytes::new());
                 }
             }
@@ -119,7 +119,7 @@ fn run_sync(shared: &Shared) {
                 if state.wants_sync() {
                     break false;
                 }
-                // While closing, the writer may still need a sync to roll; it goes first, so this ends last.
+                // During shutdown the writer may still need a sync to seal a segment, so this thread outlives it.
                 if state.closing && state.writer_done {
                     return;
                 }

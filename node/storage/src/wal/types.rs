@@ -1,4 +1,4 @@
-//! What callers give to the log and get from it.
+//! The argument and result types of the WAL's API.
 
 use std::time::Duration;
 
@@ -22,11 +22,11 @@ pub struct WalEntry {
     pub payload: Bytes,
 }
 
-/// When an append counts as done.
+/// How durable an append must be before its callback runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Need {
-    /// At once, while the queue is below its bound; as `Written` beyond. A later failure is told through the
-    /// `on_failure` callback.
+    /// At once while the queue is below its bound, and otherwise like `Written`. A later failure is reported through
+    /// the `on_failure` callback.
     Memory,
     /// When the kernel has it: it survives a process crash.
     Written,
@@ -38,7 +38,7 @@ pub enum Need {
 pub struct AppendBatch {
     /// The group.
     pub group: GroupId,
-    /// Contiguous, following what the group has.
+    /// Contiguous entries that follow the group's last one.
     pub entries: Vec<WalEntry>,
     /// What `done` waits for.
     pub need: Need,
@@ -46,7 +46,7 @@ pub struct AppendBatch {
     pub done: Done,
 }
 
-/// How far a group's entries got.
+/// The last index of a group at each level of durability.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct WalWatermarks {
     /// Last index in memory.
@@ -57,12 +57,12 @@ pub struct WalWatermarks {
     pub synced: Option<LogIndex>,
 }
 
-/// What the log holds of a group right now.
+/// A group's current state in the WAL.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct GroupState {
-    /// Last vote given.
+    /// The last saved vote.
     pub vote: Option<Bytes>,
-    /// Last committed position given.
+    /// The last recorded commit position.
     pub committed: Option<LogPosition>,
     /// Entries up to here are purged.
     pub purged: Option<LogPosition>,
@@ -81,7 +81,7 @@ pub struct PinnedGroup {
     pub bytes: u64,
     /// The oldest segment it needs.
     pub segment: SegmentSeq,
-    /// Purge up to here (after persisting) to let go.
+    /// Purging up to this index, after a checkpoint, releases the segments.
     pub release_index: Option<LogIndex>,
 }
 
@@ -102,11 +102,11 @@ pub struct WalStats {
     pub written_bytes: u64,
     /// Syncs so far.
     pub sync_count: u64,
-    /// What they took together.
+    /// The total duration of those syncs.
     pub syncing: Duration,
     /// Records rewritten forward so far.
     pub rewritten_record_count: u64,
-    /// Why the log takes nothing more.
+    /// The failure that stopped the WAL.
     pub failure: Option<WalFailure>,
     /// A damaged record found while rewriting; its segment stays until its groups are dropped or purged.
     pub damage: Option<Damage>,

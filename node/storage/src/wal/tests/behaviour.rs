@@ -72,7 +72,7 @@ fn one_write_and_one_sync_cover_all_groups() {
 }
 
 #[test]
-fn without_a_need_for_it_nothing_is_synced_until_the_interval() {
+fn nothing_is_synced_before_the_interval_unless_a_caller_asks() {
     let disk = SimDisk::new();
     let (wal, _) = open(&disk);
     wal.drive();
@@ -105,7 +105,7 @@ fn a_vote_waits_for_the_sync_of_everything_its_group_appended() {
 }
 
 #[test]
-fn committed_is_carried_by_the_next_write_and_never_writes_itself() {
+fn the_commit_index_joins_the_next_write_and_causes_none() {
     let disk = SimDisk::new();
     let (wal, _) = open(&disk);
     append(&wal, 1, vec![entry(1, 1, 1, 1)], Need::Synced);
@@ -207,7 +207,7 @@ fn a_record_larger_than_a_segment_gets_its_own() {
 }
 
 #[test]
-fn segments_are_recycled_and_never_give_old_records_back() {
+fn recycled_segments_never_return_stale_records() {
     let disk = SimDisk::new();
     let (wal, _) = open(&disk);
     for round in 0..40 {
@@ -218,7 +218,7 @@ fn segments_are_recycled_and_never_give_old_records_back() {
             wal.purge(group(1), at(first - 1, 1)).unwrap();
         }
         wal.drive();
-        // Never more than the target and one on its way.
+        // At most the target, plus one that is being retired.
         assert!(wal.stats().segment_count <= 4, "round {round}: {}", wal.stats().segment_count);
     }
     let names: Vec<String> = disk.list(&dir()).unwrap().into_iter().map(|entry| entry.name).collect();
@@ -232,10 +232,10 @@ fn segments_are_recycled_and_never_give_old_records_back() {
 }
 
 #[test]
-fn a_log_that_has_all_its_files_neither_frees_nor_takes_room() {
+fn a_wal_in_steady_state_neither_deletes_nor_creates_files() {
     let disk = SimDisk::new();
     let (wal, _) = open(&disk);
-    // Keeps the oldest segment, and so all behind it, until there are too many.
+    // This entry pins the oldest segment, and so all later ones, until there are too many.
     append(&wal, 1, vec![entry(1, 1, 1, 50)], Need::Synced);
     let mut files = Vec::new();
     for raw in 1..=600 {
@@ -252,11 +252,11 @@ fn a_log_that_has_all_its_files_neither_frees_nor_takes_room() {
 }
 
 #[test]
-fn an_idle_group_is_rewritten_forward_and_a_lagging_one_is_named() {
+fn an_idle_group_is_rewritten_forward_and_a_lagging_one_is_reported() {
     let disk = SimDisk::new();
     let options = WalOptions { rewrite_group_bytes_max: 2000, ..small() };
     let (wal, _) = Wal::open_inline(Arc::new(disk.clone()), &dir(), options).unwrap();
-    // Group 1 votes and has one small entry and a purge marker, then sleeps. Group 2 lags with a lot.
+    // Group 1 has a vote, two small entries and a purge marker, and is then idle. Group 2 will lag with many entries.
     wal.vote(group(1), Bytes::from_static(b"idle vote"), Box::new(|_| {}));
     append(&wal, 1, (1..=3).map(|raw| entry(1, raw, 1, 50)).collect(), Need::Synced);
     wal.purge(group(1), at(1, 1)).unwrap();
@@ -301,7 +301,7 @@ fn an_idle_group_is_rewritten_forward_and_a_lagging_one_is_named() {
 }
 
 #[test]
-fn the_queue_is_bounded_and_says_when_there_is_room() {
+fn the_queue_is_bounded_and_calls_back_when_it_has_capacity() {
     let disk = SimDisk::new();
     let options = WalOptions { queue_bytes_max: 1000, ..small() };
     let (wal, _) = Wal::open_inline(Arc::new(disk), &dir(), options).unwrap();
@@ -309,22 +309,22 @@ fn the_queue_is_bounded_and_says_when_there_is_room() {
     append(&wal, 1, vec![entry(1, 1, 1, 2000)], Need::Memory);
     assert!(!wal.has_room());
     assert!(wal.queued_bytes() >= 2000);
-    let told = Arc::new(AtomicUsize::new(0));
-    let count = Arc::clone(&told);
+    let calls = Arc::new(AtomicUsize::new(0));
+    let count = Arc::clone(&calls);
     wal.when_room(Box::new(move || {
         count.fetch_add(1, Ordering::Relaxed);
     }));
-    assert_eq!(told.load(Ordering::Relaxed), 0);
+    assert_eq!(calls.load(Ordering::Relaxed), 0);
     wal.drive();
-    assert_eq!(told.load(Ordering::Relaxed), 1);
+    assert_eq!(calls.load(Ordering::Relaxed), 1);
     assert_eq!(wal.queued_bytes(), 0);
 }
 
 #[test]
-fn a_failed_sync_is_final_for_everybody() {
+fn a_failed_sync_is_final_for_all_groups() {
     let disk = SimDisk::new();
-    let told = Arc::new(AtomicUsize::new(0));
-    let count = Arc::clone(&told);
+    let calls = Arc::new(AtomicUsize::new(0));
+    let count = Arc::clone(&calls);
     let options = WalOptions {
         on_failure: Some(Arc::new(move |_| {
             count.fetch_add(1, Ordering::Relaxed);
@@ -341,7 +341,7 @@ fn a_failed_sync_is_final_for_everybody() {
     let failure = wal.failure().expect("sticky");
     assert!(matches!(&failure, WalFailure::Io { op: "sync", .. }), "{failure}");
     assert_eq!(*synced.lock(), Some(Err(failure.clone())));
-    assert_eq!(told.load(Ordering::Relaxed), 1);
+    assert_eq!(calls.load(Ordering::Relaxed), 1);
     let syncs = disk.ops();
     let later = append(&wal, 2, vec![entry(2, 1, 1, 1)], Need::Memory);
     assert_eq!(*later.lock(), Some(Err(failure.clone())));
@@ -350,11 +350,11 @@ fn a_failed_sync_is_final_for_everybody() {
     assert!(!wal.drive_sync());
     assert_eq!(wal.shutdown(), Err(failure));
     assert_eq!(disk.ops(), syncs, "nothing is tried again");
-    assert_eq!(told.load(Ordering::Relaxed), 1);
+    assert_eq!(calls.load(Ordering::Relaxed), 1);
 }
 
 #[test]
-fn a_full_disk_is_final_only_when_a_segment_cannot_be_had() {
+fn a_full_disk_is_final_only_when_no_segment_can_be_prepared() {
     let disk = SimDisk::new();
     let (wal, _) = open(&disk);
     // The next segment is not prepared yet, and cannot be.
@@ -366,7 +366,7 @@ fn a_full_disk_is_final_only_when_a_segment_cannot_be_had() {
     let entries: Vec<WalEntry> = (2..=60).map(|raw| entry(1, raw, 1, 700)).collect();
     let done = append(&wal, 1, entries, Need::Synced);
     wal.drive();
-    assert_eq!(*done.lock(), Some(Ok(())), "asked again once space was back");
+    assert_eq!(*done.lock(), Some(Ok(())), "retried once space was free");
     disk.set_full(true);
     let entries: Vec<WalEntry> = (61..=160).map(|raw| entry(1, raw, 1, 700)).collect();
     let done = append(&wal, 1, entries, Need::Synced);
@@ -381,7 +381,7 @@ fn a_full_disk_is_final_only_when_a_segment_cannot_be_had() {
 }
 
 #[test]
-fn a_barrier_covers_what_was_given_before_it() {
+fn a_barrier_covers_earlier_appends() {
     let disk = SimDisk::new();
     let (wal, _) = open(&disk);
     append(&wal, 1, (1..=3).map(|raw| entry(1, raw, 1, 1)).collect(), Need::Written);
@@ -403,36 +403,36 @@ fn a_barrier_covers_what_was_given_before_it() {
 }
 
 #[test]
-fn what_is_confirmed_from_memory_waits_for_the_writer_beyond_the_bound() {
+fn a_memory_append_waits_for_the_writer_when_the_queue_is_full() {
     let disk = SimDisk::new();
     let options = WalOptions { queue_bytes_max: 1000, ..small() };
     let (wal, _) = Wal::open_inline(Arc::new(disk), &dir(), options).unwrap();
-    // A disk that takes nothing in: a publisher that waits for its answers stops here.
-    let mut confirmed = 0;
+    // Nothing is written, as on a stalled disk. A publisher that waits for its acks must stall too.
+    let mut acknowledged = 0;
     let waiting = loop {
-        let done = append(&wal, 1, vec![entry(1, confirmed + 1, 1, 100)], Need::Memory);
+        let done = append(&wal, 1, vec![entry(1, acknowledged + 1, 1, 100)], Need::Memory);
         if done.lock().is_none() {
             break done;
         }
-        confirmed += 1;
-        assert!(confirmed < 100, "nothing waits");
+        acknowledged += 1;
+        assert!(acknowledged < 100, "nothing waits");
     };
     assert!(wal.queued_bytes() < 1000 + 2 * 200, "{} bytes are queued", wal.queued_bytes());
     wal.drive_write();
     assert_eq!(*waiting.lock(), Some(Ok(())), "written is enough, it waits for no sync");
     assert_eq!(wal.watermarks(group(1)).synced, None);
-    let done = append(&wal, 1, vec![entry(1, confirmed + 2, 1, 100)], Need::Memory);
+    let done = append(&wal, 1, vec![entry(1, acknowledged + 2, 1, 100)], Need::Memory);
     assert_eq!(*done.lock(), Some(Ok(())), "from memory again");
 }
 
 #[test]
 fn an_idle_group_among_a_thousand_pins_no_segments() {
     let disk = SimDisk::new();
-    // A thousand groups at rest are a small part of a segment, as they are of one of 64 MiB.
+    // A thousand idle groups fill a small part of this segment, as they do of a 64 MiB one.
     let options = || WalOptions { segment_bytes: 1 << 20, rewrite_group_bytes_max: 4 << 10, ..small() };
     let reopen = || Wal::open_inline(Arc::new(disk.clone()), &dir(), options()).unwrap().0;
     let wal = reopen();
-    // Each has written a little, and is never heard of again.
+    // Each group writes a little, and then stays idle.
     for id in 2..=1000 {
         append(&wal, id, vec![entry(id, 1, 1, 10)], Need::Synced);
         wal.vote(group(id), Bytes::from_static(b"vote"), Box::new(|_| {}));
@@ -461,7 +461,7 @@ fn an_idle_group_among_a_thousand_pins_no_segments() {
 }
 
 #[test]
-fn a_segment_goes_only_once_the_purge_marker_is_synced() {
+fn a_segment_is_retired_only_once_the_purge_marker_is_synced() {
     let disk = SimDisk::new();
     let (wal, _) = open(&disk);
     for raw in 1..=40 {
@@ -476,7 +476,7 @@ fn a_segment_goes_only_once_the_purge_marker_is_synced() {
     assert!(wal.drive_write());
     keep(&wal);
     assert_eq!(wal.stats().segment_count, before, "the marker is written, not synced");
-    // A power cut now finds either: the entries, or the marker. Never a hole.
+    // After a power loss now, the WAL has either the entries or the marker, and never a hole.
     for seed in 0..32 {
         let crashed = disk.fork();
         crashed.crash(seed);

@@ -1,19 +1,19 @@
 //! A crash at every single operation on the disk.
 //!
-//! Every group's log is one sequence of changes. Whatever happens, what is found afterwards must be the state
-//! after some prefix of them that includes every change whose promise was given.
+//! Each group's log is one sequence of changes. After any crash, the WAL must hold the state after some prefix of them,
+//! and that prefix must include every acknowledged change.
 
 use std::collections::BTreeMap;
 
 use super::model::{Call, ModelGroup};
 use super::*;
 
-/// One group's states, one per change, and how far promises reach.
+/// One group's state after each change, and the last changes that were acknowledged as synced and as written.
 #[derive(Default)]
 struct History {
     states: Vec<Option<ModelGroup>>,
-    promised_synced: Arc<AtomicUsize>,
-    promised_written: Arc<AtomicUsize>,
+    acked_synced: Arc<AtomicUsize>,
+    acked_written: Arc<AtomicUsize>,
 }
 
 struct Script {
@@ -53,7 +53,7 @@ impl Script {
         Self { calls }
     }
 
-    /// Runs the script on a log that may stop at any point. Returns what was promised.
+    /// Runs the script on a WAL that may stop at any point. Returns each group's history.
     fn run(&self, disk: &SimDisk) -> BTreeMap<u64, History> {
         let mut histories: BTreeMap<u64, History> =
             (1..4).map(|id| (id, History { states: vec![None], ..History::default() })).collect();
@@ -69,7 +69,7 @@ impl Script {
                 continue;
             };
             let mut state = history.states.last().cloned().flatten();
-            // One record per entry: a batch may be found in part, as long as it was not promised.
+            // Each entry is a record of its own, so a part of an unacknowledged batch may survive.
             if let Call::Append { count, term, len, .. } = call {
                 let mut part = state.clone().unwrap_or_default();
                 for _ in 1..*count {
@@ -78,13 +78,13 @@ impl Script {
                 }
             }
             let number = history.states.len();
-            let promise = match call {
-                Call::Append { need: Need::Written, .. } => Arc::clone(&history.promised_written),
-                _ => Arc::clone(&history.promised_synced),
+            let last_acked = match call {
+                Call::Append { need: Need::Written, .. } => Arc::clone(&history.acked_written),
+                _ => Arc::clone(&history.acked_synced),
             };
             let done: Done = Box::new(move |result| {
                 if result.is_ok() {
-                    promise.fetch_max(number, Ordering::Relaxed);
+                    last_acked.fetch_max(number, Ordering::Relaxed);
                 }
             });
             ModelGroup::perform(&mut state, call, &wal, done);
@@ -95,19 +95,19 @@ impl Script {
     }
 }
 
-/// Checks that each group is found in a state it had, no older than promised; returns which.
+/// Checks that each group is in a state that it once had, and no older than its last acknowledged one.
 fn check(wal: &Wal, histories: &BTreeMap<u64, History>, power_lost: bool, context: &str) {
     for (id, history) in histories {
         let found = ModelGroup::of(wal, *id);
-        let mut promised = history.promised_synced.load(Ordering::Relaxed);
+        let mut acked = history.acked_synced.load(Ordering::Relaxed);
         if !power_lost {
-            promised = promised.max(history.promised_written.load(Ordering::Relaxed));
+            acked = acked.max(history.acked_written.load(Ordering::Relaxed));
         }
-        let allowed = &history.states[promised..];
+        let allowed = &history.states[acked..];
         let ok = allowed.iter().any(|state| ModelGroup::same(state, &found));
         assert!(
             ok,
-            "{context}: group {id} found {found:?}, promised {promised} of {}, e.g. {:?}",
+            "{context}: group {id} found {found:?}, acked {acked} of {}, e.g. {:?}",
             history.states.len(),
             allowed.first()
         );
@@ -141,7 +141,7 @@ fn crash_everywhere_in(script: &Script, seed: u64, crash_seeds: u64) {
             let opened = Wal::open_inline(Arc::new(crashed.clone()), &dir(), options);
             let (wal, _) = opened.unwrap_or_else(|error| panic!("{context}: {error}"));
             check(&wal, &histories, power_lost, &context);
-            // And again: what was found must not be lost by the next crash, nor what is added now.
+            // A second crash must lose neither the recovered state nor a new append.
             let before: Vec<_> = (1..4).map(|id| ModelGroup::of(&wal, id)).collect();
             let mut group_four = None;
             let call = Call::Append { group: 4, count: 3, term: 9, len: 700, need: Need::Synced };
@@ -157,18 +157,18 @@ fn crash_everywhere_in(script: &Script, seed: u64, crash_seeds: u64) {
 }
 
 #[test]
-fn a_crash_at_every_operation_keeps_every_promise() {
+fn a_crash_at_every_operation_keeps_acknowledged_writes() {
     crash_everywhere(1, 60, 6);
     crash_everywhere(2, 60, 6);
 }
 
 #[test]
-fn a_crash_at_every_operation_of_a_long_life_with_recycling_keeps_every_promise() {
+fn a_crash_at_every_operation_of_a_long_run_with_recycling_keeps_acknowledged_writes() {
     crash_everywhere(3, 220, 3);
 }
 
 #[test]
-fn a_crash_at_every_operation_of_an_erasure_keeps_every_promise() {
+fn a_crash_at_every_operation_of_an_erasure_keeps_acknowledged_writes() {
     let mut script = Script::new(3, 90);
     for at in [85, 55, 20] {
         script.calls.insert(at, Call::Erase);
@@ -177,7 +177,7 @@ fn a_crash_at_every_operation_of_an_erasure_keeps_every_promise() {
 }
 
 #[test]
-fn a_fault_at_every_operation_is_sticky_and_keeps_every_promise() {
+fn a_fault_at_every_operation_is_sticky_and_keeps_acknowledged_writes() {
     let script = Script::new(5, 80);
     let whole = SimDisk::new();
     script.run(&whole);
@@ -188,17 +188,17 @@ fn a_fault_at_every_operation_is_sticky_and_keeps_every_promise() {
             let histories = script.run(&disk);
             disk.crash(at);
             let context = format!("{fault:?} at {at}");
-            // The very first operations fail the open itself; then nothing was promised.
+            // A fault in the first operations fails the open itself, so nothing was acknowledged.
             let (wal, _) = open(&disk);
             check(&wal, &histories, true, &context);
         }
     }
 }
 
-/// A process that ends because a sync failed starts again on the same page cache: what it reads there was perhaps never
-/// written, and no sync of its own writes it.
+/// After a failed sync, the restarted process sees the same page cache. It reads pages that may never have reached the
+/// disk, and that the kernel treats as clean.
 #[test]
-fn what_a_failed_sync_left_out_is_durable_after_the_next_open() {
+fn records_that_a_failed_sync_skipped_are_durable_after_the_next_open() {
     for fault_at in [0, 1] {
         let disk = SimDisk::new();
         let (wal, _) = open(&disk);
@@ -211,7 +211,8 @@ fn what_a_failed_sync_left_out_is_durable_after_the_next_open() {
         assert!(wal.failure().is_some());
         disk.kill();
         if fault_at == 1 {
-            // The sync of the open fails as well: directory, end of the segment, sync.
+            // The sync during the open fails too. It is the third operation, after the directory sync and the end
+            // record.
             disk.fail_op(2, Fault::Eio);
             assert!(Wal::open_inline(Arc::new(disk.clone()), &dir(), small()).is_err());
             disk.kill();
@@ -225,9 +226,9 @@ fn what_a_failed_sync_left_out_is_durable_after_the_next_open() {
     }
 }
 
-/// The end that an open writes behind unsynced records says nothing about them that is not true yet.
+/// The end record that an open writes must not claim that the preceding records are synced before they are.
 #[test]
-fn a_power_loss_while_a_log_is_opened_is_no_damage() {
+fn a_power_loss_during_open_is_not_corruption() {
     let killed = SimDisk::new();
     let (wal, _) = open(&killed);
     append(&wal, 1, (1..=8).map(|i| entry(1, i, 1, 700)).collect(), Need::Written);

@@ -1,6 +1,6 @@
 use super::*;
 
-/// A closed log of two groups over several segments.
+/// A cleanly shut down WAL of two groups, with several segments.
 fn closed_log() -> SimDisk {
     let disk = SimDisk::new();
     let (wal, _) = open(&disk);
@@ -55,7 +55,7 @@ fn after_a_clean_stop_every_flipped_bit_is_corruption_or_harmless() {
 }
 
 #[test]
-fn a_torn_tail_is_cut_and_what_lay_behind_it_stays_dead() {
+fn a_torn_tail_is_truncated_and_later_records_never_reappear() {
     let disk = SimDisk::new();
     let (wal, _) = open(&disk);
     append(&wal, 1, vec![entry(1, 1, 1, 40)], Need::Synced);
@@ -72,7 +72,7 @@ fn a_torn_tail_is_cut_and_what_lay_behind_it_stays_dead() {
     let (wal, scan) = open(&disk);
     assert!(matches!(scan.end, ScanEnd::TornTail { later_records: true, .. }), "{:?}", scan.end);
     assert_eq!(read_all(&wal, 1), [entry(1, 1, 1, 40)]);
-    // Records of the same sizes as the torn ones, as unlucky as can be.
+    // The worst case: a new record of the same size, after which the old ones would line up.
     append(&wal, 1, vec![entry(1, 2, 2, 40)], Need::Synced);
     wal.drive();
     disk.crash(0);

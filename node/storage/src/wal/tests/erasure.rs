@@ -12,7 +12,7 @@ fn copies(disk: &SimDisk) -> usize {
     files.filter(|bytes| bytes.windows(SECRET.len()).any(|window| window == SECRET)).count()
 }
 
-fn pass(wal: &Wal, seconds: u64) {
+fn run_ticks(wal: &Wal, seconds: u64) {
     for _ in 0..seconds {
         wal.resources().tick();
         wal.release_idle();
@@ -42,12 +42,12 @@ fn erased_entries_leave_live_and_recycled_files() {
     let disk = SimDisk::new();
     let (wal, kept) = filled(&disk);
     wal.erase(group(1), index(60));
-    pass(&wal, 1 + GRACE_TICKS);
+    run_ticks(&wal, 1 + GRACE_TICKS);
     assert!(wal.is_erasing() && copies(&disk) > 1);
     let asked = wal.pinned_groups().into_iter().find(|pinned| pinned.group == group(1));
     assert_eq!(asked.unwrap().release_index, Some(index(60)));
     wal.purge(group(1), at(60, 1)).unwrap();
-    pass(&wal, 1);
+    run_ticks(&wal, 1);
     assert!(!wal.is_erasing());
     disk.crash(0);
     let (wal, _) = open(&disk);
@@ -64,10 +64,10 @@ fn frequent_erasures_share_a_round() {
         append_secret(&wal, raw);
         wal.purge(group(1), at(raw, 1)).unwrap();
         wal.erase(group(1), index(raw));
-        pass(&wal, 1 + GRACE_TICKS);
+        run_ticks(&wal, 1 + GRACE_TICKS);
         assert_eq!(copies(&disk) == 0, raw == 1);
     }
-    pass(&wal, ERASURE_TICKS);
+    run_ticks(&wal, ERASURE_TICKS);
     assert_eq!((copies(&disk), wal.is_erasing()), (0, false));
 }
 
@@ -78,12 +78,12 @@ fn a_group_that_cannot_purge_does_not_hold_up_the_others() {
     wal.purge(group(1), at(60, 1)).unwrap();
     wal.erase(group(1), index(60));
     wal.erase(group(2), index(5));
-    pass(&wal, ERASURE_TICKS);
+    run_ticks(&wal, ERASURE_TICKS);
     assert_eq!((copies(&disk), wal.is_erasing(), read_all(&wal, 2)), (0, true, kept));
 }
 
 #[test]
-fn an_erasure_outlives_its_group_and_a_crash() {
+fn an_erasure_continues_after_its_group_is_dropped_and_the_node_crashes() {
     let disk = SimDisk::new();
     let (wal, _) = filled(&disk);
     wal.erase(group(1), index(60));
@@ -94,6 +94,6 @@ fn an_erasure_outlives_its_group_and_a_crash() {
     disk.crash(0);
     let (wal, _) = open(&disk);
     assert!(copies(&disk) > 0);
-    pass(&wal, 1 + GRACE_TICKS);
+    run_ticks(&wal, 1 + GRACE_TICKS);
     assert_eq!((copies(&disk), wal.is_erasing()), (0, false));
 }

@@ -1,4 +1,4 @@
-//! The log against a plain model: whatever sequence of calls, reopening gives what the model holds.
+//! Compares the WAL with a simple model: after any sequence of calls, reopening it gives what the model holds.
 
 use std::collections::BTreeMap;
 
@@ -41,7 +41,7 @@ impl ModelGroup {
         self.next = next + 1;
     }
 
-    /// Applies a call to the model and performs it on the log.
+    /// Applies a call to the model and performs it on the WAL.
     pub(super) fn perform(slot: &mut Option<Self>, call: &Call, wal: &Wal, done: Done) {
         match *call {
             Call::Append { group: id, count, term, len, need } => {
@@ -60,7 +60,7 @@ impl ModelGroup {
                 let keep = last.saturating_sub(back).max(floor);
                 model.entries.split_off(&(keep + 1));
                 model.next = keep + 1;
-                // Not all refusals are of interest: a failed log says so elsewhere.
+                // A failed WAL also reports its failure elsewhere.
                 let _ = wal.truncate_after(group(id), (keep > 0).then(|| index(keep)));
             }
             Call::Purge { group: id, keep } => {
@@ -102,7 +102,7 @@ impl ModelGroup {
         }
     }
 
-    /// What the log holds of a group, as a model; checks every payload on the way.
+    /// Reads a group from the WAL into a model, and checks every payload.
     pub(super) fn of(wal: &Wal, id: u64) -> Option<Self> {
         let state = wal.group(group(id))?;
         let entries: BTreeMap<u64, (u64, usize)> = read_all(wal, id)
@@ -120,8 +120,8 @@ impl ModelGroup {
         Some(Self { vote, purged, next, entries })
     }
 
-    /// Whether two states look the same from outside: an empty group's next index cannot be seen, and a group
-    /// with nothing at all is as good as none.
+    /// Whether two states are indistinguishable through the API. An empty group's next index is not visible, and a
+    /// group without records equals a missing one.
     pub(super) fn same(one: &Option<Self>, other: &Option<Self>) -> bool {
         let visible = |slot: &Option<Self>| {
             let state = slot.clone().unwrap_or_default();
@@ -211,7 +211,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 48, ..ProptestConfig::default() })]
 
     #[test]
-    fn any_calls_and_any_orderly_stop_keep_the_model(
+    fn the_wal_matches_the_model_after_any_calls_and_restarts(
         rounds in prop::collection::vec(
             (
                 prop::collection::vec(call(), 0..60),

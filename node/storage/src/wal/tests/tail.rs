@@ -4,7 +4,7 @@ use crate::wal::segment;
 
 const STOPS: [LastStop; 2] = [LastStop::PageCacheKept, LastStop::PowerLost];
 
-/// A killed WAL of two groups, whose last write is synced but not stated to be.
+/// The WAL of a killed process, with two groups. No record says that its last write is synced.
 struct Killed {
     disk: SimDisk,
     path: PathBuf,
@@ -77,7 +77,7 @@ fn a_payload_of_zeros_does_not_hide_a_flipped_bit() {
 }
 
 #[test]
-fn wider_corruption_puts_every_group_in_doubt_that_it_may_concern() {
+fn wider_corruption_puts_every_possibly_affected_group_in_doubt() {
     for last_stop in STOPS {
         for (is_recycled, len) in [(false, 5000), (true, 900)] {
             let killed = Killed::appending(is_recycled, len);
@@ -90,7 +90,7 @@ fn wider_corruption_puts_every_group_in_doubt_that_it_may_concern() {
 }
 
 #[test]
-fn records_behind_a_corrupt_one_count_too() {
+fn records_after_a_corrupt_one_put_their_groups_in_doubt_too() {
     let killed = Killed::after(false, |wal| {
         append(wal, 1, vec![entry(1, 2, 1, 40), entry(1, 3, 2, 40)], Need::Synced);
         wal.vote(group(2), Bytes::from_static(b"vote"), Box::new(|_| {}));

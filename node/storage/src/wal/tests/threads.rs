@@ -9,7 +9,7 @@ fn open_real(dir: &Path) -> (Wal, WalScan) {
 }
 
 #[test]
-fn many_threads_get_what_they_were_promised() {
+fn concurrent_appends_reach_the_durability_that_they_ask_for() {
     let temp = tempfile::tempdir().unwrap();
     let dir = temp.path().join("wal");
     let (wal, _) = open_real(&dir);
@@ -51,7 +51,7 @@ fn many_threads_get_what_they_were_promised() {
 }
 
 #[test]
-fn an_interval_syncs_by_itself_and_only_then() {
+fn a_write_is_synced_unasked_only_once_an_interval_is_set() {
     let temp = tempfile::tempdir().unwrap();
     let (wal, _) = open_real(&temp.path().join("wal"));
     wait_for(|done| {
@@ -63,7 +63,7 @@ fn an_interval_syncs_by_itself_and_only_then() {
     wal.set_interval(group(1), Some(Duration::from_millis(5)));
     let deadline = Instant::now() + Duration::from_secs(20);
     while wal.watermarks(group(1)).synced != Some(index(1)) {
-        assert!(Instant::now() < deadline, "the interval never came");
+        assert!(Instant::now() < deadline, "the interval never caused a sync");
         std::thread::sleep(Duration::from_millis(2));
     }
 }
