@@ -1,8 +1,8 @@
-//! Which files of a snapshot that is on its way have arrived whole: `arrived` in the folder that it is staged in, so that a
-//! start of the receiver does not cost what has come.
+//! Lists the files of an incoming snapshot that have arrived completely, so that the transfer can resume after the
+//! receiver restarts. The list is the file `arrived` in the staging directory.
 //!
-//! One line `headwater-arrived 1 <crc32c of the rest, 8 hex digits>`, then JSON, readable by people.
-//! Replaced by temporary file, sync, rename, directory sync: always the old one or the new one.
+//! It holds the line `headwater-arrived 1 <crc32c of the rest, 8 hex digits>` and then JSON, and is replaced
+//! atomically.
 
 use std::io;
 use std::path::Path;
@@ -13,26 +13,26 @@ use crate::disk::{Disk, publish, read_file};
 use crate::envelope::FileError;
 use crate::signed_json;
 
-/// Its name in the folder.
+/// The file's name in the staging directory.
 pub const ARRIVALS_FILE: &str = "arrived";
 const PREFIX: &str = "headwater-arrived 1 ";
 
-/// One file of a snapshot: its path below the replica's folder, and how many bytes of it belong to the state.
+/// One file of a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct FileEntry {
-    /// Path below the replica's folder.
+    /// The path, relative to the replica's directory.
     pub name: String,
-    /// Bytes that belong to the state.
+    /// How many of its bytes belong to the snapshot.
     pub bytes: u64,
-    /// For a file that never changes again, what says what is in it; see [`BlockIndex::identity`]. Who has a file of the
-    /// same name, length and identity need not be sent this one.
+    /// A fingerprint of an immutable file's content; see [`BlockIndex::identity`]. A receiver that has a file with the
+    /// same name, length and identity does not need this one.
     ///
     /// [`BlockIndex::identity`]: headwater_core::stream::BlockIndex::identity
     #[serde(default)]
     pub identity: Option<u64>,
 }
 
-/// As bytes on disk.
+/// The file's content.
 #[must_use]
 pub fn encode(files: &[FileEntry]) -> Vec<u8> {
     signed_json::encode(PREFIX, &files)
@@ -46,14 +46,15 @@ pub fn decode(path: &Path, bytes: &[u8]) -> Result<Vec<FileEntry>, FileError> {
     signed_json::decode(PREFIX, "arrived files version 1", path, bytes)
 }
 
-/// What has arrived in this folder; nothing if that cannot be told, as it can be sent again.
+/// The files that have arrived in `staging`. Empty after any error, because the files can be sent again.
 #[must_use]
 pub fn load(disk: &dyn Disk, staging: &Path) -> Vec<FileEntry> {
     let path = staging.join(ARRIVALS_FILE);
     read_file(disk, &path).ok().and_then(|bytes| decode(&path, &bytes).ok()).unwrap_or_default()
 }
 
-/// Notes what has arrived in this folder; durable on return. The files must be synced, their names need not be.
+/// Records the files that have arrived in `staging`; durable on return. Their content must be synced first, but their
+/// names need not be.
 ///
 /// # Errors
 /// Whatever the disk reports.
@@ -67,7 +68,7 @@ mod tests {
     use crate::disk::SimDisk;
 
     #[test]
-    fn what_has_arrived_is_known_again_and_damage_is_nothing() {
+    fn saved_arrivals_load_again_and_a_corrupt_list_is_empty() {
         let (disk, dir) = (SimDisk::new(), Path::new("/s/streams/7.incoming"));
         assert_eq!(load(&disk, dir), []);
         disk.create_dir_all(dir).unwrap();

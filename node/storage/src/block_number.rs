@@ -1,9 +1,9 @@
-//! Which block of a stream a file is.
+//! The numbers and file names of a stream's blocks.
 
 use std::fmt;
 
-/// A block by its place in the stream, one more for every block the stream ever had, and by how often what was left of it
-/// was written anew. Ordered by place.
+/// Identifies a block file by the block's *place*, which is its position among all blocks that the stream ever had, and
+/// by how often the block was compacted. Ordered by place first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct BlockNumber {
     place: u32,
@@ -14,25 +14,25 @@ impl BlockNumber {
     /// The first block of a stream.
     pub const FIRST: Self = Self { place: 1, rewrites: 0 };
 
-    /// From the number that files carry: the place in its lower half, the rewrites in its upper one.
+    /// From the number in file headers: the place in the lower half, and the count of compactions in the upper half.
     #[must_use]
     pub const fn new(raw: u64) -> Self {
         Self { place: raw as u32, rewrites: (raw >> 32) as u32 }
     }
 
-    /// The number that files carry.
+    /// The number in file headers.
     #[must_use]
     pub const fn get(self) -> u64 {
         (self.rewrites as u64) << 32 | self.place as u64
     }
 
-    /// Its place in the stream, which a rewrite keeps.
+    /// Its position in the stream, which compaction keeps.
     #[must_use]
     pub const fn place(self) -> u32 {
         self.place
     }
 
-    /// Whether counting may have led here, as a decoder must ask of a number that is counted on from.
+    /// Whether the number is in the valid range. Decoders must check this, so that incrementing it cannot overflow.
     #[must_use]
     pub const fn is_countable(self) -> bool {
         self.place <= i32::MAX as u32 && self.rewrites <= i32::MAX as u32
@@ -44,7 +44,7 @@ impl BlockNumber {
         Self { place: self.place + 1, rewrites: 0 }
     }
 
-    /// The same block, written anew.
+    /// The same block after one more compaction.
     #[must_use]
     pub const fn rewritten(self) -> Self {
         Self { place: self.place, rewrites: self.rewrites + 1 }
@@ -56,7 +56,7 @@ impl BlockNumber {
         format!("blocks/{}.blk", self.stem())
     }
 
-    /// Name of its files without what tells them apart: `0000000003`, or `0000000003-1` once it was written anew.
+    /// Its file name without the extension: `0000000003`, or `0000000003-1` after one compaction.
     pub(crate) fn stem(self) -> String {
         match self.rewrites {
             0 => format!("{:010}", self.place),
@@ -64,11 +64,11 @@ impl BlockNumber {
         }
     }
 
-    /// The block of a [`stem`](Self::stem); `None` for anything else, and for numbers that no counting leads to.
+    /// Parses a [`stem`](Self::stem). `None` for anything else, and for numbers that are out of range.
     pub(crate) fn of_stem(stem: &str) -> Option<Self> {
         let (place, rewrites) = stem.split_once('-').unwrap_or((stem, "0"));
         let block = Self { place: place.parse().ok()?, rewrites: rewrites.parse().ok()? };
-        // One block has one name.
+        // Reject other spellings of the same number.
         (block.is_countable() && block.stem() == stem).then_some(block)
     }
 }

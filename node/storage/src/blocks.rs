@@ -1,16 +1,17 @@
-//! The block store of one stream: its frames in files, an index of them in memory.
+//! The block store of one stream: its frames in append-only files, called blocks, and an index of the frames in memory.
+//! A frame is one operation on the stream, such as a batch of messages.
 //!
-//! Lives on the data thread and does no writing there: [`StreamStore::push`] assigns each frame its place,
-//! [`StreamStore::take_job`] hands what is pending to the flusher, [`StreamStore::complete`] takes the result.
-//! Frames can be read from the moment they are pushed.
+//! The store lives on a data thread and never writes there. [`StreamStore::push`] assigns each frame its location,
+//! [`StreamStore::take_job`] packs the pending frames into a job for the flusher, and [`StreamStore::complete`] takes
+//! the job's result. Frames can be read as soon as they are pushed.
 //!
 //! ```text
 //!   push ──▶ accepted ──take_job──▶ flusher ──complete──▶ stored ──▶ (synced) ──▶ persisted
 //! ```
 //!
-//! Whether bytes count after a restart is the checkpoint's decision. A replicated stream
-//! ([`StoreLog::Wal`]) cuts everything beyond it and replays from the log; an R1 stream ([`StoreLog::Own`])
-//! has no other log than its blocks and gets the frames beyond it back for replay.
+//! A frame is *stored* once it is written, and *persisted* once a checkpoint covers it. After a restart, a replicated
+//! stream ([`StoreLog::Wal`]) truncates everything beyond its checkpoint and replays it from the WAL. An R1 stream
+//! ([`StoreLog::Own`]) has no log other than its blocks, so it replays the frames that it finds beyond the checkpoint.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
@@ -76,32 +77,32 @@ use crate::wal::LastStop;
 
 /// Bytes read at once from a block.
 const READ_AHEAD_BYTES: usize = 256 << 10;
-/// Each byte that is read keeps so many written ones in the page cache, up to a limit.
+/// For each byte that is read, this many are written through the page cache, up to a limit.
 const CACHED_PER_READ_BYTE: u64 = 16;
 const CACHED_BYTES_MAX: u64 = 256 << 20;
 /// An idle store leaves less than this unwritten.
 const IDLE_DIRTY_BYTES_MAX: u64 = 16 << 10;
 
-/// What stands behind the store.
+/// Where the stream's log is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StoreLog {
-    /// The node's write-ahead log: only frames with messages are stored, the rest is in the checkpoint.
+    /// The node's WAL. Only frames with messages are stored; the effects of the others are in the checkpoint.
     Wal,
-    /// Nothing (R1): every frame is stored, the blocks are the log.
+    /// The blocks themselves, for an R1 stream. Every frame is stored.
     Own,
 }
 
 /// Options of a store.
 #[derive(Debug, Clone)]
 pub struct StoreOptions {
-    /// What stands behind it.
+    /// Where the stream's log is.
     pub log: StoreLog,
-    /// A block is ended at this size in bytes; a larger frame gets a block of its own. Default 64 MiB.
+    /// A block is closed at this size in bytes; a larger frame gets a block of its own. Default 64 MiB.
     pub block_bytes_max: u64,
     /// Bytes of frames kept in memory. Random reads can add as much for offset tables and half for single records.
     /// The node's budget may allow less. Default 1 MiB.
     pub cache_bytes_max: usize,
-    /// What is known about the last stop; matters only for [`StoreLog::Own`].
+    /// How the previous process stopped. It matters only for [`StoreLog::Own`].
     pub last_stop: LastStop,
 }
 
@@ -113,14 +114,14 @@ impl StoreOptions {
     }
 }
 
-/// A frame with messages, as the index knows it: 24 bytes.
+/// The in-memory index entry of a frame with messages: 24 bytes.
 #[derive(Debug, Clone, Copy)]
 struct IndexedFrame {
     base_seq: StreamSeq,
     count: u32,
     len: u32,
     offset: u32,
-    /// The place of its block.
+    /// The position of its block in the stream; see [`BlockNumber::place`].
     block: u32,
 }
 
@@ -134,7 +135,7 @@ impl IndexedFrame {
 /// A block with this many messages is full. Building its index takes up to 160 bytes of memory for each.
 const BLOCK_MESSAGES_MAX: u64 = 1 << 17;
 
-/// Where a frame lies.
+/// A frame's location on disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 struct FramePlace {
     block: BlockNumber,
@@ -144,28 +145,28 @@ struct FramePlace {
 #[derive(Debug)]
 struct Block {
     number: BlockNumber,
-    /// Bytes assigned.
+    /// The length, including frames that are not written yet.
     len: u64,
-    /// Bytes the kernel has.
+    /// Bytes that are written.
     written: u64,
     /// First and last message in the file.
     messages: Option<(StreamSeq, StreamSeq)>,
     summary: Summary,
     usage: Usage,
-    /// Enough of it is removed that one of the next checkpoints compacts it.
+    /// So many of its messages are removed that one of the next checkpoints compacts it.
     compaction_due: bool,
-    /// No live message: the next checkpoint leaves it out.
+    /// It has no live message, so the next checkpoint leaves it out.
     dead: bool,
-    /// A checkpoint lists a newer block, and has written its index if it needs one.
+    /// A checkpoint job that lists a newer block has begun, and writes this block's index if it needs one.
     indexed: bool,
-    /// That checkpoint has ended.
+    /// That job has finished.
     may_have_index: bool,
     indexer: Option<Indexer>,
-    /// It could not be written anew, and is not tried again.
-    stays: bool,
-    /// It takes no more frames, however few it has.
-    ended: bool,
-    /// The message in it that was erased last. A compaction that drops it drops the earlier ones too.
+    /// Compacting it failed, and is not retried.
+    compaction_failed: bool,
+    /// It accepts no more frames, even if it is not full.
+    sealed: bool,
+    /// The message in this block that was erased last. A compaction that drops it also drops those erased earlier.
     erased: Option<StreamSeq>,
 }
 
@@ -183,8 +184,8 @@ impl Block {
             indexed: false,
             may_have_index: false,
             indexer: None,
-            stays: false,
-            ended: false,
+            compaction_failed: false,
+            sealed: false,
             erased: None,
         }
     }
@@ -205,7 +206,7 @@ struct Pending {
     frame: Frame,
 }
 
-/// The store.
+/// One stream's blocks. See the [module documentation](self).
 pub struct StreamStore {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
@@ -222,7 +223,7 @@ pub struct StreamStore {
     frames: VecDeque<IndexedFrame>,
     pending: VecDeque<Pending>,
     dirty_bytes: u64,
-    /// Of `pending`, how many are in the outstanding job.
+    /// How many frames of `pending` are in the outstanding job.
     taken: usize,
     storing: bool,
     checkpointing: bool,
@@ -230,11 +231,11 @@ pub struct StreamStore {
     stored: Option<LogIndex>,
     synced: Option<LogIndex>,
     persisted: Option<LogIndex>,
-    /// Last synced length of the newest block, and the ticket of its last sync mark.
+    /// The next sync mark to write: the synced length of the newest block.
     mark: Option<SyncMark>,
     taken_end: Option<(BlockNumber, u64)>,
     write_file: Option<OpenBlock>,
-    /// Without it, each job closes the newest block.
+    /// Without a permit, each job closes the newest block's file.
     write_permit: Option<FilePermit>,
     /// Whether `write_file` has writes that no fsync has covered.
     has_unsynced_writes: bool,
@@ -248,18 +249,18 @@ pub struct StreamStore {
     current: RefCell<Option<Loaded>>,
     scans: RefCell<Scans>,
     front: Front,
-    /// Bytes that are still written through the page cache, because messages have been read.
+    /// How many more bytes are written through the page cache, because messages have been read recently.
     cached_bytes: Cell<u64>,
-    /// How many pool reads had finished before the first miss that nobody waits for yet.
+    /// The count of finished pool reads at the first cache miss that has no [`PendingRead`] yet.
     missed_after: Cell<Option<u64>>,
     /// Debug builds only: the start and end of the frames that `is_ready` was asked about.
     announced: RefCell<BTreeMap<StreamSeq, u64>>,
     /// Whether any block's summary has ever had an outline. Most streams are spared the search for one.
     has_large_messages: bool,
     damage: RefCell<Option<FileError>>,
-    /// The frame that was found damaged last.
+    /// The last frame that was found to be corrupt.
     hole: RefCell<Option<(FramePlace, FileError)>>,
-    /// The index of the block that has it.
+    /// The index of the block with that frame, which still describes the unreadable messages.
     outlines: RefCell<Option<(BlockNumber, Option<BlockIndex>)>>,
 }
 
@@ -341,7 +342,7 @@ impl StreamStore {
         }
     }
 
-    /// Whether the store holds unwritten frames that are worth a job, because it has had none for a while.
+    /// Whether the store has had no job for a while, and holds enough unwritten frames to be worth one.
     #[must_use]
     pub fn wants_idle_write(&self) -> bool {
         self.is_idle() && self.dirty_bytes + (self.pending.len() * size_of::<Pending>()) as u64 >= IDLE_DIRTY_BYTES_MAX
@@ -363,8 +364,8 @@ impl StreamStore {
         self.stream
     }
 
-    /// Takes the frame of operation `index`, which must follow what was pushed or advanced before. A
-    /// replicated stream ignores the bytes of frames without messages.
+    /// Accepts the frame of operation `index`, which must be later than any pushed or advanced before. A replicated
+    /// stream does not store frames without messages.
     pub fn push(&mut self, index: LogIndex, frame: Frame) {
         assert!(self.accepted.is_none_or(|accepted| accepted < index), "operation {index} after {:?}", self.accepted);
         self.accepted = Some(index);
@@ -394,13 +395,13 @@ impl StreamStore {
         }
     }
 
-    /// Gives a frame its place: behind the last one, or in a new block.
+    /// Assigns a frame its location: after the last frame, or in a new block.
     fn assign(&mut self, len: u64) -> FramePlace {
         let fits = self.blocks.back().is_some_and(|block| {
             let end = block.len + len;
             let is_full = end > self.options.block_bytes_max || block.summary.held() >= BLOCK_MESSAGES_MAX;
-            let has_room = !is_full || block.len == HEADER_PAGE;
-            has_room && end <= u64::from(u32::MAX) && !block.ended
+            let has_capacity = !is_full || block.len == HEADER_PAGE;
+            has_capacity && end <= u64::from(u32::MAX) && !block.sealed
         });
         if !fits {
             self.add_block(self.next_block, HEADER_PAGE, 0);
@@ -450,19 +451,19 @@ impl StreamStore {
         self.blocks.get(nth)
     }
 
-    /// Last operation given.
+    /// The last operation that was pushed or advanced.
     #[must_use]
     pub fn accepted(&self) -> Option<LogIndex> {
         self.accepted
     }
 
-    /// Last operation whose bytes, and those of all before it, the kernel has.
+    /// The operation up to which all frames are written.
     #[must_use]
     pub fn stored(&self) -> Option<LogIndex> {
         self.stored
     }
 
-    /// Last operation whose bytes, and those of all before it, the device has. Only synced jobs move it.
+    /// The operation up to which all frames are synced. Only jobs that sync advance it.
     #[must_use]
     pub fn synced(&self) -> Option<LogIndex> {
         self.synced
@@ -480,19 +481,19 @@ impl StreamStore {
         self.dirty_bytes
     }
 
-    /// Why the store takes no more jobs, if so. Final.
+    /// The failure that stopped the store, if there was one. It is final.
     #[must_use]
     pub fn failure(&self) -> Option<&FlushError> {
         self.failure.as_ref()
     }
 
-    /// The first damage met while opening or reading, once.
+    /// Takes the first error that opening or reading has found since the last call.
     pub fn take_damage(&self) -> Option<FileError> {
         self.damage.borrow_mut().take()
     }
 
-    /// First and last message that a damage has cost, if it has cost any: those of the frame that it is in, or, if the file
-    /// is cut off or gone, all from there on. Looks at the file.
+    /// The first and last message that `damage` makes unreadable, if any: those of the corrupt frame, or all from there
+    /// to the end of the block if the file is truncated or missing. Reads the file's length.
     #[must_use]
     pub fn messages_at(&self, damage: &FileError) -> Option<(StreamSeq, StreamSeq)> {
         let (path, offset) = match damage {
@@ -501,12 +502,12 @@ impl StreamStore {
             FileError::Io { .. } | FileError::Newer { .. } => return None,
         };
         let number = format::parse_name(&path.file_name()?.to_string_lossy())?;
-        // Where its messages lay in an older file of the block nobody knows any more.
+        // If the block has been compacted since, the offsets in its old file are unknown.
         let block = self.block(number).filter(|known| known.number == number)?;
         // The read that found the damage has just cached the inode.
-        let there = allow_blocking(|| self.disk.open_read(path).and_then(|file| file.len())).unwrap_or(0);
-        let is_cut = there < block.written;
-        let (place, at) = (number.place(), if is_cut { there } else { offset });
+        let file_len = allow_blocking(|| self.disk.open_read(path).and_then(|file| file.len())).unwrap_or(0);
+        let is_cut = file_len < block.written;
+        let (place, at) = (number.place(), if is_cut { file_len } else { offset });
         let before =
             |frame: &IndexedFrame| (frame.block, u64::from(frame.offset) + u64::from(frame.len)) <= (place, at);
         let frame = self.frames.get(self.frames.partition_point(before)).filter(|frame| frame.block == place)?;
@@ -523,9 +524,9 @@ impl StreamStore {
         self.reader.reads.load(Ordering::Relaxed)
     }
 
-    /// Takes what is pending as a job for the flusher. `None` if there is nothing to do, the last job is not
-    /// completed, or the store failed. With `want` = [`FlushWant::Checkpoint`], the state after exactly what was
-    /// pushed so far must be given: its image, and what is live in it.
+    /// Packs the pending frames into a job for the flusher. `None` if there is nothing to do, the previous job is
+    /// outstanding, or the store has failed. For [`FlushWant::Checkpoint`], `state` must be the stream's image and live
+    /// messages after exactly the frames pushed so far.
     pub fn take_job(&mut self, want: FlushWant, state: Option<(CheckpointImage, &dyn Live)>) -> Option<FlushJob> {
         if self.failure.is_some() || self.storing {
             return None;

@@ -1,8 +1,7 @@
-//! Checkpoints: the state of a stream, or of the catalogue, at one log position.
+//! Checkpoints: the state of a stream, or of the catalog, at one Raft log position.
 //!
-//! A stream's checkpoint is what makes its blocks count: a block that is not listed, and bytes beyond a
-//! listed length, are not part of the stream's persisted state. It is published by rename, so installing
-//! other blocks is one atomic step too.
+//! A stream's checkpoint defines its persisted state: unlisted blocks, and bytes beyond a listed length, are not part
+//! of it. The checkpoint is published by rename, so switching to another set of blocks is atomic too.
 //!
 //! Body of a stream checkpoint (magic `HWSTRCKP`, version 1; see `envelope.rs` for the wrapping):
 //!
@@ -18,7 +17,7 @@
 //! | 4 | number of blocks |
 //! | 8, 8 each | block number, valid length in bytes, header page included |
 //!
-//! Body of the catalogue's checkpoint (magic `HWMETCKP`, version 1): `applied` (index, term), `membership`,
+//! Body of the catalog's checkpoint (magic `HWMETCKP`, version 1): `applied` (index, term), `membership`,
 //! `snapshot`, `image`, each as above.
 
 use std::io;
@@ -34,7 +33,7 @@ use crate::envelope::{Fields, FileError, header, put_bytes, seal, unseal};
 const STREAM_MAGIC: &[u8; 8] = b"HWSTRCKP";
 const META_MAGIC: &[u8; 8] = b"HWMETCKP";
 const VERSION: u32 = 1;
-/// Name of the file in the directory of its stream, or of the catalogue.
+/// The file's name in the directory of its stream, or of the catalog.
 pub const CHECKPOINT_FILE: &str = "checkpoint";
 
 /// A block as a checkpoint lists it.
@@ -42,20 +41,20 @@ pub const CHECKPOINT_FILE: &str = "checkpoint";
 pub struct BlockExtent {
     /// Its number.
     pub block: BlockNumber,
-    /// Bytes that count, header page included.
+    /// The length that the checkpoint covers, header page included.
     pub valid_bytes: u64,
 }
 
 /// What the data thread contributes to a checkpoint: the state after exactly the frames pushed so far.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CheckpointImage {
-    /// The group whose log led here.
+    /// The Raft group whose entries produced this state.
     pub group: GroupId,
     /// Last applied entry.
     pub applied: LogPosition,
     /// Membership at `applied`, opaque.
     pub membership: Bytes,
-    /// Facts about the snapshot at `applied`, opaque.
+    /// Snapshot metadata at `applied`, opaque.
     pub snapshot: Bytes,
     /// `StreamState::image()`.
     pub image: Bytes,
@@ -75,13 +74,13 @@ pub struct Checkpoint {
 }
 
 impl Checkpoint {
-    /// Where the checkpoint of the stream in `dir` lies.
+    /// The path of the checkpoint of the stream in `dir`.
     #[must_use]
     pub fn path(dir: &Path) -> PathBuf {
         dir.join(CHECKPOINT_FILE)
     }
 
-    /// As bytes on disk.
+    /// The file's content.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         self.with_parts(|parts| parts.concat())
@@ -131,7 +130,7 @@ impl Checkpoint {
                 return Err(FileError::damaged(path, 0, expected, format!("block {block}")));
             }
             if !block.is_countable() {
-                return Err(FileError::damaged(path, 0, "a block that counting leads to", format!("block {block}")));
+                return Err(FileError::damaged(path, 0, "a block number in the valid range", format!("block {block}")));
             }
             blocks.push(BlockExtent { block, valid_bytes });
         }
@@ -149,7 +148,7 @@ impl Checkpoint {
         load(disk, &path)?.map(|bytes| Self::decode(&path, bytes)).transpose()
     }
 
-    /// Makes this the stream's checkpoint: old or new after a crash, never a mixture.
+    /// Atomically replaces the stream's checkpoint: a crash leaves either the old one or the new one.
     ///
     /// # Errors
     /// Whatever the disk reports.
@@ -160,21 +159,21 @@ impl Checkpoint {
     }
 }
 
-/// The catalogue's checkpoint.
+/// The catalog's checkpoint.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MetaCheckpoint {
-    /// Last applied entry of the meta group.
+    /// The last applied entry of the catalog's Raft group.
     pub applied: LogPosition,
     /// Membership at `applied`, opaque.
     pub membership: Bytes,
-    /// Facts about the snapshot, opaque.
+    /// Snapshot metadata, opaque.
     pub snapshot: Bytes,
-    /// The catalogue, opaque.
+    /// The catalog's image, opaque.
     pub image: Bytes,
 }
 
 impl MetaCheckpoint {
-    /// As bytes on disk.
+    /// The file's content.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let Self { applied, membership, snapshot, image } = self;
@@ -210,8 +209,8 @@ impl MetaCheckpoint {
         load(disk, &path)?.map(|bytes| Self::decode(&path, bytes)).transpose()
     }
 
-    /// Makes this the checkpoint in `dir`, which must exist. The meta group's log must be synced up to
-    /// `applied` before.
+    /// Atomically replaces the checkpoint in `dir`, which must exist. The catalog's Raft log must first be synced up to
+    /// `applied`.
     ///
     /// # Errors
     /// Whatever the disk reports.
@@ -309,7 +308,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn both_read_back() {
+    fn stream_and_catalog_checkpoints_round_trip() {
         let path = Path::new("checkpoint");
         assert_eq!(Checkpoint::decode(path, sample().encode()).unwrap(), sample());
         assert_eq!(MetaCheckpoint::decode(path, meta().encode()).unwrap(), meta());
@@ -334,7 +333,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn missing_is_none() {
+    fn a_missing_checkpoint_loads_as_none() {
         let disk = SimDisk::new();
         disk.create_dir_all(Path::new("/s")).unwrap();
         assert!(Checkpoint::load(&disk, Path::new("/s")).unwrap().is_none());

@@ -1,4 +1,4 @@
-//! The disk as this crate sees it: one trait for directories and names, one for files.
+//! The file system interface: one trait for directories and names, and one for files.
 //!
 //! Everything above this module is written against [`Disk`] and [`DiskFile`], so that the very code which
 //! runs in production also runs on [`SimDisk`], where a crash may happen after every single operation.
@@ -79,13 +79,13 @@ pub trait Disk: Send + Sync {
     /// Makes the names in `dir` durable.
     fn sync_dir(&self, dir: &Path) -> io::Result<()>;
 
-    /// Takes the exclusive lock `path`, creating the file. `WouldBlock` if somebody else holds it.
+    /// Takes the exclusive lock `path`, creating the file. `WouldBlock` if it is already held.
     fn lock(&self, path: &Path) -> io::Result<Box<dyn LockGuard>>;
 
     /// Bytes still available to us on the file system that holds `path`.
     fn available_bytes(&self, path: &Path) -> io::Result<u64>;
 
-    /// Whether a sync is under way, of whatever file: writes may wait for it.
+    /// Whether any file is being synced. Writes may then have to wait.
     fn is_syncing(&self) -> bool {
         false
     }
@@ -96,11 +96,12 @@ pub trait DiskFile: Send + Sync {
     /// Writes all of `bytes` at `offset`.
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()>;
 
-    /// Writes all slices, one behind the other, from `offset` on.
+    /// Writes all slices consecutively, from `offset` on.
     fn write_vectored_at(&self, offset: u64, slices: &[IoSlice<'_>]) -> io::Result<()>;
 
-    /// As [`write_vectored_at`](Self::write_vectored_at), for bytes that nobody is expected to read soon. A large write may
-    /// bypass the page cache and wait for the device. It is no more durable for that. Returns whether it did.
+    /// As [`write_vectored_at`](Self::write_vectored_at), for bytes that are unlikely to be read soon. A large write
+    /// may bypass the page cache and wait for the device, which does not make it durable. Returns whether it bypassed
+    /// the cache.
     fn write_uncached_at(&self, offset: u64, slices: &[IoSlice<'_>]) -> io::Result<bool> {
         self.write_vectored_at(offset, slices).map(|()| false)
     }
@@ -108,8 +109,8 @@ pub trait DiskFile: Send + Sync {
     /// Fills `buf` from `offset`; returns fewer bytes only at the end of the file.
     fn read_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<usize>;
 
-    /// Fills all of `buf` from `offset` if that needs no wait for the device, and returns whether it did. A caller that gets
-    /// `false` uses [`read_at`](Self::read_at) on another thread, which also reports any error.
+    /// Fills all of `buf` from `offset` if that needs no wait for the device, and returns whether it did. A caller that
+    /// gets `false` uses [`read_at`](Self::read_at) on another thread, which also reports any error.
     fn try_read_at(&self, _offset: u64, _buf: &mut [u8]) -> bool {
         false
     }
@@ -117,8 +118,8 @@ pub trait DiskFile: Send + Sync {
     /// Makes the content, and as much metadata as is needed to read it, durable.
     fn sync_data(&self) -> io::Result<()>;
 
-    /// Has the kernel begin to write this part to the device, and does not wait: a later sync has less left to do, and holds
-    /// up others less. A hint, which promises nothing.
+    /// Hints that the kernel should start writing this range to the device, and does not wait. A later sync then has
+    /// less to do, and delays other syncs less.
     fn begin_writeback(&self, _offset: u64, _len: u64) {}
 
     /// Length in bytes.
@@ -136,8 +137,8 @@ pub trait DiskFile: Send + Sync {
     fn reserve(&self, len: u64) -> io::Result<()>;
 }
 
-/// The operating system's disk. In a debug build, under the rules of the file that `HEADWATER_DISK_FAULTS` names, if it
-/// does: tests of whole processes have it fail, stall, or end the process in the middle.
+/// The operating system's disk. In a debug build, `HEADWATER_DISK_FAULTS` may name a file of fault rules, with which
+/// process tests make the disk fail, stall or kill the process.
 #[must_use]
 pub fn real_disk() -> Arc<dyn Disk> {
     #[cfg(debug_assertions)]
@@ -194,7 +195,7 @@ pub(crate) fn publish_with(
     temp.push(".tmp");
     let temp = Path::new(&temp);
     match disk.remove(temp) {
-        // A leftover of a crash between create and rename; it was never valid.
+        // A crash between create and rename left this file, which was never valid.
         Ok(()) => {}
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
         Err(error) => return Err(error),

@@ -1,6 +1,7 @@
-//! A store folder, or a single file of one, as text: for the `inspect` command, and as an oracle in tests.
+//! Renders a store directory, or one of its files, as text: for `headwater inspect`, and as an oracle in tests.
 //!
-//! Works on damaged files too, read-only: it says what is wrong where, and goes on with the next file.
+//! It only reads, and also works on corrupt files: it reports what is wrong and where, and continues with the next
+//! file.
 
 use std::fmt::Write as _;
 use std::io;
@@ -26,7 +27,7 @@ mod log;
 pub struct Dump {
     /// The text.
     pub text: String,
-    /// Whether anything is not as it was written. A torn end, which a crash may leave, is not damage.
+    /// Whether anything is corrupt. A torn tail, which a crash may leave, is not corruption.
     pub is_damaged: bool,
 }
 
@@ -56,24 +57,24 @@ pub enum DumpError {
         #[source]
         source: io::Error,
     },
-    /// A file that no store has.
-    #[error("{} is no file of a store: neither its name nor its first bytes say what it is", path.display())]
+    /// The file is not one that a store contains.
+    #[error("{} is not a store file: neither its name nor its first bytes identify it", path.display())]
     UnknownFile {
         /// The file.
         path: PathBuf,
     },
-    /// A folder in which no file is one of a store.
+    /// The directory contains no store files.
     #[error("{} contains no store files; name a node's --store-dir or a path inside it", path.display())]
     UnknownFolder {
-        /// The folder.
+        /// The directory.
         path: PathBuf,
     },
 }
 
-/// Renders a store folder, or any part of one: `wal`, `meta`, `streams`, a stream's folder, a single file.
+/// Renders a store directory, or any part of one: `wal`, `meta`, `streams`, a stream's directory or a single file.
 ///
 /// # Errors
-/// If there is nothing at `path` that could be shown. Damage is no error: it is part of the text.
+/// If there is nothing at `path` to show. Corruption is not an error: it is part of the text.
 pub fn inspect(disk: &dyn Disk, path: &Path) -> Result<Dump, DumpError> {
     inspect_sections(disk, path).map(|(dump, _)| dump)
 }
@@ -87,7 +88,7 @@ pub fn inspect_sections(disk: &dyn Disk, path: &Path) -> Result<(Dump, Vec<Secti
     let mut page = Page::default();
     if disk.list(path).is_ok() {
         page.begin(".", None);
-        folder(disk, path, "", &mut page);
+        directory(disk, path, "", &mut page);
         if page.files == 0 {
             return Err(DumpError::UnknownFolder { path: path.to_owned() });
         }
@@ -123,7 +124,7 @@ enum Kind {
     Mark,
     Installed,
     Lock,
-    /// Written and not yet renamed to what it was to be.
+    /// A temporary file that was never renamed.
     Leftover,
 }
 
@@ -156,7 +157,7 @@ impl Kind {
         }
     }
 
-    /// For a file that was renamed.
+    /// Identifies a file by its first bytes, for when it was renamed.
     fn of_bytes(bytes: &[u8]) -> Option<Self> {
         let kinds: [(&[u8], Self); 10] = [
             (b"HWWALSEG", Self::Segment),
@@ -174,15 +175,15 @@ impl Kind {
     }
 }
 
-/// What a folder's name says about all that is in it.
-fn folder_note(name: &str) -> Option<&'static str> {
+/// Explains a directory that a snapshot transfer has left, judging by its name.
+fn directory_note(name: &str) -> Option<&'static str> {
     let (stem, extension) = name.rsplit_once('.')?;
     let of_stream = !stem.is_empty() && stem.bytes().all(|byte| byte.is_ascii_digit());
     match extension {
         "incoming" if of_stream => Some("an interrupted snapshot transfer; the next one reuses its complete files"),
-        "incoming" if stem == "meta" => Some("the last snapshot of the catalog that came; the next one replaces it"),
+        "incoming" if stem == "meta" => Some("the last catalog snapshot received; the next one replaces it"),
         "replaced" if of_stream => {
-            Some("what a snapshot replaces; a start puts it back if nothing whole is in its place")
+            Some("the files that a snapshot replaces; restored at startup if the snapshot's are incomplete")
         }
         _ => None,
     }
@@ -193,9 +194,9 @@ fn folder_note(name: &str) -> Option<&'static str> {
 struct Page {
     text: String,
     sections: Vec<Section>,
-    /// Files of a store.
+    /// The number of store files seen.
     files: usize,
-    /// Inside a folder that may hold half of what was to be in it.
+    /// Whether the current directory is a snapshot's staging directory, where incomplete files are expected.
     unfinished: bool,
 }
 
@@ -218,17 +219,17 @@ impl Page {
         self.section().text.end = self.text.len();
     }
 
-    /// What is not as it was written.
+    /// Reports corruption, unless incomplete files are expected here.
     fn damage(&mut self, what: &str) {
         if self.unfinished {
-            return self.line(&format!("  not whole: {what}"));
+            return self.line(&format!("  incomplete: {what}"));
         }
         self.section().is_damaged = true;
         self.line(&format!("  DAMAGED: {what}"));
     }
 }
 
-fn folder(disk: &dyn Disk, dir: &Path, prefix: &str, page: &mut Page) {
+fn directory(disk: &dyn Disk, dir: &Path, prefix: &str, page: &mut Page) {
     let entries = match disk.list(dir) {
         Ok(entries) => entries,
         Err(error) => return page.damage(&format!("{prefix} cannot be listed: {error}")),
@@ -246,24 +247,24 @@ fn folder(disk: &dyn Disk, dir: &Path, prefix: &str, page: &mut Page) {
             continue;
         }
         if entry.is_dir {
-            let (note, before) = (folder_note(&entry.name), page.unfinished);
+            let (note, before) = (directory_note(&entry.name), page.unfinished);
             if let Some(note) = note {
                 page.line(&format!("{name}/"));
                 page.line(&format!("  {note}"));
                 page.unfinished |= entry.name.ends_with(".incoming");
             }
-            folder(disk, &path, &name, page);
+            directory(disk, &path, &name, page);
             page.unfinished = before;
             continue;
         }
         page.line(&format!("{name} ({} bytes)", entry.len));
         let Some(kind) = Kind::of_name(&entry.name) else {
-            page.line("  no file of a store; not read");
+            page.line("  not a store file; not read");
             continue;
         };
         page.files += 1;
         match kind {
-            // Nothing in them counts, and they may be large.
+            // Their content is never used, and they may be large.
             Kind::Spare | Kind::Installed | Kind::Lock | Kind::Leftover => {
                 file(disk, &path, kind, Content::default(), page);
             }
@@ -275,11 +276,12 @@ fn folder(disk: &dyn Disk, dir: &Path, prefix: &str, page: &mut Page) {
     }
 }
 
-/// A file, and what says how much of it counts.
+/// A file's bytes and, for a block, the checkpoint that gives its valid length.
 #[derive(Debug, Default)]
 struct Content {
     bytes: Vec<u8>,
-    /// Of the stream that a block belongs to, as it was before the block was read: a store in use grows beyond it.
+    /// Loaded before the block is read, because a running node may append to the block and then publish a newer
+    /// checkpoint.
     checkpoint: Option<Checkpoint>,
 }
 
@@ -305,9 +307,11 @@ fn file(disk: &dyn Disk, path: &Path, kind: Kind, content: Content, page: &mut P
         Kind::Doubts => files::doubts(path, &bytes, page),
         Kind::Mark => files::mark(&bytes, page),
         Kind::Spare => page.line("  a recycled segment; not read"),
-        Kind::Installed => page.line("  the state came as a snapshot from a peer: the Raft log may end before it"),
+        Kind::Installed => {
+            page.line("  the state was installed from a peer's snapshot; the Raft log may end before it")
+        }
         Kind::Lock => page.line("  locked while a process uses the store; holds nothing"),
-        Kind::Leftover => page.line("  left by a crash before it got its name; never read"),
+        Kind::Leftover => page.line("  a temporary file left by a crash; never read"),
     }
 }
 

@@ -1,4 +1,4 @@
-//! The wrapping of every small file that is replaced as a whole: checkpoints.
+//! The header of checkpoint files, which are replaced as a whole, and the error type of all store files.
 //!
 //! | offset | size | field |
 //! |---|---|---|
@@ -8,7 +8,7 @@
 //! | 16 | 8 | `len` of the body |
 //! | 24 | … | body |
 //!
-//! Such files are published by rename, so a torn one cannot be seen; whatever does not match is damage.
+//! These files are published by rename, so a torn one is never visible, and any mismatch is corruption.
 
 use std::path::{Path, PathBuf};
 
@@ -25,9 +25,9 @@ pub enum FileError {
     /// The disk failed.
     #[error("{op} of {} failed", path.display())]
     Io {
-        /// What was tried.
+        /// The operation.
         op: &'static str,
-        /// On which file.
+        /// The file.
         path: PathBuf,
         /// The error.
         #[source]
@@ -38,30 +38,30 @@ pub enum FileError {
     Damaged {
         /// The file.
         path: PathBuf,
-        /// Byte offset of what is wrong.
+        /// The offset of the corruption.
         offset: u64,
         /// What should be there.
         expected: String,
         /// What is there.
         found: String,
     },
-    /// The content is whole, and of a newer version of this program.
+    /// The file is intact, but a newer release wrote it.
     #[error("{} was written by a newer headwater: it has {what} {found}, and this one reads up to {known}", path.display())]
     Newer {
         /// The file.
         path: PathBuf,
-        /// What is newer.
+        /// The name of the version number.
         what: &'static str,
-        /// What the file has.
+        /// The file's version.
         found: u32,
-        /// The newest that this program reads.
+        /// The newest version that this release reads.
         known: u32,
     },
 }
 
 impl FileError {
-    /// The same, if it is in the content: that does not pass.
-    pub(crate) fn again(&self) -> Option<Self> {
+    /// A copy of the error if it is about the file's content, so that a retry would fail too. `None` for an I/O error.
+    pub(crate) fn clone_if_permanent(&self) -> Option<Self> {
         match self {
             Self::Io { .. } => None,
             Self::Newer { path, what, found, known } => {
@@ -156,7 +156,7 @@ impl<'a> Fields<'a> {
         self.body.raw(usize::try_from(len).unwrap_or(usize::MAX)).map_err(|_| self.truncated(what, len))
     }
 
-    /// What was read last cannot be.
+    /// An error for the field that was read last.
     pub(crate) fn bad(&self, expected: &str, found: impl std::fmt::Display) -> FileError {
         FileError::damaged(self.path, (BODY_AT + self.body.offset()) as u64, expected, found.to_string())
     }

@@ -1,8 +1,8 @@
-//! The note that the log has failed: `log-failed` in the store directory.
+//! The file `log-failed` in the store directory, which tells the next start that the WAL has failed.
 //!
-//! A failed sync may have cost what was written, and the next start must know. On a disk that fails a new file may not be
-//! possible any more, so the note's block is there from the first start on: it is overwritten in place, and counts as soon
-//! as the page cache has it, which is what the next start reads.
+//! After a failed sync the kernel may have dropped written data, and the next start must know that. A failing disk may
+//! be unable to create a file, so this one is allocated at the first start and overwritten in place. The note takes
+//! effect as soon as it is in the page cache, because the next start reads it from there.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -23,7 +23,8 @@ pub struct FailureNote {
 }
 
 impl FailureNote {
-    /// Opens the note of a store, or makes an empty one, and says what an earlier process has noted.
+    /// Opens a store's note, or creates an empty one. Also returns the failure that an earlier process recorded, if
+    /// any.
     ///
     /// # Errors
     /// Whatever the disk reports.
@@ -33,17 +34,18 @@ impl FailureNote {
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             found => Some(found.map_err(|error| FileError::io("read", &path, error))?),
         };
-        let made = if found.is_some() { disk.open(&path) } else { disk.create(&path) };
-        let this = Self { file: made.map_err(|error| FileError::io("open", &path, error))?, path };
+        let opened = if found.is_some() { disk.open(&path) } else { disk.create(&path) };
+        let this = Self { file: opened.map_err(|error| FileError::io("open", &path, error))?, path };
         if found.as_ref().is_none_or(|bytes| bytes.len() < LEN) {
-            // A crash may have come between its name and its content.
+            // The file is new, or a crash came between its creation and its first write.
             this.clear()?;
             disk.sync_dir(store).map_err(|error| FileError::io("sync", store, error))?;
         }
         Ok((this, found.as_deref().and_then(noted)))
     }
 
-    /// Notes why the log failed. It counts once it is written, and outlives the machine once it is synced.
+    /// Records why the WAL failed. The note survives a process restart once it is written, and a reboot once it is
+    /// synced.
     ///
     /// # Errors
     /// Whatever the disk reports.
@@ -53,7 +55,7 @@ impl FailureNote {
         self.file.sync_data().map_err(|error| FileError::io("sync", &self.path, error))
     }
 
-    /// What was noted is taken care of; durable on return.
+    /// Clears the note, once the failure has been handled. Durable on return.
     ///
     /// # Errors
     /// Whatever the disk reports.
@@ -62,7 +64,7 @@ impl FailureNote {
     }
 }
 
-/// What the bytes of the file say; `None` if the log has not failed.
+/// The failure that the file's content records; `None` if the WAL has not failed.
 pub(crate) fn noted(bytes: &[u8]) -> Option<String> {
     let text = String::from_utf8_lossy(bytes);
     let text = text.trim_matches([' ', '\0']);
@@ -91,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn a_note_counts_though_it_cannot_be_synced() {
+    fn a_note_takes_effect_even_if_it_cannot_be_synced() {
         let (disk, store) = (SimDisk::new(), Path::new("/d"));
         disk.create_dir_all(store).unwrap();
         let (note, _) = FailureNote::open(&disk, store).unwrap();

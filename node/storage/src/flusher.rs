@@ -1,9 +1,10 @@
 //! The flusher: carries out flush jobs, away from the data thread.
 //!
-//! Three lanes. The *commit* lane takes what somebody waits for: it gathers all queued jobs of all streams,
-//! writes them, syncs each file once, and reports. The *checkpoint* lane takes what nobody waits for:
-//! large extents of replicated streams, and checkpoints, which first wait for the log. The *bulk* lane writes
-//! extents that bypass the page cache, which neither of the others may wait for.
+//! It has three threads, called lanes, so that slow jobs do not delay urgent ones. The *commit* lane takes jobs that a
+//! publisher may wait for: it gathers the queued jobs of all streams, writes them, syncs each file once, and reports.
+//! The *checkpoint* lane takes background work: checkpoints, which first wait for the WAL to be synced, and the extents
+//! in the checkpoint jobs of replicated streams. The *bulk* lane writes extents that bypass the page cache and
+//! therefore wait for the device.
 
 #[cfg(feature = "sim")]
 mod manual;
@@ -22,18 +23,18 @@ use crate::blocks::{FlushDone, FlushError, FlushJob, FlushStage};
 use crate::disk::Disk;
 use crate::wal::{Wal, WalFailure, wait_for};
 
-/// How much nicer the checkpoint lane is than the rest of the process; see nice(2). Nobody waits for most of its work, and
-/// that comes in bursts, such as the index of a full block.
+/// How far the checkpoint lane's priority is lowered; see nice(2). Little of its work is urgent, and it comes in
+/// bursts, such as indexing a full block.
 const CHECKPOINT_NICE: i32 = 5;
 
 /// Called on a flusher thread, once per stage.
 pub type FlushCallback = Box<dyn FnMut(FlushDone) + Send>;
-/// A job, and who is told of it.
+/// A job and its callback.
 type Work = (Box<FlushJob>, FlushCallback);
 
 /// The lanes. Dropping it finishes what was submitted and ends the threads.
 ///
-/// The queues need no bound of their own: whoever submits has at most `JOBS_MAX` jobs of a replica on their way
+/// The queues need no bound of their own, because each replica has at most `JOBS_MAX` jobs outstanding
 /// (`node/replica/src/machine/flush.rs`).
 pub struct Flusher {
     commit: Option<Sender<Work>>,
@@ -43,7 +44,7 @@ pub struct Flusher {
 }
 
 impl Flusher {
-    /// Starts the lanes. `wal` is synced before a checkpoint of a stream that has its log there.
+    /// Starts the lanes. `wal` is synced before each checkpoint of a replicated stream.
     ///
     /// # Errors
     /// If a thread cannot be started.
@@ -65,7 +66,7 @@ impl Flusher {
         Ok(Self { commit: Some(commit), checkpoint: Some(checkpoint), bulk: Some(bulk), handles })
     }
 
-    /// Carries out a job. Never waits.
+    /// Queues a job. Never waits.
     pub fn submit(&self, job: FlushJob, done: FlushCallback) {
         let lane = match job {
             FlushJob { background: true, .. } => &self.checkpoint,
@@ -79,7 +80,8 @@ impl Flusher {
 fn send(lane: &Option<Sender<Work>>, work: Work) {
     let Some(lane) = lane else { return };
     if let Err(unsent) = lane.send(work) {
-        // The lane's thread is gone, which takes a panic in a callback. Whoever waits must not wait forever.
+        // The lane's thread has exited, which only a panic in a callback causes. Fail the job, so that its caller does
+        // not wait forever.
         refuse(unsent.0);
     }
 }

@@ -1,7 +1,8 @@
-//! The node's hard state: who it is, and how it stopped. Votes are not here, they are in the log.
+//! The node's hard state: its identity, and how it last stopped. Unlike Raft's hard state it holds no votes, which are
+//! in the WAL.
 //!
-//! One line `headwater-hard-state 1 <crc32c of the rest, 8 hex digits>`, then JSON, readable by people.
-//! Replaced by temporary file, sync, rename, directory sync: always the old one or the new one.
+//! The file holds the line `headwater-hard-state 1 <crc32c of the rest, 8 hex digits>` and then JSON, and is replaced
+//! atomically.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -23,36 +24,38 @@ pub const HARD_STATE_FILE: &str = "hard-state";
 pub const LOCK_FILE: &str = "lock";
 const PREFIX: &str = "headwater-hard-state 1 ";
 
-/// What a node must remember besides its log and its streams.
+/// What a node must remember besides its WAL and its streams.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct HardState {
-    /// The cluster, minted once; `None` until the node belongs to one.
+    /// The cluster's id, which never changes; `None` until the node belongs to a cluster.
     pub cluster_id: Option<String>,
     /// Name of the node.
     pub node_name: String,
-    /// This life of the node's disk: a random number, minted when the disk was first used.
+    /// Identifies this store: a random number, chosen when the store was created.
     pub node_incarnation: u64,
-    /// Rises at every start: one more, or the time in milliseconds since the epoch if that is later.
+    /// Identifies a start of the node. Each start increments it, or sets it to the Unix time in milliseconds if that is
+    /// greater.
     pub boot_epoch: u64,
-    /// The operating system's boot id when the log was opened last.
+    /// The operating system's boot id when the WAL was last opened.
     pub os_boot_id: String,
     /// Identity of the mount that holds the store.
     pub mount_id: String,
-    /// Whether the last stop was orderly, with everything synced.
+    /// Whether the last stop was clean, with everything synced.
     pub clean_stop: bool,
-    /// Since when something weaker than a sync may have been confirmed; `None` after a full sync.
+    /// Since when entries may have been acknowledged before their fsync; `None` once everything is synced.
     pub weak_since: Option<Timestamp>,
-    /// Which starts something may have been lost before.
+    /// The last unclean boots, before which unwritten or unsynced data may have been lost.
     #[serde(default)]
     pub doubts: Doubts,
-    /// Number of the log's newest segment at the last start: a log whose newest is older is not this node's last one.
+    /// The WAL's newest segment at the last start. A WAL that ends before it is stale or incomplete.
     #[serde(default)]
     pub log_segment: u64,
-    /// Why the cluster refused this store for good.
+    /// Why the cluster has permanently rejected this store, if it has.
     #[serde(default)]
     pub refused: Option<String>,
-    /// Incarnations of nodes that a person has declared lost for good: never spoken to again.
+    /// The incarnations of nodes that an administrator has declared permanently lost. This node never talks to them
+    /// again.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub lost: BTreeSet<u64>,
     /// The newest formats that the store may hold. An older build, which does not know them, refuses the file.
@@ -60,7 +63,7 @@ pub struct HardState {
     pub format_level: FormatLevel,
 }
 
-/// Of a hard state, whatever else a newer build has written there.
+/// Decodes only the format level, so that it works even if a newer build has added fields.
 #[derive(Deserialize)]
 struct Stamp {
     #[serde(default)]
@@ -68,7 +71,7 @@ struct Stamp {
 }
 
 impl HardState {
-    /// As bytes on disk.
+    /// The file's content.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         signed_json::encode(PREFIX, self)
@@ -100,7 +103,7 @@ impl HardState {
         }
     }
 
-    /// Makes this the hard state of a store; durable on return.
+    /// Atomically replaces the store's hard state; durable on return.
     ///
     /// # Errors
     /// Whatever the disk reports.
@@ -120,17 +123,17 @@ pub fn lock_store(disk: &dyn Disk, store: &Path) -> Result<Box<dyn LockGuard>, F
     disk.lock(&path).map_err(|error| FileError::io("lock", &path, error))
 }
 
-/// Folders of a store directory that hold data.
+/// The subdirectories of a store that hold data.
 pub const DATA_FOLDERS: [&str; 4] = ["wal", "meta", "streams", "replicas"];
 
-/// Removes everything that a node has written into its store, the hard state last: a crash on the way leaves that, and with
-/// it the reason for doing this again. Durable on return.
+/// Removes everything that a node has written into its store. Durable on return. The hard state is removed last, so
+/// after a crash it still records why the store has to be emptied.
 ///
 /// # Errors
 /// Whatever the disk reports.
 pub fn empty_store(disk: &dyn Disk, store: &Path) -> Result<(), FileError> {
-    for folder in DATA_FOLDERS.into_iter().chain(["meta.incoming"]) {
-        let path = store.join(folder);
+    for dir in DATA_FOLDERS.into_iter().chain(["meta.incoming"]) {
+        let path = store.join(dir);
         disk.remove_dir_all(&path).map_err(|error| FileError::io("remove", &path, error))?;
     }
     let sync = || disk.sync_dir(store).map_err(|error| FileError::io("sync", store, error));
@@ -169,7 +172,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_store_with_newer_formats_is_refused_by_name_and_is_no_damage() {
+    fn a_newer_format_level_is_reported_as_such_and_not_as_corruption() {
         let path = Path::new("/s/hard-state");
         let newest = HardState { format_level: FormatLevel::NEWEST, ..sample() };
         assert_eq!(HardState::decode(path, &newest.encode()).unwrap(), newest);
@@ -197,7 +200,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn it_reads_back_and_every_flipped_bit_is_damage() {
+    fn the_hard_state_round_trips_and_every_flipped_bit_is_detected() {
         let path = Path::new("hard-state");
         let good = sample().encode();
         assert_eq!(HardState::decode(path, &good).unwrap(), sample());
@@ -242,16 +245,16 @@ pub(crate) mod tests {
             let disk = SimDisk::new();
             let _lock = lock_store(&disk, store).unwrap();
             refused.save(&disk, store).unwrap();
-            for folder in DATA_FOLDERS {
-                disk.create_dir_all(&store.join(folder)).unwrap();
-                publish(&disk, &store.join(folder).join("file"), b"x").unwrap();
+            for dir in DATA_FOLDERS {
+                disk.create_dir_all(&store.join(dir)).unwrap();
+                publish(&disk, &store.join(dir).join("file"), b"x").unwrap();
             }
             disk.stop_after(stop);
             emptied = empty_store(&disk, store).is_ok();
             for seed in 0..8 {
                 let crashed = disk.fork();
                 crashed.crash(seed);
-                let is_there = |folder: &&str| read_file(&crashed, &store.join(folder).join("file")).is_ok();
+                let is_there = |dir: &&str| read_file(&crashed, &store.join(dir).join("file")).is_ok();
                 let is_left = DATA_FOLDERS.iter().any(is_there);
                 match HardState::load(&crashed, store).unwrap() {
                     Some(found) => assert!(found == refused && !emptied, "stop {stop} seed {seed}"),
@@ -259,6 +262,6 @@ pub(crate) mod tests {
                 }
             }
         }
-        assert!(emptied, "it was never let to its end");
+        assert!(emptied, "no run was allowed to finish");
     }
 }

@@ -57,7 +57,7 @@ impl Identity {
         self.state.lock().cluster_id.clone()
     }
 
-    /// The earlier boots that may have lost unsynced writes.
+    /// The last unclean boots, before which unwritten or unsynced data may have been lost.
     pub fn doubts(&self) -> Doubts {
         self.state.lock().doubts
     }
@@ -94,19 +94,19 @@ impl Identity {
         self.change("the hard state", |state| state.weak_since = Some(now))
     }
 
-    /// Shuts these nodes out permanently.
+    /// Permanently rejects these nodes as peers.
     pub fn declare_lost(&self, nodes: &BTreeSet<RaftNodeId>) -> Result<(), IdentityError> {
         self.change("the lost nodes", |state| state.lost.extend(nodes.iter().map(|node| node.get())))?;
         self.any_lost.fetch_or(!nodes.is_empty(), Ordering::Release);
         Ok(())
     }
 
-    /// The next start acts on the ban.
+    /// Records that the cluster has banned this store. The next start acts on it.
     pub fn record_ban(&self, ban: &Ban) -> Result<(), IdentityError> {
         self.change("the ban", |state| state.refused = Some(ban.encode()))
     }
 
-    /// Everything is synced, so the next start may trust the files.
+    /// Records a clean stop. Everything must be synced, because the next start then trusts the files.
     pub fn record_clean_stop(&self) -> Result<(), IdentityError> {
         self.change("the clean stop", |state| (state.clean_stop, state.weak_since) = (true, None))
     }

@@ -1,8 +1,8 @@
-//! Bytes on disk, and what survives a crash: the node's write-ahead log, the block store of each stream,
-//! checkpoints, hard state, and the flusher that moves data from the first to the second.
+//! A node's files and their crash safety: the write-ahead log (WAL), each stream's block store, checkpoints, the hard
+//! state, and the flusher that writes blocks and checkpoints.
 //!
-//! Everything is written against [`disk::Disk`]; only `disk/real.rs` names the operating system's files.
-//! `docs/formats/` has the byte tables.
+//! All I/O goes through [`disk::Disk`], so tests can simulate a crash after any operation. `docs/formats/` has the byte
+//! layouts.
 
 // A panic here takes a node down, and the order of a hash map differs between replicas.
 #![warn(clippy::unwrap_used, clippy::iter_over_hash_type)]

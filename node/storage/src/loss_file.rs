@@ -1,8 +1,7 @@
-//! What a stream has lost, as a replica on this disk knows it: `replicas/<stream id>.losses` in the store directory, if it
-//! has lost anything.
+//! The messages that a stream has lost, as this node's replica knows them. The file is `replicas/<stream id>.losses` in
+//! the store directory, and exists only if there are losses.
 //!
-//! One line `headwater-losses 1 <crc32c of the rest, 8 hex digits>`, then JSON, readable by people.
-//! Replaced by temporary file, sync, rename, directory sync: always the old one or the new one.
+//! It holds the line `headwater-losses 1 <crc32c of the rest, 8 hex digits>` and then JSON, and is replaced atomically.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -15,7 +14,7 @@ use crate::envelope::FileError;
 use crate::replica_file::REPLICAS_DIR;
 use crate::signed_json;
 
-/// Ending of these files' names.
+/// The suffix of these files' names.
 pub(crate) const SUFFIX: &str = ".losses";
 const PREFIX: &str = "headwater-losses 1 ";
 
@@ -23,7 +22,7 @@ fn path(store: &Path, stream: StreamId) -> PathBuf {
     store.join(REPLICAS_DIR).join(format!("{stream}{SUFFIX}"))
 }
 
-/// As bytes on disk.
+/// The file's content.
 #[must_use]
 pub fn encode(losses: &Losses) -> Vec<u8> {
     signed_json::encode(PREFIX, losses)
@@ -50,7 +49,7 @@ pub fn load(disk: &dyn Disk, store: &Path, stream: StreamId) -> Result<Losses, F
     }
 }
 
-/// Makes these the losses of a stream, which has a [replica file](crate::replica_file) here; durable on return.
+/// Replaces a stream's losses; durable on return. The stream must have a [replica file](crate::replica_file) here.
 ///
 /// # Errors
 /// Whatever the disk reports.

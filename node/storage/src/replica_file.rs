@@ -1,8 +1,9 @@
-//! Which member of its group a replica on this disk is: one small file per stream, `replicas/<stream id>.replica` in the
-//! store directory. It lies beside the streams' folders, so that a folder that is gone is noticed.
+//! One small file per replica, `replicas/<stream id>.replica` in the store directory: the replica's Raft id, and
+//! whether it may have lost acknowledged entries. It is kept outside the stream's directory, so that a missing
+//! directory is detected.
 //!
-//! One line `headwater-replica 1 <crc32c of the rest, 8 hex digits>`, then JSON, readable by people.
-//! Replaced by temporary file, sync, rename, directory sync: always the old one or the new one.
+//! The file holds the line `headwater-replica 1 <crc32c of the rest, 8 hex digits>` and then JSON, and is replaced
+//! atomically.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -15,9 +16,9 @@ use crate::disk::{Disk, publish, read_file};
 use crate::envelope::FileError;
 use crate::signed_json;
 
-/// Folder of these files in the store directory.
+/// The subdirectory of the store that holds these files.
 pub const REPLICAS_DIR: &str = "replicas";
-/// Ending of their names.
+/// The suffix of their names.
 pub(crate) const SUFFIX: &str = ".replica";
 const PREFIX: &str = "headwater-replica 1 ";
 
@@ -25,26 +26,25 @@ const PREFIX: &str = "headwater-replica 1 ";
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ReplicaFile {
-    /// The member of the stream's group that the log and the files belong to.
+    /// The member of the stream's Raft group that the Raft log and the files belong to.
     pub raft_id: RaftNodeId,
-    /// The weakest mode that an entry was acknowledged in that may not be synced yet.
+    /// The weakest sync mode of any acknowledged entry that may not be synced yet (I-15).
     pub weakest: SyncMode,
-    /// The start of the node, by its boot epoch, in which it was looked at last whether a stop before it has cost this
-    /// replica anything; 0 is none.
+    /// The boot epoch in which the node last checked whether an unclean stop has cost this replica entries; 0 if never.
     #[serde(default)]
     pub judged: u64,
-    /// It may have lost what it confirmed, and is kept out of its group until there is a leader over what is left. Stays
-    /// over restarts, orderly ones too.
+    /// The replica may have lost acknowledged entries, and is quarantined until its group has a leader. The flag
+    /// survives restarts, including clean ones.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub may_have_lost: bool,
-    /// It is the last one of its group, and has everything in its files: it takes in nothing more until the catalogue has
-    /// let it out of the group, or has given it others again.
+    /// The replica is the last member of its Raft group, has persisted everything, and is becoming an R1 stream. It
+    /// accepts nothing until the catalog has removed the group, or has added other replicas again.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub leaves_group: bool,
 }
 
 impl ReplicaFile {
-    /// A replica that has confirmed nothing yet, or has nothing to lose.
+    /// For a replica that has acknowledged nothing yet, or has nothing to lose.
     #[must_use]
     pub fn new(raft_id: RaftNodeId) -> Self {
         Self { raft_id, weakest: SyncMode::Always, judged: 0, may_have_lost: false, leaves_group: false }
@@ -56,7 +56,7 @@ fn path(store: &Path, stream: StreamId) -> PathBuf {
 }
 
 impl ReplicaFile {
-    /// As bytes on disk.
+    /// The file's content.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         signed_json::encode(PREFIX, self)
@@ -83,14 +83,14 @@ impl ReplicaFile {
         }
     }
 
-    /// Makes this the file of a stream; durable on return.
+    /// Atomically replaces a stream's file; durable on return.
     ///
     /// # Errors
     /// Whatever the disk reports.
     pub fn save(&self, disk: &dyn Disk, store: &Path, stream: StreamId) -> Result<(), FileError> {
         let (dir, path) = (store.join(REPLICAS_DIR), path(store, stream));
-        let made = disk.create_dir_all(&dir).and_then(|()| disk.sync_dir(store));
-        made.map_err(|error| FileError::io("create", &dir, error))?;
+        let created = disk.create_dir_all(&dir).and_then(|()| disk.sync_dir(store));
+        created.map_err(|error| FileError::io("create", &dir, error))?;
         publish(disk, &path, &self.encode()).map_err(|error| FileError::io("publish", &path, error))
     }
 

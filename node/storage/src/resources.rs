@@ -82,7 +82,7 @@ impl Resources {
         self.trim_caches();
     }
 
-    /// The right to keep a file open for a snapshot transfer. Half of the permits are reserved for writers.
+    /// A permit to keep a file open for a snapshot transfer. Half of the permits are reserved for writers.
     #[must_use]
     pub fn pin_permit(&self) -> Option<FilePermit> {
         self.files.permit().filter(|_| !self.files.are_permits_scarce())

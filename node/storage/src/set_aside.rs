@@ -1,7 +1,7 @@
 //! Sets a corrupt store aside inside its own directory, which may be the root of a volume.
 //!
-//! Each part is renamed to `NAME.corrupt-INCARNATION`, the hard state last. Until then the store keeps its identity, and
-//! [`is_interrupted`] tells the next start that it must not be opened.
+//! Each part is renamed to `NAME.corrupt-INCARNATION`, the hard state last. Until then the store keeps its identity,
+//! and [`is_interrupted`] tells the next start that it must not be opened.
 
 use std::io;
 use std::path::Path;

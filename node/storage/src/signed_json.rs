@@ -1,4 +1,5 @@
-//! Small files for people and programs: one line with the kind, its version and the checksum of the rest, then JSON.
+//! The format of small human-readable files: one line with the kind, its version and the checksum of the rest, then
+//! JSON.
 
 use std::path::Path;
 
@@ -8,7 +9,7 @@ use serde::de::DeserializeOwned;
 
 use crate::envelope::FileError;
 
-/// `prefix` is the first line up to the checksum, with the blank before it.
+/// `prefix` is the first line up to the checksum, including the space before it.
 pub(crate) fn encode(prefix: &str, value: &impl Serialize) -> Vec<u8> {
     let json = serde_json::to_vec_pretty(value).expect("plain fields always have a JSON form");
     let mut bytes = format!("{prefix}{:08x}\n", crc32c(&json)).into_bytes();

@@ -1,4 +1,4 @@
-//! Tells a write that was interrupted from one that completed and was corrupted later.
+//! Distinguishes a torn write, which was interrupted, from one that completed and was corrupted later.
 //!
 //! Both fail their checksum, but only the second may have been acknowledged. An interrupted write leaves whole sectors
 //! as they were before, which in a new file means zeros.
@@ -7,7 +7,8 @@
 pub(crate) const SECTOR_BYTES: u64 = 512;
 /// No record or frame ends with this many zeros, unless its payload does.
 const BLANK_END_BYTES: usize = 8;
-/// Up to this length, any change of one byte counts as located. In longer data that would too often be chance.
+/// Up to this length, any change within one byte is accepted as the explanation. In longer data that would too often
+/// match by chance, so only a single flipped bit is.
 const ANY_BYTE_LEN_MAX: usize = 4096;
 /// The reflected polynomial of CRC32C.
 const POLYNOMIAL: u32 = 0x82f6_3b78;
@@ -27,8 +28,9 @@ pub(crate) fn has_gap(bytes: &[u8], offset: u64) -> bool {
     sectors(bytes, offset).any(is_blank) || bytes.last_chunk::<BLANK_END_BYTES>().is_some_and(|end| is_blank(end))
 }
 
-/// The position and the flipped bits of the one byte that explains why `bytes`, at `offset` in their file, do not have
-/// their CRC32C. `syndrome` is the stored checksum XOR the computed one. A byte in a blank sector was not written.
+/// The position and the flipped bits of the one byte that explains why `bytes`, at `offset` in their file, fail their
+/// CRC32C. `syndrome` is the stored checksum XOR the computed one. A byte in a blank sector does not count, because
+/// that sector was never written.
 pub(crate) fn changed_byte(bytes: &[u8], offset: u64, syndrome: u32) -> Option<(usize, u8)> {
     // The checksum is linear, so running it backwards over the syndrome arrives at the error.
     let mut register = syndrome;

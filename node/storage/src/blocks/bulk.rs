@@ -57,8 +57,8 @@ impl BlockWriter {
 
     /// Appends a frame of any stream as one of this stream. Sequences must ascend.
     pub fn push(&mut self, frame: &Frame) -> io::Result<()> {
-        let room = StoreOptions::new(StoreLog::Own).block_bytes_max.saturating_sub(frame.header().len.into());
-        if let Some(full) = self.open.take_if(|block| block.len() > room || block.messages >= BLOCK_MESSAGES_MAX) {
+        let len_max = StoreOptions::new(StoreLog::Own).block_bytes_max.saturating_sub(frame.header().len.into());
+        if let Some(full) = self.open.take_if(|block| block.len() > len_max || block.messages >= BLOCK_MESSAGES_MAX) {
             self.close(full)?;
         }
         let mut block = self.open.take().map_or_else(|| self.next_block(), Ok)?;

@@ -21,7 +21,7 @@ pub(super) struct Caches {
     pub(super) records: Cache<(FramePlace, u32), StoredRecord>,
     /// The tick of the last use.
     pub(super) used_at: u64,
-    /// Whether the node knows that there is something to evict here.
+    /// Whether this cache is in the node's list of caches to evict from.
     pub(super) is_registered: bool,
     charge: Charge,
 }
@@ -63,7 +63,7 @@ pub(super) struct Cache<K, V> {
 }
 
 impl<K: Copy + Eq + Hash, V> Cache<K, V> {
-    /// The cache's own memory for an entry, with half-empty tables. It exceeds that of a small message.
+    /// The cache's overhead for each entry, with half-empty tables. It exceeds the size of a small message.
     pub(super) const ENTRY_BYTES: usize = 2 * (size_of::<(K, V)>() + size_of::<(K, usize)>());
 
     pub(super) fn new(bytes_max: usize) -> Self {

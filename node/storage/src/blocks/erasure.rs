@@ -1,4 +1,5 @@
-//! Compacts the blocks that hold erased messages, however little space that frees.
+//! Compacts the blocks that hold erased (securely deleted) messages, however little space that frees. The work is
+//! batched into rounds, which bounds the cost of frequent erasures.
 
 use bytes::Bytes;
 use headwater_core::ids::{LogIndex, StreamSeq};
@@ -26,7 +27,7 @@ struct Saved {
 
 impl Block {
     pub(super) fn is_being_erased(&self) -> bool {
-        self.erased.is_some() && self.compaction_due && !self.stays
+        self.erased.is_some() && self.compaction_due && !self.compaction_failed
     }
 }
 
@@ -69,7 +70,7 @@ impl StreamStore {
         // A round ends before the next begins. Small blocks go first, and could otherwise starve the large ones.
         if std::mem::take(&mut self.erasure.is_due) && !self.blocks.iter().any(Block::is_being_erased) {
             for block in self.blocks.iter_mut().filter(|block| block.erased.is_some()) {
-                (block.ended, block.compaction_due, block.stays) = (true, true, false);
+                (block.sealed, block.compaction_due, block.compaction_failed) = (true, true, false);
             }
         }
     }

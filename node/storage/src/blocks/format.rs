@@ -14,9 +14,9 @@
 //! | 1024 | 20 | sync mark B, written in turn with A |
 //! | 4096 | … | frames, verbatim |
 //!
-//! Sync marks exist only for streams without a log (R1): below the newest mark a bad frame is corruption,
-//! above it the end of the newest block may be torn. Each mark has its own sector, so a torn mark leaves
-//! the other. Files are `NNNNNNNNNN.blk`, or `NNNNNNNNNN-R.blk` once what is left was written anew for the R-th time.
+//! Sync marks exist only for R1 streams, whose blocks are their log. Below the newest mark an invalid frame is
+//! corruption; above it, the newest block may have a torn tail. Each mark has its own sector, so a torn mark leaves the
+//! other intact. Files are named `NNNNNNNNNN.blk`, or `NNNNNNNNNN-R.blk` after the block's R-th compaction.
 
 use std::path::{Path, PathBuf};
 
@@ -39,10 +39,10 @@ pub(crate) fn path(blocks: &Path, block: BlockNumber) -> PathBuf {
     blocks.join(format!("{}.blk", block.stem()))
 }
 
-/// Of the file that is the index of a block, beside it.
+/// The extension of a block's index file, which is in the same directory.
 pub const INDEX_EXTENSION: &str = "idx";
 
-/// Name of the index of a block that takes no more frames.
+/// Name of a closed block's index.
 pub(crate) fn index_path(blocks: &Path, block: BlockNumber) -> PathBuf {
     blocks.join(format!("{}.{INDEX_EXTENSION}", block.stem()))
 }
@@ -74,7 +74,7 @@ pub(crate) fn stream_of(page: &[u8]) -> StreamId {
     StreamId::new(u64_at(page, 24))
 }
 
-/// Checks a header page. The error names offset, expected and found.
+/// Checks a header page. The error holds the offset, the expected value and the value found.
 pub(crate) fn check_header(page: &[u8], stream: StreamId, block: BlockNumber) -> Result<(), (u64, String, String)> {
     if page.len() < HEADER_PAGE as usize {
         return Err((0, format!("a header page of {HEADER_PAGE} bytes"), format!("{} bytes", page.len())));
@@ -107,7 +107,7 @@ pub(crate) fn mark(block: BlockNumber, synced_bytes: u64, ticket: u64) -> (u64, 
     (MARKS_AT[(ticket % 2) as usize], bytes)
 }
 
-/// Bytes of the block that were synced, as far as its marks tell, and the highest ticket.
+/// The synced length in the block's newest valid mark, and that mark's ticket. Zeros if there is none.
 pub(crate) fn marked(page: &[u8], block: BlockNumber) -> (u64, u64) {
     let mut best = (0, 0);
     for at in MARKS_AT {
@@ -116,7 +116,7 @@ pub(crate) fn marked(page: &[u8], block: BlockNumber) -> (u64, u64) {
         };
         let crc = crc32c_append(crc32c(&bytes[..16]), &block.get().to_le_bytes());
         let (synced, ticket) = (u64_at(bytes, 0), u64_at(bytes, 8));
-        // No counting leads to a ticket beyond, and there must be a next one.
+        // No real ticket is that high, and incrementing it could overflow.
         if u32_at(bytes, 16) == crc && ticket > best.1 && ticket <= u64::MAX / 2 {
             best = (synced, ticket);
         }
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newer_whole_mark_counts() {
+    fn the_newest_valid_mark_is_used() {
         let block = BlockNumber::new(3);
         let mut page = header(StreamId::new(7), block);
         assert_eq!(marked(&page, block), (0, 0));
@@ -154,9 +154,9 @@ mod tests {
         assert_eq!(marked(&page, block), (6000, 2), "a torn mark leaves the other");
     }
 
-    /// Found by fuzzing: what comes after a block or a ticket is asked for when a store opens.
+    /// Found by fuzzing: opening a store increments block numbers and tickets, which must not overflow.
     #[test]
-    fn the_largest_numbers_are_none() {
+    fn out_of_range_block_numbers_and_tickets_are_rejected() {
         assert_eq!(parse_name("0000000003.blk"), Some(BlockNumber::new(3)));
         assert_eq!(parse_name("2147483647.blk"), Some(BlockNumber::new(i32::MAX as u64)));
         for none in ["2147483648.blk", "18446744073709551615.blk", "00000000003.blk", "3.blk"] {
@@ -168,11 +168,11 @@ mod tests {
             let (at, bytes) = mark(block, 5000, ticket);
             page[at as usize..at as usize + bytes.len()].copy_from_slice(&bytes);
         }
-        assert_eq!(marked(&page, block), (0, 0), "both have the same place");
+        assert_eq!(marked(&page, block), (0, 0), "the invalid mark overwrote the valid one");
     }
 
     #[test]
-    fn every_flipped_header_bit_is_named() {
+    fn every_flipped_header_bit_is_reported() {
         let mut page = header(StreamId::new(7), BlockNumber::new(3));
         for at in 0..44 {
             page[at] ^= 2;

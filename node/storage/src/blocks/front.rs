@@ -1,7 +1,7 @@
 //! The indexes of the oldest blocks, kept while messages leave the stream quickly and in order.
 //!
-//! Removing a message takes its subject, length and checksum. With these indexes a full stream evicts without reading
-//! messages. They are loaded in the background, and until then the message is read.
+//! Removing a message requires its outline: its subject, length and checksum. With these indexes a full stream evicts
+//! without reading messages. They are loaded in the background, and until then the message is read.
 
 use std::cell::{Cell, RefCell};
 use std::sync::{Arc, OnceLock};
@@ -13,10 +13,10 @@ use headwater_core::stream::{BlockIndex, Outline};
 use super::{Block, StreamStore, index};
 use crate::checkpoint::BlockNumber;
 
-/// Removals in one tick from which an index costs less than reading the messages.
+/// From this many removals in one tick, loading an index costs less than reading the messages.
 const REMOVALS_MIN: u32 = 256;
 
-/// `None` inside if the block has no usable index.
+/// Set when the load has finished, to `None` if the block has no usable index.
 type Loading = Arc<OnceLock<Option<Loaded>>>;
 
 struct Loaded {
@@ -39,12 +39,12 @@ impl Loaded {
 pub(super) struct Front {
     /// The block that is being emptied, and the next one.
     indexes: RefCell<Vec<(BlockNumber, Loading)>>,
-    /// In the current tick.
+    /// Removals in the current tick.
     removals: Cell<u32>,
 }
 
 impl Front {
-    /// Drops the indexes if the last tick had no removals.
+    /// Drops the indexes if the last tick had no removals, or memory is short.
     pub(super) fn tick(&mut self, is_memory_short: bool) {
         if self.removals.take() == 0 || is_memory_short {
             *self.indexes.get_mut() = Vec::new();

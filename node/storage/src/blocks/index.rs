@@ -1,5 +1,7 @@
-//! Indexes of blocks that take no more frames: written behind a checkpoint that covers them, read at a start in the
-//! blocks' stead. Derived: whatever is wrong with one costs a reading of its block, and nothing else.
+//! Index files of closed blocks, which let a node start without reading every block.
+//!
+//! An index is written after a checkpoint that covers its block. It is derived data (I-11): if it is missing or
+//! invalid, the block is read instead.
 
 use std::io;
 use std::path::Path;
@@ -12,7 +14,7 @@ use super::scrub::{check_block, read_frames};
 use crate::checkpoint::{BlockExtent, BlockNumber};
 use crate::disk::{Disk, read_exact_at, read_file};
 
-/// Removes what is no longer wanted; missing is fine.
+/// Removes a file. A missing file is not an error.
 pub(crate) fn remove(disk: &dyn Disk, path: &Path) -> io::Result<()> {
     match disk.remove(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
@@ -20,7 +22,7 @@ pub(crate) fn remove(disk: &dyn Disk, path: &Path) -> io::Result<()> {
     }
 }
 
-/// Writes an index. It is not synced: one that a crash has torn does not match its checksum.
+/// Writes an index. It is not synced, because a torn index fails its checksum and is then rebuilt.
 pub(super) fn write(disk: &dyn Disk, blocks_dir: &Path, extent: BlockExtent, index: &BlockIndex) -> io::Result<()> {
     let path = index_path(blocks_dir, extent.block);
     remove(disk, &path)?;
@@ -58,8 +60,8 @@ fn describe<'a>(disk: &dyn Disk, path: &'a Path) -> io::Result<(&'a Path, Stream
     Ok((blocks_dir, stream_of(&page), BlockExtent { block, valid_bytes: file.len()? }))
 }
 
-/// What says what is in the block file `path`, if it takes no more frames and has its index beside it; see
-/// [`BlockIndex::identity`]. Reads a few bytes.
+/// A fingerprint of the content of the block file `path`, if the block is closed and has an index; see
+/// [`BlockIndex::identity`]. Reads only a few bytes.
 #[must_use]
 pub fn block_identity(disk: &dyn Disk, path: &Path) -> Option<u64> {
     let file = disk.open_read(&path.with_extension(INDEX_EXTENSION)).ok()?;
@@ -69,13 +71,13 @@ pub fn block_identity(disk: &dyn Disk, path: &Path) -> Option<u64> {
     BlockIndex::identity(&tail, len)
 }
 
-/// The index of a block, whatever has become of that.
+/// A block's index, without checking the block file.
 pub(super) fn load_any(disk: &dyn Disk, blocks_dir: &Path, stream: StreamId, block: BlockNumber) -> Option<BlockIndex> {
     let bytes = read_file(disk, &index_path(blocks_dir, block)).ok()?;
     BlockIndex::decode(&bytes).ok().filter(|index| index.block() == (stream, block.get()))
 }
 
-/// The index of a block whose file is there, has its header and is as long as the checkpoint says.
+/// A block's index, if the block file exists, has a valid header and is as long as the checkpoint says.
 pub(super) fn load(disk: &dyn Disk, blocks_dir: &Path, stream: StreamId, extent: BlockExtent) -> Option<BlockIndex> {
     let index = load_any(disk, blocks_dir, stream, extent.block)?;
     let file = disk.open_read(&path(blocks_dir, extent.block)).ok()?;

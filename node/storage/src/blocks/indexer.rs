@@ -1,7 +1,7 @@
 //! Builds a block's index while the block is written, so that a busy stream never reads its blocks back.
 //!
-//! The index is held in memory until a checkpoint covers the block. If memory is short or the block fills slowly, it is
-//! given up, and the checkpoint reads the block instead.
+//! The index is held in memory until a checkpoint covers the block. If memory is short or the block fills slowly, the
+//! partial index is dropped, and the checkpoint reads the block instead.
 
 use std::sync::Arc;
 
@@ -61,7 +61,7 @@ impl Indexer {
             *end += frame.bytes().len() as u64;
         }
         charge.set(builder.heap_bytes());
-        // The read caches may take all of the pool, but they give way and an index does not.
+        // Read caches may fill the pool because they can be evicted. An index cannot, so it is dropped at half.
         building.take_if(|_| self.resources.is_cache_crowded()).is_none()
     }
 

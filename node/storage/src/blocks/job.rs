@@ -1,11 +1,13 @@
-//! A flush job: what the data thread hands over, and how it is carried out step by step.
+//! A flush job: the work that a data thread passes to the flusher, and its steps. An *extent* is a run of consecutive
+//! frames in one block.
 //!
 //! ```text
 //!   stage 1  write extents ──▶ sync blocks ──▶ Stored
-//!   stage 2  log synced up to applied ──▶ blocks compacted ──▶ checkpoint published ──▶ dead blocks removed, closed ones indexed ──▶ Persisted
+//!   stage 2  WAL synced up to applied ──▶ blocks compacted ──▶ checkpoint published
+//!            ──▶ dead blocks removed, closed ones indexed ──▶ Persisted
 //! ```
 //!
-//! A block is synced before the next one is created, so only the newest can end torn.
+//! A block is synced before the next one is created, so only the newest can have a torn tail.
 
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
@@ -23,16 +25,16 @@ use crate::checkpoint::{BlockExtent, BlockNumber, Checkpoint};
 use crate::disk::{Disk, DiskFile};
 use crate::wal::WalFailure;
 
-/// The device is to begin with extents of at least so many bytes at once, rather than with all of them when a checkpoint
-/// syncs the file: the log's syncs, which publishers wait for, would then wait behind those.
+/// Writeback starts at once for an extent of this size. Otherwise all dirty pages would be written when a checkpoint
+/// syncs the file, and would delay the WAL's syncs, which publishers wait for.
 const WRITEBACK_BYTES: u64 = 64 << 10;
 
-/// What a flush is to reach.
+/// How durable a flush makes the pending frames.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FlushWant {
-    /// The kernel has the bytes.
+    /// They are written to the page cache or the device.
     Write,
-    /// The device has them.
+    /// They are synced.
     Sync,
     /// A checkpoint covers them.
     Checkpoint,
@@ -44,22 +46,22 @@ pub enum FlushError {
     /// The disk failed.
     #[error("{op} of {} failed: {message}", path.display())]
     Io {
-        /// What was tried.
+        /// The operation.
         op: &'static str,
-        /// On which file.
+        /// The file.
         path: PathBuf,
-        /// Whether the same may work later; see [`passes`].
+        /// Whether the error is transient; see [`passes`].
         passes: bool,
-        /// The error in words.
+        /// The error's text.
         message: String,
     },
-    /// The log that must be synced before a checkpoint is not.
+    /// The WAL could not be synced, which a checkpoint requires.
     #[error("the WAL could not be synced before the checkpoint")]
     Log(#[source] WalFailure),
 }
 
-/// Whether the same may work later, on the same disk: there was no room, it could not be written to, or the process or
-/// the machine was out of file descriptors or memory.
+/// Whether an error is transient, so that the operation may succeed later on the same disk: the volume was full or
+/// read-only, or the process or the system was out of file descriptors or memory.
 #[must_use]
 pub fn passes(error: &io::Error) -> bool {
     use io::ErrorKind::{OutOfMemory, QuotaExceeded, ReadOnlyFilesystem, StorageFull};
@@ -67,13 +69,13 @@ pub fn passes(error: &io::Error) -> bool {
     out_of_files || matches!(error.kind(), StorageFull | QuotaExceeded | ReadOnlyFilesystem | OutOfMemory)
 }
 
-// As every Linux numbers them; the standard library has no kinds for them.
+// Linux's error numbers. The standard library has no `ErrorKind` for them.
 const ENFILE: i32 = 23;
 const EMFILE: i32 = 24;
 
 impl FlushError {
-    /// Whether the same may work later, after opening the store anew; see [`passes`]. Not after a failed sync: the kernel
-    /// may have dropped what it could not write.
+    /// Whether the flush may succeed after the store is reopened; see [`passes`]. False after a failed sync, because
+    /// the kernel may have dropped the pages that it could not write.
     #[must_use]
     pub fn passes(&self) -> bool {
         matches!(self, Self::Io { passes: true, .. })
@@ -85,7 +87,7 @@ impl FlushError {
     }
 }
 
-/// What became of a job; give it to [`StreamStore::complete`](super::StreamStore::complete).
+/// The result of one stage of a job. Pass it to [`StreamStore::complete`](super::StreamStore::complete).
 #[derive(Debug)]
 pub struct FlushDone {
     /// The stream.
@@ -109,7 +111,7 @@ pub enum FlushStage {
     Persisted {
         /// Last operation covered.
         persisted: LogIndex,
-        /// Blocks that are gone.
+        /// The blocks that were deleted.
         removed: Vec<BlockNumber>,
         /// The result of the compaction, if there was one.
         rewritten: Option<Rewritten>,
@@ -139,7 +141,7 @@ pub struct OpenBlock {
     pub(crate) file: Arc<dyn DiskFile>,
 }
 
-/// Frames that lie behind each other in one block.
+/// Consecutive frames in one block.
 pub(crate) struct Extent {
     pub(crate) block: BlockNumber,
     pub(crate) offset: u64,
@@ -161,22 +163,22 @@ pub struct FlushJob {
     /// Whether the node can afford to keep `file` open for the next job.
     pub(crate) keeps_file: bool,
     pub(crate) sync: bool,
-    /// For streams without a log: what earlier jobs are known to have synced of the newest block.
+    /// For R1 streams: how much of the newest block earlier jobs have synced.
     pub(crate) mark: Option<SyncMark>,
     pub(crate) upto: Option<LogIndex>,
     pub(crate) checkpoint: Option<Checkpoint>,
     /// The checkpoint's image if it is not encoded yet, and where its size is reported.
     pub(crate) capture: Option<(Box<ImageCapture>, Arc<AtomicU64>)>,
-    /// Blocks that the checkpoint covers, take no more frames, and have no index yet.
+    /// Closed blocks that the checkpoint covers and that have no index yet.
     pub(crate) closed: Vec<(BlockExtent, Option<Indexer>)>,
     /// Blocks to compact or merge.
     pub(super) rewrite: Option<Rewrite>,
     pub(crate) dead: Vec<BlockNumber>,
-    /// The group whose log must be synced first; `None` for streams without a log.
+    /// The group whose WAL entries must be synced first; `None` for R1 streams.
     pub(crate) log: Option<GroupId>,
-    /// Nobody waits for stage 1.
+    /// No publisher waits for stage 1, so the whole job runs on the checkpoint lane.
     pub(crate) background: bool,
-    /// Nobody waits for the extents or is expected to read them soon.
+    /// The extents may bypass the page cache, because no caller waits for them or is expected to read them soon.
     pub(crate) is_uncached: bool,
 }
 
@@ -188,7 +190,7 @@ pub(crate) struct SyncMark {
     pub(crate) ticket: u64,
 }
 
-/// Makes the log durable up to an index before a checkpoint relies on it.
+/// Syncs a group's WAL entries up to an index, before a checkpoint relies on them.
 pub type LogBarrier<'a> = dyn Fn(GroupId, LogIndex) -> Result<(), WalFailure> + 'a;
 
 impl FlushJob {
@@ -198,14 +200,14 @@ impl FlushJob {
         self.stream
     }
 
-    /// Somebody waits for the checkpoint: it writes no block anew.
+    /// Skips compaction, because a caller waits for the checkpoint.
     #[must_use]
     pub fn at_once(mut self) -> Self {
         self.rewrite = None;
         self
     }
 
-    /// Somebody waits for the extents, or is about to read them: they go through the page cache.
+    /// Writes the extents through the page cache, because a caller waits for them or is about to read them.
     #[must_use]
     pub fn cached(mut self) -> Self {
         self.is_uncached = false;
@@ -225,7 +227,7 @@ impl FlushJob {
         self.extents.iter().flat_map(|extent| &extent.frames).map(|frame| frame.bytes().len() as u64).sum()
     }
 
-    /// Runs the whole job where it is called, reporting each stage.
+    /// Runs the whole job on the calling thread, and reports each stage.
     pub fn run(mut self, disk: &dyn Disk, barrier: &LogBarrier<'_>, done: &mut dyn FnMut(FlushDone)) {
         let stream = self.stream;
         let stored = self.write(disk).and_then(|()| self.sync(disk));
@@ -240,7 +242,7 @@ impl FlushJob {
         }
     }
 
-    /// Stage 1, first half: hands the bytes to the kernel.
+    /// Stage 1, first half: writes the extents.
     pub(crate) fn write(&mut self, disk: &dyn Disk) -> Result<(), FlushError> {
         for extent in std::mem::take(&mut self.extents) {
             let path = path(&self.blocks_dir, extent.block);
@@ -280,7 +282,7 @@ impl FlushJob {
         Ok(())
     }
 
-    /// Starts a block: the one before it is synced first, its name is durable before it is used.
+    /// Creates a block. The previous block is synced first, and the new file's name is durable before it gets frames.
     fn create(&mut self, disk: &dyn Disk, block: BlockNumber, path: &Path) -> Result<(), FlushError> {
         if let Some(before) = self.newest.filter(|newest| *newest < block) {
             let before_path = super::format::path(&self.blocks_dir, before);
@@ -290,7 +292,8 @@ impl FlushJob {
         let create = || {
             let file = disk.create(path)?;
             file.write_at(0, &header(self.stream, block))?;
-            // Synced by itself: a bad header in front of frames is damage, not a torn write.
+            // The header is synced separately, so an invalid header in a block with frames is corruption and not a torn
+            // write.
             file.sync_data()?;
             disk.sync_dir(&self.blocks_dir)?;
             Ok(file)
@@ -310,7 +313,7 @@ impl FlushJob {
         Ok(file)
     }
 
-    /// Stage 1, second half: the newest block (older ones were synced when it was created).
+    /// Stage 1, second half: syncs the newest block. Older blocks were synced before it was created.
     pub(crate) fn sync(&mut self, disk: &dyn Disk) -> Result<(), FlushError> {
         if self.sync && self.keeps_file { self.sync_newest(disk) } else { Ok(()) }
     }
@@ -362,7 +365,7 @@ impl FlushJob {
         checkpoint.publish(disk, &self.stream_dir).map_err(|error| FlushError::io("publish", &file, &error))?;
         for block in &self.dead {
             for path in [index_path(&self.blocks_dir, *block), path(&self.blocks_dir, *block)] {
-                // It may be missing: removed before a crash that lost only our memory of it.
+                // The file may already have been removed before a crash.
                 super::index::remove(disk, &path).map_err(|error| FlushError::io("remove", &path, &error))?;
             }
         }

@@ -38,7 +38,8 @@ struct Finished {
 #[derive(Default)]
 pub(super) struct Loads {
     running: Vec<Target>,
-    /// These count as ready even if the cache did not keep them, so that a reader advances however small the cache is.
+    /// Recently finished reads. They count as ready even if the cache did not keep their data, so that a reader
+    /// advances however small the cache is.
     finished: VecDeque<Finished>,
     finished_count: u64,
     has_failed: bool,

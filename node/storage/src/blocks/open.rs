@@ -1,4 +1,12 @@
-//! Opening a store: every frame is read and checked, the index built, and what does not count cut off.
+//! Opens a block store after a stop or crash, and rebuilds its in-memory index.
+//!
+//! The checkpoint says which blocks, and how much of each, belong to the stream. Closed blocks are loaded from their
+//! index files if possible; other blocks are read and verified frame by frame. What follows the checkpoint is truncated
+//! for a replicated stream, which replays it from the WAL. An R1 stream replays those frames themselves, and truncates
+//! only a torn tail.
+//!
+//! Corruption in a replicated stream's blocks fails the open, so that the replica can be rebuilt from its peers. An R1
+//! stream has no peers, so it skips corrupt frames that the checkpoint covers and reports them.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -19,28 +27,28 @@ use crate::envelope::FileError;
 use crate::wal::LastStop;
 use crate::wal::record::{u32_at, u64_at};
 
-/// No block is longer: the largest frame has one of its own.
+/// The greatest valid length of a block: the largest frame gets a block of its own.
 const BLOCK_LEN_MAX: u64 = HEADER_PAGE + FRAME_LEN_MAX as u64;
 
-/// A frame beyond the checkpoint of a stream without a log. It is in the store already: apply it, do not push it.
+/// A frame beyond the checkpoint of an R1 stream. It is already in the store, so apply it but do not push it.
 #[derive(Debug, Clone)]
 pub struct ReplayFrame {
-    /// Its operation: one more than the last, from the checkpoint on.
+    /// Its operation. Frames are numbered consecutively from the checkpoint on.
     pub index: LogIndex,
     /// The frame.
     pub frame: Frame,
 }
 
-/// A torn end that was cut.
+/// A torn tail that was truncated.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TornBlock {
     /// The file.
     pub path: PathBuf,
-    /// Where it was cut.
+    /// The offset at which it was truncated.
     pub offset: u64,
-    /// Bytes that were cut.
+    /// Bytes that were removed.
     pub bytes: u64,
-    /// Whether whole frames lay behind the bad one: several unsynced writes, kept in part.
+    /// Whether valid frames followed the invalid one, as when only some of several unsynced writes reached the disk.
     pub later_frames: bool,
 }
 
@@ -49,9 +57,9 @@ pub struct TornBlock {
 pub struct BlockScan {
     /// Frames to replay, in order. Empty for a replicated stream.
     pub replay: Vec<ReplayFrame>,
-    /// Bytes beyond the checkpoint that were cut because the log has them.
+    /// Bytes beyond the checkpoint that were truncated, because the WAL has them.
     pub cut_bytes: u64,
-    /// The torn end of a stream without a log.
+    /// The torn tail of an R1 stream.
     pub torn: Option<TornBlock>,
 }
 
@@ -59,11 +67,12 @@ impl StreamStore {
     /// Opens the store of `stream` in its directory `dir`, which is created if needed. `rebuild` gets everything that
     /// the checkpoint covers, oldest first: blocks by their index where there is one, else frame by frame.
     ///
-    /// Frames of the only copy ([`StoreLog::Own`]) that the checkpoint covers and that cannot be read leave a
-    /// [hole](Rebuild::hole), or their messages as [damaged](StreamStore::take_damage) where an index names them.
+    /// For an R1 stream ([`StoreLog::Own`]), an unreadable frame that the checkpoint covers leaves a
+    /// [hole](Rebuild::hole). If the block's index still lists its messages, they count as
+    /// [damaged](StreamStore::take_damage) instead.
     ///
     /// # Errors
-    /// [`FileError::Damaged`] for anything else that should be there and is not; nothing is changed on disk then.
+    /// [`FileError::Damaged`] for any other corrupt or missing data. The disk is then unchanged.
     pub fn open(
         disk: Arc<dyn Disk>,
         dir: &Path,
@@ -89,43 +98,43 @@ impl StreamStore {
             for extent in closed {
                 store.adopt_closed(*extent, rebuild)?;
             }
-            tail = Some(store.adopt(*newest, &mut |_, met| met.tell(rebuild))?);
+            tail = Some(store.adopt(*newest, &mut |_, scanned| scanned.pass_to(rebuild))?);
         }
         let last = listed.last().map(|extent| extent.block);
         let beyond: Vec<BlockNumber> =
             files.iter().copied().filter(|block| last.is_none_or(|last| *block > last)).collect();
-        let forgotten: Vec<BlockNumber> = files
+        let unlisted: Vec<BlockNumber> = files
             .iter()
             .copied()
             .filter(|block| {
                 last.is_some_and(|last| *block < last) && !listed.iter().any(|extent| extent.block == *block)
             })
             .collect();
-        let mut changes = Changes { remove: forgotten, cut: None };
+        let mut changes = Changes { remove: unlisted, cut: None };
         match store.options.log {
             StoreLog::Wal => store.cut_to_checkpoint(listed, &beyond, tail, &mut changes, &mut scan)?,
             StoreLog::Own => store.find_replay(listed, &beyond, tail, applied, &mut changes, &mut scan)?,
         }
         if let Some(checkpoint) = checkpoint {
             store.restore_erasures(&checkpoint.state.snapshot);
-            // Removing blocks and purging the log rely on this checkpoint, whose name may not be durable yet.
+            // Removing blocks and purging the WAL rely on this checkpoint, whose rename may not be durable yet.
             store.disk.sync_dir(dir).map_err(|error| FileError::io("sync", dir, error))?;
         }
-        store.carry_out(&changes)?;
+        store.apply_changes(&changes)?;
         let reached = scan.replay.last().map(|frame| frame.index).or(applied);
         store.accepted = reached;
         store.stored = reached;
         store.synced = reached;
         store.persisted = applied;
         if store.options.log == StoreLog::Wal {
-            // Cut blocks keep their numbers. Without a log the numbers must have no gap, so there a block that
-            // never held a frame gives its number back.
+            // The numbers of removed blocks are not reused. An R1 stream's numbers must have no gap, so there the
+            // number of a block that never held a frame is reused.
             store.next_block = files.last().map_or(store.next_block, |last| last.next().max(store.next_block));
         }
         Ok((store, scan))
     }
 
-    /// Takes over a block that takes no more frames: by its index, or by reading it, and then it gets one.
+    /// Loads a closed block from its index. Without an index, reads the block and writes one.
     fn adopt_closed(&mut self, extent: BlockExtent, rebuild: &mut dyn Rebuild) -> Result<(), FileError> {
         let index = super::index::load(self.disk.as_ref(), &self.blocks_dir, self.stream, extent);
         let has_index = index.is_some();
@@ -138,17 +147,17 @@ impl StreamStore {
             }
             None => {
                 let mut index = Some(BlockIndexBuilder::new(self.stream, extent.block.get())).filter(|_| !has_index);
-                self.adopt(extent, &mut |offset, met| {
-                    match (&met, &mut index) {
-                        (Met::Frame(frame), Some(index)) => index.add(offset, frame),
-                        // It would say that there never was more.
-                        (Met::Hole, index) => *index = None,
-                        (Met::Frame(_), None) => {}
+                self.adopt(extent, &mut |offset, scanned| {
+                    match (&scanned, &mut index) {
+                        (Scanned::Frame(frame), Some(index)) => index.add(offset, frame),
+                        // An index without the corrupt frame would hide the loss.
+                        (Scanned::Hole, index) => *index = None,
+                        (Scanned::Frame(_), None) => {}
                     }
-                    met.tell(rebuild);
+                    scanned.pass_to(rebuild);
                 })?;
                 if let Some(index) = index.and_then(|index| index.finish(extent.valid_bytes)) {
-                    // The next start reads the block instead.
+                    // After an error the next start reads the block instead.
                     let _derived = super::index::write(self.disk.as_ref(), &self.blocks_dir, extent, &index);
                 }
             }
@@ -159,7 +168,7 @@ impl StreamStore {
         Ok(())
     }
 
-    /// Of the only copy of a stream: the index of a block that is damaged itself, so that what it had stays known.
+    /// For an R1 stream: the index of a corrupt block, so that the stream still knows which messages the block held.
     fn index_of_damaged(&mut self, extent: BlockExtent, rebuild: &mut dyn Rebuild) -> Option<BlockIndex> {
         let BlockExtent { block, valid_bytes } = extent;
         if self.options.log == StoreLog::Wal {
@@ -177,8 +186,8 @@ impl StreamStore {
         self.damage.get_mut().get_or_insert(damage);
     }
 
-    /// Takes over a block the checkpoint lists by reading it. Returns what the file holds beyond the valid length.
-    fn adopt(&mut self, extent: BlockExtent, visit: &mut dyn FnMut(u32, Met<'_>)) -> Result<Beyond, FileError> {
+    /// Loads a block that the checkpoint lists by reading it. Returns what the file holds beyond the valid length.
+    fn adopt(&mut self, extent: BlockExtent, visit: &mut dyn FnMut(u32, Scanned<'_>)) -> Result<Beyond, FileError> {
         let BlockExtent { block, valid_bytes } = extent;
         let path = path(&self.blocks_dir, block);
         self.add_block(block, valid_bytes, valid_bytes);
@@ -186,7 +195,7 @@ impl StreamStore {
         if let Some(beyond) = self.adopt_intact(extent, &mut at, visit) {
             return Ok(beyond);
         }
-        // Only a damaged block is read whole, to search for the frames behind the damage.
+        // Only a corrupt block is read into memory as a whole, to search for the frames after the corruption.
         let salvages = self.options.log == StoreLog::Own;
         let mut bytes = match read_file(self.disk.as_ref(), &path) {
             Ok(bytes) => bytes,
@@ -204,7 +213,7 @@ impl StreamStore {
             None => {}
             Some(damage) if salvages && (HEADER_PAGE..=BLOCK_LEN_MAX).contains(&valid_bytes) => {
                 self.note(damage);
-                // What is cut off reads as a hole, and what comes next has its place behind it.
+                // The missing part reads as a hole, and new frames are written after it.
                 bytes.resize(bytes.len().max(valid_bytes as usize), 0);
             }
             Some(damage) => return Err(damage),
@@ -212,15 +221,15 @@ impl StreamStore {
         let bytes = Bytes::from(bytes);
         let valid = bytes.slice(..valid_bytes as usize);
         while let Err(Bad { offset, what }) =
-            self.walk(block, &valid.slice(at as usize..), at, &mut |offset, frame| visit(offset, Met::Frame(frame)))
+            self.walk(block, &valid.slice(at as usize..), at, &mut |offset, frame| visit(offset, Scanned::Frame(frame)))
         {
             let damage = FileError::damaged(&path, offset, "a frame the checkpoint covers", what);
             if !salvages {
                 return Err(damage);
             }
             self.note(damage);
-            visit(offset as u32, Met::Hole);
-            match frame_behind(&valid, offset, self.stream) {
+            visit(offset as u32, Scanned::Hole);
+            match next_frame_after(&valid, offset, self.stream) {
                 Some(next) => at = next,
                 None => break,
             }
@@ -231,12 +240,12 @@ impl StreamStore {
         Ok(Beyond { block, path, valid_bytes, len, bytes, synced_bytes })
     }
 
-    /// As [`adopt`](Self::adopt), reading piece by piece. `None` on any error, with `at` behind the last frame taken.
+    /// As [`adopt`](Self::adopt), reading piece by piece. `None` on any error, with `at` after the last valid frame.
     fn adopt_intact(
         &mut self,
         extent: BlockExtent,
         at: &mut u64,
-        visit: &mut dyn FnMut(u32, Met<'_>),
+        visit: &mut dyn FnMut(u32, Scanned<'_>),
     ) -> Option<Beyond> {
         let BlockExtent { block, valid_bytes } = extent;
         let path = path(&self.blocks_dir, block);
@@ -244,7 +253,7 @@ impl StreamStore {
         let len = file.len().ok().filter(|len| (HEADER_PAGE..=*len).contains(&valid_bytes))?;
         let read = read_frames(&*file, &path, self.stream, extent, &mut |offset, frame| {
             self.index(FramePlace { block, offset: offset as u32 }, frame);
-            visit(offset as u32, Met::Frame(frame));
+            visit(offset as u32, Scanned::Frame(frame));
             *at = offset + frame.bytes().len() as u64;
         });
         read.ok()?;
@@ -258,7 +267,7 @@ impl StreamStore {
         Some(Beyond { block, path, valid_bytes, len, bytes: bytes.into(), synced_bytes })
     }
 
-    /// Enters the frames in `bytes`, which lie at `start` of the block, into the index.
+    /// Indexes the frames in `bytes`, which begin at offset `start` of the block.
     fn walk(
         &mut self,
         block: BlockNumber,
@@ -277,7 +286,7 @@ impl StreamStore {
         Ok(())
     }
 
-    /// A replicated stream: the log has everything beyond the checkpoint, and replay wants a clean start.
+    /// For a replicated stream: plans to remove everything beyond the checkpoint, which is then replayed from the WAL.
     fn cut_to_checkpoint(
         &self,
         listed: &[BlockExtent],
@@ -295,12 +304,13 @@ impl StreamStore {
         changes.remove.extend_from_slice(beyond);
         if let Some(tail) = tail.filter(|tail| tail.len > tail.valid_bytes) {
             scan.cut_bytes += tail.len - tail.valid_bytes;
-            changes.cut = Some(Cut { path: tail.path, len: tail.valid_bytes, again: (tail.valid_bytes, Bytes::new()) });
+            changes.cut =
+                Some(Cut { path: tail.path, len: tail.valid_bytes, unsynced: (tail.valid_bytes, Bytes::new()) });
         }
         Ok(())
     }
 
-    /// A stream without a log: what lies beyond the checkpoint is its log.
+    /// For an R1 stream: collects the frames beyond the checkpoint for replay, and plans to truncate a torn tail.
     fn find_replay(
         &mut self,
         listed: &[BlockExtent],
@@ -326,7 +336,7 @@ impl StreamStore {
             let bytes = Bytes::from(bytes);
             match check_header(&bytes, self.stream, *block) {
                 Ok(()) => {}
-                // A crash while it was being created; no frame was ever confirmed there.
+                // A crash interrupted the block's creation, so it holds no acknowledged frame.
                 Err(_) if newest && bytes.len() as u64 <= HEADER_PAGE => {
                     changes.remove.push(*block);
                     continue;
@@ -354,15 +364,15 @@ impl StreamStore {
             let mut end = part.len;
             if let Err(bad) = walked {
                 end = bad.offset;
-                scan.torn = Some(self.judge(&part, bad, newest)?);
+                scan.torn = Some(self.classify_bad_frame(&part, bad, newest)?);
             }
             if newest {
-                // Durable before anything is built on it: it may be in the page cache only. An earlier process may have
-                // ended because a sync failed: what that left out the kernel counts as clean, and no later sync writes
-                // it, so whatever is not known to be synced is written again.
+                // These frames may be in the page cache only, and must be durable before new ones follow. If the
+                // previous process exited because a sync failed, the kernel treats the unwritten pages as clean, and no
+                // later sync writes them. So everything that is not known to be synced is written again (I-6).
                 let from = part.synced_bytes.clamp(part.valid_bytes, end);
-                let again = part.bytes.slice((from - part.valid_bytes) as usize..(end - part.valid_bytes) as usize);
-                changes.cut = Some(Cut { path: part.path.clone(), len: end, again: (from, again) });
+                let unsynced = part.bytes.slice((from - part.valid_bytes) as usize..(end - part.valid_bytes) as usize);
+                changes.cut = Some(Cut { path: part.path.clone(), len: end, unsynced: (from, unsynced) });
             }
             if let Some(block) = self.block_mut(part.block) {
                 block.len = end;
@@ -375,10 +385,10 @@ impl StreamStore {
         Ok(())
     }
 
-    /// Torn or damaged?
-    fn judge(&self, part: &Beyond, bad: Bad, newest: bool) -> Result<TornBlock, FileError> {
+    /// Decides whether an invalid frame beyond the checkpoint is a torn tail. Otherwise it is corruption, and an error.
+    fn classify_bad_frame(&self, part: &Beyond, bad: Bad, newest: bool) -> Result<TornBlock, FileError> {
         let Bad { offset, what } = bad;
-        let later_frames = frame_behind(&part.bytes, offset - part.valid_bytes, self.stream).is_some();
+        let later_frames = next_frame_after(&part.bytes, offset - part.valid_bytes, self.stream).is_some();
         let expected = if !newest {
             Some("a frame (a newer block follows)".to_owned())
         } else if offset < part.synced_bytes {
@@ -396,7 +406,7 @@ impl StreamStore {
         }
     }
 
-    fn carry_out(&self, changes: &Changes) -> Result<(), FileError> {
+    fn apply_changes(&self, changes: &Changes) -> Result<(), FileError> {
         let Changes { remove, cut } = changes;
         for block in remove {
             let path = path(&self.blocks_dir, *block);
@@ -408,7 +418,7 @@ impl StreamStore {
                 self.disk.remove(&path).map_err(|error| FileError::io("remove", &path, error))?;
             }
         }
-        if let Some(Cut { path, len, again: (at, bytes) }) = cut {
+        if let Some(Cut { path, len, unsynced: (at, bytes) }) = cut {
             let file = self.disk.open(path).map_err(|error| FileError::io("open", path, error))?;
             let cut = || {
                 if file.len()? != *len {
@@ -421,23 +431,23 @@ impl StreamStore {
             };
             cut().map_err(|error| FileError::io("cut", path, error))?;
         }
-        // Names found may not be durable yet, and removed ones must not come back.
+        // The files that were found may not have durable names yet, and removed ones must not reappear.
         self.disk.sync_dir(&self.blocks_dir).map_err(|error| FileError::io("sync", &self.blocks_dir, error))
     }
 }
 
-/// What reading a block comes upon.
-enum Met<'a> {
+/// What reading a block finds.
+enum Scanned<'a> {
     Frame(&'a Frame),
-    /// Something that is no frame any more.
+    /// A corrupt range.
     Hole,
 }
 
-impl Met<'_> {
-    fn tell(&self, rebuild: &mut dyn Rebuild) {
+impl Scanned<'_> {
+    fn pass_to(&self, rebuild: &mut dyn Rebuild) {
         match self {
-            Met::Frame(frame) => rebuild.frame(frame),
-            Met::Hole => rebuild.hole(),
+            Scanned::Frame(frame) => rebuild.frame(frame),
+            Scanned::Hole => rebuild.hole(),
         }
     }
 }
@@ -447,14 +457,14 @@ struct Beyond {
     block: BlockNumber,
     path: PathBuf,
     valid_bytes: u64,
-    /// Of the file.
+    /// The file's length.
     len: u64,
-    /// From `valid_bytes` on. A replicated stream does not need them.
+    /// The bytes from `valid_bytes` on. A replicated stream does not need them.
     bytes: Bytes,
     synced_bytes: u64,
 }
 
-/// Where a walk met something that is no frame.
+/// The offset at which a walk found an invalid frame, and what is wrong with it.
 struct Bad {
     offset: u64,
     what: String,
@@ -463,8 +473,8 @@ struct Bad {
 struct Cut {
     path: PathBuf,
     len: u64,
-    /// What is written once more, and where.
-    again: (u64, Bytes),
+    /// The offset and the bytes that may not be synced, which are written again.
+    unsynced: (u64, Bytes),
 }
 
 /// What has to change on disk.
@@ -511,13 +521,13 @@ pub(crate) fn frame_at(bytes: &Bytes, at: usize, stream: StreamId) -> Result<Fra
     Ok(frame)
 }
 
-/// Where the next whole frame of this stream starts behind `offset`. Frames are not aligned.
-fn frame_behind(bytes: &Bytes, offset: u64, stream: StreamId) -> Option<u64> {
+/// The offset of this stream's next valid frame after `offset`. Frames are not aligned.
+fn next_frame_after(bytes: &Bytes, offset: u64, stream: StreamId) -> Option<u64> {
     let starts = (offset as usize + 1)..bytes.len().saturating_sub(HEADER_LEN);
     let is_frame = |at: &usize| {
         bytes[at + 8] == VERSION && u64_at(bytes, at + 16) == stream.get() && frame_at(bytes, *at, stream).is_ok()
     };
-    // By its own length first: what lies inside of it may look like a frame.
+    // Try the invalid frame's own length first, because its payload may look like a frame.
     let own = bytes.get(offset as usize..offset as usize + 4).map_or(0, |_| u32_at(bytes, offset as usize) as usize);
     let next = offset as usize + own;
     let by_len = Some(next).filter(|at| own >= HEADER_LEN && *at + HEADER_LEN < bytes.len() && is_frame(at));

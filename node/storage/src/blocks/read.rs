@@ -1,7 +1,7 @@
 //! Reading messages: single records for random access, whole frames with read-ahead for sequential access.
 //!
-//! The data thread asks [`Records::is_ready`] before it reads a message. That serves a miss from the page cache, or hands it
-//! to the read pool and leaves a [`PendingRead`] to wait for.
+//! The data thread calls [`Records::is_ready`] before it reads a message. On a cache miss, that call reads from the
+//! page cache if it can. Otherwise it submits the read to the pool, and leaves a [`PendingRead`] to wait for.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -20,10 +20,10 @@ use crate::checkpoint::BlockNumber;
 use crate::disk::{allow_blocking, may_block};
 use crate::envelope::FileError;
 
-/// Where a message lies.
+/// A message's location.
 #[derive(Clone, Copy)]
 struct Address {
-    /// Of its frame in the index.
+    /// The position of its frame in the index.
     position: usize,
     place: FramePlace,
     nth: u32,
@@ -84,7 +84,7 @@ impl StreamStore {
         self.frames.get(self.position_of(seq)?)
     }
 
-    /// Where a frame lies, by the file its block has now.
+    /// A frame's location in the current file of its block, which compaction may have replaced.
     fn locate(&self, indexed: &IndexedFrame) -> FramePlace {
         let number = self.block_at(indexed.block).map_or(BlockNumber::new(u64::from(indexed.block)), |b| b.number);
         FramePlace { block: number, offset: indexed.offset }
@@ -116,7 +116,8 @@ impl StreamStore {
         frame_len as usize + FrameCache::ENTRY_BYTES <= self.options.cache_bytes_max
     }
 
-    /// The node cannot evict it, so it is kept only while memory is plentiful.
+    /// Remembers the frame or record that was used last. The node cannot evict it, so it is kept only while memory is
+    /// plentiful.
     fn set_current(&self, address: Address, loaded: Loaded) {
         let keeps = self.is_cacheable(self.frames[address.position].len) && !self.reader.resources.is_cache_crowded();
         self.current.replace(keeps.then_some(loaded));
@@ -159,7 +160,7 @@ impl StreamStore {
         if let Some(loaded) = self.reader.try_read(&read) {
             return Ok(loaded);
         }
-        // Callers look at the neighbours of an unreadable message without asking first.
+        // Callers read the neighbors of an unreadable message without calling `is_ready` first.
         debug_assert!(
             self.announced.borrow().range(..=seq).rev().any(|(_, end)| seq.get() < *end)
                 || self.reader.loads.lock().has_failed(),
@@ -175,13 +176,14 @@ impl StreamStore {
     fn or_report(&self, place: FramePlace, read: impl FnOnce() -> Result<Loaded, FileError>) -> Option<Loaded> {
         let mut hole = self.hole.borrow_mut();
         // A frame of thousands of messages is not read again for each of them.
-        let known = hole.as_ref().filter(|(known, _)| *known == place).and_then(|(_, error)| error.again());
+        let known =
+            hole.as_ref().filter(|(known, _)| *known == place).and_then(|(_, error)| error.clone_if_permanent());
         let known = known.or_else(|| self.reader.loads.lock().take_error(place));
         let error = match known.map_or_else(read, Err) {
             Ok(loaded) => return Some(loaded),
             Err(error) => error,
         };
-        *hole = error.again().map(|error| (place, error));
+        *hole = error.clone_if_permanent().map(|error| (place, error));
         self.damage.borrow_mut().get_or_insert(error);
         None
     }

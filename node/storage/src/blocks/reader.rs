@@ -1,6 +1,7 @@
 //! Reads from a store's block files into its cache, on the data thread or on the pool.
 //!
-//! Every byte is verified before it is used. If a record fails that, its whole frame is read, which reports the corruption.
+//! Every byte is verified before it is used. If a single record fails verification, its whole frame is read, which
+//! reports the corruption.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -122,7 +123,7 @@ impl Reader {
         self.read_scope(read, Wait::ForDisk).map_or_else(|| self.read_frame(read, Wait::ForDisk), Ok)
     }
 
-    /// Hands the read to the pool, unless the store has too many there.
+    /// Submits the read to the pool, unless the store already has too many there.
     pub(super) fn start(self: &Arc<Self>, read: Read) {
         let nth = if let Scope::Record(nth, _) = read.scope { Some(nth) } else { None };
         let target = Target { place: read.place, nth };
@@ -251,7 +252,7 @@ impl Reader {
 
 impl Drop for Reader {
     fn drop(&mut self) {
-        // The last reference may go while the list of caches is locked.
+        // The last reference may be dropped while the list of caches is locked.
         let _guard = crate::disk::NonBlocking::begin();
         self.resources.files.close(self.id, |_| true);
     }

@@ -40,7 +40,7 @@ impl Block {
     /// Whether compaction would free more than it copies, and at least `gain_min` bytes.
     fn is_sparse(&self, gain_min: u64) -> bool {
         let gain = self.len.saturating_sub(self.usage.compacted_len);
-        gain >= gain_min && gain + HEADER_PAGE > self.usage.compacted_len && !self.stays
+        gain >= gain_min && gain + HEADER_PAGE > self.usage.compacted_len && !self.compaction_failed
     }
 
     /// Whether its live messages are all near its end, as when they are removed roughly in order.
@@ -51,31 +51,32 @@ impl Block {
         })
     }
 
-    /// A durable checkpoint must list a newer block, which `indexed` implies. Otherwise an R1 stream would take the new
-    /// file for part of its log after a crash.
+    /// Whether the block may be compacted. A durable checkpoint must list a newer block, which `indexed` implies.
+    /// Otherwise, after a crash, an R1 stream would mistake the new file for a part of its log.
     fn can_be_rewritten(&self) -> bool {
-        self.indexed && !self.stays
+        self.indexed && !self.compaction_failed
     }
 }
 
 impl StreamStore {
-    /// The stream has no messages now. Closes the newest block unless it is small, so that it is deleted as a whole.
+    /// Called when the stream has become empty. Closes the newest block unless it is small, so that the next checkpoint
+    /// deletes it.
     pub fn emptied(&mut self) {
         let least = self.options.block_bytes_max / GAIN_PART;
         if let Some(block) = self.blocks.back_mut().filter(|block| block.len >= least) {
-            block.ended = true;
+            block.sealed = true;
         }
     }
 
-    /// Whether another checkpoint would free space or merge files. Each writes at most one file, so that the checkpoints
-    /// of other streams do not wait long.
+    /// Whether another checkpoint would free space or merge files. Each writes at most one file, so that the
+    /// checkpoints of other streams do not wait long.
     #[must_use]
     pub fn is_sparse(&self) -> bool {
         (self.sparse || self.erasure.is_due) && self.failure.is_none()
     }
 
-    /// The stream is idle, so neither will the newest block fill up nor the oldest drain. Looks for space to free in all
-    /// blocks and sets [`is_sparse`](Self::is_sparse). Does nothing during a checkpoint.
+    /// Called for an idle stream, whose newest block will not fill up and whose oldest will not drain. Searches all
+    /// blocks for space to free, and sets [`is_sparse`](Self::is_sparse). Does nothing during a checkpoint.
     pub fn survey_idle(&mut self, live: &dyn Live) {
         if self.checkpointing {
             return;
@@ -84,17 +85,17 @@ impl StreamStore {
         for (age, block) in self.blocks.iter_mut().rev().enumerate() {
             block.measure(live);
             block.compaction_due = block.is_being_erased() || block.is_sparse(gain_min);
-            block.ended |= block.compaction_due;
+            block.sealed |= block.compaction_due;
             self.sparse |= block.compaction_due || (age > 0 && block.usage.messages == 0);
         }
         self.sparse |= !self.next_rewrite().is_empty();
     }
 
-    /// Prepares a checkpoint: marks the blocks that it leaves out, and returns the file that it is to write first.
+    /// Prepares a checkpoint: marks the blocks that it leaves out, and returns the compaction that it runs first.
     pub(super) fn sweep(&mut self, live: &dyn Live) -> Option<Rewrite> {
         self.begin_due_erasure();
         // An R1 stream's log continues in the last block of the checkpoint, so that block is never left out.
-        if self.blocks.back().is_some_and(|block| block.ended && block.len > HEADER_PAGE) {
+        if self.blocks.back().is_some_and(|block| block.sealed && block.len > HEADER_PAGE) {
             self.add_block(self.next_block, HEADER_PAGE, 0);
         }
         let block_bytes_max = self.options.block_bytes_max;
@@ -106,7 +107,8 @@ impl StreamStore {
             if block.dead || !block.is_sparse(block_bytes_max / GAIN_PART) {
                 continue;
             }
-            // The head of a queue will soon be deleted without being copied. Only one block gets that benefit.
+            // The head of a queue will soon be deleted, so copying it would be wasted. Only one block gets this
+            // exemption.
             if may_drain && block.is_draining(live) {
                 may_drain = false;
             } else {
@@ -174,11 +176,11 @@ impl StreamStore {
         if let Some(Rewritten { old, written }) = rewritten {
             match written {
                 Ok(new) => self.replace(old, *new),
-                // A full disk, for one: the next regular checkpoint or survey tries again.
+                // After a transient error, such as a full disk, the next regular checkpoint or survey retries.
                 Err(failed) if passes(&failed.error) => backs_off = true,
                 Err(failed) => {
                     if let Some(block) = self.block_mut(failed.block) {
-                        block.stays = true;
+                        block.compaction_failed = true;
                     }
                 }
             }
@@ -223,8 +225,8 @@ impl StreamStore {
         self.replaced = Some(Replaced { blocks_dir: self.blocks_dir.clone(), blocks: old });
     }
 
-    /// After [`complete`](Self::complete): the files that a compaction has replaced, to be removed. If they are left
-    /// alone, the next start removes them.
+    /// Call after [`complete`](Self::complete). Returns the files that a compaction has replaced, for the caller to
+    /// remove. Otherwise the next start removes them.
     pub fn take_replaced(&mut self) -> Option<Replaced> {
         self.replaced.take()
     }

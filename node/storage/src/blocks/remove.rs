@@ -6,12 +6,13 @@ use crate::checkpoint::Checkpoint;
 use crate::disk::Disk;
 use crate::envelope::FileError;
 
-/// Removes everything a stream has on disk, durably. Only after a confirmed removal record.
+/// Durably removes all of a stream's files. Call it only after the stream's removal is committed.
 ///
 /// # Errors
-/// If the disk fails; what is left is then partial, and removing again finishes it.
+/// If the disk fails. Some files may then remain, and calling this again removes them.
 pub fn remove_stream(disk: &dyn Disk, dir: &Path) -> Result<(), FileError> {
-    // The checkpoint first: blocks without one are cut, a checkpoint without its blocks would be damage.
+    // Remove the checkpoint first. Blocks without a checkpoint are harmless, but a checkpoint without its blocks would
+    // look like corruption.
     let checkpoint = Checkpoint::path(dir);
     match disk.remove(&checkpoint) {
         Ok(()) => disk.sync_dir(dir).map_err(|error| FileError::io("sync", dir, error))?,
@@ -23,7 +24,7 @@ pub fn remove_stream(disk: &dyn Disk, dir: &Path) -> Result<(), FileError> {
         Some((parent, Err(error))) if error.kind() != std::io::ErrorKind::NotFound => {
             Err(FileError::io("sync", parent, error))
         }
-        // A folder that nobody has made has nothing in it.
+        // If the parent directory does not exist, there is nothing to sync.
         _ => Ok(()),
     }
 }

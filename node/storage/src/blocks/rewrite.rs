@@ -21,7 +21,7 @@ use crate::checkpoint::{BlockExtent, BlockNumber};
 use crate::disk::{Disk, DiskFile};
 use crate::envelope::FileError;
 
-/// Bytes written at once. Few in the unit tests, whose blocks are small, so that they end between two writes as well.
+/// Bytes written at once. The unit tests' blocks are small, so they use less in order to crash between writes too.
 const WRITE_BYTES: usize = if cfg!(test) { 1 << 10 } else { 1 << 20 };
 
 /// A block to copy from.
@@ -51,14 +51,14 @@ pub(super) struct Compacted {
     pub(super) summary: Summary,
 }
 
-/// Why the blocks stay as they were.
+/// Why a compaction failed.
 pub(super) struct Failed {
     /// The block that was being copied, or else the first.
     pub(super) block: BlockNumber,
     pub(super) error: io::Error,
 }
 
-/// Files that nobody reads any more.
+/// Block files that a compaction has replaced, and that the store no longer reads.
 pub struct Replaced {
     pub(super) blocks_dir: PathBuf,
     pub(super) blocks: Vec<BlockNumber>,
@@ -144,7 +144,7 @@ impl NewBlock {
             }
         });
         read.map_err(|error| match error {
-            // Its kind says whether the same may work later.
+            // Keep the error's kind, which says whether it is transient.
             FileError::Io { source, .. } => source,
             damage => io::Error::other(damage),
         })
@@ -174,8 +174,8 @@ impl NewBlock {
         self.file.sync_data()?;
         disk.sync_dir(blocks_dir)?;
         let extent = BlockExtent { block: self.block, valid_bytes: self.written };
-        let index = self.index.finish(self.written).ok_or_else(|| io::Error::other("sequences that go back"))?;
-        // The next start reads the block instead.
+        let index = self.index.finish(self.written).ok_or_else(|| io::Error::other("the sequences do not ascend"))?;
+        // After an error the next start reads the block instead.
         let _derived = super::index::write(disk, blocks_dir, extent, &index);
         Ok(Compacted { extent, frames: index.frames().to_vec(), summary: self.summary })
     }

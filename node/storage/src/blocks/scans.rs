@@ -1,4 +1,4 @@
-//! Tells sequential readers, for which read-ahead pays, from random ones.
+//! Distinguishes sequential readers, which benefit from read-ahead, from random ones.
 
 use std::collections::VecDeque;
 use std::ops::Range;

@@ -1,8 +1,8 @@
-//! Reading a block back to see whether it is still what was written: header page, and every frame that the checkpoint
-//! covers. Needs no store: it reads the files of a stream beside the thread that owns them.
+//! Scrubbing: rereads a block and verifies its header page and every frame that the checkpoint covers. It needs no open
+//! store, and runs concurrently with the thread that owns the files.
 //!
-//! The files may change meanwhile (a block is removed, a folder is replaced or deleted), so what looks like damage
-//! counts only if the checkpoint, read again, still lists the block, and a second reading finds damage too.
+//! Meanwhile a block may be removed, or the directory replaced or deleted. So an error counts as corruption only if the
+//! reloaded checkpoint still lists the block, and a second read fails too.
 
 use std::io;
 use std::path::Path;
@@ -19,18 +19,18 @@ use crate::disk::{Disk, DiskFile};
 use crate::envelope::FileError;
 use crate::wal::record::u32_at;
 
-/// Asked before each read of so many bytes, at most a frame or 256 KiB, whichever is more. It may sleep to bound the
-/// rate; `false` ends the reading.
+/// Called with the size of each read, which is at most 256 KiB or one frame, whichever is larger. It may sleep to limit
+/// the rate, and returns `false` to stop the scrub.
 pub type Pace<'a> = dyn FnMut(u64) -> bool + 'a;
 
-/// What reading a block back came to, if it is not damaged.
+/// The result of a scrub that found no corruption.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Scrubbed {
-    /// Everything is as it was written.
+    /// The block is intact.
     Whole,
     /// The stream no longer has this block.
     Gone,
-    /// [`Pace`] ended it.
+    /// [`Pace`] stopped the scrub.
     Stopped,
 }
 
@@ -46,18 +46,18 @@ pub fn scrub_block(
     pace: &mut Pace<'_>,
 ) -> Result<Scrubbed, FileError> {
     let Err(first) = read_back(disk, dir, stream, extent, pace) else { return Ok(Scrubbed::Whole) };
-    if matches!(first, Unread::Stopped) {
+    if matches!(first, ScrubError::Stopped) {
         return Ok(Scrubbed::Stopped);
     }
-    // A damaged checkpoint is not this block's damage, and is met by whoever opens the stream.
+    // A corrupt checkpoint is not this block's error. It is reported when the stream is opened.
     let listed = Checkpoint::load(disk, dir).ok().flatten().filter(|checkpoint| checkpoint.stream == stream);
     let Some(now) = listed.and_then(|now| now.blocks.into_iter().find(|now| now.block == extent.block)) else {
         return Ok(Scrubbed::Gone);
     };
     match read_back(disk, dir, stream, now, pace) {
         Ok(()) => Ok(Scrubbed::Whole),
-        Err(Unread::Stopped) => Ok(Scrubbed::Stopped),
-        Err(Unread::Bad(error)) => Err(error),
+        Err(ScrubError::Stopped) => Ok(Scrubbed::Stopped),
+        Err(ScrubError::Bad(error)) => Err(error),
     }
 }
 
@@ -69,7 +69,7 @@ pub fn check_block(file: &dyn DiskFile, path: &Path, stream: StreamId, extent: B
     read_frames(file, path, stream, extent, &mut |_, _| {})
 }
 
-/// As [`check_block`], and shows `each` frame with its offset.
+/// As [`check_block`], and calls `each` with every frame and its offset.
 pub(super) fn read_frames(
     file: &dyn DiskFile,
     path: &Path,
@@ -78,12 +78,12 @@ pub(super) fn read_frames(
     each: &mut dyn FnMut(u64, &Frame),
 ) -> Result<(), FileError> {
     match read_file(file, path, stream, extent, &mut |_| true, each) {
-        Err(Unread::Bad(error)) => Err(error),
-        Ok(()) | Err(Unread::Stopped) => Ok(()),
+        Err(ScrubError::Bad(error)) => Err(error),
+        Ok(()) | Err(ScrubError::Stopped) => Ok(()),
     }
 }
 
-enum Unread {
+enum ScrubError {
     Stopped,
     Bad(FileError),
 }
@@ -94,16 +94,16 @@ fn read_back(
     stream: StreamId,
     extent: BlockExtent,
     pace: &mut Pace<'_>,
-) -> Result<(), Unread> {
+) -> Result<(), ScrubError> {
     let BlockExtent { block, valid_bytes } = extent;
     let path = path(&dir.join("blocks"), block);
     match disk.open_read(&path) {
         Ok(file) => read_file(file.as_ref(), &path, stream, extent, pace, &mut |_, _| {}),
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             let expected = format!("a block of {valid_bytes} bytes");
-            Err(Unread::Bad(FileError::damaged(&path, 0, expected, "no file")))
+            Err(ScrubError::Bad(FileError::damaged(&path, 0, expected, "no file")))
         }
-        Err(error) => Err(Unread::Bad(FileError::io("open", &path, error))),
+        Err(error) => Err(ScrubError::Bad(FileError::io("open", &path, error))),
     }
 }
 
@@ -114,18 +114,18 @@ fn read_file(
     extent: BlockExtent,
     pace: &mut Pace<'_>,
     each: &mut dyn FnMut(u64, &Frame),
-) -> Result<(), Unread> {
+) -> Result<(), ScrubError> {
     let BlockExtent { block, valid_bytes } = extent;
     let damaged =
-        |offset, expected: String, found: String| Unread::Bad(FileError::damaged(path, offset, expected, found));
-    let mut read = |at: u64, len: u64, buffer: Bytes| -> Result<Bytes, Unread> {
+        |offset, expected: String, found: String| ScrubError::Bad(FileError::damaged(path, offset, expected, found));
+    let mut read = |at: u64, len: u64, buffer: Bytes| -> Result<Bytes, ScrubError> {
         if !pace(len) {
-            return Err(Unread::Stopped);
+            return Err(ScrubError::Stopped);
         }
         let bytes = read_up_to(file, at, len, buffer).map_err(|error| FileError::io("read", path, error));
-        let bytes = bytes.map_err(Unread::Bad)?;
+        let bytes = bytes.map_err(ScrubError::Bad)?;
         let got = bytes.len() as u64;
-        // A short page is named by its own check, with what it has.
+        // A short header page is reported by `check_header`.
         (got == len || at == 0)
             .then_some(bytes)
             .ok_or_else(|| damaged(at + got, format!("{valid_bytes} bytes"), format!("{} bytes", at + got)))
@@ -147,7 +147,7 @@ fn read_file(
                     each(at + done as u64, &frame);
                     done += frame.bytes().len();
                 }
-                // Cut by the end of what was read at once; comes first in the next reading.
+                // The frame crosses the end of this read. The next read starts with it.
                 Err(_) if done > 0 && (bytes.len() as u64) < left => break,
                 Err(found) => {
                     return Err(damaged(at + done as u64, "a frame the checkpoint covers".into(), found.to_string()));

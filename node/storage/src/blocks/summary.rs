@@ -1,4 +1,6 @@
-//! What the store keeps in memory about a block's messages. Small messages cost nothing individually.
+//! What the store keeps in memory about a block's messages: samples that estimate how much of the block is live,
+//! checksums for reading single records, and the outlines (subject, lengths and checksum) of large messages. Small
+//! messages cost nothing individually.
 
 use std::ops::Range;
 
@@ -10,7 +12,8 @@ use headwater_core::stream::{FrameEntry, FrameMessages, Live, Outline};
 const SMALL_FRAME_BYTES: u32 = 2 << 10;
 /// A message of this size keeps its outline in memory, so that removing it reads nothing.
 const LARGE_MESSAGE_BYTES: u64 = 32 << 10;
-/// Samples of a full block. The standard error of its live share is at most 2.2 percentage points.
+/// Sampled messages in a full block, which estimate its live share with a standard error of at most 2.2 percentage
+/// points.
 const SAMPLES_PER_BLOCK: u64 = 512;
 
 #[derive(Debug)]
@@ -81,7 +84,8 @@ impl Summary {
         }
     }
 
-    /// Scattered within its interval, so that samples do not fall into step with a periodic workload.
+    /// The offset of the next sample. It is scattered within its interval, so that samples do not fall into step with a
+    /// periodic workload.
     fn next_sample_at(&self) -> u64 {
         let nth = self.samples.len() as u64;
         let scatter = (nth * nth).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 48;

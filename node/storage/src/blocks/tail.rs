@@ -29,7 +29,8 @@ pub(super) fn was_complete(rest: &[u8], offset: u64) -> bool {
     frame_of(stated).is_some_and(|frame| !has_gap(frame, offset) || has_changed_byte(frame, offset))
 }
 
-/// Whether one changed byte explains the first invalid record. Zeros in a payload then do not pass for a gap.
+/// Whether one changed byte explains the first invalid record. If so, zeros in a payload are not mistaken for unwritten
+/// sectors.
 fn has_changed_byte(frame: &[u8], offset: u64) -> bool {
     let mut at = HEADER_LEN;
     while let Some(len) = frame.get(at..at + 8).map(|head| u32_at(head, 4) as usize)

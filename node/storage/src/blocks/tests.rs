@@ -1,4 +1,4 @@
-//! What the block store promises, on the simulated disk; with the flusher's threads on the real one.
+//! Tests of the block store's guarantees: on the simulated disk, and with the flusher's threads on the real one.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -85,7 +85,7 @@ fn image(applied: u64) -> CheckpointImage {
 #[derive(Default)]
 struct Covered {
     frames: Vec<Frame>,
-    /// Blocks that were taken by their index.
+    /// The blocks that were loaded from their indexes.
     indexes: Vec<BlockIndex>,
     takes_indexes: bool,
 }
@@ -106,7 +106,7 @@ impl Rebuild for Covered {
     fn hole(&mut self) {}
 }
 
-/// As [`open`], by the blocks' indexes. Returns how many blocks were taken so.
+/// As [`open`], but uses the blocks' indexes. Also returns how many blocks were loaded from an index.
 fn open_by_index(disk: &SimDisk, options: StoreOptions) -> Result<(StreamStore, usize), FileError> {
     let checkpoint = Checkpoint::load(disk, &dir())?;
     let mut covered = Covered { takes_indexes: true, ..Covered::default() };
@@ -133,7 +133,7 @@ fn from(raw: u64) -> SeqSet {
     SeqSet::Range(raw, u64::MAX / 2)
 }
 
-/// Runs a job to its end in place. The log barrier is not of interest here.
+/// Runs a job to completion on this thread, without a WAL barrier.
 fn run(store: &mut StreamStore, disk: &SimDisk, want: FlushWant, image: Option<CheckpointImage>) -> bool {
     run_with(store, disk, want, image, &EVERY)
 }

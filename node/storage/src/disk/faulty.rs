@@ -1,16 +1,17 @@
-//! A disk that fails, stalls or ends the process where a file says so: for tests of whole processes, in debug builds.
+//! Fault injection for process tests, in debug builds: a disk that fails, stalls or kills the process according to a
+//! file of rules.
 //!
-//! The file holds a rule a line, and may change or be removed at any time:
+//! The file holds one rule per line, and may change or be removed at any time:
 //!
 //! ```text
 //! sync wal/      delay 50     every sync of a file under a path with "wal/" in it takes 50 ms longer
 //! read blocks/   hang         such operations wait until the rule is removed
 //! write blocks/  fail EIO     also ENOSPC and EROFS
-//! any streams/   kill 7       at the seventh such operation from now on the process kills itself, before it
+//! any streams/   kill 7       the process kills itself just before the seventh such operation from now
 //! ```
 //!
-//! Operations are `write` (content and length of files), `sync` (of files), `name` (create, link, rename, remove), `syncdir`,
-//! `read` and `any`, which is all but `read`. A file under a `read` rule is never in the page cache.
+//! Operations are `write` (content and length of files), `sync` (of files), `name` (create, link, rename, remove),
+//! `syncdir`, `read` and `any`, which is all but `read`. A file under a `read` rule is never in the page cache.
 
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
@@ -36,13 +37,13 @@ enum Act {
     Delay(Duration),
     Hang,
     Fail(Errno),
-    /// After so many operations more.
+    /// Holds the number of matching operations that are left.
     Kill(u64),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Rule {
-    /// `None` is any that changes something.
+    /// `None` matches every operation except reads.
     op: Option<Op>,
     part: String,
     act: Act,
@@ -77,7 +78,7 @@ impl Rule {
         Some(Self { op, part: part.to_owned(), act })
     }
 
-    fn is_about(&self, op: Op, path: &str) -> bool {
+    fn applies_to(&self, op: Op, path: &str) -> bool {
         self.op.map_or(op != Op::Read, |own| own == op) && path.contains(&self.part)
     }
 }
@@ -99,24 +100,24 @@ impl Faults {
         let written = std::fs::metadata(&self.file).and_then(|meta| meta.modified()).ok();
         let mut rules = self.rules.lock();
         if rules.written != written {
-            #[expect(clippy::disallowed_methods, reason = "the rules are no file of a store")]
+            #[expect(clippy::disallowed_methods, reason = "the rules are not a store file")]
             let text = std::fs::read_to_string(&self.file).unwrap_or_default();
             *rules = Rules { written, rules: text.lines().filter_map(Rule::parse).collect() };
         }
         rules
     }
 
-    /// What is done before an operation.
+    /// Applies the matching rules before an operation.
     fn before(&self, op: Op, path: &Path) -> io::Result<()> {
         let path = path.to_string_lossy();
         let mut rules = self.current();
-        while rules.rules.iter().any(|rule| rule.act == Act::Hang && rule.is_about(op, &path)) {
+        while rules.rules.iter().any(|rule| rule.act == Act::Hang && rule.applies_to(op, &path)) {
             drop(rules);
             std::thread::sleep(Duration::from_millis(10));
             rules = self.current();
         }
         let mut delay = Duration::ZERO;
-        for rule in rules.rules.iter_mut().filter(|rule| rule.is_about(op, &path)) {
+        for rule in rules.rules.iter_mut().filter(|rule| rule.applies_to(op, &path)) {
             match &mut rule.act {
                 Act::Delay(time) => delay += *time,
                 Act::Hang => {}
@@ -138,7 +139,7 @@ impl Faults {
     }
 }
 
-/// A disk under the rules of a file.
+/// A disk that follows a file of fault rules.
 pub(super) struct FaultyDisk {
     disk: Arc<dyn Disk>,
     faults: Arc<Faults>,
@@ -245,7 +246,7 @@ impl DiskFile for FaultyFile {
 
     fn try_read_at(&self, offset: u64, buf: &mut [u8]) -> bool {
         let path = self.path.to_string_lossy();
-        let has_rule = self.faults.current().rules.iter().any(|rule| rule.is_about(Op::Read, &path));
+        let has_rule = self.faults.current().rules.iter().any(|rule| rule.applies_to(Op::Read, &path));
         !has_rule && self.file.try_read_at(offset, buf)
     }
 
@@ -279,13 +280,13 @@ mod tests {
     use crate::disk::{RealDisk, SimDisk};
 
     #[test]
-    fn rules_come_and_go_with_their_file() {
+    fn rules_apply_only_while_their_file_exists() {
         let dir = tempfile::tempdir().unwrap();
         let rules = dir.path().join("faults");
         let disk = FaultyDisk::new(Arc::new(SimDisk::new()), rules.clone());
-        let folder = Path::new("/store/blocks");
-        disk.create_dir_all(folder).unwrap();
-        let file = disk.create(&folder.join("1.blk")).unwrap();
+        let blocks = Path::new("/store/blocks");
+        disk.create_dir_all(blocks).unwrap();
+        let file = disk.create(&blocks.join("1.blk")).unwrap();
         file.write_at(0, b"x").unwrap();
         RealDisk
             .create(&rules)
@@ -294,21 +295,21 @@ mod tests {
             .unwrap();
         file.write_at(0, b"y").unwrap();
         assert_eq!(file.sync_data().unwrap_err().raw_os_error(), Some(Errno::IO.raw_os_error()));
-        disk.remove(&folder.join("1.blk")).unwrap();
+        disk.remove(&blocks.join("1.blk")).unwrap();
         RealDisk.remove(&rules).unwrap();
         file.sync_data().unwrap();
     }
 
     #[test]
-    fn any_is_all_that_changes_something() {
+    fn any_matches_every_operation_except_reads() {
         let rule = Rule::parse("any streams/ kill 3").unwrap();
         assert_eq!(rule.act, Act::Kill(3));
         for (op, about) in
             [(Op::Write, true), (Op::Sync, true), (Op::Name, true), (Op::SyncDir, true), (Op::Read, false)]
         {
-            assert_eq!(rule.is_about(op, "/s/streams/1/blocks"), about);
+            assert_eq!(rule.applies_to(op, "/s/streams/1/blocks"), about);
         }
-        assert!(!rule.is_about(Op::Write, "/s/wal/1"));
+        assert!(!rule.applies_to(Op::Write, "/s/wal/1"));
         assert_eq!(Rule::parse("sync wal/ delay ten"), None);
     }
 }

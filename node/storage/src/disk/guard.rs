@@ -11,8 +11,9 @@ thread_local! {
     static IS_FORBIDDEN: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Marks code that must not wait for the disk: the data thread, and any thread while it holds a lock that the data thread
-/// takes. Files dropped meanwhile are closed on another thread, and a debug build panics on a blocking disk call.
+/// Marks code that must not wait for the disk: the data thread, and any thread while it holds a lock that the data
+/// thread takes. Files dropped meanwhile are closed on another thread, and a debug build panics on a blocking disk
+/// call.
 #[derive(Debug)]
 pub struct NonBlocking {
     was_forbidden: bool,
@@ -48,7 +49,7 @@ pub fn may_block() -> bool {
     !IS_FORBIDDEN.get()
 }
 
-/// Lifts the guard for `call`. The caller says why nobody will wait.
+/// Lifts the guard for `call`. Each caller explains in a comment why blocking is acceptable there.
 pub(crate) fn allow_blocking<T>(call: impl FnOnce() -> T) -> T {
     let _lifted = NonBlocking::set(false);
     call()
@@ -58,7 +59,8 @@ pub(super) fn check(call: &str) {
     debug_assert!(may_block(), "blocking disk call `{call}` on the data thread or under one of its locks");
 }
 
-/// Closing the last descriptor of a deleted file frees its blocks, and closing any file can flush it on a network volume.
+/// Closes a file, on another thread if this one must not block. Closing the last descriptor of a deleted file frees its
+/// blocks, and closing any file can flush it on a network volume.
 pub(super) fn close(file: File) {
     // The limit of open files bounds this queue.
     static CLOSER: LazyLock<Option<Sender<File>>> = LazyLock::new(|| {

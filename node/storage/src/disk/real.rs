@@ -1,4 +1,4 @@
-//! The real disk.
+//! The implementation of [`Disk`] on the operating system's files.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, IoSlice};
@@ -25,13 +25,13 @@ thread_local! {
     static FORBIDDEN: std::cell::Cell<usize> = const { std::cell::Cell::new(0) };
 }
 
-/// While it lives, others wait for the thread that made it, and must not wait for a disk: in a debug build that thread panics
-/// if it syncs. It costs nothing in others.
+/// Marks a section during which other threads wait for this one, so it must not sync. In a debug build a sync on this
+/// thread then panics. The guard costs nothing in other builds.
 #[derive(Debug)]
 pub struct NoSyncs(PhantomData<*const ()>);
 
 impl NoSyncs {
-    /// From now on, on the calling thread.
+    /// Applies to the calling thread until the guard is dropped.
     #[must_use]
     pub fn begin() -> Self {
         #[cfg(debug_assertions)]
@@ -47,10 +47,11 @@ impl Drop for NoSyncs {
     }
 }
 
-/// No loop around `EINTR`: these calls do not return it, and a failed sync is never repeated.
+/// Runs a sync and counts it as in progress. There is no retry on `EINTR`: these calls do not return it, and a failed
+/// sync is never repeated (I-6).
 fn counted(sync: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
     #[cfg(debug_assertions)]
-    assert!(FORBIDDEN.get() == 0, "a sync that others wait for");
+    assert!(FORBIDDEN.get() == 0, "fsync while other threads wait for this one");
     SYNCS.fetch_add(1, Ordering::Relaxed);
     let result = sync();
     SYNCS.fetch_sub(1, Ordering::Relaxed);
@@ -97,7 +98,7 @@ impl Disk for RealDisk {
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         guard::check("rename");
-        #[expect(clippy::disallowed_methods, reason = "this is the one place that renames; callers sync the folder")]
+        #[expect(clippy::disallowed_methods, reason = "this is the one place that renames; callers sync the directory")]
         fs::rename(from, to)
     }
 
@@ -332,7 +333,7 @@ mod tests {
     }
 
     #[test]
-    fn reserved_room_reads_as_zeros() {
+    fn reserved_space_reads_as_zeros() {
         let dir = tempfile::tempdir().unwrap();
         let file = RealDisk.create(&dir.path().join("file")).unwrap();
         file.write_at(0, &[7; 100]).unwrap();

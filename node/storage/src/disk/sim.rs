@@ -1,8 +1,8 @@
 //! A simulated disk: bytes and names are volatile until synced, and every operation can be the last.
 //!
-//! What a power loss may do here is what POSIX allows, not what one file system happens to do: unsynced
-//! writes are kept or lost per 512-byte sector, in any combination; unsynced names likewise. A failed sync
-//! drops the dirty bytes for good, as Linux does, so code that retries it is caught.
+//! A simulated power loss may do whatever POSIX allows, not only what one file system happens to do: unsynced writes
+//! are kept or lost per 512-byte sector, in any combination, and so are unsynced names. A failed sync drops the dirty
+//! bytes permanently, as Linux does, which catches code that retries it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, IoSlice};
@@ -55,8 +55,8 @@ struct Inner {
     stop_at: Option<u64>,
     faults: BTreeMap<u64, Fault>,
     full: bool,
-    /// Bumped by a crash; handles of an earlier life are dead.
-    life: u64,
+    /// Incremented by a crash, which invalidates all earlier handles.
+    epoch: u64,
 }
 
 #[derive(Clone, Default)]
@@ -86,7 +86,7 @@ enum NameOp {
     Remove {
         path: PathBuf,
     },
-    /// `gone` are its files: what is made under the same path later is not among them.
+    /// `gone` holds the tree's inodes, so that files created later under the same path are not affected.
     RemoveTree {
         path: PathBuf,
         gone: BTreeSet<u64>,
@@ -155,14 +155,14 @@ impl Rng {
     }
 }
 
-/// How a crash treats what was not synced.
+/// Which unsynced changes survive a crash.
 #[derive(Clone, Copy)]
 enum Keep {
     Nothing,
     Everything,
     /// A prefix of the operations, the last one torn.
     Prefix,
-    /// Every sector and every name by its own coin.
+    /// Each sector and each name is kept or lost independently.
     Random,
 }
 
@@ -260,7 +260,7 @@ impl SimDisk {
     /// Flips one bit in the content and in the durable bytes of a file, as a decaying medium does.
     ///
     /// # Panics
-    /// If the file or the byte is not there: a test asked for nonsense.
+    /// If the file or the byte does not exist.
     pub fn flip_bit(&self, path: &Path, offset: u64, bit: u8) {
         let mut inner = self.inner.lock();
         let inode = *inner.names.get(path).expect("file to damage exists");
@@ -272,8 +272,8 @@ impl SimDisk {
         }
     }
 
-    fn file(&self, inode: u64, life: u64) -> Arc<dyn DiskFile> {
-        Arc::new(SimFile { disk: self.clone(), inode, life })
+    fn file(&self, inode: u64, epoch: u64) -> Arc<dyn DiskFile> {
+        Arc::new(SimFile { disk: self.clone(), inode, epoch })
     }
 }
 
@@ -329,7 +329,7 @@ enum Pass {
 
 impl Inner {
     fn restart(&mut self) {
-        self.life += 1;
+        self.epoch += 1;
         self.locks.clear();
         self.faults.clear();
         self.stop_at = None;
@@ -347,7 +347,7 @@ impl Inner {
 
     /// Directories are rarely renamed; here that is atomic and durable at once.
     fn rename_dir(&mut self, from: &Path, to: &Path) {
-        // The name is free only once what had it is gone: that removal cannot come after this.
+        // The name is free only after its previous directory is removed, so that removal becomes durable first.
         let (before, pending): (Vec<NameOp>, Vec<NameOp>) = std::mem::take(&mut self.pending_names)
             .into_iter()
             .partition(|op| matches!(op, NameOp::RemoveTree { path, .. } if path == to));
@@ -388,8 +388,8 @@ impl Inner {
         Ok(Pass::Go)
     }
 
-    fn inode(&mut self, inode: u64, life: u64) -> io::Result<&mut Inode> {
-        if life != self.life {
+    fn inode(&mut self, inode: u64, epoch: u64) -> io::Result<&mut Inode> {
+        if epoch != self.epoch {
             return Err(io::Error::other("file handle from before the crash"));
         }
         self.inodes.get_mut(&inode).ok_or_else(|| io::Error::other("inode is gone"))
@@ -428,13 +428,13 @@ impl Disk for SimDisk {
         inner.names.insert(path.to_owned(), inode);
         inner.pending_names.push(NameOp::Create { path: path.to_owned(), inode });
         done(&pass)?;
-        Ok(self.file(inode, inner.life))
+        Ok(self.file(inode, inner.epoch))
     }
 
     fn open(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
         let inner = self.inner.lock();
         let inode = *inner.names.get(path).ok_or_else(|| not_found(path))?;
-        Ok(self.file(inode, inner.life))
+        Ok(self.file(inode, inner.epoch))
     }
 
     fn open_read(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
@@ -528,7 +528,7 @@ impl Disk for SimDisk {
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
         let mut inner = self.inner.lock();
         let pass = inner.begin()?;
-        // Cut short: nothing is promised, so nothing is done.
+        // An interrupted sync guarantees nothing, so it has no effect here.
         done(&pass)?;
         let (now, later) = std::mem::take(&mut inner.pending_names)
             .into_iter()
@@ -545,7 +545,7 @@ impl Disk for SimDisk {
         if !inner.locks.insert(path.to_owned()) {
             return Err(io::ErrorKind::WouldBlock.into());
         }
-        Ok(Box::new(SimLock { disk: self.clone(), path: path.to_owned(), life: inner.life }))
+        Ok(Box::new(SimLock { disk: self.clone(), path: path.to_owned(), epoch: inner.epoch }))
     }
 
     fn available_bytes(&self, _path: &Path) -> io::Result<u64> {
@@ -556,7 +556,7 @@ impl Disk for SimDisk {
 struct SimLock {
     disk: SimDisk,
     path: PathBuf,
-    life: u64,
+    epoch: u64,
 }
 
 impl LockGuard for SimLock {}
@@ -564,7 +564,7 @@ impl LockGuard for SimLock {}
 impl Drop for SimLock {
     fn drop(&mut self) {
         let mut inner = self.disk.inner.lock();
-        if inner.life == self.life {
+        if inner.epoch == self.epoch {
             inner.locks.remove(&self.path);
         }
     }
@@ -573,7 +573,7 @@ impl Drop for SimLock {
 struct SimFile {
     disk: SimDisk,
     inode: u64,
-    life: u64,
+    epoch: u64,
 }
 
 impl SimFile {
@@ -581,7 +581,7 @@ impl SimFile {
         let mut inner = self.disk.inner.lock();
         let pass = inner.begin()?;
         let full = inner.full;
-        let inode = inner.inode(self.inode, self.life)?;
+        let inode = inner.inode(self.inode, self.epoch)?;
         let end = match &op {
             ByteOp::Write { offset, bytes } => offset + bytes.len(),
             ByteOp::SetLen(len) => *len,
@@ -607,7 +607,7 @@ impl DiskFile for SimFile {
 
     fn read_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<usize> {
         let mut inner = self.disk.inner.lock();
-        let inode = inner.inode(self.inode, self.life)?;
+        let inode = inner.inode(self.inode, self.epoch)?;
         let Some(rest) = inode.content.get(offset as usize..) else {
             return Ok(0);
         };
@@ -620,7 +620,7 @@ impl DiskFile for SimFile {
     fn sync_data(&self) -> io::Result<()> {
         let mut inner = self.disk.inner.lock();
         let pass = inner.begin();
-        let inode = inner.inode(self.inode, self.life)?;
+        let inode = inner.inode(self.inode, self.epoch)?;
         match pass {
             Ok(Pass::Go) => {
                 for op in std::mem::take(&mut inode.pending) {
@@ -640,7 +640,7 @@ impl DiskFile for SimFile {
     }
 
     fn len(&self) -> io::Result<u64> {
-        Ok(self.disk.inner.lock().inode(self.inode, self.life)?.content.len() as u64)
+        Ok(self.disk.inner.lock().inode(self.inode, self.epoch)?.content.len() as u64)
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {

@@ -18,7 +18,7 @@ pub(crate) const UNCACHED_BYTES_MIN: usize = 96 << 10;
 const BUFFER_BYTES: usize = 1 << 20;
 /// A write is slow if it takes longer than this, plus as long again for each MiB.
 const SLOW: Duration = Duration::from_millis(10);
-/// After a slow write, the thread uses the cache for so many times the excess.
+/// After a slow write, the thread uses the page cache for this multiple of the excess time.
 const BACKOFF_FACTOR: u32 = 10;
 const BACKOFF_MAX: Duration = Duration::from_secs(10);
 
@@ -30,14 +30,16 @@ thread_local! {
 struct Writer {
     /// Holds an aligned part of [`BUFFER_BYTES`].
     buffer: Vec<u8>,
-    /// The device is the bottleneck, so the cache's cost does not matter and its buffering does.
+    /// Until this time, writes use the page cache. While the device is the bottleneck, the cache's buffering matters
+    /// more than its CPU cost.
     cached_until: Option<Instant>,
-    /// Of the device that was written last.
+    /// The device that was written last, and whether its file system has a journal.
     journal: Option<(u64, Journal)>,
 }
 
 impl Writer {
-    /// Direct writes between cached pages split a file's extents, which only a journal makes safe. Overwriting splits none.
+    /// Direct writes between cached pages split a file's extents, which only a journal makes safe. Overwriting splits
+    /// none.
     fn is_safe(&mut self, file: &File, offset: u64, len: usize) -> io::Result<bool> {
         let device = file.metadata()?.dev();
         if self.journal.is_none_or(|(known, _)| known != device) {
@@ -47,7 +49,8 @@ impl Writer {
     }
 }
 
-/// Writes all slices from `offset` on. Returns false, having written nothing, if the caller is to use the cache instead.
+/// Writes all slices from `offset` on. Returns false, having written nothing, if the caller is to use the cache
+/// instead.
 pub(super) fn write(file: &File, offset: u64, slices: &[IoSlice<'_>]) -> io::Result<bool> {
     let len: usize = slices.iter().map(|slice| slice.len()).sum();
     WRITER.with_borrow_mut(|writer| {
@@ -58,7 +61,7 @@ pub(super) fn write(file: &File, offset: u64, slices: &[IoSlice<'_>]) -> io::Res
         if !writer.is_safe(file, offset, len).unwrap_or(false) {
             return Ok(false);
         }
-        // The flag belongs to a descriptor, and readers share the caller's.
+        // `O_DIRECT` applies to a whole descriptor, and readers share the caller's.
         let Some(direct) = platform().reopen_direct(file) else {
             writer.cached_until = Some(begun + BACKOFF_MAX);
             return Ok(false);
@@ -164,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slow_device_is_waited_for_a_tenth_of_the_time() {
+    fn a_slow_direct_write_pauses_direct_writes_for_ten_times_the_excess() {
         let pause = |ms| backoff(1 << 20, Duration::from_millis(ms)).as_millis();
         assert_eq!([1, 20, 70, 60_000].map(pause), [0, 0, 500, 10_000]);
     }

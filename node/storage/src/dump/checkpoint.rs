@@ -13,7 +13,7 @@ use crate::disk::Disk;
 pub(super) fn checkpoint(disk: &dyn Disk, path: &Path, bytes: Vec<u8>, page: &mut Page) {
     if bytes.starts_with(b"HWMETCKP") {
         return match MetaCheckpoint::decode(path, bytes) {
-            Ok(found) => catalogue(&found, page),
+            Ok(found) => catalog_checkpoint(&found, page),
             Err(error) => page.damage(&chain(&error)),
         };
     }
@@ -34,12 +34,12 @@ fn stream(disk: &dyn Disk, path: &Path, found: &Checkpoint, page: &mut Page) {
         Ok(state) => stream_image(image.len(), &state, page),
         Err(error) => page.damage(&format!("image of {} bytes: {}", image.len(), chain(&error))),
     }
-    let there = path.parent().and_then(|dir| disk.list(&dir.join("blocks")).ok());
+    let files = path.parent().and_then(|dir| disk.list(&dir.join("blocks")).ok());
     for extent in blocks {
         page.line(&format!("  block {} up to {}", extent.block, extent.valid_bytes));
         let name = extent.block.file_name();
-        let is_missing = |there: &Vec<crate::disk::DiskEntry>| !there.iter().any(|entry| name.ends_with(&entry.name));
-        if there.as_ref().is_some_and(is_missing) {
+        let is_missing = |files: &Vec<crate::disk::DiskEntry>| !files.iter().any(|entry| name.ends_with(&entry.name));
+        if files.as_ref().is_some_and(is_missing) {
             page.damage(&format!("no file {name}"));
         }
     }
@@ -75,7 +75,7 @@ fn stream_image(len: usize, state: &StreamState, page: &mut Page) {
     }
 }
 
-fn catalogue(found: &MetaCheckpoint, page: &mut Page) {
+fn catalog_checkpoint(found: &MetaCheckpoint, page: &mut Page) {
     let MetaCheckpoint { applied, membership, snapshot, image } = found;
     page.line(&format!("  catalog applied {}@{}", applied.index, applied.term));
     opaque("membership", membership, page);
@@ -122,7 +122,7 @@ fn catalogue(found: &MetaCheckpoint, page: &mut Page) {
     }
 }
 
-/// Bytes that this crate gives no meaning to: text as it stands.
+/// Prints bytes that this crate does not interpret: as they are if they are text, and otherwise their length.
 fn opaque(what: &str, bytes: &[u8], page: &mut Page) {
     match std::str::from_utf8(bytes) {
         Ok("") => page.line(&format!("  {what} -")),

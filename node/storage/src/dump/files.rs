@@ -1,4 +1,4 @@
-//! Blocks, snapshot marks and the hard state.
+//! Blocks and their indexes, snapshot marks, and the small JSON files such as the hard state.
 
 use std::fmt::Write as _;
 use std::path::Path;
@@ -22,7 +22,7 @@ use crate::loss_file;
 use crate::replica_file::ReplicaFile;
 use crate::wal::record::{u32_at, u64_at};
 
-/// One block. Up to where it counts is said by its stream's checkpoint, if there is one, and by its own marks.
+/// One block. The stream's checkpoint, if there is one, and the block's sync marks say how much of it must be valid.
 pub(super) fn block(path: &Path, checkpoint: Option<&Checkpoint>, bytes: Vec<u8>, page: &mut Page) {
     let bytes = Bytes::from(bytes);
     if bytes.len() < format::HEADER_PAGE as usize {
@@ -40,7 +40,7 @@ pub(super) fn block(path: &Path, checkpoint: Option<&Checkpoint>, bytes: Vec<u8>
     let (synced, ticket) = format::marked(&bytes, block);
     let mark = if ticket > 0 { format!(", synced up to {synced}") } else { String::new() };
     page.line(&format!("  block {block} of stream {stream}{mark}"));
-    let counts = checkpoint.map_or(0, |found| listed(found, stream, block)).max(synced);
+    let valid_bytes = checkpoint.map_or(0, |found| listed(found, stream, block)).max(synced);
     let mut at = format::HEADER_PAGE as usize;
     while at < bytes.len() {
         match crate::blocks::frame_at(&bytes, at, stream) {
@@ -50,22 +50,23 @@ pub(super) fn block(path: &Path, checkpoint: Option<&Checkpoint>, bytes: Vec<u8>
             }
             Err(what) => {
                 let left = bytes.len() - at;
-                if (at as u64) < counts {
-                    let text =
-                        format!("at {at}: {what}; {left} bytes from there on not read, synced ones up to {counts}");
+                if (at as u64) < valid_bytes {
+                    let text = format!(
+                        "at {at}: {what}; {left} bytes not read, although the block was synced up to {valid_bytes}"
+                    );
                     return page.damage(&text);
                 }
                 return page.line(&format!("  {at:>10} BAD frame: {what}; {left} bytes not read"));
             }
         }
     }
-    if (at as u64) < counts {
-        return page.damage(&format!("at {at}: expected {counts} bytes"));
+    if (at as u64) < valid_bytes {
+        return page.damage(&format!("at {at}: expected {valid_bytes} bytes"));
     }
     page.line(&format!("  {at:>10} nothing more"));
 }
 
-/// The index of a block. One that a crash has torn is no damage: the block is read in its stead.
+/// The index of a block. A torn index is not corruption, because the block is read instead.
 pub(super) fn block_index(path: &Path, bytes: &[u8], page: &mut Page) {
     let index = match BlockIndex::decode(bytes) {
         Ok(index) => index,
@@ -73,7 +74,7 @@ pub(super) fn block_index(path: &Path, bytes: &[u8], page: &mut Page) {
     };
     let (stream, block) = index.block();
     page.line(&format!(
-        "  of {} bytes of block {block} of stream {stream}: {} in {}, {}",
+        "  indexes {} bytes of block {block} of stream {stream}: {} in {}, {}",
         index.valid_bytes(),
         counted(index.message_count(), "message"),
         counted(index.frames().len(), "frame"),
@@ -81,11 +82,11 @@ pub(super) fn block_index(path: &Path, bytes: &[u8], page: &mut Page) {
     ));
     let named = path.file_name().and_then(|name| format::parse_index_name(&name.to_string_lossy()));
     if named.is_some_and(|named| named.get() != block) {
-        page.line("  not used: it is of another block");
+        page.line("  not used: it belongs to another block");
     }
 }
 
-/// Bytes of a block that count by a checkpoint.
+/// The length of a block that a checkpoint covers.
 fn listed(checkpoint: &Checkpoint, stream: StreamId, block: BlockNumber) -> u64 {
     let mut blocks = checkpoint.blocks.iter().filter(|extent| checkpoint.stream == stream && extent.block == block);
     blocks.next().map_or(0, |extent| extent.valid_bytes)
@@ -103,7 +104,7 @@ fn frame_line(frame: &Frame) -> String {
     text
 }
 
-/// A snapshot mark, as `docs/formats/snapshot.md` has it.
+/// A snapshot mark, as described in `docs/formats/snapshot.md`.
 pub(super) fn mark(bytes: &[u8], page: &mut Page) {
     let is_whole = bytes.len() == 44
         && bytes.starts_with(b"HWSM")
@@ -111,7 +112,7 @@ pub(super) fn mark(bytes: &[u8], page: &mut Page) {
         && u32_at(bytes, 40) == crc32c(&bytes[..40]);
     if !is_whole {
         // It is written without a sync, so this is what a crash may leave.
-        return page.line("  not whole: proves nothing, and costs nothing");
+        return page.line("  incomplete; it is ignored, and no data is lost");
     }
     let (term, index, persisted) = (u64_at(bytes, 8), u64_at(bytes, 16), u64_at(bytes, 24));
     let from_log = match index.saturating_sub(persisted) {
@@ -122,24 +123,24 @@ pub(super) fn mark(bytes: &[u8], page: &mut Page) {
     page.line(&format!("  persisted {persisted} when taken{from_log}"));
 }
 
-/// Which member of its group a replica is.
+/// A replica file.
 pub(super) fn replica(path: &Path, bytes: &[u8], page: &mut Page) {
     match ReplicaFile::decode(path, bytes) {
         Ok(ReplicaFile { raft_id, weakest, judged, may_have_lost, leaves_group }) => {
-            page.line(&format!("  member {raft_id}, weakest promise since the last orderly stop {}", weakest.as_str()));
-            page.line(&format!("  judged in boot {judged}"));
+            page.line(&format!("  member {raft_id}, weakest sync mode of unsynced entries {}", weakest.as_str()));
+            page.line(&format!("  last checked for lost entries in boot {judged}"));
             if may_have_lost {
                 page.line("  it may have lost acknowledged entries, and is quarantined");
             }
             if leaves_group {
-                page.line("  the last one of its group, which it leaves");
+                page.line("  the last member of its Raft group, which it is leaving");
             }
         }
         Err(error) => page.damage(&chain(&error)),
     }
 }
 
-/// What a stream has lost.
+/// A stream's list of lost messages.
 pub(super) fn losses(path: &Path, bytes: &[u8], page: &mut Page) {
     match loss_file::decode(path, bytes) {
         Ok(losses) => {
@@ -155,11 +156,11 @@ pub(super) fn losses(path: &Path, bytes: &[u8], page: &mut Page) {
     }
 }
 
-/// What has come of a snapshot.
+/// The list of a snapshot's files that have arrived.
 pub(super) fn arrivals(path: &Path, bytes: &[u8], page: &mut Page) {
     match arrivals::decode(path, bytes) {
         Ok(files) => page.line(&format!(
-            "  files of a snapshot that have arrived whole: {}, with {} bytes",
+            "  complete snapshot files received: {}, with {} bytes",
             files.len(),
             files.iter().fold(0, |sum: u64, file| sum.saturating_add(file.bytes))
         )),
@@ -178,13 +179,13 @@ pub(super) fn erased(path: &Path, bytes: &[u8], page: &mut Page) {
     }
 }
 
-/// The WAL's record of what groups may have lost with a corrupt end.
+/// The WAL's record of what groups may have lost with a corrupt tail.
 pub(super) fn doubts(path: &Path, bytes: &[u8], page: &mut Page) {
     let doubts = match crate::wal::doubts::decode(path, bytes) {
         Ok(doubts) => doubts,
         Err(error) => return page.damage(&chain(&error)),
     };
-    page.line(&format!("  groups in doubt: {}", doubts.len()));
+    page.line(&format!("  groups that may have lost acknowledged entries: {}", doubts.len()));
     for (group, doubt) in doubts {
         page.line(&match doubt {
             crate::wal::Doubt::Upto(at) => format!("  group {group} may lack entries up to {}@{}", at.index, at.term),
@@ -193,10 +194,10 @@ pub(super) fn doubts(path: &Path, bytes: &[u8], page: &mut Page) {
     }
 }
 
-/// The note that the log has failed.
+/// The note that the WAL has failed.
 pub(super) fn failure_note(bytes: &[u8], page: &mut Page) {
     page.line(&match failure_note::noted(bytes) {
-        Some(why) => format!("  the WAL failed, and the next start knows: {why}"),
+        Some(why) => format!("  the WAL failed: {why}"),
         None => "  the WAL has not failed since the last start".to_owned(),
     });
 }
@@ -226,9 +227,9 @@ pub(super) fn hard_state(path: &Path, bytes: &[u8], page: &mut Page) {
     page.line(&format!("  cluster {cluster} node {node_name} incarnation {node_incarnation}"));
     let weak = weak_since.map_or("-".to_owned(), |since| since.get().to_string());
     page.line(&format!("  boot epoch {boot_epoch}, OS boot {os_boot_id}, mount {mount_id}"));
-    page.line(&format!("  clean stop {clean_stop}, weak since {weak}, log segment {log_segment}"));
+    page.line(&format!("  clean stop {clean_stop}, weak since {weak}, WAL segment {log_segment}"));
     let Doubts { unwritten, unsynced } = doubts;
-    page.line(&format!("  memory may be lost before boot {unwritten}, unsynced writes before boot {unsynced}"));
+    page.line(&format!("  unwritten data may be lost before boot {unwritten}, unsynced data before boot {unsynced}"));
     if !format_level.is_one() {
         page.line(&format!("  format level {format_level}"));
     }

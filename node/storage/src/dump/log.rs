@@ -1,4 +1,4 @@
-//! The log: what it amounts to, and its segments record by record.
+//! The WAL: a summary, and its segments record by record.
 
 use std::path::Path;
 
@@ -11,7 +11,7 @@ use crate::wal::record::{ALIGN, Found, HEADER_LEN, Parsed, RecordType, parse, u6
 use crate::wal::segment::SegmentHeader;
 use crate::wal::{LastStop, ScanEnd, Wal, scan};
 
-/// What the log as a whole amounts to.
+/// A summary of the whole WAL: how it ends, and each group's state.
 pub(super) fn summary(disk: &dyn Disk, dir: &Path, page: &mut Page) {
     let scan = match Wal::scan(disk, dir, LastStop::PowerLost) {
         Ok(scan) => scan,
@@ -28,7 +28,7 @@ pub(super) fn summary(disk: &dyn Disk, dir: &Path, page: &mut Page) {
             format!("DAMAGED: {damage}")
         }
     };
-    page.line(&format!("log of {}, end {end}", counted(scan.segments.len(), "segment")));
+    page.line(&format!("WAL of {}, end {end}", counted(scan.segments.len(), "segment")));
     for group in scan.groups {
         let position = |position: Option<LogPosition>| {
             position.map_or("-".to_owned(), |position| format!("{}@{}", position.index, position.term))
@@ -63,7 +63,7 @@ pub(super) fn segment(bytes: &[u8], page: &mut Page) {
     if walked.sealed {
         return;
     }
-    let later = look_behind(bytes, header.salt, walked.end, &mut synced);
+    let later = count_later_records(bytes, header.salt, walked.end, &mut synced);
     let at = walked.end;
     let what = walked.bad.map(|(expected, found)| format!("expected crc {expected:08x}, found {found:08x}"));
     let following = || format!("followed by {}", counted(later, "whole record"));
@@ -71,7 +71,7 @@ pub(super) fn segment(bytes: &[u8], page: &mut Page) {
         let what = what.unwrap_or_else(|| "no record".to_owned());
         page.damage(&format!("at {at}: {what}; synced up to {synced}, {}", following()));
     } else if let Some(what) = what {
-        page.line(&format!("  {at:>10} BAD record: {what}; the WAL as a whole says whether it is torn or damaged"));
+        page.line(&format!("  {at:>10} BAD record: {what}; the WAL summary says whether it is torn or damaged"));
     } else if later > 0 {
         page.line(&format!("  {at:>10} no record; {}", following()));
     } else {
@@ -79,8 +79,8 @@ pub(super) fn segment(bytes: &[u8], page: &mut Page) {
     }
 }
 
-/// Whole records behind the place where a walk ended, and how far they say the segment was synced.
-fn look_behind(bytes: &[u8], salt: u64, end: u64, synced: &mut u64) -> u64 {
+/// Counts the valid records after the offset where a walk ended, and raises `synced` to the highest value in them.
+fn count_later_records(bytes: &[u8], salt: u64, end: u64, synced: &mut u64) -> u64 {
     let mut count = 0;
     let mut at = end as usize + ALIGN;
     while at + HEADER_LEN <= bytes.len() {
@@ -121,7 +121,7 @@ fn record(found: &Found<'_>) -> String {
     }
 }
 
-/// A vote, as `docs/formats/raft.md` has it.
+/// A vote, as described in `docs/formats/raft.md`.
 fn vote(bytes: &[u8]) -> String {
     match bytes {
         [.., committed @ (0 | 1)] if bytes.len() == 17 => {

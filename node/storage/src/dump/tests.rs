@@ -92,7 +92,7 @@ fn store() -> SimDisk {
     disk
 }
 
-fn catalogue() -> MetaCheckpoint {
+fn catalog_checkpoint() -> MetaCheckpoint {
     let mut catalog = Catalog::default();
     let (node, raft_id) = (NodeName::new("n1"), RaftNodeId::new(77));
     let create = |name: &str, subject: &str| CatalogCommand::CreateStream {
@@ -170,7 +170,7 @@ fn section(dump: &str, name: &str) -> String {
 #[test]
 fn the_documents_show_what_inspect_shows() {
     let disk = store();
-    catalogue().publish(&disk, Path::new("/store/meta")).unwrap();
+    catalog_checkpoint().publish(&disk, Path::new("/store/meta")).unwrap();
     let wal = text(&disk, "/store/wal");
     assert!(shown_in(include_str!("../../../../docs/formats/wal.md"), &wal), "{wal}");
     let blocks = text(&disk, "/store/streams/7/blocks");
@@ -192,14 +192,14 @@ fn the_documents_show_what_inspect_shows() {
 }
 
 #[test]
-fn everything_a_store_may_hold_is_told() {
+fn every_kind_of_store_file_is_described() {
     let disk = SimDisk::new();
     let stream = bytes_of(&store(), "/store/streams/7/checkpoint");
     for name in ["/s/lock", "/s/hard-state.tmp", "/s/meta/installed", "/s/other", "/s/streams/7/checkpoint.tmp"] {
         put(&disk, name, b"");
     }
     put(&disk, "/s/log-failed", b"sync of 7.wal failed    ");
-    put(&disk, "/s/meta.incoming/checkpoint", &catalogue().encode()[..40]);
+    put(&disk, "/s/meta.incoming/checkpoint", &catalog_checkpoint().encode()[..40]);
     put(&disk, "/s/streams/7.incoming/checkpoint", &stream[..30]);
     let block = FileEntry { name: "blocks/0000000001.blk".to_owned(), bytes: 4096, identity: Some(7) };
     put(&disk, "/s/streams/7.incoming/arrived", &arrivals::encode(&[block]));
@@ -211,40 +211,40 @@ fn everything_a_store_may_hold_is_told() {
     let Dump { text, is_damaged } = inspect(&disk, Path::new("/s")).unwrap();
     let expected = "\
 hard-state.tmp (0 bytes)
-  left by a crash before it got its name; never read
+  a temporary file left by a crash; never read
 lock (0 bytes)
   locked while a process uses the store; holds nothing
 log-failed (24 bytes)
-  the WAL failed, and the next start knows: sync of 7.wal failed
+  the WAL failed: sync of 7.wal failed
 meta/installed (0 bytes)
-  the state came as a snapshot from a peer: the Raft log may end before it
+  the state was installed from a peer's snapshot; the Raft log may end before it
 meta.incoming/
-  the last snapshot of the catalog that came; the next one replaces it
+  the last catalog snapshot received; the next one replaces it
 meta.incoming/checkpoint (40 bytes)
-  not whole: /s/meta.incoming/checkpoint is damaged at offset 16: expected a body of 894 bytes, found 16 bytes
+  incomplete: /s/meta.incoming/checkpoint is damaged at offset 16: expected a body of 894 bytes, found 16 bytes
 other (0 bytes)
-  no file of a store; not read
+  not a store file; not read
 streams/7/checkpoint.tmp (0 bytes)
-  left by a crash before it got its name; never read
+  a temporary file left by a crash; never read
 streams/7/snapshot (44 bytes)
   state at 90@3, digest 000000000000feed
   persisted 70 when taken, async: needs 20 entries of the Raft log
 streams/7/snapshot.new (2 bytes)
-  left by a crash before it got its name; never read
+  a temporary file left by a crash; never read
 streams/7.incoming/
   an interrupted snapshot transfer; the next one reuses its complete files
 streams/7.incoming/arrived (114 bytes)
-  files of a snapshot that have arrived whole: 1, with 4096 bytes
+  complete snapshot files received: 1, with 4096 bytes
 streams/7.incoming/checkpoint (30 bytes)
-  not whole: /s/streams/7.incoming/checkpoint is damaged at offset 16: expected a body of 1267 bytes, found 6 bytes
+  incomplete: /s/streams/7.incoming/checkpoint is damaged at offset 16: expected a body of 1267 bytes, found 6 bytes
 streams/7.replaced/
-  what a snapshot replaces; a start puts it back if nothing whole is in its place
+  the files that a snapshot replaces; restored at startup if the snapshot's are incomplete
 streams/7.replaced/snapshot (44 bytes)
   state at 7@1, digest 000000000000feed
   persisted 7 when taken
 streams/8/snapshot (0 bytes)
-  not whole: proves nothing, and costs nothing
-log of 0 segments, end clean
+  incomplete; it is ignored, and no data is lost
+WAL of 0 segments, end clean
 wal/0000000002.spare (0 bytes)
   a recycled segment; not read
 ";
@@ -253,9 +253,9 @@ wal/0000000002.spare (0 bytes)
 }
 
 #[test]
-fn a_single_file_is_shown_as_in_its_folder() {
+fn a_single_file_is_shown_as_in_its_directory() {
     let disk = store();
-    catalogue().publish(&disk, Path::new("/store/meta")).unwrap();
+    catalog_checkpoint().publish(&disk, Path::new("/store/meta")).unwrap();
     put(&disk, "/store/streams/7/snapshot", &mark(1, 7, 5, 0xfeed));
     put(&disk, "/store/streams/7/installed", b"");
     let whole = text(&disk, "/store");
@@ -282,13 +282,13 @@ fn a_single_file_is_shown_as_in_its_folder() {
 }
 
 #[test]
-fn an_index_of_a_block_is_told_in_a_line() {
+fn a_block_index_is_summarized_in_one_line() {
     let disk = store();
     let path = "/store/streams/7/blocks/0000000001.idx";
     let extent = BlockExtent { block: BlockNumber::FIRST, valid_bytes: 4917 };
     index::build(&disk, Path::new("/store/streams/7/blocks"), StreamId::new(7), extent).unwrap();
     let index = bytes_of(&disk, path);
-    let line = "  of 4917 bytes of block 1 of stream 7: 2 messages in 2 frames, 1 subject\n";
+    let line = "  indexes 4917 bytes of block 1 of stream 7: 2 messages in 2 frames, 1 subject\n";
     assert!(text(&disk, "/store").contains(line), "{}", text(&disk, "/store"));
     put(&disk, path, &index[..20]);
     let torn = inspect(&disk, Path::new("/store")).unwrap();
@@ -296,7 +296,7 @@ fn an_index_of_a_block_is_told_in_a_line() {
 }
 
 #[test]
-fn a_single_file_on_a_real_disk() {
+fn a_single_file_is_read_from_a_real_disk() {
     let temp = tempfile::tempdir().unwrap();
     let (path, other) = (temp.path().join("snapshot"), temp.path().join("other"));
     RealDisk.create(&path).unwrap().write_at(0, &mark(3, 90, 70, 0xfeed)).unwrap();
@@ -309,13 +309,13 @@ fn a_single_file_on_a_real_disk() {
 }
 
 #[test]
-fn what_is_no_part_of_a_store_is_refused_by_its_path() {
+fn a_path_outside_a_store_is_an_error_that_names_it() {
     let disk = SimDisk::new();
     put(&disk, "/etc/passwd", b"root");
     let refused = |path: &str| chain(&inspect(&disk, Path::new(path)).unwrap_err());
     assert_eq!(
         refused("/etc/passwd"),
-        "/etc/passwd is no file of a store: neither its name nor its first bytes say what it is"
+        "/etc/passwd is not a store file: neither its name nor its first bytes identify it"
     );
     assert_eq!(refused("/etc"), "/etc contains no store files; name a node's --store-dir or a path inside it");
     let missing = refused("/nowhere");
@@ -341,7 +341,7 @@ fn damage_is_shown_where_it_is_and_the_rest_is_read() {
 }
 
 #[test]
-fn a_torn_end_is_told_and_is_no_damage() {
+fn a_torn_tail_is_shown_but_is_not_damage() {
     let disk = store();
     let block = "/store/streams/7/blocks/0000000001.blk";
     let mut bytes = bytes_of(&disk, block);
@@ -351,14 +351,14 @@ fn a_torn_end_is_told_and_is_no_damage() {
     let torn = inspect(&disk, Path::new(block)).unwrap();
     assert!(torn.text.contains("BAD frame") && !torn.is_damaged, "{}", torn.text);
     put(&disk, block, &bytes[..listed - 150]);
-    assert!(inspect(&disk, Path::new(block)).unwrap().is_damaged, "the checkpoint counts more than that");
+    assert!(inspect(&disk, Path::new(block)).unwrap().is_damaged, "the checkpoint covers more than that");
     disk.remove(Path::new(block)).unwrap();
     let gone = inspect(&disk, Path::new("/store/streams/7")).unwrap();
     assert!(gone.is_damaged && gone.text.contains("DAMAGED: no file blocks/0000000001.blk"), "{}", gone.text);
 }
 
 #[test]
-fn nonsense_is_no_reason_to_panic() {
+fn garbage_files_cause_no_panic() {
     let names = [
         "hard-state",
         "checkpoint",
@@ -379,7 +379,7 @@ fn nonsense_is_no_reason_to_panic() {
                 put(&disk, &format!("/store/{name}"), &bytes);
                 let text = text(&disk, "/store");
                 assert!(text.contains(name), "{text}");
-                // Whether it is known or not.
+                // This may fail for an unrecognized file, but must not panic.
                 let _ = inspect(&disk, &Path::new("/store").join(name));
             }
         }

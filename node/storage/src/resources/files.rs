@@ -13,7 +13,7 @@ use crate::disk::DiskFile;
 /// A store's id and one of its blocks.
 type Key = (u64, BlockNumber);
 
-/// The right to keep open a file that cannot be evicted: one with unsynced writes, or one pinned for a snapshot.
+/// A permit to keep open a file that cannot be evicted: one with unsynced writes, or one pinned for a snapshot.
 #[derive(Debug)]
 pub struct FilePermit(Arc<AtomicUsize>);
 

@@ -20,7 +20,7 @@ impl ReadPool {
     /// The number of threads, each of which may have one file open.
     pub const THREADS: usize = 8;
 
-    /// Starts the threads. They end after the pool is dropped; nobody joins them, because a read may hang.
+    /// Starts the threads. They exit after the pool is dropped, and are never joined, because a read may hang.
     ///
     /// # Errors
     /// If a thread cannot be started.

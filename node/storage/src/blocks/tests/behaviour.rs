@@ -21,14 +21,14 @@ fn a_message_can_be_read_pending_stored_cached_and_cold() {
     assert!(store.take_damage().is_none());
 }
 
-/// What leaves a stream is looked up so, and nobody reads it again.
+/// Removal looks messages up this way, and does not need their payloads.
 #[test]
 fn a_stored_record_is_found_without_decompressing_it() {
     let disk = SimDisk::new();
     let (mut store, _, _) = open(&disk, options(StoreLog::Wal)).unwrap();
     let ts = Timestamp::new(1);
     let mut frame = FrameBuilder::new(FrameKind::Messages, STREAM, Term::new(1), Ordinal::new(1), seq(1), ts);
-    // Its length is there, and then nothing that could be decompressed.
+    // A valid length, followed by bytes that cannot be decompressed.
     let broken = [&2_000_u32.to_le_bytes()[..], &[0xff; 20]].concat();
     frame.push_message(ts, b"orders.new", b"", &broken, RecordFlags::COMPRESSED).unwrap();
     store.push(index(1), Frame::parse(frame.finish()).unwrap());
@@ -59,7 +59,7 @@ fn a_replicated_store_starts_again_from_its_checkpoint() {
     assert_eq!(covered.len(), 30);
     assert_eq!(contents(&store), expected(1..=90, 200));
     assert_eq!((store.accepted(), store.persisted()), (Some(index(31)), Some(index(31))));
-    // Replay puts the same frames where new blocks do not collide with the cut ones.
+    // Replay writes the same frames again, in new blocks whose numbers differ from the removed ones.
     for n in 31..60 {
         store.push(index(n + 1), messages(n, (n - 1) * 3 + 1, 3, 200));
     }
@@ -77,13 +77,13 @@ fn frames_without_messages_cost_a_replicated_store_nothing() {
     assert_eq!((store.stored(), store.dirty_bytes(), store.blocks.len()), (Some(index(1)), 0, 0));
     store.push(index(2), messages(2, 1, 1, 10));
     store.push(index(3), purge(3, 2));
-    assert_eq!(store.stored(), Some(index(1)), "not before what lies in front");
+    assert_eq!(store.stored(), Some(index(1)), "not before the preceding frame is stored");
     run(&mut store, &disk, FlushWant::Write, None);
     assert_eq!(store.stored(), Some(index(3)));
 }
 
 #[test]
-fn a_stream_without_a_log_gets_its_frames_back() {
+fn an_r1_stream_replays_the_frames_beyond_its_checkpoint() {
     let disk = SimDisk::new();
     let own = options(StoreLog::Own);
     let (mut store, _, _) = open(&disk, own.clone()).unwrap();
@@ -108,7 +108,7 @@ fn a_stream_without_a_log_gets_its_frames_back() {
         (store.accepted(), store.synced(), store.persisted()),
         (Some(index(20)), Some(index(20)), Some(index(7)))
     );
-    // Without the checkpoint everything is replay, and the index is the same.
+    // Without the checkpoint every frame is replayed, and the index is the same.
     disk.remove(&Checkpoint::path(&dir())).unwrap();
     let (store, scan, covered) = open(&disk, own).unwrap();
     assert_eq!((covered.len(), scan.replay.len()), (0, 20));
@@ -116,7 +116,7 @@ fn a_stream_without_a_log_gets_its_frames_back() {
 }
 
 #[test]
-fn dead_blocks_go_only_after_a_checkpoint_without_them() {
+fn dead_blocks_are_deleted_only_after_a_checkpoint_without_them() {
     let disk = SimDisk::new();
     let (mut store, _, _) = open(&disk, options(StoreLog::Wal)).unwrap();
     for n in 1..=60 {
@@ -133,7 +133,7 @@ fn dead_blocks_go_only_after_a_checkpoint_without_them() {
     assert!(files() < before);
     assert!(store.record(seq(1)).unwrap().is_none());
     assert!(store.record(seq(40)).unwrap().is_some());
-    // An emptied block in the middle goes as well.
+    // An emptied block in the middle is deleted too.
     let middle = store.blocks[1].messages.unwrap();
     let mut live = from(40).live_seqs(seq(40)..=seq(60));
     for gone in middle.0.get()..=middle.1.get() {
@@ -171,7 +171,7 @@ fn one_job_at_a_time_but_a_checkpoint_does_not_hold_up_commits() {
 }
 
 #[test]
-fn the_log_is_synced_before_the_checkpoint_and_its_failure_is_final() {
+fn the_wal_is_synced_before_the_checkpoint_and_its_failure_is_final() {
     let disk = SimDisk::new();
     let (mut store, _, _) = open(&disk, options(StoreLog::Wal)).unwrap();
     store.push(index(1), messages(1, 1, 1, 10));
@@ -206,7 +206,7 @@ fn a_frame_larger_than_a_block_gets_its_own() {
 }
 
 #[test]
-fn it_may_move_between_threads() {
+fn stores_and_jobs_may_move_between_threads() {
     fn is_send<T: Send>() {}
     is_send::<StreamStore>();
     is_send::<FlushJob>();

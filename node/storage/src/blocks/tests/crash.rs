@@ -1,10 +1,10 @@
-//! A crash at every operation: what was promised is there, nothing is there in part.
+//! A crash at every disk operation: acknowledged frames survive, and no frame survives in part.
 
 use super::*;
 
-/// What a run got promised: last operations synced and persisted, and those the kernel had.
+/// The last operations that a run saw reported as written, synced and persisted.
 #[derive(Debug, Default, Clone, Copy)]
-struct Promised {
+struct Acked {
     written: u64,
     synced: u64,
     persisted: u64,
@@ -14,48 +14,48 @@ struct Promised {
 
 const STEPS: u64 = 36;
 
-/// One message per operation, flushed in changing ways, with old ones dropped on the way.
-fn script(disk: &SimDisk, log: StoreLog) -> Promised {
-    let mut promised = Promised::default();
+/// Pushes one message per operation, varies the kind of flush, and drops old messages along the way.
+fn script(disk: &SimDisk, log: StoreLog) -> Acked {
+    let mut acked = Acked::default();
     let Ok((mut store, _, _)) = open(disk, options(log)) else {
-        return promised;
+        return acked;
     };
     for op in 1..=STEPS {
         store.push(index(op), messages(op, op, 1, 700 + (op as usize * 37) % 900));
         if op == 20 {
-            promised.dropped = 12;
+            acked.dropped = 12;
         }
         let (want, image) = match op % 6 {
             0 => (FlushWant::Checkpoint, Some(image(op))),
             3 | 5 => (FlushWant::Sync, None),
             _ => (FlushWant::Write, None),
         };
-        run_with(&mut store, disk, want, image, &from(promised.dropped));
+        run_with(&mut store, disk, want, image, &from(acked.dropped));
         let reached = |at: Option<LogIndex>| at.map_or(0, LogIndex::get);
-        promised.written = reached(store.stored());
-        promised.synced = reached(store.synced());
-        promised.persisted = reached(store.persisted());
-        assert!(promised.persisted <= promised.synced && promised.synced <= promised.written);
+        acked.written = reached(store.stored());
+        acked.synced = reached(store.synced());
+        acked.persisted = reached(store.persisted());
+        assert!(acked.persisted <= acked.synced && acked.synced <= acked.written);
         if store.failure().is_some() {
             break;
         }
     }
-    promised
+    acked
 }
 
-fn check(disk: &SimDisk, log: StoreLog, promised: Promised, power_lost: bool, context: &str) {
+fn check(disk: &SimDisk, log: StoreLog, acked: Acked, power_lost: bool, context: &str) {
     let last_stop = if power_lost { LastStop::PowerLost } else { LastStop::PageCacheKept };
     let opened = open(disk, StoreOptions { last_stop, ..options(log) });
     let (store, scan, covered) = opened.unwrap_or_else(|error| panic!("{context}: {error}"));
     let at = store.accepted().map_or(0, LogIndex::get);
     let persisted = store.persisted().map_or(0, LogIndex::get);
-    assert!(persisted >= promised.persisted, "{context}: checkpoint {persisted}, promised {promised:?}");
+    assert!(persisted >= acked.persisted, "{context}: checkpoint {persisted}, acked {acked:?}");
     let floor = match log {
         StoreLog::Wal => persisted,
-        StoreLog::Own if power_lost => promised.synced,
-        StoreLog::Own => promised.written,
+        StoreLog::Own if power_lost => acked.synced,
+        StoreLog::Own => acked.written,
     };
-    assert!(at >= floor && at <= STEPS, "{context}: found {at}, promised {promised:?}");
+    assert!(at >= floor && at <= STEPS, "{context}: found {at}, acked {acked:?}");
     if log == StoreLog::Wal {
         assert_eq!(at, persisted, "{context}: nothing beyond the checkpoint");
     }
@@ -65,13 +65,13 @@ fn check(disk: &SimDisk, log: StoreLog, promised: Promised, power_lost: bool, co
         .map(|frame| frame.header().ordinal.get())
         .collect();
     let first = ordinals.first().copied().unwrap_or(at + 1);
-    assert!(first <= promised.dropped.max(1), "{context}: starts at {first}, {promised:?}");
+    assert!(first <= acked.dropped.max(1), "{context}: starts at {first}, {acked:?}");
     assert_eq!(ordinals, (first..=at).collect::<Vec<u64>>(), "{context}: a hole or a wrong order");
     for raw in first..=at {
         let record = store.record(seq(raw)).unwrap().unwrap_or_else(|| panic!("{context}: message {raw} is missing"));
         assert_eq!(record.payload(), payload(raw, 700 + (raw as usize * 37) % 900), "{context}");
     }
-    // Going on from here, then losing power again, loses nothing either.
+    // Continuing from here, and then losing power again, loses nothing either.
     let mut store = store;
     let next = at + 1;
     store.push(index(next), messages(next, next, 1, 300));
@@ -90,7 +90,7 @@ fn crash_everywhere(log: StoreLog) {
     for stop in 0..=whole.ops() {
         let disk = SimDisk::new();
         disk.stop_after(stop);
-        let promised = script(&disk, log);
+        let acked = script(&disk, log);
         for seed in 0..9 {
             let crashed = disk.fork();
             let power_lost = seed > 0;
@@ -99,7 +99,7 @@ fn crash_everywhere(log: StoreLog) {
             } else {
                 crashed.kill();
             }
-            check(&crashed, log, promised, power_lost, &format!("{log:?}, stop {stop}, seed {seed}"));
+            check(&crashed, log, acked, power_lost, &format!("{log:?}, stop {stop}, seed {seed}"));
         }
     }
 }
@@ -110,12 +110,12 @@ fn a_replicated_store_survives_a_crash_at_every_operation() {
 }
 
 #[test]
-fn a_store_without_a_log_survives_a_crash_at_every_operation() {
+fn an_r1_store_survives_a_crash_at_every_operation() {
     crash_everywhere(StoreLog::Own);
 }
 
 #[test]
-fn a_fault_at_every_operation_is_final_and_keeps_every_promise() {
+fn a_fault_at_every_operation_is_final_and_keeps_acknowledged_frames() {
     for log in [StoreLog::Wal, StoreLog::Own] {
         let whole = SimDisk::new();
         script(&whole, log);
@@ -123,18 +123,18 @@ fn a_fault_at_every_operation_is_final_and_keeps_every_promise() {
             for at in 0..whole.ops() {
                 let disk = SimDisk::new();
                 disk.fail_op(at, fault);
-                let promised = script(&disk, log);
+                let acked = script(&disk, log);
                 disk.crash(at);
-                check(&disk, log, promised, true, &format!("{log:?}, {fault:?} at {at}"));
+                check(&disk, log, acked, true, &format!("{log:?}, {fault:?} at {at}"));
             }
         }
     }
 }
 
-/// A process that ends after a sync failed starts again on the same page cache: what it reads there was perhaps never
-/// written, and no sync of its own writes it. What is confirmed behind it must not hang on it.
+/// After a failed sync, the restarted process sees the same page cache. It reads pages that may never have reached the
+/// disk, and that the kernel treats as clean. Frames that it acknowledges later must not be lost with those pages.
 #[test]
-fn what_a_failed_sync_left_out_is_durable_after_the_next_open() {
+fn frames_that_a_failed_sync_skipped_are_durable_after_the_next_open() {
     let log = StoreLog::Own;
     let disk = SimDisk::new();
     let (mut store, ..) = open(&disk, options(log)).unwrap();
@@ -142,7 +142,7 @@ fn what_a_failed_sync_left_out_is_durable_after_the_next_open() {
     run(&mut store, &disk, FlushWant::Sync, None);
     store.push(index(2), messages(2, 4, 3, 600));
     run(&mut store, &disk, FlushWant::Write, None);
-    // The mark, then the sync.
+    // The first operation writes the sync mark, and the second is the sync.
     disk.fail_op(1, Fault::Eio);
     run(&mut store, &disk, FlushWant::Sync, None);
     assert!(store.failure().is_some(), "the fault hit the sync");

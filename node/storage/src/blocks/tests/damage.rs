@@ -16,14 +16,14 @@ fn block_files(disk: &SimDisk) -> Vec<(PathBuf, u64)> {
     files(disk, "blk")
 }
 
-/// The files of the blocks' folder with this extension, and their lengths.
+/// The files in the blocks directory that have this extension, and their lengths.
 pub(super) fn files(disk: &SimDisk, extension: &str) -> Vec<(PathBuf, u64)> {
     let blocks = dir().join("blocks");
     let files = disk.list(&blocks).unwrap().into_iter().map(|entry| (blocks.join(entry.name), entry.len));
     files.filter(|(path, _)| path.extension().is_some_and(|found| found == extension)).collect()
 }
 
-/// What can be read of a store, each message with what it should be.
+/// Counts the readable messages, and checks the payload of each.
 fn readable(store: &StreamStore) -> usize {
     let intact = |raw: &u64| match store.record(seq(*raw)) {
         Ok(Some(record)) => {
@@ -35,9 +35,9 @@ fn readable(store: &StreamStore) -> usize {
     (1..=40).filter(intact).count()
 }
 
-/// Of the only copy nothing is lost but the message itself, and it is said which file is damaged where.
+/// An R1 stream loses only the corrupt message, and the error names the file and the offset.
 #[test]
-fn every_flipped_bit_is_named_or_harmless() {
+fn every_flipped_bit_is_reported_or_harmless() {
     let disk = filled(StoreLog::Own);
     let files = block_files(&disk);
     assert!(files.len() > 2);
@@ -60,7 +60,7 @@ fn every_flipped_bit_is_named_or_harmless() {
                         let FileError::Damaged { path: named, offset, .. } = damage else { panic!("{damage}") };
                         assert!(&named == path && offset <= at, "flipped {at}, named {}: {offset}", named.display());
                         assert_eq!(readable(&store), if at < HEADER_PAGE { 40 } else { 39 }, "at {at}");
-                        // It goes on behind the hole.
+                        // The stream continues after the hole.
                         store.push(index(41), messages(41, 41, 1, 600));
                         assert!(run(&mut store, &flipped, FlushWant::Checkpoint, Some(image(41))));
                         let (store, _, _) = open(&flipped, options(StoreLog::Own)).unwrap();
@@ -69,7 +69,7 @@ fn every_flipped_bit_is_named_or_harmless() {
                     }
                     let count = covered.len() + scan.replay.len();
                     assert_eq!(contents(&store).len(), count);
-                    // Also in the very last job, whose sync no later mark tells of.
+                    // This holds even for the last job, whose sync no later mark records.
                     assert_eq!(count, 40, "at {at}");
                 }
             }
@@ -79,7 +79,7 @@ fn every_flipped_bit_is_named_or_harmless() {
 }
 
 #[test]
-fn the_only_copy_goes_on_around_what_is_cut_off_or_gone() {
+fn an_r1_stream_continues_despite_a_truncated_or_missing_block() {
     let disk = filled(StoreLog::Own);
     let files = block_files(&disk);
     let listed = Checkpoint::load(&disk, &dir()).unwrap().unwrap().blocks;
@@ -89,7 +89,7 @@ fn the_only_copy_goes_on_around_what_is_cut_off_or_gone() {
             let cut = disk.fork();
             cut.open(&files[nth].0).unwrap().set_len(len).unwrap();
             let (mut store, _, _) = open(&cut, options(StoreLog::Own)).unwrap();
-            assert!(store.take_damage().expect("said").to_string().contains("is damaged at offset"));
+            assert!(store.take_damage().expect("reported").to_string().contains("is damaged at offset"));
             let left = readable(&store);
             assert!(left < 40 && left + 12 > 40, "block {nth} cut at {len}: {left}");
             store.push(index(41), messages(41, 41, 1, 600));
@@ -99,7 +99,7 @@ fn the_only_copy_goes_on_around_what_is_cut_off_or_gone() {
             assert!(store.record(seq(41)).unwrap().is_some());
         }
     }
-    // A block that takes no more frames may be missing: its index says what it had.
+    // A closed block may be missing, because its index lists its messages.
     let missing = disk.fork();
     missing.remove(&files[0].0).unwrap();
     let (store, _, _) = open(&missing, options(StoreLog::Own)).unwrap();
@@ -108,7 +108,7 @@ fn the_only_copy_goes_on_around_what_is_cut_off_or_gone() {
     for without in [&files[newest].0, &files[files.len() - 2].0] {
         let missing = disk.fork();
         missing.remove(without).unwrap();
-        assert!(open(&missing, options(StoreLog::Own)).is_err(), "what came last is not known without it");
+        assert!(open(&missing, options(StoreLog::Own)).is_err(), "the end of the stream is unknown without it");
     }
     let mut checkpoint = Checkpoint::load(&disk, &dir()).unwrap().unwrap();
     checkpoint.blocks[newest].valid_bytes = u64::MAX >> 1;
@@ -146,7 +146,7 @@ fn another_streams_block_is_damage() {
 }
 
 #[test]
-fn damage_met_while_reading_is_an_error_and_reported() {
+fn corruption_found_by_a_read_is_an_error_and_is_reported() {
     let disk = filled(StoreLog::Wal);
     let (store, _, _) = open(&disk, options(StoreLog::Wal)).unwrap();
     let (path, _) = block_files(&disk)[0].clone();
@@ -158,7 +158,7 @@ fn damage_met_while_reading_is_an_error_and_reported() {
 }
 
 #[test]
-fn a_torn_end_is_cut_for_good() {
+fn a_torn_tail_is_truncated_permanently() {
     let disk = SimDisk::new();
     let own = options(StoreLog::Own);
     let (mut store, _, _) = open(&disk, own.clone()).unwrap();
@@ -177,7 +177,7 @@ fn a_torn_end_is_cut_for_good() {
     let (mut store, scan, _) = open(&disk, options(StoreLog::Own)).unwrap();
     let torn = scan.torn.expect("torn");
     assert_eq!((torn.offset, torn.later_frames), (4096 + frame, true));
-    // A frame of the same length: had the later ones stayed, they would line up behind it.
+    // A frame of the same length: if the later frames had remained, they would line up after it.
     store.push(index(2), messages(12, 2, 1, 100));
     run(&mut store, &disk, FlushWant::Sync, None);
     disk.crash(0);
@@ -199,9 +199,9 @@ fn a_complete_last_frame_with_a_flipped_bit_is_not_cut() {
     }
 }
 
-/// What a damage has cost is a frame, or all that a file has lost with its end.
+/// Corruption makes one frame unreadable, and truncation all frames from there to the end of the block.
 #[test]
-fn messages_of_a_damaged_place() {
+fn corruption_is_mapped_to_the_affected_messages() {
     let whole = filled(StoreLog::Own);
     let (path, len) = block_files(&whole)[0].clone();
     let (store, _) = open_by_index(&whole, options(StoreLog::Own)).unwrap();
@@ -217,9 +217,9 @@ fn messages_of_a_damaged_place() {
         let (store, _) = open_by_index(&disk, options(StoreLog::Own)).unwrap();
         damage(&disk);
         for raw in first.get()..=last.get() {
-            let _met = store.record(seq(raw));
+            let _may_fail = store.record(seq(raw));
         }
-        let met = store.take_damage().unwrap_or_else(|| panic!("{name}: nothing met"));
-        assert_eq!(store.messages_at(&met), Some(expected), "{name}: {met}");
+        let found = store.take_damage().unwrap_or_else(|| panic!("{name}: nothing found"));
+        assert_eq!(store.messages_at(&found), Some(expected), "{name}: {found}");
     }
 }

@@ -2,7 +2,7 @@ use super::damage::{files, filled};
 use super::*;
 
 #[test]
-fn closed_blocks_are_taken_by_their_index() {
+fn closed_blocks_are_loaded_from_their_index() {
     for log in [StoreLog::Wal, StoreLog::Own] {
         let disk = filled(log);
         let (whole, ..) = open(&disk.fork(), options(log)).unwrap();
@@ -16,7 +16,7 @@ fn closed_blocks_are_taken_by_their_index() {
 }
 
 #[test]
-fn an_index_that_is_gone_torn_or_flipped_costs_a_reading_and_is_written_again() {
+fn a_missing_torn_or_corrupt_index_is_rebuilt_from_its_block() {
     let disk = filled(StoreLog::Wal);
     let (path, len) = files(&disk, "idx")[0].clone();
     let (whole, indexes) = open_by_index(&disk.fork(), options(StoreLog::Wal)).unwrap();
@@ -33,7 +33,7 @@ fn an_index_that_is_gone_torn_or_flipped_costs_a_reading_and_is_written_again() 
         check(&|disk| disk.open(&path).unwrap().set_len(short).unwrap());
         check(&|disk| disk.flip_bit(&path, short, (short % 8) as u8));
     }
-    // Of another block.
+    // The index of another block.
     check(&|disk| {
         let other = crate::disk::read_file(disk, &files(disk, "idx")[1].0).unwrap();
         let file = disk.open(&path).unwrap();
@@ -43,7 +43,7 @@ fn an_index_that_is_gone_torn_or_flipped_costs_a_reading_and_is_written_again() 
 }
 
 #[test]
-fn an_index_does_not_stand_for_a_block_that_is_gone_short_or_anothers() {
+fn an_index_does_not_hide_a_missing_or_short_block_or_a_corrupt_header() {
     let disk = filled(StoreLog::Wal);
     let (path, len) = files(&disk, "blk")[0].clone();
     let refused = |spoil: &dyn Fn(&SimDisk)| {
@@ -59,9 +59,10 @@ fn an_index_does_not_stand_for_a_block_that_is_gone_short_or_anothers() {
     }
 }
 
-/// What a start does not read any more is found when it is read: never served, never passed over as absent.
+/// Startup does not read an indexed block, so corruption is found on the first read. The message is neither served nor
+/// treated as absent.
 #[test]
-fn a_flip_in_a_block_that_was_taken_by_its_index_is_met_when_it_is_read() {
+fn a_flipped_bit_in_an_indexed_block_is_found_when_it_is_read() {
     let disk = filled(StoreLog::Wal);
     let (path, _) = files(&disk, "blk")[0].clone();
     disk.flip_bit(&path, 4096 + 300, 0);
@@ -71,7 +72,7 @@ fn a_flip_in_a_block_that_was_taken_by_its_index_is_met_when_it_is_read() {
 }
 
 #[test]
-fn an_index_goes_with_its_block_and_never_stays_behind() {
+fn an_index_is_deleted_with_its_block() {
     let disk = filled(StoreLog::Wal);
     let (mut store, _) = open_by_index(&disk, options(StoreLog::Wal)).unwrap();
     let before = files(&disk, "idx").len();

@@ -15,7 +15,7 @@ enum Step {
     DropBefore {
         keep: u64,
     },
-    /// Removes all live messages but one of so many.
+    /// Removes all live messages except one in every `keep_one_of`.
     Thin {
         keep_one_of: u64,
     },
@@ -44,7 +44,7 @@ struct Model {
     pushed: Vec<(u64, u64, u64, usize)>,
     next_op: u64,
     first_live: u64,
-    /// Removed before this, but for those that are multiples of any of these.
+    /// Pairs of `(before, n)`: messages below `before` are removed, except for multiples of `n`.
     thinned: Vec<(u64, u64)>,
     written: u64,
     synced: u64,
@@ -93,7 +93,7 @@ fn check(log: StoreLog, steps: &[Step]) {
                 model.pushed.push((model.next_op, base, *count, *len));
                 store.push(index(model.next_op), messages(model.next_op, base, *count, *len));
             }
-            // An operation without bytes: not for a stream whose blocks are its log.
+            // An operation without a frame. R1 streams have none.
             Step::Void if log == StoreLog::Wal => {
                 model.next_op += 1;
                 store.advance(index(model.next_op));
@@ -122,7 +122,7 @@ fn check(log: StoreLog, steps: &[Step]) {
             Step::Kill | Step::PowerLoss => {
                 let power = matches!(step, Step::PowerLoss);
                 if power {
-                    // What is kept of unsynced bytes is the crash test's matter; here: nothing.
+                    // This seed drops all unsynced bytes. The crash tests cover the other outcomes.
                     disk.crash(nth as u64 * 4);
                 } else {
                     disk.kill();
@@ -165,7 +165,7 @@ proptest! {
     }
 
     #[test]
-    fn a_store_without_a_log_follows_the_model(steps in prop::collection::vec(step(), 0..60)) {
+    fn an_r1_store_follows_the_model(steps in prop::collection::vec(step(), 0..60)) {
         check(StoreLog::Own, &steps);
     }
 }

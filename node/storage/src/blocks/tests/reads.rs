@@ -2,7 +2,7 @@
 
 use super::*;
 
-fn roomy() -> StoreOptions {
+fn large_blocks() -> StoreOptions {
     StoreOptions { block_bytes_max: 2 << 20, ..StoreOptions::new(StoreLog::Wal) }
 }
 
@@ -30,8 +30,8 @@ fn cost(disk: &SimDisk, store: &StreamStore, len: usize, seqs: impl Iterator<Ite
 #[test]
 fn random_and_sparse_access_reads_about_one_record_per_message() {
     for count in [1, 800] {
-        let (disk, running) = written(roomy(), 16_000 / count, count, 256);
-        let (restarted, by_index) = open_by_index(&disk, roomy()).unwrap();
+        let (disk, running) = written(large_blocks(), 16_000 / count, count, 256);
+        let (restarted, by_index) = open_by_index(&disk, large_blocks()).unwrap();
         assert!(by_index >= 2);
         for store in [running, restarted] {
             let (bytes, _) = cost(&disk, &store, 256, (0..1000).map(|n| n * 9887 % 16_000 + 1));
@@ -45,8 +45,8 @@ fn random_and_sparse_access_reads_about_one_record_per_message() {
 #[test]
 fn interleaved_sequential_readers_read_whole_frames_once() {
     for count in [1, 20, 800] {
-        let (disk, _) = written(roomy(), 16_000 / count, count, 256);
-        let (store, _) = open_by_index(&disk, StoreOptions { cache_bytes_max: 2 << 20, ..roomy() }).unwrap();
+        let (disk, _) = written(large_blocks(), 16_000 / count, count, 256);
+        let (store, _) = open_by_index(&disk, StoreOptions { cache_bytes_max: 2 << 20, ..large_blocks() }).unwrap();
         let stored: u64 = store.blocks.iter().map(|block| block.len).sum();
         let (bytes, reads) = cost(&disk, &store, 256, (1..=8000).flat_map(|raw| [raw, raw + 8000]));
         assert!(bytes < stored * 11 / 10 && reads < 80, "frames of {count}: {bytes} of {stored} in {reads} reads");
@@ -55,7 +55,7 @@ fn interleaved_sequential_readers_read_whole_frames_once() {
 
 #[test]
 fn a_frame_larger_than_the_cache_is_not_read_again_for_each_message() {
-    let (disk, store) = written(roomy(), 1, 200, 8000);
+    let (disk, store) = written(large_blocks(), 1, 200, 8000);
     let (bytes, _) = cost(&disk, &store, 8000, 1..=200);
     assert!(bytes < 200 * 8100, "{bytes}");
 }
@@ -72,16 +72,16 @@ fn large_messages_are_outlined_without_a_read() {
             assert_eq!((&*outline.subject, outline.payload_len, outline.crc), read);
         }
     };
-    let (disk, store) = written(roomy(), 20, 2, 128 << 10);
+    let (disk, store) = written(large_blocks(), 20, 2, 128 << 10);
     let mut live = EVERY.live_seqs(seq(1)..=seq(40));
     check(&disk, &store, &live);
-    let (mut store, _) = open_by_index(&disk, roomy()).unwrap();
+    let (mut store, _) = open_by_index(&disk, large_blocks()).unwrap();
     check(&disk, &store, &live);
     (3..=13).for_each(|raw| assert!(live.remove(seq(raw))));
     assert!(run_with(&mut store, &disk, FlushWant::Checkpoint, Some(image(20)), &live));
     assert_eq!(store.blocks[0].number, BlockNumber::FIRST.rewritten());
     check(&disk, &store, &live);
-    assert_eq!(written(roomy(), 1, 800, 256).1.resident_outline(seq(1)), None, "small ones cost no memory");
+    assert_eq!(written(large_blocks(), 1, 800, 256).1.resident_outline(seq(1)), None, "small ones cost no memory");
 }
 
 #[test]

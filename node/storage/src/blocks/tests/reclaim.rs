@@ -256,8 +256,8 @@ fn a_corrupt_block_is_left_out_of_a_merge() {
 fn tiny_messages_fill_a_block_by_their_number_and_are_not_merged_again() {
     const FRAME_MESSAGES: u64 = 4096;
     let disk = SimDisk::new();
-    let roomy = StoreOptions { block_bytes_max: 1 << 30, ..options(StoreLog::Wal) };
-    let (mut store, ..) = open(&disk, roomy).unwrap();
+    let large_blocks = StoreOptions { block_bytes_max: 1 << 30, ..options(StoreLog::Wal) };
+    let (mut store, ..) = open(&disk, large_blocks).unwrap();
     let frames = 2 * BLOCK_MESSAGES_MAX / FRAME_MESSAGES + 1;
     for nth in 1..=frames {
         store.push(index(nth), messages(nth, (nth - 1) * FRAME_MESSAGES + 1, FRAME_MESSAGES, 0));

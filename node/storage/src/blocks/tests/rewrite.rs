@@ -1,4 +1,4 @@
-//! Blocks of which little is live.
+//! Compaction of blocks with few live messages.
 
 use super::*;
 
@@ -30,7 +30,7 @@ fn only(live: &SeqSet) -> BTreeMap<u64, Vec<u8>> {
 }
 
 #[test]
-fn what_is_removed_gives_its_room_back() {
+fn compaction_frees_the_space_of_removed_messages() {
     for log in [StoreLog::Wal, StoreLog::Own] {
         let (disk, mut store, live) = thinned(log);
         let before = bytes(&disk);
@@ -66,9 +66,9 @@ fn what_is_removed_gives_its_room_back() {
     }
 }
 
-/// Blocks of messages that are all gone are neither indexed nor written anew, the newest included.
+/// Blocks without live messages, including the newest, are neither indexed nor compacted.
 #[test]
-fn what_is_emptied_goes_as_a_whole() {
+fn the_blocks_of_an_emptied_stream_are_deleted_whole() {
     for log in [StoreLog::Wal, StoreLog::Own] {
         let (disk, mut store, _) = thinned(log);
         store.push(index(61), purge(61, 241));
@@ -81,7 +81,7 @@ fn what_is_emptied_goes_as_a_whole() {
         assert_eq!(files(&disk).len(), 1, "{:?}", files(&disk));
         assert_eq!(contents(&store), expected(241..=252, 200));
     }
-    // A small one is used on, however often the stream is emptied.
+    // A small block stays in use, however often the stream is emptied.
     let large = StoreOptions { block_bytes_max: 1 << 20, ..options(StoreLog::Wal) };
     let (mut store, ..) = open(&SimDisk::new(), large).unwrap();
     for n in 1..=9 {
@@ -91,9 +91,9 @@ fn what_is_emptied_goes_as_a_whole() {
     assert_eq!(store.blocks.len(), 1);
 }
 
-/// Readers go on while a block is replaced, and every crash on the way leaves the old file or the new one.
+/// A crash at any point of a compaction leaves either the old file or the new one.
 #[test]
-fn a_crash_at_every_operation_of_a_rewrite() {
+fn a_crash_at_every_operation_of_a_compaction_loses_nothing() {
     for log in [StoreLog::Wal, StoreLog::Own] {
         for power in [false, true] {
             for nth in 0.. {
@@ -122,7 +122,7 @@ fn a_crash_at_every_operation_of_a_rewrite() {
     }
 }
 
-/// A block that cannot be read whole is not copied, so that its damage stays known.
+/// A corrupt block is not compacted, so that the corruption stays detectable.
 #[test]
 fn a_damaged_block_stays_as_it_is() {
     let (disk, mut store, live) = thinned(StoreLog::Wal);
@@ -136,9 +136,9 @@ fn a_damaged_block_stays_as_it_is() {
     assert!(files(&disk).iter().any(|name| name.contains('-')), "the others do not wait for it");
 }
 
-/// The checkpoint that names the new file may not be durable by its name yet when a start removes the old one.
+/// When a restart removes the old file, the rename of the checkpoint that lists the new one may not be durable yet.
 #[test]
-fn a_kill_behind_the_rename_of_a_checkpoint_and_a_power_cut_behind_the_next_start() {
+fn a_kill_during_a_compaction_and_a_power_loss_after_the_restart_lose_nothing() {
     for nth in 0.. {
         let (disk, mut store, live) = thinned(StoreLog::Own);
         disk.stop_after(nth);

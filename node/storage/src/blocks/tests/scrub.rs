@@ -32,7 +32,7 @@ fn whole_blocks_are_read_once_and_no_further_than_the_checkpoint() {
 }
 
 #[test]
-fn frames_over_the_ends_of_reads_and_longer_than_one_are_whole_or_named() {
+fn frames_that_cross_or_exceed_a_read_are_verified() {
     let disk = SimDisk::new();
     let large = StoreOptions { block_bytes_max: 4 << 20, ..StoreOptions::new(StoreLog::Wal) };
     let (mut store, _, _) = open(&disk, large).unwrap();
@@ -57,7 +57,7 @@ fn frames_over_the_ends_of_reads_and_longer_than_one_are_whole_or_named() {
 }
 
 #[test]
-fn every_flipped_bit_below_the_checkpoint_is_named() {
+fn every_flipped_bit_below_the_checkpoint_is_reported() {
     for log in [StoreLog::Wal, StoreLog::Own] {
         let disk = filled(log);
         for extent in extents(&disk) {
@@ -93,7 +93,7 @@ fn a_cut_or_missing_block_that_is_still_listed_is_damage() {
 }
 
 #[test]
-fn what_went_away_is_no_damage() {
+fn a_deleted_block_or_stream_is_not_corruption() {
     let disk = filled(StoreLog::Wal);
     let before = extents(&disk);
     // The stream drops its first block.
@@ -102,13 +102,13 @@ fn what_went_away_is_no_damage() {
     assert!(run_with(&mut store, &disk, FlushWant::Checkpoint, Some(image(accepted)), &from(20)));
     assert!(disk.open_read(&block_path(before[0])).is_err());
     assert_eq!(scrub(&disk, before[0]).unwrap(), Scrubbed::Gone);
-    // Its folder goes.
+    // The stream's directory is deleted.
     remove_stream(&disk, &dir()).unwrap();
     assert_eq!(scrub(&disk, before[1]).unwrap(), Scrubbed::Gone);
 }
 
 #[test]
-fn it_ends_when_told_to() {
+fn a_scrub_stops_when_its_pace_returns_false() {
     let disk = filled(StoreLog::Wal);
     let mut reads = 0;
     let stopped = scrub_block(&disk, &dir(), STREAM, extents(&disk)[0], &mut |_| {

@@ -6,10 +6,10 @@ use crate::disk::RealDisk;
 use crate::flusher::Flusher;
 use crate::wal::{AppendBatch, Need, Wal, WalEntry, WalOptions};
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 #[test]
-fn the_flusher_serves_streams_with_and_without_a_log() {
+fn the_flusher_serves_replicated_and_r1_streams() {
     let temp = tempfile::tempdir().unwrap();
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     let wal_options = WalOptions { segment_bytes: 64 << 10, ..WalOptions::default() };
@@ -50,7 +50,7 @@ fn the_flusher_serves_streams_with_and_without_a_log() {
             flusher.submit(job, Box::new(move |done| sender.send(done).unwrap()));
         }
         for _ in 0..own.len() {
-            let done = receiver.recv_timeout(PATIENCE).unwrap();
+            let done = receiver.recv_timeout(TIMEOUT).unwrap();
             let store = own.iter_mut().find(|store| store.stream() == done.stream).unwrap();
             store.complete(done);
             assert_eq!(store.synced(), Some(index(op)));
@@ -60,14 +60,14 @@ fn the_flusher_serves_streams_with_and_without_a_log() {
     let other = sender.clone();
     flusher.submit(job, Box::new(move |done| other.send(done).unwrap()));
     for _ in 0..2 {
-        replicated.complete(receiver.recv_timeout(PATIENCE).unwrap());
+        replicated.complete(receiver.recv_timeout(TIMEOUT).unwrap());
     }
     assert_eq!(replicated.persisted(), Some(index(50)));
-    assert_eq!(wal.watermarks(GroupId::new(9)).synced, Some(index(50)), "the log first, then the checkpoint");
+    assert_eq!(wal.watermarks(GroupId::new(9)).synced, Some(index(50)), "the WAL first, then the checkpoint");
     let job = own[0].take_job(FlushWant::Checkpoint, Some((image(50), &EVERY))).unwrap();
     flusher.submit(job, Box::new(move |done| sender.send(done).unwrap()));
     for _ in 0..2 {
-        own[0].complete(receiver.recv_timeout(PATIENCE).unwrap());
+        own[0].complete(receiver.recv_timeout(TIMEOUT).unwrap());
     }
     assert_eq!(own[0].persisted(), Some(index(50)));
     drop(flusher);

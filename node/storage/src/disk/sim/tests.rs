@@ -96,7 +96,7 @@ fn a_full_disk_refuses_growth_but_not_overwrites() {
 }
 
 #[test]
-fn a_removed_folder_takes_nothing_of_its_successor_with_it() {
+fn removing_a_directory_does_not_affect_a_later_one_with_the_same_name() {
     let (dir, path) = (Path::new("/d/s"), Path::new("/d/s/f"));
     let disk = disk_with(Path::new("/d/g"), b"");
     disk.create_dir_all(dir).unwrap();
