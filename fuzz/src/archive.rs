@@ -17,7 +17,7 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
     let frames = sample::frames().iter().map(|bytes| Frame::parse(bytes.clone()).expect("a sample"));
     let frames: Vec<Frame> = frames.filter(|frame| frame.header().kind == FrameKind::Messages).collect();
     let mut seeds = Vec::new();
-    for (_, state) in sample::life() {
+    for (_, state) in sample::history() {
         let (image, mut seed) = (state.image(), Vec::new());
         put_part(&mut seed, &image[..image.len() - 4]);
         frames

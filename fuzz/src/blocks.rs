@@ -1,4 +1,4 @@
-//! A stream's block files and the checkpoint that lists them: what an open makes of any of them.
+//! Opens a block store on arbitrary block files and checkpoints.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -46,8 +46,9 @@ const RAW: u8 = 5;
 const MARK: u8 = 6;
 const NEXT_BLOCK: u8 = 7;
 
-/// Block files: `[number][step]…`. Steps 0 to 3 are a frame, 4 raw bytes with a frame's checksums, 5 raw bytes, 6 a
-/// sync mark, 7 the next block. With each, where its frames end.
+/// Builds block files from `[number][step]…`. Steps 0 to 3 are a frame, 4 is raw bytes with a frame's checksums, 5 raw
+/// bytes, 6 a sync mark and 7 the next block. Returns each file's number and bytes, and the offsets at which its steps
+/// end.
 fn files(input: &mut Input<'_>) -> Vec<(u64, Vec<u8>, Vec<u64>)> {
     let mut found = Vec::new();
     let mut number = input.number();
@@ -93,7 +94,7 @@ fn checkpoint(input: &mut Input<'_>, files: &[(u64, Vec<u8>, Vec<u64>)]) -> Chec
         let valid_bytes = match input.u8() {
             0xff => continue,
             0xfe => match input.number() {
-                // The simulated disk keeps every byte, those of a hole, too.
+                // The simulated disk has no sparse files, so a large hole would take memory.
                 len @ ..=BLOCK_BYTES_MAX => len.min(1 << 20),
                 too_long => too_long,
             },
@@ -173,14 +174,14 @@ pub(crate) fn run(data: &[u8]) {
         put(&disk, &Path::new(DIR).join(BlockNumber::new(*number).file_name()), bytes);
     }
     let checkpoint = (choices & 1 == 0).then(|| checkpoint(&mut listed, &files));
-    // Whatever is read from a disk went through here.
+    // A real checkpoint is always decoded first, which rejects some values.
     let checkpoint = checkpoint.and_then(|listed| Checkpoint::decode(Path::new("checkpoint"), listed.encode()).ok());
     let log = if choices & 2 == 0 { StoreLog::Own } else { StoreLog::Wal };
     let last_stop = if choices & 4 == 0 { LastStop::PowerLost } else { LastStop::PageCacheKept };
     let options = StoreOptions { last_stop, ..StoreOptions::new(log) };
     let found = open(&disk, &options, checkpoint.as_ref());
     let Some((mut store, seen)) = found else { return };
-    // A second start, after a stop that left nothing behind, finds the same.
+    // Opening the store again must find the same frames.
     let (_, again) = open(&disk.fork(), &options, checkpoint.as_ref()).expect("it opened before");
     assert_eq!(again, seen);
     for seq in [0, 1, 3, 6, u64::MAX] {
@@ -190,7 +191,7 @@ pub(crate) fn run(data: &[u8]) {
         let header = frame_of(frame).header();
         let _ = store.record(header.base_seq);
     }
-    use_it(&mut store, &disk);
+    push_and_checkpoint(&mut store, &disk);
 }
 
 /// Reads every block, whatever its index says.
@@ -209,7 +210,7 @@ impl Rebuild for Seen {
     fn hole(&mut self) {}
 }
 
-/// An index of a block, and the same bytes under a right checksum.
+/// Decodes the bytes as a block index, both as they are and with a valid checksum appended.
 fn index(data: &[u8]) {
     let mut sealed = data.to_vec();
     sealed.extend_from_slice(&crc32c::crc32c(data).to_le_bytes());
@@ -239,7 +240,7 @@ pub(crate) fn open(
 }
 
 /// What a replica does next: a frame, and a checkpoint that leaves blocks out.
-pub(crate) fn use_it(store: &mut StreamStore, disk: &SimDisk) {
+pub(crate) fn push_and_checkpoint(store: &mut StreamStore, disk: &SimDisk) {
     let Some(next) = store.accepted().map_or(Some(1), |last| last.get().checked_add(1)) else { return };
     let next = LogIndex::new(next);
     let mut frame = FrameBuilder::new(
@@ -260,7 +261,7 @@ pub(crate) fn use_it(store: &mut StreamStore, disk: &SimDisk) {
         image: Bytes::new(),
         digest: 0,
     };
-    // Blocks with nothing live go, others are written anew.
+    // Blocks without live messages are deleted, and others compacted.
     let mut live = SeqSet::Empty;
     (1..1_000).step_by(5).for_each(|seq| live.push_back(StreamSeq::new(seq)));
     if let Some(job) = store.take_job(FlushWant::Checkpoint, Some((image, &live))) {

@@ -1,4 +1,4 @@
-//! The catalogue: entries of the meta group's log, applied, and the image.
+//! The catalog: applying the entries of its Raft log, and decoding its image.
 
 use headwater_core::catalog::{Catalog, CatalogEntry};
 use headwater_core::ids::LogIndex;
@@ -9,12 +9,12 @@ use crate::sample;
 pub(crate) fn seeds() -> Vec<Vec<u8>> {
     let mut log = vec![0];
     let mut seeds = Vec::new();
-    for (index, entry) in (1..).zip(sample::catalogue_entries()) {
+    for (index, entry) in (1..).zip(sample::catalog_entries()) {
         put_number(&mut log, index);
         put_part(&mut log, &entry.encode());
         seeds.push([&[2][..], &entry.encode()].concat());
     }
-    let image = sample::catalogue().image();
+    let image = sample::catalog().image();
     seeds.push([&[1][..], &image].concat());
     seeds.push(log);
     seeds
@@ -32,7 +32,7 @@ pub(crate) fn run(data: &[u8]) {
             image(&catalog.image());
         }
         1 => image(input.rest()),
-        _ => entry(&mut sample::catalogue(), LogIndex::new(14), input.rest()),
+        _ => entry(&mut sample::catalog(), LogIndex::new(14), input.rest()),
     }
 }
 
@@ -50,7 +50,7 @@ fn image(bytes: &[u8]) {
     let again = Catalog::from_image(&catalog.image()).expect("what was written can be read");
     assert_eq!(again, catalog);
     let mut applied = catalog;
-    for (index, entry) in (applied.applied().get().saturating_add(1)..).zip(sample::catalogue_entries()) {
+    for (index, entry) in (applied.applied().get().saturating_add(1)..).zip(sample::catalog_entries()) {
         applied.apply(LogIndex::new(index), &entry);
     }
 }

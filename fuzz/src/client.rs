@@ -1,4 +1,4 @@
-//! The client protocol: what a connection's reads make of a byte stream must not depend on where they cut it.
+//! The client protocol: the decoded operations must not depend on how reads split the byte stream.
 
 use headwater_protocol::connect::ConnectOptions;
 use headwater_protocol::decode::{ClientOp, Limits, Step, next};
@@ -22,16 +22,17 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
     wires.iter().map(|wire| [&[3, 7, 1, 40, 0, 0, 0, 0][..], wire].concat()).collect()
 }
 
-/// Operations as text, and how they ended.
+/// The decoded operations as text, and the error that ended the stream.
 #[derive(Debug, PartialEq)]
-struct Heard {
+struct Decoded {
     ops: Vec<String>,
     end: Option<WireError>,
 }
 
-/// Feeds `wire` in pieces, as a connection does: it looks again only when it has as many bytes as it was told to.
-fn hear(wire: &[u8], pieces: impl IntoIterator<Item = usize>) -> Heard {
-    let mut heard = Heard { ops: Vec::new(), end: None };
+/// Feeds `wire` in pieces, as a connection does: it decodes again only when it has as many bytes as the decoder asked
+/// for.
+fn decode_pieces(wire: &[u8], pieces: impl IntoIterator<Item = usize>) -> Decoded {
+    let mut decoded = Decoded { ops: Vec::new(), end: None };
     let (mut buffer, mut wire) = (Vec::new(), wire);
     let mut wanted = 1;
     for piece in pieces.into_iter().chain([usize::MAX]) {
@@ -53,27 +54,27 @@ fn hear(wire: &[u8], pieces: impl IntoIterator<Item = usize>) -> Heard {
                     {
                         assert!((0..=1).contains(&options.protocol));
                     }
-                    heard.ops.push(format!("{op:?}"));
+                    decoded.ops.push(format!("{op:?}"));
                     (at, wanted) = (at + consumed, 1);
                 }
                 Err(error) => {
-                    heard.end = Some(error);
-                    return heard;
+                    decoded.end = Some(error);
+                    return decoded;
                 }
             }
         }
         buffer.drain(..at);
     }
-    heard
+    decoded
 }
 
 pub(crate) fn run(data: &[u8]) {
     let mut input = Input::new(data);
     let cuts: Vec<usize> = input.bytes(8).iter().map(|cut| usize::from(*cut)).collect();
     let wire = input.rest();
-    let whole = hear(wire, []);
-    let pieces = hear(wire, cuts);
-    let bytes = hear(wire, std::iter::repeat_n(1, wire.len()));
+    let whole = decode_pieces(wire, []);
+    let pieces = decode_pieces(wire, cuts);
+    let bytes = decode_pieces(wire, std::iter::repeat_n(1, wire.len()));
     for cut in [pieces, bytes] {
         assert_eq!(cut.ops, whole.ops);
         assert_eq!(cut.end.is_some(), whole.end.is_some(), "{:?} and {:?}", cut.end, whole.end);

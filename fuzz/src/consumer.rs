@@ -1,4 +1,4 @@
-//! Consumers: operations as they stand in the log, applied, and the image of all consumers of a stream.
+//! Consumers: applying the operations in a Raft log entry, and decoding the image of a stream's consumers.
 
 use headwater_core::consumer::{ConsumerEffects, ConsumerSet, LiveMessages, decode_ops, encode_ops};
 use headwater_core::ids::StreamSeq;
@@ -36,13 +36,13 @@ pub(crate) fn ops(data: &[u8]) {
     let mut written = Vec::new();
     encode_ops(&ops, &mut written);
     assert_eq!(decode_ops(&written).as_ref(), Ok(&ops));
-    // A run of a million deliveries is allowed, and takes as much memory: those are tested where they are applied.
+    // A run of a million deliveries is valid but takes much memory. The consumer's own tests cover such runs.
     if written.len() > 2_000 {
         return;
     }
     let mut set = ConsumerSet::default();
     let mut effects = ConsumerEffects::default();
-    // Twice: what a consumer that is there already makes of it.
+    // Apply them twice, so that they also reach consumers that already exist.
     for _ in 0..2 {
         for op in &ops {
             set.apply(op, &Live, &mut effects);
@@ -61,7 +61,7 @@ pub(crate) fn image_seeds() -> Vec<Vec<u8>> {
     seeds
 }
 
-/// The ids an image says were given: a varint behind its version.
+/// The number of consumer ids that an image has assigned: a varint after its version.
 fn ids_given(image: &[u8]) -> u64 {
     let mut value = 0;
     for (nth, byte) in image.iter().skip(1).enumerate() {
@@ -76,7 +76,7 @@ fn ids_given(image: &[u8]) -> u64 {
 pub(crate) fn image(data: &[u8]) {
     let Ok(mut set) = ConsumerSet::from_image(data) else { return };
     check(&mut set);
-    // The next one has an id, too.
+    // The operations below create a consumer, whose id must still be in range.
     if ids_given(&set.image()) > u64::MAX / 2 - 100 {
         return;
     }

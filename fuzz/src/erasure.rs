@@ -43,5 +43,5 @@ pub(crate) fn run(json: &[u8]) {
     let opened = blocks::open(&disk, &StoreOptions::new(StoreLog::Own), Some(&checkpoint));
     let (mut store, _) = opened.expect("the store opens");
     store.poll_erasure();
-    blocks::use_it(&mut store, &disk);
+    blocks::push_and_checkpoint(&mut store, &disk);
 }

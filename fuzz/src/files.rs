@@ -1,4 +1,4 @@
-//! Files that are read as a whole, and a store's folder with any files in it, as `headwater inspect` shows it.
+//! Files that are decoded as a whole, and `headwater inspect` on a store directory with arbitrary files.
 
 use std::path::Path;
 
@@ -63,7 +63,7 @@ fn sealed(kind: usize, bytes: &[u8]) -> Vec<u8> {
     }
 }
 
-/// A JSON file behind its first line, which ends with the checksum.
+/// A JSON file with its first line, which ends with the checksum.
 pub(crate) fn signed(prefix: &[u8], json: &[u8]) -> Vec<u8> {
     [prefix, format!("{:08x}\n", crc32c::crc32c(json)).as_bytes(), json].concat()
 }
@@ -111,7 +111,7 @@ pub(crate) fn run(data: &[u8]) {
     }
 }
 
-/// Where a store keeps what: names that are its own, and some that only look so.
+/// Paths in a store: valid ones, and some that only look valid.
 const NAMES: [&str; 17] = [
     "hard-state",
     "meta/checkpoint",
@@ -185,7 +185,7 @@ pub(crate) fn inspect(data: &[u8]) {
     }
 }
 
-/// A file with these bytes, whatever was there.
+/// Creates or replaces a file.
 pub(crate) fn put(disk: &SimDisk, path: &Path, bytes: &[u8]) {
     if let Some(dir) = path.parent() {
         disk.create_dir_all(dir).expect("a simulated disk");

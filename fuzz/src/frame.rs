@@ -16,7 +16,7 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
         .collect()
 }
 
-/// The bytes with the checksums, and the length, that a frame of these records would have; as far as it has any.
+/// The bytes with a valid frame length, and valid checksums for as many records as they contain.
 pub(crate) fn sealed(bytes: &[u8]) -> Vec<u8> {
     let mut frame = bytes.to_vec();
     if frame.len() < HEADER_LEN {
@@ -54,7 +54,7 @@ pub(crate) fn sealed(bytes: &[u8]) -> Vec<u8> {
     frame
 }
 
-/// A frame that a builder makes of an input: valid in form, whatever it says.
+/// Builds a well-formed frame with arbitrary content from the input.
 pub(crate) fn built(input: &mut Input<'_>, stream: StreamId) -> Bytes {
     let kind = FrameKind::from_u8(input.u8() % 10).unwrap_or(FrameKind::Messages);
     let (term, ordinal) = (Term::new(input.number()), Ordinal::new(input.number()));
@@ -74,7 +74,7 @@ fn check(bytes: Bytes) {
     let parsed = Frame::parse(bytes.clone());
     let Ok(frame) = parsed else {
         assert!(scanned != FrameScan::Complete(bytes.len()), "the scan and the parser disagree");
-        // What is only taken on trust must not panic either: blocks are read so.
+        // `parse_trusted` skips verification, and must not panic either, because the block store uses it.
         if let Ok(trusted) = Frame::parse_trusted(bytes) {
             walk(&trusted);
         }
@@ -88,7 +88,7 @@ fn check(bytes: Bytes) {
     for (i, record) in (0..).zip(frame.records()) {
         let (subject, headers, payload) = (record.subject(), record.headers(), record.stored_payload());
         rebuilt.push_message(record.ts, subject, headers, payload, record.flags).expect("it fitted before");
-        // A payload that says it is compressed, and is not, is found when it is read.
+        // A payload that is wrongly flagged as compressed is detected only when it is read.
         if let Some(owned) = frame.owned_record(i) {
             assert_eq!((owned.seq(), owned.ts(), owned.crc()), (record.seq, record.ts, record.crc));
             assert_eq!((owned.subject(), owned.headers()), (subject, headers));

@@ -1,4 +1,4 @@
-//! An input taken apart. What is missing at its end reads as zeros, so every input means something.
+//! Splits a fuzzer's input into values. Missing bytes at the end read as zeros, so every input is valid.
 
 pub(crate) struct Input<'a>(&'a [u8]);
 
@@ -27,7 +27,7 @@ impl<'a> Input<'a> {
         u64::from_le_bytes(self.array())
     }
 
-    /// A small number mostly, a wide one or one of the ends now and then.
+    /// Usually a small number; sometimes a wide one, or one near the maximum.
     pub(crate) fn number(&mut self) -> u64 {
         match self.u8() {
             0xff => u64::MAX - u64::from(self.u8()),
@@ -44,7 +44,7 @@ impl<'a> Input<'a> {
         taken
     }
 
-    /// Bytes behind their length.
+    /// Length-prefixed bytes.
     pub(crate) fn part(&mut self) -> &'a [u8] {
         let len = usize::from(self.u16());
         self.bytes(len)

@@ -1,9 +1,9 @@
-//! What is fuzzed: decoders of bytes from a disk or a network, each a target of its own.
+//! Fuzz targets for the decoders of bytes that come from a disk or a network.
 //!
-//! A target takes any bytes. It must not panic, overflow, hang or hold much memory, and what decodes must encode to
-//! what decodes alike. Where a checksum would stop nearly every input at the door, the target puts the right one in,
-//! so that what lies behind is reached. `fuzz/run` runs targets under libFuzzer; `tests/seeds.rs` runs each over its
-//! seeds and a few thousand changes of them with every other test.
+//! A target takes arbitrary bytes. It must not panic, overflow, hang or use much memory, and a decoded value must
+//! survive a round trip. Where a checksum would reject nearly every input, the target inserts the right one, so that
+//! the code after the check is reached. `fuzz/run` runs targets under libFuzzer. `tests/seeds.rs` runs each on its
+//! seeds and a few thousand mutations of them, as part of the ordinary tests.
 
 mod access;
 mod archive;
@@ -30,9 +30,9 @@ pub struct Target {
     pub name: &'static str,
     /// What it decodes.
     pub about: &'static str,
-    /// Real values, encoded: where the search starts.
+    /// Valid encoded values, from which the fuzzer starts.
     pub seeds: fn() -> Vec<Vec<u8>>,
-    /// Decodes.
+    /// Runs the target on one input.
     ///
     /// Panics if the decoder does, or if it contradicts itself.
     pub run: fn(&[u8]),
@@ -89,12 +89,12 @@ pub const TARGETS: &[Target] = &[
     },
     Target {
         name: "catalogue",
-        about: "catalogue entries, applied, and its image",
+        about: "catalog entries, applied, and its image",
         seeds: catalogue::seeds,
         run: catalogue::run,
     },
     Target { name: "files", about: "checkpoints, hard state, replica files", seeds: files::seeds, run: files::run },
-    Target { name: "wal", about: "log segments: scan, open, read, write", seeds: wal::seeds, run: wal::run },
+    Target { name: "wal", about: "WAL segments: scan, open, read, write", seeds: wal::seeds, run: wal::run },
     Target {
         name: "blocks",
         about: "block files and their checkpoint: open, read, write",

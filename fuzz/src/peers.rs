@@ -20,7 +20,7 @@ pub(crate) fn broker(data: &[u8]) {
     decoders::broker(data);
 }
 
-/// What one node, or the operator, asks of another: the first byte says which.
+/// A request from a node or the operator. The first byte selects the decoder.
 pub(crate) fn calls(data: &[u8]) {
     match data.split_first() {
         Some((0..=2, _)) => decoders::stream(data),

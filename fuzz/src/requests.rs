@@ -1,5 +1,5 @@
-//! JSON that clients send: CONNECT, bodies of the JetStream API, pull requests and direct gets, and the rules that
-//! judge what was read.
+//! JSON that clients send: CONNECT, JetStream API bodies, pull requests and direct gets, and the validation of the
+//! decoded values.
 
 use headwater_core::consumer as core;
 use headwater_core::durability::Durability;

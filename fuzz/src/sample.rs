@@ -1,4 +1,4 @@
-//! Real values for seeds: a stream's life, a catalogue, a store on a simulated disk.
+//! Valid values for seeds: a stream's history, a catalog, and a store on a simulated disk.
 
 use std::path::PathBuf;
 use std::sync::{Arc, LazyLock};
@@ -35,7 +35,7 @@ pub(crate) const STREAM: StreamId = StreamId::new(7);
 pub(crate) const GROUP: GroupId = GroupId::new(9);
 pub(crate) const MEMBERS: &[u8] = br#"{"at":null,"configs":[[77]],"nodes":[77]}"#;
 
-/// Message bodies are nowhere: what looks for one finds it damaged.
+/// A store without messages: every read reports damage.
 pub(crate) struct NoRecords;
 
 impl Records for NoRecords {
@@ -61,7 +61,7 @@ pub(crate) fn fresh_state() -> StreamState {
     StreamState::new(STREAM, settings, "{}".into(), generation, Durability::default(), Timestamp::new(1), None)
 }
 
-/// Operations of one consumer through its life.
+/// One consumer's operations, from creation to deletion.
 pub(crate) fn consumer_ops() -> Vec<ConsumerOp> {
     let config = ConsumerConfig {
         name: "worker".into(),
@@ -113,9 +113,9 @@ pub(crate) fn commands() -> Vec<Command> {
     ]
 }
 
-/// The frames of a stream's life, and the state after each.
-pub(crate) fn life() -> Vec<(Bytes, StreamState)> {
-    let mut life = Vec::new();
+/// A stream's frames from creation to removal, and the state after each.
+pub(crate) fn history() -> Vec<(Bytes, StreamState)> {
+    let mut history = Vec::new();
     let mut state = fresh_state();
     let mut admission = Admission::new(&state, Term::new(1));
     admission.set_compressing(true);
@@ -144,17 +144,17 @@ pub(crate) fn life() -> Vec<(Bytes, StreamState)> {
         let image = state.image();
         let mut copy = StreamState::from_image(&image).expect("an image");
         let _ = copy.finish_rebuild();
-        life.push((frame, copy));
+        history.push((frame, copy));
     }
-    life
+    history
 }
 
 pub(crate) fn frames() -> &'static [Bytes] {
-    static FRAMES: LazyLock<Vec<Bytes>> = LazyLock::new(|| life().into_iter().map(|(frame, _)| frame).collect());
+    static FRAMES: LazyLock<Vec<Bytes>> = LazyLock::new(|| history().into_iter().map(|(frame, _)| frame).collect());
     &FRAMES
 }
 
-pub(crate) fn catalogue_entries() -> Vec<CatalogEntry> {
+pub(crate) fn catalog_entries() -> Vec<CatalogEntry> {
     let (node, raft_id) = (NodeName::new("n1"), RaftNodeId::new(77));
     let replica = Replica { node: node.clone(), raft_id };
     let owner = Owner { namespace: "default".into(), name: "orders".into(), uid: None };
@@ -216,14 +216,14 @@ pub(crate) fn catalogue_entries() -> Vec<CatalogEntry> {
     (1..).zip(commands).map(|(ts, command)| CatalogEntry::new(Timestamp::new(ts), None, command)).collect()
 }
 
-pub(crate) fn catalogue() -> Catalog {
-    static CATALOGUE: LazyLock<Catalog> = LazyLock::new(new_catalogue);
-    CATALOGUE.clone()
+pub(crate) fn catalog() -> Catalog {
+    static CATALOG: LazyLock<Catalog> = LazyLock::new(new_catalog);
+    CATALOG.clone()
 }
 
-fn new_catalogue() -> Catalog {
+fn new_catalog() -> Catalog {
     let mut catalog = Catalog::default();
-    for (index, entry) in (1..).zip(catalogue_entries()) {
+    for (index, entry) in (1..).zip(catalog_entries()) {
         catalog.apply(LogIndex::new(index), &entry);
     }
     catalog
@@ -270,11 +270,11 @@ pub(crate) fn meta_checkpoint() -> MetaCheckpoint {
         applied: position(13),
         membership: Bytes::from_static(MEMBERS),
         snapshot: Bytes::new(),
-        image: catalogue().image().into(),
+        image: catalog().image().into(),
     }
 }
 
-/// A store with one stream in `/store`, each a copy of its own.
+/// A store with one stream in `/store`. Each call returns an independent copy.
 pub(crate) fn store() -> SimDisk {
     static STORE: LazyLock<SimDisk> = LazyLock::new(new_store);
     STORE.fork()
@@ -297,7 +297,7 @@ fn new_store() -> SimDisk {
     let mut vote = [0; 17];
     (vote[0], vote[8], vote[16]) = (1, 77, 1);
     wal.vote(GROUP, Bytes::copy_from_slice(&vote), Box::new(|_| {}));
-    for (index, (frame, state)) in (1..).zip(life()) {
+    for (index, (frame, state)) in (1..).zip(history()) {
         let entry = WalEntry { index: LogIndex::new(index), term: Term::new(1), kind: 1, payload: frame.clone() };
         wal.append(AppendBatch { group: GROUP, entries: vec![entry], need: Need::Synced, done: Box::new(|_| {}) });
         store.push(LogIndex::new(index), Frame::parse(frame).expect("a sealed frame"));

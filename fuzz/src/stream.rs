@@ -56,7 +56,7 @@ pub(crate) fn log_seeds() -> Vec<Vec<u8>> {
     seeds
 }
 
-/// The next step, as a leader would frame it: void by the header alone would be all there is otherwise.
+/// The next step, framed as a leader would frame it. With random headers, nearly every frame would be void.
 fn step(input: &mut Input<'_>, state: &StreamState) -> Bytes {
     let kind = input.u8();
     let Some(kind) = FrameKind::from_u8(kind % 10) else { return built(input, sample::STREAM) };
@@ -103,7 +103,7 @@ pub(crate) fn log(data: &[u8]) {
     let window = state.settings().duplicate_window_ns;
     let mut same_window = true;
     loop {
-        // Numbers that no counting leads to are refused.
+        // Frames with out-of-range numbers are rejected.
         let Ok(parsed) = Frame::parse(frame) else { return };
         let at = LogPosition { index, term: TERM };
         let applied = state.apply(at, &parsed, &kept).expect("every message is there");
@@ -126,7 +126,7 @@ pub(crate) fn log(data: &[u8]) {
         read.rebuild(frame);
     }
     read.finish_rebuild().expect("the frames are those that were applied");
-    // A rebuild finds ids again that a narrower window has dropped since.
+    // A rebuild restores message ids that a narrower duplicate window has since dropped.
     if same_window {
         assert_eq!(read.image(), image);
     }
@@ -134,7 +134,7 @@ pub(crate) fn log(data: &[u8]) {
 }
 
 pub(crate) fn image_seeds() -> Vec<Vec<u8>> {
-    sample::life()
+    sample::history()
         .iter()
         .map(|(_, state)| {
             let mut image = state.image();

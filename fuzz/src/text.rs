@@ -103,7 +103,7 @@ pub(crate) fn subjects(data: &[u8]) {
     interest(&list);
 }
 
-/// What brokers make of filters, which a peer names unchecked.
+/// Feeds the filters to the broker's interest tables, which get them from peers without validation.
 fn interest(list: &[&[u8]]) {
     let mut sublist = Sublist::new();
     let mut counted = CountedSublist::default();

@@ -1,4 +1,4 @@
-//! The write-ahead log: segments with any records, and what a scan and an open make of them.
+//! Scans and opens a WAL whose segments hold arbitrary records.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use crate::input::{Input, put_number, put_part};
 const DIR: &str = "/store/wal";
 const SALT: u64 = 0x1122_3344_5566_7788;
 const HEADER_PAGE: usize = 4096;
-/// A segment's file has at least this many bytes, so that there is room behind the records.
+/// The minimum length of a padded segment file, which leaves free space after the records.
 const SEGMENT_BYTES: usize = 8192;
 
 /// A record as in `docs/formats/wal.md`, with any field at all and the right checksum.
@@ -148,7 +148,7 @@ pub(crate) fn run(data: &[u8]) {
     let last_stop = if input.u8() & 1 == 0 { LastStop::PowerLost } else { LastStop::PageCacheKept };
     let disk = SimDisk::new();
     for (seq, bytes) in segments(&mut input) {
-        // What comes next has a number, too.
+        // Opening the WAL adds segments, whose numbers must still be in range.
         if (SegmentSeq::LAST.get() - 99..=SegmentSeq::LAST.get()).contains(&seq) {
             return;
         }
@@ -169,13 +169,13 @@ pub(crate) fn run(data: &[u8]) {
     };
     assert!(!matches!(opened.end, ScanEnd::Corrupt(_)));
     let held = contents(&wal);
-    use_it(&wal);
+    append_to_each_group(&wal);
     let held_then = contents(&wal);
     wal.shutdown().expect("a simulated disk");
     drop(wal);
     // A second start finds what the first one had.
     let shared: Arc<dyn Disk> = Arc::new(disk);
-    let (again, _) = Wal::open_inline(shared, Path::new(DIR), options.clone()).expect("an orderly stop");
+    let (again, _) = Wal::open_inline(shared, Path::new(DIR), options.clone()).expect("a clean stop");
     assert_eq!(contents(&again), held_then);
     // And so does a start from the same files.
     let shared: Arc<dyn Disk> = Arc::new(before);
@@ -183,7 +183,7 @@ pub(crate) fn run(data: &[u8]) {
     assert_eq!(contents(&twin), held);
 }
 
-/// Everything that can be asked, as text.
+/// Everything that the WAL reports about its groups, as text.
 fn contents(wal: &Wal) -> Vec<String> {
     let mut found = Vec::new();
     for group in wal.groups() {
@@ -199,7 +199,7 @@ fn contents(wal: &Wal) -> Vec<String> {
 }
 
 /// What a node does first: it appends to what is there.
-fn use_it(wal: &Wal) {
+fn append_to_each_group(wal: &Wal) {
     for group in wal.groups().into_iter().chain([GroupId::new(1_000)]) {
         let next = wal.watermarks(group).accepted.map_or(LogIndex::new(1), LogIndex::next);
         if !next.is_countable() {

@@ -1,4 +1,5 @@
-//! The node's only wall clock. A running node steers it, so that a wrong system clock does not reach its streams (ADR 47).
+//! The node's only wall clock. A running node steers it, so that a wrong system clock does not reach its streams (ADR
+//! 47).
 
 use std::sync::atomic::{AtomicI64, Ordering};
 
@@ -9,7 +10,7 @@ const NOT_STEERED: i64 = i64::MIN;
 const READING_NS_MAX: i64 = 20_000;
 const READINGS_MAX: usize = 8;
 
-/// The time, less [`uptime_ns`].
+/// The wall-clock time minus [`uptime_ns`].
 static OFFSET_NS: AtomicI64 = AtomicI64::new(NOT_STEERED);
 
 /// Now, in nanoseconds since the Unix epoch.
@@ -27,7 +28,7 @@ pub fn steer(offset_ns: i64) {
     OFFSET_NS.store(offset_ns, Ordering::Relaxed);
 }
 
-/// A clock that nobody can set.
+/// A monotonic clock, which setting the system clock does not affect.
 #[doc(hidden)]
 pub fn uptime_ns() -> i64 {
     i64::try_from(headwater_platform::platform().uptime().as_nanos()).unwrap_or(i64::MAX)

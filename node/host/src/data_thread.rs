@@ -1,7 +1,7 @@
 //! Runs a shard's single-threaded runtime so that a hung WAL write does not stop it.
 //!
-//! The data thread leaves the runtime for each small WAL write. If it is not back soon, a standby thread runs the runtime's
-//! tasks until it is. Only one of the two runs them at any time.
+//! The data thread leaves the runtime for each small WAL write. If the write does not return soon, a standby thread
+//! runs the runtime's tasks until it does. Only one of the two threads runs them at any time.
 
 use std::future::poll_fn;
 use std::pin::pin;

@@ -1,4 +1,5 @@
-//! What a node takes from its machine: the wall clock, threads, memory, descriptors and configuration files that change.
+//! The host's resources that a node uses: the wall clock, threads, memory, file descriptors, and configuration files
+//! that are reloaded when they change.
 
 pub mod clock;
 pub mod data_thread;

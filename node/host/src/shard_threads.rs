@@ -38,7 +38,8 @@ fn count_for(cpus: usize) -> usize {
     cpus.saturating_sub(1).clamp(1, DEFAULT_MAX)
 }
 
-/// Of each runtime. Every thread keeps a heap of its own, and a trickle of jobs keeps alive all that one burst has started.
+/// The limit for each runtime. Every thread keeps a heap of its own, and a trickle of jobs keeps alive all the threads
+/// that one burst has started.
 const BLOCKING_THREADS_MAX: usize = 64;
 
 /// A runtime for one data thread.

@@ -1,6 +1,7 @@
 //! Files that are read again when they change: secrets, credentials and certificates.
 //!
-//! Kubernetes swaps a symbolic link above mounted files, which file events miss; so what they hold is compared.
+//! Kubernetes updates mounted files by swapping a symbolic link above them, which file events miss. So the files are
+//! polled, and their contents compared.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -16,8 +17,8 @@ use tokio::sync::watch;
 /// File contents by flag.
 pub type Contents = BTreeMap<String, String>;
 
-/// How often the files are read. A change is taken when it is seen twice.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// How often the files are read. A change is applied once two polls in a row see the same content.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// One file, and the flag that names it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -27,15 +28,15 @@ pub struct WatchedFile {
 }
 
 impl WatchedFile {
-    /// Says what is wrong with this file.
-    fn blame(&self, why: impl fmt::Display) -> FileError {
+    /// An error that names this file.
+    fn error(&self, why: impl fmt::Display) -> FileError {
         FileError { file: self.clone(), why: why.to_string() }
     }
 
     fn read(&self) -> Result<String, FileError> {
         let bytes = std::fs::File::open(&self.path).and_then(credential_file::read_limited);
-        let bytes = bytes.map_err(|error| self.blame(error))?;
-        credential_file::decode(&bytes).map_err(|error| self.blame(error))
+        let bytes = bytes.map_err(|error| self.error(error))?;
+        credential_file::decode(&bytes).map_err(|error| self.error(error))
     }
 }
 
@@ -50,7 +51,7 @@ pub struct FileError {
 /// What is wrong with one of the files.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Unusable {
-    /// Its place in the list of files.
+    /// Its index in the list of files.
     pub file: usize,
     pub why: String,
 }
@@ -66,16 +67,16 @@ type Texts = Result<Vec<String>, FileError>;
 
 /// Finds the part of a rejected change that applies nevertheless, such as a revocation.
 ///
-/// It gets the texts in force and the rejected ones, with `None` for a file that cannot be read. It returns the texts to
-/// put in force, and what they say.
+/// It gets the texts in force and the rejected ones, with `None` for a file that cannot be read. It returns the texts
+/// to put in force, and their parsed value.
 pub type Salvage<T> = fn(&Watched<T>, &[String], &[Option<String>]) -> Option<(Vec<String>, T)>;
 
-/// Turns the texts of the files into what they say.
+/// Parses the texts of the files into a value.
 pub trait Parse<T>: Fn(&[String]) -> Result<T, Unusable> + Send + Sync + 'static {}
 
 impl<T, F: Fn(&[String]) -> Result<T, Unusable> + Send + Sync + 'static> Parse<T> for F {}
 
-/// What some files say together, now. Clones share it.
+/// The current value that is parsed from a set of files. Clones share it.
 pub struct Watched<T>(Arc<Inner<T>>);
 
 struct Inner<T> {
@@ -93,7 +94,7 @@ impl<T> Clone for Watched<T> {
     }
 }
 
-/// The names of the files; what they hold is secret.
+/// Prints only the names of the files, because their contents are secret.
 impl<T> fmt::Debug for Watched<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("Watched").field(&self.0.files).finish()
@@ -157,7 +158,7 @@ impl<T: Send + Sync + 'static> Watched<T> {
         report.reload_error = Some(why);
     }
 
-    /// What these texts would say, if they are valid.
+    /// The value of these texts, if they are valid.
     pub fn try_parse(&self, texts: &[String]) -> Option<T> {
         (self.0.parse)(texts).ok()
     }
@@ -167,7 +168,7 @@ impl<T: Send + Sync + 'static> Watched<T> {
         parse: Arc<dyn Parse<T>>,
         first: Vec<String>,
     ) -> Result<Watched<T>, FileError> {
-        let now = parse(&first).map_err(|unusable| files[unusable.file].blame(unusable.why))?;
+        let now = parse(&first).map_err(|unusable| files[unusable.file].error(unusable.why))?;
         let flags = files.iter().map(|file| file.flag.to_owned()).collect();
         let report = Mutex::new(LoadedFiles { flags, loaded_unix_ms: unix_ms(), ..LoadedFiles::default() });
         Ok(Watched(Arc::new(Inner {
@@ -194,46 +195,46 @@ impl<T: Send + Sync + 'static> Watched<T> {
         self.0.report.lock().clone()
     }
 
-    /// Tells of every change that was taken.
+    /// Notifies the receiver of every change that is applied.
     pub fn subscribe(&self) -> watch::Receiver<Arc<T>> {
         self.0.now.subscribe()
     }
 
-    /// Keeps reading the files. What cannot be used is logged once, and what they held before stays in force.
+    /// Keeps polling the files. An unusable change is logged once, and the previous value stays in force.
     pub async fn follow(self) {
         self.follow_with(|_, _, _| None).await;
     }
 
     /// Like [`Self::follow`], but applies what `salvage` finds in a rejected change.
     pub async fn follow_with(self, salvage: Salvage<T>) {
-        // After a start from the backup, the files are judged whatever they hold.
+        // After a start from the backup, the files are reloaded even if they have not changed.
         let is_restored = self.report().reload_error.is_some();
         let mut seen: Vec<_> = self.0.loaded.lock().iter().filter(|_| !is_restored).cloned().map(Ok).collect();
-        let mut judged = seen.clone();
+        let mut handled = seen.clone();
         while !self.0.files.is_empty() {
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
             let inner = Arc::clone(&self.0);
             let read = move || inner.files.iter().map(WatchedFile::read).collect::<Vec<_>>();
-            // A volume that hangs must hold up nobody.
+            // A hung volume must not block the runtime.
             let Ok(read) = tokio::task::spawn_blocking(read).await else { return };
-            // Files that are being written, or swapped one after the other, look different the next time.
+            // Wait for two equal reads, because the files may be half written or only partly swapped.
             let settled = read == seen;
             seen = read;
-            if settled && seen != judged {
-                judged.clone_from(&seen);
-                self.judge(&judged, salvage);
+            if settled && seen != handled {
+                handled.clone_from(&seen);
+                self.reload(&handled, salvage);
             }
         }
     }
 
-    fn judge(&self, read: &[Result<String, FileError>], salvage: Salvage<T>) {
+    fn reload(&self, read: &[Result<String, FileError>], salvage: Salvage<T>) {
         let Inner { files, parse, loaded, .. } = &*self.0;
-        let blame = |unusable: Unusable| files[unusable.file].blame(unusable.why);
+        let to_error = |unusable: Unusable| files[unusable.file].error(unusable.why);
         let texts: Texts = read.iter().cloned().collect();
-        let why = match texts.and_then(|texts| Ok((parse(&texts).map_err(blame)?, texts))) {
+        let why = match texts.and_then(|texts| Ok((parse(&texts).map_err(to_error)?, texts))) {
             Ok((new, texts)) => {
                 let flags: Vec<&str> = files.iter().map(|file| file.flag).collect();
-                tracing::info!(files = flags.join(" "), "read again after a change");
+                tracing::info!(files = flags.join(" "), "reloaded files that have changed");
                 *loaded.lock() = texts;
                 return self.replace(Ok(new));
             }
@@ -267,7 +268,7 @@ mod tests {
     use super::*;
 
     fn number(texts: &[String]) -> Result<u32, Unusable> {
-        texts[0].trim().parse().map_err(|_| format!("{:?} is no number", texts[0]).into())
+        texts[0].trim().parse().map_err(|_| format!("{:?} is not a number", texts[0]).into())
     }
 
     #[expect(clippy::disallowed_methods, reason = "a setting, not the store")]
@@ -298,7 +299,7 @@ mod tests {
         changes.changed().await.unwrap();
         assert_eq!(*watched.now(), 2);
         point_to("v3");
-        assert!(tokio::time::timeout(LOOK_EVERY * 4, changes.changed()).await.is_err());
+        assert!(tokio::time::timeout(POLL_INTERVAL * 4, changes.changed()).await.is_err());
         assert_eq!(*watched.now(), 2);
         point_to("v4");
         changes.changed().await.unwrap();
@@ -315,13 +316,13 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_used_is_told_with_its_flag_and_path() {
+    fn an_unusable_file_is_reported_with_its_flag_and_path() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("n");
         let open = || Watched::open(vec![WatchedFile { flag: "--number-file", path: path.clone() }], number);
         let missing = open().unwrap_err().to_string();
         assert!(missing.starts_with(&format!("--number-file {}: No such file", path.display())), "{missing}");
         write(&path, "x");
-        assert_eq!(open().unwrap_err().to_string(), format!("--number-file {}: \"x\" is no number", path.display()));
+        assert_eq!(open().unwrap_err().to_string(), format!("--number-file {}: \"x\" is not a number", path.display()));
     }
 }

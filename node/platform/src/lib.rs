@@ -1,6 +1,6 @@
 //! Every call that differs between operating systems (ADR 44).
 //!
-//! Where a facility is missing, the answer is the one that costs time but no data.
+//! Where a facility is missing, the fallback is the safe one: it may cost time, but never data.
 
 #[cfg(target_os = "linux")]
 mod linux;
@@ -13,7 +13,8 @@ use std::os::fd::BorrowedFd;
 use std::path::Path;
 use std::time::Duration;
 
-/// The implementation for this system. In a debug build, `HEADWATER_PLATFORM=portable` selects the fallback on Linux too.
+/// The implementation for this system. In a debug build, `HEADWATER_PLATFORM=portable` selects the fallback on Linux
+/// too.
 #[inline]
 pub fn platform() -> &'static dyn Platform {
     #[cfg(target_os = "linux")]
@@ -46,10 +47,11 @@ pub trait Platform {
 
     /// Differs after every reboot. Without it, a crash counts as a power loss.
     fn boot_id(&self) -> Option<String>;
-    /// Within one boot, differs after the file system of `dir` was unmounted. Without it, a crash counts as a power loss.
+    /// Within one boot, differs after the file system of `dir` was unmounted. Without it, a crash counts as a power
+    /// loss.
     fn mount_id(&self, dir: &Path) -> Option<String>;
 
-    /// A clock that nobody can set, and that runs on while the machine is suspended.
+    /// A monotonic clock that cannot be set, and that keeps running while the machine is suspended.
     fn uptime(&self) -> Duration {
         // On macOS this one counts the time asleep.
         Duration::try_from(rustix::time::clock_gettime(rustix::time::ClockId::Monotonic)).unwrap_or_default()
@@ -70,7 +72,7 @@ pub trait Platform {
     /// Has SIGTERM sent to this process when its present parent exits.
     fn terminate_with_parent(&self) -> io::Result<()>;
 
-    /// Hints that the calling thread, and no other, should be nicer by `increment`; see nice(2).
+    /// Hints that only the calling thread's nice value should rise by `increment`; see nice(2).
     fn lower_thread_priority(&self, increment: i32);
     /// Lets other threads ask what the calling thread is doing.
     fn probe_this_thread(&self) -> ThreadProbe;
@@ -86,7 +88,7 @@ pub enum Journal {
     Present,
     /// It is ext4 without a journal.
     Missing,
-    /// The system does not tell.
+    /// The system does not report it.
     Unknown,
 }
 
@@ -104,7 +106,7 @@ pub trait MemoryGroup: Debug + Send + Sync {
     /// The lowest limit of this group and its ancestors.
     fn limit(&self) -> Option<u64>;
     /// Unreclaimable bytes that the kernel charges beyond the process's own `anonymous` bytes: socket buffers, kernel
-    /// objects and tmpfs files. In a shared group, a process answers for its share of the anonymous memory.
+    /// objects and tmpfs files. In a shared group, they are divided in proportion to each process's anonymous memory.
     fn overhead(&self, anonymous: u64) -> u64;
 }
 

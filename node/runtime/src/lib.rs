@@ -2,7 +2,8 @@
 //!
 //! The crates that the simulator runs depend on this one under the name `tokio`, so they cannot start a task or open a
 //! socket behind its back. In the shipped binary this crate only re-exports tokio. With the `sim` feature, `spawn`,
-//! `spawn_blocking`, `select!` and TCP first look for a simulator on the calling thread, and use tokio if there is none.
+//! `spawn_blocking`, `select!` and TCP first look for a simulator on the calling thread, and use tokio if there is
+//! none.
 
 #[cfg(feature = "sim")]
 pub mod net;

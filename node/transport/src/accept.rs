@@ -34,7 +34,7 @@ pub struct Respond {
 }
 
 impl Respond {
-    /// Sends the answer. Nothing is reported when the requester is gone by now.
+    /// Sends the answer. It is silently dropped if the requester has disconnected.
     pub fn send(mut self, answer: Response) {
         self.deliver(answer);
     }
@@ -46,7 +46,7 @@ impl Respond {
             Err(why) => out.push(Role::ResponseError, 0, self.id, &[Bytes::from(why.to_string())]),
         };
         if let Err(why) = pushed {
-            // Small enough to pass unless the link is closed, in which case the requester knows already.
+            // This is small enough to be queued unless the link is closed, and then the request has already failed.
             let text = Bytes::from(format!("answer not sent: {why:?}"));
             let _ = out.push(Role::ResponseError, 0, self.id, &[text]);
         }
@@ -81,14 +81,14 @@ pub(super) async fn run(inner: Arc<Inner>, listener: tokio::net::TcpListener) {
 
 async fn serve(inner: Arc<Inner>, stream: TcpStream) {
     let (stop, addr) = (inner.stop.child_token(), stream.peer_addr().ok());
-    let handshake = timeout(inner.timing.handshake_max, shake(&inner, stream));
-    let shaken = tokio::select! {
+    let pending = timeout(inner.timing.handshake_max, handshake(&inner, stream));
+    let outcome = tokio::select! {
         () = stop.cancelled() => return,
-        shaken = handshake => shaken.unwrap_or(Err(HandshakeError::TooSlow)),
+        outcome = pending => outcome.unwrap_or(Err(HandshakeError::TooSlow)),
     };
     let from = addr.map(|addr| addr.to_string()).unwrap_or_default();
-    let (stream, purpose, peer) = match shaken {
-        Ok(shaken) => shaken,
+    let (stream, purpose, peer) = match outcome {
+        Ok(accepted) => accepted,
         Err(HandshakeError::NotNeeded) => return,
         Err(error @ (HandshakeError::RefusedHere(_) | HandshakeError::RefusedByPeer(_))) => {
             inner.refused(&from, &error);
@@ -105,13 +105,13 @@ async fn serve(inner: Arc<Inner>, stream: TcpStream) {
     }
 }
 
-async fn shake(inner: &Inner, stream: TcpStream) -> Result<(Socket, Purpose, PeerHello), HandshakeError> {
+async fn handshake(inner: &Inner, stream: TcpStream) -> Result<(Socket, Purpose, PeerHello), HandshakeError> {
     stream.set_nodelay(true)?;
     let mut socket = tls::accept(inner.handler.tls(), stream).await?;
     let stream = &mut socket;
     let local = inner.handler.local_hello();
-    let (purpose, peer) = hello::hear(stream, local.node_id, inner.handler.secret().as_deref()).await?;
-    // The cluster id may have been learnt while the peer spoke.
+    let (purpose, peer) = hello::receive(stream, local.node_id, inner.handler.secret().as_deref()).await?;
+    // This node may have learned its cluster id while it waited for the peer's hello.
     let local = inner.handler.local_hello();
     // A node that reaches itself finds out from the answer and declines.
     if peer.node_id != local.node_id
@@ -150,18 +150,20 @@ async fn serve_link(
     peer: &PeerHello,
     stop: CancellationToken,
 ) {
-    // A peer that dials again has given its old link up: what is still unread there is older than what follows here.
+    // A peer that dials again has abandoned its old link. Close that link, so that its unread frames are not handled
+    // after newer ones.
     let replaced = inner.incoming.lock().insert(peer.node_id, (peer.clone(), stop.clone(), addr));
     if let Some((_, old, _)) = replaced {
         old.cancel();
     }
     inner.handler.on_called(peer);
-    // It was started again, so the link to its last boot leads nowhere, whether or not that was noticed.
+    // If the peer has restarted, the outgoing link to its previous process is dead, even if no timeout has shown that
+    // yet.
     let link = inner.links.lock().get(&peer.node_id).cloned();
     if let Some(link) = link.filter(|link| link.peer.boot_epoch < peer.boot_epoch) {
-        link.outlived.cancel();
+        link.peer_restarted.cancel();
     }
-    // A peer that is back is dialed now: what it is told of its own accord does not wait for a pause to end.
+    // Wake the dialers, so that messages to a peer that has returned do not wait for the end of a backoff.
     inner.links_changed.notify_waiters();
     let (mut read, mut write) = tokio::io::split(stream);
     let out = Arc::new(OutQueue::new(QUEUE_BYTES_MAX, &inner.queues));
@@ -175,7 +177,7 @@ async fn serve_link(
     };
     out.close();
     if inner.stop.is_cancelled() {
-        // Answers given just before the shutdown still leave; the peer may be gone already.
+        // Flush the answers that were queued just before the shutdown. The peer may already be gone.
         let _ = timeout(inner.timing.ping_after, out.write_to(&mut write)).await;
     }
     if let Err(error) = ended {
@@ -211,8 +213,8 @@ async fn receive(
         if filled.bytes == 0 {
             return Ok(());
         }
-        pulse.heard();
-        let mut handed_over = 0;
+        pulse.note_received();
+        let mut handled = 0;
         while let Some(frame) = buffer.next().map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))? {
             if stop.is_cancelled() {
                 return Ok(());
@@ -230,20 +232,20 @@ async fn receive(
                     }
                 }
                 Role::Ping => {
-                    // A full queue already holds bytes the peer will hear.
+                    // If the queue is full, its bytes already show the peer that this node is alive.
                     let _ = out.push(Role::Pong, 0, frame.id, &[]);
                     continue;
                 }
                 Role::Pong | Role::Response | Role::ResponseError => continue,
             }
-            handed_over += 1;
-            if handed_over == TURN_FRAMES_MAX {
+            handled += 1;
+            if handled == TURN_FRAMES_MAX {
                 end_turn(inner, from).await;
                 tokio::task::yield_now().await;
-                handed_over = 0;
+                handled = 0;
             }
         }
-        if handed_over > 0 {
+        if handled > 0 {
             end_turn(inner, from).await;
         }
         if filled.more {

@@ -35,12 +35,12 @@ pub(super) struct Link {
     pub(super) addr: String,
     pub(super) out: OutQueue,
     pub(super) pending: PendingRequests,
-    /// The peer has been started again since.
-    pub(super) outlived: CancellationToken,
+    /// Cancelled when the peer is found to have restarted since this link came up.
+    pub(super) peer_restarted: CancellationToken,
     pulse: Pulse,
 }
 
-/// The right to be the one link to a node; two targets may lead to the same.
+/// Reserves the single outgoing link to a node, because two targets may lead to the same node.
 struct Claim<'a> {
     inner: &'a Inner,
     node: NodeId,
@@ -60,8 +60,8 @@ impl Drop for Claim<'_> {
 }
 
 impl Link {
-    pub(super) fn said(&self) {
-        self.pulse.said();
+    pub(super) fn note_sent(&self) {
+        self.pulse.note_sent();
     }
 }
 
@@ -69,11 +69,11 @@ impl Link {
 #[derive(Debug)]
 pub(super) struct Dialer {
     target: Mutex<Target>,
-    /// The peer behind this target, once known: linked here, or through the dialer of another target.
+    /// The node at this target, once known. Its link may belong to this dialer or to that of another target.
     reached: Mutex<Option<NodeId>>,
     /// The configured address that last answered, and the name of the node there.
     answered: Mutex<Option<Target>>,
-    /// The link to that peer is this dialer's.
+    /// Whether this dialer owns the link to that node.
     linked: AtomicBool,
     pub(super) stop: CancellationToken,
 }
@@ -140,7 +140,7 @@ impl Dialer {
             let back = if address_failed { dial_back(&inner, &target) } else { None };
             let is_dial_back = back.is_some();
             let target = back.unwrap_or(target);
-            // A peer that comes back while its old address is tried is dialed right after that.
+            // Listen before dialing, so that a peer that returns during this attempt is dialed again without a pause.
             let mut changed = std::pin::pin!(inner.links_changed.notified());
             changed.as_mut().enable();
             let linked = tokio::select! {
@@ -170,10 +170,10 @@ impl Dialer {
                     failing = true;
                 }
             }
-            // Spread, so that nodes which lost each other at once do not dial in step.
-            let calls = inner.incoming.lock().values().any(|(peer, ..)| peer.node_name == target.name);
-            // Whoever has a link to here runs: only the way to it is not known yet.
-            let pause = if calls { backoff.min(CALLER_PAUSE_MAX) } else { backoff };
+            let has_incoming = inner.incoming.lock().values().any(|(peer, ..)| peer.node_name == target.name);
+            // A peer with a link to this node is running, so retry soon: only its address is unknown.
+            let pause = if has_incoming { backoff.min(CALLER_PAUSE_MAX) } else { backoff };
+            // Jitter, so that nodes that lost their links at the same time do not redial in step.
             let pause = pause.mul_f64(0.75 + (tokio::random() % 500) as f64 / 1000.0);
             backoff = (backoff * 2).min(inner.timing.backoff_max);
             tokio::select! {
@@ -191,12 +191,13 @@ impl Dialer {
         is_dial_back: bool,
     ) -> Result<(Arc<Link>, Claim<'a>, Socket), NoLink> {
         let mut stream = open(inner, &target.addr).await?;
-        let shake = self.shake(inner, target, is_dial_back, &mut stream);
-        let (link, claim) = timeout(inner.timing.handshake_max, shake).await.map_err(|_| HandshakeError::TooSlow)??;
+        let handshake = self.handshake(inner, target, is_dial_back, &mut stream);
+        let (link, claim) =
+            timeout(inner.timing.handshake_max, handshake).await.map_err(|_| HandshakeError::TooSlow)??;
         Ok((link, claim, stream))
     }
 
-    async fn shake<'a>(
+    async fn handshake<'a>(
         &self,
         inner: &'a Inner,
         target: &Target,
@@ -228,7 +229,7 @@ impl Dialer {
             addr: target.addr.clone(),
             out: OutQueue::new(QUEUE_BYTES_MAX, &inner.queues),
             pending: PendingRequests::default(),
-            outlived: CancellationToken::new(),
+            peer_restarted: CancellationToken::new(),
             pulse: Pulse::default(),
         };
         Ok((Arc::new(link), claim))
@@ -244,7 +245,7 @@ impl Dialer {
         let ended = tokio::select! {
             biased;
             () = self.stop.cancelled() => Ok(()),
-            () = link.outlived.cancelled() => Err(io::Error::other("the peer was started again")),
+            () = link.peer_restarted.cancelled() => Err(io::Error::other("the peer has restarted")),
             ended = receive(inner, &mut read, &link) => ended,
             ended = link.out.write_to(&mut write) => ended,
             () = link.pulse.until_silent(&inner.timing, Some(&link.out)) => {
@@ -255,10 +256,10 @@ impl Dialer {
         self.linked.store(false, Ordering::Relaxed);
         link.out.close();
         if inner.stop.is_cancelled() {
-            // Words said just before the shutdown still leave; the peer may be gone already.
+            // Flush the frames that were queued just before the shutdown. The peer may already be gone.
             let _ = timeout(inner.timing.ping_after, link.out.write_to(&mut write)).await;
         }
-        link.pending.lose();
+        link.pending.fail_all();
         match ended {
             Ok(()) => tracing::info!(peer = %link.peer.node_name, node_id = node_id.get(), "peer link closed"),
             Err(error) => {
@@ -269,7 +270,7 @@ impl Dialer {
     }
 }
 
-/// The target at the IP address that its own link comes from, if it has one and there is none back.
+/// The target with the source IP address of its incoming link, if it has such a link and no outgoing one.
 fn dial_back(inner: &Inner, target: &Target) -> Option<Target> {
     let port = target.addr.rsplit_once(':')?.1.parse().ok()?;
     let incoming = inner.incoming.lock();
@@ -294,7 +295,7 @@ async fn open(inner: &Inner, addr: &str) -> Result<Socket, HandshakeError> {
     tls::dial(inner.handler.tls(), inner.timing.handshake_max, || connect_tcp(addr, &inner.timing)).await
 }
 
-/// Resolves `addr` anew and connects to the first address that answers.
+/// Resolves `addr` on every call, and connects to the first address that answers.
 async fn connect_tcp(addr: &str, timing: &Timing) -> io::Result<TcpStream> {
     let resolving = timeout(timing.handshake_max, tokio::net::lookup_host(addr));
     let resolved: Vec<SocketAddr> =
@@ -320,7 +321,7 @@ async fn receive(inner: &Inner, read: &mut (impl AsyncRead + Unpin), link: &Link
         if filled.bytes == 0 {
             return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "closed by the peer"));
         }
-        link.pulse.heard();
+        link.pulse.note_received();
         while let Some(frame) = buffer.next().map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))? {
             match frame.role {
                 // A keepalive has id 0, which no request has.
@@ -354,7 +355,7 @@ pub(super) async fn open_bulk(inner: &Inner, node: NodeId, addr: &str, header: &
         error => io::Error::other(error),
     };
     let mut stream = open(inner, addr).await.map_err(as_io)?;
-    let shake = async {
+    let handshake = async {
         let (local, secret) = (inner.handler.local_hello(), inner.handler.secret());
         let peer = hello::introduce(&mut stream, Purpose::Bulk, &local, secret.as_deref()).await?;
         if peer.node_id != node {
@@ -366,7 +367,7 @@ pub(super) async fn open_bulk(inner: &Inner, node: NodeId, addr: &str, header: &
         stream.write_all(header).await?;
         Ok(())
     };
-    match timeout(inner.timing.handshake_max, shake).await {
+    match timeout(inner.timing.handshake_max, handshake).await {
         Ok(Ok(())) => Ok(stream),
         Ok(Err(error)) => Err(as_io(error)),
         Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "handshake took too long")),

@@ -23,7 +23,7 @@ const READ_BYTES_MIN: usize = 64 << 10;
 /// Free space one read may offer at most.
 const READ_BYTES_MAX: usize = 256 << 10;
 
-/// What a frame is to its receiver.
+/// A frame's role in the protocol.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Role {
     OneWay,
@@ -100,7 +100,7 @@ pub(super) struct FrameBuffer {
     read_bytes: usize,
 }
 
-/// What one read brought.
+/// The result of one read.
 pub(super) struct Filled {
     pub(super) bytes: usize,
     /// The read used all the space it was given, so the socket probably holds more.
@@ -157,7 +157,7 @@ impl FrameBuffer {
         Ok(Some(Frame { role, kind, id: u64::from_le_bytes(id), body: frame.freeze() }))
     }
 
-    /// Bytes that did not come by [`Self::fill`].
+    /// Appends bytes without reading a socket, for tests and fuzzing.
     pub(super) fn push(&mut self, bytes: &[u8]) {
         self.bytes.extend_from_slice(bytes);
     }
@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn fill_makes_room_for_a_frame_larger_than_one_read() {
+    async fn fill_grows_the_buffer_for_a_frame_larger_than_one_read() {
         let body = vec![5; 3 << 20];
         let wire = encoded(Role::OneWay, 2, 0, &body);
         let mut from = &wire[..];

@@ -1,13 +1,13 @@
 //! The handshake in front of every node-to-node connection.
 //!
 //! ```text
-//!  dialer → acceptor   "HWP1" | purpose u8 | 0 0 0 | len u32 | hello JSON
-//!  acceptor → dialer   "HWP1" | status u8  | 0 0 0 | len u32 | hello JSON, or why not
-//!  dialer → acceptor   "HWP1" | status u8  | 0 0 0 | len u32 | nothing, or why not
+//!  dialer → acceptor   "HWP2" | purpose u8 | 0 0 0 | len u32 | hello JSON
+//!  acceptor → dialer   "HWP2" | status u8  | 0 0 0 | len u32 | hello JSON, or the reason for a refusal
+//!  dialer → acceptor   "HWP2" | status u8  | 0 0 0 | len u32 | nothing, or the reason for a refusal
 //! ```
 //!
-//! Either side can refuse the other; the reason is text for the log of both. Nodes of a cluster with a
-//! [secret] first prove that they know it.
+//! Either side can refuse the other, and both log the reason. Nodes of a cluster with a [secret] first prove that they
+//! know it.
 
 use std::io;
 
@@ -27,18 +27,18 @@ const HELLO_BYTES_MAX: usize = 64 << 10;
 /// What a node says about itself at a handshake.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Hello {
-    /// `None` until the node has founded or joined a cluster.
+    /// `None` until the node has bootstrapped or joined a cluster.
     #[serde(default)]
     pub cluster_id: Option<String>,
     pub node_name: String,
-    /// Unique for one life of a node's data.
+    /// The incarnation of the node's store.
     pub node_id: NodeId,
     #[serde(default)]
     pub boot_epoch: u64,
-    /// The boot before this one, as the node's disk remembers it.
+    /// The previous boot epoch, as recorded on the node's disk.
     #[serde(default)]
     pub last_boot_epoch: Option<u64>,
-    /// Where the node's log ended when this boot opened it: segment, and bytes of it.
+    /// Where the node's WAL ended when this boot opened it: the segment and the offset.
     #[serde(default)]
     pub log_end: Option<(u64, u64)>,
     /// `host:port` where clients reach this node.
@@ -60,9 +60,9 @@ pub struct Hello {
     pub format_level: FormatLevel,
 }
 
-/// What this node says.
+/// This node's hello.
 pub type LocalHello = Hello;
-/// What a peer said.
+/// A peer's hello.
 pub type PeerHello = Hello;
 
 /// Why a node does not want another as its peer.
@@ -97,9 +97,9 @@ const PURPOSE_BULK: u8 = 1;
 pub(super) const PURPOSE_PROOF: u8 = 2;
 pub(super) const STATUS_OK: u8 = 0;
 const STATUS_REFUSED: u8 = 1;
-/// The dialer has another link to the same node, or reached itself: nothing worth a log line.
+/// The dialer has another link to the same node, or has reached itself. This is not logged.
 const STATUS_NOT_NEEDED: u8 = 2;
-/// Refused, and for good.
+/// Refused permanently.
 const STATUS_BANNED: u8 = 3;
 
 /// Why a handshake did not end in a connection.
@@ -161,7 +161,7 @@ fn refusal(code: u8, body: &[u8]) -> HandshakeError {
     }
 }
 
-/// A peer speaks for the node that has proved itself, and for no other.
+/// Checks that the hello has the node id with which the peer proved that it knows the secret.
 fn same_node(proven: Option<NodeId>, peer: PeerHello) -> Result<PeerHello, HandshakeError> {
     match proven {
         Some(node_id) if node_id != peer.node_id => Err(HandshakeError::NotAPeer),
@@ -169,7 +169,7 @@ fn same_node(proven: Option<NodeId>, peer: PeerHello) -> Result<PeerHello, Hands
     }
 }
 
-/// Dialer, steps 1 and 2: introduces this node and returns what the acceptor said of itself.
+/// Dialer, steps 1 and 2: sends this node's hello and returns the acceptor's.
 pub(super) async fn introduce(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     purpose: Purpose,
@@ -191,7 +191,7 @@ pub(super) async fn introduce(
     }
 }
 
-/// Dialer, step 3: the connection stands.
+/// Dialer, step 3: accepts the connection.
 pub(super) async fn confirm(stream: &mut (impl AsyncWrite + Unpin)) -> io::Result<()> {
     write_part(stream, STATUS_OK, b"").await
 }
@@ -209,8 +209,8 @@ pub(super) async fn decline(stream: &mut (impl AsyncWrite + Unpin)) -> io::Resul
     write_part(stream, STATUS_NOT_NEEDED, b"").await
 }
 
-/// Acceptor, step 1: who is there, and what for.
-pub(super) async fn hear(
+/// Acceptor, step 1: reads the connection's purpose and the dialer's hello.
+pub(super) async fn receive(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     own: NodeId,
     secret: Option<&ClusterSecret>,
@@ -219,14 +219,14 @@ pub(super) async fn hear(
         Some(secret) => Some(secret::demand(stream, secret, own).await?),
         None => None,
     };
-    match hear_hello(stream).await {
+    match read_hello(stream).await {
         Ok((purpose, peer)) => Ok((purpose, same_node(proven, peer)?)),
         Err(HandshakeError::ProofAsked) if secret.is_none() => secret::cannot_prove(stream).await,
         Err(error) => Err(error),
     }
 }
 
-async fn hear_hello(stream: &mut (impl AsyncRead + Unpin)) -> Result<(Purpose, PeerHello), HandshakeError> {
+async fn read_hello(stream: &mut (impl AsyncRead + Unpin)) -> Result<(Purpose, PeerHello), HandshakeError> {
     let (code, body) = read_part(stream).await?;
     let purpose = match code {
         PURPOSE_LINK => Purpose::Link,
@@ -237,33 +237,35 @@ async fn hear_hello(stream: &mut (impl AsyncRead + Unpin)) -> Result<(Purpose, P
     Ok((purpose, serde_json::from_slice(&body)?))
 }
 
-/// Any bytes as a handshake, from either side: see `headwater::decoders`.
+/// Decodes arbitrary bytes as either side of a handshake. See `headwater::decoders`.
 ///
 /// # Panics
 /// If the decoder contradicts itself.
 pub(super) fn decode_any(bytes: &[u8]) {
     use futures::FutureExt as _;
     // All bytes are there, so nothing waits.
-    let heard = hear_hello(&mut &bytes[..]).now_or_never().expect("reading from memory does not wait");
-    if let Ok((purpose, hello)) = heard {
+    let decoded = read_hello(&mut &bytes[..]).now_or_never().expect("reading from memory does not wait");
+    if let Ok((purpose, hello)) = decoded {
         let mut wire = Vec::new();
         let code = if purpose == Purpose::Link { PURPOSE_LINK } else { PURPOSE_BULK };
         let body = serde_json::to_vec(&hello).expect("a hello is plain data");
         write_part(&mut wire, code, &body).now_or_never().expect("writing to memory does not wait").expect("memory");
-        let again = hear_hello(&mut &wire[..]).now_or_never().expect("reading from memory does not wait");
-        // What was escaped before may be longer now, and too long.
+        let again = read_hello(&mut &wire[..]).now_or_never().expect("reading from memory does not wait");
+        // Re-encoding may escape more characters, and so exceed the limit.
         assert!(body.len() > HELLO_BYTES_MAX || again.is_ok_and(|again| again == (purpose, hello)));
     }
     if let Some(Ok((code, body))) = read_part(&mut &bytes[..]).now_or_never() {
         let _ = refusal(code, &body).to_string();
     }
-    // Whatever a stranger says, it does not know the secret.
+    // No input may pass the proof, because the fuzzer does not know the secret.
     let secret = ClusterSecret::parse("a secret of the fuzzer").expect("long enough");
-    let said = || tokio::io::join(bytes, tokio::io::sink());
-    let dialer =
-        hear(&mut said(), NodeId::new(1), Some(&secret)).now_or_never().expect("reading from memory does not wait");
-    let acceptor =
-        secret::offer(&mut said(), &secret, NodeId::new(1)).now_or_never().expect("reading from memory does not wait");
+    let stream = || tokio::io::join(bytes, tokio::io::sink());
+    let dialer = receive(&mut stream(), NodeId::new(1), Some(&secret))
+        .now_or_never()
+        .expect("reading from memory does not wait");
+    let acceptor = secret::offer(&mut stream(), &secret, NodeId::new(1))
+        .now_or_never()
+        .expect("reading from memory does not wait");
     assert!(dialer.is_err() && acceptor.is_err());
 }
 

@@ -28,7 +28,7 @@ pub fn open(kind: Kind, body: Bytes) -> Option<(Account, Kind, Bytes)> {
     Some((account, kind, body.rest()))
 }
 
-/// Any bytes as the body of such a frame.
+/// Decodes arbitrary bytes as the body of such a frame, for fuzzing.
 pub(crate) fn decode_any(body: &[u8]) {
     if let Some((account, kind, rest)) = open(Kind::InAccount, Bytes::copy_from_slice(body)) {
         assert_eq!(wrap(&account, kind, &[rest]).1.concat(), body);

@@ -1,4 +1,4 @@
-//! Notices a peer that is silent: gone without a word, unreachable, or paused.
+//! Detects a silent peer: one that has crashed, is unreachable or is paused.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -8,19 +8,19 @@ use tokio::time::{Instant, MissedTickBehavior, interval_at};
 use super::frame::Role;
 use super::outqueue::OutQueue;
 
-/// How soon silence is probed, and how long it is borne.
+/// The keepalive, backoff and connection timeouts.
 #[derive(Debug, Clone, Copy)]
 pub struct Timing {
     /// A ping goes out after this much silence in either direction.
     pub ping_after: Duration,
-    /// The link is given up after this many intervals without a byte from the peer.
+    /// The link is closed after this many intervals of `ping_after` without a byte from the peer.
     pub silent_intervals_max: u32,
     /// First and longest pause between two dials.
     pub backoff_min: Duration,
     pub backoff_max: Duration,
-    /// An address that does not answer for this long is given up: a node that has moved may be elsewhere by now.
+    /// The timeout for connecting to one address. It is short, because the node may have moved to another.
     pub connect_max: Duration,
-    /// A look-up of a name, or a handshake, that takes longer has failed.
+    /// The timeout for a DNS lookup or a handshake.
     pub handshake_max: Duration,
 }
 
@@ -37,7 +37,7 @@ impl Default for Timing {
     }
 }
 
-/// What the two directions of a link have seen since the last look.
+/// A link's activity in both directions, which the keepalive timer samples.
 #[derive(Debug, Default)]
 pub(super) struct Pulse {
     reads: AtomicU64,
@@ -45,18 +45,18 @@ pub(super) struct Pulse {
 }
 
 impl Pulse {
-    pub(super) fn heard(&self) {
+    pub(super) fn note_received(&self) {
         self.reads.fetch_add(1, Ordering::Relaxed);
     }
 
-    pub(super) fn said(&self) {
+    pub(super) fn note_sent(&self) {
         self.sent.store(true, Ordering::Relaxed);
     }
 
     /// Returns when the peer has been silent for too long. The dialing side also sends the pings.
     ///
-    /// Silence is counted in intervals this process itself lived through, so a node that was paused reads what
-    /// has arrived meanwhile before it judges its peers.
+    /// Silence is counted in timer ticks of this process, not in elapsed time. So a node that was paused reads what has
+    /// arrived meanwhile before it declares a peer silent.
     pub(super) async fn until_silent(&self, timing: &Timing, pings: Option<&OutQueue>) {
         let mut ticks = interval_at(Instant::now() + timing.ping_after, timing.ping_after);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -69,11 +69,11 @@ impl Pulse {
             if silent_intervals >= timing.silent_intervals_max {
                 return;
             }
-            let said = self.sent.swap(false, Ordering::Relaxed);
+            let has_sent = self.sent.swap(false, Ordering::Relaxed);
             if let Some(out) = pings
-                && (silent_intervals > 0 || !said)
+                && (silent_intervals > 0 || !has_sent)
             {
-                // A full queue already holds bytes the peer will hear.
+                // If the queue is full, its bytes already show the peer that this node is alive.
                 let _ = out.push(Role::Ping, 0, 0, &[]);
             }
         }

@@ -54,7 +54,7 @@ kinds! {
     Service = 0x22,
     /// An empty node asks to become a member: its hello, as JSON.
     Join = 0x24,
-    /// A catalog command for the meta leader to propose.
+    /// A command for the catalog's leader to propose.
     CatalogWrite = 0x25,
     /// A JetStream API request, answered with the response body.
     ApiCall = 0x26,
@@ -111,7 +111,7 @@ kinds! {
     Copy = 0x58,
     /// A step of a backup or restore. Format level 3.
     Backup = 0x5c,
-    /// Answered with where the receiver's routes lead and whom it is linked to, as JSON.
+    /// Answered with the nodes that the receiver's routes lead to, and its linked peers, as JSON.
     Routes = 0x60,
 }
 

@@ -61,39 +61,40 @@ pub use rustls::pki_types::ServerName;
 pub use secret::{ClusterSecret, InvalidSecret};
 pub use tls::{Duplex, PeerCertificates, PeerTls, Socket};
 
-/// Node incarnation: random, unique for one life of a node's data. It is also the node's member id in the meta group.
+/// A node's incarnation: a random number that identifies its store. It is also the node's member id in the catalog's
+/// Raft group.
 pub type NodeId = headwater_core::ids::RaftNodeId;
 
 /// Bytes that may wait for one peer.
 const QUEUE_BYTES_MAX: usize = 64 << 20;
-/// Refusals already logged that are remembered, so that a refused peer does not fill the log.
+/// How many logged refusals are remembered, so that a refused peer does not fill the log.
 const REFUSALS_REMEMBERED: usize = 256;
-/// A refusal that goes on is logged again after this time.
+/// A refusal that keeps occurring is logged again after this time.
 const REFUSAL_LOGGED_EVERY: Duration = Duration::from_secs(60);
 
-/// What the transport tells its owner. Every method is called on the data thread and must not block.
+/// The transport's callbacks into its owner. Every method is called on the data thread and must not block.
 pub trait PeerHandler: Send + Sync + 'static {
-    /// What to say at a handshake; asked each time, as the cluster id may be learnt later.
+    /// This node's hello. Called for each handshake, because the node may learn its cluster id later.
     fn local_hello(&self) -> LocalHello;
-    /// What peers must know to be talked to; asked at each handshake. Without it anybody is.
+    /// The secret that peers must know; called for each handshake. Without one, no proof is required.
     fn secret(&self) -> Option<Arc<ClusterSecret>> {
         None
     }
-    /// How connections are encrypted; asked for each. Without it they are not.
+    /// The TLS settings; called for each connection. Without them, connections are not encrypted.
     fn tls(&self) -> Option<PeerTls> {
         None
     }
-    /// The budget that bounds the send queues; asked once.
+    /// The budget that bounds the send queues; called once.
     fn budget(&self) -> Arc<MemoryBudget> {
         MemoryBudget::unlimited()
     }
     /// A peer introduces itself, on a connection of either direction. An error refuses it and is logged on both sides.
     fn on_hello(&self, peer: &PeerHello) -> Result<(), Refusal>;
-    /// A peer that is part of the cluster wants this node's disk never to take part again.
+    /// A member of the cluster has permanently banned this node's store.
     fn on_banned(&self, ban: &Ban);
     /// A peer has opened a link to this node; see [`Transport::callers`].
     fn on_called(&self, peer: &PeerHello);
-    /// The outgoing link to `peer` stands; also after a reconnect.
+    /// The outgoing link to `peer` is up. Also called after a reconnect.
     fn on_up(&self, peer: &PeerHello);
     /// The outgoing link to the node is gone.
     fn on_down(&self, node_id: NodeId);
@@ -101,9 +102,10 @@ pub trait PeerHandler: Send + Sync + 'static {
     fn on_message(&self, from: NodeId, kind: Kind, body: Bytes);
     /// A request; `respond` may be used at any time.
     fn on_request(&self, from: NodeId, kind: Kind, body: Bytes, respond: Respond);
-    /// All frames of one socket read were handed over.
+    /// The frames of one socket read, or a bounded batch of them, have been delivered.
     fn on_turn_end(&self, from: NodeId);
-    /// Whether work from earlier frames has piled up. Links are then read more slowly, which is backpressure on senders.
+    /// Whether work from earlier frames has piled up. Links are then read more slowly, which is backpressure on
+    /// senders.
     fn is_behind(&self) -> bool {
         false
     }
@@ -111,7 +113,7 @@ pub trait PeerHandler: Send + Sync + 'static {
     fn on_bulk(&self, from: NodeId, stream: BulkStream);
 }
 
-/// An accepted bulk connection: what it is for, and the raw stream behind that.
+/// An accepted bulk connection: the header that says what it is for, and the raw stream that follows.
 pub struct BulkStream {
     pub header: Bytes,
     pub stream: Socket,
@@ -159,7 +161,7 @@ pub enum RequestError {
     Remote(Rejection),
 }
 
-/// A request that was sent; its answer is dropped with it.
+/// A request that was sent. Dropping it discards the answer.
 pub struct Asked {
     link: Arc<Link>,
     id: u64,
@@ -167,9 +169,9 @@ pub struct Asked {
 }
 
 impl Asked {
-    /// Waits for the answer, which comes on the link that the request went out on, or is lost with that link.
-    pub async fn answer(mut self, patience: Duration) -> Result<Bytes, RequestError> {
-        let answer = tokio::time::timeout(patience, poll_fn(|cx| self.poll_answer(cx)));
+    /// Waits for the answer. It arrives on the link that carried the request, so it is lost if that link fails.
+    pub async fn answer(mut self, timeout: Duration) -> Result<Bytes, RequestError> {
+        let answer = tokio::time::timeout(timeout, poll_fn(|cx| self.poll_answer(cx)));
         answer.await.unwrap_or(Err(RequestError::Timeout))
     }
 
@@ -199,13 +201,13 @@ struct Inner {
     queues: Arc<QueuePool>,
     runtime: Handle,
     links: Mutex<HashMap<NodeId, Arc<Link>>>,
-    /// Nodes with a link that stands or is about to.
+    /// Nodes with an outgoing link that is up or being established.
     claimed: Mutex<HashSet<NodeId>>,
     links_changed: Notify,
     dialers: Mutex<Vec<Arc<Dialer>>>,
-    /// Links that peers opened to this node: what they said, what ends the link, and where it comes from.
+    /// Links that peers opened to this node: the hello, a token that closes the link, and the source address.
     incoming: Mutex<HashMap<NodeId, Caller>>,
-    /// When what was logged, by host and reason.
+    /// When each refusal was last logged, by host and reason.
     refusals: Mutex<HashMap<(String, String), Instant>>,
     stop: CancellationToken,
 }
@@ -223,7 +225,7 @@ impl Inner {
         self.log_refusal(addr, &error.to_string());
     }
 
-    /// Logs a refused handshake, but not again and again for each host and reason.
+    /// Logs a refused handshake, at a limited rate for each host and reason.
     fn log_refusal(&self, addr: &str, why: &str) {
         // Incoming connections come from a new port each time.
         let host = addr.rsplit_once(':').map_or(addr, |(host, _)| host);
@@ -315,7 +317,8 @@ impl Transport {
             }
         }
         for removed in before {
-            // Two targets may have led to one node, with the link held by the one that goes: the other takes it over.
+            // Two targets may lead to one node. If the removed target's dialer owns the link, it takes the other target
+            // and replaces that target's dialer, so that the link stays up.
             let held = removed.reached().filter(|_| removed.linked());
             let heir = held.and_then(|node| dialers.iter().position(|dialer| dialer.reached() == Some(node)));
             if let Some(heir) = heir {
@@ -336,11 +339,11 @@ impl Transport {
     /// Queues a one-way message. Parts of 4 KiB and more are not copied.
     pub fn send(&self, to: NodeId, kind: Kind, parts: &[Bytes]) -> Result<(), Unreachable> {
         let link = self.inner.link(to)?;
-        link.said();
+        link.note_sent();
         Ok(link.out.push(Role::OneWay, kind as u8, 0, parts)?)
     }
 
-    /// Queues a request, behind everything queued for that node before. Parts are as for [`Transport::send`].
+    /// Queues a request, after everything already queued for that node. Parts are as for [`Transport::send`].
     pub fn ask(&self, to: NodeId, kind: Kind, parts: &[Bytes]) -> Result<Asked, RequestError> {
         self.enqueue(to, Role::Request, kind as u8, parts)
     }
@@ -354,7 +357,7 @@ impl Transport {
         let link = self.inner.link(to).map_err(RequestError::Unreachable)?;
         let (id, answer) = link.pending.register().ok_or(RequestError::LinkLost)?;
         let asked = Asked { link, id, answer };
-        asked.link.said();
+        asked.link.note_sent();
         asked.link.out.push(role, kind, id, parts).map_err(|why| RequestError::Unreachable(why.into()))?;
         Ok(asked)
     }
@@ -370,12 +373,12 @@ impl Transport {
         self.ask(to, kind, parts)?.answer(timeout).await
     }
 
-    /// Whether the outgoing link to `node` stands.
+    /// Whether the outgoing link to `node` is up.
     pub fn is_up(&self, node: NodeId) -> bool {
         self.inner.links.lock().contains_key(&node)
     }
 
-    /// What the nodes said to which a link stands, by node name.
+    /// The hellos of the nodes to which an outgoing link is up, sorted by node name.
     pub fn peers(&self) -> Vec<PeerHello> {
         let mut peers: Vec<_> = self.inner.links.lock().values().map(|link| link.peer.clone()).collect();
         peers.sort_by(|one, other| one.node_name.cmp(&other.node_name));
@@ -387,7 +390,7 @@ impl Transport {
         self.inner.dialers.lock().iter().find_map(|dialer| dialer.name_at(addr))
     }
 
-    /// What the nodes said that have a link to this one.
+    /// The hellos of the nodes that have a link to this one.
     pub fn callers(&self) -> Vec<PeerHello> {
         self.inner.incoming.lock().values().map(|(peer, ..)| peer.clone()).collect()
     }
@@ -399,7 +402,7 @@ impl Transport {
         }
     }
 
-    /// Bytes waiting for `to`; zero when no link stands.
+    /// Bytes waiting for `to`; zero if there is no link.
     pub fn queued_bytes(&self, to: NodeId) -> usize {
         self.inner.links.lock().get(&to).map_or(0, |link| link.out.bytes())
     }

@@ -20,7 +20,7 @@ use super::frame::{self, Role};
 const SHARE_BYTES_MIN: usize = 4 << 10;
 /// Slices one vectored write carries at most.
 const SLICES_MAX: usize = 64;
-/// A peer that takes nothing for this long loses the link.
+/// The link is closed if the peer reads nothing for this long.
 const WRITE_STALL: Duration = Duration::from_secs(10);
 
 /// Copied parts start a new buffer at this size, so that growing one never copies much.
@@ -63,7 +63,7 @@ pub(super) enum NotQueued {
 #[derive(Debug)]
 pub(super) struct OutQueue {
     state: Mutex<State>,
-    /// Queued or in the writer's hands, not yet taken by the kernel.
+    /// Bytes that are queued or held by the writer, and that the kernel has not accepted yet.
     bytes: AtomicUsize,
     bytes_max: usize,
     pool: Arc<QueuePool>,
@@ -147,7 +147,7 @@ impl OutQueue {
         !(state.closed && chunks.is_empty())
     }
 
-    /// Writes what is queued, all that has gathered in one vectored write, until the queue is closed and drained.
+    /// Writes queued frames, batched into vectored writes, until the queue is closed and drained.
     pub(super) async fn write_to(&self, to: &mut (impl AsyncWrite + Unpin)) -> io::Result<()> {
         let mut chunks = Vec::new();
         while self.take(&mut chunks) {

@@ -38,12 +38,12 @@ impl PendingRequests {
         Some((id, answer))
     }
 
-    /// Nobody waits for the answer any more.
+    /// Forgets a request whose caller no longer waits.
     pub(super) fn forget(&self, id: u64) {
         self.state.lock().waiting.remove(&id);
     }
 
-    /// Hands over an answer; one that nobody waits for any more is dropped.
+    /// Delivers an answer, or drops it if the caller no longer waits.
     pub(super) fn answer(&self, id: u64, answer: Result<Bytes, RequestError>) {
         let waiting = self.state.lock().waiting.remove(&id);
         if let Some(sender) = waiting {
@@ -52,8 +52,8 @@ impl PendingRequests {
         }
     }
 
-    /// Fails everything open and everything to come.
-    pub(super) fn lose(&self) {
+    /// Fails all open requests, and rejects later ones.
+    pub(super) fn fail_all(&self) {
         let mut state = self.state.lock();
         state.lost = true;
         let waiting = std::mem::take(&mut state.waiting);

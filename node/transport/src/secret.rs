@@ -1,15 +1,17 @@
 //! The cluster's secret, and the proof that both ends of a connection know it.
 //!
-//! Where a node has a secret, this comes first on every connection, and nothing else is taken from who cannot do it:
+//! If a node has a secret, this exchange opens every connection, and nothing else is accepted from a peer that fails
+//! it:
 //!
 //! ```text
 //!  dialer → acceptor   nonce 32 B | node id u64
-//!  acceptor → dialer   nonce 32 B | node id u64 | for each secret: HMAC-SHA-256(secret, "acceptor" and both of the above)
+//!  acceptor → dialer   nonce 32 B | node id u64 | for each secret:
+//!                      HMAC-SHA-256(secret, "acceptor" and both of the above)
 //!  dialer → acceptor   HMAC-SHA-256(secret, "dialer" and both of the above)
 //! ```
 //!
-//! each as a part of the [handshake](super::hello), which then goes on as between nodes without a secret. What is sent
-//! after it is protected only by [TLS](super::tls).
+//! Each line is one part of the [handshake](super::hello), which then continues as between nodes without a secret.
+//! Later traffic is protected only by [TLS](super::tls).
 
 use std::fmt;
 
@@ -22,7 +24,7 @@ use super::hello::{HandshakeError, PURPOSE_PROOF, Refusal, STATUS_OK, read_part,
 
 /// A shorter line could be guessed from one recorded handshake.
 const SECRET_BYTES_MIN: usize = 16;
-/// Two are enough to replace one by the other.
+/// Rotating the secret needs only two.
 const SECRETS_MAX: usize = 8;
 const NONCE_BYTES: usize = 32;
 const PROOF_BYTES: usize = 32;
@@ -46,13 +48,13 @@ pub enum InvalidSecret {
     TooMany(usize),
 }
 
-/// What nodes of one cluster know, and others do not.
+/// The shared secrets of a cluster's nodes.
 pub struct ClusterSecret {
     /// Two nodes need one in common.
     keys: Vec<hmac::Key>,
 }
 
-/// Nothing of it is printed.
+/// Prints no key material.
 impl fmt::Debug for ClusterSecret {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("ClusterSecret").finish_non_exhaustive()
@@ -60,10 +62,10 @@ impl fmt::Debug for ClusterSecret {
 }
 
 impl ClusterSecret {
-    /// One secret a line. While it is being replaced, the file holds the old and the new one.
+    /// Parses one secret per line. During a rotation, the file holds the old and the new one.
     ///
     /// # Errors
-    /// What is wrong with which line.
+    /// If the file is empty or invalid, a secret is too short, or there are too many.
     pub fn parse(text: &str) -> Result<ClusterSecret, InvalidSecret> {
         let secrets = credentials(text).map_err(|why| InvalidSecret::File(explain(why, text).into()))?;
         if let Some((number, _)) = secrets.iter().find(|(_, secret)| secret.len() < SECRET_BYTES_MIN) {
@@ -72,35 +74,36 @@ impl ClusterSecret {
         if secrets.len() > SECRETS_MAX {
             return Err(InvalidSecret::TooMany(secrets.len()));
         }
-        // Release 0.1.0 (level 2) reads a byte order mark as part of the first secret. Without that key, a rolling upgrade would
-        // split a cluster whose file has one.
+        // Release 0.1.0 (level 2) reads a byte order mark as part of the first secret. Without that key, a rolling
+        // upgrade would split a cluster whose file has one.
         let with_bom = format!("{BOM}{}", secrets[0].1);
         let secrets = secrets.iter().map(|(_, secret)| *secret).chain([with_bom.as_str()]);
         let keys = secrets.map(|secret| hmac::Key::new(hmac::HMAC_SHA256, secret.as_bytes())).collect();
         Ok(ClusterSecret { keys })
     }
 
-    /// A proof with each secret: which of them the other side knows is not known yet.
-    fn prove(&self, said: &[u8]) -> Vec<u8> {
-        self.keys.iter().flat_map(|key| hmac::sign(key, said).as_ref().to_vec()).collect()
+    /// One proof for each secret, because it is not yet known which of them the other side has.
+    fn prove(&self, transcript: &[u8]) -> Vec<u8> {
+        self.keys.iter().flat_map(|key| hmac::sign(key, transcript).as_ref().to_vec()).collect()
     }
 
     /// The secret with which one of the proofs was made. Compares in constant time.
-    fn common(&self, said: &[u8], proofs: &[u8]) -> Option<&hmac::Key> {
+    fn common(&self, transcript: &[u8], proofs: &[u8]) -> Option<&hmac::Key> {
         let proofs = proofs.chunks(PROOF_BYTES).take(SECRETS_MAX);
-        let made_with = |key: &&hmac::Key| proofs.clone().any(|proof| hmac::verify(key, said, proof).is_ok());
+        let made_with = |key: &&hmac::Key| proofs.clone().any(|proof| hmac::verify(key, transcript, proof).is_ok());
         self.keys.iter().find(made_with)
     }
 }
 
-/// What both sides have said of themselves.
-struct Said {
+/// The nonce and node id of both sides, which the proofs sign.
+struct Transcript {
     dialer: [u8; INTRODUCTION_BYTES],
     acceptor: [u8; INTRODUCTION_BYTES],
 }
 
-impl Said {
-    /// The side is part of what is signed: nobody can be answered with a proof of their own.
+impl Transcript {
+    /// The bytes that `side` signs. They include the side's name, so that a proof cannot be reflected back to its
+    /// sender.
     fn by(&self, side: &str) -> Vec<u8> {
         [b"headwater peer 1 ", side.as_bytes(), &self.dialer[..], &self.acceptor[..]].concat()
     }
@@ -122,20 +125,21 @@ fn id_in(introduction: &[u8; INTRODUCTION_BYTES]) -> NodeId {
     NodeId::new(u64::from_le_bytes([a, b, c, d, e, f, g, h]))
 }
 
-/// Whoever has not proved anything yet cannot ban this node's disk.
+/// Treats any refusal as temporary, because a peer that has not proved anything must not be able to ban this node's
+/// store.
 fn unproven(code: u8, why: &[u8]) -> HandshakeError {
     let why = String::from_utf8_lossy(why).into_owned();
     if code == STATUS_OK { HandshakeError::NotAPeer } else { HandshakeError::RefusedByPeer(why.into()) }
 }
 
-/// Tells the other side why, and this one.
-async fn turn_away<T>(stream: &mut (impl AsyncWrite + Unpin), why: &str) -> Result<T, HandshakeError> {
+/// Refuses the connection, and gives both sides the reason.
+async fn reject<T>(stream: &mut (impl AsyncWrite + Unpin), why: &str) -> Result<T, HandshakeError> {
     let refusal = Refusal::from(why.to_owned());
     refuse(stream, &refusal).await?;
     Err(HandshakeError::RefusedHere(refusal))
 }
 
-/// The dialer's side; the id of the node that has proved itself.
+/// Runs the dialer's side of the proof. Returns the acceptor's authenticated node id.
 pub(super) async fn offer(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     secret: &ClusterSecret,
@@ -147,15 +151,15 @@ pub(super) async fn offer(
     let Some((acceptor, proofs)) = body.split_first_chunk().filter(|_| code == STATUS_OK) else {
         return Err(unproven(code, &body));
     };
-    let said = Said { dialer, acceptor: *acceptor };
-    let Some(common) = secret.common(&said.by(ACCEPTOR), proofs) else {
-        return turn_away(stream, DIFFERENT).await;
+    let transcript = Transcript { dialer, acceptor: *acceptor };
+    let Some(common) = secret.common(&transcript.by(ACCEPTOR), proofs) else {
+        return reject(stream, DIFFERENT).await;
     };
-    write_part(stream, STATUS_OK, hmac::sign(common, &said.by(DIALER)).as_ref()).await?;
+    write_part(stream, STATUS_OK, hmac::sign(common, &transcript.by(DIALER)).as_ref()).await?;
     Ok(id_in(acceptor))
 }
 
-/// The acceptor's side; the id of the node that has proved itself.
+/// Runs the acceptor's side of the proof. Returns the dialer's authenticated node id.
 pub(super) async fn demand(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     secret: &ClusterSecret,
@@ -163,25 +167,25 @@ pub(super) async fn demand(
 ) -> Result<NodeId, HandshakeError> {
     let (purpose, body) = read_part(stream).await?;
     let Some(dialer) = body.as_slice().try_into().ok().filter(|_| purpose == PURPOSE_PROOF) else {
-        return turn_away(stream, DIALER_HAS_NONE).await;
+        return reject(stream, DIALER_HAS_NONE).await;
     };
-    let said = Said { dialer, acceptor: introduction(own) };
-    let answer = [&said.acceptor[..], &secret.prove(&said.by(ACCEPTOR))].concat();
+    let transcript = Transcript { dialer, acceptor: introduction(own) };
+    let answer = [&transcript.acceptor[..], &secret.prove(&transcript.by(ACCEPTOR))].concat();
     write_part(stream, STATUS_OK, &answer).await?;
     let (code, proof) = read_part(stream).await?;
     if code != STATUS_OK {
-        // In this node's words: a stranger writes nothing into its log.
+        // Log a fixed text, so that an unauthenticated peer cannot write into this node's log.
         return Err(HandshakeError::RefusedByPeer(DIFFERENT.to_owned().into()));
     }
-    if secret.common(&said.by(DIALER), &proof).is_none() {
-        return turn_away(stream, DIFFERENT).await;
+    if secret.common(&transcript.by(DIALER), &proof).is_none() {
+        return reject(stream, DIFFERENT).await;
     }
     Ok(id_in(&dialer))
 }
 
-/// A node without a secret is asked for a proof.
+/// Refuses a dialer that asks for a proof, when this node has no secret.
 pub(super) async fn cannot_prove<T>(stream: &mut (impl AsyncWrite + Unpin)) -> Result<T, HandshakeError> {
-    turn_away(stream, ACCEPTOR_HAS_NONE).await
+    reject(stream, ACCEPTOR_HAS_NONE).await
 }
 
 #[cfg(test)]
@@ -205,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn a_secret_is_a_line_that_cannot_be_guessed() {
+    fn secrets_are_trimmed_lines_of_limited_number_and_minimum_length() {
         for (text, why) in [
             ("", "the file is empty"),
             (" \n\n", "the file is empty"),
@@ -215,7 +219,7 @@ mod tests {
         }
         let [one, two] =
             ["0123456789abcdef\n", " 0123456789abcdef\r\n"].map(|text| ClusterSecret::parse(text).unwrap());
-        assert!(two.common(b"said", &one.prove(b"said")).is_some(), "blanks and line ends are none of it");
+        assert!(two.common(b"said", &one.prove(b"said")).is_some(), "surrounding whitespace is ignored");
         assert!(two.common(b"else", &one.prove(b"said")).is_none());
         assert!(two.common(b"said", b"").is_none());
         let many = "0123456789abcdef\n".repeat(9);

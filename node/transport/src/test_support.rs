@@ -8,7 +8,7 @@ use tokio::time::{sleep, timeout};
 
 pub(crate) const PATIENCE: Duration = Duration::from_secs(10);
 
-/// Waits until `condition` holds, and fails the test when it does not in time.
+/// Waits until `condition` holds, and fails the test after a timeout.
 pub(crate) async fn until(what: &str, condition: impl Fn() -> bool) {
     let waited = timeout(PATIENCE, async {
         while !condition() {

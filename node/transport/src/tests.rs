@@ -161,9 +161,9 @@ async fn messages_keep_their_order_and_end_in_a_turn() {
 #[tokio::test]
 async fn requests_end_in_an_answer_an_error_or_a_timeout() {
     let (one, two) = pair().await;
-    let ask = |kind, patience| {
+    let ask = |kind, limit| {
         let transport = one.transport.clone();
-        async move { transport.request(NodeId::new(2), kind, &[Bytes::from_static(b"hi")], patience).await }
+        async move { transport.request(NodeId::new(2), kind, &[Bytes::from_static(b"hi")], limit).await }
     };
     assert_eq!(ask(Kind::Usage, PATIENCE).await.unwrap(), "echo:hi");
     assert_eq!(ask(Kind::Join, PATIENCE).await, Err(RequestError::Remote(Rejection::failed("no such thing"))));
@@ -219,18 +219,18 @@ async fn a_lost_peer_fails_its_requests_and_comes_back_under_a_new_id() {
 }
 
 #[tokio::test]
-async fn a_silent_peer_is_given_up() {
+async fn the_link_to_a_silent_peer_is_closed() {
     let one = node("one", 1);
-    // Answers the handshake, then never says a word, as a paused process does.
+    // Answers the handshake and then sends nothing, like a paused process.
     let silent = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addr = silent.local_addr().unwrap();
     one.transport.set_targets(vec![target("silent", addr)]);
     let (mut stream, _) = silent.accept().await.unwrap();
-    let (_, mut hello) = hello::hear(&mut stream, NodeId::new(9), None).await.unwrap();
+    let (_, mut hello) = hello::receive(&mut stream, NodeId::new(9), None).await.unwrap();
     hello.node_id = NodeId::new(9);
     hello::answer(&mut stream, &hello).await.unwrap();
     until("up", || one.transport.is_up(NodeId::new(9))).await;
-    until("given up", || one.handler.count(&Event::Down(NodeId::new(9))) == 1).await;
+    until("link closed", || one.handler.count(&Event::Down(NodeId::new(9))) == 1).await;
 }
 
 #[tokio::test]
@@ -250,7 +250,7 @@ async fn a_refused_peer_is_not_linked_until_it_is_accepted() {
         let (from, to) = if refusing_side_dials { (&one, &two) } else { (&two, &one) };
         from.transport.set_targets(vec![target("peer", to.addr)]);
         sleep(Duration::from_millis(150)).await;
-        until("told of the ban", || ban.is_none() || !two.handler.events().is_empty()).await;
+        until("ban received", || ban.is_none() || !two.handler.events().is_empty()).await;
         assert!(from.transport.peers().is_empty());
         assert!(one.handler.events().is_empty());
         let banned = two.handler.events();
@@ -268,7 +268,7 @@ async fn one_link_per_node_however_many_targets_lead_there() {
     until("up", || one.transport.is_up(NodeId::new(2))).await;
     sleep(Duration::from_millis(200)).await;
     assert_eq!(one.handler.events(), [Event::Up(NodeId::new(2))]);
-    // Whichever seed holds the link, the catalogue's name takes it over.
+    // Whichever seed holds the link, the target from the catalog keeps it.
     one.transport.set_targets(vec![target("two", two.addr)]);
     sleep(Duration::from_millis(200)).await;
     assert_eq!(one.handler.events(), [Event::Up(NodeId::new(2))]);
@@ -336,7 +336,7 @@ async fn a_new_link_from_a_peer_replaces_its_old_one() {
 const OLD: &str = "the old secret, 0123456789";
 const NEW: &str = "the new secret, 9876543210";
 
-fn know(node: &Node, secrets: Option<&str>) {
+fn set_secrets(node: &Node, secrets: Option<&str>) {
     *node.handler.secret.lock() = secrets.map(|text| Arc::new(ClusterSecret::parse(text).unwrap()));
 }
 
@@ -356,7 +356,7 @@ async fn only_nodes_with_a_common_secret_become_peers() {
     let both = format!("{NEW}\n{OLD}\n");
     for (dialer, acceptor, wanted) in [
         (Some(OLD), Some(OLD), None),
-        // While the secret is replaced, node after node.
+        // During a rotation, nodes get the new secret one at a time.
         (Some(OLD), Some(both.as_str()), None),
         (Some(both.as_str()), Some(NEW), None),
         (Some(OLD), Some(NEW), Some("the two nodes have different cluster secrets")),
@@ -364,9 +364,9 @@ async fn only_nodes_with_a_common_secret_become_peers() {
         (None, Some(OLD), Some("the dialing node has no cluster secret, the dialed one has")),
     ] {
         let (one, two) = (node("one", 1), node("two", 2));
-        know(&one, dialer);
-        know(&two, acceptor);
-        // A stranger who could ban a node would take its disk out of the cluster for good.
+        set_secrets(&one, dialer);
+        set_secrets(&two, acceptor);
+        // An unauthenticated peer must not be able to ban a node, which would remove its store permanently.
         let banned = Refusal::Banned(Ban::Forgotten);
         *two.handler.refuse.lock() = wanted.is_some().then_some(banned);
         match (linked(&one, &two).await, wanted) {
@@ -379,9 +379,9 @@ async fn only_nodes_with_a_common_secret_become_peers() {
             (Err(logged), Some(why)) => {
                 assert!(logged.iter().all(|line| line.contains(why)), "{logged:?}");
                 assert!(one.handler.events().is_empty() && two.handler.events().is_empty());
-                // Mended on one side, it goes on without a restart.
+                // Once one side is fixed, the link comes up without a restart.
                 *two.handler.refuse.lock() = None;
-                know(&two, dialer);
+                set_secrets(&two, dialer);
                 until("linked", || one.transport.is_up(NodeId::new(2))).await;
             }
             (got, wanted) => panic!("{got:?} instead of {wanted:?}"),
@@ -390,28 +390,28 @@ async fn only_nodes_with_a_common_secret_become_peers() {
 }
 
 #[tokio::test]
-async fn a_proof_is_worth_nothing_to_who_records_or_returns_it() {
+async fn a_proof_cannot_be_replayed_or_used_for_another_node_id() {
     let one = node("one", 1);
-    know(&one, Some(OLD));
+    set_secrets(&one, Some(OLD));
     let secret = ClusterSecret::parse(OLD).unwrap();
     let hello = LocalHello { node_id: NodeId::new(5), node_name: "five".to_owned(), ..one.handler.local_hello() };
     let (mut near, mut far) = tokio::io::duplex(1 << 20);
     let honest = async {
-        let shaken = hello::introduce(&mut near, hello::Purpose::Link, &hello, Some(&secret)).await;
+        let outcome = hello::introduce(&mut near, hello::Purpose::Link, &hello, Some(&secret)).await;
         drop(near);
-        shaken
+        outcome
     };
-    // Everything that an honest dialer says passes through here, to be said again.
+    // Relays and records everything that a real dialer sends, to replay it below.
     let recorder = async {
         let mut stream = TcpStream::connect(one.addr).await.unwrap();
-        let (mut said, mut buffer) = (Vec::new(), vec![0; 64 << 10]);
+        let (mut recorded, mut buffer) = (Vec::new(), vec![0; 64 << 10]);
         loop {
             let mut answer = vec![0; 64 << 10];
             tokio::select! {
                 read = far.read(&mut buffer) => match read.unwrap() {
-                    0 => return said,
+                    0 => return recorded,
                     read => {
-                        said.extend_from_slice(&buffer[..read]);
+                        recorded.extend_from_slice(&buffer[..read]);
                         stream.write_all(&buffer[..read]).await.unwrap();
                     }
                 },
@@ -419,15 +419,15 @@ async fn a_proof_is_worth_nothing_to_who_records_or_returns_it() {
             }
         }
     };
-    let (shaken, said) = tokio::join!(honest, recorder);
-    assert_eq!(shaken.unwrap().node_id, NodeId::new(1));
+    let (outcome, recorded) = tokio::join!(honest, recorder);
+    assert_eq!(outcome.unwrap().node_id, NodeId::new(1));
     let mut again = TcpStream::connect(one.addr).await.unwrap();
-    again.write_all(&said).await.unwrap();
+    again.write_all(&recorded).await.unwrap();
     let mut answer = Vec::new();
-    // It may be reset, as more was sent than the node cared to read.
+    // The connection may be reset, because the node closes it with bytes unread.
     let _ = timeout(PATIENCE, again.read_to_end(&mut answer)).await.expect("still open");
     assert!(!String::from_utf8_lossy(&answer).contains("node_name"), "it introduced itself to a stranger");
-    // Whoever has the secret speaks for itself only.
+    // A node that knows the secret must still use the same id in its proof and its hello.
     let mut stream = TcpStream::connect(one.addr).await.unwrap();
     secret::offer(&mut stream, &secret, NodeId::new(6)).await.unwrap();
     let taken = hello::introduce(&mut stream, hello::Purpose::Link, &hello, None).await;
@@ -446,7 +446,7 @@ async fn unknown_kinds_leave_the_link_up() {
 }
 
 #[tokio::test]
-async fn a_burst_is_handled_in_bounded_turns_before_the_ping_behind_it() {
+async fn a_burst_is_handled_in_bounded_turns_before_a_later_ping() {
     let (one, two) = pair().await;
     let to = NodeId::new(2);
     (0..10_000).for_each(|_| one.transport.send(to, Kind::InterestDelta, &[]).unwrap());

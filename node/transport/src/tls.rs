@@ -1,7 +1,8 @@
 //! Mutual TLS between nodes, beneath the [handshake](super::hello).
 //!
-//! Nodes are dialed by addresses that change, so a certificate does not name one node. It must be signed by a trusted CA
-//! and carry the name that all nodes of the cluster share, which tells it from a client's that the same CA has signed.
+//! Nodes are dialed at addresses that change, so a certificate does not name one node. It must be signed by a trusted
+//! CA and carry the name that all nodes of the cluster share, which distinguishes it from a client certificate of the
+//! same CA.
 
 use std::fmt;
 use std::io::{self, IoSlice};
@@ -41,7 +42,7 @@ impl dyn Duplex {
 
 impl<T: AsyncRead + AsyncWrite + Send + Sync + Unpin> Duplex for T {}
 
-/// A connection to a peer. What is written last leaves only with a flush or a read.
+/// A connection to a peer. The last bytes written are sent only by a flush or a read.
 pub type Socket = Box<dyn Duplex>;
 
 /// This node's certificate, and the CAs that it trusts.
@@ -52,7 +53,7 @@ pub struct PeerCertificates {
     own: rustls::pki_types::CertificateDer<'static>,
 }
 
-/// Holds a private key.
+/// Prints no fields, because they hold a private key.
 impl fmt::Debug for PeerCertificates {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("PeerCertificates").finish_non_exhaustive()
@@ -86,7 +87,7 @@ pub struct PeerTls {
     pub certificates: Arc<PeerCertificates>,
     /// The name in every node's certificate.
     pub name: ServerName<'static>,
-    /// Nodes without TLS are talked to as well, so that a running cluster can turn it on or off.
+    /// Whether peers without TLS are accepted too, so that a running cluster can turn TLS on or off.
     pub is_optional: bool,
 }
 
@@ -120,7 +121,7 @@ pub(super) async fn accept(tls: Option<PeerTls>, stream: TcpStream) -> Result<So
         if tls.is_optional {
             return Ok(Box::new(stream));
         }
-        // Only a node is told why, and only a node is worth a line in the log.
+        // Read a hello first, so that only a real node gets the reason and causes a log line.
         hello::read_part(&mut stream).await?;
         let refusal = Refusal::from(CALLER_IS_PLAIN.to_owned());
         hello::refuse(&mut stream, &refusal).await?;
@@ -174,7 +175,7 @@ impl AsyncRead for Encrypted {
             }
             match ready!(polled) {
                 Ok(()) if buf.filled().len() > before && buf.remaining() > 0 => {}
-                // Everything on a connection has a length, so a cut needs no `close_notify` to be noticed.
+                // Everything on a connection has a length, so truncation is detected without `close_notify`.
                 Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Poll::Ready(Ok(())),
                 ended => return Poll::Ready(ended),
             }

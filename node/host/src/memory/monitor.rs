@@ -78,7 +78,7 @@ impl Monitor {
             self.overhead = cgroup.map_or(0, |cgroup| cgroup.overhead(anonymous));
         }
         let interval = match before.next(anonymous + self.overhead, self.budget.limit()) {
-            // Free pages are never the reason for a higher level.
+            // Release free pages before raising the pressure level, so that they never cause it.
             next if next > before => Duration::ZERO,
             Pressure::Normal => RELEASE_INTERVAL,
             _ => RELEASE_INTERVAL_UNDER_PRESSURE,

@@ -1,7 +1,7 @@
 //! Detects ext4 without a journal.
 //!
-//! It may write an inode before a new block of that inode's extent tree. If the power fails in between, `e2fsck` empties
-//! the file, including what was fsynced.
+//! It may write an inode before a new block of that inode's extent tree. If the power fails in between, `e2fsck`
+//! empties the file, including what was fsynced.
 
 #![expect(clippy::disallowed_methods, reason = "sysfs is not a part of the store")]
 

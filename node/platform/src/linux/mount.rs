@@ -1,9 +1,9 @@
 //! Identifies a mounted file system, to tell whether its page cache outlived the last process.
 //!
-//! Within one boot, equal identities must mean that nothing was unmounted in between. A device number does not: a volume
-//! that is attached again often gets the same one. A mount id does, but every container start changes it. So the first
-//! choice is the sysfs directory that the kernel creates for a superblock and removes with it. Its inode number is the
-//! same in every container and is not reused. See `docs/adr/0012-mount-identity.md`.
+//! Within one boot, equal identities must mean that nothing was unmounted in between. A device number does not: a
+//! volume that is attached again often gets the same one. A mount id does, but every container start changes it. So the
+//! first choice is the sysfs directory that the kernel creates for a superblock and removes with it. Its inode number
+//! is the same in every container and is not reused. See `docs/adr/0012-mount-identity.md`.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
@@ -36,7 +36,7 @@ fn superblock(dir: &Path, device: &str) -> Option<String> {
     let id = mount_id(dir, StatxFlags::MNT_ID);
     let mount = table.lines().filter_map(Mount::parse).find(|mount| Some(mount.id) == id || mount.device == device)?;
     if mount.kind == "tmpfs" {
-        // Nothing outlives an unmount, so a store that is still there has every write.
+        // A tmpfs loses its files when it is unmounted, so a store that is still there has every write.
         return Some(mount.kind.to_owned());
     }
     Some(format!("{}-{}", mount.kind, fs::metadata(mount.sysfs_dir(Path::new("/sys"))?).ok()?.ino()))
