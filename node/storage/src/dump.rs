@@ -211,9 +211,9 @@ impl Page {
     }
 
     fn line(&mut self, text: &str) {
-        // Names and subjects must not steer the terminal.
+        // Names come from users and file systems. They must neither control the terminal nor pose as other names.
         for c in text.chars() {
-            if c.is_control() { self.text.extend(c.escape_default()) } else { self.text.push(c) }
+            if is_invisible(c) { self.text.extend(c.escape_default()) } else { self.text.push(c) }
         }
         self.text.push('\n');
         self.section().text.end = self.text.len();
@@ -227,6 +227,35 @@ impl Page {
         self.section().is_damaged = true;
         self.line(&format!("  DAMAGED: {what}"));
     }
+}
+
+/// Whether a character is invisible or changes how the text around it is shown: Unicode's control and format characters
+/// (Cc and Cf), such as the right-to-left override U+202E, and its line and paragraph separators. The other commands
+/// escape the same set, in `node/admin/src/table.rs`.
+fn is_invisible(c: char) -> bool {
+    c.is_control()
+        || matches!(
+            u32::from(c),
+            0xad | 0x600..=0x605
+                | 0x61c
+                | 0x6dd
+                | 0x70f
+                | 0x890..=0x891
+                | 0x8e2
+                | 0x180e
+                | 0x200b..=0x200f
+                | 0x2028..=0x202e
+                | 0x2060..=0x206f
+                | 0xfeff
+                | 0xfff9..=0xfffb
+                | 0x110bd
+                | 0x110cd
+                | 0x13430..=0x1343f
+                | 0x1bca0..=0x1bca3
+                | 0x1d173..=0x1d17a
+                | 0xe0001
+                | 0xe0020..=0xe007f
+        )
 }
 
 fn directory(disk: &dyn Disk, dir: &Path, prefix: &str, page: &mut Page) {

@@ -358,6 +358,35 @@ fn a_torn_tail_is_shown_but_is_not_damage() {
 }
 
 #[test]
+fn invisible_characters_in_names_are_escaped_and_letters_are_not() {
+    let name = "a\u{202e}\u{2066}\u{200b}\u{ad}\u{feff}\u{2028}\u{e0041}\u{1b}\u{9b}\nBücher注文שלום";
+    let escaped = r"a\u{202e}\u{2066}\u{200b}\u{ad}\u{feff}\u{2028}\u{e0041}\u{1b}\u{9b}\nBücher注文שלום";
+
+    let settings = Settings { name: name.into(), ..Settings::default() };
+    let (first, created) = (Generation::new(1), Timestamp::new(1));
+    let state = StreamState::new(StreamId::new(7), settings, "{}".into(), first, Durability::default(), created, None);
+    let mut stream = crate::checkpoint::tests::sample();
+    stream.state.image = state.image().into();
+    let node = hard_state::HardState { node_name: name.into(), ..hard_state::tests::sample() };
+
+    let disk = SimDisk::new();
+    put(&disk, "/s/streams/7/checkpoint", &stream.encode());
+    put(&disk, "/s/hard-state", &node.encode());
+    put(&disk, "/s/log-failed", name.as_bytes());
+    put(&disk, &format!("/s/{name}"), b"");
+    let shown = text(&disk, "/s");
+    for expected in [
+        format!("bytes: {escaped} generation 1"),
+        format!("node {escaped} incarnation 77"),
+        format!("the WAL failed: {escaped}\n"),
+        format!("{escaped} (0 bytes)\n"),
+    ] {
+        assert!(shown.contains(&expected), "{expected} is not in {shown}");
+    }
+    assert!(shown.chars().all(|c| c == '\n' || !is_invisible(c)), "{shown:?}");
+}
+
+#[test]
 fn garbage_files_cause_no_panic() {
     let names = [
         "hard-state",
